@@ -23,18 +23,13 @@ impl Adopted {
     pub(crate) fn save(&self, args: &LaunchArgs, password: bool) -> anyhow::Result<()> {
         let mut next = args.clone();
         let handed = Launched::adopting(self.0.clone(), password).hand_down(&mut next);
-        if let Err(why) = handed
-            .map_err(|why| anyhow!(why))
-            .and_then(|()| Ok(Config::check(&next)?))
-        {
+        if let Err(why) = handed.map_err(|why| anyhow!(why)).and_then(|()| Ok(Config::check(&next)?)) {
             warn!("the network's settings do not fit this host's, which stay: {why}");
             next = args.clone();
         }
         let mut launched = Launched::new(&next.settings, password);
         launched.adopted = true;
-        launched
-            .save(&args.host.state_dir)
-            .context("cannot save the network's settings")
+        launched.save(&args.host.state_dir).context("cannot save the network's settings")
     }
 }
 

@@ -16,11 +16,7 @@ fn every_command_that_is_recommended_can_be_typed() {
     for path in texts(Path::new(env!("CARGO_MANIFEST_DIR"))) {
         let text = fs::read_to_string(&path).unwrap();
         let is_code = path.extension().is_some_and(|ext| ext == "rs");
-        let commands = if is_code {
-            in_code(&text)
-        } else {
-            in_page(&text)
-        };
+        let commands = if is_code { in_code(&text) } else { in_page(&text) };
         for command in commands {
             count += 1;
             if let Err(why) = can_be_typed(&command) {
@@ -36,10 +32,7 @@ fn every_command_that_is_recommended_can_be_typed() {
 fn every_command_has_an_example_that_can_be_typed() {
     let definition = Weft::command();
     for command in definition.get_subcommands().filter(|c| !c.is_hide_set()) {
-        let help = command
-            .get_after_help()
-            .map(ToString::to_string)
-            .unwrap_or_default();
+        let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
         let name = command.get_name();
         let (_, examples) = help.split_once("Example").expect(name);
         for line in examples.lines().skip(1) {
@@ -58,16 +51,8 @@ fn texts(folder: &Path) -> Vec<PathBuf> {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        let left_out = [
-            "target",
-            "tests",
-            "decisions",
-            "xtask",
-            "CHANGELOG.md",
-            "ARCHITECTURE.md",
-            "wire.md",
-            "advice.rs",
-        ];
+        let left_out =
+            ["target", "tests", "decisions", "xtask", "CHANGELOG.md", "ARCHITECTURE.md", "wire.md", "advice.rs"];
         if name.starts_with('.') || left_out.contains(&name.as_str()) {
             continue;
         }
@@ -85,12 +70,7 @@ fn in_code(text: &str) -> Vec<String> {
     let text = text.split("\n#[cfg(test)]\nmod ").next().unwrap();
     let lines = text.lines().map(|line| line.trim().trim_end_matches('\\'));
     let lines = lines.map(|line| line.trim_start_matches("/// "));
-    quoted(
-        &lines
-            .filter(|line| !line.starts_with("//"))
-            .collect::<Vec<_>>()
-            .join(" "),
-    )
+    quoted(&lines.filter(|line| !line.starts_with("//")).collect::<Vec<_>>().join(" "))
 }
 
 /// What stands in backquotes or on a line of an example.
@@ -104,11 +84,7 @@ fn in_page(text: &str) -> Vec<String> {
         let lines = part.replace("\\\n", " ");
         for line in lines.lines() {
             let line = line.split(" #").next().unwrap().trim();
-            commands.extend(
-                line.split("; ")
-                    .filter(|c| c.starts_with("weft "))
-                    .map(str::to_owned),
-            );
+            commands.extend(line.split("; ").filter(|c| c.starts_with("weft ")).map(str::to_owned));
             commands.extend(inner(line));
         }
     }
@@ -119,11 +95,7 @@ fn quoted(text: &str) -> Vec<String> {
     let mut commands = Vec::new();
     let lines = text.split('`').skip(1).step_by(2);
     for line in lines {
-        commands.extend(
-            line.split("; ")
-                .filter(|c| c.starts_with("weft "))
-                .map(str::to_owned),
-        );
+        commands.extend(line.split("; ").filter(|c| c.starts_with("weft ")).map(str::to_owned));
         commands.extend(inner(line));
     }
     commands
@@ -139,9 +111,7 @@ fn inner(line: &str) -> Option<String> {
 fn can_be_typed(command: &str) -> Result<(), String> {
     // What the shell makes of its output is not ours.
     let command = command.split(['>', '<', '|']).next().unwrap_or_default();
-    let command = command
-        .replace(['[', ']', '"', '\''], " ")
-        .replace('…', " ");
+    let command = command.replace(['[', ']', '"', '\''], " ").replace('…', " ");
     let words: Vec<&str> = command.split_whitespace().collect();
     // What container engines call has no arguments of ours.
     if let [_, "runc" | "hook", ..] = words.as_slice() {
@@ -161,18 +131,12 @@ fn can_be_typed(command: &str) -> Result<(), String> {
 
 fn is_help(kind: ErrorKind) -> bool {
     use ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
-    matches!(
-        kind,
-        DisplayHelp | DisplayVersion | DisplayHelpOnMissingArgumentOrSubcommand
-    )
+    matches!(kind, DisplayHelp | DisplayVersion | DisplayHelpOnMissingArgumentOrSubcommand)
 }
 
 /// A text may speak of a command without all its arguments; those it gives are right.
 fn is_mention(kind: ErrorKind) -> bool {
-    matches!(
-        kind,
-        ErrorKind::MissingRequiredArgument | ErrorKind::MissingSubcommand
-    )
+    matches!(kind, ErrorKind::MissingRequiredArgument | ErrorKind::MissingSubcommand)
 }
 
 /// A word with `value` for what is to be filled in: `HOST1`, `{name}`.

@@ -8,9 +8,7 @@ use weft_peer::Now;
 pub(crate) fn now() -> Now {
     Now {
         instant: Instant::now(),
-        unix: SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default(),
+        unix: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
         uptime: weft_linux::uptime(),
     }
 }

@@ -18,10 +18,8 @@ pub(crate) fn complete(shell: Shell, command: &Command) -> io::Result<()> {
 /// The generator would offer hidden commands too.
 fn script(shell: Shell, command: &Command) -> Vec<u8> {
     let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
-    let mut offered = Command::new("weft")
-        .version(env!("CARGO_PKG_VERSION"))
-        .args(command.get_arguments())
-        .subcommands(visible);
+    let mut offered =
+        Command::new("weft").version(env!("CARGO_PKG_VERSION")).args(command.get_arguments()).subcommands(visible);
     let mut text = Vec::new();
     clap_complete::generate(shell, &mut offered, "weft", &mut text);
     text

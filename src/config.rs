@@ -66,19 +66,13 @@ pub(crate) enum ConfigError {
     Range { range: ApiCidr, reason: String },
     #[error("--ipalloc-default-subnet {subnet}: {reason}")]
     DefaultSubnet { subnet: ApiCidr, reason: String },
-    #[error(
-        "--ipalloc-default-subnet {subnet} and --ipalloc-range {range} have no address in common"
-    )]
+    #[error("--ipalloc-default-subnet {subnet} and --ipalloc-range {range} have no address in common")]
     Apart { subnet: Cidr, range: Cidr },
-    #[error(
-        "--ipalloc-default-subnet {0} has no --ipalloc-range of its address family: give a range that contains it"
-    )]
+    #[error("--ipalloc-default-subnet {0} has no --ipalloc-range of its address family: give a range that contains it")]
     NoRangeFor(Cidr),
     #[error("--ipalloc-range {0} and {1} overlap: give the larger one only")]
     Overlap(Cidr, Cidr),
-    #[error(
-        "there may be {MAX_POOLS} address ranges in all, some of them made later: give fewer --ipalloc-range"
-    )]
+    #[error("there may be {MAX_POOLS} address ranges in all, some of them made later: give fewer --ipalloc-range")]
     TooMany,
     #[error("--ipalloc-default-subnet without --ipalloc-range: there is nothing to allocate from")]
     NoRange,
@@ -177,10 +171,7 @@ impl Config {
     /// What the kernel's driver needs to know.
     pub(crate) fn kernel(&self) -> KernelConfig {
         KernelConfig {
-            links: LinkNames {
-                bridge: self.peer.bridge.clone(),
-                tap: self.host.tap.clone(),
-            },
+            links: LinkNames { bridge: self.peer.bridge.clone(), tap: self.host.tap.clone() },
             mac: self.peer.name.to_mac(),
             mtu: self.peer.mesh.mtu.into(),
             tap_queues: self.host.threads,
@@ -203,9 +194,7 @@ pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, Conf
     }
     let trusted = args_mesh.trusted_subnets.iter().map(|cidr| cidr.subnet());
     let trusted: Vec<ApiCidr> = trusted.collect();
-    let parsed = trusted
-        .iter()
-        .map(|cidr| Cidr::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
+    let parsed = trusted.iter().map(|cidr| Cidr::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
     let trusted_subnets = parsed.collect::<Result<_, _>>()?;
     let fast_port = match args_mesh.fastdp_port {
         // A user who moves the main port here may not know about the fastdp port. Use the next port, as usual.
@@ -228,11 +217,7 @@ pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, Conf
         mac_gossip: !args_mesh.no_mac_gossip,
         arp_answers: !args_mesh.no_arp_answers,
         big_tcp: !args_mesh.no_big_tcp,
-        targets: args
-            .peers
-            .iter()
-            .map(|peer| peer.parse())
-            .collect::<Result<_, _>>()?,
+        targets: args.peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>()?,
         resume: args.resumes(),
     })
 }
@@ -246,10 +231,7 @@ fn ipam(args: &LaunchArgs) -> Result<IpamConfig, ConfigError> {
         return Err(ConfigError::NoRange);
     }
     pools.sort_by_key(|pool| pool.is_ipv6());
-    if let Some(pool) = pools
-        .last()
-        .filter(|pool| pool.is_ipv6() && args.mesh.mtu < MIN_IPV6_MTU)
-    {
+    if let Some(pool) = pools.last().filter(|pool| pool.is_ipv6() && args.mesh.mtu < MIN_IPV6_MTU) {
         return Err(ConfigError::MtuForIpv6(args.mesh.mtu, *pool));
     }
     let default_subnets = default_subnets(args.ipam.ipalloc_default_subnet, &pools)?;
@@ -291,10 +273,8 @@ fn default_subnets(named: Option<ApiCidr>, pools: &[Cidr]) -> Result<Vec<Cidr>, 
     let Some(subnet) = named else {
         return Ok(subnets);
     };
-    let named = convert::subnet(subnet.subnet()).map_err(|failure| ConfigError::DefaultSubnet {
-        subnet,
-        reason: failure.error,
-    })?;
+    let named = convert::subnet(subnet.subnet())
+        .map_err(|failure| ConfigError::DefaultSubnet { subnet, reason: failure.error })?;
     let of_family = |pool: &&mut Cidr| pool.is_ipv6() == named.is_ipv6();
     let Some(pool) = subnets.iter_mut().find(of_family) else {
         return Err(ConfigError::NoRangeFor(named));
@@ -312,9 +292,7 @@ fn dns(args: &LaunchArgs) -> Result<Option<DnsConfig>, ConfigError> {
         return Ok(None);
     }
     let text = &args.dns.dns_domain;
-    let domain = text
-        .parse::<Domain>()
-        .map_err(|e| ConfigError::Domain(text.clone(), e.to_string()))?;
+    let domain = text.parse::<Domain>().map_err(|e| ConfigError::Domain(text.clone(), e.to_string()))?;
     let listen = match args.dns.dns_listen_address.0 {
         SocketAddr::V4(listen) => listen,
         SocketAddr::V6(listen) => return Err(ConfigError::DnsAddress((*listen.ip()).into())),
@@ -341,11 +319,7 @@ fn kubernetes(args: &LaunchArgs) -> Result<Option<KubernetesConfig>, ConfigError
     if node.is_empty() || !node.bytes().all(fits) {
         return Err(ConfigError::NodeName(node));
     }
-    Ok(Some(KubernetesConfig {
-        account,
-        node,
-        state_dir: args.host.state_dir.clone(),
-    }))
+    Ok(Some(KubernetesConfig { account, node, state_dir: args.host.state_dir.clone() }))
 }
 
 /// The host name; empty if it cannot be read.
@@ -359,8 +333,7 @@ fn aes_in_hardware() -> bool {
     #[cfg(target_arch = "x86_64")]
     return std::is_x86_feature_detected!("aes") && std::is_x86_feature_detected!("pclmulqdq");
     #[cfg(target_arch = "aarch64")]
-    return std::arch::is_aarch64_feature_detected!("aes")
-        && std::arch::is_aarch64_feature_detected!("pmull");
+    return std::arch::is_aarch64_feature_detected!("aes") && std::arch::is_aarch64_feature_detected!("pmull");
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     return false;
 }

@@ -33,11 +33,7 @@ impl DockerSockets {
         let flags = args.weave.proxy_flags.words();
         let args = &args.host;
         let plugin = !args.no_plugin && plugin::docker_is_here();
-        Self {
-            plugin: plugin.then(|| args.plugin_socket.clone()),
-            proxy: proxy::expected_socket(args, router),
-            flags,
-        }
+        Self { plugin: plugin.then(|| args.plugin_socket.clone()), proxy: proxy::expected_socket(args, router), flags }
     }
 
     /// Waits until all sockets are open, for up to half a minute. A process that cannot open its socket logs the
@@ -46,9 +42,7 @@ impl DockerSockets {
         let all = async {
             for socket in [&self.plugin, &self.proxy].into_iter().flatten() {
                 // A proxy of another program, or with other arguments, ends first.
-                while UnixStream::connect(socket).await.is_err()
-                    || place::is_other(socket, &self.flags)
-                {
+                while UnixStream::connect(socket).await.is_err() || place::is_other(socket, &self.flags) {
                     sleep(POLL_INTERVAL).await;
                 }
             }
@@ -67,10 +61,8 @@ impl DockerSockets {
 
 async fn ask_for_network(plugin: &Path) -> io::Result<usize> {
     let mut plugin = UnixStream::connect(plugin).await?;
-    let call = format!(
-        "POST /{} HTTP/1.1\r\nHost: weft\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
-        driver::READY
-    );
+    let call =
+        format!("POST /{} HTTP/1.1\r\nHost: weft\r\nContent-Length: 0\r\nConnection: close\r\n\r\n", driver::READY);
     plugin.write_all(call.as_bytes()).await?;
     plugin.read_to_end(&mut Vec::new()).await
 }
@@ -90,11 +82,7 @@ mod tests {
     async fn all_sockets_are_waited_for_but_not_for_ever() {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
-        let sockets = DockerSockets {
-            plugin: Some(path("plugin")),
-            proxy: Some(path("proxy")),
-            flags: Vec::new(),
-        };
+        let sockets = DockerSockets { plugin: Some(path("plugin")), proxy: Some(path("proxy")), flags: Vec::new() };
         let begin = tokio::time::Instant::now();
         let later = async {
             sleep(Duration::from_secs(2)).await;

@@ -6,31 +6,13 @@ use clap::Command;
 
 /// The commands in daily use.
 const HEADINGS: [(&str, &[&str]); 4] = [
-    (
-        "Get started",
-        &[
-            "launch", "invite", "join", "setup", "status", "stop", "reset",
-        ],
-    ),
+    ("Get started", &["launch", "invite", "join", "setup", "status", "stop", "reset"]),
     ("Containers", &["ps", "attach", "detach", "env"]),
-    (
-        "Manage",
-        &[
-            "host", "network", "dns", "service", "policy", "gateway", "admin", "password",
-            "settings",
-        ],
-    ),
+    ("Manage", &["host", "network", "dns", "service", "policy", "gateway", "admin", "password", "settings"]),
     ("Diagnose", &["check", "trace", "debug"]),
 ];
 /// The other commands that are not hidden, which share one line.
-const MORE: [&str; 6] = [
-    "restart",
-    "uninstall",
-    "migrate",
-    "lab",
-    "completion",
-    "version",
-];
+const MORE: [&str; 6] = ["restart", "uninstall", "migrate", "lab", "completion", "version"];
 
 /// Lets the derived definition ask for this layout.
 pub(crate) trait Headings {
@@ -49,13 +31,9 @@ impl Headings for Command {
             }
         }
         let more = MORE.join(", ");
-        let _ = write!(
-            text,
-            "\nMore: {more}\n\nOptions:\n{{options}}{{after-help}}"
-        );
-        self.help_template(text).after_help(
-            "`weft COMMAND -h` summarises a command, and `weft COMMAND --help` has all its options.",
-        )
+        let _ = write!(text, "\nMore: {more}\n\nOptions:\n{{options}}{{after-help}}");
+        self.help_template(text)
+            .after_help("`weft COMMAND -h` summarises a command, and `weft COMMAND --help` has all its options.")
     }
 }
 

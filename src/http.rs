@@ -53,14 +53,7 @@ pub(crate) async fn serve(listener: Gated<UnixListener>, daemon: Handle) {
 
 /// The read-only routes of the status address.
 pub(crate) fn pages(daemon: Handle, flows: RecentFlows) -> Router {
-    let flows = move || {
-        std::future::ready(
-            flows
-                .get()
-                .map(Json)
-                .map_err(|error| Refusal(Failure::unavailable(error))),
-        )
-    };
+    let flows = move || std::future::ready(flows.get().map(Json).map_err(|error| Refusal(Failure::unavailable(error))));
     readable()
         .route("/", get(status_page::page_for_people))
         .route("/status/brief", get(brief))
@@ -70,10 +63,7 @@ pub(crate) fn pages(daemon: Handle, flows: RecentFlows) -> Router {
 
 fn readable() -> Router<Handle> {
     Router::new()
-        .route(
-            routes::STATUS,
-            get(async |State(daemon)| report(&daemon).await.map(Json)),
-        )
+        .route(routes::STATUS, get(async |State(daemon)| report(&daemon).await.map(Json)))
         .route(routes::METRICS, get(metrics))
         .route(routes::HEALTH, get(health))
         .route(routes::READY, get(ready))
@@ -94,39 +84,21 @@ fn control() -> Router<Handle> {
 }
 
 fn host_routes() -> Router<Handle> {
-    let remove_password = command(
-        |peer, (Segment::<String>(id), Body::<api::RemovePassword>(how)), now| {
-            peer.remove_password(&id, how.force, now)
-        },
-    );
+    let remove_password = command(|peer, (Segment::<String>(id), Body::<api::RemovePassword>(how)), now| {
+        peer.remove_password(&id, how.force, now)
+    });
     let expose = command(|peer, Body(request), _| peer.expose(&request));
     let hide = command(|peer, Body::<api::Hide>(request), _| peer.hide(request.cidr));
     Router::new()
-        .route(
-            routes::LOCATE,
-            get(query(|peer, Segment(addr)| Ok(peer.locate(addr)))),
-        )
-        .route(
-            routes::PASSWORDS,
-            get(query(|peer, ()| Ok(peer.passwords()))).post(add_password),
-        )
+        .route(routes::LOCATE, get(query(|peer, Segment(addr)| Ok(peer.locate(addr)))))
+        .route(routes::PASSWORDS, get(query(|peer, ()| Ok(peer.passwords()))).post(add_password))
         .route(routes::PASSWORD, delete(remove_password))
         .route(routes::REVOKE, post(revoke))
         .route(routes::SETTINGS, get(list_settings))
         .route(routes::SETTING, put(change_setting))
         .route(routes::LOG_LEVEL, put(set_log_level))
-        .route(
-            routes::CONNECT,
-            post(command(|peer, Body(targets), now| {
-                peer.connect(&targets, now)
-            })),
-        )
-        .route(
-            routes::FORGET,
-            post(command(|peer, Body(targets), now| {
-                peer.forget(&targets, now)
-            })),
-        )
+        .route(routes::CONNECT, post(command(|peer, Body(targets), now| peer.connect(&targets, now))))
+        .route(routes::FORGET, post(command(|peer, Body(targets), now| peer.forget(&targets, now))))
         .route(routes::EXPOSE, post(expose).delete(hide))
         .route(routes::STOP, post(stop))
         .route(routes::HANDOVER, post(hand_over))
@@ -137,70 +109,34 @@ fn address_routes() -> Router<Handle> {
     let free_all = command(|peer, Segment(container), now| peer.free_all(&container, now));
     let free = command(|peer, Segment((container, addr)), now| peer.free(&container, addr, now));
     let add_pool = command(|peer, Body::<api::AddPool>(new), now| peer.add_pool(new.subnet, now));
-    let remove_pool =
-        command(|peer, Body::<api::RemovePool>(old), now| peer.remove_pool(old.pool, now));
+    let remove_pool = command(|peer, Body::<api::RemovePool>(old), now| peer.remove_pool(old.pool, now));
     Router::new()
-        .route(
-            routes::IP,
-            post(allocate).put(claim).get(lookup).delete(free_all),
-        )
+        .route(routes::IP, post(allocate).put(claim).get(lookup).delete(free_all))
         .route(routes::IP_ADDR, delete(free))
-        .route(
-            routes::HOLDERS,
-            get(query(|peer, Segment(addr)| Ok(peer.holders(addr)))),
-        )
-        .route(
-            routes::PRIME,
-            post(command(|peer, (), now| peer.prime(now))),
-        )
+        .route(routes::HOLDERS, get(query(|peer, Segment(addr)| Ok(peer.holders(addr)))))
+        .route(routes::PRIME, post(command(|peer, (), now| peer.prime(now))))
         .route(routes::POOL, put(add_pool).delete(remove_pool))
-        .route(
-            routes::RESET_PREPARE,
-            post(command(|peer, (), now| peer.prepare_reset(now))),
-        )
-        .route(
-            routes::PEER,
-            delete(command(|peer, Segment::<String>(name), now| {
-                peer.remove_peer(&name, now)
-            })),
-        )
+        .route(routes::RESET_PREPARE, post(command(|peer, (), now| peer.prepare_reset(now))))
+        .route(routes::PEER, delete(command(|peer, Segment::<String>(name), now| peer.remove_peer(&name, now))))
 }
 
 fn container_routes() -> Router<Handle> {
-    let leave_network =
-        command(|peer, Segment((key, user)), now| peer.leave_network(&key, &user, now));
+    let leave_network = command(|peer, Segment((key, user)), now| peer.leave_network(&key, &user, now));
     let add_name = command(|peer, Body(new), now| peer.add_name(&new, now));
     let remove_names = command(|peer, Body(which), now| peer.remove_names(which, now));
-    let suspend_names = command(
-        |peer, (Segment(container), Body::<restart::SuspendNames>(names)), now| {
-            peer.suspend_names(&container, &names.of_engine, now)
-        },
-    );
+    let suspend_names = command(|peer, (Segment(container), Body::<restart::SuspendNames>(names)), now| {
+        peer.suspend_names(&container, &names.of_engine, now)
+    });
     let unbind = command(|peer, Body::<api::Unbind>(old), now| peer.unbind(&old.container, now));
     let attachments = query(|peer, Segment(container)| Ok(peer.attachments(&container)));
     Router::new()
         .route(routes::NETWORK, get(query(|peer, ()| Ok(peer.network()))))
-        .route(
-            routes::NETWORK_OF,
-            get(query(|peer, Segment(key)| peer.network_of(&key))),
-        )
-        .route(
-            routes::NETWORK_USER,
-            put(join_network).delete(leave_network),
-        )
-        .route(
-            routes::NETWORKS,
-            get(query(|peer, ()| Ok(peer.network_users()))),
-        )
-        .route(
-            routes::NETWORKS_OF,
-            get(query(|peer, Segment(user)| Ok(peer.networks_of(&user)))),
-        )
+        .route(routes::NETWORK_OF, get(query(|peer, Segment(key)| peer.network_of(&key))))
+        .route(routes::NETWORK_USER, put(join_network).delete(leave_network))
+        .route(routes::NETWORKS, get(query(|peer, ()| Ok(peer.network_users()))))
+        .route(routes::NETWORKS_OF, get(query(|peer, Segment(user)| Ok(peer.networks_of(&user)))))
         .route(routes::NAME, put(add_name).delete(remove_names))
-        .route(
-            routes::NAME_LOOKUP,
-            get(query(|peer, Segment::<String>(name)| peer.find_name(&name))),
-        )
+        .route(routes::NAME_LOOKUP, get(query(|peer, Segment::<String>(name)| peer.find_name(&name))))
         .route(routes::NAMES, delete(suspend_names))
         .route(routes::BINDING, put(bind).delete(unbind))
         .route(routes::ATTACHMENTS, get(attachments).put(record_attachment))
@@ -213,14 +149,7 @@ fn query<C: Send + 'static, T: Serialize + Send + 'static>(
     query: fn(&Peer, C) -> Result<T, Failure>,
 ) -> impl Fn(State<Handle>, C) -> Responding + Clone {
     move |State(daemon), call| {
-        Box::pin(async move {
-            respond(
-                daemon
-                    .query(move |peer| query(peer, call))
-                    .await
-                    .and_then(|found| found),
-            )
-        })
+        Box::pin(async move { respond(daemon.query(move |peer| query(peer, call)).await.and_then(|found| found)) })
     }
 }
 
@@ -229,13 +158,7 @@ fn command<C: Send + 'static, T: Serialize + Send + 'static>(
     command: fn(&mut Peer, C, Now) -> Result<Pending<T>, Failure>,
 ) -> impl Fn(State<Handle>, C) -> Responding + Clone {
     move |State(daemon), call| {
-        Box::pin(async move {
-            respond(
-                daemon
-                    .command(move |peer, now| command(peer, call, now))
-                    .await,
-            )
-        })
+        Box::pin(async move { respond(daemon.command(move |peer, now| command(peer, call, now)).await) })
     }
 }
 
@@ -261,9 +184,7 @@ async fn brief(State(daemon): State<Handle>) -> Reply<Json<Overview>> {
     Ok(Json(Overview::new(
         report(&daemon).await?,
         diagnosis::containers(state()).await?.0,
-        ServiceStatuses {
-            services: services::statuses(&daemon).await?,
-        },
+        ServiceStatuses { services: services::statuses(&daemon).await? },
         gateways::list(state()).await?.0,
         policies::policies(state()).await?.0,
     )))
@@ -275,14 +196,9 @@ async fn metrics(State(daemon): State<Handle>, headers: HeaderMap) -> Reply<Resp
         gateways: gateways::list(State(daemon.clone())).await?.0.gateways,
         denied: policies::denied_totals(&daemon).await?,
     };
-    let text = daemon
-        .call(move |daemon, now| daemon.metrics(&deployed, now))
-        .await?;
+    let text = daemon.call(move |daemon, now| daemon.metrics(&deployed, now)).await?;
     let format = Format::wanted(&headers);
-    let headers = [
-        (header::CONTENT_TYPE, format.content_type()),
-        (header::VARY, "Accept"),
-    ];
+    let headers = [(header::CONTENT_TYPE, format.content_type()), (header::VARY, "Accept")];
     Ok((headers, format.convert(text)).into_response())
 }
 
@@ -293,10 +209,7 @@ async fn health(State(daemon): State<Handle>) -> Reply<&'static str> {
 }
 
 async fn ready(State(daemon): State<Handle>) -> Reply<&'static str> {
-    match daemon
-        .call(|daemon, now| daemon.peer.not_ready(now))
-        .await?
-    {
+    match daemon.call(|daemon, now| daemon.peer.not_ready(now)).await? {
         Some(why) => Err(Failure::unavailable(why).into()),
         None => Ok("ready\n"),
     }
@@ -307,10 +220,7 @@ async fn allocate(
     Segment(container): Segment<ContainerId>,
     Body(wanted): Body<api::Allocate>,
 ) -> Reply<Json<api::Address>> {
-    let cidr = addresses::obtain(&daemon, move |peer, now| {
-        peer.allocate(container, wanted.subnet, now)
-    })
-    .await?;
+    let cidr = addresses::obtain(&daemon, move |peer, now| peer.allocate(container, wanted.subnet, now)).await?;
     Ok(Json(api::Address { cidr }))
 }
 
@@ -319,17 +229,12 @@ async fn claim(
     Segment(container): Segment<ContainerId>,
     Body(wanted): Body<api::Claim>,
 ) -> Reply<Json<api::Address>> {
-    let cidr = addresses::obtain(&daemon, move |peer, now| {
-        peer.claim(container, wanted.cidr, now)
-    })
-    .await?;
+    let cidr = addresses::obtain(&daemon, move |peer, now| peer.claim(container, wanted.cidr, now)).await?;
     Ok(Json(api::Address { cidr }))
 }
 
 async fn bind(State(daemon): State<Handle>, Body(interface): Body<api::Bind>) -> Reply<StatusCode> {
-    daemon
-        .call(|daemon, now| daemon.peer.bind(interface, now))
-        .await??;
+    daemon.call(|daemon, now| daemon.peer.bind(interface, now)).await??;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -338,9 +243,7 @@ async fn record_attachment(
     Segment(container): Segment<ContainerId>,
     Body(attachment): Body<restart::Attachment>,
 ) -> Reply<StatusCode> {
-    daemon
-        .call(move |daemon, _| daemon.peer.record_attachment(&container, attachment))
-        .await?;
+    daemon.call(move |daemon, _| daemon.peer.record_attachment(&container, attachment)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -350,12 +253,9 @@ async fn join_network(
     Body(how): Body<api::JoinNetwork>,
 ) -> Reply<Json<api::Network>> {
     let joined = key.clone();
-    daemon
-        .command(move |peer, _| peer.join_network(&joined, &user, &how))
-        .await?;
-    let (network, listening) = daemon
-        .call(move |daemon, _| (daemon.peer.network_of(&key), daemon.io.resolver_listening()))
-        .await?;
+    daemon.command(move |peer, _| peer.join_network(&joined, &user, &how)).await?;
+    let (network, listening) =
+        daemon.call(move |daemon, _| (daemon.peer.network_of(&key), daemon.io.resolver_listening())).await?;
     // The container that it is for asks for names at once.
     listening.await;
     Ok(Json(network?))
@@ -389,10 +289,7 @@ struct NewPassword {
     generated: bool,
 }
 
-async fn add_password(
-    State(daemon): State<Handle>,
-    Body(body): Body<NewPassword>,
-) -> Reply<Json<api::AddedPassword>> {
+async fn add_password(State(daemon): State<Handle>, Body(body): Body<NewPassword>) -> Reply<Json<api::AddedPassword>> {
     let origin = if weft_cli::commands::password::is_of_revocation(&body.password) {
         Origin::Revocation
     } else if body.generated {
@@ -401,33 +298,20 @@ async fn add_password(
         Origin::Unknown
     };
     let psk = key_of(&daemon, body.password).await?;
-    Ok(Json(
-        daemon
-            .command(move |peer, now| peer.add_password(psk, origin, now))
-            .await?,
-    ))
+    Ok(Json(daemon.command(move |peer, now| peer.add_password(psk, origin, now)).await?))
 }
 
 /// The key that is made from a password in this cluster.
 async fn key_of(daemon: &Handle, password: String) -> Result<Psk, Failure> {
-    let cluster = daemon
-        .query(|peer| peer.config().mesh.cluster.clone())
-        .await?;
+    let cluster = daemon.query(|peer| peer.config().mesh.cluster.clone()).await?;
     // Key derivation is deliberately slow.
     let psk = spawn_blocking(move || Psk::derive(&password, &cluster)).await;
     psk.map_err(Failure::unavailable)?.map_err(Failure::bad)
 }
 
-async fn revoke(
-    State(daemon): State<Handle>,
-    Body(body): Body<api::Revoke>,
-) -> Reply<Json<api::Revoked>> {
+async fn revoke(State(daemon): State<Handle>, Body(body): Body<api::Revoke>) -> Reply<Json<api::Revoked>> {
     let psk = key_of(&daemon, body.password).await?;
-    Ok(Json(
-        daemon
-            .command(move |peer, now| peer.revoke(&body.hosts, &psk, body.force, now))
-            .await?,
-    ))
+    Ok(Json(daemon.command(move |peer, now| peer.revoke(&body.hosts, &psk, body.force, now)).await?))
 }
 
 async fn stop(State(daemon): State<Handle>) -> StatusCode {
@@ -435,13 +319,8 @@ async fn stop(State(daemon): State<Handle>) -> StatusCode {
     StatusCode::NO_CONTENT
 }
 
-async fn hand_over(
-    State(daemon): State<Handle>,
-    Body(to): Body<restart::HandOver>,
-) -> Reply<StatusCode> {
-    let successor = spawn_blocking(move || Successor::at(&to.socket))
-        .await
-        .map_err(Failure::unavailable)?;
+async fn hand_over(State(daemon): State<Handle>, Body(to): Body<restart::HandOver>) -> Reply<StatusCode> {
+    let successor = spawn_blocking(move || Successor::at(&to.socket)).await.map_err(Failure::unavailable)?;
     let successor = successor.map_err(|error| {
         Failure::bad(format!(
             "the running router cannot reach the new one ({error}): run it as root, and in the host's network namespace (--net=host)"
@@ -470,13 +349,9 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Body<T> {
     type Rejection = Refusal;
 
     async fn from_request(request: axum::extract::Request, _: &S) -> Reply<Self> {
-        let bytes = axum::body::to_bytes(request.into_body(), MAX_BODY)
-            .await
-            .map_err(Failure::bad)?;
+        let bytes = axum::body::to_bytes(request.into_body(), MAX_BODY).await.map_err(Failure::bad)?;
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
-        serde_json::from_slice(bytes)
-            .map(Self)
-            .map_err(|e| Failure::bad(format!("the request's body: {e}")).into())
+        serde_json::from_slice(bytes).map(Self).map_err(|e| Failure::bad(format!("the request's body: {e}")).into())
     }
 }
 

@@ -24,9 +24,8 @@ static SLOTS: Semaphore = Semaphore::const_new(8);
 
 /// Inspects a container, off the event loop's thread.
 pub(crate) async fn inspect(site: Site, request: Inspect) -> Result<Inspection, Failure> {
-    let slot = SLOTS
-        .try_acquire()
-        .map_err(|_| Failure::unavailable("too many containers are being inspected: try again"))?;
+    let slot =
+        SLOTS.try_acquire().map_err(|_| Failure::unavailable("too many containers are being inspected: try again"))?;
     let looking = spawn_blocking(move || {
         let _slot = slot;
         block_on(look(&site, request))?
@@ -58,12 +57,8 @@ async fn watch(from: SocketAddr, to: SocketAddr) -> io::Result<[Passage; 2]> {
     };
     let receivers = [open(from, to)?, open(to, from)?];
     let deadline = Instant::now() + PATIENCE;
-    let sees = async |receiver: &PacketReceiver| {
-        matches!(
-            timeout_at(deadline, receiver.next(&mut [0])).await,
-            Ok(Ok(_))
-        )
-    };
+    let sees =
+        async |receiver: &PacketReceiver| matches!(timeout_at(deadline, receiver.next(&mut [0])).await, Ok(Ok(_)));
     let mut passages = [Passage::default(); 2];
     for (passage, [incoming, outgoing]) in iter::zip(&mut passages, &receivers) {
         (passage.entered, passage.left) = (sees(incoming).await, sees(outgoing).await);

@@ -55,11 +55,7 @@ pub struct JoinArgs {
     #[arg(value_name = "TOKEN", env = TOKEN, hide_env_values = true)]
     pub token: Password,
     /// Flags for `weft launch`; with any, no service is set up
-    #[arg(
-        value_name = "LAUNCH_ARGUMENT",
-        trailing_var_arg = true,
-        allow_hyphen_values = true
-    )]
+    #[arg(value_name = "LAUNCH_ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true)]
     pub arguments: Vec<OsString>,
 }
 
@@ -82,17 +78,12 @@ pub fn run(global: &GlobalArgs, args: &JoinArgs, launch: &LaunchArgs) -> anyhow:
         bail!("weft needs the right to change the network (CAP_NET_ADMIN): run it as root");
     }
     if launch.identity.name.is_some() {
-        bail!(
-            "a host that joins by invitation is named after its key: leave --name out, and use --nickname"
-        );
+        bail!("a host that joins by invitation is named after its key: leave --name out, and use --nickname");
     }
     let client = Client::new(&global.socket);
     let mut output = Output::new(global.json);
     if block_on(join(&client, &token, &launch.host.state_dir))?? {
-        output.note(&format!(
-            "this host has joined the network {}",
-            token.network
-        ));
+        output.note(&format!("this host has joined the network {}", token.network));
     } else {
         output.note("this host is in that network already");
         if block_on(client.network())?.is_ok() {
@@ -101,8 +92,7 @@ pub fn run(global: &GlobalArgs, args: &JoinArgs, launch: &LaunchArgs) -> anyhow:
     }
     if args.arguments.is_empty() && service::is_available(&global.socket, &launch.host.state_dir) {
         service::enable()?;
-        service::control("restart", service::UNIT)
-            .context("this host has joined, but its service does not start")?;
+        service::control("restart", service::UNIT).context("this host has joined, but its service does not start")?;
         greeting::greet(global);
         return Ok(());
     }
@@ -124,14 +114,8 @@ async fn join(client: &Client, token: &Token, dir: &Path) -> anyhow::Result<bool
         // The key is saved first, so that the invitation serves this host again if the answer is lost.
         None => update(dir, |_| ()).await?,
     };
-    let identity = state
-        .identity()
-        .with_context(|| format!("the key in {} is damaged", dir.display()))?;
-    if state
-        .trust
-        .as_ref()
-        .is_some_and(|trust| !is_of(trust, token))
-    {
+    let identity = state.identity().with_context(|| format!("the key in {} is damaged", dir.display()))?;
+    if state.trust.as_ref().is_some_and(|trust| !is_of(trust, token)) {
         bail!(
             "the invitation is for another network than the one that this host is in: to move it there, run `weft reset` first"
         );
@@ -141,9 +125,9 @@ async fn join(client: &Client, token: &Token, dir: &Path) -> anyhow::Result<bool
     match (state.trust.is_some(), is_connected) {
         // A host that runs and that nobody admits may need another certificate.
         (true, _) if is_connected || report.is_none() => return Ok(false),
-        (false, true) => bail!(
-            "this host is connected to a network without certificates: to leave that, run `weft reset` first"
-        ),
+        (false, true) => {
+            bail!("this host is connected to a network without certificates: to leave that, run `weft reset` first")
+        }
         _ => {}
     }
     let (address, Joined { trust, settings }) = redeem(&identity, token).await?;
@@ -152,15 +136,10 @@ async fn join(client: &Client, token: &Token, dir: &Path) -> anyhow::Result<bool
         Err(CallError::NotRunning { .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    Launched::adopting(settings, true)
-        .save(dir)
-        .context("cannot save the network's settings")?;
+    Launched::adopting(settings, true).save(dir).context("cannot save the network's settings")?;
     let enter = |state: &mut State| {
         let network_key = state.trust.take().and_then(|before| before.network_key);
-        state.trust = Some(TrustState {
-            network_key,
-            ..trust
-        });
+        state.trust = Some(TrustState { network_key, ..trust });
         if !state.targets.contains(&address) {
             state.targets.push(address);
         }
@@ -177,9 +156,7 @@ async fn update(dir: &Path, change: impl FnOnce(&mut State)) -> anyhow::Result<S
     let store = Store::open_when_free(dir).await?;
     let mut state = match store.load()? {
         Some(state) => state,
-        None => State::new(&Identity::generate(&mut ChaCha20Rng::from_seed(
-            random::seed()?,
-        ))),
+        None => State::new(&Identity::generate(&mut ChaCha20Rng::from_seed(random::seed()?))),
     };
     change(&mut state);
     store.save(&state)?;
@@ -190,12 +167,7 @@ async fn update(dir: &Path, change: impl FnOnce(&mut State)) -> anyhow::Result<S
 async fn redeem(identity: &Identity, token: &Token) -> anyhow::Result<(String, Joined)> {
     let mut dials = JoinSet::new();
     for address in token.addresses.clone() {
-        dials.spawn(async {
-            (
-                timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await,
-                address,
-            )
-        });
+        dials.spawn(async { (timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await, address) });
     }
     let (mut refusals, mut failures) = (Vec::new(), Vec::new());
     while let Some(Ok((dialled, address))) = dials.join_next().await {
@@ -203,20 +175,13 @@ async fn redeem(identity: &Identity, token: &Token) -> anyhow::Result<(String, J
         match asked.await {
             Ok(joined) => return Ok((address, joined)),
             Err(error) => match error.downcast::<Refusal>() {
-                Ok(refusal) => refusals.push((
-                    refusal.reason != RefusalReason::Invitation,
-                    refusal,
-                    address,
-                )),
+                Ok(refusal) => refusals.push((refusal.reason != RefusalReason::Invitation, refusal, address)),
                 Err(error) => failures.push(format!("{address}: {error}")),
             },
         }
     }
     // The word of the invitation's own network counts most.
-    let why = match refusals
-        .into_iter()
-        .min_by_key(|(is_of_stranger, ..)| *is_of_stranger)
-    {
+    let why = match refusals.into_iter().min_by_key(|(is_of_stranger, ..)| *is_of_stranger) {
         Some((_, refusal, address)) => format!("{address} refuses: {refusal}"),
         None if now().unix_seconds() >= token.expires => "the invitation has expired".to_owned(),
         None => bail!(
@@ -224,9 +189,7 @@ async fn redeem(identity: &Identity, token: &Token) -> anyhow::Result<(String, J
             failures.join("; ")
         ),
     };
-    Err(anyhow!(
-        "{why}. `weft invite` on an admin host prints a new one"
-    ))
+    Err(anyhow!("{why}. `weft invite` on an admin host prints a new one"))
 }
 
 async fn ask(mut stream: TcpStream, identity: &Identity, token: &Token) -> anyhow::Result<Joined> {
@@ -235,9 +198,7 @@ async fn ask(mut stream: TcpStream, identity: &Identity, token: &Token) -> anyho
         stream.write_all(&joining.take_output()).await?;
         let len = stream.read(&mut buffer).await?;
         let bytes = buffer.get(..len).filter(|bytes| !bytes.is_empty());
-        if let Some(joined) =
-            joining.handle_bytes(bytes.context("it has closed the connection")?)?
-        {
+        if let Some(joined) = joining.handle_bytes(bytes.context("it has closed the connection")?)? {
             return Ok(joined);
         }
     }

@@ -28,8 +28,7 @@ use weft_api::ContainerId;
 use weft_api::policy::SetLabels;
 use weft_desired::policy::Labels;
 use weft_kubernetes::{
-    Account, ApiError, Client, ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Pod, Times,
-    Update, reflect,
+    Account, ApiError, Client, ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
 };
 use weft_linux::executor;
 use weft_peer::{ClusterView, Failure, Input, Now, Peer};
@@ -81,32 +80,14 @@ impl Kubernetes {
         thread.spawn(follow::<Node>(client.clone(), all(), sender.clone()));
         thread.spawn(follow::<Pod>(client.clone(), own_pods, sender.clone()));
         thread.spawn(follow::<Namespace>(client.clone(), all(), sender.clone()));
-        thread.spawn(follow::<NetworkPolicy>(
-            client.clone(),
-            all(),
-            sender.clone(),
-        ));
-        thread.spawn(follow::<ClusterNetworkPolicy>(
-            client.clone(),
-            all(),
-            sender,
-        ));
-        thread.spawn(condition::keep_available(
-            client.clone(),
-            node.clone(),
-            view.clone(),
-        ));
+        thread.spawn(follow::<NetworkPolicy>(client.clone(), all(), sender.clone()));
+        thread.spawn(follow::<ClusterNetworkPolicy>(client.clone(), all(), sender));
+        thread.spawn(condition::keep_available(client.clone(), node.clone(), view.clone()));
         thread.spawn(save_changes(view.clone(), state_dir));
         thread::Builder::new()
             .name("weft-kubernetes".to_owned())
             .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
-        Ok(Self {
-            client,
-            node,
-            view,
-            thread,
-            given: View::default(),
-        })
+        Ok(Self { client, node, view, thread, given: View::default() })
     }
 
     /// Waits for a change; never returns outside a cluster.
@@ -122,20 +103,13 @@ impl Kubernetes {
 
     /// The view that a peer starts with.
     pub(crate) fn view(&self) -> ClusterView {
-        self.view
-            .borrow()
-            .for_peer(self.client.server(), self.node.clone())
+        self.view.borrow().for_peer(self.client.server(), self.node.clone())
     }
 
     /// Gives the peer the current view, and the labels of this node's pods as far as they are on the network.
     pub(crate) fn update(&mut self, peer: &mut Peer, now: Now) {
         let view = self.view.borrow_and_update().clone();
-        peer.handle(
-            Input::Cluster(Box::new(
-                view.for_peer(self.client.server(), self.node.clone()),
-            )),
-            now,
-        );
+        peer.handle(Input::Cluster(Box::new(view.for_peer(self.client.server(), self.node.clone()))), now);
         if !Arc::ptr_eq(&self.given.pods, &view.pods) {
             let pods: Vec<(ContainerId, Labels)> = peer
                 .engine_labels()
@@ -147,14 +121,7 @@ impl Kubernetes {
                 })
                 .collect();
             for (container, labels) in pods {
-                peer.relabel(
-                    &container,
-                    SetLabels {
-                        engine: Some(labels),
-                        operator: None,
-                    },
-                    now,
-                );
+                peer.relabel(&container, SetLabels { engine: Some(labels), operator: None }, now);
             }
         }
         self.given = view;
@@ -166,10 +133,7 @@ impl Kubernetes {
     }
 
     /// Waits until the policies are known, and returns a pod's labels; none if it is no pod of the cluster.
-    pub(crate) fn fetch_labels(
-        &self,
-        pod: PodRef,
-    ) -> impl Future<Output = Result<Option<Labels>, Failure>> + use<> {
+    pub(crate) fn fetch_labels(&self, pod: PodRef) -> impl Future<Output = Result<Option<Labels>, Failure>> + use<> {
         let (client, view) = (self.client.clone(), self.view.clone());
         let fetching = self.thread.spawn(async move {
             labels(&client, view, &pod)
@@ -181,14 +145,9 @@ impl Kubernetes {
 }
 
 /// The labels of a pod, once it is known which policies there are; none if it is no pod of the cluster.
-async fn labels(
-    client: &Client,
-    mut view: watch::Receiver<View>,
-    pod: &PodRef,
-) -> Result<Option<Labels>, Failure> {
+async fn labels(client: &Client, mut view: watch::Receiver<View>, pod: &PodRef) -> Result<Option<Labels>, Failure> {
     let refused = |why: String| {
-        let error =
-            format!("it is not known which network policies are about the pod {pod}: {why}");
+        let error = format!("it is not known which network policies are about the pod {pod}: {why}");
         Failure::unavailable(error).hint("`weft status` says what is wrong; the pod is tried again")
     };
     let known = timeout(POD_TIMEOUT, view.wait_for(View::has_policies));
@@ -227,8 +186,7 @@ async fn follow<T: Mirrored>(client: Client, filter: String, view: Arc<watch::Se
             Update::Live if was_lost => {
                 info!("changes of {kind} are received from the Kubernetes API server again")
             }
-            Update::All(_) | Update::Set(_) | Update::Gone(_) | Update::Live | Update::Fault(_) => {
-            }
+            Update::All(_) | Update::Set(_) | Update::Gone(_) | Update::Live | Update::Fault(_) => {}
         }
         view.send_if_modified(|view| view.apply(update, Instant::now()));
     }

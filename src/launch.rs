@@ -30,9 +30,7 @@ use crate::docker_sockets::DockerSockets;
 use crate::env_file::{Circumstances, Sources};
 use crate::handover::standby;
 use crate::log::{self, Log};
-use crate::program::{
-    DETACHED, PASSWORD, ReadAgain, Spawned, hide_password, is_service, same_again, start_over,
-};
+use crate::program::{DETACHED, PASSWORD, ReadAgain, Spawned, hide_password, is_service, same_again, start_over};
 use crate::start::{self, AlreadyRunning};
 use crate::state::{Launched, make_directory};
 use crate::{adoption, proxy, revival};
@@ -65,23 +63,14 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     // Now, while the caller can see the error.
     Config::check(args)?;
     if args.standing_by {
-        tell(
-            "another router has taken over; this one stands by until it is stopped, or that one ends",
-        );
+        tell("another router has taken over; this one stands by until it is stopped, or that one ends");
         let is_needed = block_on(standby::until_needed(&args.host.state_dir))??;
-        return if is_needed {
-            Err(start_over(password.as_ref()))
-        } else {
-            Ok(())
-        };
+        return if is_needed { Err(start_over(password.as_ref())) } else { Ok(()) };
     }
     if let Some(report) = (!args.takeover).then(|| running(global)).flatten() {
-        return Err(AlreadyRunning(format!(
-            "peer {} answers on {}",
-            report.router.name,
-            global.socket.display()
-        ))
-        .into());
+        return Err(
+            AlreadyRunning(format!("peer {} answers on {}", report.router.name, global.socket.display())).into()
+        );
     }
     if !args.takeover && !args.detached {
         proxy::check_listeners(args, &global.socket)?;
@@ -91,10 +80,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     Sources::inherited().check(Circumstances {
         is_open: password.is_none() && !is_certified,
         was_open: last.as_ref().is_some_and(|last| !last.password),
-        is_password_new: uses_variable
-            && !last
-                .as_ref()
-                .is_some_and(Launched::may_have_altered_password),
+        is_password_new: uses_variable && !last.as_ref().is_some_and(Launched::may_have_altered_password),
     })?;
     let last = last.filter(|_| !args.no_resume);
     if password.is_none() && !is_certified && last.as_ref().is_some_and(|last| last.password) {
@@ -102,9 +88,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
             "this host had the network's password when it was launched last, and has none now: its peers would refuse it, and anybody could join it. Give the password as before (WEFT_PASSWORD, --password-file), or if it had a certificate, join again by a new invitation; or begin a network without one by `weft launch --no-resume`"
         );
     }
-    let weak = weakness(password.as_ref())
-        .filter(|_| !is_certified)
-        .into_iter();
+    let weak = weakness(password.as_ref()).filter(|_| !is_certified).into_iter();
     let weak = weak.chain(password.as_ref().and_then(quoted));
     let weak = weak.map(str::to_owned).chain(exposure(args));
     let forgotten = last.and_then(|last| forgotten(&last.missing(&args.settings)));
@@ -148,11 +132,7 @@ fn running(global: &GlobalArgs) -> Option<Report> {
     block_on(Client::new(&global.socket).status()).ok()?.ok()
 }
 
-fn in_background(
-    global: &GlobalArgs,
-    args: &LaunchArgs,
-    password: Option<&Password>,
-) -> anyhow::Result<Report> {
+fn in_background(global: &GlobalArgs, args: &LaunchArgs, password: Option<&Password>) -> anyhow::Result<Report> {
     let [usual, elsewhere] = log_places(global, args);
     let (path, mut log) = open_log(usual).or_else(|error| {
         // An unwritable log is no reason to keep containers off the network.
@@ -162,18 +142,11 @@ fn in_background(
     let from = log.seek(SeekFrom::End(0))?;
     let mut command = same_again(password);
     // A group of its own: a Ctrl-C meant for the caller does not end the router.
-    command
-        .env(DETACHED, "true")
-        .stdin(Stdio::null())
-        .process_group(0);
+    command.env(DETACHED, "true").stdin(Stdio::null()).process_group(0);
     // A service that is reloaded goes on logging to the journal.
     let router = match is_service() {
         true => Spawned::orphan(&command),
-        false => command
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .map(Spawned::Child),
+        false => command.stdout(log.try_clone()?).stderr(log).spawn().map(Spawned::Child),
     };
     let mut router = router.context("cannot start the router process")?;
     let started = Instant::now();
@@ -182,8 +155,7 @@ fn in_background(
             if let Some(report) = running(global) {
                 if is_heir(args.host.bridge.as_str()) && !args.weave.no_restart && !is_service() {
                     let arranged = revival::arrange(router.id(), password);
-                    arranged
-                        .context("the router runs, but will not be started again after a crash")?;
+                    arranged.context("the router runs, but will not be started again after a crash")?;
                 }
                 return Ok(report);
             }
@@ -220,26 +192,15 @@ fn resumed(given: &[String], mut targets: Vec<String>) -> Vec<String> {
 
 fn give_up(router: &Spawned, log: &Path) -> anyhow::Result<Report> {
     weft_linux::process::kill(router.id())?;
-    bail!(
-        "the router did not answer within {} s and was ended; its log is {}",
-        START_TIMEOUT.as_secs(),
-        log.display()
-    )
+    bail!("the router did not answer within {} s and was ended; its log is {}", START_TIMEOUT.as_secs(), log.display())
 }
 
 /// The error that the child logged before exiting.
 fn not_up(code: Option<i32>, log: &Path, from: u64) -> anyhow::Error {
-    let said = last_error(log, from).unwrap_or_else(|| {
-        format!(
-            "the router exited without a message; its log is {}",
-            log.display()
-        )
-    });
+    let said = last_error(log, from)
+        .unwrap_or_else(|| format!("the router exited without a message; its log is {}", log.display()));
     if code == Some(exit::ALREADY_RUNNING.into()) {
-        return AlreadyRunning(
-            "or `weft debug state edit` is open: another process holds its state".to_owned(),
-        )
-        .into();
+        return AlreadyRunning("or `weft debug state edit` is open: another process holds its state".to_owned()).into();
     }
     anyhow::anyhow!(said)
 }
@@ -257,21 +218,13 @@ fn open_log(dir: &Path) -> anyhow::Result<(PathBuf, File)> {
     let path = dir.join(LOG);
     let open = || -> anyhow::Result<File> {
         make_directory(dir)?;
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .read(true)
-            .mode(0o600)
-            .open(&path)?;
+        let log = File::options().create(true).append(true).read(true).mode(0o600).open(&path)?;
         log::file::shorten(&log, &path)?;
         log::file::try_out(&log)?;
         Ok(log)
     };
     let log = open().with_context(|| {
-        format!(
-            "cannot write the router's log {}: run weft as root, or choose another --state-dir",
-            path.display()
-        )
+        format!("cannot write the router's log {}: run weft as root, or choose another --state-dir", path.display())
     })?;
     Ok((path, log))
 }
@@ -292,8 +245,7 @@ fn weakness(password: Option<&Password>) -> Option<&'static str> {
 /// What is odd about a password as `docker run --env-file` reads it from a file that was written for a shell or for systemd.
 fn quoted(password: &Password) -> Option<&'static str> {
     let password = password.as_str();
-    let is_between =
-        |mark| password.len() > 1 && password.starts_with(mark) && password.ends_with(mark);
+    let is_between = |mark| password.len() > 1 && password.starts_with(mark) && password.ends_with(mark);
     ['"', '\''].into_iter().any(is_between).then_some(
         "the password begins and ends with a quotation mark, which is taken for a part of it: hosts that read it without are refused. In a file for `docker run --env-file`, write it without quotation marks.",
     )
@@ -321,10 +273,7 @@ fn forgotten(flags: &[String]) -> Option<String> {
 
 /// A warning if other users can read the password's source.
 fn exposure(args: &LaunchArgs) -> Option<String> {
-    let in_config = args
-        .settings
-        .iter()
-        .find(|setting| setting.name == "password");
+    let in_config = args.settings.iter().find(|setting| setting.name == "password");
     let in_config = in_config.and_then(|setting| setting.from.strip_prefix("password in "));
     let file = args.identity.password_file.as_deref();
     let file = file.or(in_config.map(Path::new))?;
@@ -333,9 +282,7 @@ fn exposure(args: &LaunchArgs) -> Option<String> {
     let mode = fs::metadata(file).ok()?.permissions().mode();
     (mode & 0o004 != 0 && !is_mounted).then(|| {
         let file = file.display();
-        format!(
-            "every user of this host can read the network's password in {file}: `chmod 600 {file}`"
-        )
+        format!("every user of this host can read the network's password in {file}: `chmod 600 {file}`")
     })
 }
 
@@ -356,19 +303,12 @@ fn strength_bits(password: &str) -> f64 {
         (|c| c.is_ascii_digit(), 10),
         (|c| !c.is_ascii_alphanumeric(), 32),
     ];
-    let alphabet: u32 = kinds
-        .iter()
-        .filter(|(is, _)| password.chars().any(is))
-        .map(|(_, n)| n)
-        .sum();
+    let alphabet: u32 = kinds.iter().filter(|(is, _)| password.chars().any(is)).map(|(_, n)| n).sum();
     let length = u32::try_from(password.chars().count()).unwrap_or(u32::MAX);
     f64::from(length) * f64::from(alphabet.max(1)).log2()
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "what `weft launch` prints is its result"
-)]
+#[expect(clippy::print_stdout, reason = "what `weft launch` prints is its result")]
 fn say(global: &GlobalArgs, name: &PeerName) {
     if global.json {
         println!("{}", serde_json::json!({ "name": name.to_string() }));
@@ -408,17 +348,8 @@ mod tests {
 
     #[test]
     fn quotation_marks_around_a_password_are_told_of() {
-        for (password, is_odd) in [
-            ("'abc'", true),
-            ("\"abc\"", true),
-            ("'abc", false),
-            ("'", false),
-        ] {
-            assert_eq!(
-                quoted(&Password::from(password)).is_some(),
-                is_odd,
-                "{password}"
-            );
+        for (password, is_odd) in [("'abc'", true), ("\"abc\"", true), ("'abc", false), ("'", false)] {
+            assert_eq!(quoted(&Password::from(password)).is_some(), is_odd, "{password}");
         }
     }
 
@@ -430,9 +361,7 @@ mod tests {
         let from = fs::metadata(&path).unwrap().len();
         assert_eq!(last_error(&path, from), None);
         let mut text = fs::read_to_string(&path).unwrap();
-        text.push_str(
-            "INFO starting\nweft: error: cannot listen on TCP port 6783\n  because of this\n",
-        );
+        text.push_str("INFO starting\nweft: error: cannot listen on TCP port 6783\n  because of this\n");
         fs::write(&path, text).unwrap();
         let said = last_error(&path, from).unwrap();
         assert_eq!(said, "cannot listen on TCP port 6783\n  because of this");

@@ -39,10 +39,8 @@ impl Listeners {
         let addr = streams::listen_address(config.host.address, config.peer.mesh.port);
         let in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
         let listen = || streams::listen(addr, sockets.share_port(Type::STREAM, addr.port()));
-        let control =
-            retry_while_busy(in_use, || sockets.open(format!("tcp {addr}"), listen)).await;
-        let (control, kept) =
-            control.map_err(|error| streams::not_listening("TCP", addr, error))?;
+        let control = retry_while_busy(in_use, || sockets.open(format!("tcp {addr}"), listen)).await;
+        let (control, kept) = control.map_err(|error| streams::not_listening("TCP", addr, error))?;
         let (mut udp, mut all_kept) = (Vec::new(), vec![kept]);
         for number in 0..config.host.threads.get() {
             let bind = || match udp.first() {
@@ -54,24 +52,16 @@ impl Listeners {
                     bind_shared(addr, is_moved)
                 }
             };
-            let socket = retry_while_busy(in_use, || {
-                sockets.open(format!("udp {addr} {number}"), bind)
-            })
-            .await;
-            let (socket, kept) =
-                socket.map_err(|error| streams::not_listening("UDP", addr, error))?;
+            let socket = retry_while_busy(in_use, || sockets.open(format!("udp {addr} {number}"), bind)).await;
+            let (socket, kept) = socket.map_err(|error| streams::not_listening("UDP", addr, error))?;
             udp.push(socket);
             all_kept.push(kept);
         }
-        let main = udp
-            .first()
-            .context("there is no thread to receive frames")?;
+        let main = udp.first().context("there is no thread to receive frames")?;
         let mut lanes = vec![main.try_clone()?];
         for lane in Lanes::FURTHER.iter() {
             let name = format!("udp {addr} lane {}", lane.number());
-            let (socket, kept) = sockets
-                .open(name, || bind_lane(main))
-                .context("cannot open a UDP socket")?;
+            let (socket, kept) = sockets.open(name, || bind_lane(main)).context("cannot open a UDP socket")?;
             lanes.push(socket);
             all_kept.push(kept);
         }
@@ -84,17 +74,7 @@ impl Listeners {
             pages.push((addr, listener, routes));
             all_kept.push(kept);
         }
-        Ok((
-            Self {
-                control,
-                pages,
-                kept: all_kept,
-            },
-            UdpSockets {
-                receiving: udp,
-                lanes,
-            },
-        ))
+        Ok((Self { control, pages, kept: all_kept }, UdpSockets { receiving: udp, lanes }))
     }
 
     /// Serves them until the runtime ends.
@@ -110,14 +90,9 @@ impl Listeners {
 }
 
 /// Each with the flag that gives its address.
-fn wanted_pages(
-    args: &LaunchArgs,
-    config: &Config,
-    daemon: &Handle,
-) -> Vec<(&'static str, SocketAddr, axum::Router)> {
+fn wanted_pages(args: &LaunchArgs, config: &Config, daemon: &Handle) -> Vec<(&'static str, SocketAddr, axum::Router)> {
     let pages = http::pages(daemon.clone(), RecentFlows::new(&config.host.socket));
-    let [http, metrics] =
-        [&args.weave.http_addr, &args.weave.metrics_addr].map(|at| Some(at.as_ref()?.0?.0));
+    let [http, metrics] = [&args.weave.http_addr, &args.weave.metrics_addr].map(|at| Some(at.as_ref()?.0?.0));
     let status = match config.host.is_status_private {
         true => status_page::private(pages.clone()),
         false => pages.clone(),
@@ -127,17 +102,11 @@ fn wanted_pages(
         ("--http-addr", http, http::weave::pages(daemon.clone())),
         ("--metrics-addr", metrics, pages),
     ];
-    all.into_iter()
-        .filter_map(|(flag, addr, routes)| Some((flag, addr?, routes)))
-        .collect()
+    all.into_iter().filter_map(|(flag, addr, routes)| Some((flag, addr?, routes))).collect()
 }
 
 fn listen_for_pages(addr: SocketAddr, beside: bool) -> io::Result<TcpListener> {
-    let socket = if addr.is_ipv4() {
-        TcpSocket::new_v4()
-    } else {
-        TcpSocket::new_v6()
-    }?;
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(beside)?;
     socket.bind(addr)?;

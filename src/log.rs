@@ -83,12 +83,7 @@ impl Log {
         let missing = left_out.clone();
         let thread = thread::Builder::new().name("weft-log".to_owned());
         thread.spawn(move || write_all(out, form, &written, &missing))?;
-        Ok(Self {
-            form,
-            entries,
-            left_out,
-            alike: Arc::default(),
-        })
+        Ok(Self { form, entries, left_out, alike: Arc::default() })
     }
 
     /// Whether the rate limit allows another line from this call site.
@@ -138,11 +133,7 @@ impl<'a> MakeWriter<'a> for Log {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line {
-            log: self,
-            may: May::Log,
-            level: Level::INFO,
-        }
+        Line { log: self, may: May::Log, level: Level::INFO }
     }
 
     fn make_writer_for(&'a self, of: &Metadata<'_>) -> Line<'a> {
@@ -150,11 +141,7 @@ impl<'a> MakeWriter<'a> for Log {
             true => May::Log,
             false => self.count(of.callsite(), Instant::now()),
         };
-        Line {
-            log: self,
-            may,
-            level: *of.level(),
-        }
+        Line { log: self, may, level: *of.level() }
     }
 }
 
@@ -246,10 +233,9 @@ mod tests {
         assert_eq!(text.matches("refused").count(), MAX_ALIKE as usize);
         assert!(text.contains("suppressed for up to a minute\n"), "{text}");
         assert!(text.contains("something else"), "{text}");
-        tracing::subscriber::with_default(
-            tracing_subscriber::fmt().with_writer(log.clone()).finish(),
-            || tracing::warn!("{}", "y".repeat(100_000)),
-        );
+        tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(log.clone()).finish(), || {
+            tracing::warn!("{}", "y".repeat(100_000))
+        });
         log.drain();
         assert!(disk.lock.lock().unwrap().len() < 20_000);
     }

@@ -96,11 +96,7 @@ impl Machine {
             (false, false) if self.macs.is_disjoint(&here.macs) => Mark::Differs,
             (false, false) => Mark::Fits,
         };
-        let marks = [
-            mark(&self.id, &here.id),
-            mark(&self.hardware, &here.hardware),
-            links,
-        ];
+        let marks = [mark(&self.id, &here.id), mark(&self.hardware, &here.hardware), links];
         let count = |wanted| marks.iter().filter(|mark| **mark == wanted).count();
         match (count(Mark::Differs), count(Mark::Missing)) {
             (2.., _) => Verdict::Another,
@@ -117,11 +113,7 @@ impl Machine {
             true => before.macs,
             false => self.macs,
         };
-        Self {
-            id: self.id.or(before.id),
-            hardware: self.hardware.or(before.hardware),
-            macs,
-        }
+        Self { id: self.id.or(before.id), hardware: self.hardware.or(before.hardware), macs }
     }
 }
 
@@ -151,19 +143,14 @@ const SURE: u32 = 8;
 
 fn physical_macs(links: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(links).into_iter().flatten().flatten();
-    let physical = entries
-        .map(|entry| entry.path())
-        .filter(|link| link.join("device").exists());
+    let physical = entries.map(|entry| entry.path()).filter(|link| link.join("device").exists());
     let mac = |link: PathBuf| {
         // In a bond a card has the bond's MAC, which systemd derives from the machine id.
         let own = fs::read_to_string(link.join("bonding_slave/perm_hwaddr"));
-        own.or_else(|_| fs::read_to_string(link.join("address")))
-            .ok()
+        own.or_else(|_| fs::read_to_string(link.join("address"))).ok()
     };
     let macs = physical.filter_map(mac);
-    macs.map(|mac| mac.trim().to_owned())
-        .filter(|mac| !mac.is_empty())
-        .collect()
+    macs.map(|mac| mac.trim().to_owned()).filter(|mac| !mac.is_empty()).collect()
 }
 
 #[cfg(test)]
@@ -179,10 +166,7 @@ mod tests {
             ..machine(id, hardware, &[])
         };
         let others = BTreeSet::from(["02:00:00:00:00:09".to_owned()]);
-        let replaced = BTreeSet::from([
-            "02:00:00:00:00:02".to_owned(),
-            "02:00:00:00:00:09".to_owned(),
-        ]);
+        let replaced = BTreeSet::from(["02:00:00:00:00:02".to_owned(), "02:00:00:00:00:09".to_owned()]);
         for same in [
             one("a", "u", &macs),
             one("b", "u", &macs),
@@ -192,12 +176,7 @@ mod tests {
         ] {
             assert_eq!(here.compare(&same), Verdict::Same, "{same:?}");
         }
-        for copy in [
-            one("b", "v", &macs),
-            one("b", "u", &others),
-            one("a", "v", &others),
-            one("b", "v", &others),
-        ] {
+        for copy in [one("b", "v", &macs), one("b", "u", &others), one("a", "v", &others), one("b", "v", &others)] {
             assert_eq!(here.compare(&copy), Verdict::Another, "{copy:?}");
         }
     }
@@ -206,10 +185,7 @@ mod tests {
     fn a_mark_that_cannot_be_read_says_nothing_and_is_not_forgotten() {
         let full = machine("a", "u", &["02:00:00:00:00:01"]);
         let nothing = Machine::default();
-        let hidden = Machine {
-            id: Some("b".to_owned()),
-            ..Machine::default()
-        };
+        let hidden = Machine { id: Some("b".to_owned()), ..Machine::default() };
         assert_eq!(full.compare(&nothing), Verdict::Same);
         assert_eq!(nothing.compare(&full), Verdict::Same);
         assert_eq!(full.compare(&hidden), Verdict::Open);
@@ -246,10 +222,7 @@ mod tests {
         write("sys/class/net/eth0/device/vendor", "");
         write("sys/class/net/weft/address", "02:00:00:00:00:02\n");
         let found = Machine::read_below(root.path());
-        let expected = Machine {
-            id: None,
-            ..machine("", "u", &["02:00:00:00:00:01"])
-        };
+        let expected = Machine { id: None, ..machine("", "u", &["02:00:00:00:00:01"]) };
         assert_eq!(found, expected);
         write("etc/machine-id", "a\n");
         assert_eq!(Machine::read_below(root.path()).id.as_deref(), Some("a"));
@@ -273,17 +246,11 @@ mod tests {
             Machine::read_below(root.path())
         };
         let first = read("10000000aaaaaaaa\0", "02:00:00:00:00:01\n");
-        assert_eq!(
-            first,
-            machine("a", "10000000aaaaaaaa", &["02:00:00:00:00:01"])
-        );
+        assert_eq!(first, machine("a", "10000000aaaaaaaa", &["02:00:00:00:00:01"]));
         let copy = read("10000000bbbbbbbb\0", "02:00:00:00:00:02\n");
         assert_eq!(first.compare(&copy), Verdict::Another);
         // As versions before saved it, with the MAC of the bond.
-        let before = Machine {
-            hardware: None,
-            ..machine("a", "", &["02:00:00:00:00:aa"])
-        };
+        let before = Machine { hardware: None, ..machine("a", "", &["02:00:00:00:00:aa"]) };
         assert_eq!(before.compare(&first), Verdict::Same);
     }
 

@@ -18,8 +18,8 @@ use weft::{join, launch, plugin, proxy, restart, start};
 use weft_cli::commands::lab::LabArgs;
 use weft_cli::commands::launch::greeting;
 use weft_cli::{
-    ClientCommand, DebugCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, summary, values,
-    variables, weave, weave_name, with_causes,
+    ClientCommand, DebugCommand, GlobalArgs, LaunchArgs, Output, ProxyArgs, exit, summary, values, variables, weave,
+    weave_name, with_causes,
 };
 use weft_engines::cni::{self, netavark};
 use weft_engines::docker::runtime;
@@ -51,9 +51,7 @@ enum Command {
     #[command(flatten)]
     Client(ClientCommand),
     /// Emulate a network of several hosts on this machine
-    #[command(
-        override_usage = "weft lab [OPTIONS] [-- <LAUNCH_ARGUMENT>...]\n       weft lab <COMMAND> [OPTIONS]"
-    )]
+    #[command(override_usage = "weft lab [OPTIONS] [-- <LAUNCH_ARGUMENT>...]\n       weft lab <COMMAND> [OPTIONS]")]
     Lab(LabArgs),
     #[command(subcommand)]
     Debug(Debug),
@@ -102,10 +100,7 @@ fn main() -> ExitCode {
         return exit::ERROR.into();
     }
     let asked = values::parse::<Weft>(&words).unwrap_or_else(|error| {
-        if let Some(located) = Sources::inherited()
-            .locate(&summary(&error))
-            .filter(|_| error.use_stderr())
-        {
+        if let Some(located) = Sources::inherited().locate(&summary(&error)).filter(|_| error.use_stderr()) {
             Output::new(false).error(&located, None);
             std::process::exit(error.exit_code());
         }
@@ -137,9 +132,7 @@ fn main() -> ExitCode {
         Command::Plugin(args) => plugin::run(&global.socket, &args),
         Command::Proxy(args) => proxy::run(&global, &args),
         Command::State(args) | Command::Debug(Debug::State(args)) => state::run(&global, &args),
-        Command::Completion { shell } => {
-            completion::complete(shell, &Weft::command()).map_err(Into::into)
-        }
+        Command::Completion { shell } => completion::complete(shell, &Weft::command()).map_err(Into::into),
         Command::ManPages { to } => completion::pages(&to, Weft::command()).map_err(Into::into),
         Command::Launch(mut args) => {
             say(&global, &unused(&args, &asked.variables));
@@ -186,16 +179,8 @@ fn unused(args: &LaunchArgs, variables: &variables::Variables) -> Vec<String> {
     let mut notes = args.weave.notes();
     let flag = "--ipalloc-range";
     let variable = variables.named(flag);
-    if variable != flag
-        && args
-            .ipam
-            .ipalloc_range
-            .iter()
-            .all(|range| range.0.is_none())
-    {
-        notes.push(format!(
-            "{variable} is empty: this host gives out no addresses"
-        ));
+    if variable != flag && args.ipam.ipalloc_range.iter().all(|range| range.0.is_none()) {
+        notes.push(format!("{variable} is empty: this host gives out no addresses"));
     }
     notes
 }

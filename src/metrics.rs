@@ -70,12 +70,7 @@ pub(crate) struct Deployed {
 /// All metrics in OpenMetrics text.
 pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) -> String {
     let mut page = Page::new("weft");
-    page.gauges(
-        "build_info",
-        "The router's version",
-        "version",
-        [(&report.version, 1)],
-    );
+    page.gauges("build_info", "The router's version", "version", [(&report.version, 1)]);
     objects(&mut page, report, deployed);
     neighbours(&mut page, report, &counts.traffic);
     mesh(&mut page, report, counts.terminations);
@@ -149,15 +144,12 @@ fn objects(page: &mut Page, report: &Report, deployed: &Deployed) {
         services.map(|info| (&info.service.name, info.backend_count())),
     );
     let carriers = deployed.gateways.iter();
-    let carriers =
-        carriers.map(|info| (&info.gateway.name, info.carrier.as_ref().map(|by| by.peer)));
+    let carriers = carriers.map(|info| (&info.gateway.name, info.carrier.as_ref().map(|by| by.peer)));
     page.gauges(
         "gateway_active",
         "1 while some host carries a gateway",
         "gateway",
-        carriers
-            .clone()
-            .map(|(name, by)| (name, u8::from(by.is_some()))),
+        carriers.clone().map(|(name, by)| (name, u8::from(by.is_some()))),
     );
     page.gauges(
         "gateway_local",
@@ -166,15 +158,9 @@ fn objects(page: &mut Page, report: &Report, deployed: &Deployed) {
         carriers.map(|(name, by)| (name, u8::from(by == Some(report.router.name)))),
     );
     page.gauge("policies", "Network policies in force", report.policies);
-    let denied = deployed
-        .denied
-        .iter()
-        .map(|((policy, direction), packets)| {
-            (
-                vec![("policy", policy.clone()), ("direction", direction.clone())],
-                *packets,
-            )
-        });
+    let denied = deployed.denied.iter().map(|((policy, direction), packets)| {
+        (vec![("policy", policy.clone()), ("direction", direction.clone())], *packets)
+    });
     page.labelled_counters(
         "policy_denied_packets",
         "Packets that this host dropped, for each policy that isolates the container",
@@ -186,52 +172,21 @@ fn neighbours(page: &mut Page, report: &Report, traffic: &[(PeerName, Traffic)])
     let router = &report.router;
     let labels = |peer: PeerName| vec![("peer", router.host_name(peer)), ("id", peer.to_string())];
     let traffic = traffic.iter().take(MAX_PEERS);
-    let traffic: Vec<_> = traffic
-        .map(|(peer, totals)| (labels(*peer), totals))
-        .collect();
+    let traffic: Vec<_> = traffic.map(|(peer, totals)| (labels(*peer), totals)).collect();
     let mut counter = |name, help, value: fn(&Traffic) -> u64| {
         let series = traffic.iter();
-        page.labelled_counters(
-            name,
-            help,
-            series.map(|(labels, totals)| (labels.clone(), value(totals))),
-        );
+        page.labelled_counters(name, help, series.map(|(labels, totals)| (labels.clone(), value(totals))));
     };
-    counter(
-        "peer_sent_bytes",
-        "Encrypted bytes sent to a neighbour",
-        |it| it.sent_bytes,
-    );
-    counter(
-        "peer_received_bytes",
-        "Encrypted bytes received from a neighbour",
-        |it| it.received_bytes,
-    );
-    counter(
-        "peer_received_packets",
-        "Encrypted packets received from a neighbour",
-        |it| it.received_packets,
-    );
-    counter(
-        "peer_lost_packets",
-        "Encrypted packets of a neighbour that did not arrive",
-        |it| it.lost_packets,
-    );
+    counter("peer_sent_bytes", "Encrypted bytes sent to a neighbour", |it| it.sent_bytes);
+    counter("peer_received_bytes", "Encrypted bytes received from a neighbour", |it| it.received_bytes);
+    counter("peer_received_packets", "Encrypted packets received from a neighbour", |it| it.received_packets);
+    counter("peer_lost_packets", "Encrypted packets of a neighbour that did not arrive", |it| it.lost_packets);
     let round_trips = Family::<Labels, Gauge<f64, AtomicU64>>::default();
-    let measured = router
-        .connections
-        .iter()
-        .filter_map(|c| c.peer.zip(c.rtt_us));
+    let measured = router.connections.iter().filter_map(|c| c.peer.zip(c.rtt_us));
     for (peer, micros) in measured.take(MAX_PEERS) {
-        round_trips
-            .get_or_create(&labels(peer))
-            .set(micros as f64 / 1e6);
+        round_trips.get_or_create(&labels(peer)).set(micros as f64 / 1e6);
     }
-    page.0.register(
-        "peer_rtt_seconds",
-        "Round trip of the last heartbeat to a neighbour",
-        round_trips,
-    );
+    page.0.register("peer_rtt_seconds", "Round trip of the last heartbeat to a neighbour", round_trips);
 }
 
 fn mesh(page: &mut Page, report: &Report, terminations: u64) {
@@ -243,11 +198,7 @@ fn mesh(page: &mut Page, report: &Report, terminations: u64) {
         "state",
         ConnectionState::ALL.map(|state| (state, connections(state).count())),
     );
-    page.counter(
-        "connection_terminations",
-        "Connections that ended after they were established",
-        terminations,
-    );
+    page.counter("connection_terminations", "Connections that ended after they were established", terminations);
     let is_lost = |(.., reach): &(_, _, Reach)| *reach == Reach::Unreachable;
     let lost = router.hosts().filter(is_lost).count();
     let reached = router.hosts().count() - lost;
@@ -264,20 +215,14 @@ fn mesh(page: &mut Page, report: &Report, terminations: u64) {
         "known",
         Known::ALL.map(|known| (known, macs(known).count())),
     );
-    page.gauge(
-        "warnings",
-        "Warnings that `weft status` lists",
-        report.warnings.len(),
-    );
+    page.gauge("warnings", "Warnings that `weft status` lists", report.warnings.len());
 }
 
 fn tracking(page: &mut Page, usage: [(Tracker, u8); 2]) {
     let shares = Family::<Labels, Gauge<f64, AtomicU64>>::default();
     for (tracker, percent) in usage {
         let labels = vec![("of", tracker.label().to_owned())];
-        shares
-            .get_or_create(&labels)
-            .set(f64::from(percent) / 100.0);
+        shares.get_or_create(&labels).set(f64::from(percent) / 100.0);
     }
     page.0.register(
         "conntrack_usage_ratio",
@@ -287,11 +232,7 @@ fn tracking(page: &mut Page, usage: [(Tracker, u8); 2]) {
 }
 
 fn gossip(page: &mut Page, counters: &weft_gossip::Counters, beyond: [(&'static str, u64); 3]) {
-    page.counter(
-        "gossip_sent_bytes",
-        "Bytes of gossip messages to neighbours",
-        counters.bytes,
-    );
+    page.counter("gossip_sent_bytes", "Bytes of gossip messages to neighbours", counters.bytes);
     page.counters(
         "gossip_messages",
         "Gossip messages, by outcome",
@@ -315,11 +256,7 @@ fn gossip(page: &mut Page, counters: &weft_gossip::Counters, beyond: [(&'static 
 fn fastdp(page: &mut Page, report: &Report, changes: DatapathChanges) {
     let connections = report.router.connections.iter();
     let by_kernel = connections.filter(|c| c.overlay == Some(Overlay::Fastdp));
-    page.gauge(
-        "fastdp_connections",
-        "Connections whose frames the kernel carries",
-        by_kernel.count(),
-    );
+    page.gauge("fastdp_connections", "Connections whose frames the kernel carries", by_kernel.count());
     page.counters(
         "carrier_changes",
         "Switches between the fast and the encrypted datapath, by new datapath",
@@ -331,51 +268,19 @@ fn fastdp(page: &mut Page, report: &Report, changes: DatapathChanges) {
 fn data_path(page: &mut Page, counters: &Counters) {
     let read = |value: &AtomicU64| value.load(Ordering::Relaxed);
     for (name, help, value) in [
-        (
-            "frames_captured",
-            "Frames taken from local containers",
-            &counters.frames_captured,
-        ),
-        (
-            "frames_injected",
-            "Frames given to local containers",
-            &counters.frames_injected,
-        ),
-        (
-            "frames_relayed",
-            "Frames passed on for other peers",
-            &counters.frames_relayed,
-        ),
+        ("frames_captured", "Frames taken from local containers", &counters.frames_captured),
+        ("frames_injected", "Frames given to local containers", &counters.frames_injected),
+        ("frames_relayed", "Frames passed on for other peers", &counters.frames_relayed),
         (
             "questions_answered",
             "ARP requests and neighbour solicitations answered for containers of other hosts",
             &counters.arp_replies,
         ),
-        (
-            "datagrams_sent",
-            "Sealed datagrams sent",
-            &counters.datagrams_sent,
-        ),
-        (
-            "datagrams_received",
-            "Datagrams received, valid or not",
-            &counters.datagrams_received,
-        ),
-        (
-            "frames_split",
-            "Frames fragmented because they were too long for a path",
-            &counters.frames_fragmented,
-        ),
-        (
-            "frames_joined",
-            "Frames reassembled from fragments",
-            &counters.frames_reassembled,
-        ),
-        (
-            "pieces_repaired",
-            "Lost datagrams that were rebuilt from parity",
-            &counters.pieces_repaired,
-        ),
+        ("datagrams_sent", "Sealed datagrams sent", &counters.datagrams_sent),
+        ("datagrams_received", "Datagrams received, valid or not", &counters.datagrams_received),
+        ("frames_split", "Frames fragmented because they were too long for a path", &counters.frames_fragmented),
+        ("frames_joined", "Frames reassembled from fragments", &counters.frames_reassembled),
+        ("pieces_repaired", "Lost datagrams that were rebuilt from parity", &counters.pieces_repaired),
         (
             "big_tcp_packets",
             "Packets that were delivered to containers in place of several TCP super-frames",
@@ -390,16 +295,8 @@ fn data_path(page: &mut Page, counters: &Counters) {
         page.counter(name, help, read(value));
     }
     for (name, help, value) in [
-        (
-            "captured",
-            "Bytes of frames taken from local containers",
-            &counters.bytes_captured,
-        ),
-        (
-            "injected",
-            "Bytes of frames given to local containers",
-            &counters.bytes_injected,
-        ),
+        ("captured", "Bytes of frames taken from local containers", &counters.bytes_captured),
+        ("injected", "Bytes of frames given to local containers", &counters.bytes_injected),
     ] {
         let bytes = ConstCounter::new(read(value));
         page.0.register_with_unit(name, help, Unit::Bytes, bytes);
@@ -419,11 +316,7 @@ fn ipam(page: &mut Page, report: &Report) {
         "Addresses given to containers of this host",
         pools().map(|pool| pool.active).sum::<u64>(),
     );
-    page.gauge(
-        "ipam_pending_requests",
-        "Address requests that wait",
-        pools().flat_map(|pool| &pool.pending).count(),
-    );
+    page.gauge("ipam_pending_requests", "Address requests that wait", pools().flat_map(|pool| &pool.pending).count());
     page.gauge(
         "ipam_conflicts",
         "Containers cut off because another holds their address",
@@ -437,11 +330,7 @@ fn ipam(page: &mut Page, report: &Report) {
         addresses(gone.iter().copied()),
     );
     let gone: BTreeSet<_> = gone.iter().map(|owner| owner.peer).collect();
-    page.gauge(
-        "ipam_unreachable_owners",
-        "Peers that own addresses and cannot be reached",
-        gone.len(),
-    );
+    page.gauge("ipam_unreachable_owners", "Peers that own addresses and cannot be reached", gone.len());
 }
 
 /// How many names this host's containers have; none without DNS.
@@ -452,9 +341,7 @@ fn own_names(report: &Report) -> Option<usize> {
 
 /// Memory in use, of a file that counts it in kilobytes whatever size the kernel's pages have.
 fn resident(status: &str) -> Option<usize> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kilobytes: usize = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
     Some(kilobytes * 1024)
 }
@@ -505,12 +392,7 @@ impl Page {
     }
 
     /// One counter for each set of labels.
-    fn labelled_counters(
-        &mut self,
-        name: &str,
-        help: &str,
-        series: impl Iterator<Item = (Labels, u64)>,
-    ) {
+    fn labelled_counters(&mut self, name: &str, help: &str, series: impl Iterator<Item = (Labels, u64)>) {
         let family = Family::<Labels, Counter>::default();
         for (labels, count) in series {
             family.get_or_create(&labels).inc_by(count);
@@ -557,11 +439,7 @@ mod tests {
     fn a_nickname_cannot_break_the_page() {
         let mut page = Page::new("weft");
         page.gauges("x", "Help", "peer", [("a\"\\\nb", 1)]);
-        assert!(
-            page.text().contains(r#"weft_x{peer="a\"\\\nb"} 1"#),
-            "{}",
-            page.text()
-        );
+        assert!(page.text().contains(r#"weft_x{peer="a\"\\\nb"} 1"#), "{}", page.text());
     }
 
     #[test]

@@ -58,12 +58,7 @@ pub struct PluginArgs {
     #[arg(long)]
     pub swarm: bool,
     /// What is logged
-    #[arg(
-        long,
-        env = "WEFT_LOG_LEVEL",
-        value_name = "LEVEL",
-        default_value = "info"
-    )]
+    #[arg(long, env = "WEFT_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
     pub log_level: LogLevel,
 }
 
@@ -78,8 +73,8 @@ pub fn run(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
 
 async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
     let path = &args.plugin_socket;
-    let (listener, number) = listen(path)
-        .with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
+    let (listener, number) =
+        listen(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
     info!(socket = %path.display(), "Docker's network plugin is up");
     link(path)?;
     let router = Client::new(socket);
@@ -88,17 +83,11 @@ async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
     let plugin = Arc::new(Plugin::new(router.patient(), role));
     // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
-        tokio::spawn(driver::maintain(
-            Arc::clone(&plugin),
-            (!args.no_docker_network).then_some(network),
-        ));
+        tokio::spawn(driver::maintain(Arc::clone(&plugin), (!args.no_docker_network).then_some(network)));
         tokio::spawn(watch::watch(router.clone()));
         tokio::spawn(watch::start_given_up(router, network));
     }
-    let calls = Router::new()
-        .fallback(call)
-        .layer(DefaultBodyLimit::max(MAX_BODY))
-        .with_state(plugin);
+    let calls = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
     let lost = lose(path.clone(), number);
@@ -124,10 +113,7 @@ fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
         return Err(own_socket::foreign(path));
     }
     if let Some(folder) = path.parent() {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o755)
-            .create(folder)?;
+        fs::DirBuilder::new().recursive(true).mode(0o755).create(folder)?;
     }
     // dockerd takes every *.sock for a plugin.
     let fresh = path.with_extension(format!("new-{}", std::process::id()));
@@ -187,23 +173,14 @@ async fn lose(path: PathBuf, number: u64) {
 
 /// Whether there is, or was, a Docker on this host.
 pub(crate) fn docker_is_here() -> bool {
-    let signs = [
-        "/run/docker",
-        "/var/run/docker.sock",
-        "/etc/docker",
-        "/var/lib/docker",
-    ];
+    let signs = ["/run/docker", "/var/run/docker.sock", "/etc/docker", "/var/lib/docker"];
     signs.iter().any(|sign| Path::new(sign).exists())
 }
 
 /// Starts the plugin as a process that outlives us, as soon as there is Docker, and again when it ends.
 pub(crate) fn keep_running(router: PathBuf, host: &HostArgs, level: LogLevel) {
     let (plugin_socket, bridge) = (host.plugin_socket.clone(), host.bridge.clone());
-    let docker = host
-        .docker_socket
-        .0
-        .clone()
-        .filter(|socket| overrules_docker_host(socket));
+    let docker = host.docker_socket.0.clone().filter(|socket| overrules_docker_host(socket));
     let watch = move || {
         while !docker_is_here() {
             std::thread::sleep(INSTALLED);
@@ -224,11 +201,7 @@ pub(crate) fn keep_running(router: PathBuf, host: &HostArgs, level: LogLevel) {
                 }
                 Err(error) => warn!(%error, "Docker's network plugin cannot be started"),
             }
-            wait = if started.elapsed() > RESTART.1 {
-                RESTART.0
-            } else {
-                (wait * 2).min(RESTART.1)
-            };
+            wait = if started.elapsed() > RESTART.1 { RESTART.0 } else { (wait * 2).min(RESTART.1) };
             std::thread::sleep(wait);
         }
     };
@@ -247,12 +220,7 @@ fn overrules_docker_host(socket: &Path) -> bool {
 
 fn program(router: &Path, plugin_socket: &Path, level: LogLevel) -> Command {
     let mut command = companion(["--socket"]);
-    command
-        .arg(router)
-        .args(["plugin", "--plugin-socket"])
-        .arg(plugin_socket)
-        .arg("--log-level")
-        .arg(level.as_str());
+    command.arg(router).args(["plugin", "--plugin-socket"]).arg(plugin_socket).arg("--log-level").arg(level.as_str());
     command
 }
 
@@ -261,9 +229,7 @@ fn spawn(mut command: Command) -> io::Result<Child> {
     if !log_lasts() {
         command.stderr(passed_on()?);
     }
-    command
-        .spawn()
-        .inspect(|child| scope::separate(child, "plugin"))
+    command.spawn().inspect(|child| scope::separate(child, "plugin"))
 }
 
 /// Whether our log is a file or the journal, which a process that outlives us may share. The reader of a pipe would

@@ -38,12 +38,8 @@ pub(crate) fn hide_password(args: &LaunchArgs) -> anyhow::Result<()> {
     let (Some(password), true) = (&args.identity.password, kept.len() < given.len()) else {
         return Ok(());
     };
-    let error = Command::new("/proc/self/exe")
-        .arg0("weft")
-        .args(kept)
-        .env_remove(ARGS)
-        .env(PASSWORD, password.as_str())
-        .exec();
+    let error =
+        Command::new("/proc/self/exe").arg0("weft").args(kept).env_remove(ARGS).env(PASSWORD, password.as_str()).exec();
     Err(error).context("cannot start over without the password among the arguments")
 }
 
@@ -103,10 +99,7 @@ impl Spawned {
     /// would kill the router at the next stop or restart.
     pub(crate) fn orphan(command: &Command) -> io::Result<Self> {
         let mut shell = Command::new("/bin/sh");
-        shell
-            .args(["-c", r#""$0" "$@" >&2 & echo $!"#])
-            .arg(env::current_exe()?)
-            .args(command.get_args());
+        shell.args(["-c", r#""$0" "$@" >&2 & echo $!"#]).arg(env::current_exe()?).args(command.get_args());
         for (name, value) in command.get_envs() {
             match value {
                 Some(value) => shell.env(name, value),
@@ -114,11 +107,7 @@ impl Spawned {
             };
         }
         let said = shell.stderr(Stdio::inherit()).output()?.stdout;
-        String::from_utf8_lossy(&said)
-            .trim()
-            .parse()
-            .map(Self::Orphan)
-            .map_err(io::Error::other)
+        String::from_utf8_lossy(&said).trim().parse().map(Self::Orphan).map_err(io::Error::other)
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -153,9 +142,7 @@ fn without(flags: &[&str], arguments: &[OsString]) -> Vec<OsString> {
             kept.extend(rest.cloned());
             break;
         }
-        let value = flags
-            .iter()
-            .find_map(|&flag| Some((flag, bytes.strip_prefix(flag.as_bytes())?)));
+        let value = flags.iter().find_map(|&flag| Some((flag, bytes.strip_prefix(flag.as_bytes())?)));
         match value {
             Some((FOREGROUND, b"") | (_, [b'=', ..])) => {}
             Some((_, b"")) => drop(rest.next()),
@@ -172,38 +159,11 @@ mod tests {
     #[test]
     fn a_flag_and_its_value_are_left_out() {
         let args = |list: &[&str]| list.iter().map(OsString::from).collect::<Vec<_>>();
-        let given = args(&[
-            "launch",
-            "--password",
-            "x",
-            "--password=y",
-            "--password-file",
-            "f",
-            "h",
-            "--",
-            "--password",
-            "z",
-        ]);
-        let kept = args(&[
-            "launch",
-            "--password-file",
-            "f",
-            "h",
-            "--",
-            "--password",
-            "z",
-        ]);
+        let given =
+            args(&["launch", "--password", "x", "--password=y", "--password-file", "f", "h", "--", "--password", "z"]);
+        let kept = args(&["launch", "--password-file", "f", "h", "--", "--password", "z"]);
         assert_eq!(without(&["--password"], &given), kept);
-        let kept = args(&[
-            "launch",
-            "--password",
-            "x",
-            "--password=y",
-            "h",
-            "--",
-            "--password",
-            "z",
-        ]);
+        let kept = args(&["launch", "--password", "x", "--password=y", "h", "--", "--password", "z"]);
         assert_eq!(without(&["--password-file"], &given), kept);
     }
 

@@ -26,8 +26,7 @@ use weft_cli::weave::ProxyFlags;
 use weft_cli::{GlobalArgs, LaunchArgs, ProxyArgs};
 use weft_engines::docker::proxy::place::{self, Place};
 use weft_engines::docker::proxy::{
-    CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, own_socket,
-    socket_beside,
+    CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, own_socket, socket_beside,
 };
 use weft_engines::docker::runtime::late::is_any_left;
 use weft_engines::docker::setup::{DAEMON_JSON, settings};
@@ -52,11 +51,7 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
     let place = runtime.block_on(async { Place::take(&socket, &docker, is_of_router) })?;
     info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
     let options = create_options(&args.flags)?;
-    let proxy = Arc::new(Proxy::new(
-        daemon,
-        Client::new(&global.socket).patient(),
-        options,
-    ));
+    let proxy = Arc::new(Proxy::new(daemon, Client::new(&global.socket).patient(), options));
     let (mut ports, mut paths) = (Vec::new(), Vec::new());
     for at in &args.flags.docker_host {
         match at.parse()? {
@@ -99,11 +94,7 @@ pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
 
 /// Serves TCP ports until the router has ended. They have a runtime of their own, whose end also cuts the connections
 /// that are open.
-fn serve_ports(
-    proxy: &Arc<Proxy>,
-    ports: &[SocketAddr],
-    tls: Option<&TlsFiles>,
-) -> anyhow::Result<()> {
+fn serve_ports(proxy: &Arc<Proxy>, ports: &[SocketAddr], tls: Option<&TlsFiles>) -> anyhow::Result<()> {
     let runtime = executor::new()?;
     for at in ports {
         let listener = runtime.block_on(Listener::open(*at, tls))?;
@@ -115,9 +106,7 @@ fn serve_ports(
         drop(runtime);
         info!("the router has ended: the proxy's TCP ports are closed");
     };
-    thread::Builder::new()
-        .name("weft-ports".to_owned())
-        .spawn(serve)?;
+    thread::Builder::new().name("weft-ports".to_owned()).spawn(serve)?;
     Ok(())
 }
 
@@ -164,10 +153,7 @@ fn tls_files(flags: &ProxyFlags) -> anyhow::Result<Option<TlsFiles>> {
     }
     Ok(Some(TlsFiles {
         authority: authority.filter(|_| flags.tlsverify),
-        certificate: flags
-            .tlscert
-            .clone()
-            .with_context(|| missing("--tlscert"))?,
+        certificate: flags.tlscert.clone().with_context(|| missing("--tlscert"))?,
         key: flags.tlskey.clone().with_context(|| missing("--tlskey"))?,
     }))
 }
@@ -227,10 +213,7 @@ pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
     });
     let router = router.to_owned();
     let keep = move || {
-        if let Some(proxy) = proxy
-            .as_mut()
-            .filter(|proxy| place::is_other(&proxy.socket, &proxy.flags))
-        {
+        if let Some(proxy) = proxy.as_mut().filter(|proxy| place::is_other(&proxy.socket, &proxy.flags)) {
             proxy.start();
         }
         let mut late = None;
@@ -240,10 +223,7 @@ pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
             }
             if !runs(&mut late) && is_any_left(&router) {
                 let started = start(companion(["hook", "late"]).arg(&router));
-                late = said(
-                    started,
-                    "containers that started without a router are not attached",
-                );
+                late = said(started, "containers that started without a router are not attached");
             }
             thread::sleep(INTERVAL);
         }
@@ -268,11 +248,7 @@ struct Keeper {
 impl Keeper {
     /// Starts the proxy if it should run and does not.
     fn look(&mut self) {
-        if runs(&mut self.child)
-            || !is_wanted(&self.docker)
-            || place::is_taken(&self.socket)
-            || !self.pause.is_over()
-        {
+        if runs(&mut self.child) || !is_wanted(&self.docker) || place::is_taken(&self.socket) || !self.pause.is_over() {
             return;
         }
         self.start();
@@ -306,11 +282,7 @@ impl Pause {
             return false;
         }
         let lasted = since.is_none_or(|since| since > LONGEST_PAUSE * 2);
-        self.length = if lasted {
-            INTERVAL
-        } else {
-            (self.length * 2).min(LONGEST_PAUSE)
-        };
+        self.length = if lasted { INTERVAL } else { (self.length * 2).min(LONGEST_PAUSE) };
         self.last = Some(Instant::now());
         true
     }
@@ -335,9 +307,7 @@ fn is_pipe(descriptor: u8) -> bool {
 }
 
 fn said(started: io::Result<Child>, without: &str) -> Option<Child> {
-    started
-        .inspect_err(|error| warn!(%error, "a process cannot be started: {without}"))
-        .ok()
+    started.inspect_err(|error| warn!(%error, "a process cannot be started: {without}")).ok()
 }
 
 /// Where dockerd is, for the proxy; if it is set, that is not a socket to wait for.

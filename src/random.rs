@@ -3,8 +3,7 @@
 /// A seed for a generator.
 pub(crate) fn seed() -> anyhow::Result<[u8; 32]> {
     let mut seed = [0; 32];
-    getrandom::fill(&mut seed)
-        .map_err(|e| anyhow::anyhow!("the kernel gives no random numbers: {e}"))?;
+    getrandom::fill(&mut seed).map_err(|e| anyhow::anyhow!("the kernel gives no random numbers: {e}"))?;
     Ok(seed)
 }
 

@@ -36,33 +36,18 @@ Examples:
   weft restart --no-fastdp=false      with a switch turned off again")]
 pub struct RestartArgs {
     /// Settings to change, as for `weft launch`
-    #[arg(
-        value_name = "LAUNCH_ARGUMENT",
-        trailing_var_arg = true,
-        allow_hyphen_values = true
-    )]
+    #[arg(value_name = "LAUNCH_ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true)]
     pub arguments: Vec<OsString>,
 }
 
 /// The variables that say how a process was started, and are no settings.
-const OF_PROCESS: [&str; 6] = [
-    ARGS,
-    SOURCES,
-    "WEFT_FOREGROUND",
-    DETACHED,
-    STANDING_BY,
-    REVIVED,
-];
+const OF_PROCESS: [&str; 6] = [ARGS, SOURCES, "WEFT_FOREGROUND", DETACHED, STANDING_BY, REVIVED];
 
 /// Runs `weft restart`. `definition` is that of the whole command line.
 ///
 /// # Errors
 /// No router runs here, or the new one has not started.
-pub fn run(
-    global: &GlobalArgs,
-    args: &RestartArgs,
-    definition: &clap::Command,
-) -> anyhow::Result<()> {
+pub fn run(global: &GlobalArgs, args: &RestartArgs, definition: &clap::Command) -> anyhow::Result<()> {
     let router = Process::behind(&global.socket)?;
     if let Some(unit) = router.unit() {
         if !args.arguments.is_empty() {
@@ -83,26 +68,16 @@ pub fn run(
         .map_err(|error| anyhow!(summary(&error)))?;
     let environment = router.list("environ")?;
     let settings = environment.iter().filter_map(|entry| {
-        let (name, value) = entry
-            .as_bytes()
-            .split_at(entry.as_bytes().iter().position(|byte| *byte == b'=')?);
+        let (name, value) = entry.as_bytes().split_at(entry.as_bytes().iter().position(|byte| *byte == b'=')?);
         let name = std::str::from_utf8(name).ok()?;
-        let is_kept = name.starts_with("WEFT_")
-            && !OF_PROCESS.contains(&name)
-            && std::env::var_os(name).is_none();
+        let is_kept = name.starts_with("WEFT_") && !OF_PROCESS.contains(&name) && std::env::var_os(name).is_none();
         is_kept.then(|| (name, OsStr::from_bytes(value.get(1..).unwrap_or_default())))
     });
     let mut launch = Command::new("/proc/self/exe");
-    launch
-        .arg0("weft")
-        .args(global.json.then_some("--json"))
-        .args(words)
-        .envs(settings);
+    launch.arg0("weft").args(global.json.then_some("--json")).args(words).envs(settings);
     // The router's relative paths lead from there.
-    let error = launch
-        .env("WEFT_SOCKET", std::path::absolute(&global.socket)?)
-        .current_dir(router.0.join("cwd"))
-        .exec();
+    let error =
+        launch.env("WEFT_SOCKET", std::path::absolute(&global.socket)?).current_dir(router.0.join("cwd")).exec();
     Err(error).context("cannot launch the new router")
 }
 
@@ -120,10 +95,7 @@ pub fn probe(global: &GlobalArgs) -> anyhow::Result<()> {
 
 /// Has systemd replace the router. A unit that does not launch it with `--takeover` can only stop and start it.
 fn restart_service(router: &Process, unit: &str) -> anyhow::Result<()> {
-    let can_reload = router
-        .list("cmdline")?
-        .iter()
-        .any(|word| word == "--takeover");
+    let can_reload = router.list("cmdline")?.iter().any(|word| word == "--takeover");
     service::control(if can_reload { "reload" } else { "restart" }, unit)
 }
 
@@ -137,9 +109,7 @@ impl Process {
         match pid {
             Ok(pid) => Ok(Self(format!("/proc/{pid}").into())),
             // The client has the words for it.
-            Err(error) => {
-                Err(block_on(client.network())?.map_or_else(Into::into, |_| error.into()))
-            }
+            Err(error) => Err(block_on(client.network())?.map_or_else(Into::into, |_| error.into())),
         }
     }
 
@@ -151,28 +121,18 @@ impl Process {
 
     /// The systemd service that it is the router of. One that was launched by hand may be in another service's cgroup.
     fn unit(&self) -> Option<String> {
-        self.list("environ")
-            .ok()?
-            .iter()
-            .find(|entry| entry.as_bytes().starts_with(b"NOTIFY_SOCKET="))?;
+        self.list("environ").ok()?.iter().find(|entry| entry.as_bytes().starts_with(b"NOTIFY_SOCKET="))?;
         let cgroups = fs::read_to_string(self.0.join("cgroup")).ok()?;
         let mut names = cgroups.lines().filter_map(|line| line.rsplit('/').next());
-        names
-            .find(|name| name.ends_with(".service"))
-            .map(str::to_owned)
+        names.find(|name| name.ends_with(".service")).map(str::to_owned)
     }
 
     /// The entries of its `cmdline` or `environ`.
     fn list(&self, name: &str) -> anyhow::Result<Vec<OsString>> {
         let path = self.0.join(name);
-        let bytes = fs::read(&path)
-            .with_context(|| format!("cannot read the router's settings in {}", path.display()))?;
-        let entries = bytes
-            .strip_suffix(&[0])
-            .unwrap_or(&bytes)
-            .split(|byte| *byte == 0);
-        Ok(entries
-            .map(|entry| OsStr::from_bytes(entry).to_owned())
-            .collect())
+        let bytes =
+            fs::read(&path).with_context(|| format!("cannot read the router's settings in {}", path.display()))?;
+        let entries = bytes.strip_suffix(&[0]).unwrap_or(&bytes).split(|byte| *byte == 0);
+        Ok(entries.map(|entry| OsStr::from_bytes(entry).to_owned()).collect())
     }
 }

@@ -26,10 +26,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 pub(crate) fn arrange(router: u32, password: Option<&Password>) -> io::Result<()> {
     let mut command = same_again(password);
     command.env(WATCHED, router.to_string()).process_group(0);
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.spawn().map(drop)
 }
 
@@ -54,10 +51,7 @@ pub(crate) fn run(router: u32, socket: &Path, password: Option<&Password>) {
             return;
         }
         let mut launch = same_again(password);
-        launch
-            .env_remove(WATCHED)
-            .env("WEFT_FOREGROUND", "false")
-            .env(REVIVED, "true");
+        launch.env_remove(WATCHED).env("WEFT_FOREGROUND", "false").env(REVIVED, "true");
         if launch.status().is_ok_and(|status| status.success()) {
             return;
         }

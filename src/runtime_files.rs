@@ -39,29 +39,17 @@ impl RuntimeFiles {
     /// # Errors
     /// One of the files cannot be made; the error says which.
     pub(crate) fn open(socket: &Path, state_dir: &Path, api: Api) -> anyhow::Result<Self> {
-        let (serving, inode) = api
-            .serve(socket)
-            .with_context(|| format!("cannot make the control socket {}", socket.display()))?;
+        let (serving, inode) =
+            api.serve(socket).with_context(|| format!("cannot make the control socket {}", socket.display()))?;
         let pid_file = socket.with_file_name("weft.pid");
         write_pid(&pid_file).with_context(|| format!("cannot write {}", pid_file.display()))?;
         if let Err(error) = bridge_link::lead(&bridge_link::list_beside(socket), state_dir) {
             warn!(%error, "cannot save which bridges are joined: a reboot will lose the list");
         }
         let inode = Arc::new(AtomicU64::new(inode));
-        let upkeep = tokio::spawn(keep(
-            socket.to_owned(),
-            pid_file.clone(),
-            state_dir.to_owned(),
-            api,
-            serving,
-            inode.clone(),
-        ));
-        Ok(Self {
-            socket: socket.to_owned(),
-            pid_file,
-            inode,
-            upkeep,
-        })
+        let upkeep =
+            tokio::spawn(keep(socket.to_owned(), pid_file.clone(), state_dir.to_owned(), api, serving, inode.clone()));
+        Ok(Self { socket: socket.to_owned(), pid_file, inode, upkeep })
     }
 
     /// Removes the PID file, for a successor that is yet to start.
@@ -86,14 +74,10 @@ pub(crate) struct Api {
 
 impl Api {
     fn serve(&self, path: &Path) -> io::Result<(JoinHandle<()>, u64)> {
-        let (listener, kept) = self
-            .sockets
-            .open("api".to_owned(), || socket::listen(path)?.into_std())?;
+        let (listener, kept) = self.sockets.open("api".to_owned(), || socket::listen(path)?.into_std())?;
         // Callers are told which process called this last.
         socket2::SockRef::from(&listener).listen(i32::MAX)?;
-        let listener = self
-            .gate
-            .guard(tokio::net::UnixListener::from_std(listener)?);
+        let listener = self.gate.guard(tokio::net::UnixListener::from_std(listener)?);
         let (inode, daemon) = (fs::symlink_metadata(path)?.ino(), self.daemon.clone());
         let serving = tokio::spawn(async move {
             let _kept = kept;
@@ -118,10 +102,7 @@ async fn keep(
 ) {
     let is_gone = |path: &Path| {
         let error = fs::symlink_metadata(path).err().map(|error| error.kind());
-        matches!(
-            error,
-            Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
-        )
+        matches!(error, Some(io::ErrorKind::NotFound | io::ErrorKind::NotADirectory))
     };
     let list = bridge_link::list_beside(&socket);
     let mut has_failed = false;
@@ -173,11 +154,7 @@ mod tests {
         let place = dir.path().join("weft");
         let socket = place.join("weft.sock");
         let (inputs, _node) = tokio::sync::mpsc::channel(1);
-        let api = Api {
-            daemon: Handle(inputs),
-            sockets: Sockets::default(),
-            gate: Gate::default(),
-        };
+        let api = Api { daemon: Handle(inputs), sockets: Sockets::default(), gate: Gate::default() };
         let files = RuntimeFiles::open(&socket, dir.path(), api).unwrap();
         fs::remove_file(&socket).unwrap();
         answers(&socket, "the socket was deleted").await;

@@ -25,16 +25,8 @@ pub(crate) fn separate(child: &Child, role: &str) {
         &["DevicePolicy", "s", "closed"],
     ];
     let called = Command::new("busctl")
-        .args([
-            "call",
-            "--quiet",
-            "--timeout=10",
-            "org.freedesktop.systemd1",
-        ])
-        .args([
-            "/org/freedesktop/systemd1",
-            "org.freedesktop.systemd1.Manager",
-        ])
+        .args(["call", "--quiet", "--timeout=10", "org.freedesktop.systemd1"])
+        .args(["/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"])
         .args(["StartTransientUnit", "ssa(sv)a(sa(sv))"])
         .args([&format!("weft-{role}-{pid}.scope"), "fail"])
         .arg(properties.len().to_string())

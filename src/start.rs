@@ -32,8 +32,7 @@ use crate::clock::now;
 use crate::config::{Config, Run};
 use crate::daemon::streams::Streams;
 use crate::daemon::{
-    Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiting, dns_address,
-    inherited_taps, settings,
+    Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiting, dns_address, inherited_taps, settings,
 };
 use crate::docker_sockets::DockerSockets;
 use crate::env_file;
@@ -56,9 +55,7 @@ const TOOLS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Another router runs here.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "weft is already running ({0}); you can replace it with `weft restart`, or stop it with `weft stop`"
-)]
+#[error("weft is already running ({0}); you can replace it with `weft restart`, or stop it with `weft stop`")]
 pub struct AlreadyRunning(pub String);
 
 /// What a router is launched with.
@@ -93,12 +90,7 @@ enum End {
 }
 
 /// Runs the router in this process until it is stopped or replaced. The state stays locked until the process ends.
-pub fn run(
-    args: &LaunchArgs,
-    socket: &Path,
-    password: Option<&Password>,
-    read_again: ReadAgain,
-) -> anyhow::Result<()> {
+pub fn run(args: &LaunchArgs, socket: &Path, password: Option<&Password>, read_again: ReadAgain) -> anyhow::Result<()> {
     if !weft_linux::has_net_admin() {
         bail!(
             "weft needs the right to change the network (CAP_NET_ADMIN): run it as root, or give the container `--cap-add NET_ADMIN`"
@@ -114,13 +106,7 @@ pub fn run(
     if let (true, true, Some(password)) = (args.kubernetes.kubernetes, args.takeover, password) {
         runtime.block_on(announce_password(socket, password));
     }
-    let end = Launch {
-        args,
-        socket,
-        psk,
-        read_again,
-    }
-    .run(&runtime);
+    let end = Launch { args, socket, psk, read_again }.run(&runtime);
     runtime.shutdown_timeout(TOOLS_TIMEOUT);
     let again: fn(Option<&Password>) -> anyhow::Error = match end {
         Ok(End::Replaced) if args.takeover && !args.detached && !is_service() => stand_by,
@@ -151,9 +137,7 @@ pub fn run(
 /// Has the router that is about to be replaced tell the other nodes of our password. If the Secret has just changed, they
 /// would refuse us otherwise.
 async fn announce_password(socket: &Path, password: &Password) {
-    let request = weft_api::types::AddPassword {
-        password: password.as_str().to_owned(),
-    };
+    let request = weft_api::types::AddPassword { password: password.as_str().to_owned() };
     match weft_api::Client::new(socket).add_password(&request).await {
         Err(error) if !error.is_absence() => {
             warn!(%error, "the other nodes may not know this password")
@@ -165,17 +149,13 @@ async fn announce_password(socket: &Path, password: &Password) {
 impl Launch<'_> {
     fn run(&self, runtime: &Runtime) -> anyhow::Result<End> {
         let predecessor = match Predecessor::of_service() {
-            None if self.args.takeover => {
-                runtime.block_on(Predecessor::ask(self.socket, random::number()?))?
-            }
+            None if self.args.takeover => runtime.block_on(Predecessor::ask(self.socket, random::number()?))?,
             stored => stored,
         };
         let has_ended = predecessor.as_ref().is_some_and(Predecessor::has_ended);
         let mut router = match runtime.block_on(self.start(predecessor)) {
             Err(error) if has_ended => {
-                return Ok(End::Again(format!(
-                    "what the last router left cannot be used ({error:#})"
-                )));
+                return Ok(End::Again(format!("what the last router left cannot be used ({error:#})")));
             }
             started => started?,
         };
@@ -198,9 +178,7 @@ impl Launch<'_> {
                     return Ok(End::Replaced);
                 }
                 Succession::Failed => {
-                    return Ok(End::Again(
-                        "the new router has ended while it took over".to_owned(),
-                    ));
+                    return Ok(End::Again("the new router has ended while it took over".to_owned()));
                 }
             }
         }
@@ -210,26 +188,14 @@ impl Launch<'_> {
     }
 
     async fn start(&self, mut predecessor: Option<Predecessor>) -> anyhow::Result<Running> {
-        let (handover, sockets) = predecessor
-            .as_mut()
-            .map(Predecessor::offer)
-            .transpose()?
-            .unzip();
+        let (handover, sockets) = predecessor.as_mut().map(Predecessor::offer).transpose()?.unzip();
         let streams = handover.iter().flat_map(Handover::streams).collect();
         let sockets = sockets.unwrap_or_default();
-        let Assembled {
-            config,
-            mut daemon,
-            handle,
-            listeners,
-        } = self.assemble(handover, &sockets).await?;
+        let Assembled { config, mut daemon, handle, listeners } = self.assemble(handover, &sockets).await?;
         listen_to_signals(&handle, self.args.takeover && is_service(), self.read_again)?;
         let sessions = match &mut predecessor {
             Some(predecessor) => predecessor.sessions()?,
-            None => Sessions {
-                next_flood: random::number()? as u32,
-                ..Sessions::default()
-            },
+            None => Sessions { next_flood: random::number()? as u32, ..Sessions::default() },
         };
         daemon.take_over(sessions, streams);
         let gate = daemon.io.gate.clone();
@@ -237,11 +203,7 @@ impl Launch<'_> {
         if predecessor.is_none() {
             daemon.prepare().await?;
         }
-        let api = Api {
-            daemon: handle,
-            sockets: sockets.clone(),
-            gate,
-        };
+        let api = Api { daemon: handle, sockets: sockets.clone(), gate };
         let files = RuntimeFiles::open(&config.host.socket, &config.host.state_dir, api)?;
         if let Some(predecessor) = predecessor {
             // Calls need not wait for this: the predecessor has prepared the host, and its resolver still answers.
@@ -258,36 +220,21 @@ impl Launch<'_> {
         if let Err(error) = weft_linux::priority::raise_control() {
             debug!(%error, "the event loop runs at normal priority");
         }
-        Ok(Running {
-            daemon,
-            files,
-            _ports,
-        })
+        Ok(Running { daemon, files, _ports })
     }
 
     /// Makes the peer and all that it acts on. Nothing is read from or sent to the network yet.
-    async fn assemble(
-        &self,
-        handover: Option<Handover>,
-        sockets: &Sockets,
-    ) -> anyhow::Result<Assembled> {
+    async fn assemble(&self, handover: Option<Handover>, sockets: &Sockets) -> anyhow::Result<Assembled> {
         let args = self.args;
         let mut found = Found::open(&args.host.state_dir, sockets).await?;
         let run = Run {
             own: found.identity.peer_name(),
             uid: PeerUid(random::number()?),
-            generation: run_number(
-                now().unix_seconds(),
-                random::number()?,
-                found.state.generation,
-            ),
+            generation: run_number(now().unix_seconds(), random::number()?, found.state.generation),
             password: self.psk.is_some() || found.state.trust.is_some(),
         };
         let mut config = Config::new(args, self.socket, run)?;
-        config.peer.copied_state = found
-            .set_aside
-            .as_ref()
-            .map(|path| path.display().to_string());
+        config.peer.copied_state = found.set_aside.as_ref().map(|path| path.display().to_string());
         let disk_failure = found.begin_run(&config, handover.as_ref()).await?;
         let (events, mailbox) = mpsc::channel(MAX_EVENTS);
         let handle = Handle(events.clone());
@@ -295,19 +242,9 @@ impl Launch<'_> {
         let started = Kernel::start(config.kernel(), inherited_taps(sockets)).await?;
         if let Some(dns) = &config.dns {
             let netlink = started.kernel.netlink();
-            resolver::address::reserve(
-                &netlink,
-                &config.peer.bridge,
-                dns.address(),
-                &config.ranges(),
-            )
-            .await?;
+            resolver::address::reserve(&netlink, &config.peer.bridge, dns.address(), &config.ranges()).await?;
         }
-        let kubernetes = config
-            .kubernetes
-            .clone()
-            .map(Kubernetes::start)
-            .transpose()?;
+        let kubernetes = config.kubernetes.clone().map(Kubernetes::start).transpose()?;
         let start = Start {
             identity: found.identity.clone(),
             password: self.psk.clone(),
@@ -321,11 +258,7 @@ impl Launch<'_> {
         };
         let peer = Peer::new(config.peer.clone(), start, now())?;
         let names = Arc::new(ArcSwap::from_pointee(peer.resolvable_names()));
-        let resolver = config
-            .dns
-            .clone()
-            .map(|dns| Resolver::start(dns, names, sockets.clone()))
-            .transpose()?;
+        let resolver = config.dns.clone().map(|dns| Resolver::start(dns, names, sockets.clone())).transpose()?;
         if let Some(resolver) = &resolver {
             resolver.set_names(peer.resolvable_names(), peer.awaits_names());
         }
@@ -343,18 +276,9 @@ impl Launch<'_> {
             sockets: sockets.clone(),
             gate: Gate::default(),
         };
-        let sources = Sources {
-            mailbox,
-            data_plane,
-            kernel: started.reports,
-        };
+        let sources = Sources { mailbox, data_plane, kernel: started.reports };
         let daemon = Daemon::new(peer, io, sources, args.settings.clone());
-        Ok(Assembled {
-            config,
-            daemon,
-            handle,
-            listeners,
-        })
+        Ok(Assembled { config, daemon, handle, listeners })
     }
 }
 
@@ -381,21 +305,13 @@ fn announce(args: &LaunchArgs, config: &Config, sources: &env_file::Sources) {
 
 /// Stops the router on a termination signal and reloads its settings on SIGHUP. A SIGHUP from a closed terminal stops
 /// it too. A service that `may_be_restarted` cannot tell that from a stop, so it always leaves a handover.
-fn listen_to_signals(
-    daemon: &Handle,
-    may_be_restarted: bool,
-    read_again: ReadAgain,
-) -> io::Result<()> {
+fn listen_to_signals(daemon: &Handle, may_be_restarted: bool, read_again: ReadAgain) -> io::Result<()> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let (mut signals, daemon) = (signal(kind)?, daemon.clone());
         tokio::spawn(async move {
             while signals.recv().await.is_some() {
-                let next = may_be_restarted
-                    .then(Successor::of_service)
-                    .and_then(Result::ok);
-                daemon
-                    .end(next.map_or(Ending::Stop, Ending::Handover))
-                    .await;
+                let next = may_be_restarted.then(Successor::of_service).and_then(Result::ok);
+                daemon.end(next.map_or(Ending::Stop, Ending::Handover)).await;
             }
         });
     }

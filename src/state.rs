@@ -38,8 +38,8 @@ use weft_gossip::Kind;
 use weft_ipam::Saved;
 use weft_peer::state::Sections;
 pub(crate) use weft_peer::state::{
-    AttachmentState, BindingState, ExposedState, History, Links, NameState, NetworkState,
-    PasswordState, SharedState, TrustState, UserState, unhex_key,
+    AttachmentState, BindingState, ExposedState, History, Links, NameState, NetworkState, PasswordState, SharedState,
+    TrustState, UserState, unhex_key,
 };
 use weft_router::Identity;
 use weft_wire::Malformed;
@@ -176,12 +176,7 @@ impl<'de> Deserialize<'de> for Form {
 impl State {
     /// The state of a peer that never ran before.
     pub(crate) fn new(identity: &Identity) -> Self {
-        Self {
-            format: FORMAT,
-            secret: hex(identity.secret().as_slice()),
-            stopped_cleanly: true,
-            ..Self::default()
-        }
+        Self { format: FORMAT, secret: hex(identity.secret().as_slice()), stopped_cleanly: true, ..Self::default() }
     }
 
     /// The state in a directory as it is now, whether or not a router has it open.
@@ -283,9 +278,7 @@ impl State {
 impl PoolState {
     /// In the form it is kept.
     pub(crate) fn new(saved: &Saved) -> Self {
-        Self {
-            saved: Form::Packed(hex(&saved.emit())),
-        }
+        Self { saved: Form::Packed(hex(&saved.emit())) }
     }
 
     /// As the allocator takes it.
@@ -412,18 +405,13 @@ mod tests {
         let state = sample();
         let again = state.identity().unwrap();
         assert_eq!(State::new(&again).secret, state.secret);
-        let damaged = State {
-            secret: "xy".to_owned(),
-            ..state
-        };
+        let damaged = State { secret: "xy".to_owned(), ..state };
         assert!(damaged.identity().is_none());
     }
 
     #[test]
     fn a_ring_of_another_format_or_damaged_is_refused_with_what_to_do() {
-        let kept = |text: &str| PoolState {
-            saved: Form::Packed(text.to_owned()),
-        };
+        let kept = |text: &str| PoolState { saved: Form::Packed(text.to_owned()) };
         // The start of what the allocator writes, and formats that it does not.
         for (text, found) in [("57524e4702", 2), ("57524e47ff", 0xff)] {
             let other = kept(text).saved().unwrap_err();

@@ -61,12 +61,7 @@ pub(crate) async fn recover(
 
 /// Holds the bridge's addresses that are in our ranges; the others are not weft's. Only for a new state are they taken
 /// to be exposed, as somebody may have added them by hand.
-async fn recover_exposed(
-    netlink: &Netlink,
-    config: &Config,
-    recovery: &mut Recovery<'_>,
-    is_new: bool,
-) {
+async fn recover_exposed(netlink: &Netlink, config: &Config, recovery: &mut Recovery<'_>, is_new: bool) {
     let found = netlink.lasting_addresses(&config.peer.bridge).await;
     let ranges = config.ranges();
     for (addr, prefix) in found.unwrap_or_default() {
@@ -93,31 +88,22 @@ async fn survivors(
 ) -> Result<Vec<Survivor>, NetlinkError> {
     let networks = networks(netlink, &config.peer.bridge).await?;
     let mut found = survey(netlink, ports, &networks.keys().cloned().collect()).await?;
-    let known =
-        |found: &FoundInterface| state.bindings.iter().find(|known| known.port == found.port);
+    let known = |found: &FoundInterface| state.bindings.iter().find(|known| known.port == found.port);
     found.retain(|found| found.is_recorded || known(found).is_none());
     let mut endpoints = BTreeMap::new();
-    if found
-        .iter()
-        .any(|found| known(found).is_none() && !endpoint_addresses(found).is_empty())
-    {
+    if found.iter().any(|found| known(found).is_none() && !endpoint_addresses(found).is_empty()) {
         let listed = timeout(DOCKER_TIMEOUT, endpoints_by_port()).await;
         endpoints = listed.ok().and_then(Result::ok).unwrap_or_default();
     }
     let survivors = found.iter().filter_map(|found| {
-        let endpoint = known(found)
-            .map(|known| &known.container)
-            .or(endpoints.get(&found.port));
+        let endpoint = known(found).map(|known| &known.container).or(endpoints.get(&found.port));
         Some(survivor(found, networks.get(&found.bridge)?, endpoint))
     });
     Ok(survivors.collect())
 }
 
 /// The networks that have a bridge on this host, by its name.
-async fn networks(
-    netlink: &Netlink,
-    default: &str,
-) -> Result<BTreeMap<String, NetworkKey>, NetlinkError> {
+async fn networks(netlink: &Netlink, default: &str) -> Result<BTreeMap<String, NetworkKey>, NetlinkError> {
     let mut networks = BTreeMap::from([(default.to_owned(), NetworkKey::Default)]);
     let prefix = bridge::note_of(default);
     // Their TAPs have the same note, but no ports.
@@ -138,22 +124,10 @@ fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&Stri
     let (container, holder, mut addresses, has_engine) = if noted.is_empty() {
         let id = weft_api::ContainerId::new(&found.note);
         let id = id.map_or_else(|_| found.port.clone(), |id| id.to_string());
-        (
-            id.clone(),
-            id.clone(),
-            found.addresses.clone(),
-            is_engine_id(&id),
-        )
+        (id.clone(), id.clone(), found.addresses.clone(), is_engine_id(&id))
     } else {
-        let id = endpoint
-            .cloned()
-            .unwrap_or_else(|| format!("{ENDPOINT_PREFIX}{digits}"));
-        (
-            id,
-            format!("{HOLDER_PREFIX}{digits}"),
-            noted,
-            endpoint.is_some(),
-        )
+        let id = endpoint.cloned().unwrap_or_else(|| format!("{ENDPOINT_PREFIX}{digits}"));
+        (id, format!("{HOLDER_PREFIX}{digits}"), noted, endpoint.is_some())
     };
     if addresses.is_empty() {
         warn!(
@@ -163,9 +137,7 @@ fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&Stri
     }
     addresses.truncate(Bind::MAX_ADDRESSES);
     // A swarm's addresses are held by its manager.
-    let held = addresses
-        .iter()
-        .filter(|_| !matches!(network, NetworkKey::Swarm(_)));
+    let held = addresses.iter().filter(|_| !matches!(network, NetworkKey::Swarm(_)));
     Survivor {
         allocations: held.map(|cidr| allocation(&holder, *cidr)).collect(),
         links: (*network != NetworkKey::Default).then(|| Links::of_bridge(found.bridge.clone())),
@@ -182,18 +154,10 @@ fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&Stri
 
 /// The addresses in the note at a port; only an endpoint of a Docker network has any.
 fn endpoint_addresses(found: &FoundInterface) -> Vec<(IpAddr, u8)> {
-    let cidrs = found
-        .note
-        .split(' ')
-        .filter_map(|word| word.parse::<Cidr>().ok());
+    let cidrs = found.note.split(' ').filter_map(|word| word.parse::<Cidr>().ok());
     cidrs.map(|cidr| (cidr.addr(), cidr.prefix())).collect()
 }
 
 fn allocation(holder: &str, (addr, prefix): (IpAddr, u8)) -> Allocation {
-    Allocation {
-        addr: addr.into(),
-        prefix,
-        container: ContainerId::new(holder),
-        conflict: None,
-    }
+    Allocation { addr: addr.into(), prefix, container: ContainerId::new(holder), conflict: None }
 }

@@ -29,24 +29,10 @@ fn what_is_wrong_comes_first_among_few_hosts_and_many() {
     ] {
         for (name, scheme) in [("light", LIGHT), ("dark", DARK)] {
             let state = if is_broken { "broken" } else { "healthy" };
-            let picture = format!(
-                "--screenshot={}/page-{hosts}-{state}-{name}.png",
-                env!("CARGO_TARGET_TMPDIR")
-            );
+            let picture = format!("--screenshot={}/page-{hosts}-{state}-{name}.png", env!("CARGO_TARGET_TMPDIR"));
             let page = browse(serve(report(hosts, is_broken), ""), &[scheme, &picture]);
-            let verdict = if is_broken {
-                ">3 problems<"
-            } else {
-                ">healthy<"
-            };
-            for text in [
-                summary,
-                verdict,
-                ">shop<",
-                ">default/db<",
-                ">office<",
-                ">web1<",
-            ] {
+            let verdict = if is_broken { ">3 problems<" } else { ">healthy<" };
+            for text in [summary, verdict, ">shop<", ">default/db<", ">office<", ">web1<"] {
                 assert!(page.contains(text), "{text}: {page}");
             }
             let rows = rows(&page);
@@ -63,25 +49,15 @@ fn one_host_of_a_thousand_is_found_by_keyboard() {
         document.execCommand('insertText', false, 'web777.');
     }, 500)";
     let page = browse(serve(report(1000, false), keys), &[]);
-    assert!(
-        matches!(rows(&page)[..], [row] if row.contains(">host777<")),
-        "{page}"
-    );
+    assert!(matches!(rows(&page)[..], [row] if row.contains(">host777<")), "{page}");
 }
 
 #[test]
 fn flows_are_shown_once_they_are_opened() {
     assert!(!browse(serve(report(2, false), ""), &[]).contains(">5432/tcp<"));
-    let picture = format!(
-        "--screenshot={}/page-flows.png",
-        env!("CARGO_TARGET_TMPDIR")
-    );
-    let open =
-        "setTimeout(() => document.querySelectorAll('summary').forEach(one => one.click()), 300)";
-    let page = browse(
-        serve(report(2, false), open),
-        &["--window-size=1280,1600", &picture],
-    );
+    let picture = format!("--screenshot={}/page-flows.png", env!("CARGO_TARGET_TMPDIR"));
+    let open = "setTimeout(() => document.querySelectorAll('summary').forEach(one => one.click()), 300)";
+    let page = browse(serve(report(2, false), open), &["--window-size=1280,1600", &picture]);
     for cell in [">5432/tcp<", ">host2 is not reached<", ">in 0.31 ms<"] {
         assert!(page.contains(cell), "{cell}: {page}");
     }
@@ -92,10 +68,7 @@ fn what_another_host_calls_itself_is_text() {
     let mut report = report(2, false);
     report["router"]["peers"][1]["nickname"] = json!("<b>bold</b>");
     let page = browse(serve(report, ""), &[]);
-    assert!(
-        page.contains("&lt;b&gt;bold") && !page.contains("><b>bold"),
-        "{page}"
-    );
+    assert!(page.contains("&lt;b&gt;bold") && !page.contains("><b>bold"), "{page}");
 }
 
 /// The report of the first of so many hosts, each with one container. If it is broken, the third of every hundred is
@@ -127,10 +100,7 @@ fn report(hosts: usize, is_broken: bool) -> Value {
     let mut report: Value = serde_json::from_str(REPORT).unwrap();
     report["router"]["peers"] = up().map(peer).collect();
     report["router"]["down"] = (1..=hosts).filter(is_down).map(peer).collect();
-    report["router"]["connections"] = up()
-        .filter(|n| (2..=20).contains(n))
-        .map(connection)
-        .collect();
+    report["router"]["connections"] = up().filter(|n| (2..=20).contains(n)).map(connection).collect();
     report["containers"] = (1..=hosts).map(container).collect();
     report["policy_list"] = json!([{ "name": "default/db", "source": "weft", "selects": 1 }]);
     report["services"] = json!([{
@@ -143,14 +113,10 @@ fn report(hosts: usize, is_broken: bool) -> Value {
     report["warnings"] = json!([]);
     if is_broken {
         report["services"][0]["backends"] = json!([]);
-        report["services"][0]["trouble"] =
-            json!(["connections are refused: no container that runs has app=shop"]);
+        report["services"][0]["trouble"] = json!(["connections are refused: no container that runs has app=shop"]);
         report["gateways"][0]["carrier"] = Value::Null;
         report["gateways"][0]["trouble"] = json!(["no host carries it"]);
-        report["warnings"] = json!([
-            "host3 is down or unreachable",
-            "gateway office: no host carries it"
-        ]);
+        report["warnings"] = json!(["host3 is down or unreachable", "gateway office: no host carries it"]);
     }
     report
 }
@@ -159,10 +125,7 @@ fn report(hosts: usize, is_broken: bool) -> Value {
 fn serve(report: Value, script: &str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (page, report) = (
-        format!("{PAGE}<script>{script}</script>"),
-        report.to_string(),
-    );
+    let (page, report) = (format!("{PAGE}<script>{script}</script>"), report.to_string());
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
             let lines = BufReader::new(&client).lines().map_while(Result::ok);
@@ -172,10 +135,7 @@ fn serve(report: Value, script: &str) -> SocketAddr {
                 Some("/status/flows") => ("application/json", FLOWS),
                 _ => ("text/html; charset=utf-8", page.as_str()),
             };
-            let _ = write!(
-                client,
-                "HTTP/1.0 200 OK\r\ncontent-type: {kind}\r\n\r\n{body}"
-            );
+            let _ = write!(client, "HTTP/1.0 200 OK\r\ncontent-type: {kind}\r\n\r\n{body}");
         }
     });
     address
@@ -185,32 +145,15 @@ fn serve(report: Value, script: &str) -> SocketAddr {
 fn browse(server: SocketAddr, options: &[&str]) -> String {
     let profile = tempfile::tempdir().unwrap();
     let mut browser = Command::new("chromium");
-    browser.args([
-        "--headless",
-        "--disable-gpu",
-        "--disable-quic",
-        "--no-first-run",
-    ]);
-    browser.args([
-        "--disable-background-networking",
-        "--disable-component-update",
-        "--disable-sync",
-    ]);
-    browser.args([
-        "--window-size=1280,1000",
-        "--virtual-time-budget=1000",
-        "--dump-dom",
-    ]);
+    browser.args(["--headless", "--disable-gpu", "--disable-quic", "--no-first-run"]);
+    browser.args(["--disable-background-networking", "--disable-component-update", "--disable-sync"]);
+    browser.args(["--window-size=1280,1000", "--virtual-time-budget=1000", "--dump-dom"]);
     browser.arg(format!("--user-data-dir={}", profile.path().display()));
     if nix::unistd::geteuid().is_root() {
         // It does not start as root otherwise.
         browser.arg("--no-sandbox");
     }
-    let output = browser
-        .args(options)
-        .arg(format!("http://{server}/"))
-        .output()
-        .unwrap();
+    let output = browser.args(options).arg(format!("http://{server}/")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

@@ -58,8 +58,7 @@ impl Bypass {
     /// The part of it that gives a way round ingress policies, or round egress policies too; `None` if none does.
     pub fn round(&self, egress: bool) -> Option<Self> {
         let mut part = self.clone();
-        part.networks
-            .retain(|network| egress || network.name != DOCKER_GATEWAY);
+        part.networks.retain(|network| egress || network.name != DOCKER_GATEWAY);
         (!part.networks.is_empty()).then_some(part)
     }
 }
@@ -92,10 +91,7 @@ mod tests {
     fn dockers_gateway_bridge_goes_round_egress_policies_only() {
         let on = |name: &str| {
             let network = OtherNetwork::new(name.to_owned(), "172.18.0.2/16".parse().unwrap());
-            let bypass = Bypass {
-                addresses: Vec::new(),
-                networks: vec![network],
-            };
+            let bypass = Bypass { addresses: Vec::new(), networks: vec![network] };
             [false, true].map(|egress| bypass.round(egress).is_some())
         };
         assert_eq!(on(DOCKER_GATEWAY), [false, true]);

@@ -51,10 +51,7 @@ impl Cidr {
 
     /// An address and its prefix length in bits, clamped to the length of the address.
     pub fn of(addr: IpAddr, prefix: u8) -> Self {
-        Self {
-            addr,
-            prefix: prefix.min(bits(addr)),
-        }
+        Self { addr, prefix: prefix.min(bits(addr)) }
     }
 
     /// The address, host bits included.
@@ -81,9 +78,7 @@ impl Cidr {
 
     /// How many addresses the subnet has; a whole IPv6 /0 saturates.
     pub fn size(self) -> u128 {
-        1_u128
-            .checked_shl((bits(self.addr) - self.prefix).into())
-            .unwrap_or(u128::MAX)
+        1_u128.checked_shl((bits(self.addr) - self.prefix).into()).unwrap_or(u128::MAX)
     }
 }
 
@@ -158,26 +153,16 @@ mod tests {
 
     #[test]
     fn other_text_is_refused() {
-        for text in [
-            "",
-            "10.0.0.1",
-            "10.0.0.1/",
-            "10.0.0.1/33",
-            "10.0.0/8",
-            "::1/129",
-            "10.0.0.1/+8",
-        ] {
+        for text in ["", "10.0.0.1", "10.0.0.1/", "10.0.0.1/33", "10.0.0/8", "::1/129", "10.0.0.1/+8"] {
             assert!(text.parse::<Cidr>().is_err(), "{text}");
         }
     }
 
     #[test]
     fn other_ways_to_write_one_are_read() {
-        for (text, meant) in [
-            (" 10.0.0.1/8\r\n", "10.0.0.1/8"),
-            ("'10.0.0.1 / 8'", "10.0.0.1/8"),
-            ("[FD00::1]/64", "fd00::1/64"),
-        ] {
+        for (text, meant) in
+            [(" 10.0.0.1/8\r\n", "10.0.0.1/8"), ("'10.0.0.1 / 8'", "10.0.0.1/8"), ("[FD00::1]/64", "fd00::1/64")]
+        {
             assert_eq!(text.parse::<Cidr>().unwrap().to_string(), meant, "{text:?}");
         }
     }

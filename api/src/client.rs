@@ -33,10 +33,9 @@ use weft_wire::NetworkKey;
 
 use crate::survey::{Located, Survey};
 use crate::types::{
-    AddName, AddPassword, AddedPassword, Bind, ChangeSetting, Connect, Expose, Forget, Found,
-    HandedOver, Hide, JoinNetwork, LogLevel, Network, NetworkUsers, Passwords, Refusal,
-    RemoveNames, RemovePassword, RemovedNames, Revoke, Revoked, SetLogLevel, Settings, TakenOver,
-    Unbind, UsedNetwork, UsedNetworks,
+    AddName, AddPassword, AddedPassword, Bind, ChangeSetting, Connect, Expose, Forget, Found, HandedOver, Hide,
+    JoinNetwork, LogLevel, Network, NetworkUsers, Passwords, Refusal, RemoveNames, RemovePassword, RemovedNames,
+    Revoke, Revoked, SetLogLevel, Settings, TakenOver, Unbind, UsedNetwork, UsedNetworks,
 };
 use crate::{Cidr, ContainerId, Report, routes, values};
 
@@ -67,31 +66,21 @@ enum Waits {
 impl Client {
     /// A client for the router that listens on this socket.
     pub fn new(socket: impl Into<PathBuf>) -> Self {
-        Self {
-            socket: values::socket(socket.into()),
-            missed: None,
-            is_escaping: false,
-        }
+        Self { socket: values::socket(socket.into()), missed: None, is_escaping: false }
     }
 
     /// A client for the start of containers: it waits five seconds for a router that is down, and repeats a call that
     /// was cut off. Once it has waited in vain, the calls that follow closely fail at once.
     #[must_use]
     pub fn patient(&self) -> Self {
-        Self {
-            missed: Some(Arc::default()),
-            ..self.clone()
-        }
+        Self { missed: Some(Arc::default()), ..self.clone() }
     }
 
     /// A client whose answers are to be printed as text, or no longer. Every text in them is made [one
     /// line](values::one_line), since much of it comes from users, engines and other hosts.
     #[must_use]
     pub fn escaping(&self, is_escaping: bool) -> Self {
-        Self {
-            is_escaping,
-            ..self.clone()
-        }
+        Self { is_escaping, ..self.clone() }
     }
 
     /// The path of the router's socket.
@@ -106,9 +95,7 @@ impl Client {
 
     /// Prometheus metrics as text.
     pub async fn metrics(&self) -> Called<String> {
-        let bytes = self
-            .call(Method::GET, routes::METRICS, Bytes::new(), Waits::Router)
-            .await?;
+        let bytes = self.call(Method::GET, routes::METRICS, Bytes::new(), Waits::Router).await?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
@@ -137,9 +124,7 @@ impl Client {
 
     /// Adds a password on all hosts; returns its id.
     pub async fn add_password(&self, request: &AddPassword) -> Called<String> {
-        let added: AddedPassword = self
-            .ask(Method::POST, routes::PASSWORDS, Some(request))
-            .await?;
+        let added: AddedPassword = self.ask(Method::POST, routes::PASSWORDS, Some(request)).await?;
         Ok(added.id)
     }
 
@@ -147,23 +132,19 @@ impl Client {
     /// it may have missed a revocation.
     pub async fn add_generated_password(&self, request: &AddPassword) -> Called<String> {
         let body = serde_json::json!({ "password": request.password, "generated": true });
-        let added: AddedPassword = self
-            .ask(Method::POST, routes::PASSWORDS, Some(&body))
-            .await?;
+        let added: AddedPassword = self.ask(Method::POST, routes::PASSWORDS, Some(&body)).await?;
         Ok(added.id)
     }
 
     /// Changes the log level until the router exits.
     pub async fn set_log_level(&self, level: LogLevel) -> Called<()> {
         let request = SetLogLevel { level };
-        self.tell(Method::PUT, routes::LOG_LEVEL, Some(&request))
-            .await
+        self.tell(Method::PUT, routes::LOG_LEVEL, Some(&request)).await
     }
 
     /// Changes a setting until the router is reloaded or restarted.
     pub async fn change_setting(&self, name: &str, request: &ChangeSetting) -> Called<()> {
-        self.tell(Method::PUT, &routes::setting(name), Some(request))
-            .await
+        self.tell(Method::PUT, &routes::setting(name), Some(request)).await
     }
 
     /// The settings that the router was started with.
@@ -190,14 +171,12 @@ impl Client {
 
     /// Dial these peers until they answer.
     pub async fn connect(&self, request: &Connect) -> Called<()> {
-        self.tell(Method::POST, routes::CONNECT, Some(request))
-            .await
+        self.tell(Method::POST, routes::CONNECT, Some(request)).await
     }
 
     /// Stop dialling these targets.
     pub async fn forget(&self, targets: Vec<String>) -> Called<()> {
-        self.tell(Method::POST, routes::FORGET, Some(&Forget { targets }))
-            .await
+        self.tell(Method::POST, routes::FORGET, Some(&Forget { targets })).await
     }
 
     /// Stop the router; containers keep their interfaces.
@@ -207,11 +186,8 @@ impl Client {
 
     /// Have the router hand its work over to the one that listens on this abstract socket.
     pub async fn hand_over(&self, socket: &str) -> Called<()> {
-        let request = crate::restart::HandOver {
-            socket: socket.to_owned(),
-        };
-        self.tell(Method::POST, routes::HANDOVER, Some(&request))
-            .await
+        let request = crate::restart::HandOver { socket: socket.to_owned() };
+        self.tell(Method::POST, routes::HANDOVER, Some(&request)).await
     }
 
     /// Hand the router's address space to another peer, permanently.
@@ -238,12 +214,7 @@ impl Client {
     }
 
     /// Join this host to a network on behalf of a user. Idempotent.
-    pub async fn join_network(
-        &self,
-        network: &NetworkKey,
-        user: &ContainerId,
-        how: &JoinNetwork,
-    ) -> Called<Network> {
+    pub async fn join_network(&self, network: &NetworkKey, user: &ContainerId, how: &JoinNetwork) -> Called<Network> {
         let path = routes::network_user(network, user);
         self.ask(Method::PUT, &path, Some(how)).await
     }
@@ -297,8 +268,7 @@ impl Client {
     pub async fn unbind(&self, container: &ContainerId) -> Called<()> {
         let container = container.clone();
         let request = Unbind { container };
-        self.tell(Method::DELETE, routes::BINDING, Some(&request))
-            .await
+        self.tell(Method::DELETE, routes::BINDING, Some(&request)).await
     }
 
     /// Give the host an address on the network.
@@ -308,8 +278,7 @@ impl Client {
 
     /// Remove an exposed address from the host.
     pub async fn hide(&self, cidr: Cidr) -> Called<()> {
-        self.tell(Method::DELETE, routes::EXPOSE, Some(&Hide { cidr }))
-            .await
+        self.tell(Method::DELETE, routes::EXPOSE, Some(&Hide { cidr })).await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Called<T> {
@@ -325,23 +294,13 @@ impl Client {
         self.call(method, path, body, Waits::Router).await.map(drop)
     }
 
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&impl Serialize>,
-    ) -> Called<T> {
+    async fn ask<T: DeserializeOwned>(&self, method: Method, path: &str, body: Option<&impl Serialize>) -> Called<T> {
         let body = emit(path, body)?;
         let answer = self.call(method, path, body, Waits::Router).await?;
         self.parse(path, &answer)
     }
 
-    async fn ask_peers<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Called<T> {
+    async fn ask_peers<T: DeserializeOwned>(&self, method: Method, path: &str, body: &impl Serialize) -> Called<T> {
         let body = emit(path, Some(body))?;
         let answer = self.call(method, path, body, Waits::Peers).await?;
         self.parse(path, &answer)
@@ -359,30 +318,16 @@ impl Client {
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes, waits: Waits) -> Called<Bytes> {
-        let missed = || {
-            self.missed
-                .as_ref()
-                .map(|missed| missed.lock().unwrap_or_else(PoisonError::into_inner))
-        };
-        let is_patient =
-            missed().is_some_and(|missed| missed.is_none_or(|at| at.elapsed() > ABSENCE));
+        let missed = || self.missed.as_ref().map(|missed| missed.lock().unwrap_or_else(PoisonError::into_inner));
+        let is_patient = missed().is_some_and(|missed| missed.is_none_or(|at| at.elapsed() > ABSENCE));
         // A router that hands over cuts off the calls that wait for peers. Repeating those changes nothing.
-        let mut repeats = if is_patient || matches!(waits, Waits::Peers) {
-            MAX_REPEATS
-        } else {
-            0
-        };
+        let mut repeats = if is_patient || matches!(waits, Waits::Peers) { MAX_REPEATS } else { 0 };
         let mut absent_since = None;
         loop {
-            match self
-                .call_once(method.clone(), path, body.clone(), waits)
-                .await
-            {
+            match self.call_once(method.clone(), path, body.clone(), waits).await {
                 Err(CallError::Broken { .. }) if repeats > 0 => repeats -= 1,
                 Err(error @ CallError::NotRunning { .. }) => {
-                    if !is_patient
-                        || absent_since.get_or_insert_with(Instant::now).elapsed() > ABSENCE
-                    {
+                    if !is_patient || absent_since.get_or_insert_with(Instant::now).elapsed() > ABSENCE {
                         if let Some(mut missed) = missed() {
                             *missed = Some(Instant::now());
                         }
@@ -395,13 +340,7 @@ impl Client {
         }
     }
 
-    async fn call_once(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-        waits: Waits,
-    ) -> Called<Bytes> {
+    async fn call_once(&self, method: Method, path: &str, body: Bytes, waits: Waits) -> Called<Bytes> {
         let stream = self
             .within(CONNECT_TIMEOUT, UnixStream::connect(&self.socket))
             .await?
@@ -414,10 +353,7 @@ impl Client {
     }
 
     async fn within<T>(&self, limit: Duration, what: impl Future<Output = T>) -> Called<T> {
-        timeout(limit, what).await.map_err(|_| CallError::Silent {
-            socket: self.socket.clone(),
-            limit,
-        })
+        timeout(limit, what).await.map_err(|_| CallError::Silent { socket: self.socket.clone(), limit })
     }
 
     fn connect_error(&self, source: IoError) -> CallError {
@@ -436,9 +372,7 @@ impl Client {
 /// Sends one request on a new connection; returns the response body on success.
 async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -> Called<Bytes> {
     let broken = |source| CallError::Broken { source };
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(broken)?;
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
     let ask = async {
         let request = request(method, path, body);
         let response = sender.send_request(request).await.map_err(broken)?;
@@ -482,9 +416,7 @@ fn request(method: Method, path: &str, body: Bytes) -> Request<Full<Bytes>> {
 fn body_error(error: Box<dyn std::error::Error + Send + Sync>, path: &str) -> CallError {
     match error.downcast::<hyper::Error>() {
         Ok(source) => CallError::Broken { source: *source },
-        Err(_) => CallError::TooLong {
-            path: path.to_owned(),
-        },
+        Err(_) => CallError::TooLong { path: path.to_owned() },
     }
 }
 
@@ -524,9 +456,7 @@ fn emit(path: &str, body: Option<&impl Serialize>) -> Called<Bytes> {
     let Some(body) = body else {
         return Ok(Bytes::new());
     };
-    serde_json::to_vec(body)
-        .map(Bytes::from)
-        .map_err(|source| unreadable(path, source))
+    serde_json::to_vec(body).map(Bytes::from).map_err(|source| unreadable(path, source))
 }
 
 /// A value whose texts and keys are each one line.
@@ -534,19 +464,15 @@ fn escaped(value: Value) -> Value {
     match value {
         Value::String(text) => values::one_line(&text).into(),
         Value::Array(items) => items.into_iter().map(escaped).collect(),
-        Value::Object(fields) => fields
-            .into_iter()
-            .map(|(key, value)| (values::one_line(&key), escaped(value)))
-            .collect(),
+        Value::Object(fields) => {
+            fields.into_iter().map(|(key, value)| (values::one_line(&key), escaped(value))).collect()
+        }
         Value::Null | Value::Bool(_) | Value::Number(_) => value,
     }
 }
 
 fn unreadable(path: &str, source: serde_json::Error) -> CallError {
-    CallError::Unreadable {
-        path: path.to_owned(),
-        source,
-    }
+    CallError::Unreadable { path: path.to_owned(), source }
 }
 
 /// The error text that routers of every release return for an unknown call.
@@ -599,10 +525,7 @@ mod tests {
         let socket = dir.path().join("weft.sock");
         let client = Client::new(&socket);
         let error = client.status().await.unwrap_err();
-        assert!(
-            error.to_string().contains("start it with `weft launch`"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("start it with `weft launch`"), "{error}");
         drop(UnixListener::bind(&socket).unwrap());
         let error = client.status().await.unwrap_err();
         assert!(matches!(error, CallError::NotRunning { .. }), "{error}");
@@ -622,12 +545,10 @@ mod tests {
     async fn ids_and_bodies_arrive_as_they_were() {
         let router = Router::new().route(
             routes::IP,
-            any(
-                |Segments(id): Segments<String>, Json(claim): Json<Claim>| async move {
-                    assert_eq!(id, "netns:/run/netns/ä b".replace(' ', "_"));
-                    Json(Address { cidr: claim.cidr })
-                },
-            ),
+            any(|Segments(id): Segments<String>, Json(claim): Json<Claim>| async move {
+                assert_eq!(id, "netns:/run/netns/ä b".replace(' ', "_"));
+                Json(Address { cidr: claim.cidr })
+            }),
         );
         let (_dir, client) = serve(router);
         let id = ContainerId::new("netns:/run/netns/ä_b").unwrap();
@@ -637,17 +558,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_refusal_keeps_its_words_status_and_hint() {
-        let refusal = Refusal {
-            error: "no peer is called host9".to_owned(),
-            hint: Some("see `weft host list`".to_owned()),
-        };
+        let refusal =
+            Refusal { error: "no peer is called host9".to_owned(), hint: Some("see `weft host list`".to_owned()) };
         let answer = (StatusCode::NOT_FOUND, Json(refusal));
         let router = Router::new()
             .route(routes::PEER, any(|| async move { answer }))
-            .route(
-                routes::STATUS,
-                get(|| async { (StatusCode::BAD_GATEWAY, "oh\n") }),
-            );
+            .route(routes::STATUS, get(|| async { (StatusCode::BAD_GATEWAY, "oh\n") }));
         let (_dir, client) = serve(router);
         let error = client.take_over("host9").await.unwrap_err();
         assert!(error.is_not_found());
@@ -659,18 +575,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_router_that_does_not_know_a_call_is_of_another_release() {
-        let refusal = || Refusal {
-            error: UNKNOWN_CALL.to_owned(),
-            hint: None,
-        };
+        let refusal = || Refusal { error: UNKNOWN_CALL.to_owned(), hint: None };
         let router = Router::new()
             .route(routes::POLICIES, post(|| async {}))
             .fallback(async move || (StatusCode::NOT_FOUND, Json(refusal())));
         let (_dir, client) = serve(router);
-        for error in [
-            client.policies().await.unwrap_err(),
-            client.services().await.unwrap_err(),
-        ] {
+        for error in [client.policies().await.unwrap_err(), client.services().await.unwrap_err()] {
             assert!(error.to_string().contains("another release"), "{error}");
             assert!(!error.is_not_found() && error.is_of_another_release());
         }

@@ -74,11 +74,7 @@ impl fmt::Display for PortMapping {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addr = self.host_addr.map(|addr| addr.to_string());
         write!(f, "{}/{}/", self.protocol, addr.unwrap_or_default())?;
-        write!(
-            f,
-            "{}/{}/{}",
-            self.host_port, self.container_port, self.count
-        )
+        write!(f, "{}/{}/{}", self.host_port, self.container_port, self.count)
     }
 }
 

@@ -170,9 +170,7 @@ pub fn check_label(key: &str, value: &str) -> Result<(), LabelError> {
     } else if key.len() + value.len() > MAX_LABEL {
         Err(LabelError("it is longer than 1 KiB"))
     } else if key.chars().chain(value.chars()).any(char::is_control) {
-        Err(LabelError(
-            "it contains a control character, such as a line end",
-        ))
+        Err(LabelError("it contains a control character, such as a line end"))
     } else {
         Ok(())
     }
@@ -183,9 +181,7 @@ pub fn check_label(key: &str, value: &str) -> Result<(), LabelError> {
 /// Keys that no selector can name are dropped, and values that none can name are replaced. Of more than [`MAX_LABELS`]
 /// labels one too many is left, by which the router knows that they are incomplete.
 pub fn selectable(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let is_own = |(key, _): &(String, String)| {
-        [NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL].contains(&key.as_str())
-    };
+    let is_own = |(key, _): &(String, String)| [NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL].contains(&key.as_str());
     let (own, others): (Vec<_>, Vec<_>) = labels.into_iter().partition(is_own);
     let shorten = |(key, value): (String, String)| {
         let fits = key.len() + value.len() <= MAX_LABEL;

@@ -37,10 +37,7 @@ impl Claim {
         let record = record.strip_suffix(domain.trim_matches('.'))?;
         let record = record.strip_suffix('.')?.strip_suffix(CLAIMS)?;
         let (project, name) = record.strip_suffix('.')?.split_once('.')?;
-        Some(Self {
-            project: project.to_owned(),
-            name: name.to_owned(),
-        })
+        Some(Self { project: project.to_owned(), name: name.to_owned() })
     }
 
     /// The name of the claim's record, without a final dot.
@@ -63,10 +60,7 @@ mod tests {
     #[test]
     fn a_claim_is_read_back_from_its_record() {
         let labels = [(STACK_LABEL.to_owned(), "My.Shop".to_owned())].into();
-        let claim = Claim {
-            project: project_of(&labels).unwrap(),
-            name: "db.main".to_owned(),
-        };
+        let claim = Claim { project: project_of(&labels).unwrap(), name: "db.main".to_owned() };
         let record = format!("{}.", claim.record("weft.local."));
         assert_eq!(Claim::parse(&record, "weft.local."), Some(claim.clone()));
         let qualified = claim.qualified("weft.local.");

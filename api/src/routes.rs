@@ -13,8 +13,7 @@ use weft_wire::NetworkKey;
 use crate::ContainerId;
 #[cfg(doc)]
 use crate::{
-    Report, directory::*, gateway::*, inspection::*, policy::*, restart::*, service::*, survey::*,
-    trust::*, types::*,
+    Report, directory::*, gateway::*, inspection::*, policy::*, restart::*, service::*, survey::*, trust::*, types::*,
 };
 
 /// The router's default socket; root only.
@@ -217,15 +216,9 @@ mod tests {
         let id = ContainerId::new("netns:/run/netns/ä").unwrap();
         assert_eq!(ip(&id), "/ip/netns%3A%2Frun%2Fnetns%2F%C3%A4");
         let addr = "10.32.0.1".parse().unwrap();
-        assert_eq!(
-            ip_addr(&ContainerId::expose(), addr),
-            "/ip/weft%3Aexpose/10.32.0.1"
-        );
+        assert_eq!(ip_addr(&ContainerId::expose(), addr), "/ip/weft%3Aexpose/10.32.0.1");
         assert_eq!(peer("a/../b?c#d"), "/peer/a%2F..%2Fb%3Fc%23d");
         let network = "subnet:10.50.0.0/16".parse().unwrap();
-        assert_eq!(
-            network_user(&network, &ContainerId::expose()),
-            "/network/subnet%3A10.50.0.0%2F16/weft%3Aexpose"
-        );
+        assert_eq!(network_user(&network, &ContainerId::expose()), "/network/subnet%3A10.50.0.0%2F16/weft%3Aexpose");
     }
 }

@@ -56,10 +56,7 @@ pub struct Definition {
 
 impl From<Service> for Definition {
     fn from(service: Service) -> Self {
-        Self {
-            service,
-            publish: None,
-        }
+        Self { service, publish: None }
     }
 }
 
@@ -153,11 +150,7 @@ impl FromStr for Port {
         let mut known = Protocol::ALL.into_iter();
         let protocol = known.find(|known| known.label().eq_ignore_ascii_case(protocol));
         let (port, target) = ports.split_once(':').unwrap_or((ports, ports));
-        Ok(Self {
-            protocol: protocol.ok_or_else(wrong)?,
-            port: number(port)?,
-            target: number(target)?,
-        })
+        Ok(Self { protocol: protocol.ok_or_else(wrong)?, port: number(port)?, target: number(target)? })
     }
 }
 
@@ -253,12 +246,9 @@ mod tests {
 
     #[test]
     fn ports_are_read_back() {
-        for (text, shown) in [
-            ("80", "80/tcp"),
-            ("80:8080", "80:8080/tcp"),
-            ("53/UDP", "53/udp"),
-            ("53:5353/udp", "53:5353/udp"),
-        ] {
+        for (text, shown) in
+            [("80", "80/tcp"), ("80:8080", "80:8080/tcp"), ("53/UDP", "53/udp"), ("53:5353/udp", "53:5353/udp")]
+        {
             let port: Port = text.parse().unwrap();
             assert_eq!(port.to_string(), shown);
             assert_eq!(shown.parse(), Ok(port));

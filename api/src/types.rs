@@ -14,9 +14,7 @@ use thiserror::Error;
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
 use crate::Cidr;
-pub use passwords::{
-    AddPassword, AddedPassword, PasswordInfo, Passwords, RemovePassword, Revoke, Revoked,
-};
+pub use passwords::{AddPassword, AddedPassword, PasswordInfo, Passwords, RemovePassword, Revoke, Revoked};
 
 /// The holder of an address or a name: a Docker container's full id, `pid-<N>-<start time>`, `netns:<path>`, or one of
 /// the two constants.
@@ -71,10 +69,7 @@ impl ContainerId {
     /// The display form: a container engine's id is shortened to its first 12 digits.
     pub fn short(&self) -> &str {
         // `cni:NETWORK:CONTAINER:INTERFACE`
-        let by_cni = self
-            .0
-            .strip_prefix(Self::CNI_PREFIX)
-            .and_then(|id| id.split(':').nth(1));
+        let by_cni = self.0.strip_prefix(Self::CNI_PREFIX).and_then(|id| id.split(':').nth(1));
         let id = by_cni.unwrap_or(&self.0);
         id.get(..12).filter(|_| is_engine_id(id)).unwrap_or(id)
     }
@@ -95,10 +90,7 @@ pub enum ContainerIdError {
     #[error("a container id is empty")]
     Empty,
     /// Longer than [`ContainerId::MAX`].
-    #[error(
-        "a container id of {len} bytes is longer than the {} allowed",
-        ContainerId::MAX
-    )]
+    #[error("a container id of {len} bytes is longer than the {} allowed", ContainerId::MAX)]
     TooLong {
         /// Its length in bytes.
         len: usize,
@@ -267,9 +259,7 @@ pub struct Network {
 impl Network {
     /// The subnets in which a container gets an address by default.
     pub fn default_subnets(&self) -> impl Iterator<Item = Cidr> + use<> {
-        [self.default_subnet, self.default_subnet6]
-            .into_iter()
-            .flatten()
+        [self.default_subnet, self.default_subnet6].into_iter().flatten()
     }
 }
 
@@ -474,14 +464,8 @@ mod tests {
 
     #[test]
     fn what_may_be_left_out_may_be_left_out() {
-        assert_eq!(
-            serde_json::from_str::<Allocate>("{}").unwrap(),
-            Allocate::default()
-        );
-        assert_eq!(
-            serde_json::from_str::<RemoveNames>("{}").unwrap(),
-            RemoveNames::default()
-        );
+        assert_eq!(serde_json::from_str::<Allocate>("{}").unwrap(), Allocate::default());
+        assert_eq!(serde_json::from_str::<RemoveNames>("{}").unwrap(), RemoveNames::default());
         let handed: HandedOver = serde_json::from_str("{}").unwrap();
         assert_eq!(handed.heir, None);
         let join: JoinNetwork = serde_json::from_str("{}").unwrap();

@@ -9,9 +9,7 @@ use std::path::{Path, PathBuf};
 pub fn decoded(bytes: &[u8]) -> String {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
-        char::decode_utf16(units)
-            .map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER))
-            .collect()
+        char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
@@ -38,10 +36,7 @@ fn narrow(bytes: &[u8]) -> String {
         special.unwrap_or_else(|| char::from(*byte))
     };
     match std::str::from_utf8(bytes) {
-        Ok(text) => text
-            .strip_prefix(BYTE_ORDER_MARK)
-            .unwrap_or(text)
-            .to_owned(),
+        Ok(text) => text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text).to_owned(),
         Err(_) => bytes.iter().map(western).collect(),
     }
 }
@@ -70,10 +65,7 @@ pub fn without_remark(text: &str) -> &str {
         match quoted {
             Some(mark) if c == mark => quoted = None,
             None if matches!(c, '"' | '\'') && !before.is_alphanumeric() => quoted = Some(c),
-            None if c == '#'
-                && before.is_whitespace()
-                && !behind.starts_with(|c: char| c.is_ascii_digit()) =>
-            {
+            None if c == '#' && before.is_whitespace() && !behind.starts_with(|c: char| c.is_ascii_digit()) => {
                 return text.get(..at).unwrap_or_default();
             }
             Some(_) | None => {}
@@ -92,9 +84,7 @@ pub fn listed(text: &str) -> impl Iterator<Item = &str> {
 
 /// Strips the brackets of a JSON or YAML list, but not those of an IPv6 address.
 fn in_brackets(text: &str) -> &str {
-    let inner = text
-        .strip_prefix('[')
-        .and_then(|text| text.strip_suffix(']'));
+    let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
     let is_list = |inner: &&str| {
         let mut open = 0_i32;
         let are_a_pair = inner.chars().all(|c| {
@@ -195,24 +185,12 @@ mod tests {
         for text in ["6783", " 6783\r", "\u{feff}6783\n", "\"6783\"", "' 6783 '"] {
             assert_eq!(unquoted(text), "6783", "{text:?}");
         }
-        for text in [
-            "a b",
-            "a,b",
-            " a ;\tb;",
-            "'a, b'",
-            "\"a\" 'b'\r\n",
-            "\"a\",\"b\"",
-            "a\nb",
-            "[\"a\", \"b\"]",
-            "[a, b]",
-        ] {
+        for text in
+            ["a b", "a,b", " a ;\tb;", "'a, b'", "\"a\" 'b'\r\n", "\"a\",\"b\"", "a\nb", "[\"a\", \"b\"]", "[a, b]"]
+        {
             assert_eq!(listed(text).collect::<Vec<_>>(), ["a", "b"], "{text:?}");
         }
-        for hosts in [
-            "[fd00::1]",
-            "[fd00::1],[fd00::2]",
-            "[fd00::1]:1,[fd00::2]:2",
-        ] {
+        for hosts in ["[fd00::1]", "[fd00::1],[fd00::2]", "[fd00::1]:1,[fd00::2]:2"] {
             let found: Vec<_> = listed(hosts).collect();
             assert_eq!(found.join(","), hosts);
         }

@@ -22,11 +22,7 @@ struct Reported;
 
 /// Fails without a further message unless all is well.
 pub(crate) fn verdict(is_well: bool) -> Done {
-    if is_well {
-        Ok(())
-    } else {
-        Err(Reported.into())
-    }
+    if is_well { Ok(()) } else { Err(Reported.into()) }
 }
 
 pub(crate) type Done = anyhow::Result<()>;
@@ -57,8 +53,7 @@ impl Caller {
             return exit::ERROR;
         }
         let refusal = call(&error);
-        self.output
-            .error(&with_causes(&error), refusal.and_then(CallError::hint));
+        self.output.error(&with_causes(&error), refusal.and_then(CallError::hint));
         if error.is::<Missing>() || refusal.is_some_and(CallError::is_not_found) {
             exit::NOT_FOUND
         } else {
@@ -79,18 +74,11 @@ impl Caller {
         self.output.note("go on? [y/N]");
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;
-        ensure!(
-            matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"),
-            "nothing was changed"
-        );
+        ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "nothing was changed");
         Ok(())
     }
 
-    pub(crate) fn show<T: Serialize>(
-        &mut self,
-        value: &T,
-        text: impl FnOnce(&T) -> String,
-    ) -> Done {
+    pub(crate) fn show<T: Serialize>(&mut self, value: &T, text: impl FnOnce(&T) -> String) -> Done {
         Ok(self.output.show(value, |value, _| text(value))?)
     }
 

@@ -48,34 +48,26 @@ impl ConfigFile {
 
     pub(crate) fn open(path: &Path) -> anyhow::Result<Self> {
         let file = path.display();
-        let text = files::read(path, files::MAX_SETTINGS)
-            .with_context(|| format!("cannot read {file}"))?;
+        let text = files::read(path, files::MAX_SETTINGS).with_context(|| format!("cannot read {file}"))?;
         let text = weft_api::values::decoded(&text);
         if let Some(line) = too_deep(&text) {
             bail!("{file}:{line}: this is nested too deeply: a setting is one value, or a list");
         }
-        let found: BTreeMap<String, Value> =
-            basic_toml::from_str(&text).with_context(|| file.to_string())?;
+        let found: BTreeMap<String, Value> = basic_toml::from_str(&text).with_context(|| file.to_string())?;
         let mut settings = BTreeMap::new();
         let lines = lines_of_keys(&text);
         for (written, value) in found {
             let key = written.replace('_', "-");
             let line = in_line(&lines, &key);
             let values = texts(&value).with_context(|| {
-                format!(
-                    "{file}: {written} is neither a string, a number, true, false, nor a list of them{line}"
-                )
+                format!("{file}: {written} is neither a string, a number, true, false, nor a list of them{line}")
             })?;
             if settings.insert(key, values).is_some() {
                 bail!("{file}: {written} is set twice, with - and with _{line}: remove one");
             }
         }
         let path = path.to_owned();
-        Ok(Self {
-            path,
-            settings,
-            lines,
-        })
+        Ok(Self { path, settings, lines })
     }
 
     /// The file's values for an argument, and a description of where they are.
@@ -85,11 +77,7 @@ impl ConfigFile {
         let origin = Origin {
             name: format!("{key} in {}", self.path.display()),
             line: self.lines.get(&key).copied(),
-            values: if arg.is_hide_env_values_set() {
-                Vec::new()
-            } else {
-                values.clone()
-            },
+            values: if arg.is_hide_env_values_set() { Vec::new() } else { values.clone() },
         };
         Some((values, origin))
     }
@@ -190,10 +178,7 @@ fn texts(value: &Value) -> Option<Vec<String>> {
     match value {
         Value::String(text) => Some(vec![text.clone()]),
         Value::Bool(_) | Value::Number(_) => Some(vec![value.to_string()]),
-        Value::Array(list) => list
-            .iter()
-            .map(|one| texts(one).filter(|texts| texts.len() == 1)?.pop())
-            .collect(),
+        Value::Array(list) => list.iter().map(|one| texts(one).filter(|texts| texts.len() == 1)?.pop()).collect(),
         Value::Null | Value::Object(_) => None,
     }
 }

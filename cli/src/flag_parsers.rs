@@ -57,9 +57,7 @@ impl FromStr for IpallocInit {
                 let names: Result<_, _> = listed(names).map(peer_name).collect();
                 names.map(Self::Seed).map_err(|error| error.to_string())
             }
-            _ => Err(format!(
-                "{text:?} is not one of consensus, consensus=PEERS, seed=PEERNAME,... and observer"
-            )),
+            _ => Err(format!("{text:?} is not one of consensus, consensus=PEERS, seed=PEERNAME,... and observer")),
         }
     }
 }
@@ -67,8 +65,7 @@ impl FromStr for IpallocInit {
 /// Reads a peer name, with colons or, as MACs are written on some systems, with dashes.
 pub(crate) fn peer_name(text: &str) -> Result<PeerName, ParsePeerNameError> {
     let with_colons = text.replace('-', ":");
-    text.parse()
-        .or_else(|why| with_colons.parse().map_err(|_: ParsePeerNameError| why))
+    text.parse().or_else(|why| with_colons.parse().map_err(|_: ParsePeerNameError| why))
 }
 
 /// Where the router with this control socket keeps its copy of the running containers' state.
@@ -105,11 +102,7 @@ impl FromStr for Advertised {
         endpoint(text)
             .filter(|(ip, port)| !ip.is_unspecified() && !ip.is_multicast() && *port != Some(0))
             .map(|(ip, port)| Self { ip, port })
-            .ok_or_else(|| {
-                format!(
-                    "{text:?} is not IP or IP:PORT, [IPv6]:PORT, of a host that others can reach"
-                )
-            })
+            .ok_or_else(|| format!("{text:?} is not IP or IP:PORT, [IPv6]:PORT, of a host that others can reach"))
     }
 }
 
@@ -146,9 +139,7 @@ impl FromStr for Ifname {
         let bad = |c: char| c == '/' || c == ':' || c.is_whitespace() || c.is_control();
         let length = (1..=15).contains(&text.len());
         if !length || text == "." || text == ".." || text.contains(bad) {
-            return Err(format!(
-                "{text:?} is not an interface name: 1 to 15 bytes without '/', ':' and blanks"
-            ));
+            return Err(format!("{text:?} is not an interface name: 1 to 15 bytes without '/', ':' and blanks"));
         }
         Ok(Self(text.to_owned()))
     }

@@ -13,9 +13,7 @@ pub(crate) fn label(text: &str) -> Result<(String, String), String> {
 }
 
 /// Collects labels, none of which may be lost or unable to match.
-pub(crate) fn labels(
-    given: impl IntoIterator<Item = (String, String)>,
-) -> anyhow::Result<BTreeMap<String, String>> {
+pub(crate) fn labels(given: impl IntoIterator<Item = (String, String)>) -> anyhow::Result<BTreeMap<String, String>> {
     let mut labels = BTreeMap::new();
     for (key, value) in given {
         check_label(&key, &value).map_err(|error| anyhow!("{key:?}: {error}"))?;
@@ -35,10 +33,7 @@ mod tests {
     fn a_label_that_would_not_count_is_refused() {
         let roles = |values: [&str; 2]| labels(values.map(|v| ("role".to_owned(), v.to_owned())));
         assert_eq!(roles(["db", "db"]).unwrap().len(), 1);
-        for (values, cause) in [
-            (["db", "web"], "choose one"),
-            (["db\r", "db\r"], "control character"),
-        ] {
+        for (values, cause) in [(["db", "web"], "choose one"), (["db\r", "db\r"], "control character")] {
             assert!(roles(values).unwrap_err().to_string().contains(cause));
         }
     }

@@ -45,11 +45,7 @@ impl Names {
             Err(error) if error.is_not_found() => Vec::new(),
             found => found?.services,
         };
-        Ok(Self {
-            report,
-            containers: client.containers().await?.containers,
-            services,
-        })
+        Ok(Self { report, containers: client.containers().await?.containers, services })
     }
 
     /// What a text stands for to a container with the addresses `client`, or else to this host's engines.
@@ -89,19 +85,13 @@ impl Names {
         }
         let name = self.short(text);
         if let Some(Claim { project, name }) = self.claim(client, &name) {
-            let stopped = format!(
-                "{text} of the project {project} is not running on weft's network: start it"
-            );
-            return self
-                .named(&format!("{name}.{project}"))
-                .map(Some)
-                .ok_or(Missing(stopped));
+            let stopped = format!("{text} of the project {project} is not running on weft's network: start it");
+            return self.named(&format!("{name}.{project}")).map(Some).ok_or(Missing(stopped));
         }
         let mut services = self.services.iter();
         let service = services.find(|one| one.info.service.name == name);
-        let is_host = |(id, nickname, _): &(PeerName, &str, _)| {
-            nickname.to_lowercase() == name || id.to_string() == name
-        };
+        let is_host =
+            |(id, nickname, _): &(PeerName, &str, _)| nickname.to_lowercase() == name || id.to_string() == name;
         // A replacement comes before the dead host whose name it has.
         let hosts = self.report.router.hosts().filter(is_host);
         let host = hosts.min_by_key(|(.., reach)| *reach == Reach::Unreachable);
@@ -141,20 +131,14 @@ impl Names {
     /// The claim that the Compose project of a client has on a name.
     fn claim(&self, client: &[IpAddr], name: &str) -> Option<Claim> {
         let (entries, domain) = (&self.report.dns.as_ref()?.entries, self.domain());
-        let claims: BTreeSet<Claim> = entries
-            .iter()
-            .filter_map(|entry| Claim::parse(&entry.name, domain))
-            .collect();
+        let claims: BTreeSet<Claim> = entries.iter().filter_map(|entry| Claim::parse(&entry.name, domain)).collect();
         let own: Vec<&str> = entries
             .iter()
             .filter(|entry| client.contains(&entry.address))
             .map(|entry| entry.name.trim_end_matches('.'))
             .collect();
         let is_own = |claim: &&Claim| own.contains(&claim.qualified(domain).as_str());
-        let claim = Claim {
-            project: claims.iter().find(is_own)?.project.clone(),
-            name: name.to_owned(),
-        };
+        let claim = Claim { project: claims.iter().find(is_own)?.project.clone(), name: name.to_owned() };
         claims.contains(&claim).then_some(claim)
     }
 
@@ -184,12 +168,8 @@ impl Names {
         let views = inspect(ns, "").await?;
         let all = views.iter().flat_map(|view| &view.addresses);
         let is_ours = |addr: &IpAddr| {
-            self.report
-                .holders()
-                .any(|holder| holder.cidr.addr() == *addr)
-                || self
-                    .container_at(*addr)
-                    .is_some_and(|one| one.port.is_some())
+            self.report.holders().any(|holder| holder.cidr.addr() == *addr)
+                || self.container_at(*addr).is_some_and(|one| one.port.is_some())
         };
         Ok(all.map(|(addr, _)| *addr).filter(is_ours).collect())
     }
@@ -205,28 +185,15 @@ impl Names {
     ) -> Result<(&'a [IpAddr], Port), String> {
         let (info, spec) = (&service.info, &service.info.service);
         let is_asked = |port: &&Port| {
-            asked.is_none_or(|(protocol, number)| {
-                port.protocol.label() == protocol && port.port == *number
-            })
+            asked.is_none_or(|(protocol, number)| port.protocol.label() == protocol && port.port == *number)
         };
         let Some(port) = spec.ports.iter().find(is_asked) else {
-            let ports = spec
-                .ports
-                .iter()
-                .map(|it| format!("{}/{}", it.port, it.protocol));
-            return Err(format!(
-                "the service {} has no such port, only {}",
-                spec.name,
-                joined(ports, ", ")
-            ));
+            let ports = spec.ports.iter().map(|it| format!("{}/{}", it.port, it.protocol));
+            return Err(format!("the service {} has no such port, only {}", spec.name, joined(ports, ", ")));
         };
         if info.backends.is_empty() {
             let trouble = info.trouble.join("; ");
-            return Err(format!(
-                "the service {} has no healthy backend: {trouble}{}",
-                spec.name,
-                self.down_note()
-            ));
+            return Err(format!("the service {} has no healthy backend: {trouble}{}", spec.name, self.down_note()));
         }
         Ok((&info.backends, *port))
     }
@@ -234,10 +201,7 @@ impl Names {
     /// Why no container answers at an address that none is known to have.
     pub(crate) fn nobody(&self, address: IpAddr) -> String {
         match self.container_at(address).filter(|one| one.down) {
-            Some(one) => format!(
-                "{} ran on {}, which is down or unreachable",
-                one.name, one.host
-            ),
+            Some(one) => format!("{} ran on {}, which is down or unreachable", one.name, one.host),
             None => format!(
                 "no container has the address {address}: `weft ps --all` lists those that run{}",
                 self.down_note()
@@ -256,13 +220,8 @@ impl Names {
     /// Names the hosts that are down, where what is missing may have run.
     fn down_note(&self) -> String {
         let router = &self.report.router;
-        let down = router
-            .hosts()
-            .filter(|(.., reach)| *reach == Reach::Unreachable);
-        let down: Vec<_> = down
-            .take(MAX_NAMED)
-            .map(|(id, ..)| router.host_name(id))
-            .collect();
+        let down = router.hosts().filter(|(.., reach)| *reach == Reach::Unreachable);
+        let down: Vec<_> = down.take(MAX_NAMED).map(|(id, ..)| router.host_name(id)).collect();
         match down.as_slice() {
             [] => String::new(),
             [one] => format!("; {one} is down"),
@@ -317,14 +276,8 @@ mod tests {
         let address = |text: &str| Some(Found::Addresses(vec![text.parse().unwrap()]));
         assert_eq!(known("10.9.9.9"), address("10.9.9.9"));
         let entry = &names.report.dns.as_ref().unwrap().entries[0];
-        for typed in [
-            entry.name.clone(),
-            entry.name.to_uppercase(),
-            names.short(&entry.name),
-        ] {
-            assert!(
-                matches!(known(&typed), Some(Found::Addresses(all)) if all.contains(&entry.address))
-            );
+        for typed in [entry.name.clone(), entry.name.to_uppercase(), names.short(&entry.name)] {
+            assert!(matches!(known(&typed), Some(Found::Addresses(all)) if all.contains(&entry.address)));
         }
         for typed in ["shop", "SHOP.weft.local.", "10.32.0.9"] {
             assert_eq!(known(typed), Some(Found::Service(&names.services[0])));
@@ -336,14 +289,8 @@ mod tests {
     #[test]
     fn a_container_of_a_dead_host_is_still_known() {
         let (names, address) = (names(), "10.32.9.9".parse().unwrap());
-        assert_eq!(
-            names.known(&[], "lost").unwrap(),
-            Some(Found::Addresses(vec![address]))
-        );
-        assert_eq!(
-            names.nobody(address),
-            "lost ran on host9, which is down or unreachable"
-        );
+        assert_eq!(names.known(&[], "lost").unwrap(), Some(Found::Addresses(vec![address])));
+        assert_eq!(names.nobody(address), "lost ran on host9, which is down or unreachable");
     }
 
     #[test]
@@ -351,10 +298,6 @@ mod tests {
         let names = names();
         let ask = |port| names.backends(&names.services[0], Some(&("tcp".to_owned(), port)));
         assert_eq!(ask(80).unwrap().1.target, 8080);
-        assert!(
-            ask(8080)
-                .unwrap_err()
-                .ends_with("no such port, only 80/tcp")
-        );
+        assert!(ask(8080).unwrap_err().ends_with("no such port, only 80/tcp"));
     }
 }

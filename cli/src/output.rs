@@ -73,11 +73,7 @@ impl Paint {
     /// Colour if this stream is a terminal, and `NO_COLOR` is unset or empty (no-color.org).
     fn of(stream: &impl IsTerminal) -> Self {
         let unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-        if stream.is_terminal() && !unwanted {
-            Self::Colour
-        } else {
-            Self::Plain
-        }
+        if stream.is_terminal() && !unwanted { Self::Colour } else { Self::Plain }
     }
 }
 
@@ -146,11 +142,7 @@ impl Output {
     /// # Errors
     /// The write fails. A closed pipe is an error too, since there is no reader for the next line.
     pub(crate) fn line(&mut self, value: &(impl Serialize + Display)) -> io::Result<()> {
-        let line = if self.json {
-            serde_json::to_string(value)?
-        } else {
-            value.to_string()
-        };
+        let line = if self.json { serde_json::to_string(value)? } else { value.to_string() };
         writeln!(self.results, "{}", one_line(&line))?;
         self.results.flush()
     }
@@ -320,10 +312,7 @@ mod tests {
         let (mut output, results, _) = Output::captured(true);
         output.json(label).unwrap();
         assert!(!results.text().trim_end().contains(char::is_control));
-        assert_eq!(
-            serde_json::from_str::<String>(&results.text()).unwrap(),
-            label
-        );
+        assert_eq!(serde_json::from_str::<String>(&results.text()).unwrap(), label);
     }
 
     #[test]

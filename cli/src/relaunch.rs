@@ -18,34 +18,16 @@ const OF_LAUNCH: [&str; 2] = ["foreground", "no_resume"];
 ///
 /// # Errors
 /// One of the two has a flag that `weft launch` does not.
-pub fn words(
-    definition: &Command,
-    before: &[OsString],
-    changes: &[OsString],
-) -> Result<Vec<OsString>, Error> {
+pub fn words(definition: &Command, before: &[OsString], changes: &[OsString]) -> Result<Vec<OsString>, Error> {
     let parse = |words: Vec<OsString>| {
         let mut matches = lenient(definition.clone()).try_get_matches_from(words)?;
-        Ok::<_, Error>(
-            matches
-                .remove_subcommand()
-                .map(|(_, launch)| launch)
-                .unwrap_or_default(),
-        )
+        Ok::<_, Error>(matches.remove_subcommand().map(|(_, launch)| launch).unwrap_or_default())
     };
     let old = parse(before.to_vec())?;
     let new = parse([&["weft".into(), LAUNCH.into()], changes].concat())?;
-    let is_given = |id: &str| {
-        matches!(
-            new.value_source(id),
-            Some(ValueSource::CommandLine | ValueSource::EnvVariable)
-        )
-    };
+    let is_given = |id: &str| matches!(new.value_source(id), Some(ValueSource::CommandLine | ValueSource::EnvVariable));
     let (mut words, mut peers) = (vec![LAUNCH.into(), "--takeover".into()], vec!["--".into()]);
-    for arg in definition
-        .find_subcommand(LAUNCH)
-        .into_iter()
-        .flat_map(Command::get_arguments)
-    {
+    for arg in definition.find_subcommand(LAUNCH).into_iter().flat_map(Command::get_arguments) {
         let id = arg.get_id().as_str();
         // A password file would win over a new password.
         let is_replaced = is_given(id) || (id == "password_file" && is_given("password"));
@@ -57,11 +39,7 @@ pub fn words(
         };
         let flag = arg.get_long().map(|long| format!("--{long}="));
         match flag.or_else(|| arg.get_short().map(|short| format!("-{short}="))) {
-            Some(flag) => words.extend(
-                values
-                    .iter()
-                    .map(|value| [flag.as_ref(), value.as_os_str()].join("".as_ref())),
-            ),
+            Some(flag) => words.extend(values.iter().map(|value| [flag.as_ref(), value.as_os_str()].join("".as_ref()))),
             None => peers.extend(values),
         }
     }
@@ -71,12 +49,7 @@ pub fn words(
 /// The values that a flag has on the command line.
 fn typed(matches: &ArgMatches, id: &str) -> impl Iterator<Item = OsString> {
     let is_typed = matches.value_source(id) == Some(ValueSource::CommandLine);
-    matches
-        .get_raw(id)
-        .filter(|_| is_typed)
-        .into_iter()
-        .flatten()
-        .map(Into::into)
+    matches.get_raw(id).filter(|_| is_typed).into_iter().flatten().map(Into::into)
 }
 
 /// A new path leads from the caller's directory, and the new router runs in that of the old one.
@@ -107,10 +80,7 @@ mod tests {
     #[test]
     fn what_is_not_given_again_stays() {
         assert_eq!(
-            relaunched(
-                "weft launch --foreground --no-resume --mtu 1400 --nickname a host1",
-                "--nickname b"
-            ),
+            relaunched("weft launch --foreground --no-resume --mtu 1400 --nickname a host1", "--nickname b"),
             "launch --takeover --nickname=b --mtu=1400 -- host1"
         );
     }

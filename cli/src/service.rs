@@ -20,11 +20,7 @@ pub const LAST_WORDS: &str = "weft: error: ";
 const TEXT: &str = include_str!("../../dist/weft.service");
 const PROGRAM: &str = "/usr/local/bin/weft";
 /// Where units are: installed by hand, and by packages.
-const FOLDERS: [&str; 3] = [
-    "/etc/systemd/system",
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-];
+const FOLDERS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 
 /// Whether systemd runs this host, and its service would be the router with this socket and state.
 pub fn is_available(socket: &Path, state_dir: &Path) -> bool {
@@ -38,10 +34,7 @@ pub fn is_available(socket: &Path, state_dir: &Path) -> bool {
 /// # Errors
 /// The unit cannot be written, or systemd refuses it.
 pub fn enable() -> anyhow::Result<()> {
-    if !FOLDERS
-        .iter()
-        .any(|folder| Path::new(folder).join(UNIT).exists())
-    {
+    if !FOLDERS.iter().any(|folder| Path::new(folder).join(UNIT).exists()) {
         let program = env::current_exe().context("cannot tell where this program is")?;
         // It may be in a place that is cleared or that a service cannot read, as after a download.
         let program = if program.starts_with("/usr") {
@@ -54,8 +47,7 @@ pub fn enable() -> anyhow::Result<()> {
         };
         let path = Path::new(FOLDERS[0]).join(UNIT);
         let text = TEXT.replace(PROGRAM, &program.to_string_lossy());
-        files::write(&path, 0o644, text.as_bytes())
-            .with_context(|| format!("cannot write {}", path.display()))?;
+        files::write(&path, 0o644, text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))?;
     }
     control("enable", UNIT)
 }
@@ -65,35 +57,23 @@ pub fn enable() -> anyhow::Result<()> {
 /// # Errors
 /// It has failed: with the router's last words, if there are any.
 pub fn control(verb: &str, unit: &str) -> anyhow::Result<()> {
-    let begun = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let begun = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let done = systemctl(&[verb, unit])?;
     if done.status.success() {
         return Ok(());
     }
     let since = format!("--since=@{}.{:06}", begun.as_secs(), begun.subsec_micros());
-    let journal = Command::new("journalctl")
-        .args(["--output=cat", "--unit", unit, &since])
-        .output();
+    let journal = Command::new("journalctl").args(["--output=cat", "--unit", unit, &since]).output();
     let journal = journal.map(|journal| journal.stdout).unwrap_or_default();
-    let (journal, complaint) = (
-        String::from_utf8_lossy(&journal),
-        String::from_utf8_lossy(&done.stderr),
-    );
-    let said = journal.lines().find_map(|line| {
-        line.strip_prefix(LAST_WORDS)
-            .or(line.strip_prefix("error: "))
-    });
+    let (journal, complaint) = (String::from_utf8_lossy(&journal), String::from_utf8_lossy(&done.stderr));
+    let said = journal.lines().find_map(|line| line.strip_prefix(LAST_WORDS).or(line.strip_prefix("error: ")));
     Err(anyhow!(said.unwrap_or(complaint.trim()).replace('\n', " ")))
 }
 
 /// What `systemctl is-enabled` says of a unit; nothing on a host without systemd.
 pub(crate) fn enablement(unit: &str) -> String {
     let printed = systemctl(&["is-enabled", unit]).map(|done| done.stdout);
-    String::from_utf8_lossy(&printed.unwrap_or_default())
-        .trim()
-        .to_owned()
+    String::from_utf8_lossy(&printed.unwrap_or_default()).trim().to_owned()
 }
 
 /// Runs `systemctl`, whatever it exits with.

@@ -19,10 +19,7 @@ struct Row {
 
 impl Table {
     /// A table with these rows.
-    pub(crate) fn new(
-        headings: &'static [&'static str],
-        rows: impl IntoIterator<Item = Vec<String>>,
-    ) -> Self {
+    pub(crate) fn new(headings: &'static [&'static str], rows: impl IntoIterator<Item = Vec<String>>) -> Self {
         Self::with_notes(headings, rows.into_iter().map(|cells| (cells, Vec::new())))
     }
 
@@ -35,18 +32,12 @@ impl Table {
             cells: cells.iter().map(|cell| one_line(cell)).collect(),
             notes: notes.iter().map(|note| one_line(note)).collect(),
         });
-        Self {
-            headings,
-            rows: rows.collect(),
-        }
+        Self { headings, rows: rows.collect() }
     }
 
     /// The text, with each column as wide as its content.
     pub(crate) fn text(&self, with_headings: bool) -> String {
-        let headings = Row {
-            cells: self.headings.iter().map(|&text| text.to_owned()).collect(),
-            notes: Vec::new(),
-        };
+        let headings = Row { cells: self.headings.iter().map(|&text| text.to_owned()).collect(), notes: Vec::new() };
         let rows = with_headings.then_some(&headings).into_iter();
         let rows: Vec<&Row> = rows.chain(&self.rows).collect();
         let width = |column: usize| {
@@ -67,8 +58,7 @@ impl Table {
 /// A cell that keeps its column when a script splits the line.
 pub(crate) fn or_dash(text: Option<impl ToString>) -> String {
     let text = text.map(|text| text.to_string());
-    text.filter(|text| !text.is_empty())
-        .unwrap_or_else(|| "-".to_owned())
+    text.filter(|text| !text.is_empty()).unwrap_or_else(|| "-".to_owned())
 }
 
 #[cfg(test)]

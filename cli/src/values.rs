@@ -70,8 +70,9 @@ fn parse_with<P: Parser>(
         Err(_) => None,
     };
     let matches = match &clean {
-        Some(clean) => strict(definition.clone(), &|_| false)
-            .try_get_matches_from(words.first().into_iter().chain(clean)),
+        Some(clean) => {
+            strict(definition.clone(), &|_| false).try_get_matches_from(words.first().into_iter().chain(clean))
+        }
         None => strict(definition.clone(), &counts).try_get_matches_from(words),
     };
     let (parsed, settings) = matches
@@ -85,11 +86,7 @@ fn parse_with<P: Parser>(
                 .unwrap_or_else(|| variables.blame(error));
             escaped(error, clean.as_deref().unwrap_or(words))
         })?;
-    Ok(ParsedCommand {
-        parsed,
-        variables,
-        settings,
-    })
+    Ok(ParsedCommand { parsed, variables, settings })
 }
 
 /// Escapes the words that an error quotes. clap prints them as they are, among lines of its own.
@@ -119,18 +116,14 @@ fn config_file(
     read: impl FnOnce() -> anyhow::Result<ConfigFile>,
 ) -> Result<ConfigFile, Error> {
     let launch = definition.find_subcommand(LAUNCH);
-    let counts = matches
-        .subcommand_name()
-        .is_some_and(|name| [LAUNCH, RESET].contains(&name));
+    let counts = matches.subcommand_name().is_some_and(|name| [LAUNCH, RESET].contains(&name));
     let Some(launch) = launch.filter(|_| counts) else {
         return Ok(ConfigFile::default());
     };
     let mut file = read()
         .and_then(|file| file.check(launch.get_arguments()).map(|()| file))
         .map_err(|error| Error::raw(ErrorKind::Io, one_line(&format!("{error:#}")) + "\n"))?;
-    let given = matches
-        .subcommand()
-        .and_then(|(_, matches)| matches.try_get_raw("password").ok()?);
+    let given = matches.subcommand().and_then(|(_, matches)| matches.try_get_raw("password").ok()?);
     let is_password = |text: &OsStr| !secret(&text.to_string_lossy()).is_empty();
     if given.into_iter().flatten().any(is_password) {
         // Where both are in one place the file with the password wins.
@@ -160,8 +153,7 @@ pub(crate) fn lenient(command: Command) -> Command {
     let command = command.mut_args(|arg| {
         let action = arg.get_action().clone();
         if matches!(action, ArgAction::Set | ArgAction::Append) {
-            arg.value_parser(ValueParser::os_string())
-                .value_delimiter(None)
+            arg.value_parser(ValueParser::os_string()).value_delimiter(None)
         } else if matches!(action, ArgAction::SetTrue) {
             arg.action(ArgAction::Set)
                 .value_parser(ValueParser::os_string())
@@ -180,11 +172,7 @@ fn strict(command: Command, variable_counts: &dyn Fn(&Arg) -> bool) -> Command {
     let command = command.mut_args(|arg| {
         let keywords = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
         let arg = if keywords { arg.ignore_case(true) } else { arg };
-        if variable_counts(&arg) {
-            arg
-        } else {
-            arg.env(None::<&'static str>)
-        }
+        if variable_counts(&arg) { arg } else { arg.env(None::<&'static str>) }
     });
     command.mut_subcommands(|sub| strict(sub, variable_counts))
 }
@@ -214,13 +202,7 @@ fn clean(
         };
         let by_variable = source == Some(ValueSource::EnvVariable);
         let is_given = by_variable || source == Some(ValueSource::CommandLine);
-        let raw = matches
-            .try_get_raw(id)
-            .ok()
-            .flatten()
-            .filter(|_| is_given)
-            .into_iter()
-            .flatten();
+        let raw = matches.try_get_raw(id).ok().flatten().filter(|_| is_given).into_iter().flatten();
         let mut values = all_cleaned(arg, raw.map(OsStr::new))?;
         let variable = arg.get_env().filter(|_| by_variable);
         let mut origin = variable.map(|name| Origin::variable(&name.to_string_lossy()));
@@ -272,9 +254,7 @@ fn word(arg: &Arg, flag: &str, value: &OsStr, by_variable: bool) -> OsString {
     }
     let text = value.to_string_lossy().to_lowercase();
     match text.as_str() {
-        "false" | "f" | "no" | "n" | "off" | "0" | "disable" | "disabled" | "none" | "never" => {
-            OsString::new()
-        }
+        "false" | "f" | "no" | "n" | "off" | "0" | "disable" | "disabled" | "none" | "never" => OsString::new(),
         "true" | "t" | "yes" | "y" | "on" | "1" | "enable" | "enabled" | "always" => flag.into(),
         _ if by_variable => flag.into(),
         // Let the strict parser reject the value.
@@ -282,13 +262,8 @@ fn word(arg: &Arg, flag: &str, value: &OsStr, by_variable: bool) -> OsString {
     }
 }
 
-fn all_cleaned<'a>(
-    arg: &Arg,
-    raw: impl Iterator<Item = &'a OsStr>,
-) -> Result<Vec<OsString>, Error> {
-    raw.map(|raw| cleaned(arg, raw))
-        .collect::<Result<Vec<_>, _>>()
-        .map(|all| all.concat())
+fn all_cleaned<'a>(arg: &Arg, raw: impl Iterator<Item = &'a OsStr>) -> Result<Vec<OsString>, Error> {
+    raw.map(|raw| cleaned(arg, raw)).collect::<Result<Vec<_>, _>>().map(|all| all.concat())
 }
 
 /// The values that one raw value stands for.
@@ -313,11 +288,7 @@ fn cleaned(arg: &Arg, raw: &OsStr) -> Result<Vec<OsString>, Error> {
     }
     // Names, paths and labels may have anything in them.
     let open = [TypeId::of::<String>(), TypeId::of::<(String, String)>()];
-    let text = if is_path || open.iter().any(|open| kind == *open) {
-        text.as_str()
-    } else {
-        without_remark(&text)
-    };
+    let text = if is_path || open.iter().any(|open| kind == *open) { text.as_str() } else { without_remark(&text) };
     if arg.get_value_delimiter().is_none() {
         return kept(unquoted(text).into());
     }
@@ -329,10 +300,7 @@ fn cleaned(arg: &Arg, raw: &OsStr) -> Result<Vec<OsString>, Error> {
 }
 
 fn cut(arg: &Arg) -> Error {
-    let named = arg
-        .get_env()
-        .map(OsStr::to_string_lossy)
-        .unwrap_or_else(|| arg.get_id().as_str().into());
+    let named = arg.get_env().map(OsStr::to_string_lossy).unwrap_or_else(|| arg.get_id().as_str().into());
     Error::raw(
         ErrorKind::InvalidUtf8,
         format!("{named} holds UTF-16 text that a shell has truncated: save the file as UTF-8\n"),
@@ -345,9 +313,7 @@ fn is_free_text(arg: &Arg) -> bool {
 }
 
 fn empty_means_something(arg: &Arg) -> bool {
-    arg.get_help()
-        .map(ToString::to_string)
-        .is_some_and(|help| help.contains("\"\""))
+    arg.get_help().map(ToString::to_string).is_some_and(|help| help.contains("\"\""))
 }
 
 const RESET: &str = "reset";
@@ -388,13 +354,7 @@ pub(crate) fn number<N: TryFrom<u64>>(
             .contains(&number)
             .then(|| N::try_from(number).ok())
             .flatten()
-            .ok_or_else(|| {
-                format!(
-                    "{text} is out of range: give a {what} from {} to {}",
-                    range.start(),
-                    range.end()
-                )
-            })
+            .ok_or_else(|| format!("{text} is out of range: give a {what} from {} to {}", range.start(), range.end()))
     }
 }
 
@@ -409,9 +369,7 @@ pub(crate) fn cipher(text: &str) -> Result<Suite, String> {
 
 /// Reads a time: `30`, `30s`, `2 min`, `1m30s`, `1.5s`, `500ms`.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    time(text)
-        .filter(|time| !time.is_zero())
-        .ok_or_else(|| format!("{text} is not a duration, such as 30s or 2m"))
+    time(text).filter(|time| !time.is_zero()).ok_or_else(|| format!("{text} is not a duration, such as 30s or 2m"))
 }
 
 /// Parses a duration in whole seconds, which may be zero.
@@ -498,9 +456,7 @@ mod tests {
         let mut command = Weft::command();
         command.build();
         let launch = command.find_subcommand("launch").unwrap();
-        let takes = |arg: &&Arg| {
-            matches!(arg.get_action(), ArgAction::Set | ArgAction::Append) && !arg.is_positional()
-        };
+        let takes = |arg: &&Arg| matches!(arg.get_action(), ArgAction::Set | ArgAction::Append) && !arg.is_positional();
         launch.get_arguments().filter(takes).cloned().collect()
     }
 
@@ -516,10 +472,7 @@ mod tests {
             panic!("launch is no call");
         };
         assert_eq!(args.peers, ["h1", "h2:6800"]);
-        assert_eq!(
-            (args.dns.no_dns, args.mesh.port, args.mesh.mtu),
-            (true, 7000, 1400)
-        );
+        assert_eq!((args.dns.no_dns, args.mesh.port, args.mesh.mtu), (true, 7000, 1400));
         let at = |key: &str| format!("{key} in {}", path.display());
         for (name, value, from) in [
             ("peers", "h1,h2:6800", at("peers")),
@@ -529,11 +482,7 @@ mod tests {
             ("log-level", "info", "default".to_owned()),
         ] {
             let setting = asked.settings.iter().find(|s| s.name == name).unwrap();
-            assert_eq!(
-                (setting.value.as_str(), &setting.from),
-                (value, &from),
-                "{name}"
-            );
+            assert_eq!((setting.value.as_str(), &setting.from), (value, &from), "{name}");
         }
         for (wrong, message) in [
             ("socket = '/run/x'", "socket is not a setting"),
@@ -552,11 +501,7 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("weft.toml");
         std::fs::write(&path, text).unwrap();
-        let words: Vec<_> = ["weft", "launch"]
-            .iter()
-            .chain(words)
-            .map(OsString::from)
-            .collect();
+        let words: Vec<_> = ["weft", "launch"].iter().chain(words).map(OsString::from).collect();
         let asked = parse_with::<Weft>(&words, || ConfigFile::open(&path)).unwrap();
         match asked.parsed.command {
             Words::Launch(args) => *args,
@@ -618,16 +563,8 @@ mod tests {
                 continue;
             };
             let value = value.to_str().unwrap();
-            for written in [
-                format!(" {value}\r\n"),
-                format!("\u{feff}{value}"),
-                format!("\"{value}\""),
-            ] {
-                assert_eq!(
-                    launch(&[&format!("--{long}={written}")]),
-                    launch(&[]),
-                    "{long}"
-                );
+            for written in [format!(" {value}\r\n"), format!("\u{feff}{value}"), format!("\"{value}\"")] {
+                assert_eq!(launch(&[&format!("--{long}={written}")]), launch(&[]), "{long}");
             }
         }
     }
@@ -637,60 +574,29 @@ mod tests {
         for (clean, others) in [
             (
                 &["--trusted-subnets=10.0.0.0/8,fd00::/8"][..],
-                &[
-                    "--trusted-subnets= 10.0.0.0/8 ; FD00::/8",
-                    "--trusted-subnets=10.0.0.0/8\nfd00::/8",
-                ][..],
+                &["--trusted-subnets= 10.0.0.0/8 ; FD00::/8", "--trusted-subnets=10.0.0.0/8\nfd00::/8"][..],
             ),
-            (
-                &["--trusted-subnets=10.0.0.0/8,fd00::/8"],
-                &["--trusted-subnets=[\"10.0.0.0/8\", \"fd00::/8\"]"],
-            ),
-            (
-                &["--log-level=warning"],
-                &["--log-level=WARN", "--log-level=Warning "],
-            ),
+            (&["--trusted-subnets=10.0.0.0/8,fd00::/8"], &["--trusted-subnets=[\"10.0.0.0/8\", \"fd00::/8\"]"]),
+            (&["--log-level=warning"], &["--log-level=WARN", "--log-level=Warning "]),
             (&["--log-level=error"], &["--log-level=err"]),
             (&["--log-level=debug"], &["--log-level=trace"]),
             (
                 &["--dns-fallback-timeout=90"],
-                &[
-                    "--dns-fallback-timeout=1m30s",
-                    "--dns-fallback-timeout=1.5 min",
-                    "--dns-fallback-timeout=90000ms",
-                ],
+                &["--dns-fallback-timeout=1m30s", "--dns-fallback-timeout=1.5 min", "--dns-fallback-timeout=90000ms"],
             ),
             (&["--dns-ttl=60"], &["--dns-ttl=1m", "--dns-ttl=60s"]),
-            (
-                &["--status-addr=0.0.0.0:7000"],
-                &["--status-addr=:7000", "--status-addr=*:7000"],
-            ),
-            (
-                &["--status-addr=127.0.0.1"],
-                &["--status-addr=localhost", "--status-addr=localhost:6782"],
-            ),
+            (&["--status-addr=0.0.0.0:7000"], &["--status-addr=:7000", "--status-addr=*:7000"]),
+            (&["--status-addr=127.0.0.1"], &["--status-addr=localhost", "--status-addr=localhost:6782"]),
             (&["--name=3a:01:02:03:04:05"], &["--name=3A-01-02-03-04-05"]),
             (&["--nickname=web 1"], &["--nickname=\"web 1\""]),
-            (
-                &["--plugin-socket=/run/x.sock"],
-                &["--plugin-socket=unix:///run/x.sock"],
-            ),
-            (
-                &["--ipalloc-init=seed=::1,::2"],
-                &["--ipalloc-init=SEED = ::1 ::2"],
-            ),
+            (&["--plugin-socket=/run/x.sock"], &["--plugin-socket=unix:///run/x.sock"]),
+            (&["--ipalloc-init=seed=::1,::2"], &["--ipalloc-init=SEED = ::1 ::2"]),
             (&["--mtu=1400"], &["--mtu=1400 Bytes", "--mtu=1400b"]),
-            (
-                &["--status-addr="],
-                &["--status-addr=off", "--status-addr=None"],
-            ),
+            (&["--status-addr="], &["--status-addr=off", "--status-addr=None"]),
             (&["--host=fd00::1"], &["--host=[fd00::1]"]),
             (&["--no-dns"], &["--no-dns=true", "--no-dns=YES"]),
             (&[], &["--no-dns=false", "--no-dns=0", "--nickname="]),
-            (
-                &[],
-                &["--no-dns=false # they need names", "--port= # as usual"],
-            ),
+            (&[], &["--no-dns=false # they need names", "--port= # as usual"]),
             (&["--port=7000"], &["--port=7000 # not the usual one"]),
             (&["h1", "h2"], &["h1,h2", "h1; h2 "]),
         ] {
@@ -710,10 +616,7 @@ mod tests {
             ("--no-dns=perhaps", "--no-dns"),
             ("--dns-fallback-timeout=1m30", "1m30 is not a duration"),
             ("--dns-fallback-timeout=0.0s", "0.0s is not a duration"),
-            (
-                "--plugin-socket=tcp://127.0.0.1:2375",
-                "is not a local socket",
-            ),
+            ("--plugin-socket=tcp://127.0.0.1:2375", "is not a local socket"),
             ("--ipalloc-range=10.0.0.0/33", "an IPv4 prefix is /0 to /32"),
         ] {
             let error = asked(&["launch", word]).unwrap_err().to_string();

@@ -51,8 +51,7 @@ impl Known {
 
     /// A note if this variable looks like one of weft's, but is none.
     pub fn complaint(&self, name: &str) -> Option<String> {
-        let is_known = self.0.iter().any(|known| known == name)
-            || OF_TESTS.iter().any(|start| name.starts_with(start));
+        let is_known = self.0.iter().any(|known| known == name) || OF_TESTS.iter().any(|start| name.starts_with(start));
         if is_known || !name.to_uppercase().starts_with(PREFIX) {
             return None;
         }
@@ -60,9 +59,7 @@ impl Known {
             Some(meant) => format!("{meant} is"),
             None => "`weft launch --help` lists those that are".to_owned(),
         };
-        Some(format!(
-            "{name} has no effect, weft has no such variable: {hint}"
-        ))
+        Some(format!("{name} has no effect, weft has no such variable: {hint}"))
     }
 
     /// The known name that is most like this one, if any is close.
@@ -95,13 +92,8 @@ pub fn unknown(definition: &Command, set: impl Iterator<Item = String>) -> Vec<S
 
 /// Whether Kubernetes sets this variable for a service, such as `weft` or `weft-metrics`.
 fn is_service_link(name: &str, set: &[String]) -> bool {
-    let numbered = name
-        .split("_PORT_")
-        .skip(1)
-        .any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
-    let has_host = name
-        .strip_suffix("_PORT")
-        .is_some_and(|service| set.contains(&format!("{service}_SERVICE_HOST")));
+    let numbered = name.split("_PORT_").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    let has_host = name.strip_suffix("_PORT").is_some_and(|service| set.contains(&format!("{service}_SERVICE_HOST")));
     numbered || has_host || name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT")
 }
 
@@ -111,7 +103,9 @@ fn unused_args() -> Option<String> {
     let given: Vec<_> = std::env::args_os().collect();
     let given = given.join(" ".as_ref());
     is_left_out(&words, &given.to_string_lossy()).then(|| {
-        format!("{ARGS} has no effect here, only weft.service reads it: pass its contents as arguments to `weft launch`")
+        format!(
+            "{ARGS} has no effect here, only weft.service reads it: pass its contents as arguments to `weft launch`"
+        )
     })
 }
 
@@ -124,9 +118,9 @@ fn is_left_out(words: &str, given: &str) -> bool {
 /// Whether a text has this word, other than as a part of a longer name, number or path.
 pub fn mentions(text: &str, word: &str) -> bool {
     !word.is_empty()
-        && text.match_indices(word).any(|(at, _)| {
-            !text[..at].ends_with(is_in_word) && !text[at + word.len()..].starts_with(is_in_word)
-        })
+        && text
+            .match_indices(word)
+            .any(|(at, _)| !text[..at].ends_with(is_in_word) && !text[at + word.len()..].starts_with(is_in_word))
 }
 
 fn is_in_word(c: char) -> bool {
@@ -150,10 +144,7 @@ pub(crate) struct Origin {
 
 impl Origin {
     pub(crate) fn variable(name: &str) -> Self {
-        Self {
-            name: name.to_owned(),
-            ..Self::default()
-        }
+        Self { name: name.to_owned(), ..Self::default() }
     }
 
     /// The origin as errors name it.
@@ -173,10 +164,7 @@ impl Variables {
 
     /// Where the value of a flag comes from, unless it was typed.
     pub(crate) fn origin(&self, flag: &str) -> Option<&Origin> {
-        self.0
-            .iter()
-            .find(|(given, _)| given == flag)
-            .map(|(_, origin)| origin)
+        self.0.iter().find(|(given, _)| given == flag).map(|(_, origin)| origin)
     }
 
     /// Replaces the flags in a text with the variables or keys that set them. A text that has none, but quotes a value
@@ -184,12 +172,10 @@ impl Variables {
     pub fn named(&self, text: &str) -> String {
         let words: Vec<String> = text.split(' ').map(|word| self.renamed(word)).collect();
         let named = words.join(" ");
-        let quoted = self.0.iter().find(|(_, origin)| {
-            origin
-                .values
-                .iter()
-                .any(|value| value.len() > 1 && mentions(text, value))
-        });
+        let quoted = self
+            .0
+            .iter()
+            .find(|(_, origin)| origin.values.iter().any(|value| value.len() > 1 && mentions(text, value)));
         match quoted {
             Some((_, origin)) if named == text => format!("{}: {text}", origin.with_line()),
             Some(_) | None => named,
@@ -211,10 +197,7 @@ impl Variables {
     /// Rewrites an error to name the variable that the value came from.
     pub(crate) fn blame(&self, mut error: Error) -> Error {
         let blamed = match error.get(ContextKind::InvalidArg) {
-            Some(ContextValue::String(arg)) => arg
-                .split([' ', '['])
-                .next()
-                .and_then(|flag| self.origin(flag)),
+            Some(ContextValue::String(arg)) => arg.split([' ', '[']).next().and_then(|flag| self.origin(flag)),
             _ => None,
         };
         if let Some(variable) = blamed {
@@ -231,9 +214,7 @@ mod tests {
 
     #[test]
     fn variables_that_nobody_reads_are_named() {
-        let flag = clap::Arg::new("file")
-            .long("file")
-            .env("WEFT_PASSWORD_FILE");
+        let flag = clap::Arg::new("file").long("file").env("WEFT_PASSWORD_FILE");
         let definition = Command::new("weft").subcommand(Command::new("launch").arg(flag));
         let set = [
             "HOME",
@@ -256,16 +237,7 @@ mod tests {
 
     #[test]
     fn a_misspelt_variable_gets_the_nearest_name() {
-        let known = Known(
-            [
-                "WEFT_PASSWORD",
-                "WEFT_PASSWORD_FILE",
-                "WEFT_MTU",
-                "WEFT_ARGS",
-            ]
-            .map(str::to_owned)
-            .into(),
-        );
+        let known = Known(["WEFT_PASSWORD", "WEFT_PASSWORD_FILE", "WEFT_MTU", "WEFT_ARGS"].map(str::to_owned).into());
         for (name, meant) in [
             ("WEFT_PASSWD", Some("WEFT_PASSWORD")),
             ("WEFT_PASWORD_FILE", Some("WEFT_PASSWORD_FILE")),

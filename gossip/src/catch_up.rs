@@ -39,12 +39,7 @@ impl Gossip {
 
     /// Notes what a neighbour's digest advertises. Returns whether it is the first digest of the connection, which
     /// needs no answer: the comparison that one side has begun brings another.
-    pub(crate) fn note_digest(
-        &mut self,
-        from: PeerName,
-        runs: &[(Run, Known, bool)],
-        now: Instant,
-    ) -> bool {
+    pub(crate) fn note_digest(&mut self, from: PeerName, runs: &[(Run, Known, bool)], now: Instant) -> bool {
         let neighbour = self.neighbours.get_mut(&from);
         let Some(catch_up) = neighbour.and_then(|neighbour| neighbour.catch_up.as_mut()) else {
             return false;
@@ -58,9 +53,7 @@ impl Gossip {
 
     /// Reports the neighbours whose runs have all arrived. Call after reporting the changes.
     pub(crate) fn report_caught_up(&mut self) {
-        let has = |(run, version): (&Run, &u64)| {
-            !self.is_welcome(*run) || self.store.known(*run).version >= *version
-        };
+        let has = |(run, version): (&Run, &u64)| !self.is_welcome(*run) || self.store.known(*run).version >= *version;
         let is_done = |catch_up: &CatchUp| {
             let wanted = catch_up.wanted.as_ref();
             wanted.is_some_and(|wanted| wanted.iter().all(has)) || catch_up.ticks >= MAX_TICKS

@@ -136,12 +136,7 @@ impl Gossip {
     ///
     /// # Errors
     /// An initial entry cannot be published, or there are too many.
-    pub fn new(
-        name: PeerName,
-        generation: u64,
-        mut initial: Vec<Entry>,
-        now: Instant,
-    ) -> Result<Self, StartError> {
+    pub fn new(name: PeerName, generation: u64, mut initial: Vec<Entry>, now: Instant) -> Result<Self, StartError> {
         if initial.len() > MAX_ENTRIES {
             return Err(StartError::TooMany(initial.len()));
         }
@@ -256,10 +251,7 @@ impl Gossip {
         self.neighbours.retain(|peer, _| neighbours.contains(peer));
         for peer in neighbours {
             if !self.neighbours.contains_key(peer) {
-                let neighbour = Neighbour {
-                    catch_up: Some(CatchUp::default()),
-                    ..Neighbour::default()
-                };
+                let neighbour = Neighbour { catch_up: Some(CatchUp::default()), ..Neighbour::default() };
                 self.neighbours.insert(*peer, neighbour);
                 // One of the two begins: both learn what they lack.
                 if *peer < self.us.name {
@@ -293,10 +285,7 @@ impl Gossip {
     /// When [`Gossip::handle_timeout`] is due, and why.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let look = self.look_at.map(|at| (at, "gossip sends changes"));
-        [look, Some((self.tick_at, "gossip compares"))]
-            .into_iter()
-            .flatten()
-            .min()
+        [look, Some((self.tick_at, "gossip compares"))].into_iter().flatten().min()
     }
 
     /// The next event, if any.
@@ -318,10 +307,7 @@ impl Gossip {
         if self.store.known(run).version == since {
             return;
         }
-        let fresh = self.fresh.entry(run).or_insert_with(|| ChangedRun {
-            since,
-            ..ChangedRun::default()
-        });
+        let fresh = self.fresh.entry(run).or_insert_with(|| ChangedRun { since, ..ChangedRun::default() });
         if from != self.us.name {
             fresh.told_by.insert(from, self.store.known(run).version);
         }
@@ -388,10 +374,7 @@ impl Gossip {
         self.report_caught_up();
         for run in told.back {
             let since = self.store.known(run).version;
-            let fresh = self.fresh.entry(run).or_insert_with(|| ChangedRun {
-                since,
-                ..ChangedRun::default()
-            });
+            let fresh = self.fresh.entry(run).or_insert_with(|| ChangedRun { since, ..ChangedRun::default() });
             fresh.is_back = true;
         }
         self.pass_on();
@@ -428,8 +411,7 @@ impl Gossip {
             return told.is_none().then_some(Change::Outrun { generation });
         };
         let is_due = told.is_none_or(|(_, at)| {
-            now.saturating_duration_since(at) >= UNREACHABLE_TIMEOUT
-                && self.view.is_alive(newest, state)
+            now.saturating_duration_since(at) >= UNREACHABLE_TIMEOUT && self.view.is_alive(newest, state)
         });
         let Ok(Some(Entry::Peer(info))) = Entry::parse(PEER, entry) else {
             return None;
@@ -483,10 +465,7 @@ impl Gossip {
             if has_it || view.is_forwarded_by_others(run.name, &near, *to) {
                 continue;
             }
-            let known = Known {
-                version: has.map_or(fresh.since, |has| has.max(fresh.since)),
-                collected: 0,
-            };
+            let known = Known { version: has.map_or(fresh.since, |has| has.max(fresh.since)), collected: 0 };
             let (since, sets) = state.writes_since(known);
             if delta.add(run, ours, since, sets).is_some() {
                 neighbour.note_has(run, ours.version);

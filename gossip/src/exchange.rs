@@ -111,13 +111,7 @@ impl Gossip {
     /// Sends what the neighbour lacks, and requests what we lack.
     ///
     /// If the neighbour has a run but does not advertise it, we tell it that we do.
-    fn on_digest(
-        &mut self,
-        from: PeerName,
-        mask: u64,
-        theirs: Vec<(Run, Known, bool)>,
-        now: Instant,
-    ) {
+    fn on_digest(&mut self, from: PeerName, mask: u64, theirs: Vec<(Run, Known, bool)>, now: Instant) {
         let told = self.told().filter(|run| mask & (1 << run.bucket()) != 0);
         let mut lacking: BTreeMap<Run, Known> = told.map(|run| (run, Known::default())).collect();
         let mut wanted = Vec::new();
@@ -273,10 +267,7 @@ impl Gossip {
                 continue;
             };
             let ours = state.known();
-            let theirs = Known {
-                version: theirs.version.min(ours.version),
-                ..theirs
-            };
+            let theirs = Known { version: theirs.version.min(ours.version), ..theirs };
             let (since, sets) = state.writes_since(theirs);
             delta.add(run, ours, since, sets);
         }
@@ -352,9 +343,7 @@ impl Gossip {
         if let Some(sum) = self.sum {
             return sum;
         }
-        let prints = self
-            .told()
-            .map(|run| run.print(self.store.known(run).version));
+        let prints = self.told().map(|run| run.print(self.store.known(run).version));
         let sum = prints.fold(0, u128::wrapping_add);
         self.sum = Some(sum);
         sum

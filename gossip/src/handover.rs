@@ -25,10 +25,7 @@ pub struct HandedGossip {
 impl Gossip {
     /// What a successor needs.
     pub fn hand_over(&self, now: Instant) -> HandedGossip {
-        let others = self
-            .store
-            .iter()
-            .filter(|(run, _)| run.name != self.us.name);
+        let others = self.store.iter().filter(|(run, _)| run.name != self.us.name);
         HandedGossip {
             deltas: others.flat_map(|(run, state)| deltas(run, state)).collect(),
             peers: self.view.hand_over(now),

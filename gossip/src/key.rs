@@ -38,8 +38,8 @@ use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 
 use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
-    Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo,
-    RelayKeys, Revision, WantedLabels, parse_certificate, parse_digest,
+    Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys, Revision,
+    WantedLabels, parse_certificate, parse_digest,
 };
 
 /// The longest key, in bytes.
@@ -172,16 +172,9 @@ impl Entry {
             Self::Peer(_) => Topic::Peer,
             Self::Link(peer, _) => Topic::Link(*peer),
             Self::Ring(pool, _) => Topic::Ring(pool.clone()),
-            Self::Name {
-                fqdn,
-                container,
-                addr,
-                ..
-            } => Topic::Name {
-                fqdn: fqdn.clone(),
-                container: container.clone(),
-                addr: *addr,
-            },
+            Self::Name { fqdn, container, addr, .. } => {
+                Topic::Name { fqdn: fqdn.clone(), container: container.clone(), addr: *addr }
+            }
             Self::Mac(network, mac, _) => Topic::Mac(*network, *mac),
             Self::Network(network) => Topic::Network(network.clone()),
             Self::Password(id, _) => Topic::Password(id.clone()),
@@ -231,16 +224,9 @@ impl Entry {
             Topic::Peer => Self::Peer(PeerInfo::parse(&fields)?),
             Topic::Link(peer) => Self::Link(peer, Link::parse(&fields)?),
             Topic::Ring(pool) => Self::Ring(pool, parse_digest(&fields)?),
-            Topic::Name {
-                fqdn,
-                container,
-                addr,
-            } => Self::Name {
-                fqdn,
-                container,
-                addr,
-                primary: fields.find("primary") == Some("1"),
-            },
+            Topic::Name { fqdn, container, addr } => {
+                Self::Name { fqdn, container, addr, primary: fields.find("primary") == Some("1") }
+            }
             Topic::Mac(network, mac) => Self::Mac(network, mac, Binding::parse(&fields)?),
             Topic::Network(network) => Self::Network(network),
             Topic::Password(id) => Self::Password(id, PasswordEntry::parse(&fields)?),
@@ -284,11 +270,7 @@ impl Topic {
             Self::Peer => PEER.to_owned(),
             Self::Link(peer) => format!("link/{peer}"),
             Self::Ring(pool) => format!("ring/{}", escape(pool)),
-            Self::Name {
-                fqdn,
-                container,
-                addr,
-            } => {
+            Self::Name { fqdn, container, addr } => {
                 format!("name/{}/{}/{addr}", escape(fqdn), escape(container))
             }
             Self::Mac(network, mac) => format!("mac/{network}/{mac}"),
@@ -331,10 +313,7 @@ impl Topic {
                 None => return Ok(None),
             },
         };
-        topic
-            .filter(|topic| topic.key() == key)
-            .map(Some)
-            .ok_or(ParseEntryError::Key)
+        topic.filter(|topic| topic.key() == key).map(Some).ok_or(ParseEntryError::Key)
     }
 
     /// Every peer has the default network, so it is never published.
@@ -351,11 +330,7 @@ impl Topic {
     fn parse_name(rest: &str) -> Option<Self> {
         let (fqdn, rest) = rest.split_once('/')?;
         let (container, addr) = rest.split_once('/')?;
-        Some(Self::Name {
-            fqdn: unescape(fqdn)?,
-            container: unescape(container)?,
-            addr: addr.parse().ok()?,
-        })
+        Some(Self::Name { fqdn: unescape(fqdn)?, container: unescape(container)?, addr: addr.parse().ok()? })
     }
 
     /// Group addresses are nobody's.

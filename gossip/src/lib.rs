@@ -48,8 +48,8 @@ pub use handover::HandedGossip;
 pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
 pub use links::Links;
 pub use value::{
-    Binding, CarrierEntry, ContainerEntry, DefaultRange, Link, ParseEntryError, PasswordEntry,
-    PeerInfo, RelayKeys, Revision, SecretKey, WantedLabels,
+    Binding, CarrierEntry, ContainerEntry, DefaultRange, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys,
+    Revision, SecretKey, WantedLabels,
 };
 pub use view::UNREACHABLE_TIMEOUT;
 

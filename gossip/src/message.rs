@@ -221,40 +221,24 @@ fn read_block<'a>(r: &mut Reader<'a>) -> Result<Block<'a>, Malformed> {
         if step == 0 {
             break;
         }
-        version = version
-            .checked_add(step)
-            .ok_or(Malformed::unknown("write", 0_u8))?;
+        version = version.checked_add(step).ok_or(Malformed::unknown("write", 0_u8))?;
         let is_set = r.bool("write")?;
         let key = text(r, MAX_KEY, "key")?;
         let value = match is_set {
             true => Some(text(r, MAX_VALUE, "value")?),
             false => None,
         };
-        sets.push(Set {
-            key,
-            value,
-            version,
-        });
+        sets.push(Set { key, value, version });
     }
     // Check consistency: no write is beyond `until`, and the sender knows at least that much.
     if version > until || until > known.version {
         return Err(Malformed::unknown("block", 0_u8));
     }
-    Ok(Block {
-        run,
-        collected: known.collected,
-        since,
-        until,
-        target: known.version,
-        sets,
-    })
+    Ok(Block { run, collected: known.collected, since, until, target: known.version, sets })
 }
 
 /// Reads items until the message ends.
-fn read_all<'a, T>(
-    r: &mut Reader<'a>,
-    read: fn(&mut Reader<'a>) -> Result<T, Malformed>,
-) -> Result<Vec<T>, Malformed> {
+fn read_all<'a, T>(r: &mut Reader<'a>, read: fn(&mut Reader<'a>) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
     let mut items = Vec::new();
     while r.remaining() > 0 {
         items.push(read(r)?);
@@ -350,11 +334,10 @@ mod tests {
     use super::*;
 
     fn runs() -> impl Strategy<Value = Vec<(Run, Known)>> {
-        let run =
-            any::<([u8; 6], u64, u64, u64)>().prop_map(|(name, generation, version, collected)| {
-                let name = PeerName::from_bytes(name);
-                (Run { name, generation }, Known { version, collected })
-            });
+        let run = any::<([u8; 6], u64, u64, u64)>().prop_map(|(name, generation, version, collected)| {
+            let name = PeerName::from_bytes(name);
+            (Run { name, generation }, Known { version, collected })
+        });
         vec(run, 0..20)
     }
 
@@ -413,31 +396,17 @@ mod tests {
 
     #[test]
     fn a_run_without_room_is_said_to_be_left_out() {
-        let run = |n| Run {
-            name: PeerName::from_bytes([2; 6]),
-            generation: n,
-        };
+        let run = |n| Run { name: PeerName::from_bytes([2; 6]), generation: n };
         let value = "x".repeat(MAX_VALUE);
-        let set = Set {
-            key: "k",
-            value: Some(&value),
-            version: 1,
-        };
-        let ours = Known {
-            version: 1,
-            collected: 0,
-        };
+        let set = Set { key: "k", value: Some(&value), version: 1 };
+        let ours = Known { version: 1, collected: 0 };
         let mut delta = Delta::default();
-        let added: Vec<_> = (0..5)
-            .map(|n| delta.add(run(n), ours, 0, [set].into_iter()).is_some())
-            .collect();
+        let added: Vec<_> = (0..5).map(|n| delta.add(run(n), ours, 0, [set].into_iter()).is_some()).collect();
         assert_eq!(added, [true, true, true, false, false]);
         let bytes = delta.into_bytes();
         assert!(bytes.len() <= MAX_MESSAGE);
         read(&bytes, |read| {
-            let Message::Delta { more: true, blocks } = read else {
-                panic!("{read:?}")
-            };
+            let Message::Delta { more: true, blocks } = read else { panic!("{read:?}") };
             assert_eq!(blocks.len(), 3);
         });
     }

@@ -29,10 +29,7 @@ impl Partial {
         Self {
             run: block.run,
             since: block.since,
-            known: Known {
-                version: block.since,
-                collected: block.collected,
-            },
+            known: Known { version: block.since, collected: block.collected },
             sets: Vec::new(),
             size: 0,
             idle: 0,
@@ -47,8 +44,7 @@ impl Partial {
     pub(crate) fn with(mut self, block: &Block<'_>) -> Option<Self> {
         for set in &block.sets {
             self.size += cost(set.key, set.value);
-            self.sets
-                .push((set.key.into(), set.value.map(Into::into), set.version));
+            self.sets.push((set.key.into(), set.value.map(Into::into), set.version));
         }
         (self.known.version, self.idle) = (block.until, 0);
         (self.size <= MAX_SIZE && block.since < block.until).then_some(self)
@@ -56,11 +52,8 @@ impl Partial {
 
     /// All pieces as one block.
     pub(crate) fn whole(&self) -> Block<'_> {
-        let sets = self.sets.iter().map(|(key, value, version)| Set {
-            key,
-            value: value.as_deref(),
-            version: *version,
-        });
+        let sets =
+            self.sets.iter().map(|(key, value, version)| Set { key, value: value.as_deref(), version: *version });
         Block {
             run: self.run,
             collected: self.known.collected,

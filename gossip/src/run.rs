@@ -22,10 +22,7 @@ impl Run {
     /// A number for this run at this version, such that sums of them differ when the runs do.
     pub(crate) fn print(self, version: u64) -> u128 {
         let seed = mix(name_bits(self.name) ^ mix(self.generation));
-        let (high, low) = (
-            mix(seed ^ version),
-            mix(seed.rotate_left(32) ^ mix(version)),
-        );
+        let (high, low) = (mix(seed ^ version), mix(seed.rotate_left(32) ^ mix(version)));
         (u128::from(high) << 64) | u128::from(low)
     }
 }

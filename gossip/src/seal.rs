@@ -41,13 +41,10 @@ impl Gossip {
             self.write(&key, &value, now);
         }
         if member.is_enforced {
-            let is_stranger = |run: Run, certificate| {
-                check_certificate(&member, run, certificate, member.verify).is_err()
-            };
+            let is_stranger =
+                |run: Run, certificate| check_certificate(&member, run, certificate, member.verify).is_err();
             let strangers: Vec<Run> = (self.store.iter())
-                .filter(|(run, state)| {
-                    *run != self.us && is_stranger(*run, state.get(CERTIFICATE).flatten())
-                })
+                .filter(|(run, state)| *run != self.us && is_stranger(*run, state.get(CERTIFICATE).flatten()))
                 .map(|(run, _)| run)
                 .collect();
             strangers.into_iter().for_each(|run| self.expel(run, now));
@@ -57,8 +54,7 @@ impl Gossip {
 
     fn expel(&mut self, run: Run, now: Instant) {
         self.forget(run);
-        self.events
-            .extend(self.view.expel(run).into_iter().map(Event::Change));
+        self.events.extend(self.view.expel(run).into_iter().map(Event::Change));
         self.sum = None;
         self.look_soon(now);
     }
@@ -90,11 +86,7 @@ impl Gossip {
         now: Instant,
     ) -> Result<Applied, Rejected> {
         let ours = self.store.known(block.run).version;
-        let Some(waiting) = self
-            .neighbours
-            .get_mut(&from)
-            .map(|neighbour| &mut neighbour.partial)
-        else {
+        let Some(waiting) = self.neighbours.get_mut(&from).map(|neighbour| &mut neighbour.partial) else {
             return Ok(Applied::Nothing);
         };
         let partial = waiting.take_if(|partial| partial.is_continued_by(block));
@@ -106,9 +98,7 @@ impl Gossip {
         }
         if block.until < block.target {
             if waiting.is_none() && (is_first || partial.is_some()) {
-                *waiting = partial
-                    .unwrap_or_else(|| Partial::before(block))
-                    .with(block);
+                *waiting = partial.unwrap_or_else(|| Partial::before(block)).with(block);
             }
             return Ok(Applied::Behind);
         }
@@ -119,12 +109,7 @@ impl Gossip {
         }
     }
 
-    fn apply_whole(
-        &mut self,
-        member: &Member,
-        mut block: Block<'_>,
-        now: Instant,
-    ) -> Result<Applied, Rejected> {
+    fn apply_whole(&mut self, member: &Member, mut block: Block<'_>, now: Instant) -> Result<Applied, Rejected> {
         block.collected = block.collected.min(block.until);
         let mut checked = self.check(member, &block);
         if checked == Err(Rejected::Altered) && block.since == 0 {
@@ -139,20 +124,11 @@ impl Gossip {
     fn check(&self, member: &Member, block: &Block<'_>) -> Result<(), Rejected> {
         let live: BTreeMap<&str, Set<'_>> = self.store.preview(block);
         let shown = live.get(CERTIFICATE).and_then(|set| set.value);
-        let stored = self
-            .store
-            .get(block.run)
-            .and_then(|state| state.get(CERTIFICATE)?);
-        let verify = if shown == stored {
-            assume
-        } else {
-            member.verify
-        };
+        let stored = self.store.get(block.run).and_then(|state| state.get(CERTIFICATE)?);
+        let verify = if shown == stored { assume } else { member.verify };
         let certificate = check_certificate(member, block.run, shown, verify)?;
         let seal = live.get(SEAL).filter(|seal| seal.version == block.until);
-        let seal = seal
-            .and_then(|seal| seal.value?.parse().ok())
-            .ok_or(Rejected::Altered)?;
+        let seal = seal.and_then(|seal| seal.value?.parse().ok()).ok_or(Rejected::Altered)?;
         let digest = digest(block.run, block.until, live.into_values());
         let is_sealed = (member.verify)(&certificate.subject.signing_key, &digest, &seal);
         is_sealed.then_some(()).ok_or(Rejected::Altered)
@@ -165,9 +141,7 @@ fn check_certificate(
     value: Option<&str>,
     verify: Verify,
 ) -> Result<Box<Certificate>, Rejected> {
-    let Some(Ok(Some(Entry::Certificate(certificate)))) =
-        value.map(|value| Entry::parse(CERTIFICATE, value))
-    else {
+    let Some(Ok(Some(Entry::Certificate(certificate)))) = value.map(|value| Entry::parse(CERTIFICATE, value)) else {
         return Err(Rejected::Stranger);
     };
     match member.authority.check(&certificate, verify) {
@@ -184,13 +158,7 @@ fn check_certificate(
 fn digest<'a>(run: Run, version: u64, live: impl Iterator<Item = Set<'a>>) -> Digest {
     let hasher = Hasher::new(Purpose::Run).bytes(run.name.to_bytes());
     let hasher = hasher.number(run.generation).number(version);
-    let add = |hasher: Hasher, set: Set<'_>| {
-        hasher
-            .number(set.version)
-            .bytes(set.key)
-            .bytes(set.value.unwrap_or_default())
-    };
-    live.filter(|set| set.key != SEAL)
-        .fold(hasher, add)
-        .finish()
+    let add =
+        |hasher: Hasher, set: Set<'_>| hasher.number(set.version).bytes(set.key).bytes(set.value.unwrap_or_default());
+    live.filter(|set| set.key != SEAL).fold(hasher, add).finish()
 }

@@ -95,10 +95,7 @@ impl Store {
     }
 
     /// The runs of a peer, the oldest first.
-    pub(crate) fn runs_of(
-        &self,
-        name: weft_wire::PeerName,
-    ) -> impl DoubleEndedIterator<Item = (Run, &State)> {
+    pub(crate) fn runs_of(&self, name: weft_wire::PeerName) -> impl DoubleEndedIterator<Item = (Run, &State)> {
         let run = |generation| Run { name, generation };
         let all = self.runs.range(run(0)..=run(u64::MAX));
         all.map(|(run, state)| (*run, state))
@@ -131,16 +128,9 @@ impl Store {
 
     /// The keys that would have a value after [`Self::apply`].
     pub(crate) fn preview<'a>(&'a self, block: &Block<'a>) -> BTreeMap<&'a str, Set<'a>> {
-        let state = self
-            .runs
-            .get(&block.run)
-            .filter(|state| !state.is_replaced_by(block));
+        let state = self.runs.get(&block.run).filter(|state| !state.is_replaced_by(block));
         let ours = state.map_or(0, |state| state.known.version);
-        let mut live: BTreeMap<_, _> = state
-            .into_iter()
-            .flat_map(State::live)
-            .map(|set| (set.key, set))
-            .collect();
+        let mut live: BTreeMap<_, _> = state.into_iter().flat_map(State::live).map(|set| (set.key, set)).collect();
         for set in block.sets.iter().filter(|set| set.version > ours) {
             match set.value {
                 Some(_) => live.insert(set.key, *set),
@@ -182,11 +172,7 @@ impl State {
 
     /// The same with their versions.
     pub(crate) fn live(&self) -> impl Iterator<Item = Set<'_>> {
-        let all = self.keys.iter().map(|(key, item)| Set {
-            key,
-            value: item.value.as_deref(),
-            version: item.version,
-        });
+        let all = self.keys.iter().map(|(key, item)| Set { key, value: item.value.as_deref(), version: item.version });
         all.filter(|set| set.value.is_some())
     }
 
@@ -206,10 +192,7 @@ impl State {
     }
 
     /// The keys that have a value and this prefix.
-    pub(crate) fn prefixed<'a>(
-        &'a self,
-        prefix: &'a str,
-    ) -> impl Iterator<Item = (&'a str, &'a str)> {
+    pub(crate) fn prefixed<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
         let held = self.keys.range::<str, _>(from);
         held.take_while(move |(key, _)| key.starts_with(prefix))
@@ -276,40 +259,24 @@ impl State {
         if before == 0 {
             self.known.collected = self.known.collected.max(block.collected);
         }
-        if self.known.version == before {
-            Applied::Nothing
-        } else {
-            Applied::Delta(before)
-        }
+        if self.known.version == before { Applied::Nothing } else { Applied::Delta(before) }
     }
 
     /// The writes that a peer at `theirs` lacks, in order, and the version after which they start.
     pub(crate) fn writes_since(&self, theirs: Known) -> (u64, impl Iterator<Item = Set<'_>>) {
-        let follows =
-            theirs.version >= self.known.collected || theirs.collected >= self.known.collected;
+        let follows = theirs.version >= self.known.collected || theirs.collected >= self.known.collected;
         let since = if follows { theirs.version } else { 0 };
-        let lacking = self
-            .writes
-            .range((Bound::Excluded(since), Bound::Unbounded));
+        let lacking = self.writes.range((Bound::Excluded(since), Bound::Unbounded));
         let sets = lacking.filter_map(|(version, key)| {
             let item = self.keys.get(key)?;
-            Some(Set {
-                key,
-                value: item.value.as_deref(),
-                version: *version,
-            })
+            Some(Set { key, value: item.value.as_deref(), version: *version })
         });
         (since, sets)
     }
 
     /// The keys written after this version, in order, and their values.
-    pub(crate) fn changed_since(
-        &self,
-        version: u64,
-    ) -> impl Iterator<Item = (&Arc<str>, Option<&Arc<str>>)> {
-        let writes = self
-            .writes
-            .range((Bound::Excluded(version), Bound::Unbounded));
+    pub(crate) fn changed_since(&self, version: u64) -> impl Iterator<Item = (&Arc<str>, Option<&Arc<str>>)> {
+        let writes = self.writes.range((Bound::Excluded(version), Bound::Unbounded));
         writes.filter_map(|(_, key)| Some((key, self.keys.get(key)?.value.as_ref())))
     }
 
@@ -342,10 +309,7 @@ mod tests {
 
     use super::*;
 
-    const RUN: Run = Run {
-        name: PeerName::from_bytes([2, 0, 0, 0, 0, 1]),
-        generation: 1,
-    };
+    const RUN: Run = Run { name: PeerName::from_bytes([2, 0, 0, 0, 0, 1]), generation: 1 };
 
     /// Tells `to` what it lacks of `from`, in blocks of so many keys, until it has all; some are lost.
     fn tell(from: &Store, to: &mut Store, at_once: usize, now: Instant) {
@@ -355,11 +319,7 @@ mod tests {
             let sets: Vec<_> = sets.collect();
             let cut = sets.len() > at_once;
             let sets = &sets[..sets.len().min(at_once)];
-            let until = if cut {
-                sets.last().unwrap().version
-            } else {
-                state.known().version
-            };
+            let until = if cut { sets.last().unwrap().version } else { state.known().version };
             let block = Block {
                 run: RUN,
                 collected: state.known().collected,
@@ -378,9 +338,7 @@ mod tests {
     fn shown(store: &Store) -> Vec<(String, String)> {
         let state = store.get(RUN).unwrap();
         let entries = state.entries();
-        entries
-            .map(|(k, v)| (k.to_string(), v.to_string()))
-            .collect()
+        entries.map(|(k, v)| (k.to_string(), v.to_string())).collect()
     }
 
     proptest! {

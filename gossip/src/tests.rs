@@ -12,19 +12,14 @@ use std::time::Duration;
 use switch::{Switch, link, name, record};
 
 use crate::key::tests::info;
-use crate::{
-    Change, Entry, Gossip, Link, MAX_ENTRIES, PublishError, StartError, UNREACHABLE_TIMEOUT,
-};
+use crate::{Change, Entry, Gossip, Link, MAX_ENTRIES, PublishError, StartError, UNREACHABLE_TIMEOUT};
 
 #[test]
 fn two_peers_know_each_other_at_once() {
     let mut switch = Switch::line(2);
     assert!(switch.until(1, 2, &record("c2", 2), true) < Duration::from_millis(200));
     assert!(switch.until(2, 1, &record("c1", 1), true) < Duration::from_millis(200));
-    let who = Change::Published {
-        peer: name(2),
-        entry: Entry::Peer(info(1)),
-    };
+    let who = Change::Published { peer: name(2), entry: Entry::Peer(info(1)) };
     let changes = switch.take_changes(1);
     assert_eq!(changes[..2], [Change::Live { peer: name(2) }, who]);
 }
@@ -63,10 +58,7 @@ fn a_value_replaces_the_one_before_and_the_same_is_not_told_again() {
     switch.publish(1, &after);
     switch.publish(1, &after);
     switch.until(2, 1, &after, true);
-    let told = Change::Published {
-        peer: name(1),
-        entry: after,
-    };
+    let told = Change::Published { peer: name(1), entry: after };
     assert_eq!(switch.take_changes(2), [told]);
 }
 
@@ -83,26 +75,17 @@ fn what_a_restarted_peer_still_has_is_never_withdrawn() {
     switch.connect(1, 2);
     switch.run_secs(60);
     for n in [2, 3] {
-        let names = switch
-            .take_changes(n)
-            .into_iter()
-            .filter(|change| match change {
-                Change::Published { entry, .. } | Change::Withdrawn { entry, .. } => {
-                    matches!(entry, Entry::Name { .. })
-                }
-                Change::Live { .. }
-                | Change::Dead { .. }
-                | Change::Duplicate { .. }
-                | Change::Outrun { .. } => {
-                    panic!("{change:?}")
-                }
-            });
+        let names = switch.take_changes(n).into_iter().filter(|change| match change {
+            Change::Published { entry, .. } | Change::Withdrawn { entry, .. } => {
+                matches!(entry, Entry::Name { .. })
+            }
+            Change::Live { .. } | Change::Dead { .. } | Change::Duplicate { .. } | Change::Outrun { .. } => {
+                panic!("{change:?}")
+            }
+        });
         let entry = added.clone();
         let peer = name(1);
-        assert_eq!(
-            names.collect::<Vec<_>>(),
-            [Change::Published { peer, entry }]
-        );
+        assert_eq!(names.collect::<Vec<_>>(), [Change::Published { peer, entry }]);
     }
 }
 
@@ -156,16 +139,10 @@ fn a_peer_out_of_reach_is_dead_after_fifteen_seconds() {
         switch.take_changes(n);
     }
     let took = switch.until(3, 1, &record("c1", 1), false);
-    assert!(
-        took > UNREACHABLE_TIMEOUT && took < UNREACHABLE_TIMEOUT + Duration::from_secs(2),
-        "{took:?}"
-    );
+    assert!(took > UNREACHABLE_TIMEOUT && took < UNREACHABLE_TIMEOUT + Duration::from_secs(2), "{took:?}");
     switch.run_secs(1);
     for n in [2, 3] {
-        assert_eq!(
-            switch.take_changes(n).last(),
-            Some(&Change::Dead { peer: name(1) })
-        );
+        assert_eq!(switch.take_changes(n).last(), Some(&Change::Dead { peer: name(1) }));
     }
     switch.run_secs(900);
     for n in [2, 3] {
@@ -302,9 +279,7 @@ fn what_is_lost_on_the_way_is_repaired() {
 fn what_is_relayed_carries_no_gossip() {
     let mut switch = Switch::line(3);
     for (one, other) in [(1, 3), (3, 1)] {
-        let Entry::Link(to, link) = link(name(other), true) else {
-            unreachable!("a link is one")
-        };
+        let Entry::Link(to, link) = link(name(other), true) else { unreachable!("a link is one") };
         let relayed = true;
         switch.publish(one, &Entry::Link(to, Link { relayed, ..link }));
     }
@@ -358,10 +333,7 @@ fn what_others_could_not_take_is_not_published() {
     big.addresses = vec![([10, 0, 0, 1], 1).into(); 2000];
     for entry in [record(&"x".repeat(2000), 1), Entry::Peer(big)] {
         let refused = switch.peer(1).gossip.publish(&entry, now);
-        assert!(
-            matches!(refused, Err(PublishError::Entry(_))),
-            "{refused:?}"
-        );
+        assert!(matches!(refused, Err(PublishError::Entry(_))), "{refused:?}");
     }
     switch.publish(1, &record("ok", 1));
     switch.until(2, 1, &record("ok", 1), true);
@@ -371,9 +343,7 @@ fn what_others_could_not_take_is_not_published() {
 #[test]
 fn a_peer_publishes_no_more_than_others_show() {
     let now = crate::clock::start();
-    let mut entries: Vec<_> = (0..MAX_ENTRIES)
-        .map(|n| record(&n.to_string(), 1))
-        .collect();
+    let mut entries: Vec<_> = (0..MAX_ENTRIES).map(|n| record(&n.to_string(), 1)).collect();
     let mut gossip = Gossip::new(name(1), 1, entries.clone(), now).unwrap();
     let refused = gossip.publish(&record("more", 1), now);
     assert_eq!(refused, Err(PublishError::TooMany));
@@ -401,11 +371,7 @@ fn a_peer_that_only_one_end_tells_of_is_not_shown() {
     switch.withdraw(3, &link(name(4), true));
     switch.run_secs(20);
     assert_eq!(switch.known(1), [name(2), name(3)]);
-    assert_eq!(
-        switch.known(3),
-        [name(1), name(2), name(4)],
-        "its neighbour sees it"
-    );
+    assert_eq!(switch.known(3), [name(1), name(2), name(4)], "its neighbour sees it");
 }
 
 #[test]
@@ -413,11 +379,7 @@ fn who_asks_many_for_much_is_told_different_runs() {
     let mut switch = Switch::new();
     let text = "x".repeat(200);
     for n in 1..=80 {
-        switch.start(
-            n,
-            1,
-            (0..30).map(|k| record(&format!("{text}{k}"), 1)).collect(),
-        );
+        switch.start(n, 1, (0..30).map(|k| record(&format!("{text}{k}"), 1)).collect());
         if n > 1 {
             switch.connect(n, n - 1);
             switch.connect(n, 1 + n / 3);
@@ -443,9 +405,7 @@ fn a_cluster_in_turmoil_agrees_once_it_is_over() {
     for seed in 1..=10_u64 {
         let mut random = seed;
         let mut pick = move |below: u64| {
-            random = random
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1_442_695_040_888_963_407);
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (random >> 33) % below
         };
         let mut switch = Switch::line(8);
@@ -458,12 +418,10 @@ fn a_cluster_in_turmoil_agrees_once_it_is_over() {
             match pick(6) {
                 0 if is_up => switch.publish(n, &entry),
                 1 if is_up => switch.withdraw(n, &entry),
-                2 if is_up && n != other && switch.peers.contains_key(&name(other)) => {
-                    match pick(2) {
-                        0 => switch.cut(n, other),
-                        _ => switch.connect(n, other),
-                    }
-                }
+                2 if is_up && n != other && switch.peers.contains_key(&name(other)) => match pick(2) {
+                    0 => switch.cut(n, other),
+                    _ => switch.connect(n, other),
+                },
                 3 if is_up => switch.kill(n),
                 3 => {
                     let generation = &mut generations[usize::from(n)];
@@ -489,11 +447,7 @@ fn a_cluster_in_turmoil_agrees_once_it_is_over() {
         for n in 1..=8 {
             for other in (1..=8).filter(|other| *other != n) {
                 let said = switch.peer(other).gossip.says();
-                let shown = switch.peers[&name(n)]
-                    .table
-                    .peers
-                    .get(&name(other))
-                    .cloned();
+                let shown = switch.peers[&name(n)].table.peers.get(&name(other)).cloned();
                 assert_eq!(shown, Some(said), "seed {seed}: {other} at {n}");
             }
         }

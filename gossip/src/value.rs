@@ -107,10 +107,7 @@ impl Revision {
     /// part in that. Of one time, a network key's comes last: so the key signs a revision anew without a new time, by
     /// which it could overrule a change that it has not heard of.
     pub fn version(&self) -> (u64, Option<Reverse<PublicKey>>, Option<&str>) {
-        let key = self
-            .signature
-            .as_ref()
-            .and_then(|it| it.signer.network_key());
+        let key = self.signature.as_ref().and_then(|it| it.signer.network_key());
         (self.since, key.map(Reverse), self.manifest.as_deref())
     }
 
@@ -278,10 +275,7 @@ impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (established, outbound) = (u8::from(self.established), u8::from(self.outbound));
         let address = self.address;
-        write!(
-            f,
-            "established={established} outbound={outbound} address={address}"
-        )?;
+        write!(f, "established={established} outbound={outbound} address={address}")?;
         if let Some(cost) = self.cost {
             write!(f, " cost={cost}")?;
         }
@@ -341,10 +335,7 @@ impl fmt::Display for PasswordEntry {
 impl PasswordEntry {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
         let secret = |key| SecretKey::parse(key).ok_or(ParseEntryError::Field("key"));
-        Ok(Self {
-            key: fields.find("key").map(secret).transpose()?,
-            since: parsed(fields, "since")?,
-        })
+        Ok(Self { key: fields.find("key").map(secret).transpose()?, since: parsed(fields, "since")? })
     }
 }
 
@@ -384,9 +375,7 @@ impl fmt::Display for WantedLabels {
 
 impl WantedLabels {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        let keys = required(fields, "keys")?
-            .split(',')
-            .filter(|key| !key.is_empty());
+        let keys = required(fields, "keys")?.split(',').filter(|key| !key.is_empty());
         let keys: Option<_> = keys.map(unescape).collect();
         keys.map(Self).ok_or(ParseEntryError::Field("keys"))
     }
@@ -452,8 +441,7 @@ impl RelayKeys {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
         let key = |text| unhex(text)?.try_into().ok();
         let both = required(fields, "keys")?.split_once(',');
-        both.and_then(|(first, next)| Some(Self([key(first)?, key(next)?])))
-            .ok_or(ParseEntryError::Field("keys"))
+        both.and_then(|(first, next)| Some(Self([key(first)?, key(next)?]))).ok_or(ParseEntryError::Field("keys"))
     }
 }
 
@@ -501,11 +489,7 @@ fn write_list<T: fmt::Display>(f: &mut fmt::Formatter<'_>, items: &[T]) -> fmt::
 }
 
 /// At most `most` items with commas between.
-fn parse_list<T: FromStr>(
-    fields: &Fields<'_>,
-    name: &'static str,
-    most: usize,
-) -> Result<Vec<T>, ParseEntryError> {
+fn parse_list<T: FromStr>(fields: &Fields<'_>, name: &'static str, most: usize) -> Result<Vec<T>, ParseEntryError> {
     let items = required(fields, name)?.split(',');
     let items = items.filter(|item| !item.is_empty()).take(most + 1);
     let items: Option<Vec<T>> = items.map(|item| item.parse().ok()).collect();

@@ -128,11 +128,7 @@ impl View {
     /// Forgets a peer at once if this is its run; returns the changes that say so.
     pub(crate) fn expel(&mut self, run: Run) -> Vec<Change> {
         let mut changes = Vec::new();
-        if let Some(peer) = self
-            .peers
-            .get_mut(&run.name)
-            .filter(|peer| peer.latest == run)
-        {
+        if let Some(peer) = self.peers.get_mut(&run.name).filter(|peer| peer.latest == run) {
             peer.bury(&mut changes);
             self.peers.remove(&run.name);
             self.stale = true;
@@ -144,26 +140,16 @@ impl View {
     pub(crate) fn objects(&self) -> impl Iterator<Item = Change> {
         let shown = self.peers.values().filter_map(|peer| peer.shown.as_ref());
         shown.flat_map(|shown| {
-            let entries = shown
-                .entries
-                .iter()
-                .filter(|(key, _)| Topic::is_shared(key));
+            let entries = shown.entries.iter().filter(|(key, _)| Topic::is_shared(key));
             let peer = shown.run.name;
-            entries.filter_map(move |(key, value)| {
-                Some(Change::Published {
-                    peer,
-                    entry: read(key, value)?,
-                })
-            })
+            entries.filter_map(move |(key, value)| Some(Change::Published { peer, entry: read(key, value)? }))
         })
     }
 
     /// The latest run of each peer within reach.
     pub(crate) fn within_reach(&self) -> impl Iterator<Item = Run> {
         let peers = self.peers.values();
-        peers
-            .filter(|peer| peer.lost.is_none())
-            .map(|peer| peer.latest)
+        peers.filter(|peer| peer.lost.is_none()).map(|peer| peer.latest)
     }
 
     /// A neighbour advertises a run at a version that we already have; returns whether that is new.
@@ -198,12 +184,7 @@ impl View {
     }
 
     /// Reviews the peers whose runs changed, and applies timeouts to the others.
-    pub(crate) fn look(
-        &mut self,
-        store: &Store,
-        changed: &BTreeSet<PeerName>,
-        now: Instant,
-    ) -> ViewChanges {
+    pub(crate) fn look(&mut self, store: &Store, changed: &BTreeSet<PeerName>, now: Instant) -> ViewChanges {
         let mut told = ViewChanges::default();
         let mut open: BTreeSet<PeerName> = changed.clone();
         // We report nothing about ourselves.
@@ -230,8 +211,7 @@ impl View {
         self.peers.retain(|name, peer| {
             let keep = !peer.is_lost_for(TOMBSTONE_LIFETIME, now);
             if !keep {
-                told.forgotten
-                    .extend(store.runs_of(*name).map(|(run, _)| run));
+                told.forgotten.extend(store.runs_of(*name).map(|(run, _)| run));
             }
             keep
         });
@@ -254,8 +234,7 @@ impl View {
         });
         peer.latest = latest;
         let mut whole = store.runs_of(name).rev();
-        let Some((run, state, membership)) =
-            whole.find_map(|(run, state)| Some((run, state, membership(state)?)))
+        let Some((run, state, membership)) = whole.find_map(|(run, state)| Some((run, state, membership(state)?)))
         else {
             return;
         };
@@ -270,12 +249,7 @@ impl View {
     }
 
     /// Adds the peers that the changes make reachable, and marks them for reporting.
-    fn extend_reach(
-        &mut self,
-        ends: BTreeSet<PeerName>,
-        open: &mut BTreeSet<PeerName>,
-        back: &mut Vec<Run>,
-    ) {
+    fn extend_reach(&mut self, ends: BTreeSet<PeerName>, open: &mut BTreeSet<PeerName>, back: &mut Vec<Run>) {
         let lost = self.peers.iter().filter(|(_, peer)| peer.lost.is_some());
         let mut lost: BTreeSet<PeerName> = lost.map(|(name, _)| *name).collect();
         let mut ends: Vec<PeerName> = ends.into_iter().collect();
@@ -337,8 +311,7 @@ impl Peer {
     fn read_links(&mut self, run: Run, state: &State, membership: Membership) -> bool {
         let known = state.known();
         let before = self.links_at.replace((run, known.version));
-        let since = before
-            .filter(|(at, since)| *at == run && (known.collected..=known.version).contains(since));
+        let since = before.filter(|(at, since)| *at == run && (known.collected..=known.version).contains(since));
         let since = since.filter(|_| membership == Membership::Here);
         let Some((_, since)) = since else {
             let links = match membership {
@@ -394,11 +367,7 @@ impl Peer {
         let (peer, known) = (run.name, state.known());
         let shown = self.shown.get_or_insert_with(|| {
             told.changes.push(Change::Live { peer });
-            ReportedPeer {
-                run,
-                known: Known::default(),
-                entries: BTreeMap::new(),
-            }
+            ReportedPeer { run, known: Known::default(), entries: BTreeMap::new() }
         });
         // Never go back to an older run. A lower version means that the run is being resent because
         // we missed too much: it is complete once it reaches the previous version.
@@ -421,10 +390,7 @@ impl Peer {
             return;
         };
         let peer = shown.run.name;
-        let entries = shown
-            .entries
-            .iter()
-            .filter_map(|(key, value)| read(key, value));
+        let entries = shown.entries.iter().filter_map(|(key, value)| read(key, value));
         changes.extend(entries.map(|entry| Change::Withdrawn { peer, entry }));
         changes.push(Change::Dead { peer });
     }
@@ -497,9 +463,7 @@ fn membership(state: &State) -> Option<Membership> {
 /// The peers to which a run publishes a link that carries gossip.
 fn links_of(state: &State) -> BTreeMap<PeerName, bool> {
     let entries = state.prefixed(LINKS);
-    entries
-        .filter_map(|(key, value)| gossip_link(key, value))
-        .collect()
+    entries.filter_map(|(key, value)| gossip_link(key, value)).collect()
 }
 
 /// The remote peer of a link entry, and whether frames flow; gossip may flow either way. `None` for a

@@ -48,10 +48,7 @@ impl Span {
             return all;
         }
         let broadcast = if subnet.is_ipv6() { 0 } else { 1 };
-        Self {
-            start: all.start + 1,
-            end: all.end - broadcast,
-        }
+        Self { start: all.start + 1, end: all.end - broadcast }
     }
 
     pub(crate) fn size(self) -> u128 {
@@ -149,10 +146,7 @@ mod tests {
         assert!(Span::one(last).is_empty());
         assert_eq!(Span::one(last).ends(), None);
         let all = cidr("8000::/1");
-        assert_eq!(
-            Span::of(all).ends().unwrap().1,
-            Addr::from_bits(u128::MAX - 1)
-        );
+        assert_eq!(Span::of(all).ends().unwrap().1, Addr::from_bits(u128::MAX - 1));
         assert!(Span::of(all).largest_aligned().is_some());
     }
 

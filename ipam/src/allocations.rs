@@ -115,22 +115,14 @@ impl Space {
         self.held.get(container)?.get(&addr).copied()
     }
 
-    pub(crate) fn of(
-        &self,
-        container: &ContainerId,
-    ) -> impl Iterator<Item = (Addr, Holding)> + use<'_> {
-        self.held
-            .get(container)
-            .into_iter()
-            .flatten()
-            .map(|(addr, holding)| (*addr, *holding))
+    pub(crate) fn of(&self, container: &ContainerId) -> impl Iterator<Item = (Addr, Holding)> + use<'_> {
+        self.held.get(container).into_iter().flatten().map(|(addr, holding)| (*addr, *holding))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&ContainerId, Addr, Holding)> {
-        self.held.iter().flat_map(|(container, held)| {
-            held.iter()
-                .map(move |(addr, holding)| (container, *addr, *holding))
-        })
+        self.held
+            .iter()
+            .flat_map(|(container, held)| held.iter().map(move |(addr, holding)| (container, *addr, *holding)))
     }
 
     /// How many addresses of the pool are in use.
@@ -188,27 +180,16 @@ impl Space {
 
     /// The next address for a container, not in `avoid`: one of `own` that was never used, searched from the
     /// last one given and then from the start, or else the one that was freed first.
-    pub(crate) fn pick(
-        &self,
-        us: PeerName,
-        own: &[Span],
-        subnet: Cidr,
-        avoid: &BTreeSet<Addr>,
-    ) -> Option<Addr> {
+    pub(crate) fn pick(&self, us: PeerName, own: &[Span], subnet: Cidr, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         let hosts = Span::hosts(subnet);
         let from = self
             .cursor
             .filter(|at| (hosts.start..hosts.end).contains(at))
             .unwrap_or_else(|| starting_point(us, subnet));
-        let after = Span {
-            start: from,
-            ..hosts
-        };
+        let after = Span { start: from, ..hosts };
         let before = Span { end: from, ..hosts };
         let unused = [after, before].into_iter().find_map(|part| {
-            own.iter()
-                .map(|span| span.intersect(part))
-                .find_map(|span| self.first_unused(span, avoid))
+            own.iter().map(|span| span.intersect(part)).find_map(|span| self.first_unused(span, avoid))
         });
         let ours = |addr: Addr| own.iter().any(|span| span.contains(addr));
         unused.or_else(|| {
@@ -227,8 +208,7 @@ impl Space {
     /// How many addresses of a range of ours are free.
     pub(crate) fn free_in(&self, span: Span) -> u128 {
         let busy = self.busy_in(span).len();
-        span.size()
-            .saturating_sub(u128::try_from(busy).unwrap_or(u128::MAX))
+        span.size().saturating_sub(u128::try_from(busy).unwrap_or(u128::MAX))
     }
 
     /// What to grant to a peer that has no address left in a subnet: the largest free aligned part of `own` in
@@ -311,11 +291,7 @@ impl Space {
 /// rarely chosen the same addresses when they meet.
 fn starting_point(us: PeerName, subnet: Cidr) -> Position {
     let hosts = Span::hosts(subnet);
-    let hash = Fnv::new()
-        .write(&us.to_bytes())
-        .write_addr(subnet.first())
-        .write(&[subnet.prefix()])
-        .finish();
+    let hash = Fnv::new().write(&us.to_bytes()).write_addr(subnet.first()).write(&[subnet.prefix()]).finish();
     // The upper half of the hash is mixed better.
     hosts.start + (hash >> 64).checked_rem(hosts.size()).unwrap_or(0)
 }
@@ -343,10 +319,7 @@ mod tests {
     }
 
     fn settled() -> Holding {
-        Holding {
-            prefix: 28,
-            hold: Hold::Settled,
-        }
+        Holding { prefix: 28, hold: Hold::Settled }
     }
 
     fn take(space: &mut Space, own: &[Span]) -> Option<Addr> {
@@ -416,10 +389,7 @@ mod tests {
         let all = [Span::of(pool())];
         let begin = starting_point(us(), pool());
         assert!((2..10).contains(&(begin - all[0].start)), "no room to tell");
-        let third = Span {
-            start: begin + 2,
-            end: begin + 3,
-        };
+        let third = Span { start: begin + 2, end: begin + 3 };
         assert_eq!(take(&mut space, &[third]), Some(Addr::from_bits(begin + 2)));
         assert_eq!(take(&mut space, &all), Some(Addr::from_bits(begin + 3)));
     }
@@ -427,14 +397,11 @@ mod tests {
     #[test]
     fn different_peers_start_at_different_places() {
         let subnet: Cidr = "10.32.0.0/12".parse().unwrap();
-        let starts: BTreeSet<_> = (0..100)
-            .map(|n| starting_point(PeerName::from_bytes([2, 0, 0, 0, 0, n]), subnet))
-            .collect();
+        let starts: BTreeSet<_> =
+            (0..100).map(|n| starting_point(PeerName::from_bytes([2, 0, 0, 0, 0, n]), subnet)).collect();
         assert!(starts.len() > 95);
         let hosts = Span::hosts(subnet);
-        let upper = starts
-            .iter()
-            .filter(|s| **s > hosts.start + hosts.size() / 2);
+        let upper = starts.iter().filter(|s| **s > hosts.start + hosts.size() / 2);
         assert!((20..80).contains(&upper.count()));
     }
 
@@ -447,14 +414,8 @@ mod tests {
         while let Some(given) = space.spare(&own, pool()) {
             sizes.push(given.size());
             let sides = |s: &Span| {
-                let lower = Span {
-                    end: given.start.clamp(s.start, s.end),
-                    ..*s
-                };
-                let upper = Span {
-                    start: given.end.clamp(s.start, s.end),
-                    ..*s
-                };
+                let lower = Span { end: given.start.clamp(s.start, s.end), ..*s };
+                let upper = Span { start: given.end.clamp(s.start, s.end), ..*s };
                 [lower, upper]
             };
             own = own.iter().flat_map(sides).collect();
@@ -464,10 +425,7 @@ mod tests {
         let kept = own.iter().flat_map(|s| s.start..s.end);
         assert_eq!(kept.collect::<Vec<_>>(), [base]);
         space.hold(&ContainerId::new("c"), addr(3), settled());
-        let three = [Span {
-            start: base + 3,
-            end: base + 4,
-        }];
+        let three = [Span { start: base + 3, end: base + 4 }];
         assert_eq!(space.spare(&three, pool()), None);
     }
 

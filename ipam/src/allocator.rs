@@ -39,9 +39,7 @@ use crate::lease_rules::{Clock, Rule};
 use crate::message::{Denial, Message};
 use crate::paxos::Acceptor;
 use crate::quarantine::Quarantines;
-use crate::requests::{
-    AddressRequest, Answer, FreeError, MAX_PENDING, Pending, RequestError, RequestId,
-};
+use crate::requests::{AddressRequest, Answer, FreeError, MAX_PENDING, Pending, RequestError, RequestId};
 use crate::ring::{Ring, SavedRing, Takeover};
 use crate::space_requests::SpaceRequests;
 use crate::state::{Allocation, LoadError, Saved, Votes};
@@ -96,12 +94,7 @@ impl Allocator {
     ///
     /// # Errors
     /// The saved state is damaged or belongs to another pool or peer, or the configuration is invalid.
-    pub fn new(
-        config: Config,
-        saved: Option<Saved>,
-        seed: [u8; 32],
-        now: Instant,
-    ) -> Result<Self, LoadError> {
+    pub fn new(config: Config, saved: Option<Saved>, seed: [u8; 32], now: Instant) -> Result<Self, LoadError> {
         check_config(&config)?;
         let space = Space::new(config.pool);
         let mut allocator = Self {
@@ -136,31 +129,14 @@ impl Allocator {
 
     /// Requests an address of a subnet, the default one if none is given. A container that has one there gets
     /// the same again.
-    pub fn allocate(
-        &mut self,
-        id: RequestId,
-        container: ContainerId,
-        subnet: Option<Cidr>,
-        now: Instant,
-    ) {
+    pub fn allocate(&mut self, id: RequestId, container: ContainerId, subnet: Option<Cidr>, now: Instant) {
         let subnet = subnet.unwrap_or(self.config.default_subnet);
         self.submit(id, AddressRequest::Allocate { container, subnet }, now);
     }
 
     /// Claims one particular address. An address outside of the pool is only recorded.
-    pub fn claim(
-        &mut self,
-        id: RequestId,
-        container: ContainerId,
-        addr: Addr,
-        prefix: u8,
-        now: Instant,
-    ) {
-        let request = AddressRequest::Claim {
-            container,
-            addr,
-            prefix,
-        };
+    pub fn claim(&mut self, id: RequestId, container: ContainerId, addr: Addr, prefix: u8, now: Instant) {
+        let request = AddressRequest::Claim { container, addr, prefix };
         self.submit(id, request, now);
     }
 
@@ -178,12 +154,7 @@ impl Allocator {
     ///
     /// # Errors
     /// The container does not hold it.
-    pub fn free(
-        &mut self,
-        container: &ContainerId,
-        addr: Addr,
-        now: Instant,
-    ) -> Result<(), FreeError> {
+    pub fn free(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> Result<(), FreeError> {
         if !self.release_address(container, addr, now) {
             let container = container.clone();
             return Err(FreeError::NotHeld { container, addr });
@@ -196,9 +167,7 @@ impl Allocator {
     /// Frees all addresses of a container and ends its requests. Returns the addresses with their prefix
     /// lengths.
     pub fn free_all(&mut self, container: &ContainerId, now: Instant) -> Vec<(Addr, u8)> {
-        let error = RequestError::Freed {
-            container: container.clone(),
-        };
+        let error = RequestError::Freed { container: container.clone() };
         self.answer_all(|pending| pending.is_of(container), &error);
         let held: Vec<_> = self.space.of(container).collect();
         for (addr, _) in &held {
@@ -220,9 +189,7 @@ impl Allocator {
 
     /// All addresses held on this host with their prefix lengths, lost ones included.
     pub fn holders(&self) -> impl Iterator<Item = (&ContainerId, Addr, u8)> {
-        self.space
-            .iter()
-            .map(|(container, addr, holding)| (container, addr, holding.prefix))
+        self.space.iter().map(|(container, addr, holding)| (container, addr, holding.prefix))
     }
 
     /// Sets the host's uptime, sleep included; to be called before any other method.
@@ -269,12 +236,7 @@ impl Allocator {
     ///
     /// # Errors
     /// The message is malformed. It is counted, and nothing else changes.
-    pub fn handle_message(
-        &mut self,
-        from: PeerName,
-        bytes: &[u8],
-        now: Instant,
-    ) -> Result<(), Malformed> {
+    pub fn handle_message(&mut self, from: PeerName, bytes: &[u8], now: Instant) -> Result<(), Malformed> {
         let done = match Message::parse(bytes, self.config.pool) {
             // A peer with our own name: its state must not be mixed up with ours.
             Ok(_) if from == self.config.us => Err(unknown("sender, which has our own name", 0)),
@@ -306,19 +268,13 @@ impl Allocator {
             (self.bootstrap_deadline(), "make a ring"),
             (sync, "ask for a peer's ring"),
             (self.settle_deadline(), "wait for addresses to settle"),
-            (
-                self.space_requests.deadline().filter(|_| has_ring),
-                "ask for space again",
-            ),
+            (self.space_requests.deadline().filter(|_| has_ring), "ask for space again"),
             (self.lease_deadline(), "renew the lease"),
             (self.takeover.deadline(), "decide about a dead peer"),
             (self.quarantine_deadline(), "end a quarantine"),
             (self.retire_deadline(), "give up a range that nobody needs"),
         ];
-        timers
-            .into_iter()
-            .filter_map(|(at, why)| at.map(|at| (at, why)))
-            .min_by_key(|(at, _)| *at)
+        timers.into_iter().filter_map(|(at, why)| at.map(|at| (at, why))).min_by_key(|(at, _)| *at)
     }
 
     /// The pool.
@@ -342,9 +298,7 @@ impl Allocator {
         self.serve(now);
         self.ask(now);
         let live = self.live();
-        let questions = self
-            .sync
-            .questions(self.digest, |peer| live.contains(&peer), now);
+        let questions = self.sync.questions(self.digest, |peer| live.contains(&peer), now);
         for (peer, nonce) in questions {
             let digest = self.digest;
             self.send(peer, &Message::Sync { nonce, digest });
@@ -369,9 +323,7 @@ impl Allocator {
         self.review_electorate(now);
         self.review_holdings(now);
         self.reconsider_requests(now);
-        self.out
-            .effects
-            .retain(|e| !matches!(e, Event::Announce { .. }));
+        self.out.effects.retain(|e| !matches!(e, Event::Announce { .. }));
         self.announce();
     }
 
@@ -442,9 +394,7 @@ impl Allocator {
         self.reconsider_requests(now);
         if more {
             let jitter = PROPOSAL_DELAY_MS + self.rng.next_u64() % PROPOSAL_DELAY_MS;
-            self.election
-                .proposer
-                .hurry(now + Duration::from_millis(jitter));
+            self.election.proposer.hurry(now + Duration::from_millis(jitter));
             self.ask_again_at = None;
             if !self.settling.awaited.is_empty() {
                 self.settling.ask_again = Some(now);
@@ -460,17 +410,13 @@ impl Allocator {
     }
 
     fn quarantine_deadline(&self) -> Option<Instant> {
-        self.space
-            .quarantines
-            .next()
-            .map(|uptime| self.clock.instant(uptime))
+        self.space.quarantines.next().map(|uptime| self.clock.instant(uptime))
     }
 
     fn reconsider_requests(&mut self, now: Instant) {
         let live = self.live();
         if let Some(ring) = &self.ring {
-            self.space_requests
-                .reconsider(ring, |peer| live.contains(&peer), now);
+            self.space_requests.reconsider(ring, |peer| live.contains(&peer), now);
         }
     }
 
@@ -543,17 +489,13 @@ impl Allocator {
             AddressRequest::Allocate { container, subnet } => {
                 if let Some((addr, holding)) = self.held_in(container, *subnet) {
                     // Its own address again; an unsettled one once it is settled.
-                    return (holding.hold == Hold::Settled)
-                        .then(|| Ok(self.give(container, addr, subnet.prefix())));
+                    return (holding.hold == Hold::Settled).then(|| Ok(self.give(container, addr, subnet.prefix())));
                 }
                 if pass.settling || pass.exhausted.contains(subnet) {
                     return None;
                 }
-                let unused = self
-                    .space
-                    .pick(self.config.us, &pass.usable, *subnet, &pass.claimed);
-                let Some(addr) = unused.or_else(|| self.returning.pick(*subnet, &pass.claimed))
-                else {
+                let unused = self.space.pick(self.config.us, &pass.usable, *subnet, &pass.claimed);
+                let Some(addr) = unused.or_else(|| self.returning.pick(*subnet, &pass.claimed)) else {
                     pass.exhausted.insert(*subnet);
                     return None;
                 };
@@ -562,11 +504,7 @@ impl Allocator {
                 }
                 Some(Ok(self.give(container, addr, subnet.prefix())))
             }
-            AddressRequest::Claim {
-                container,
-                addr,
-                prefix,
-            } => {
+            AddressRequest::Claim { container, addr, prefix } => {
                 let outcome = self.try_claim(container, *addr, pass)?;
                 Some(outcome.map(|()| {
                     self.give(container, *addr, *prefix);
@@ -578,12 +516,7 @@ impl Allocator {
     }
 
     /// Whether the container can have the address; `None` if that is not known yet.
-    fn try_claim(
-        &self,
-        container: &ContainerId,
-        addr: Addr,
-        pass: &Pass,
-    ) -> Option<Result<(), RequestError>> {
+    fn try_claim(&self, container: &ContainerId, addr: Addr, pass: &Pass) -> Option<Result<(), RequestError>> {
         if !self.config.pool.contains(addr) {
             return Some(Ok(()));
         }
@@ -600,11 +533,7 @@ impl Allocator {
                 let rival = ring.claimants(addr).find(|peer| self.is_live(*peer));
                 let us = self.config.us;
                 let ours = ring.owner_of(addr) == Some(us);
-                let kept = self
-                    .space
-                    .quarantines
-                    .reserved_for_other(addr, us)
-                    .filter(|_| ours);
+                let kept = self.space.quarantines.reserved_for_other(addr, us).filter(|_| ours);
                 let usable = pass.usable.iter().any(|span| span.contains(addr));
                 let usable = usable || self.returning.contains(addr);
                 let free = !pass.settling && !pass.claimed.contains(&addr) && usable;
@@ -651,9 +580,7 @@ impl Allocator {
 
     /// Refuses the waiting requests that match.
     pub(crate) fn answer_all(&mut self, of: impl Fn(&Pending) -> bool, error: &RequestError) {
-        let (gone, kept) = std::mem::take(&mut self.pending)
-            .into_iter()
-            .partition(|pending| of(pending));
+        let (gone, kept) = std::mem::take(&mut self.pending).into_iter().partition(|pending| of(pending));
         self.pending = kept;
         for pending in gone {
             self.answer(pending.id, Err(error.clone()));
@@ -685,9 +612,7 @@ impl Allocator {
         let mut ring = self.ring.clone()?;
         let live = self.live();
         let mut owners = ring.entries().values().map(|entry| entry.owner);
-        let new_owner = owners
-            .find(|owner| live.contains(owner))
-            .or_else(|| live.first().copied())?;
+        let new_owner = owners.find(|owner| live.contains(owner)).or_else(|| live.first().copied())?;
         if ring.take_over(self.config.us, new_owner, Takeover::Owner) == 0 {
             return None;
         }
@@ -711,12 +636,7 @@ impl Allocator {
                 Hold::Settled | Hold::Unsettled => None,
                 Hold::Conflict(peer) => Some(peer),
             };
-            Allocation {
-                container: container.clone(),
-                addr,
-                prefix: holding.prefix,
-                conflict,
-            }
+            Allocation { container: container.clone(), addr, prefix: holding.prefix, conflict }
         });
         Saved {
             us: self.config.us,
@@ -782,8 +702,7 @@ impl Allocator {
                     lost @ Hold::Conflict(_) => lost,
                 };
                 other.space.free(&container, addr);
-                self.space
-                    .hold(&container, addr, Holding { hold, ..holding });
+                self.space.hold(&container, addr, Holding { hold, ..holding });
             }
         }
         self.dirty();
@@ -794,12 +713,7 @@ impl Allocator {
     }
 
     fn load_allocation(&mut self, allocation: Allocation) -> Result<(), LoadError> {
-        let Allocation {
-            container,
-            addr,
-            prefix,
-            conflict,
-        } = allocation;
+        let Allocation { container, addr, prefix, conflict } = allocation;
         let twice = self.space.holder(addr).is_some() || self.space.get(&container, addr).is_some();
         if twice || Cidr::containing(addr, prefix).is_none() {
             return Err(LoadError::Allocation { addr });
@@ -807,11 +721,7 @@ impl Allocator {
         let hold = conflict.map_or(Hold::Settled, Hold::Conflict);
         self.space.hold(&container, addr, Holding { prefix, hold });
         if let Some(holder) = conflict {
-            self.effect(Event::Conflict {
-                container,
-                addr,
-                holder,
-            });
+            self.effect(Event::Conflict { container, addr, holder });
         }
         Ok(())
     }

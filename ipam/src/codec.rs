@@ -186,15 +186,9 @@ impl Field for Cidr {
 }
 
 fn read_addr(r: &mut Reader<'_>, is_ipv6: bool, what: &'static str) -> Result<Addr, Malformed> {
-    let addr = if is_ipv6 {
-        Addr::from_bits(r.u128(what)?)
-    } else {
-        Ipv4Addr::from_bits(r.u32(what)?).into()
-    };
+    let addr = if is_ipv6 { Addr::from_bits(r.u128(what)?) } else { Ipv4Addr::from_bits(r.u32(what)?).into() };
     // An IPv4 address in the long form would be written in the short one.
-    (addr.is_ipv6() == is_ipv6)
-        .then_some(addr)
-        .ok_or_else(|| unexpected(what, addr))
+    (addr.is_ipv6() == is_ipv6).then_some(addr).ok_or_else(|| unexpected(what, addr))
 }
 
 /// Writes an address and the prefix length of its subnet, with the family in front.
@@ -204,10 +198,7 @@ pub(crate) fn write_with_family(addr: Addr, prefix: u8, w: &mut Writer) {
     w.u8(prefix);
 }
 
-pub(crate) fn read_with_family(
-    r: &mut Reader<'_>,
-    what: &'static str,
-) -> Result<(Addr, u8), Malformed> {
+pub(crate) fn read_with_family(r: &mut Reader<'_>, what: &'static str) -> Result<(Addr, u8), Malformed> {
     let is_ipv6 = match r.u8("address family")? {
         4 => false,
         6 => true,

@@ -40,10 +40,7 @@ pub struct Decision {
 
 impl Decision {
     pub(crate) fn ranges(&self) -> Vec<Span> {
-        self.spans
-            .iter()
-            .map(|(first, last)| Span::between(*first, *last))
-            .collect()
+        self.spans.iter().map(|(first, last)| Span::between(*first, *last)).collect()
     }
 
     /// Whether it takes over a peer, or part of what that peer owns.

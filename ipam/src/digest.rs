@@ -45,11 +45,7 @@ impl FromStr for Digest {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let hex = text.len() == 32 && text.bytes().all(|c| c.is_ascii_hexdigit());
-        u128::from_str_radix(text, 16)
-            .ok()
-            .filter(|_| hex)
-            .map(Self)
-            .ok_or_else(|| ParseDigestError(text.to_owned()))
+        u128::from_str_radix(text, 16).ok().filter(|_| hex).map(Self).ok_or_else(|| ParseDigestError(text.to_owned()))
     }
 }
 

@@ -37,10 +37,7 @@ pub struct Config {
 
 /// What the caller has to do, in the order of the events.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "few are alive at a time, and the caller takes each apart at once"
-)]
+#[expect(clippy::large_enum_variant, reason = "few are alive at a time, and the caller takes each apart at once")]
 pub enum Event {
     /// Save this before doing anything that follows.
     Persist(Saved),

@@ -57,9 +57,7 @@ pub use allocations::ContainerId;
 pub use allocator::Allocator;
 pub use allocator::lease::HandedLease;
 pub use allocator::status::WaitsFor;
-pub use allocator::status::{
-    Conflict, Elector, Owner, PendingRequest, PendingTakeover, State, Status, Unsettled,
-};
+pub use allocator::status::{Conflict, Elector, Owner, PendingRequest, PendingTakeover, State, Status, Unsettled};
 pub use decision::{Decision, Decree};
 pub use digest::{Digest, ParseDigestError};
 pub use event::{Config, Event, Init};
@@ -67,12 +65,8 @@ pub use lease_rules::{Rule, Rules, Times};
 pub use paxos::{Acceptor, Ballot};
 pub use pools::{AddPoolError, MAX_CONFLICTING, MAX_POOLS, Pools, PoolsConfig};
 pub use quarantine::Quarantine;
-pub use requests::{
-    AddressRequest, Answer, FreeError, MAX_PENDING, RemovePoolError, RequestError, RequestId,
-};
-pub use ring::{
-    Claim, Entry, MAX_CLAIMS, MAX_ENTRIES, MAX_FOUNDERS, RingError, RingId, RingKind, SavedRing,
-};
+pub use requests::{AddressRequest, Answer, FreeError, MAX_PENDING, RemovePoolError, RequestError, RequestId};
+pub use ring::{Claim, Entry, MAX_CLAIMS, MAX_ENTRIES, MAX_FOUNDERS, RingError, RingId, RingKind, SavedRing};
 pub use state::{Allocation, LoadError, Saved, Votes};
 
 weft_wire::serde_as_text!(ContainerId, Digest, RingId);

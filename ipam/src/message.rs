@@ -19,9 +19,7 @@ use weft_wire::Malformed;
 use weft_wire::codec::{Reader, Writer};
 
 use crate::addr::{Addr, Cidr};
-use crate::codec::{
-    Field, Input, fields, read_pool, unexpected, unknown, variants, write_list, write_with_family,
-};
+use crate::codec::{Field, Input, fields, read_pool, unexpected, unknown, variants, write_list, write_with_family};
 use crate::decision::Decree;
 use crate::digest::Digest;
 use crate::paxos::Ballot;
@@ -46,19 +44,11 @@ pub(crate) enum Message {
     /// Grant us space in this subnet.
     Space { ring: RingId, subnet: Cidr },
     /// We have none to grant in that subnet.
-    NoSpace {
-        ring: RingId,
-        subnet: Cidr,
-        why: Denial,
-    },
+    NoSpace { ring: RingId, subnet: Cidr, why: Denial },
     /// Grant us exactly these addresses, which our containers hold or request.
     Claim { ring: RingId, addrs: Vec<Addr> },
     /// We keep these addresses, or cannot grant them for now.
-    Taken {
-        ring: RingId,
-        addrs: Vec<Addr>,
-        why: Denial,
-    },
+    Taken { ring: RingId, addrs: Vec<Addr>, why: Denial },
     /// We switched to this ring, which has this digest now. Tell us when you have too, and have settled
     /// your addresses.
     Adopted { ring: RingId, digest: Digest },
@@ -69,10 +59,7 @@ pub(crate) enum Message {
     /// Promise to accept nothing below this ballot.
     Prepare { ballot: Ballot },
     /// Promised, with what was accepted before.
-    Promise {
-        ballot: Ballot,
-        accepted: Option<(Ballot, Decree)>,
-    },
+    Promise { ballot: Ballot, accepted: Option<(Ballot, Decree)> },
     /// Accept this decree.
     Accept { ballot: Ballot, decree: Decree },
     /// Accepted.
@@ -82,10 +69,7 @@ pub(crate) enum Message {
     /// We do not vote.
     Abstain,
     /// A message to or from an elector of a ring.
-    Elector {
-        ring: RingId,
-        message: ElectorMessage,
-    },
+    Elector { ring: RingId, message: ElectorMessage },
 }
 
 /// Why a peer does not grant what it was asked for.
@@ -229,82 +213,34 @@ mod tests {
 
     fn samples(pool: Cidr) -> Vec<Message> {
         let ring_id = ring(pool).id();
-        let ballot = Ballot {
-            round: 7,
-            proposer: peer(1),
-        };
-        let decree = Decree {
-            bits: Digest(5),
-            founders: BTreeSet::from([peer(1), peer(9)]),
-        };
+        let ballot = Ballot { round: 7, proposer: peer(1) };
+        let decree = Decree { bits: Digest(5), founders: BTreeSet::from([peer(1), peer(9)]) };
         let subnet = Cidr::containing(addr(pool, 1 << 18), pool.prefix() + 4).unwrap();
         let addrs = vec![addr(pool, 1), addr(pool, pool.size() - 1)];
         let digest = ring(pool).digest();
         vec![
             Message::Sync { nonce: 3, digest },
             Message::Same { nonce: u32::MAX },
-            Message::Ring {
-                nonce: 0,
-                ring: None,
-            },
-            Message::Ring {
-                nonce: 1,
-                ring: Some(ring(pool)),
-            },
-            Message::Space {
-                ring: ring_id,
-                subnet,
-            },
-            Message::NoSpace {
-                ring: ring_id,
-                subnet,
-                why: Denial::InUse,
-            },
-            Message::Claim {
-                ring: ring_id,
-                addrs: addrs.clone(),
-            },
-            Message::Taken {
-                ring: ring_id,
-                addrs,
-                why: Denial::RingFull,
-            },
-            Message::Adopted {
-                ring: ring_id,
-                digest,
-            },
-            Message::Settled {
-                ring: ring_id,
-                digest,
-            },
+            Message::Ring { nonce: 0, ring: None },
+            Message::Ring { nonce: 1, ring: Some(ring(pool)) },
+            Message::Space { ring: ring_id, subnet },
+            Message::NoSpace { ring: ring_id, subnet, why: Denial::InUse },
+            Message::Claim { ring: ring_id, addrs: addrs.clone() },
+            Message::Taken { ring: ring_id, addrs, why: Denial::RingFull },
+            Message::Adopted { ring: ring_id, digest },
+            Message::Settled { ring: ring_id, digest },
             Message::Start,
             Message::Prepare { ballot },
-            Message::Promise {
-                ballot,
-                accepted: None,
-            },
-            Message::Promise {
-                ballot,
-                accepted: Some((ballot, decree.clone())),
-            },
+            Message::Promise { ballot, accepted: None },
+            Message::Promise { ballot, accepted: Some((ballot, decree.clone())) },
             Message::Accept { ballot, decree },
             Message::Accepted { ballot },
-            Message::Outbid {
-                ballot,
-                promised: ballot,
-            },
+            Message::Outbid { ballot, promised: ballot },
             Message::Abstain,
-            Message::Elector {
-                ring: ring_id,
-                message: ElectorMessage::Refused { nonce: 1 },
-            },
+            Message::Elector { ring: ring_id, message: ElectorMessage::Refused { nonce: 1 } },
         ]
         .into_iter()
-        .chain(electors::samples(
-            ring_id,
-            digest,
-            [1, 9].map(|host| addr(pool, host)),
-        ))
+        .chain(electors::samples(ring_id, digest, [1, 9].map(|host| addr(pool, host))))
         .collect()
     }
 
@@ -394,11 +330,7 @@ mod tests {
     #[test]
     fn a_ring_that_cannot_be_is_refused() {
         let [pool, _] = pools();
-        let bytes = Message::Ring {
-            nonce: 0,
-            ring: Some(ring(pool)),
-        }
-        .emit(pool);
+        let bytes = Message::Ring { nonce: 0, ring: Some(ring(pool)) }.emit(pool);
         let decisions = 4 + 4 + 3 * 6 + 4 + 4;
         let token = 8 + 4 + 1 + 17 + 4 + 3 * 6 + decisions + 4;
         let mut moved = bytes.clone();
@@ -406,10 +338,7 @@ mod tests {
         assert!(Message::parse(&moved, pool).is_err());
         let mut huge = bytes;
         huge[token - 4] = 0xff;
-        assert!(matches!(
-            Message::parse(&huge, pool),
-            Err(Malformed::TooLong { .. })
-        ));
+        assert!(matches!(Message::parse(&huge, pool), Err(Malformed::TooLong { .. })));
     }
 
     #[test]

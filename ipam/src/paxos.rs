@@ -48,10 +48,7 @@ pub struct Acceptor<V> {
 
 impl<V> Default for Acceptor<V> {
     fn default() -> Self {
-        Self {
-            promised: None,
-            accepted: None,
-        }
+        Self { promised: None, accepted: None }
     }
 }
 
@@ -78,9 +75,7 @@ pub(crate) type Promises<V> = BTreeMap<PeerName, Option<(Ballot, V)>>;
 /// The value that a proposer must take after these promises: the one accepted under the highest ballot.
 pub(crate) fn accepted_before<V>(promises: &Promises<V>) -> Option<&V> {
     let accepted = promises.values().flatten();
-    accepted
-        .max_by_key(|(ballot, _)| *ballot)
-        .map(|(_, value)| value)
+    accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, value)| value)
 }
 
 /// A proposer: one attempt at a time, each with a higher ballot than the last.
@@ -165,28 +160,17 @@ impl<V: Clone> Proposer<V> {
         self.retry = Some(now + pause(self.attempts, rng));
         self.attempts = self.attempts.saturating_add(1);
         self.highest_round = self.highest_round.saturating_add(1);
-        let ballot = Ballot {
-            round: self.highest_round,
-            proposer: us,
-        };
+        let ballot = Ballot { round: self.highest_round, proposer: us };
         let accepted = acceptor.promise(ballot).ok()?;
         self.attempt = Some(Attempt {
             ballot,
-            phase: Phase::Preparing {
-                promises: BTreeMap::from([(us, accepted)]),
-                grace: Some(now + PROMISE_GRACE),
-            },
+            phase: Phase::Preparing { promises: BTreeMap::from([(us, accepted)]), grace: Some(now + PROMISE_GRACE) },
         });
         Some(ballot)
     }
 
     /// A peer promised, and had accepted this before.
-    pub(crate) fn handle_promise(
-        &mut self,
-        from: PeerName,
-        ballot: Ballot,
-        accepted: Option<(Ballot, V)>,
-    ) {
+    pub(crate) fn handle_promise(&mut self, from: PeerName, ballot: Ballot, accepted: Option<(Ballot, V)>) {
         if let Some(Phase::Preparing { promises, .. }) = self.phase_of(ballot) {
             promises.insert(from, accepted);
         }

@@ -120,12 +120,7 @@ impl Pools {
     ///
     /// # Errors
     /// A saved state is another peer's or damaged, or the configuration is invalid.
-    pub fn new(
-        config: PoolsConfig,
-        saved: Vec<Saved>,
-        seed: [u8; 32],
-        now: Instant,
-    ) -> Result<Self, LoadError> {
+    pub fn new(config: PoolsConfig, saved: Vec<Saved>, seed: [u8; 32], now: Instant) -> Result<Self, LoadError> {
         let mut pools = Self {
             rng: ChaCha20Rng::from_seed(seed),
             clock: Clock::new(config.uptime, now),
@@ -176,10 +171,7 @@ impl Pools {
             return if pool.prefix() <= subnet.prefix() {
                 Ok(pool)
             } else {
-                Err(AddPoolError::Overlaps {
-                    pool: subnet,
-                    with: pool,
-                })
+                Err(AddPoolError::Overlaps { pool: subnet, with: pool })
             };
         }
         self.join(subnet, now)?;
@@ -187,16 +179,8 @@ impl Pools {
     }
 
     /// Requests an address of a subnet, the default one if none is given; see [`Allocator::allocate`].
-    pub fn allocate(
-        &mut self,
-        id: RequestId,
-        container: ContainerId,
-        subnet: Option<Cidr>,
-        now: Instant,
-    ) {
-        let pool = subnet
-            .and_then(|subnet| self.overlapping(subnet))
-            .or_else(|| self.default_pool());
+    pub fn allocate(&mut self, id: RequestId, container: ContainerId, subnet: Option<Cidr>, now: Instant) {
+        let pool = subnet.and_then(|subnet| self.overlapping(subnet)).or_else(|| self.default_pool());
         match pool.and_then(|pool| self.allocators.get_mut(&pool)) {
             Some(allocator) => allocator.allocate(id, container, subnet, now),
             None => self.answer(id, Err(RequestError::NoPool)),
@@ -205,14 +189,7 @@ impl Pools {
 
     /// Claims one particular address; see [`Allocator::claim`]. Addresses outside of all pools are up to the
     /// operator.
-    pub fn claim(
-        &mut self,
-        id: RequestId,
-        container: ContainerId,
-        addr: Addr,
-        prefix: u8,
-        now: Instant,
-    ) {
+    pub fn claim(&mut self, id: RequestId, container: ContainerId, addr: Addr, prefix: u8, now: Instant) {
         let pool = self.pool_with(addr).or_else(|| self.default_pool());
         match pool.and_then(|pool| self.allocators.get_mut(&pool)) {
             Some(allocator) => allocator.claim(id, container, addr, prefix, now),
@@ -231,19 +208,11 @@ impl Pools {
     ///
     /// # Errors
     /// The container does not hold it.
-    pub fn free(
-        &mut self,
-        container: &ContainerId,
-        addr: Addr,
-        now: Instant,
-    ) -> Result<(), FreeError> {
+    pub fn free(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> Result<(), FreeError> {
         let mut held = self.allocators.values_mut();
         match held.find(|a| a.space.get(container, addr).is_some()) {
             Some(allocator) => allocator.free(container, addr, now),
-            None => Err(FreeError::NotHeld {
-                container: container.clone(),
-                addr,
-            }),
+            None => Err(FreeError::NotHeld { container: container.clone(), addr }),
         }
     }
 
@@ -272,10 +241,7 @@ impl Pools {
     /// Takes over the ranges of a peer that is gone for good, in every pool; returns how many addresses those
     /// are. See [`Allocator::take_over`].
     pub fn take_over(&mut self, peer: PeerName, now: Instant) -> u128 {
-        self.allocators
-            .values_mut()
-            .map(|a| a.take_over(peer, now))
-            .sum()
+        self.allocators.values_mut().map(|a| a.take_over(peer, now)).sum()
     }
 
     /// Hands all our ranges to other peers. Returns the new owner in the first pool where we had any. See
@@ -289,9 +255,7 @@ impl Pools {
     /// Sets how many peers the operator named as targets.
     pub fn set_targets(&mut self, targets: usize) {
         self.config.targets = targets;
-        self.allocators
-            .values_mut()
-            .for_each(|a| a.set_targets(targets));
+        self.allocators.values_mut().for_each(|a| a.set_targets(targets));
     }
 
     /// Sets the host's uptime, sleep included; to be called before any other method.
@@ -325,8 +289,7 @@ impl Pools {
     /// The leases, for a successor that starts from the state as it is now.
     pub fn leases(&self) -> Vec<HandedLease> {
         let all = self.allocators.iter();
-        all.flat_map(|(pool, one)| one.lease.hand_over(*pool))
-            .collect()
+        all.flat_map(|(pool, one)| one.lease.hand_over(*pool)).collect()
     }
 
     /// Takes over the [`Self::leases`] of a predecessor.
@@ -365,12 +328,7 @@ impl Pools {
     ///
     /// # Errors
     /// The message is malformed. It is counted, and nothing else changes.
-    pub fn handle_message(
-        &mut self,
-        from: PeerName,
-        bytes: &[u8],
-        now: Instant,
-    ) -> Result<(), Malformed> {
+    pub fn handle_message(&mut self, from: PeerName, bytes: &[u8], now: Instant) -> Result<(), Malformed> {
         let pool = pool_of(bytes)?;
         if self.answer_without(from, pool, bytes) {
             return Ok(());
@@ -383,9 +341,7 @@ impl Pools {
 
     /// Call this when the deadline from [`Self::poll_timeout`] is reached.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.allocators
-            .values_mut()
-            .for_each(|a| a.handle_timeout(now));
+        self.allocators.values_mut().for_each(|a| a.handle_timeout(now));
     }
 
     /// What the caller has to do next.
@@ -421,10 +377,7 @@ impl Pools {
 
     /// When to call [`Self::handle_timeout`], and what for.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        self.allocators
-            .values()
-            .filter_map(Allocator::poll_timeout)
-            .min_by_key(|(at, _)| *at)
+        self.allocators.values().filter_map(Allocator::poll_timeout).min_by_key(|(at, _)| *at)
     }
 
     /// All allocators, that of the default pool first.
@@ -443,11 +396,7 @@ impl Pools {
     /// Pools of other peers that cannot be ours too, each with one of the peers and the reason. No frames flow
     /// to those peers.
     pub fn conflicting(&self) -> impl Iterator<Item = (Cidr, PeerName, AddPoolError)> {
-        let mut here = self
-            .conflicting
-            .iter()
-            .filter(|((_, peer), _)| self.is_here(peer))
-            .peekable();
+        let mut here = self.conflicting.iter().filter(|((_, peer), _)| self.is_here(peer)).peekable();
         std::iter::from_fn(move || {
             let ((pool, peer), why) = here.next()?;
             while here.next_if(|((next, _), _)| next == pool).is_some() {}
@@ -471,17 +420,11 @@ impl Pools {
     }
 
     fn overlapping(&self, subnet: Cidr) -> Option<Cidr> {
-        self.allocators
-            .keys()
-            .copied()
-            .find(|pool| pool.overlaps(subnet))
+        self.allocators.keys().copied().find(|pool| pool.overlaps(subnet))
     }
 
     fn pool_with(&self, addr: Addr) -> Option<Cidr> {
-        self.allocators
-            .keys()
-            .copied()
-            .find(|pool| pool.contains(addr))
+        self.allocators.keys().copied().find(|pool| pool.contains(addr))
     }
 
     /// Opens the barrier of a neighbour if it waits for no pool any more.
@@ -518,8 +461,7 @@ impl Pools {
                 continue;
             };
             let events = std::iter::from_fn(|| old.poll_event());
-            self.out
-                .extend(events.filter(|e| matches!(e, Event::Answer { .. })));
+            self.out.extend(events.filter(|e| matches!(e, Event::Answer { .. })));
             let saved = without_ring(old.saved());
             let is_used = !saved.allocations.is_empty() || !old.pending.is_empty();
             if (is_configured || is_used) && self.insert(pool, Some(saved), now).is_ok() {
@@ -575,40 +517,24 @@ impl Pools {
     }
 
     /// The allocator of a pool that another peer has. We join the pool if we have not yet.
-    fn allocator_for(
-        &mut self,
-        peer: PeerName,
-        pool: Cidr,
-        now: Instant,
-    ) -> Option<&mut Allocator> {
+    fn allocator_for(&mut self, peer: PeerName, pool: Cidr, now: Instant) -> Option<&mut Allocator> {
         let inside = |other: &Cidr| other.overlaps(pool) && other.prefix() < pool.prefix();
         // The peer dissolves its pool when it hears of ours.
-        if self
-            .allocators
-            .keys()
-            .any(|other| inside(other) && !self.is_configured(*other))
-        {
+        if self.allocators.keys().any(|other| inside(other) && !self.is_configured(*other)) {
             return None;
         }
         let is_here = self.allocators.contains_key(&pool);
         if !is_here && self.gone.get(&pool).is_some_and(|until| now < *until) {
             return None;
         }
-        let joined = if is_here {
-            Ok(())
-        } else {
-            self.join(pool, now).map(drop)
-        };
+        let joined = if is_here { Ok(()) } else { self.join(pool, now).map(drop) };
         if let Err(why) = joined {
             if self.conflicting.len() >= MAX_CONFLICTING {
                 let (reachable, neighbours) = (&self.reachable, &self.neighbours);
-                let is_here =
-                    |peer: &PeerName| reachable.contains(peer) || neighbours.contains(peer);
+                let is_here = |peer: &PeerName| reachable.contains(peer) || neighbours.contains(peer);
                 self.conflicting.retain(|(_, peer), _| is_here(peer));
             }
-            if self.conflicting.len() < MAX_CONFLICTING
-                || self.conflicting.contains_key(&(pool, peer))
-            {
+            if self.conflicting.len() < MAX_CONFLICTING || self.conflicting.contains_key(&(pool, peer)) {
                 self.conflicting.insert((pool, peer), why);
             } else {
                 self.left_out += 1;
@@ -620,12 +546,7 @@ impl Pools {
 
     /// Joins a pool, and dissolves those inside of it.
     fn join(&mut self, pool: Cidr, now: Instant) -> Result<(), AddPoolError> {
-        let overlapping: Vec<_> = self
-            .allocators
-            .keys()
-            .filter(|other| other.overlaps(pool))
-            .copied()
-            .collect();
+        let overlapping: Vec<_> = self.allocators.keys().filter(|other| other.overlaps(pool)).copied().collect();
         let larger = |other: &&Cidr| other.prefix() <= pool.prefix() || self.is_configured(**other);
         if let Some(with) = overlapping.iter().find(larger) {
             return Err(AddPoolError::Overlaps { pool, with: *with });
@@ -670,23 +591,14 @@ impl Pools {
         Ok(())
     }
 
-    fn build(
-        &mut self,
-        pool: Cidr,
-        saved: Option<Saved>,
-        now: Instant,
-    ) -> Result<Allocator, LoadError> {
+    fn build(&mut self, pool: Cidr, saved: Option<Saved>, now: Instant) -> Result<Allocator, LoadError> {
         let mut subnets = self.config.default_subnets.iter().copied();
         let subnet = subnets.find(|subnet| subnet.overlaps(pool) && self.is_configured(pool));
         let config = Config {
             us: self.config.us,
             pool,
             default_subnet: subnet.unwrap_or(pool),
-            init: if self.config.pools.is_empty() {
-                Init::Observer
-            } else {
-                self.config.init.clone()
-            },
+            init: if self.config.pools.is_empty() { Init::Observer } else { self.config.init.clone() },
             targets: self.config.targets,
             shared: self.config.shared && self.is_configured(pool),
             times: self.config.times,
@@ -728,10 +640,7 @@ impl Pools {
 }
 
 fn without_ring(saved: Saved) -> Saved {
-    let uncontested = |allocation| Allocation {
-        conflict: None,
-        ..allocation
-    };
+    let uncontested = |allocation| Allocation { conflict: None, ..allocation };
     Saved {
         ring: None,
         allocations: saved.allocations.into_iter().map(uncontested).collect(),

@@ -69,23 +69,14 @@ impl Quarantines {
         self.lists.iter().map(saved).collect()
     }
 
-    pub(crate) fn add(
-        &mut self,
-        peers: BTreeSet<PeerName>,
-        addrs: BTreeSet<Addr>,
-        until: Duration,
-    ) {
+    pub(crate) fn add(&mut self, peers: BTreeSet<PeerName>, addrs: BTreeSet<Addr>, until: Duration) {
         if addrs.is_empty() {
             return;
         }
         if self.lists.len() == MAX_QUARANTINES {
             self.lists.remove(0);
         }
-        self.lists.push(List {
-            peers,
-            addrs,
-            until,
-        });
+        self.lists.push(List { peers, addrs, until });
         self.refresh();
     }
 
@@ -113,11 +104,7 @@ impl Quarantines {
     /// The peer that an address in quarantine is kept for, if that is not this one.
     pub(crate) fn reserved_for_other(&self, addr: Addr, peer: PeerName) -> Option<PeerName> {
         let list = self.lists.iter().rfind(|list| list.addrs.contains(&addr))?;
-        list.peers
-            .iter()
-            .next()
-            .copied()
-            .filter(|_| !list.peers.contains(&peer))
+        list.peers.iter().next().copied().filter(|_| !list.peers.contains(&peer))
     }
 
     fn refresh(&mut self) {

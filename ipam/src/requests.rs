@@ -58,9 +58,7 @@ pub enum RequestError {
     #[error("{MAX_PENDING} requests wait for addresses already: see `weft network ranges`")]
     TooMany,
     /// This host has no pool to allocate from.
-    #[error(
-        "no range of addresses to give out was set, so name a subnet of one that other peers have"
-    )]
+    #[error("no range of addresses to give out was set, so name a subnet of one that other peers have")]
     NoPool,
     /// The subnet has no address in common with the pool.
     #[error("range {subnet} out of bounds: {pool}")]
@@ -71,10 +69,7 @@ pub enum RequestError {
         pool: Cidr,
     },
     /// The subnet has no room for containers.
-    #[error(
-        "invalid subnet - smaller than minimum size {}: {subnet}",
-        Cidr::MIN_SUBNET
-    )]
+    #[error("invalid subnet - smaller than minimum size {}: {subnet}", Cidr::MIN_SUBNET)]
     TooSmall {
         /// The subnet.
         subnet: Cidr,
@@ -156,9 +151,7 @@ pub enum RemovePoolError {
         pool: Cidr,
     },
     /// It was given with `--ipalloc-range`.
-    #[error(
-        "this host was launched with the address range {pool}: launch it without that --ipalloc-range first"
-    )]
+    #[error("this host was launched with the address range {pool}: launch it without that --ipalloc-range first")]
     Configured {
         /// The pool.
         pool: Cidr,
@@ -174,9 +167,7 @@ pub enum RemovePoolError {
         by: ContainerId,
     },
     /// A container of this host is waiting for an address in the pool.
-    #[error(
-        "a container of this host waits for an address of {pool}: `weft network ranges` names it"
-    )]
+    #[error("a container of this host waits for an address of {pool}: `weft network ranges` names it")]
     Awaited {
         /// The pool.
         pool: Cidr,
@@ -216,8 +207,7 @@ pub(crate) struct Pending {
 impl Pending {
     pub(crate) fn is_of(&self, who: &ContainerId) -> bool {
         match &self.request {
-            AddressRequest::Allocate { container, .. }
-            | AddressRequest::Claim { container, .. } => container == who,
+            AddressRequest::Allocate { container, .. } | AddressRequest::Claim { container, .. } => container == who,
             AddressRequest::Prime => false,
         }
     }

@@ -90,10 +90,8 @@ impl FromStr for RingId {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (kind, bits) = text.split_once(':').unwrap_or_default();
-        let kind = RingKind::ALL
-            .into_iter()
-            .find(|k| k.label() == kind)
-            .ok_or_else(|| ParseDigestError(text.to_owned()))?;
+        let kind =
+            RingKind::ALL.into_iter().find(|k| k.label() == kind).ok_or_else(|| ParseDigestError(text.to_owned()))?;
         let Digest(bits) = bits.parse()?;
         Ok(Self { kind, bits })
     }
@@ -206,13 +204,9 @@ impl Ring {
         }
         let electors = parts.electors.into_iter().collect();
         let removed = parts.removed.into_iter().collect();
-        let electorate = Electorate::from_parts(parts.decisions, electors, removed)
-            .ok_or(RingError::Electors)?;
-        let epochs: Vec<_> = parts
-            .epochs
-            .iter()
-            .map(|(first, last, decision)| (Span::between(*first, *last), *decision))
-            .collect();
+        let electorate = Electorate::from_parts(parts.decisions, electors, removed).ok_or(RingError::Electors)?;
+        let epochs: Vec<_> =
+            parts.epochs.iter().map(|(first, last, decision)| (Span::between(*first, *last), *decision)).collect();
         let epochs = TakeoverEpochs::from_parts(&epochs).ok_or(RingError::Electors)?;
         Ok(Self {
             pool,
@@ -247,9 +241,7 @@ impl Ring {
 
     /// Whether a merge has made the ring larger than it may be.
     pub(crate) fn is_too_large(&self) -> bool {
-        self.entries.len() > MAX_ENTRIES
-            || self.claims.len() > MAX_CLAIMS
-            || self.epochs.len() > MAX_EPOCHS
+        self.entries.len() > MAX_ENTRIES || self.claims.len() > MAX_CLAIMS || self.epochs.len() > MAX_EPOCHS
     }
 
     /// Merges another peer's version of the same ring.
@@ -305,12 +297,7 @@ impl Ring {
 
     /// All ranges in order.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (Span, Entry)> {
-        let ends = self
-            .entries
-            .keys()
-            .skip(1)
-            .map(|token| token.to_bits())
-            .chain([Span::of(self.pool).end]);
+        let ends = self.entries.keys().skip(1).map(|token| token.to_bits()).chain([Span::of(self.pool).end]);
         self.entries.iter().zip(ends).map(|((token, entry), end)| {
             let start = token.to_bits();
             (Span { start, end }, *entry)
@@ -342,12 +329,7 @@ impl Ring {
     ///
     /// # Errors
     /// Not all of it belongs to `from`, or the ring is full. Nothing has changed then.
-    pub(crate) fn grant(
-        &mut self,
-        span: Span,
-        from: PeerName,
-        to: PeerName,
-    ) -> Result<(), GrantError> {
+    pub(crate) fn grant(&mut self, span: Span, from: PeerName, to: PeerName) -> Result<(), GrantError> {
         let touched = || self.ranges().filter(|(other, _)| other.overlaps(span));
         if span.is_empty() || touched().any(|(_, entry)| entry.owner != from) {
             return Err(GrantError::NotOwned);
@@ -396,11 +378,7 @@ impl Ring {
         }
         let before = self.entries.range(..=token).next_back();
         if let Some((_, entry)) = before {
-            let entry = Entry {
-                stamp: 0,
-                free: 0,
-                ..*entry
-            };
+            let entry = Entry { stamp: 0, free: 0, ..*entry };
             self.entries.entry(token).or_insert(entry);
         }
     }
@@ -435,10 +413,7 @@ impl Ring {
     /// The peers that claim an address.
     pub(crate) fn claimants(&self, addr: Addr) -> impl Iterator<Item = PeerName> + use<'_> {
         let all = (addr, PeerName::from_bytes([0; 6]))..=(addr, PeerName::from_bytes([0xff; 6]));
-        self.claims
-            .range(all)
-            .filter(|(_, claim)| claim.held)
-            .map(|((_, claimant), _)| *claimant)
+        self.claims.range(all).filter(|(_, claim)| claim.held).map(|((_, claimant), _)| *claimant)
     }
 
     fn set_claim(&mut self, addr: Addr, us: PeerName, held: bool) {
@@ -477,18 +452,9 @@ impl Ring {
         new_epoch: bool,
     ) {
         self.electorate.enact(number, electors);
-        let entry = Entry {
-            decision: number,
-            version: 1,
-            owner: new_owner,
-            stamp: 0,
-            free: 0,
-        };
-        let spans: Vec<_> = spans
-            .iter()
-            .map(|span| span.intersect(Span::of(self.pool)))
-            .filter(|span| !span.is_empty())
-            .collect();
+        let entry = Entry { decision: number, version: 1, owner: new_owner, stamp: 0, free: 0 };
+        let spans: Vec<_> =
+            spans.iter().map(|span| span.intersect(Span::of(self.pool))).filter(|span| !span.is_empty()).collect();
         for span in &spans {
             self.split_at(span.end);
             self.entries.retain(|token, _| !span.contains(*token));
@@ -503,28 +469,20 @@ impl Ring {
     /// The owners of any part of these ranges.
     pub(crate) fn owners_within(&self, spans: &[Span]) -> BTreeSet<PeerName> {
         let inside = |other: Span| spans.iter().any(|span| span.overlaps(other));
-        self.ranges()
-            .filter(|(span, _)| inside(*span))
-            .map(|(_, entry)| entry.owner)
-            .collect()
+        self.ranges().filter(|(span, _)| inside(*span)).map(|(_, entry)| entry.owner).collect()
     }
 
     /// The peers that lost ranges by decisions since `before`.
     pub(crate) fn losers(&self, before: &Self) -> BTreeSet<PeerName> {
         let known = before.electorate.decisions();
-        let decided: Vec<_> = self
-            .ranges()
-            .filter(|(_, entry)| entry.decision > known)
-            .map(|(span, _)| span)
-            .collect();
+        let decided: Vec<_> = self.ranges().filter(|(_, entry)| entry.decision > known).map(|(span, _)| span).collect();
         before.owners_within(&decided)
     }
 
     /// Drops entries that are older than the epoch of their range.
     fn drop_void(&mut self) {
         let epochs = &self.epochs;
-        self.entries
-            .retain(|token, entry| entry.decision >= epochs.at(token.to_bits()));
+        self.entries.retain(|token, entry| entry.decision >= epochs.at(token.to_bits()));
     }
 
     /// The digest of what a peer owns and of the electors: an elector that renews the peer's lease must agree
@@ -563,13 +521,7 @@ impl Ring {
 
 impl Entry {
     fn owned_anew(self, owner: PeerName, step: u32) -> Self {
-        Self {
-            decision: self.decision,
-            version: self.version.saturating_add(step),
-            owner,
-            stamp: 0,
-            free: 0,
-        }
+        Self { decision: self.decision, version: self.version.saturating_add(step), owner, stamp: 0, free: 0 }
     }
 }
 
@@ -586,10 +538,7 @@ fn check_entries(
         if !pool.contains(*token) {
             return Err(RingError::Outside(*token));
         }
-        if entries
-            .last_key_value()
-            .is_some_and(|(last, _)| last >= token)
-        {
+        if entries.last_key_value().is_some_and(|(last, _)| last >= token) {
             return Err(RingError::Order(*token));
         }
         if entry.decision < epochs.at(token.to_bits()) {
@@ -617,14 +566,8 @@ fn divide(span: Span, peers: &[PeerName], entries: &mut BTreeMap<Addr, Entry>) {
     }
     let middle = span.start + span.size() / 2;
     let (low, high) = peers.split_at(peers.len().div_ceil(2));
-    let lower = Span {
-        end: middle,
-        ..span
-    };
-    let upper = Span {
-        start: middle,
-        ..span
-    };
+    let lower = Span { end: middle, ..span };
+    let upper = Span { start: middle, ..span };
     divide(lower, low, entries);
     divide(upper, high, entries);
 }
@@ -649,10 +592,7 @@ fn check_claims(pool: Cidr, list: &[(Addr, PeerName, Claim)]) -> Result<Claims, 
         if !pool.contains(*addr) {
             return Err(RingError::Outside(*addr));
         }
-        if claims
-            .last_key_value()
-            .is_some_and(|(last, _)| *last >= key)
-        {
+        if claims.last_key_value().is_some_and(|(last, _)| *last >= key) {
             return Err(RingError::Order(*addr));
         }
         claims.insert(key, *claim);

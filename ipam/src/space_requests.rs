@@ -44,13 +44,7 @@ pub(crate) struct SpaceRequest {
 
 impl SpaceRequest {
     const fn new(now: Instant) -> Self {
-        Self {
-            to: None,
-            again: now,
-            denied: BTreeSet::new(),
-            no_lease: BTreeSet::new(),
-            pause: FIRST_RETRY,
-        }
+        Self { to: None, again: now, denied: BTreeSet::new(), no_lease: BTreeSet::new(), pause: FIRST_RETRY }
     }
 
     /// Whether a peer is skipped for now.
@@ -92,27 +86,18 @@ pub(crate) struct SpaceRequests {
 impl SpaceRequests {
     /// Drops the requests for shortages that are over, and adds those for new ones.
     pub(crate) fn set_shortages(&mut self, shortages: &BTreeSet<Shortage>, now: Instant) {
-        self.by_shortage
-            .retain(|shortage, _| shortages.contains(shortage));
+        self.by_shortage.retain(|shortage, _| shortages.contains(shortage));
         for shortage in shortages {
-            self.by_shortage
-                .entry(*shortage)
-                .or_insert_with(|| SpaceRequest::new(now));
+            self.by_shortage.entry(*shortage).or_insert_with(|| SpaceRequest::new(now));
         }
     }
 
     /// The requests that are due. Each is due again after [`RETRY`].
-    pub(crate) fn due(
-        &mut self,
-        now: Instant,
-    ) -> impl Iterator<Item = (Shortage, &mut SpaceRequest)> {
-        self.by_shortage
-            .iter_mut()
-            .filter(move |(_, a)| a.again <= now)
-            .map(move |(shortage, request)| {
-                request.again = now + RETRY;
-                (*shortage, request)
-            })
+    pub(crate) fn due(&mut self, now: Instant) -> impl Iterator<Item = (Shortage, &mut SpaceRequest)> {
+        self.by_shortage.iter_mut().filter(move |(_, a)| a.again <= now).map(move |(shortage, request)| {
+            request.again = now + RETRY;
+            (*shortage, request)
+        })
     }
 
     /// A peer has no space in a subnet: another one is asked at once.
@@ -150,12 +135,7 @@ impl SpaceRequests {
 
     /// The ring changed, or who is within reach: asks again at once where no peer could be asked, or the wrong
     /// one was.
-    pub(crate) fn reconsider(
-        &mut self,
-        ring: &Ring,
-        live: impl Fn(PeerName) -> bool,
-        now: Instant,
-    ) {
+    pub(crate) fn reconsider(&mut self, ring: &Ring, live: impl Fn(PeerName) -> bool, now: Instant) {
         for (shortage, request) in &mut self.by_shortage {
             let right = match shortage {
                 Shortage::Exact(addr) => request.to.is_some() && request.to == ring.owner_of(*addr),
@@ -265,10 +245,7 @@ mod tests {
         space_requests.handle_no_space(peer(2), subnet, now);
         assert_eq!(space_requests.due(now).count(), 0);
         space_requests.handle_no_space(peer(1), subnet, now);
-        let due: Vec<_> = space_requests
-            .due(now)
-            .map(|(_, request)| request.denied.clone())
-            .collect();
+        let due: Vec<_> = space_requests.due(now).map(|(_, request)| request.denied.clone()).collect();
         assert_eq!(due, [BTreeSet::from([peer(1)])]);
     }
 
@@ -307,13 +284,9 @@ mod tests {
         let subnet = "10.0.0.0/24".parse().unwrap();
         let mut space_requests = SpaceRequests::default();
         space_requests.set_shortages(&BTreeSet::from([shortage]), now);
-        space_requests
-            .due(now)
-            .for_each(|(_, request)| request.to = Some(peer(1)));
+        space_requests.due(now).for_each(|(_, request)| request.to = Some(peer(1)));
         space_requests.handle_no_space(peer(1), subnet, now);
-        space_requests
-            .due(now)
-            .for_each(|(_, request)| request.to = Some(peer(2)));
+        space_requests.due(now).for_each(|(_, request)| request.to = Some(peer(2)));
         space_requests.handle_no_lease(peer(2), shortage, now);
         for (_, request) in space_requests.due(now) {
             assert!(request.skips(peer(1)) && request.skips(peer(2)));
@@ -339,10 +312,7 @@ mod tests {
                 request.to = to;
             }
             space_requests.reconsider(&ring, |_| live, now);
-            space_requests
-                .due(now)
-                .map(|(shortage, _)| shortage)
-                .collect::<Vec<_>>()
+            space_requests.due(now).map(|(shortage, _)| shortage).collect::<Vec<_>>()
         };
         let both = [exact, Shortage::Space(pool)];
         assert_eq!(asked(Some(peer(1)), true), []);

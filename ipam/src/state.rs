@@ -14,9 +14,7 @@ use weft_wire::{Malformed, PeerName};
 
 use crate::addr::{Addr, Cidr, Unfit};
 use crate::allocations::ContainerId;
-use crate::codec::{
-    Field, Input, fields, read_pool, read_with_family, unknown, write_list, write_with_family,
-};
+use crate::codec::{Field, Input, fields, read_pool, read_with_family, unknown, write_list, write_with_family};
 use crate::decision::{Decision, Decree};
 use crate::digest::Fnv;
 use crate::paxos::Acceptor;
@@ -81,9 +79,7 @@ pub struct Allocation {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LoadError {
     /// The state belongs to another pool.
-    #[error(
-        "the saved ring is for the range {saved}, not {pool}: start with that range, or reset first"
-    )]
+    #[error("the saved ring is for the range {saved}, not {pool}: start with that range, or reset first")]
     OtherPool {
         /// The pool in the state.
         saved: Cidr,
@@ -102,9 +98,7 @@ pub enum LoadError {
     #[error("the saved ring is damaged: put back a good copy of it, or reset")]
     Ring(#[from] RingError),
     /// A saved allocation is invalid or repeated.
-    #[error(
-        "the saved allocation of {addr} is damaged or there twice: put back a good copy of the state, or reset"
-    )]
+    #[error("the saved allocation of {addr} is damaged or there twice: put back a good copy of the state, or reset")]
     Allocation {
         /// Its address.
         addr: Addr,
@@ -129,10 +123,7 @@ pub enum LoadError {
     #[error("seed mode requires peer name list")]
     NoSeeds,
     /// The default subnet cannot be allocated from.
-    #[error(
-        "the default subnet {subnet} has no address in the range {pool}, or fewer than {}",
-        Cidr::MIN_SUBNET
-    )]
+    #[error("the default subnet {subnet} has no address in the range {pool}, or fewer than {}", Cidr::MIN_SUBNET)]
     DefaultSubnet {
         /// The subnet.
         subnet: Cidr,
@@ -170,9 +161,7 @@ impl Saved {
     /// The state is truncated, corrupt, or in another format.
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let what = "saved ring";
-        let (body, check) = bytes
-            .split_last_chunk::<CHECK_LEN>()
-            .ok_or(Malformed::Truncated { what })?;
+        let (body, check) = bytes.split_last_chunk::<CHECK_LEN>().ok_or(Malformed::Truncated { what })?;
         if Fnv::new().write(body).finish() != u128::from_be_bytes(*check) {
             return Err(unknown("check of the saved ring", 0));
         }
@@ -213,12 +202,7 @@ impl Field for Allocation {
     fn read(input: &mut Input<'_>, _: &'static str) -> Result<Self, Malformed> {
         let container = input.bytes.text(ContainerId::MAX, "container id")?;
         let (addr, prefix) = read_with_family(&mut input.bytes, "allocated address")?;
-        Ok(Self {
-            container: ContainerId::new(container),
-            addr,
-            prefix,
-            conflict: input.read("conflicting peer")?,
-        })
+        Ok(Self { container: ContainerId::new(container), addr, prefix, conflict: input.read("conflicting peer")? })
     }
 }
 
@@ -246,15 +230,9 @@ mod tests {
             prefix: 12,
             conflict,
         };
-        let ballot = Ballot {
-            round: 3,
-            proposer: us,
-        };
+        let ballot = Ballot { round: 3, proposer: us };
         let founders = BTreeSet::from([us]);
-        let decree = Decree {
-            bits: Digest(1),
-            founders,
-        };
+        let decree = Decree { bits: Digest(1), founders };
         let decision = Decision {
             taken: BTreeSet::from([us]),
             new_owner: us,
@@ -266,22 +244,12 @@ mod tests {
             pool,
             ring: Some(SavedRing::from_ring(&ring)),
             allocations: vec![allocation("a", None), allocation("", Some(us))],
-            acceptor: Acceptor {
-                promised: Some(ballot),
-                accepted: Some((ballot, decree)),
-            },
+            acceptor: Acceptor { promised: Some(ballot), accepted: Some((ballot, decree)) },
             votes: Votes {
                 about: Some((ring.id(), 4)),
-                acceptor: Acceptor {
-                    promised: Some(ballot),
-                    accepted: Some((ballot, decision)),
-                },
+                acceptor: Acceptor { promised: Some(ballot), accepted: Some((ballot, decision)) },
             },
-            quarantines: vec![Quarantine {
-                peers: vec![us],
-                addrs: vec![pool.first()],
-                seconds: 7,
-            }],
+            quarantines: vec![Quarantine { peers: vec![us], addrs: vec![pool.first()], seconds: 7 }],
         }
     }
 

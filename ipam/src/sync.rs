@@ -66,8 +66,7 @@ impl Sync {
     pub(crate) fn connect(&mut self, peer: PeerName, now: Instant) {
         let nonce = self.nonce();
         let again = now;
-        self.neighbours
-            .insert(peer, Barrier::Asking { nonce, again });
+        self.neighbours.insert(peer, Barrier::Asking { nonce, again });
     }
 
     pub(crate) fn disconnect(&mut self, peer: PeerName) {
@@ -167,13 +166,10 @@ impl Sync {
 
     /// When [`Self::questions`] next has requests to send.
     pub(crate) fn deadline(&self, live: impl Fn(PeerName) -> bool) -> Option<Instant> {
-        let barriers = self
-            .neighbours
-            .values()
-            .filter_map(|barrier| match barrier {
-                Barrier::Asking { again, .. } => Some(*again),
-                Barrier::Merged | Barrier::Open => None,
-            });
+        let barriers = self.neighbours.values().filter_map(|barrier| match barrier {
+            Barrier::Asking { again, .. } => Some(*again),
+            Barrier::Merged | Barrier::Open => None,
+        });
         let suspects = self.suspects.iter().filter(|(peer, _)| live(**peer));
         let suspect = suspects.map(|(_, suspect)| suspect.due).min();
         // Nobody else is asked before the answer is in or overdue.

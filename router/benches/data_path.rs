@@ -14,9 +14,7 @@ use divan::counter::BytesCount;
 use divan::{Bencher, black_box};
 use weft_router::frames::fragment::{Reassembly, Split};
 use weft_router::frames::macs::table::{Location, MacTable, MacView};
-use weft_router::frames::offload::{
-    Coalescer, Kind, Partial, Segmenter, Segments, VnetHeader, checksum_place,
-};
+use weft_router::frames::offload::{Coalescer, Kind, Partial, Segmenter, Segments, VnetHeader, checksum_place};
 use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::frames::switch::{View, decide_captured, decide_unicast};
 use weft_wire::control::Suite;
@@ -42,13 +40,8 @@ fn decide_captured_frame(bencher: Bencher<'_, '_>) {
 fn decide_received_frame(bencher: Bencher<'_, '_>) {
     let macs = macs();
     let (_, frame) = super_frame();
-    let header = UnicastHeader {
-        hops: HOP_LIMIT,
-        unfinished: true,
-        network: Network::DEFAULT,
-        source: PEER,
-        destination: US,
-    };
+    let header =
+        UnicastHeader { hops: HOP_LIMIT, unfinished: true, network: Network::DEFAULT, source: PEER, destination: US };
     bencher.bench_local(|| {
         let frame = Frame::new_checked(black_box(&frame)).unwrap();
         decide_unicast(black_box(&header), &frame, &view(&macs))
@@ -114,27 +107,23 @@ fn fragment_and_reassemble(bencher: Bencher<'_, '_>) {
     let now = Instant::now();
     let mut reassembly = Reassembly::new(now);
     let mut number = 0_u32;
-    bencher
-        .counter(BytesCount::new(message.len()))
-        .bench_local(|| {
-            number = number.wrapping_add(1);
-            let split = Split::new(message.len(), 1000).unwrap();
-            let mut whole = 0;
-            for (header, at) in split.pieces(number) {
-                let header: FragmentHeader = black_box(header);
-                let joined = reassembly.push(header, &message[at], now).unwrap();
-                whole += joined.map_or(0, |whole| whole.len());
-            }
-            assert_eq!(whole, message.len());
-        });
+    bencher.counter(BytesCount::new(message.len())).bench_local(|| {
+        number = number.wrapping_add(1);
+        let split = Split::new(message.len(), 1000).unwrap();
+        let mut whole = 0;
+        for (header, at) in split.pieces(number) {
+            let header: FragmentHeader = black_box(header);
+            let joined = reassembly.push(header, &message[at], now).unwrap();
+            whole += joined.map_or(0, |whole| whole.len());
+        }
+        assert_eq!(whole, message.len());
+    });
 }
 
 fn seal(bencher: Bencher<'_, '_>, len: usize, suite: Suite) {
     let session = SendSession::new(suite, &[7; 32], ReceiverIndex(1));
     let mut datagram = vec![0; len + OVERHEAD];
-    bencher
-        .counter(BytesCount::new(len))
-        .bench_local(|| session.seal(black_box(&mut datagram)).unwrap());
+    bencher.counter(BytesCount::new(len)).bench_local(|| session.seal(black_box(&mut datagram)).unwrap());
 }
 
 /// A packet opens once only, so each round has one of its own; making it is not counted.
@@ -154,38 +143,33 @@ fn open(bencher: Bencher<'_, '_>, len: usize, suite: Suite) {
 fn segment(bencher: Bencher<'_, '_>, unfinished: bool) {
     let (header, frame) = super_frame();
     let mut out = vec![0; 2048];
-    bencher
-        .counter(BytesCount::new(frame.len()))
-        .bench_local(|| {
-            let mut segmenter = Segmenter::new(header, black_box(&frame)).unwrap();
-            assert_eq!(unfinished && segmenter.leave_unfinished(), unfinished);
-            while let Some(len) = segmenter.next_len() {
-                segmenter.write_next(black_box(&mut out[..len]));
-            }
-        });
+    bencher.counter(BytesCount::new(frame.len())).bench_local(|| {
+        let mut segmenter = Segmenter::new(header, black_box(&frame)).unwrap();
+        assert_eq!(unfinished && segmenter.leave_unfinished(), unfinished);
+        while let Some(len) = segmenter.next_len() {
+            segmenter.write_next(black_box(&mut out[..len]));
+        }
+    });
 }
 
 fn coalesce(bencher: Bencher<'_, '_>, unfinished: bool) {
     let (header, frame) = super_frame();
     let mut segmenter = Segmenter::new(header, &frame).unwrap();
-    let unfinished =
-        (unfinished && segmenter.leave_unfinished()).then(|| checksum_place(&frame).unwrap());
+    let unfinished = (unfinished && segmenter.leave_unfinished()).then(|| checksum_place(&frame).unwrap());
     let mut frames = Vec::new();
     while let Some(len) = segmenter.next_len() {
         frames.push(vec![0; len]);
         segmenter.write_next(frames.last_mut().unwrap());
     }
     let mut coalescer = Coalescer::new(true);
-    bencher
-        .counter(BytesCount::new(frame.len()))
-        .bench_local(|| {
-            let mut coalesced = 0;
-            for frame in &frames {
-                coalescer.push(black_box(frame), unfinished, |m| coalesced += m.frames);
-            }
-            coalescer.flush(|m| coalesced += m.frames);
-            assert_eq!(coalesced, frames.len());
-        });
+    bencher.counter(BytesCount::new(frame.len())).bench_local(|| {
+        let mut coalesced = 0;
+        for frame in &frames {
+            coalescer.push(black_box(frame), unfinished, |m| coalesced += m.frames);
+        }
+        coalescer.flush(|m| coalesced += m.frames);
+        assert_eq!(coalesced, frames.len());
+    });
 }
 
 /// A message with the smallest frame, and with the longest at weft's own MTU.
@@ -218,15 +202,8 @@ fn super_frame() -> (VnetHeader, Vec<u8>) {
     assert_eq!(frame.len(), HEADERS);
     frame.extend((0..SEGMENTS * SEGMENT).map(|n| (n * 7 / 3) as u8));
     let header = VnetHeader {
-        checksum: Some(Partial {
-            start: TRANSPORT as u16,
-            offset: 16,
-        }),
-        segments: Some(Segments {
-            kind: Kind::Tcp4,
-            headers: HEADERS as u16,
-            size: SEGMENT as u16,
-        }),
+        checksum: Some(Partial { start: TRANSPORT as u16, offset: 16 }),
+        segments: Some(Segments { kind: Kind::Tcp4, headers: HEADERS as u16, size: SEGMENT as u16 }),
     };
     (header, frame)
 }
@@ -246,10 +223,5 @@ fn macs() -> MacView {
 }
 
 fn view(macs: &MacView) -> View<'_> {
-    View {
-        us: US,
-        macs,
-        dns: [169, 254, 67, 83].into(),
-        conflicts: &[],
-    }
+    View { us: US, macs, dns: [169, 254, 67, 83].into(), conflicts: &[] }
 }

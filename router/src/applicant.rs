@@ -26,10 +26,7 @@ impl Applicant {
             joining: Joining::Applicant(token.network, token.id()),
         };
         let channel = Channel::new(Side::Initiator, Arc::new(credentials), seed, 0);
-        Self {
-            channel,
-            application,
-        }
+        Self { channel, application }
     }
 
     /// Bytes to be written to the stream.

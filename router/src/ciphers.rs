@@ -25,9 +25,7 @@ pub fn by_speed(aes_in_hardware: bool, now: impl Fn() -> Instant) -> Vec<Suite> 
 /// open what it seals there.
 fn tag(suite: Suite) -> Option<u64> {
     let mut datagram = vec![0; MESSAGE + OVERHEAD];
-    SendSession::new(suite, &[0; 32], ReceiverIndex(0))
-        .seal(&mut datagram)
-        .ok()?;
+    SendSession::new(suite, &[0; 32], ReceiverIndex(0)).seal(&mut datagram).ok()?;
     datagram.last_chunk().copied().map(u64::from_be_bytes)
 }
 
@@ -63,27 +61,17 @@ pub(crate) fn agree(ours: &[Suite], theirs: &[Suite]) -> Option<Suite> {
         let (ours, theirs) = (rank(ours, suite)?, rank(theirs, suite)?);
         Some((ours.max(theirs), ours + theirs, suite))
     });
-    ranked
-        .min_by_key(|(worst, sum, _)| (*worst, *sum))
-        .map(|(_, _, suite)| suite)
+    ranked.min_by_key(|(worst, sum, _)| (*worst, *sum)).map(|(_, _, suite)| suite)
 }
 
 /// The ciphers of a peer that lists none.
 pub(crate) fn of_silent(aes_in_hardware: bool) -> &'static [Suite] {
-    if aes_in_hardware {
-        &[Suite::Aes256Gcm, Suite::ChaCha20Poly1305]
-    } else {
-        &[Suite::ChaCha20Poly1305]
-    }
+    if aes_in_hardware { &[Suite::Aes256Gcm, Suite::ChaCha20Poly1305] } else { &[Suite::ChaCha20Poly1305] }
 }
 
 /// The handshake list: one byte per cipher, and one for each of our capabilities.
 pub(crate) fn emit(suites: &[Suite]) -> Vec<u8> {
-    suites
-        .iter()
-        .map(|suite| suite.code())
-        .chain([JOINS, INTRODUCTIONS, PATHS])
-        .collect()
+    suites.iter().map(|suite| suite.code()).chain([JOINS, INTRODUCTIONS, PATHS]).collect()
 }
 
 /// Whether such a list says that its sender reassembles fragmented packets.
@@ -103,23 +91,14 @@ pub(crate) fn knows_paths(codes: &[u8]) -> bool {
 
 /// Those of such a list that this release knows.
 pub(crate) fn parse(codes: &[u8]) -> Vec<Suite> {
-    codes
-        .iter()
-        .filter_map(|code| Suite::from_code(*code))
-        .take(Suite::ALL.len())
-        .collect()
+    codes.iter().filter_map(|code| Suite::from_code(*code)).take(Suite::ALL.len()).collect()
 }
 
 /// In the list of ciphers, where releases skip what they do not know. 0xff is reserved.
 const JOINS: u8 = 0xfe;
 const INTRODUCTIONS: u8 = 0xfd;
 const PATHS: u8 = 0xfc;
-const BY_GAIN: [Suite; 4] = [
-    Suite::Aegis256X2,
-    Suite::Aegis256,
-    Suite::Aes256Gcm,
-    Suite::ChaCha20Poly1305,
-];
+const BY_GAIN: [Suite; 4] = [Suite::Aegis256X2, Suite::Aegis256, Suite::Aes256Gcm, Suite::ChaCha20Poly1305];
 /// Bytes of a message that fills a datagram.
 const MESSAGE: usize = 1400;
 /// Datagrams that are sealed in one go, and how often.
@@ -134,31 +113,11 @@ mod tests {
     fn both_ends_choose_the_same_and_what_is_fast_for_both() {
         use Suite::{Aegis256, Aes256Gcm, ChaCha20Poly1305};
         for (one, other, expected) in [
-            (
-                &[Aegis256, Aes256Gcm, ChaCha20Poly1305][..],
-                &[Aegis256, Aes256Gcm][..],
-                Some(Aegis256),
-            ),
-            (
-                &[Aes256Gcm, Aegis256],
-                &[Aegis256, Aes256Gcm],
-                Some(Aegis256),
-            ),
-            (
-                &[Aes256Gcm, Aegis256],
-                &[Aes256Gcm, Aegis256],
-                Some(Aes256Gcm),
-            ),
-            (
-                &[Aegis256, Aes256Gcm, ChaCha20Poly1305],
-                of_silent(true),
-                Some(Aes256Gcm),
-            ),
-            (
-                &[Aegis256, Aes256Gcm, ChaCha20Poly1305],
-                of_silent(false),
-                Some(ChaCha20Poly1305),
-            ),
+            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305][..], &[Aegis256, Aes256Gcm][..], Some(Aegis256)),
+            (&[Aes256Gcm, Aegis256], &[Aegis256, Aes256Gcm], Some(Aegis256)),
+            (&[Aes256Gcm, Aegis256], &[Aes256Gcm, Aegis256], Some(Aes256Gcm)),
+            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], of_silent(true), Some(Aes256Gcm)),
+            (&[Aegis256, Aes256Gcm, ChaCha20Poly1305], of_silent(false), Some(ChaCha20Poly1305)),
             (&[Aes256Gcm], &[ChaCha20Poly1305], None),
             (&[], &[ChaCha20Poly1305], None),
         ] {

@@ -73,11 +73,7 @@ pub(crate) enum HandshakeRefusal {
 impl HandshakeLimits {
     /// Handles an inbound connection; if it is accepted, [`HandshakeLimits::finish`] must be called once. If an
     /// address is returned, the oldest unfinished connection from that address must be closed to make room.
-    pub(crate) fn accept(
-        &mut self,
-        from: IpAddr,
-        now: Instant,
-    ) -> Result<Option<IpAddr>, HandshakeRefusal> {
+    pub(crate) fn accept(&mut self, from: IpAddr, now: Instant) -> Result<Option<IpAddr>, HandshakeRefusal> {
         let is_full = self.unfinished >= MAX_UNFINISHED;
         let busiest = is_full.then(|| self.busiest()).flatten();
         let visitor = self.visitor(from, now);
@@ -108,10 +104,7 @@ impl HandshakeLimits {
 
     /// The address with most unfinished connections, and how many those are.
     fn busiest(&self) -> Option<(IpAddr, usize)> {
-        self.visitors
-            .iter()
-            .max_by_key(|(_, v)| v.unfinished)
-            .map(|(ip, v)| (*ip, v.unfinished))
+        self.visitors.iter().max_by_key(|(_, v)| v.unfinished).map(|(ip, v)| (*ip, v.unfinished))
     }
 
     /// A connection from there led to a peer.
@@ -134,19 +127,13 @@ impl HandshakeLimits {
     pub(crate) fn wrong_password(&mut self, from: IpAddr, now: Instant) -> bool {
         let visitor = self.visitor(from, now);
         visitor.wrong.push_back(now);
-        visitor
-            .wrong
-            .retain(|at| now.saturating_duration_since(*at) < WINDOW);
+        visitor.wrong.retain(|at| now.saturating_duration_since(*at) < WINDOW);
         let is_peers = |at: Instant| now.saturating_duration_since(at) < PEER_ADDRESS_LIFETIME;
-        let silenced =
-            visitor.wrong.len() >= WRONG_PASSWORDS && !visitor.peer.is_some_and(is_peers);
+        let silenced = visitor.wrong.len() >= WRONG_PASSWORDS && !visitor.peer.is_some_and(is_peers);
         if silenced {
             visitor.wrong.clear();
             let until = now + LOCKOUT_TIME;
-            visitor.silence = Some(Lockout {
-                until,
-                reported: false,
-            });
+            visitor.silence = Some(Lockout { until, reported: false });
         }
         silenced
     }
@@ -172,9 +159,7 @@ impl HandshakeLimits {
     fn make_room(&mut self) {
         let idle = self.visitors.iter().filter(|(_, v)| v.unfinished == 0);
         // Strangers go before peers.
-        let oldest = idle
-            .min_by_key(|(_, v)| (v.peer, v.last))
-            .map(|(ip, _)| *ip);
+        let oldest = idle.min_by_key(|(_, v)| (v.peer, v.last)).map(|(ip, _)| *ip);
         if let Some(oldest) = oldest {
             self.visitors.remove(&oldest);
         }
@@ -213,20 +198,11 @@ mod tests {
         let at = |s| start + Duration::from_secs(s);
         assert!(!limits.wrong_password(ip(1), at(0)));
         assert!(!limits.wrong_password(ip(1), at(1)));
-        assert!(
-            !limits.wrong_password(ip(1), at(61)),
-            "the first two are too old"
-        );
+        assert!(!limits.wrong_password(ip(1), at(61)), "the first two are too old");
         assert!(!limits.wrong_password(ip(1), at(62)));
         assert!(limits.wrong_password(ip(1), at(63)));
-        assert_eq!(
-            limits.accept(ip(1), at(64)),
-            Err(HandshakeRefusal::Silent { first: true })
-        );
-        assert_eq!(
-            limits.accept(ip(1), at(92)),
-            Err(HandshakeRefusal::Silent { first: false })
-        );
+        assert_eq!(limits.accept(ip(1), at(64)), Err(HandshakeRefusal::Silent { first: true }));
+        assert_eq!(limits.accept(ip(1), at(92)), Err(HandshakeRefusal::Silent { first: false }));
         assert_eq!(limits.accept(ip(2), at(92)), Ok(None));
         assert_eq!(limits.accept(ip(1), at(93)), Ok(None));
     }
@@ -251,9 +227,7 @@ mod tests {
     #[test]
     fn one_address_cannot_take_all_places() {
         let (mut limits, now) = (HandshakeLimits::default(), crate::clock::start());
-        let taken = (0..100)
-            .filter(|_| limits.accept(ip(1), now).is_ok())
-            .count();
+        let taken = (0..100).filter(|_| limits.accept(ip(1), now).is_ok()).count();
         assert_eq!(taken, MAX_UNFINISHED_EACH);
         assert_eq!(limits.accept(ip(2), now), Ok(None));
         limits.finish(ip(1));
@@ -289,10 +263,7 @@ mod tests {
         let (mut limits, start) = (HandshakeLimits::default(), crate::clock::start());
         let mut taken = 0;
         for ms in 0..1000 {
-            if limits
-                .accept(ip(1), start + Duration::from_millis(ms))
-                .is_ok()
-            {
+            if limits.accept(ip(1), start + Duration::from_millis(ms)).is_ok() {
                 limits.finish(ip(1));
                 taken += 1;
             }

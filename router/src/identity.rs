@@ -59,9 +59,7 @@ pub fn name_of_key(public: &[u8; 32]) -> PeerName {
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Identity")
-            .field("name", &self.peer_name())
-            .finish_non_exhaustive()
+        f.debug_struct("Identity").field("name", &self.peer_name()).finish_non_exhaustive()
     }
 }
 
@@ -101,13 +99,12 @@ impl Psk {
         let mut memory = vec![Block::new(); params.block_count()];
         let mut key = Zeroizing::new([0; 32]);
         let salt = [SALT, cluster.as_bytes()].concat();
-        let hashed = Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-            .hash_password_into_with_memory(
-                password.as_bytes(),
-                &salt,
-                key.as_mut_slice(),
-                &mut memory,
-            );
+        let hashed = Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into_with_memory(
+            password.as_bytes(),
+            &salt,
+            key.as_mut_slice(),
+            &mut memory,
+        );
         memory.fill(Block::new());
         // Keeps the wiping above from being optimised away.
         std::hint::black_box(&memory);
@@ -133,11 +130,7 @@ impl Psk {
     /// The password's identifier.
     pub fn id(&self) -> PasswordId {
         let hash = digest(&SHA256, &[ID_SALT, self.bytes().as_slice()].concat());
-        let first = hash
-            .as_ref()
-            .first_chunk::<4>()
-            .copied()
-            .unwrap_or_default();
+        let first = hash.as_ref().first_chunk::<4>().copied().unwrap_or_default();
         PasswordId(format!("{:08x}", u32::from_be_bytes(first)))
     }
 }

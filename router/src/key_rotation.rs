@@ -46,13 +46,7 @@ impl<Time: Copy> Keys<Time> {
 impl Keys {
     /// Keys for a cipher that both ends take.
     pub(crate) fn new(suite: Suite, now: Instant) -> Self {
-        Self {
-            suite,
-            receiving: None,
-            retiring: Vec::new(),
-            rekey_at: now,
-            can_send: false,
-        }
+        Self { suite, receiving: None, retiring: Vec::new(), rekey_at: now, can_send: false }
     }
 
     /// Makes a new receiving key; the one before is on its way out. `taken` tells numbers in use.
@@ -72,11 +66,7 @@ impl Keys {
         self.rekey_at = now + INTERVAL - INTERVAL / 10 + spread(INTERVAL / 10, rng);
         let mut key = [0; 32];
         rng.fill_bytes(&mut key);
-        SessionKey {
-            receiver,
-            suite: self.suite,
-            key,
-        }
+        SessionKey { receiver, suite: self.suite, key }
     }
 
     /// The peer has offered a key; returns whether ours is to be renewed too.
@@ -87,8 +77,7 @@ impl Keys {
 
     /// Whether our key is old enough to be renewed out of turn.
     pub(crate) fn may_renew(&self, now: Instant) -> bool {
-        self.receiving
-            .is_some_and(|(_, offered)| now >= offered + OLD_KEY_LIFETIME)
+        self.receiving.is_some_and(|(_, offered)| now >= offered + OLD_KEY_LIFETIME)
     }
 
     /// Whether a new key is due.
@@ -111,10 +100,7 @@ impl Keys {
 
     /// Whether we receive by this number.
     pub(crate) fn holds(&self, receiver: ReceiverIndex) -> bool {
-        self.receiving
-            .iter()
-            .chain(&self.retiring)
-            .any(|(held, _)| *held == receiver)
+        self.receiving.iter().chain(&self.retiring).any(|(held, _)| *held == receiver)
     }
 
     pub(crate) fn can_send(&self) -> bool {
@@ -147,10 +133,7 @@ mod tests {
         assert_ne!((one.receiver, one.key), (two.receiver, two.key));
         assert!(keys.holds(one.receiver) && keys.holds(two.receiver));
         assert_eq!(keys.poll_timeout(), later + OLD_KEY_LIFETIME);
-        assert!(
-            keys.retire(later + OLD_KEY_LIFETIME - Duration::from_millis(1))
-                .is_empty()
-        );
+        assert!(keys.retire(later + OLD_KEY_LIFETIME - Duration::from_millis(1)).is_empty());
         assert_eq!(keys.retire(later + OLD_KEY_LIFETIME), [one.receiver]);
         assert!(!keys.holds(one.receiver));
     }
@@ -162,10 +145,7 @@ mod tests {
         for _ in 0..50 {
             keys.offer(|_| false, &mut rng, now);
             let due = (keys.poll_timeout() - now).as_secs();
-            assert!(
-                due == OLD_KEY_LIFETIME.as_secs() || (114..=126).contains(&due),
-                "{due}"
-            );
+            assert!(due == OLD_KEY_LIFETIME.as_secs() || (114..=126).contains(&due), "{due}");
         }
         assert!(keys.is_due(now + Duration::from_secs(126)));
         assert!(!keys.is_due(now + Duration::from_secs(113)));
@@ -185,23 +165,15 @@ mod tests {
     fn a_number_in_use_is_not_chosen_again() {
         let (mut keys, _, now) = start();
         let mut other = ChaCha20Rng::seed_from_u64(1);
-        let first = keys
-            .offer(|_| false, &mut ChaCha20Rng::seed_from_u64(1), now)
-            .receiver;
+        let first = keys.offer(|_| false, &mut ChaCha20Rng::seed_from_u64(1), now).receiver;
         let second = keys.offer(|_| false, &mut other, now).receiver;
         assert_ne!(first, second);
-        let third = keys
-            .offer(|r| r == second, &mut ChaCha20Rng::seed_from_u64(1), now)
-            .receiver;
+        let third = keys.offer(|r| r == second, &mut ChaCha20Rng::seed_from_u64(1), now).receiver;
         assert!(third != first && third != second);
     }
 
     fn start() -> (Keys, ChaCha20Rng, Instant) {
         let now = crate::clock::start();
-        (
-            Keys::new(Suite::Aes256Gcm, now),
-            ChaCha20Rng::seed_from_u64(7),
-            now,
-        )
+        (Keys::new(Suite::Aes256Gcm, now), ChaCha20Rng::seed_from_u64(7), now)
     }
 }

@@ -44,11 +44,7 @@ impl Networks {
         if *key == NetworkKey::Default {
             return Ok(false);
         }
-        if self
-            .users
-            .get(key)
-            .is_some_and(|users| users.contains(&peer))
-        {
+        if self.users.get(key).is_some_and(|users| users.contains(&peer)) {
             return Ok(false);
         }
         if self.of(peer).count() >= MAX_NETWORKS_OF_PEER {
@@ -100,9 +96,7 @@ impl Networks {
 
     /// The networks a peer uses beside the default one.
     pub fn of(&self, peer: PeerName) -> impl Iterator<Item = &NetworkKey> {
-        self.users
-            .iter()
-            .filter_map(move |(key, users)| users.contains(&peer).then_some(key))
+        self.users.iter().filter_map(move |(key, users)| users.contains(&peer).then_some(key))
     }
 
     /// Who uses a network.
@@ -170,11 +164,7 @@ mod tests {
         for key in (0..).map(key) {
             let number = choices(&key).next().unwrap();
             if let Some(other) = first.insert(number, key.clone()) {
-                return if other < key {
-                    (other, key)
-                } else {
-                    (key, other)
-                };
+                return if other < key { (other, key) } else { (key, other) };
             }
         }
         unreachable!("24 bits are used up some time")
@@ -197,10 +187,7 @@ mod tests {
     #[test]
     fn the_default_network_is_number_0_whoever_uses_it() {
         let mut networks = Networks::default();
-        assert_eq!(
-            networks.number(&NetworkKey::Default),
-            Some(Network::DEFAULT)
-        );
+        assert_eq!(networks.number(&NetworkKey::Default), Some(Network::DEFAULT));
         assert_eq!(networks.add(US, &NetworkKey::Default), Ok(false));
         assert_eq!(networks.of(US).count(), 0);
     }

@@ -24,10 +24,7 @@ fn a_key_is_wiped_when_its_session_is_dropped() {
                 _ => Session::Receive(Box::new(RecvSession::new(suite, key))),
             };
             let session = with_key(&key(seed, &[0; 32]));
-            assert!(
-                in_memory(&masked) > 0,
-                "{suite:?}: this test does not see a key that is there"
-            );
+            assert!(in_memory(&masked) > 0, "{suite:?}: this test does not see a key that is there");
             match session {
                 Session::Send(session) => drop(session),
                 Session::Receive(session) => drop(session),
@@ -75,13 +72,7 @@ fn in_memory(masked: &[u8; 32]) -> usize {
             };
             let windows = page[..len].windows(32);
             found += windows
-                .filter(|window| {
-                    window
-                        .iter()
-                        .zip(&MASK)
-                        .map(|(b, m)| b ^ m)
-                        .eq(masked.iter().copied())
-                })
+                .filter(|window| window.iter().zip(&MASK).map(|(b, m)| b ^ m).eq(masked.iter().copied()))
                 .count();
         }
     }

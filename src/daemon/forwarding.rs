@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use tracing::debug;
 use weft_dataplane::{
-    Activity, ByPeer, Carrier, Counters, DataPlane, DataStream, Destinations, Forwarding,
-    Leftovers, Numbers, PeerRoute, Receiver, Report, Streams, Taps, Traffic,
+    Activity, ByPeer, Carrier, Counters, DataPlane, DataStream, Destinations, Forwarding, Leftovers, Numbers,
+    PeerRoute, Receiver, Report, Streams, Taps, Traffic,
 };
 use weft_linux::reconcile::Kernel;
 use weft_linux::tap::Tap;
@@ -54,58 +54,29 @@ impl Forwarder {
     }
 
     /// Starts the data plane, with a predecessor's sessions if there are any.
-    pub(crate) fn start(
-        &mut self,
-        sessions: Sessions,
-        sockets: &Sockets,
-        peer: &Peer,
-        kernel: &Kernel,
-    ) {
+    pub(crate) fn start(&mut self, sessions: Sessions, sockets: &Sockets, peer: &Peer, kernel: &Kernel) {
         for sending in sessions.sending {
             self.resume(sending);
         }
-        for HandedStream {
-            id,
-            conn,
-            unsent,
-            unread,
-        } in sessions.streams
-        {
+        for HandedStream { id, conn, unsent, unread } in sessions.streams {
             let (unsent, unread) = (unsent.0.to_vec(), unread.0.to_vec());
             if let Some(socket) = sockets.take(&format!("stream {id}")) {
                 // The caller reports the streams that are missing.
                 let _ = self.install_stream(id, conn, socket, Leftovers { unsent, unread });
             }
         }
-        for Session {
-            conn,
-            peer,
-            receiver,
-            state,
-        } in sessions.receiving
-        {
+        for Session { conn, peer, receiver, state } in sessions.receiving {
             if let Some(session) = RecvSession::resume(&state) {
                 self.install_receive(conn, peer, receiver, session);
             }
         }
         self.refresh(peer, kernel);
-        self.data.start(Numbers {
-            flood: sessions.next_flood,
-            split: sessions.next_split,
-        });
+        self.data.start(Numbers { flood: sessions.next_flood, split: sessions.next_split });
     }
 
     fn resume(&mut self, sending: Sending) {
-        let Session {
-            conn,
-            peer,
-            receiver,
-            state,
-        } = sending.session;
-        let further = Lanes::FURTHER
-            .iter()
-            .map(|lane| receiver.on(lane))
-            .zip(&sending.lanes);
+        let Session { conn, peer, receiver, state } = sending.session;
+        let further = Lanes::FURTHER.iter().map(|lane| receiver.on(lane)).zip(&sending.lanes);
         let all = [(receiver, &state)].into_iter().chain(further);
         let sessions = all.map_while(|(receiver, state)| SendSession::resume(receiver, state));
         let outgoing = Outgoing {
@@ -128,12 +99,7 @@ impl Forwarder {
             let mut sessions = outgoing.sessions.iter().map(|session| session.hand_over());
             let (receiver, state) = sessions.next()?;
             Some(Sending {
-                session: Session {
-                    conn,
-                    peer: outgoing.peer,
-                    receiver,
-                    state,
-                },
+                session: Session { conn, peer: outgoing.peer, receiver, state },
                 remote: outgoing.remote,
                 source: self.data.source_for(outgoing.remote),
                 limit: outgoing.limit,
@@ -145,32 +111,19 @@ impl Forwarder {
         });
         let streams = self.streams.values().map(|stream| {
             let Leftovers { unsent, unread } = stream.take_leftovers();
-            HandedStream {
-                id: stream.id,
-                conn: stream.conn,
-                unsent: unsent.into(),
-                unread: unread.into(),
-            }
+            HandedStream { id: stream.id, conn: stream.conn, unsent: unsent.into(), unread: unread.into() }
         });
         Sessions {
             next_flood: numbers.flood,
             next_split: numbers.split,
             sending: sending.collect(),
             streams: streams.collect(),
-            receiving: self.data.map_receivers(
-                |receiver,
-                 Receiver {
-                     conn,
-                     peer,
-                     session,
-                     ..
-                 }| Session {
-                    conn: *conn,
-                    peer: *peer,
-                    receiver,
-                    state: session.hand_over(),
-                },
-            ),
+            receiving: self.data.map_receivers(|receiver, Receiver { conn, peer, session, .. }| Session {
+                conn: *conn,
+                peer: *peer,
+                receiver,
+                state: session.hand_over(),
+            }),
         }
     }
 
@@ -201,10 +154,7 @@ impl Forwarder {
     /// Closes the data stream with this number, or those of this connection.
     pub(super) fn close_streams(&mut self, which: ConnId) {
         let streams = self.streams.clone();
-        for stream in streams
-            .values()
-            .filter(|stream| [stream.id, stream.conn].contains(&which))
-        {
+        for stream in streams.values().filter(|stream| [stream.id, stream.conn].contains(&which)) {
             stream.close();
             Arc::make_mut(&mut self.streams).remove(&stream.id);
             self.is_stale = true;
@@ -217,23 +167,9 @@ impl Forwarder {
         self.outgoing.get_mut(&conn)
     }
 
-    fn install_receive(
-        &mut self,
-        conn: ConnId,
-        peer: PeerName,
-        index: ReceiverIndex,
-        session: RecvSession,
-    ) {
+    fn install_receive(&mut self, conn: ConnId, peer: PeerName, index: ReceiverIndex, session: RecvSession) {
         let activity = self.activity.entry(conn).or_default().clone();
-        self.data.install(
-            index,
-            Receiver {
-                conn,
-                peer,
-                session,
-                activity,
-            },
-        );
+        self.data.install(index, Receiver { conn, peer, session, activity });
     }
 
     pub(super) fn counters(&self) -> &Counters {
@@ -247,52 +183,20 @@ impl Forwarder {
     }
 
     /// Carries out a router's event; returns what the peer must learn from that, if anything.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the other events concern the peer or TCP"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other events concern the peer or TCP")]
     pub(super) fn execute(&mut self, event: Event) -> Option<Input> {
         match event {
-            Event::InstallSend {
-                conn,
-                peer,
-                key,
-                remote,
-                limit,
-                joins,
-                has_lanes,
-            } => {
+            Event::InstallSend { conn, peer, key, remote, limit, joins, has_lanes } => {
                 let keys = lanes::keys(key, has_lanes).into_iter();
                 let sessions = keys.map(|key| SendSession::new(key.suite, &key.key, key.receiver));
                 let before = self.change(conn).map(|old| (old.open, old.stream));
                 let (open, stream) = before.unwrap_or_default();
                 let (sessions, limit) = (sessions.map(Arc::new).collect(), limit.into());
-                self.outgoing.insert(
-                    conn,
-                    Outgoing {
-                        peer,
-                        sessions,
-                        remote,
-                        limit,
-                        joins,
-                        open,
-                        stream,
-                    },
-                );
+                self.outgoing.insert(conn, Outgoing { peer, sessions, remote, limit, joins, open, stream });
             }
-            Event::InstallReceive {
-                conn,
-                peer,
-                key,
-                has_lanes,
-            } => {
+            Event::InstallReceive { conn, peer, key, has_lanes } => {
                 for key in lanes::keys(key, has_lanes) {
-                    self.install_receive(
-                        conn,
-                        peer,
-                        key.receiver,
-                        RecvSession::new(key.suite, &key.key),
-                    );
+                    self.install_receive(conn, peer, key.receiver, RecvSession::new(key.suite, &key.key));
                 }
             }
             Event::RetireReceive { receiver } => self.data.retire(receiver),
@@ -306,28 +210,18 @@ impl Forwarder {
             Event::SendHeartbeat { conn, heartbeat } => {
                 let (conn, carrier) = match self.streams.get(&conn) {
                     Some(stream) => (stream.conn, Carrier::Tcp(stream.clone())),
-                    None => (
-                        conn,
-                        Carrier::Udp(Lane::MAIN, self.outgoing.get(&conn)?.remote),
-                    ),
+                    None => (conn, Carrier::Udp(Lane::MAIN, self.outgoing.get(&conn)?.remote)),
                 };
                 let session = self.outgoing.get(&conn)?.session(Lane::MAIN)?;
                 self.data.send_heartbeat(session, &carrier, heartbeat);
             }
-            Event::PunchHole {
-                conn,
-                to,
-                heartbeat,
-            } => {
+            Event::PunchHole { conn, to, heartbeat } => {
                 let session = self.outgoing.get(&conn)?.session(Lane::MAIN)?;
-                self.data
-                    .send_heartbeat(session, &Carrier::Udp(Lane::MAIN, to), heartbeat);
+                self.data.send_heartbeat(session, &Carrier::Udp(Lane::MAIN, to), heartbeat);
             }
             Event::SendProbe { conn, probe } => {
                 let outgoing = self.outgoing.get(&conn)?;
-                let is_sent =
-                    self.data
-                        .send_probe(outgoing.session(probe.lane)?, outgoing.remote, probe);
+                let is_sent = self.data.send_probe(outgoing.session(probe.lane)?, outgoing.remote, probe);
                 return (!is_sent).then_some(Input::TooLong(conn, probe.size));
             }
             Event::Uninstall { conn } => {
@@ -345,25 +239,15 @@ impl Forwarder {
     /// Passes on what a data-plane thread has reported.
     pub(super) fn handle_report(&self, report: Report, peer: &mut Peer, now: Now) {
         match report {
-            Report::Heartbeat {
-                conn,
-                from,
-                heartbeat,
-            } => peer.handle(Input::Heartbeat(conn, from, heartbeat), now),
+            Report::Heartbeat { conn, from, heartbeat } => peer.handle(Input::Heartbeat(conn, from, heartbeat), now),
             Report::Probed { conn, answer } => peer.handle(Input::Probed(conn, answer), now),
-            Report::TooLong { conn, size } => peer.handle(
-                Input::TooLong(conn, u16::try_from(size).unwrap_or(u16::MAX)),
-                now,
-            ),
-            Report::Closed { stream, error } => {
-                peer.handle(Input::Closed(stream, error.to_string()), now)
+            Report::TooLong { conn, size } => {
+                peer.handle(Input::TooLong(conn, u16::try_from(size).unwrap_or(u16::MAX)), now)
             }
+            Report::Closed { stream, error } => peer.handle(Input::Closed(stream, error.to_string()), now),
             Report::RekeyDue { conn } => peer.handle(Input::RekeyDue(conn), now),
             Report::Seen(sighting) => {
-                peer.handle(
-                    Input::Sighting((sighting.network, sighting.mac), sighting.at),
-                    now,
-                );
+                peer.handle(Input::Sighting((sighting.network, sighting.mac), sighting.at), now);
                 self.data.heard(&sighting);
             }
         }
@@ -371,14 +255,8 @@ impl Forwarder {
 
     /// How connections were used since the last call, and where frames were sent.
     pub(super) fn traffic(&self) -> Vec<Input> {
-        let traffic = self
-            .activity
-            .iter()
-            .filter_map(|(conn, activity)| Some(Input::Traffic(*conn, activity.take()?)));
-        let demand = self
-            .demand
-            .iter()
-            .filter_map(|(peer, activity)| activity.take().map(|_| Input::Demand(*peer)));
+        let traffic = self.activity.iter().filter_map(|(conn, activity)| Some(Input::Traffic(*conn, activity.take()?)));
+        let demand = self.demand.iter().filter_map(|(peer, activity)| activity.take().map(|_| Input::Demand(*peer)));
         traffic.chain(demand).collect()
     }
 
@@ -406,26 +284,14 @@ impl Forwarder {
             sessions.insert(conn, egress);
         }
         let watched = routes.unicast.keys().filter(|_| router.is_sparse());
-        self.demand = watched
-            .map(|peer| (*peer, self.demand.get(peer).cloned().unwrap_or_default()))
-            .collect();
+        self.demand = watched.map(|peer| (*peer, self.demand.get(peer).cloned().unwrap_or_default())).collect();
         let peer_routes = routes.unicast.iter().filter_map(|(peer, via)| {
-            Some((
-                *peer,
-                PeerRoute {
-                    egress: neighbours.get(via)?.clone(),
-                    demand: self.demand.get(peer).cloned(),
-                },
-            ))
+            Some((*peer, PeerRoute { egress: neighbours.get(via)?.clone(), demand: self.demand.get(peer).cloned() }))
         });
-        let flood = routes.flood().iter().map(|(origin, via)| {
-            (
-                *origin,
-                via.iter()
-                    .filter_map(|peer| neighbours.get(peer).cloned())
-                    .collect(),
-            )
-        });
+        let flood = routes
+            .flood()
+            .iter()
+            .map(|(origin, via)| (*origin, via.iter().filter_map(|peer| neighbours.get(peer).cloned()).collect()));
         let (peer_routes, flood) = (peer_routes.collect(), flood.collect());
         self.refresh_taps(peer, kernel);
         self.data.set_forwarding(Forwarding {
@@ -433,11 +299,7 @@ impl Forwarder {
             dns: dns_address(config),
             conflicts: peer.conflicts(),
             macs: macs.table().view(),
-            bindings: if config.mesh.arp_answers {
-                macs.bindings().view()
-            } else {
-                BindingView::default()
-            },
+            bindings: if config.mesh.arp_answers { macs.bindings().view() } else { BindingView::default() },
             peer_routes,
             tunnels: router.tunnels().clone(),
             flood,
@@ -451,15 +313,9 @@ impl Forwarder {
 
     fn refresh_taps(&mut self, peer: &Peer, kernel: &Kernel) {
         let mut all = kernel.taps();
-        let taps: Taps = peer
-            .local_networks()
-            .filter_map(|(key, number, _)| Some((number, all.remove(key)?)))
-            .collect();
-        let is_known = |(number, tap)| {
-            self.taps
-                .get(number)
-                .is_some_and(|known| Arc::ptr_eq(known, tap))
-        };
+        let taps: Taps =
+            peer.local_networks().filter_map(|(key, number, _)| Some((number, all.remove(key)?))).collect();
+        let is_known = |(number, tap)| self.taps.get(number).is_some_and(|known| Arc::ptr_eq(known, tap));
         if taps.len() != self.taps.len() || !taps.iter().all(is_known) {
             self.taps = Arc::new(taps);
         }
@@ -468,10 +324,7 @@ impl Forwarder {
 
 /// The resolver's address. ARP packets about it must not cross hosts, because every bridge has it.
 pub(crate) fn dns_address(config: &weft_peer::Config) -> Ipv4Addr {
-    config
-        .dns
-        .as_ref()
-        .map_or(Ipv4Addr::UNSPECIFIED, |dns| *dns.listen.ip())
+    config.dns.as_ref().map_or(Ipv4Addr::UNSPECIFIED, |dns| *dns.listen.ip())
 }
 
 /// The IPv4 addresses of local containers whose ports allow BIG TCP.

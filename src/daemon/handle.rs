@@ -15,15 +15,9 @@ use super::{Daemon, Ending};
 /// Something for the event loop's mailbox.
 pub(crate) enum Event {
     /// Somebody connected to the control port.
-    Accepted {
-        stream: TcpStream,
-        remote: SocketAddr,
-    },
+    Accepted { stream: TcpStream, remote: SocketAddr },
     /// A dial ended.
-    Dialed {
-        conn: ConnId,
-        outcome: Result<(TcpStream, SocketAddr), String>,
-    },
+    Dialed { conn: ConnId, outcome: Result<(TcpStream, SocketAddr), String> },
     /// Bytes came over a control connection.
     Bytes { conn: ConnId, bytes: Vec<u8> },
     /// A control connection ended.
@@ -48,10 +42,7 @@ impl Handle {
     ) -> Result<T, Failure> {
         let (sender, result) = oneshot::channel();
         let call = move |daemon: &mut Daemon, now| drop(sender.send(call(daemon, now)));
-        self.0
-            .send(Event::Call(Box::new(call)))
-            .await
-            .map_err(stopping)?;
+        self.0.send(Event::Call(Box::new(call))).await.map_err(stopping)?;
         result.await.map_err(stopping)
     }
 
@@ -70,9 +61,7 @@ impl Handle {
         examine: impl FnOnce(&V) -> T + Send + 'static,
     ) -> Result<T, Failure> {
         let view = self.query(snapshot).await?;
-        spawn_blocking(move || examine(&view))
-            .await
-            .map_err(Failure::unavailable)
+        spawn_blocking(move || examine(&view)).await.map_err(Failure::unavailable)
     }
 
     /// Runs a command and waits for its reply.
@@ -80,10 +69,7 @@ impl Handle {
         &self,
         command: impl FnOnce(&mut Peer, Now) -> Result<Pending<T>, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        Ok(self
-            .request(|daemon, now| command(&mut daemon.peer, now))
-            .await?
-            .0)
+        Ok(self.request(|daemon, now| command(&mut daemon.peer, now)).await?.0)
     }
 
     /// Runs a command and waits for its reply, which may carry more. It is cancelled if this future is dropped first.
@@ -110,12 +96,8 @@ impl Handle {
         holds: impl Fn(&Peer) -> bool + Send + 'static,
     ) -> Result<(), Failure> {
         let (waker, woken) = oneshot::channel();
-        self.call(|daemon, _| daemon.io.waiting.conditions.push((Box::new(holds), waker)))
-            .await?;
-        timeout(patience, woken)
-            .await
-            .unwrap_or(Ok(()))
-            .map_err(stopping)
+        self.call(|daemon, _| daemon.io.waiting.conditions.push((Box::new(holds), waker))).await?;
+        timeout(patience, woken).await.unwrap_or(Ok(())).map_err(stopping)
     }
 
     /// Ends the router.
@@ -139,11 +121,7 @@ impl Drop for CancelOnDrop {
                 !is_gone
             });
         };
-        if let Some((handle, runtime)) = self
-            .0
-            .take()
-            .zip(tokio::runtime::Handle::try_current().ok())
-        {
+        if let Some((handle, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) {
             runtime.spawn(async move { handle.call(cancel).await });
         }
     }

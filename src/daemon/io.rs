@@ -71,17 +71,14 @@ impl Io {
                 let daemon = Handle(self.streams.inputs.clone());
                 tokio::spawn(async move {
                     let input = Input::Inspected(asker, inspect(site, request).await.ok());
-                    daemon
-                        .call(|daemon, now| daemon.peer.handle(input, now))
-                        .await
+                    daemon.call(|daemon, now| daemon.peer.handle(input, now)).await
                 });
             }
             Effect::Save(changes) => self.writer.write(*changes),
             Effect::SaveNeighbours(all) => {
                 let dir = self.state_dir.clone();
                 spawn_blocking(move || {
-                    neighbours::save(&dir, &all)
-                        .inspect_err(|error| debug!(%error, "neighbours are not remembered"))
+                    neighbours::save(&dir, &all).inspect_err(|error| debug!(%error, "neighbours are not remembered"))
                 });
             }
             Effect::Reply(ticket, result) => {
@@ -103,58 +100,30 @@ impl Io {
             Effect::Forwarding => {
                 self.forwarder.invalidate();
                 self.notify_manager(peer);
-                let networks = AddressNetworks::new(
-                    peer.mesh().macs().bindings().view(),
-                    peer.network_numbers(),
-                );
+                let networks = AddressNetworks::new(peer.mesh().macs().bindings().view(), peer.network_numbers());
                 self.resolver.as_ref()?.set_address_networks(networks);
             }
-            Effect::Names => self
-                .resolver
-                .as_ref()?
-                .set_names(peer.resolvable_names(), peer.awaits_names()),
+            Effect::Names => self.resolver.as_ref()?.set_names(peer.resolvable_names(), peer.awaits_names()),
             Effect::Clients(clients) => self.resolver.as_ref()?.set_clients(clients),
         }
         None
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the other events are the data plane's"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are the data plane's")]
     fn route(&mut self, event: RouterEvent, peer: &Peer) -> Option<Input> {
         match event {
             RouterEvent::Dial { conn, target } => {
                 let config = &peer.config().mesh;
-                self.streams.dial(
-                    conn,
-                    target.host,
-                    target.port.unwrap_or(config.port),
-                    &config.advertised,
-                );
+                self.streams.dial(conn, target.host, target.port.unwrap_or(config.port), &config.advertised);
             }
             RouterEvent::Transmit { conn, bytes } => {
-                return self
-                    .streams
-                    .send(conn, bytes)
-                    .err()
-                    .map(|full| self.close(conn, full.to_string()));
+                return self.streams.send(conn, bytes).err().map(|full| self.close(conn, full.to_string()));
             }
-            RouterEvent::InstallStream {
-                conn,
-                stream,
-                opening,
-            } => {
-                let left = Leftovers {
-                    unsent: opening,
-                    unread: Vec::new(),
-                };
+            RouterEvent::InstallStream { conn, stream, opening } => {
+                let left = Leftovers { unsent: opening, unread: Vec::new() };
                 let socket = self.streams.detach(stream);
-                let installed = socket
-                    .and_then(|socket| self.forwarder.install_stream(stream, conn, socket, left));
-                return installed
-                    .err()
-                    .map(|error| Input::Closed(stream, error.to_string()));
+                let installed = socket.and_then(|socket| self.forwarder.install_stream(stream, conn, socket, left));
+                return installed.err().map(|error| Input::Closed(stream, error.to_string()));
             }
             RouterEvent::Close { conn } => {
                 self.streams.close(conn);
@@ -195,16 +164,9 @@ impl Io {
 
     /// Which clients cannot reach the resolver, once after each change of the bridges, and which can again.
     pub(super) fn resolver_trouble(&mut self) -> Vec<Input> {
-        let settled = self
-            .resolver
-            .as_ref()
-            .filter(|resolver| self.waiting.resolver && resolver.is_settled());
+        let settled = self.resolver.as_ref().filter(|resolver| self.waiting.resolver && resolver.is_settled());
         self.waiting.resolver &= settled.is_none();
-        let now = self
-            .resolver
-            .as_ref()
-            .map(Resolver::trouble)
-            .unwrap_or_default();
+        let now = self.resolver.as_ref().map(Resolver::trouble).unwrap_or_default();
         let shown = &mut self.waiting.resolver_trouble;
         let passed = shown.iter().filter(|it| !now.contains(it)).cloned();
         let mut inputs: Vec<Input> = passed.map(Input::WarningOver).collect();

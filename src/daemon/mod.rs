@@ -111,15 +111,10 @@ impl Daemon {
         self.execute();
         self.check_settings()?;
         let bridge = |network| {
-            self.peer
-                .local_networks()
-                .find(|(_, number, _)| Some(*number) == network)
-                .map(|(.., bridge)| bridge)
+            self.peer.local_networks().find(|(_, number, _)| Some(*number) == network).map(|(.., bridge)| bridge)
         };
         let ports = self.peer.desired().containers.ports.iter();
-        let bridges = ports
-            .filter_map(|(name, port)| Some((name.as_str(), bridge(port.network)?)))
-            .collect();
+        let bridges = ports.filter_map(|(name, port)| Some((name.as_str(), bridge(port.network)?))).collect();
         // The bridges of the last run may have had other names.
         if let Err(error) = self.io.kernel.netlink().assign_ends(&bridges).await {
             warn!(%error, "containers may be on another bridge than the router's");
@@ -187,9 +182,7 @@ impl Daemon {
     }
 
     fn check_settings(&self) -> Result<(), Adopted> {
-        self.peer
-            .adopted()
-            .map_or(Ok(()), |settings| Err(Adopted(settings.clone())))
+        self.peer.adopted().map_or(Ok(()), |settings| Err(Adopted(settings.clone())))
     }
 
     /// Carries out effects until there are none.
@@ -252,10 +245,7 @@ impl Daemon {
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
         let mut inputs = self.io.forwarder.traffic();
         for (conn, ip) in self.io.streams.stranded() {
-            inputs.push(self.io.close(
-                conn,
-                format!("this host does not have the address {ip} any more"),
-            ));
+            inputs.push(self.io.close(conn, format!("this host does not have the address {ip} any more")));
         }
         inputs.extend(self.io.resolver_trouble());
         inputs.push(Input::HostName(Nickname::new(&host_name())));
@@ -311,15 +301,8 @@ impl Daemon {
     /// The status of peer and host.
     pub(crate) fn report(&self, now: Now) -> Report {
         let mut report = self.peer.report(now);
-        let drops = self
-            .io
-            .forwarder
-            .counters()
-            .drops()
-            .filter(|(_, count)| *count > 0);
-        report.router.drops = drops
-            .map(|(reason, count)| (reason.label().to_owned(), count))
-            .collect();
+        let drops = self.io.forwarder.counters().drops().filter(|(_, count)| *count > 0);
+        report.router.drops = drops.map(|(reason, count)| (reason.label().to_owned(), count)).collect();
         if let Some((dns, resolver)) = report.dns.as_mut().zip(self.io.resolver.as_ref()) {
             dns.upstream = resolver.upstream();
         }
@@ -341,12 +324,7 @@ impl Daemon {
             datapath_changes: counters.datapath_changes,
             tracking: Tracker::ALL.map(|tracker| (tracker, self.peer.tracking_percent(tracker))),
             is_ready: self.peer.not_ready(now).is_none(),
-            queries: self
-                .io
-                .resolver
-                .iter()
-                .flat_map(|resolver| resolver.counters())
-                .collect(),
+            queries: self.io.resolver.iter().flat_map(|resolver| resolver.counters()).collect(),
         };
         metrics::render(&self.report(now), &counts, deployed)
     }

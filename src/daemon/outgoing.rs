@@ -28,12 +28,7 @@ impl Outgoing {
     }
 
     /// The same for the data plane's snapshot.
-    pub(super) fn egress(
-        &self,
-        conn: ConnId,
-        activity: &Arc<Activity>,
-        streams: &Streams,
-    ) -> Option<Egress> {
+    pub(super) fn egress(&self, conn: ConnId, activity: &Arc<Activity>, streams: &Streams) -> Option<Egress> {
         let on = |lane| {
             Some(Egress {
                 conn,

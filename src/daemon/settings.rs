@@ -23,19 +23,13 @@ pub(crate) async fn reload(daemon: &Handle, mut args: LaunchArgs) {
     crate::adoption::inherit(&mut args);
     let reload = move |daemon: &mut Daemon, now| {
         let before = daemon.settings.clone();
-        daemon.settings = in_force(
-            &before,
-            args.settings.clone(),
-            |setting @ Setting { name, value, from }| {
-                if !is_reloadable(name) {
-                    warn!("{name} is now {value:?} ({from}): it takes effect after a restart");
-                    return false;
-                }
-                apply(daemon, setting, &args, now)
-                    .inspect_err(|why| warn!("{name} is not changed: {why}"))
-                    .is_ok()
-            },
-        );
+        daemon.settings = in_force(&before, args.settings.clone(), |setting @ Setting { name, value, from }| {
+            if !is_reloadable(name) {
+                warn!("{name} is now {value:?} ({from}): it takes effect after a restart");
+                return false;
+            }
+            apply(daemon, setting, &args, now).inspect_err(|why| warn!("{name} is not changed: {why}")).is_ok()
+        });
     };
     // A router that is stopping needs no settings.
     let _ = daemon.call(reload).await;
@@ -43,9 +37,7 @@ pub(crate) async fn reload(daemon: &Handle, mut args: LaunchArgs) {
 
 /// `weft set`: gives one setting a value as it would be typed, or its default if that is empty.
 pub(crate) async fn change(daemon: &Handle, name: String, value: &str) -> Result<(), Failure> {
-    let (settings, port) = daemon
-        .call(|daemon, _| (daemon.settings.clone(), daemon.peer.config().mesh.port))
-        .await?;
+    let (settings, port) = daemon.call(|daemon, _| (daemon.settings.clone(), daemon.peer.config().mesh.port)).await?;
     if !is_reloadable(&name) {
         let why = if settings.iter().any(|old| old.name == name) {
             format!("{name} cannot change while the router runs")
@@ -62,23 +54,11 @@ pub(crate) async fn change(daemon: &Handle, name: String, value: &str) -> Result
         _ => parse_launch(&[&port, &format!("--{name}={value}")]),
     };
     let args = args.map_err(Failure::bad)?;
-    let value = args
-        .settings
-        .iter()
-        .find(|new| new.name == name)
-        .map(|new| new.value.clone());
-    let setting = Setting {
-        name,
-        value: value.unwrap_or_default(),
-        from: "weft set".to_owned(),
-    };
+    let value = args.settings.iter().find(|new| new.name == name).map(|new| new.value.clone());
+    let setting = Setting { name, value: value.unwrap_or_default(), from: "weft set".to_owned() };
     let change = move |daemon: &mut Daemon, now| {
         apply(daemon, &setting, &args, now).map_err(Failure::bad)?;
-        if let Some(old) = daemon
-            .settings
-            .iter_mut()
-            .find(|old| old.name == setting.name)
-        {
+        if let Some(old) = daemon.settings.iter_mut().find(|old| old.name == setting.name) {
             *old = setting;
         }
         Ok(())
@@ -91,23 +71,12 @@ fn is_reloadable(name: &str) -> bool {
 }
 
 /// Puts one of the [`RELOADABLE`] settings into force, as it is in `args`.
-fn apply(
-    daemon: &mut Daemon,
-    setting: &Setting,
-    args: &LaunchArgs,
-    now: Now,
-) -> Result<(), String> {
+fn apply(daemon: &mut Daemon, setting: &Setting, args: &LaunchArgs, now: Now) -> Result<(), String> {
     let Setting { name, value, from } = setting;
-    match RELOADABLE
-        .iter()
-        .find_map(|(other, changed)| changed.filter(|_| other == name))
-    {
+    match RELOADABLE.iter().find_map(|(other, changed)| changed.filter(|_| other == name)) {
         Some(changed) => {
-            let new = config::mesh(args, daemon.peer.config().mesh.password)
-                .map_err(|error| error.to_string())?;
-            daemon
-                .peer
-                .handle(Input::Setting(changed, Box::new(new)), now);
+            let new = config::mesh(args, daemon.peer.config().mesh.password).map_err(|error| error.to_string())?;
+            daemon.peer.handle(Input::Setting(changed, Box::new(new)), now);
         }
         None => log::set_level(args.log_level.into())?,
     }
@@ -116,11 +85,7 @@ fn apply(
 }
 
 /// The new settings, except that changes which are not applied keep their old values.
-fn in_force(
-    before: &[Setting],
-    mut now: Vec<Setting>,
-    mut take: impl FnMut(&Setting) -> bool,
-) -> Vec<Setting> {
+fn in_force(before: &[Setting], mut now: Vec<Setting>, mut take: impl FnMut(&Setting) -> bool) -> Vec<Setting> {
     for setting in &mut now {
         let old = before.iter().find(|old| old.name == setting.name);
         if let Some(old) = old.filter(|old| old.value != setting.value) {

@@ -70,35 +70,19 @@ impl Streams {
     /// For a router that listens at this port, and at one address only where `--host` named one.
     pub(crate) fn new(inputs: mpsc::Sender<Event>, host: Option<IpAddr>, port: u16) -> Self {
         let host = host.filter(|host| !host.is_unspecified());
-        Self {
-            inputs,
-            own: OwnAddress { host, port },
-            open: BTreeMap::new(),
-            dialling: BTreeMap::new(),
-        }
+        Self { inputs, own: OwnAddress { host, port }, open: BTreeMap::new(), dialling: BTreeMap::new() }
     }
 
     /// Resolves `host` afresh and connects to it; the outcome arrives as [`Event::Dialed`]. Others reach this host at the
     /// addresses that are `advertised`.
-    pub(crate) fn dial(
-        &mut self,
-        conn: ConnId,
-        host: String,
-        port: u16,
-        advertised: &[SocketAddr],
-    ) {
+    pub(crate) fn dial(&mut self, conn: ConnId, host: String, port: u16, advertised: &[SocketAddr]) {
         self.dialling.retain(|_, task| !task.is_finished());
         let inputs = self.inputs.clone();
         let (own, advertised) = (self.own, advertised.to_vec());
         let task = tokio::spawn(async move {
-            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised))
-                .await
-                .unwrap_or_else(|_| {
-                    Err(format!(
-                        "no answer from {host} port {port} within {} s",
-                        DIAL_TIMEOUT.as_secs()
-                    ))
-                });
+            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised)).await.unwrap_or_else(|_| {
+                Err(format!("no answer from {host} port {port} within {} s", DIAL_TIMEOUT.as_secs()))
+            });
             let _ = inputs.send(Event::Dialed { conn, outcome }).await;
         });
         self.dialling.insert(conn, task);
@@ -116,17 +100,7 @@ impl Streams {
         let queued = Arc::new(AtomicUsize::new(0));
         let reader = tokio::spawn(read_all(conn, socket.clone(), self.inputs.clone()));
         let writing = tokio::spawn(write_all(socket.clone(), queue, queued.clone()));
-        self.open.insert(
-            conn,
-            Stream {
-                socket,
-                writer,
-                queued,
-                reader,
-                writing,
-                local,
-            },
-        );
+        self.open.insert(conn, Stream { socket, writer, queued, reader, writing, local });
     }
 
     /// Queues bytes for a stream; for one that has ended they are dropped.
@@ -161,9 +135,7 @@ impl Streams {
         let mut known = BTreeMap::new();
         let streams = self.open.iter();
         let local = streams.filter_map(|(conn, stream)| Some((*conn, stream.local?)));
-        local
-            .filter(|(_, ip)| !*known.entry(*ip).or_insert_with(|| is_here(*ip)))
-            .collect()
+        local.filter(|(_, ip)| !*known.entry(*ip).or_insert_with(|| is_here(*ip))).collect()
     }
 
     /// Gives a stream away without ending it. What is queued is not sent.
@@ -191,10 +163,7 @@ fn is_here(ip: IpAddr) -> bool {
 /// Why the router does not listen, and what to do.
 pub(crate) fn not_listening(protocol: &str, on: SocketAddr, error: io::Error) -> anyhow::Error {
     let why = if error.kind() == io::ErrorKind::AddrNotAvailable {
-        format!(
-            "{} is not an address of this host: give --host one that `ip address` shows, or leave it out",
-            on.ip()
-        )
+        format!("{} is not an address of this host: give --host one that `ip address` shows, or leave it out", on.ip())
     } else {
         format!(
             "cannot listen on {protocol} port {}: is another router (or Weave Net) running? Choose another --port on all peers if so",
@@ -206,11 +175,7 @@ pub(crate) fn not_listening(protocol: &str, on: SocketAddr, error: io::Error) ->
 
 /// Where the router listens when nothing else is said: every address of either family.
 pub(crate) fn listen_address(host: Option<IpAddr>, port: u16) -> SocketAddr {
-    let any = if has_ipv6() {
-        IpAddr::V6(Ipv6Addr::UNSPECIFIED)
-    } else {
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED)
-    };
+    let any = if has_ipv6() { IpAddr::V6(Ipv6Addr::UNSPECIFIED) } else { IpAddr::V4(Ipv4Addr::UNSPECIFIED) };
     SocketAddr::new(host.unwrap_or(any), port)
 }
 
@@ -247,11 +212,7 @@ pub(crate) async fn accept_all(listener: TcpListener, inputs: mpsc::Sender<Event
         match listener.accept().await {
             Ok((stream, remote)) => {
                 let remote = weft_linux::udp::canonical(remote);
-                if inputs
-                    .send(Event::Accepted { stream, remote })
-                    .await
-                    .is_err()
-                {
+                if inputs.send(Event::Accepted { stream, remote }).await.is_err() {
                     return;
                 }
             }
@@ -295,9 +256,7 @@ async fn connect(
     own: OwnAddress,
     advertised: &[SocketAddr],
 ) -> Result<(TcpStream, SocketAddr), String> {
-    let mut addresses = look_up(host, port)
-        .await
-        .map_err(|e| format!("cannot resolve {host}: {e}"))?;
+    let mut addresses = look_up(host, port).await.map_err(|e| format!("cannot resolve {host}: {e}"))?;
     addresses.truncate(MAX_ADDRESSES);
     let mut why = format!("{host} has no address");
     // A dead address must leave time for the others.
@@ -344,16 +303,10 @@ async fn read_all(conn: ConnId, stream: Arc<TcpStream>, inputs: mpsc::Sender<Eve
     let _ = inputs.send(Event::Closed { conn, why }).await;
 }
 
-async fn write_all(
-    stream: Arc<TcpStream>,
-    mut queue: mpsc::UnboundedReceiver<Vec<u8>>,
-    queued: Arc<AtomicUsize>,
-) {
+async fn write_all(stream: Arc<TcpStream>, mut queue: mpsc::UnboundedReceiver<Vec<u8>>, queued: Arc<AtomicUsize>) {
     while let Some(bytes) = queue.recv().await {
         let written = if queue.is_closed() {
-            timeout(LINGER, write(&stream, &bytes))
-                .await
-                .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+            timeout(LINGER, write(&stream, &bytes)).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
         } else {
             write(&stream, &bytes).await
         };
@@ -385,10 +338,7 @@ mod tests {
     #[test]
     fn what_leads_here_by_a_way_that_is_shut_is_dialled_directly() {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let own = |host: Option<&str>| OwnAddress {
-            host: host.map(|host| host.parse().unwrap()),
-            port: 6783,
-        };
+        let own = |host: Option<&str>| OwnAddress { host: host.map(|host| host.parse().unwrap()), port: 6783 };
         let (all, one, loopback) = (own(None), own(Some("10.0.0.1")), own(Some("127.0.0.1")));
         let advertised = [at("203.0.113.5:7000")];
         for (own, name, address, dialled) in [
@@ -401,12 +351,7 @@ mod tests {
             (loopback, "host1", "127.0.1.1:6783", "127.0.1.1:6783"),
             (one, "host2", "10.0.0.2:6783", "10.0.0.2:6783"),
             (one, "203.0.113.5", "203.0.113.5:7000", "10.0.0.1:6783"),
-            (
-                all,
-                "host1.example.com",
-                "203.0.113.5:7000",
-                "127.0.0.1:6783",
-            ),
+            (all, "host1.example.com", "203.0.113.5:7000", "127.0.0.1:6783"),
             (all, "203.0.113.5", "203.0.113.5:6783", "203.0.113.5:6783"),
         ] {
             let found = own.way_to(name, at(address), &advertised);

@@ -86,20 +86,13 @@ impl Daemon {
         let peer = self.peer.handover(now).map_err(|failure| failure.error)?;
         let (kept, mut taps) = (self.io.sockets.kept(), self.io.kernel.taps());
         taps.insert(NetworkKey::Default, self.io.forwarder.tap());
-        let mut all: Vec<_> = kept
-            .iter()
-            .map(|(name, fd)| (name.clone(), fd.as_fd()))
-            .collect();
+        let mut all: Vec<_> = kept.iter().map(|(name, fd)| (name.clone(), fd.as_fd())).collect();
         for (network, tap) in &taps {
             let queues = tap.descriptors().enumerate();
             all.extend(queues.map(|(queue, fd)| (format!("tap {queue:03} {network}"), fd)));
         }
         let streams = peer.streams().filter_map(|conn| {
-            let socket = self
-                .io
-                .streams
-                .flushed(conn)
-                .or(self.io.forwarder.stream(conn))?;
+            let socket = self.io.streams.flushed(conn).or(self.io.forwarder.stream(conn))?;
             Some((format!("stream {conn}"), socket))
         });
         all.extend(streams);
@@ -108,15 +101,10 @@ impl Daemon {
 
     /// Goes on with a predecessor's sessions and `streams`. Those of them that are not among the sockets are lost.
     pub(crate) fn take_over(&mut self, sessions: Sessions, mut streams: Vec<ConnId>) {
-        self.io
-            .forwarder
-            .start(sessions, &self.io.sockets, &self.peer, &self.io.kernel);
+        self.io.forwarder.start(sessions, &self.io.sockets, &self.peer, &self.io.kernel);
         streams.retain(|conn| self.io.forwarder.stream(*conn).is_none());
         for conn in streams {
-            let stream = self
-                .io
-                .sockets
-                .take::<std::net::TcpStream>(&format!("stream {conn}"));
+            let stream = self.io.sockets.take::<std::net::TcpStream>(&format!("stream {conn}"));
             match stream.map(tokio::net::TcpStream::from_std) {
                 Some(Ok(stream)) => self.io.streams.open(conn, stream),
                 lost => {
@@ -137,7 +125,5 @@ pub(crate) fn inherited_taps(sockets: &Sockets) -> BTreeMap<NetworkKey, Tap> {
             all.entry(network).or_default().push(fd);
         }
     }
-    all.into_iter()
-        .filter_map(|(network, fds)| Some((network, Tap::inherit(fds)?)))
-        .collect()
+    all.into_iter().filter_map(|(network, fds)| Some((network, Tap::inherit(fds)?))).collect()
 }

@@ -20,12 +20,7 @@ pub(super) struct Turns {
 
 impl Turns {
     pub(super) fn new(now: Instant) -> Self {
-        Self {
-            begun: now,
-            minute: now,
-            longest: Duration::ZERO,
-            longest_before: Duration::ZERO,
-        }
+        Self { begun: now, minute: now, longest: Duration::ZERO, longest_before: Duration::ZERO }
     }
 
     /// The loop has something to do.
@@ -42,11 +37,7 @@ impl Turns {
         let over = now.saturating_duration_since(self.minute);
         if over >= MINUTE {
             let last = std::mem::take(&mut self.longest);
-            self.longest_before = if over < 2 * MINUTE {
-                last
-            } else {
-                Duration::ZERO
-            };
+            self.longest_before = if over < 2 * MINUTE { last } else { Duration::ZERO };
             self.minute = now;
         }
         self.longest = self.longest.max(took);

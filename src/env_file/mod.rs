@@ -43,30 +43,19 @@ pub fn apply(words: &[OsString], definition: fn() -> clap::Command) -> anyhow::R
     let name = path.to_string_lossy();
     let bytes = read(&path).with_context(|| format!("cannot read {name}"))?;
     let entries = syntax::entries(&syntax::text(&bytes), PASSWORD);
-    let review = Review::of(&name, entries, &Known::of(&definition()), |name| {
-        env::var(name).ok()
-    })
-    .map_err(anyhow::Error::msg)?;
+    let review = Review::of(&name, entries, &Known::of(&definition()), |name| env::var(name).ok())
+        .map_err(anyhow::Error::msg)?;
 
     let mut command = Command::new("/proc/self/exe");
     command.arg0("weft").arg("launch").args(arguments);
     // If the variable is set already, systemd has made arguments of it.
     if env::var_os(ARGS).is_none_or(|inherited| inherited.is_empty()) {
-        command.args(
-            review
-                .set
-                .get(ARGS)
-                .into_iter()
-                .flat_map(|text| syntax::words(text)),
-        );
+        command.args(review.set.get(ARGS).into_iter().flat_map(|text| syntax::words(text)));
     }
     for name in &review.unset {
         command.env_remove(name);
     }
-    let error = command
-        .envs(&review.set)
-        .env(SOURCES, serde_json::to_string(&review.sources)?)
-        .exec();
+    let error = command.envs(&review.set).env(SOURCES, serde_json::to_string(&review.sources)?).exec();
     Err(error).with_context(|| format!("cannot start with the variables of {name}"))
 }
 
@@ -89,11 +78,8 @@ fn file_of(words: &[OsString]) -> Option<(PathBuf, &[OsString])> {
 
 fn is_usual_service() -> bool {
     is_service()
-        && fs::read_to_string("/proc/self/cgroup").is_ok_and(|groups| {
-            groups
-                .lines()
-                .any(|group| group.rsplit('/').next() == Some(UNIT))
-        })
+        && fs::read_to_string("/proc/self/cgroup")
+            .is_ok_and(|groups| groups.lines().any(|group| group.rsplit('/').next() == Some(UNIT)))
 }
 
 /// The content of the file. A host needs none, but a link that leads nowhere stands for settings that are lost.

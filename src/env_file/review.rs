@@ -29,11 +29,7 @@ impl Review {
         known: &Known,
         inherited: impl Fn(&str) -> Option<String>,
     ) -> Result<Self, String> {
-        let mut review = Self {
-            set: BTreeMap::new(),
-            unset: Vec::new(),
-            sources: Sources::new(path),
-        };
+        let mut review = Self { set: BTreeMap::new(), unset: Vec::new(), sources: Sources::new(path) };
         let mut last = BTreeMap::<String, Assignment>::new();
         for entry in entries {
             if let Some((line, why)) = mistake(&entry) {
@@ -64,10 +60,8 @@ impl Review {
                 std::mem::swap(&mut lost, &mut kept);
             }
             if is_ours(&lost.name) && lost.value.text != kept.value.text {
-                let text = format!(
-                    "{} has no effect, since line {} sets it too: remove one of them",
-                    lost.name, kept.line
-                );
+                let text =
+                    format!("{} has no effect, since line {} sets it too: remove one of them", lost.name, kept.line);
                 self.sources.add(Doubt::new(lost.line, Risk::None, text));
             }
         }
@@ -82,13 +76,10 @@ impl Review {
                 return;
             }
         }
-        let Assignment {
-            line, name, value, ..
-        } = &assignment;
+        let Assignment { line, name, value, .. } = &assignment;
         if is_ours(name) {
             // A drop-in of the unit has set it, or a unit in which systemd reads the file as well.
-            if inherited.is_some_and(|other| !other.is_empty() && other.trim() != value.text.trim())
-            {
+            if inherited.is_some_and(|other| !other.is_empty() && other.trim() != value.text.trim()) {
                 let text = format!(
                     "{name} has no effect, since the service's unit gives it another value: remove one of them"
                 );
@@ -123,11 +114,8 @@ fn mistake(entry: &Entry) -> Option<(usize, &'static str)> {
         ZERO_BYTE
     } else if assignment.value.is_unclosed && (has_several_lines || assignment.name != PASSWORD) {
         "a quotation mark is not closed: add the second one"
-    } else if has_setting(if has_several_lines {
-        text
-    } else {
-        without_remark(text)
-    }) || text.contains(&format!("{PASSWORD}="))
+    } else if has_setting(if has_several_lines { text } else { without_remark(text) })
+        || text.contains(&format!("{PASSWORD}="))
     {
         "the value runs into another setting: close its quotation marks, and give each setting a line of its own"
     } else {
@@ -140,49 +128,34 @@ const ZERO_BYTE: &str = "there is a zero byte: save the whole file as UTF-8";
 
 /// Whether a text has `WEFT_NAME=` in it.
 fn has_setting(text: &str) -> bool {
-    text.split("WEFT_").skip(1).any(|rest| {
-        rest.trim_start_matches(|c: char| c.is_ascii_uppercase() || c == '_')
-            .starts_with('=')
-    })
+    text.split("WEFT_")
+        .skip(1)
+        .any(|rest| rest.trim_start_matches(|c: char| c.is_ascii_uppercase() || c == '_').starts_with('='))
 }
 
 /// A doubt about a variable that seems to be meant for the router, which does not read it.
 fn without_effect(assignment: &Assignment, known: &Known) -> Option<Doubt> {
     let Assignment { line, name, .. } = assignment;
     if name == TOKEN {
-        let text = format!(
-            "{TOKEN} has no effect in this file: run `weft join` with it, and remove the line"
-        );
+        let text = format!("{TOKEN} has no effect in this file: run `weft join` with it, and remove the line");
         return Some(Doubt::new(*line, Risk::PasswordMisnamed, text));
     }
     let upper = name.to_uppercase();
     if !is_ours(name) {
         // The name is not printed: a password that ends in `=` looks like one.
         let text = format!("weft does not read this variable: the password belongs in {PASSWORD}");
-        return upper
-            .contains("PASSW")
-            .then(|| Doubt::new(*line, Risk::PasswordMissing, text));
+        return upper.contains("PASSW").then(|| Doubt::new(*line, Risk::PasswordMissing, text));
     }
     let text = known.complaint(name)?;
-    let is_password = known
-        .nearest(name)
-        .is_some_and(|meant| meant.starts_with(PASSWORD))
-        || ["PASS", "PW", "PSK", "SECRET"]
-            .iter()
-            .any(|part| upper.contains(part));
-    let risk = if is_password {
-        Risk::PasswordMisnamed
-    } else {
-        Risk::None
-    };
+    let is_password = known.nearest(name).is_some_and(|meant| meant.starts_with(PASSWORD))
+        || ["PASS", "PW", "PSK", "SECRET"].iter().any(|part| upper.contains(part));
+    let risk = if is_password { Risk::PasswordMisnamed } else { Risk::None };
     Some(Doubt::new(*line, risk, text))
 }
 
 /// A doubt about a value that may not be the one that was meant.
 fn doubtful_value(assignment: &Assignment) -> Option<Doubt> {
-    let Assignment {
-        line, name, value, ..
-    } = assignment;
+    let Assignment { line, name, value, .. } = assignment;
     if name != PASSWORD {
         return None;
     }
@@ -192,16 +165,10 @@ fn doubtful_value(assignment: &Assignment) -> Option<Doubt> {
     }
     let what = match value.oddity {
         _ if value.is_unclosed => "a quotation mark of the password is not closed, and is dropped",
-        Some(Oddity::Backslash) => {
-            "a backslash of the password is outside quotation marks, and is dropped"
-        }
-        Some(Oddity::AfterQuote) => {
-            "the password goes on behind its quotation marks, which are dropped"
-        }
+        Some(Oddity::Backslash) => "a backslash of the password is outside quotation marks, and is dropped",
+        Some(Oddity::AfterQuote) => "the password goes on behind its quotation marks, which are dropped",
         Some(Oddity::Comment) => "what looks like a comment is a part of the password",
-        Some(Oddity::Substitution) => {
-            "what looks like a variable or a command is the password itself"
-        }
+        Some(Oddity::Substitution) => "what looks like a variable or a command is the password itself",
         None => return None,
     };
     let text = format!(
@@ -220,9 +187,7 @@ mod tests {
 
     fn review(text: &str, inherited: Option<&str>) -> Result<Review, String> {
         let known = Known::of(&LaunchArgs::augment_args(Command::new("launch")));
-        Review::of("f", entries(text, PASSWORD), &known, |_| {
-            inherited.map(str::to_owned)
-        })
+        Review::of("f", entries(text, PASSWORD), &known, |_| inherited.map(str::to_owned))
     }
 
     #[test]
@@ -237,10 +202,7 @@ mod tests {
             "WEFT_PASSWORD=hunter2\0",
         ] {
             let error = review(&format!("\n{text}"), None).err().unwrap();
-            assert!(
-                error.starts_with("f:2: ") && !error.contains("hunter2"),
-                "{error}"
-            );
+            assert!(error.starts_with("f:2: ") && !error.contains("hunter2"), "{error}");
         }
     }
 
@@ -272,8 +234,7 @@ mod tests {
 
     #[test]
     fn a_usual_file_raises_no_doubt() {
-        let text =
-            "WEFT_MTU=1400 # was WEFT_MTU=1376\nWEFT_PASSWORD='$a\\b #c'\nDOCKER_HOST=unix:///d\n";
+        let text = "WEFT_MTU=1400 # was WEFT_MTU=1376\nWEFT_PASSWORD='$a\\b #c'\nDOCKER_HOST=unix:///d\n";
         let review = review(text, None).unwrap();
         assert_eq!(review.sources.doubts, []);
         assert_eq!(review.set[PASSWORD], "$a\\b #c");

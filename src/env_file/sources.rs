@@ -64,10 +64,7 @@ impl Doubt {
 
 impl Sources {
     pub(super) fn new(path: &str) -> Self {
-        Self {
-            path: path.to_owned(),
-            ..Self::default()
-        }
+        Self { path: path.to_owned(), ..Self::default() }
     }
 
     /// The sources that this process was told of.
@@ -90,16 +87,11 @@ impl Sources {
             match doubt.risk {
                 Risk::PasswordMisnamed | Risk::PasswordMissing if host.is_open => {
                     if doubt.risk == Risk::PasswordMisnamed || !host.was_open {
-                        bail!(
-                            "{warning}. The router does not start without a password, since anybody could join"
-                        );
+                        bail!("{warning}. The router does not start without a password, since anybody could join");
                     }
                 }
                 Risk::PasswordAltered if host.is_password_new => bail!(warning),
-                Risk::None
-                | Risk::PasswordMisnamed
-                | Risk::PasswordMissing
-                | Risk::PasswordAltered => {}
+                Risk::None | Risk::PasswordMisnamed | Risk::PasswordMissing | Risk::PasswordAltered => {}
             }
         }
         Ok(())
@@ -107,9 +99,7 @@ impl Sources {
 
     /// Whether the password is read otherwise than it is written.
     pub(crate) fn alters_password(&self) -> bool {
-        self.doubts
-            .iter()
-            .any(|doubt| doubt.risk == Risk::PasswordAltered)
+        self.doubts.iter().any(|doubt| doubt.risk == Risk::PasswordAltered)
     }
 
     /// The doubts, for the status.
@@ -128,11 +118,7 @@ impl Sources {
         }
         let by_name = self.lines.iter().find(|(name, _)| mentions(error, name));
         let (_, line) = by_name.or_else(|| {
-            self.lines.iter().find(|(name, _)| {
-                parts(name)
-                    .iter()
-                    .any(|part| part.len() > 1 && mentions(error, part))
-            })
+            self.lines.iter().find(|(name, _)| parts(name).iter().any(|part| part.len() > 1 && mentions(error, part)))
         })?;
         Some(format!("{}:{line}: {error}", self.path))
     }

@@ -55,10 +55,7 @@ pub(super) fn text(bytes: &[u8]) -> String {
         decoded(bytes)
     } else {
         // One line in Latin-1 must not change how the password in another is read.
-        bytes
-            .split_inclusive(|byte| *byte == b'\n')
-            .map(decoded)
-            .collect()
+        bytes.split_inclusive(|byte| *byte == b'\n').map(decoded).collect()
     };
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
@@ -130,8 +127,7 @@ fn exported(text: &str) -> Option<&str> {
 }
 
 fn is_name(text: &str) -> bool {
-    text.starts_with(|c: char| !c.is_ascii_digit())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    text.starts_with(|c: char| !c.is_ascii_digit()) && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Whether a line is empty, a comment, or only exports variables.
@@ -174,10 +170,7 @@ fn take_value(rest: &mut &str, keeps_comment: bool) -> Value {
 }
 
 fn is_substitution(text: &str) -> bool {
-    ["$(", "${", "`"]
-        .iter()
-        .any(|begin| text.starts_with(begin))
-        || text.strip_prefix('$').is_some_and(is_name)
+    ["$(", "${", "`"].iter().any(|begin| text.starts_with(begin)) || text.strip_prefix('$').is_some_and(is_name)
 }
 
 impl Value {

@@ -30,9 +30,7 @@ impl Channel {
 
     pub(super) fn send(&mut self, message: &Message) -> io::Result<()> {
         let text = Zeroizing::new(serde_json::to_vec(message)?);
-        let len = u32::try_from(text.len())
-            .map_err(io::Error::other)?
-            .to_be_bytes();
+        let len = u32::try_from(text.len()).map_err(io::Error::other)?.to_be_bytes();
         let mut parts = &mut [IoSlice::new(&len), IoSlice::new(&text)][..];
         while !parts.is_empty() {
             match self.0.write_vectored(parts) {
@@ -60,10 +58,5 @@ impl Channel {
 
 /// Whether an error means that the other process has ended, or has closed its end.
 pub(super) fn is_gone(error: &io::Error) -> bool {
-    [
-        ErrorKind::UnexpectedEof,
-        ErrorKind::BrokenPipe,
-        ErrorKind::ConnectionReset,
-    ]
-    .contains(&error.kind())
+    [ErrorKind::UnexpectedEof, ErrorKind::BrokenPipe, ErrorKind::ConnectionReset].contains(&error.kind())
 }

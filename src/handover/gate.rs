@@ -32,11 +32,7 @@ pub(crate) struct Gated<T> {
 impl Gate {
     /// Puts a listener behind the gate.
     pub(crate) fn guard<L: Listener>(&self, listener: L) -> Gated<L> {
-        Gated {
-            inner: listener,
-            gate: self.clone(),
-            busy: None,
-        }
+        Gated { inner: listener, gate: self.clone(), busy: None }
     }
 
     pub(crate) fn set_closed(&self, is_closed: bool) {
@@ -74,11 +70,7 @@ impl<L: Listener> Listener for Gated<L> {
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Gated<T> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let read = ready!(Pin::new(&mut self.inner).poll_read(cx, buf));
         self.busy = Some(self.gate.busy.subscribe());
         Poll::Ready(read)
@@ -86,11 +78,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gated<T> {
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Gated<T> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write(cx, buf);
         let is_whole = matches!(written, Poll::Ready(Ok(len)) if len == buf.len());
         self.busy = (!is_whole).then(|| self.gate.busy.subscribe());

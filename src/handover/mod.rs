@@ -123,9 +123,9 @@ mod tests {
     /// Whether all that is in `part` is in `whole`, at the same place.
     fn holds(whole: &Value, part: &Value) -> bool {
         match (whole, part) {
-            (Value::Object(whole), Value::Object(part)) => part
-                .iter()
-                .all(|(key, part)| whole.get(key).is_some_and(|whole| holds(whole, part))),
+            (Value::Object(whole), Value::Object(part)) => {
+                part.iter().all(|(key, part)| whole.get(key).is_some_and(|whole| holds(whole, part)))
+            }
             (Value::Array(whole), Value::Array(part)) => {
                 whole.len() == part.len() && whole.iter().zip(part).all(|(a, b)| holds(a, b))
             }

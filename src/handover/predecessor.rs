@@ -41,10 +41,7 @@ impl Predecessor {
         // Reading uses it up, whether systemd forgets it or not.
         let _ = sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(STORED)]);
         let channel = Channel::new(socket, PATIENCE).ok()?;
-        Some(Self {
-            channel,
-            is_stored: true,
-        })
+        Some(Self { channel, is_stored: true })
     }
 
     /// Asks the router at this control socket to hand over. `None` if there is none, or it was stopped because it cannot.
@@ -69,10 +66,7 @@ impl Predecessor {
         // It may wait as long for calls and the disk before it makes its offer.
         let channel = callers.find_map(|socket| Channel::new(socket, 2 * PATIENCE).ok());
         let channel = channel.context("the running router is another user's: run weft as root")?;
-        Ok(Some(Self {
-            channel,
-            is_stored: false,
-        }))
+        Ok(Some(Self { channel, is_stored: false }))
     }
 
     /// Whether it has ended, so that nothing goes on if this router fails.
@@ -86,18 +80,12 @@ impl Predecessor {
             Ok(Message::Offer(offer)) => offer,
             other => return Err(failure(other)),
         };
-        let all = descriptors::receive(&self.channel.0, offer.descriptors.len())
-            .map_err(|error| failure(Err(error)))?;
+        let all =
+            descriptors::receive(&self.channel.0, offer.descriptors.len()).map_err(|error| failure(Err(error)))?;
         if now().uptime.saturating_sub(offer.uptime) > MAX_AGE {
-            return Err(anyhow!(
-                "the handover is more than {} s old",
-                MAX_AGE.as_secs()
-            ));
+            return Err(anyhow!("the handover is more than {} s old", MAX_AGE.as_secs()));
         }
-        Ok((
-            offer.peer,
-            Sockets::inherit(offer.descriptors.into_iter().zip(all)),
-        ))
+        Ok((offer.peer, Sockets::inherit(offer.descriptors.into_iter().zip(all))))
     }
 
     /// Says that this router is ready, and waits for the sessions. From then on the predecessor sends nothing.

@@ -51,17 +51,8 @@ impl Sockets {
     /// The predecessor's descriptors whose names begin so, in their order, each with the rest of its name.
     pub(crate) fn take_all(&self, prefix: &str) -> Vec<(String, OwnedFd)> {
         let inherited = &mut self.all().inherited;
-        let names: Vec<String> = inherited
-            .keys()
-            .filter(|name| name.starts_with(prefix))
-            .cloned()
-            .collect();
-        let take = |name: String| {
-            Some((
-                name.strip_prefix(prefix)?.to_owned(),
-                inherited.remove(&name)?,
-            ))
-        };
+        let names: Vec<String> = inherited.keys().filter(|name| name.starts_with(prefix)).cloned().collect();
+        let take = |name: String| Some((name.strip_prefix(prefix)?.to_owned(), inherited.remove(&name)?));
         names.into_iter().filter_map(take).collect()
     }
 
@@ -79,15 +70,11 @@ impl Sockets {
     pub(crate) fn share_port(&self, kind: Type, port: u16) -> bool {
         let has_port = |socket: &SockRef<'_>| {
             let addr = socket.local_addr().ok().and_then(|addr| addr.as_socket());
-            addr.is_some_and(|addr| addr.port() == port)
-                && socket.r#type().is_ok_and(|other| other == kind)
+            addr.is_some_and(|addr| addr.port() == port) && socket.r#type().is_ok_and(|other| other == kind)
         };
         let all = self.all();
         let others = all.inherited.values().map(SockRef::from).filter(has_port);
-        others
-            .filter(|socket| socket.set_reuse_port(true).is_ok())
-            .count()
-            > 0
+        others.filter(|socket| socket.set_reuse_port(true).is_ok()).count() > 0
     }
 
     /// Whether any of the predecessor's descriptors is left.
@@ -103,10 +90,7 @@ impl Sockets {
     /// All that are passed on.
     pub(crate) fn kept(&self) -> Vec<(String, Arc<OwnedFd>)> {
         let all = self.all();
-        all.kept
-            .iter()
-            .filter_map(|(name, fd)| Some((name.clone(), fd.upgrade()?)))
-            .collect()
+        all.kept.iter().filter_map(|(name, fd)| Some((name.clone(), fd.upgrade()?))).collect()
     }
 
     fn all(&self) -> MutexGuard<'_, All> {

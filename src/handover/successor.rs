@@ -25,20 +25,14 @@ impl Successor {
     pub(crate) fn at(name: &str) -> io::Result<Self> {
         let socket = UnixStream::connect_addr(&SocketAddr::from_abstract_name(name)?)?;
         let channel = Channel::new(socket, PATIENCE)?;
-        Ok(Self {
-            channel,
-            stored: None,
-        })
+        Ok(Self { channel, stored: None })
     }
 
     /// The router that systemd starts next. If it starts none, it closes all that it was given.
     pub(crate) fn of_service() -> io::Result<Self> {
         let (ours, theirs) = descriptors::buffered_pair(MAX_MESSAGE)?;
         let channel = Channel::new(ours, PATIENCE)?;
-        Ok(Self {
-            channel,
-            stored: Some(theirs),
-        })
+        Ok(Self { channel, stored: Some(theirs) })
     }
 
     /// Whether it is running already.
@@ -53,28 +47,18 @@ impl Successor {
     }
 
     /// Makes the offer, and waits until the successor is ready.
-    pub(crate) fn offer(
-        &mut self,
-        peer: Handover,
-        all: Vec<(String, BorrowedFd<'_>)>,
-        now: Now,
-    ) -> Result<(), String> {
+    pub(crate) fn offer(&mut self, peer: Handover, all: Vec<(String, BorrowedFd<'_>)>, now: Now) -> Result<(), String> {
         let (names, all): (Vec<_>, Vec<_>) = all.into_iter().unzip();
-        let offer = Offer {
-            uptime: now.uptime,
-            peer,
-            descriptors: names,
-        };
+        let offer = Offer { uptime: now.uptime, peer, descriptors: names };
         let sent = self.channel.send(&Message::Offer(Box::new(offer)));
         let sent = sent.and_then(|()| descriptors::send(&self.channel.0, &all));
         match sent.and_then(|()| self.answer(Message::Ready)) {
             Ok(Message::Ready) => Ok(()),
             Ok(_) => Err("the new router has sent what was not due".to_owned()),
             Err(error) if is_gone(&error) => Err("the new router has ended".to_owned()),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(format!(
-                "the new router was not ready within {} s",
-                PATIENCE.as_secs()
-            )),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Err(format!("the new router was not ready within {} s", PATIENCE.as_secs()))
+            }
             Err(error) => Err(error.to_string()),
         }
     }
@@ -85,11 +69,7 @@ impl Successor {
         let answer = sent.and_then(|()| self.answer(Message::Done));
         if let (Some(stored), Ok(_)) = (&self.stored, &answer) {
             // Without `FDPOLL=0` systemd would drop a socket whose other end is closed.
-            let keep = [
-                NotifyState::FdStore,
-                NotifyState::FdName(STORED),
-                NotifyState::Custom("FDPOLL=0"),
-            ];
+            let keep = [NotifyState::FdStore, NotifyState::FdName(STORED), NotifyState::Custom("FDPOLL=0")];
             // If it is not kept, the next router starts as after a crash.
             let _ = sd_notify::notify_with_fds(&keep, &[stored.as_fd()]);
         }

@@ -11,14 +11,9 @@ pub(super) async fn obtain(
     daemon: &Handle,
     command: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
 ) -> Result<Cidr, Failure> {
-    match daemon
-        .request(|daemon, now| command(&mut daemon.peer, now))
-        .await?
-    {
+    match daemon.request(|daemon, now| command(&mut daemon.peer, now)).await? {
         ((), Answer::Address(cidr)) => Ok(cidr),
-        ((), Answer::Done | Answer::Survey(..)) => {
-            Err(Failure::unavailable("the allocator returned no address"))
-        }
+        ((), Answer::Done | Answer::Survey(..)) => Err(Failure::unavailable("the allocator returned no address")),
     }
 }
 
@@ -34,30 +29,19 @@ pub(super) async fn of_object(
     match (wanted, before) {
         (Some(subnet), before) if subnet == subnet.subnet() && subnet.size() > 2 => match before {
             Some(before) if before.subnet() == subnet => Ok(before),
-            _ => {
-                obtain(daemon, move |peer, now| {
-                    peer.allocate(holder, Some(subnet), now)
-                })
-                .await
-            }
+            _ => obtain(daemon, move |peer, now| peer.allocate(holder, Some(subnet), now)).await,
         },
         (Some(wanted), before) if before != Some(wanted) => {
             obtain(daemon, move |peer, now| peer.claim(holder, wanted, now)).await
         }
         (_, Some(before)) if before.addr().is_ipv4() == is_ipv4 => Ok(before),
         _ => {
-            let subnet = default_subnets(daemon)
-                .await?
-                .into_iter()
-                .find(|subnet| subnet.addr().is_ipv4() == is_ipv4);
+            let subnet = default_subnets(daemon).await?.into_iter().find(|subnet| subnet.addr().is_ipv4() == is_ipv4);
             let subnet = subnet.ok_or_else(|| {
                 Failure::missing("this host has no address range of that family")
                     .hint("say which address it is to have in the network")
             })?;
-            obtain(daemon, move |peer, now| {
-                peer.allocate(holder, Some(subnet), now)
-            })
-            .await
+            obtain(daemon, move |peer, now| peer.allocate(holder, Some(subnet), now)).await
         }
     }
 }
@@ -65,9 +49,5 @@ pub(super) async fn of_object(
 /// The default subnets for containers, at most one per family.
 pub(super) async fn default_subnets(daemon: &Handle) -> Result<Vec<Cidr>, Failure> {
     let network = daemon.query(Peer::network).await?;
-    Ok(network
-        .default_subnet
-        .into_iter()
-        .chain(network.default_subnet6)
-        .collect())
+    Ok(network.default_subnet.into_iter().chain(network.default_subnet6).collect())
 }

@@ -29,14 +29,9 @@ pub(super) async fn ask(
     daemon: &Handle,
     begin: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
 ) -> Result<(Survey, BTreeMap<PeerName, Details>), Failure> {
-    match daemon
-        .request(|daemon, now| begin(&mut daemon.peer, now))
-        .await?
-    {
+    match daemon.request(|daemon, now| begin(&mut daemon.peer, now)).await? {
         ((), Answer::Survey(survey, details)) => Ok((survey, details)),
-        ((), Answer::Done | Answer::Address(_)) => {
-            Err(Failure::unavailable("the survey has no result"))
-        }
+        ((), Answer::Done | Answer::Address(_)) => Err(Failure::unavailable("the survey has no result")),
     }
 }
 
@@ -55,22 +50,12 @@ async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<Container
 async fn list(daemon: &Handle, answers: BTreeMap<PeerName, Details>) -> Reply<Json<Containers>> {
     let answers = answers.into_iter();
     let told = answers.filter_map(|(peer, details)| Some((peer, details.containers?)));
-    let containers = daemon
-        .examine(Peer::directory, |directory| {
-            directory.containers(told.collect())
-        })
-        .await?;
+    let containers = daemon.examine(Peer::directory, |directory| directory.containers(told.collect())).await?;
     Ok(Json(Containers { containers }))
 }
 
-async fn inspect(
-    State(daemon): State<Handle>,
-    Body(request): Body<Inspect>,
-) -> Reply<Json<Inspection>> {
-    if let Some(site) = daemon
-        .query(move |peer| peer.site(request.container))
-        .await?
-    {
+async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> Reply<Json<Inspection>> {
+    if let Some(site) = daemon.query(move |peer| peer.site(request.container)).await? {
         return Ok(Json(inspection::inspect(site, request).await?));
     }
     let (_, mut answers) = ask(&daemon, move |peer, now| peer.inspect(request, now)).await?;

@@ -17,9 +17,7 @@ use tokio::time::{Instant, sleep};
 use weft_api::bypass::{Bypass, Bypasses};
 use weft_api::{ContainerId, policy as api, routes};
 use weft_desired::nft::Element;
-use weft_desired::policy::{
-    self, Container, Denied, Packet, PolicyId, Verdict, admit, compile, denied,
-};
+use weft_desired::policy::{self, Container, Denied, Packet, PolicyId, Verdict, admit, compile, denied};
 use weft_gossip::Kind;
 use weft_linux::nftables;
 use weft_peer::{Failure, Peer, PolicyInForce, PolicyView};
@@ -40,10 +38,7 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::POLICIES, get(policies).put(apply))
         .route(routes::POLICY, delete(remove))
         .route(routes::POLICIES_TEST, post(test).delete(remove_test))
-        .route(
-            routes::POLICIES_DENIED,
-            get(denied_traffic).delete(remove_denied),
-        )
+        .route(routes::POLICIES_DENIED, get(denied_traffic).delete(remove_denied))
         .route(routes::BYPASSES, get(bypasses))
         .route(routes::LABELS, put(set_labels))
 }
@@ -66,9 +61,7 @@ async fn set_labels(
     let pod = labels.engine.as_ref().and_then(PodRef::of);
     let reported = labels.engine.clone().unwrap_or_default();
     if let Some(pod) = pod.clone() {
-        let fetching = daemon
-            .call(|daemon, _| Some(daemon.io.kubernetes.as_ref()?.fetch_labels(pod)))
-            .await?;
+        let fetching = daemon.call(|daemon, _| Some(daemon.io.kubernetes.as_ref()?.fetch_labels(pod))).await?;
         if let Some(fetching) = fetching {
             labels.engine = fetching.await?.or(labels.engine);
         }
@@ -91,10 +84,8 @@ async fn set_labels(
 }
 
 pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
-    let examine = |view: &PolicyView| api::Policies {
-        policies: infos(view, &view.policies),
-        trouble: view.trouble.clone(),
-    };
+    let examine =
+        |view: &PolicyView| api::Policies { policies: infos(view, &view.policies), trouble: view.trouble.clone() };
     Ok(Json(daemon.examine(Peer::policy_view, examine).await?))
 }
 
@@ -102,25 +93,17 @@ async fn bypasses(State(daemon): State<Handle>) -> Reply<Json<Bypasses>> {
     let examine = |view: &PolicyView| {
         let bypass = |one: &Arc<Container>| Bypass::of(&one.addresses, one.labels.as_ref()?);
         let mut all = Bypasses::default();
-        all.containers
-            .extend(view.containers.iter().filter_map(bypass));
+        all.containers.extend(view.containers.iter().filter_map(bypass));
         all
     };
     Ok(Json(daemon.examine(Peer::policy_view, examine).await?))
 }
 
 /// The API descriptions of these policies.
-fn infos<'a>(
-    view: &PolicyView,
-    policies: impl IntoIterator<Item = &'a PolicyInForce>,
-) -> Vec<api::PolicyInfo> {
+fn infos<'a>(view: &PolicyView, policies: impl IntoIterator<Item = &'a PolicyInForce>) -> Vec<api::PolicyInfo> {
     let info = |one: &PolicyInForce| {
         let policy = &one.policy;
-        let selects = |c: &&Arc<Container>| {
-            c.labels
-                .as_ref()
-                .is_some_and(|l| policy.selects(l, &view.namespaces))
-        };
+        let selects = |c: &&Arc<Container>| c.labels.as_ref().is_some_and(|l| policy.selects(l, &view.namespaces));
         let selected = view.containers.iter().filter(selects);
         api::PolicyInfo {
             name: policy.id.to_string(),
@@ -140,39 +123,22 @@ async fn apply(
     let policies = admit(&body.manifests).map_err(|rejected| {
         let manifest = body.manifests.get(rejected.index);
         let name = manifest.and_then(|manifest| manifest.pointer("/metadata/name"));
-        let name = name
-            .and_then(Value::as_str)
-            .unwrap_or("a policy without a name");
+        let name = name.and_then(Value::as_str).unwrap_or("a policy without a name");
         Failure::bad(format!("{}: {}", name.escape_debug(), rejected.error))
     })?;
     let found = if body.dry_run {
-        let policies = daemon
-            .call(|daemon, now| daemon.peer.try_policies(&policies, now).map(|()| policies))
-            .await??;
+        let policies = daemon.call(|daemon, now| daemon.peer.try_policies(&policies, now).map(|()| policies)).await??;
         let since = now().unix_seconds();
         let tried: Arc<[_]> = policies
             .into_iter()
-            .map(|policy| PolicyInForce {
-                policy: Arc::new(policy),
-                since,
-                source: api::Source::Weft,
-            })
+            .map(|policy| PolicyInForce { policy: Arc::new(policy), since, source: api::Source::Weft })
             .collect();
         settled(&daemon, move |view| infos(view, tried.iter())).await?
     } else {
         let names: BTreeSet<_> = policies.iter().map(|policy| policy.id.clone()).collect();
-        daemon
-            .command(move |peer, now| peer.apply_policies(&policies, now))
-            .await?;
-        settled(&daemon, move |view| {
-            infos(
-                view,
-                view.policies
-                    .iter()
-                    .filter(|one| names.contains(&one.policy.id)),
-            )
-        })
-        .await?
+        daemon.command(move |peer, now| peer.apply_policies(&policies, now)).await?;
+        settled(&daemon, move |view| infos(view, view.policies.iter().filter(|one| names.contains(&one.policy.id))))
+            .await?
     };
     Ok(Json(api::AppliedPolicies { policies: found }))
 }
@@ -199,10 +165,7 @@ const LABELS_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long without a new label until they count as complete.
 const SETTLE_DELAY: Duration = Duration::from_millis(300);
 
-async fn test(
-    State(daemon): State<Handle>,
-    Body(body): Body<api::TestPolicies>,
-) -> Reply<Json<api::TestedPolicies>> {
+async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>) -> Reply<Json<api::TestedPolicies>> {
     let port = match body.port {
         None => None,
         Some((protocol, port)) => Some((protocol.parse().map_err(Failure::bad)?, port)),
@@ -214,11 +177,7 @@ async fn test(
 }
 
 async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedTraffic>> {
-    let mut flows: Vec<_> = elements(denied::DENIED_SETS)
-        .await?
-        .iter()
-        .filter_map(denied::denied_flow)
-        .collect();
+    let mut flows: Vec<_> = elements(denied::DENIED_SETS).await?.iter().filter_map(denied::denied_flow).collect();
     let spoofed = elements(denied::SPOOFED_SETS).await?;
     let packets = flows.iter().map(|flow| Packet {
         from: flow.from,
@@ -227,9 +186,8 @@ async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedT
     });
     let packets: Vec<_> = packets.collect();
     let examine = move |view: &PolicyView| {
-        let spoofed = spoofed
-            .iter()
-            .filter_map(|one| denied::spoofed_flow(one, view.containers.iter().map(Arc::as_ref)));
+        let spoofed =
+            spoofed.iter().filter_map(|one| denied::spoofed_flow(one, view.containers.iter().map(Arc::as_ref)));
         (denials(view, &packets), spoofed.collect::<Vec<_>>())
     };
     let (denials, spoofed) = daemon.examine(Peer::policy_view, examine).await?;
@@ -256,11 +214,7 @@ pub(super) async fn denied_totals(daemon: &Handle) -> Reply<Totals> {
 /// The elements of a set of each family.
 async fn elements(sets: [&'static str; 2]) -> Result<Vec<Element>, Failure> {
     // Without policies there are no such sets.
-    let list = move || {
-        sets.iter()
-            .flat_map(|set| nftables::elements(policy::TABLE, set).unwrap_or_default())
-            .collect()
-    };
+    let list = move || sets.iter().flat_map(|set| nftables::elements(policy::TABLE, set).unwrap_or_default()).collect();
     spawn_blocking(list).await.map_err(Failure::unavailable)
 }
 
@@ -269,17 +223,10 @@ fn denials(view: &PolicyView, packets: &[Packet]) -> Vec<Vec<api::DeniedBy>> {
     if packets.is_empty() {
         return Vec::new();
     }
-    let ends: BTreeSet<IpAddr> = packets
-        .iter()
-        .flat_map(|packet| [packet.from, packet.to])
-        .collect();
+    let ends: BTreeSet<IpAddr> = packets.iter().flat_map(|packet| [packet.from, packet.to]).collect();
     // Those ends are judged as if they were here.
     let containers = view.containers.iter().map(|container| Container {
-        port: container
-            .addresses
-            .iter()
-            .any(|addr| ends.contains(addr))
-            .then(String::new),
+        port: container.addresses.iter().any(|addr| ends.contains(addr)).then(String::new),
         ..Container::clone(container)
     });
     let policies = view.policies.iter().map(|one| one.policy.as_ref());
@@ -317,15 +264,9 @@ mod tests {
             manifests: vec![policy(json!({})), policy(json!({ "ingress": [{}] }))],
             dry_run: false,
         };
-        let refused = apply(daemon(), Body(UniqueKeys(twice)))
-            .await
-            .unwrap_err()
-            .0;
+        let refused = apply(daemon(), Body(UniqueKeys(twice))).await.unwrap_err().0;
         assert!(refused.error.contains("two different"), "{refused:?}");
-        let long = api::SetLabels {
-            engine: None,
-            operator: Some([("role".to_owned(), "x".repeat(1024))].into()),
-        };
+        let long = api::SetLabels { engine: None, operator: Some([("role".to_owned(), "x".repeat(1024))].into()) };
         let container = Segment(ContainerId::new("c1").unwrap());
         let refused = set_labels(daemon(), container, Body(UniqueKeys(long))).await;
         assert!(refused.unwrap_err().0.error.contains("longer than"));

@@ -34,8 +34,7 @@ const PUBLISH_DELAY: Duration = Duration::from_millis(300);
 const MAX_START_DELAY: Duration = Duration::from_secs(2);
 
 pub(super) fn routes() -> Router<Handle> {
-    let remove =
-        command(|peer, Segment::<String>(name), now| peer.remove(Kind::Service, &name, now));
+    let remove = command(|peer, Segment::<String>(name), now| peer.remove(Kind::Service, &name, now));
     Router::new()
         .route(routes::SERVICES, get(list).put(apply))
         .route(routes::SERVICE, delete(remove))
@@ -44,9 +43,7 @@ pub(super) fn routes() -> Router<Handle> {
 }
 
 async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServicesWithOptions>> {
-    let all = |view: &ServiceView| {
-        Vec::from_iter(view.services.iter().map(|one| with_options(one, view)))
-    };
+    let all = |view: &ServiceView| Vec::from_iter(view.services.iter().map(|one| with_options(one, view)));
     Ok(Json(daemon.examine(Peer::service_view, all).await?.into()))
 }
 
@@ -57,18 +54,12 @@ pub(super) async fn statuses(daemon: &Handle) -> Result<Vec<api::ServiceStatus>,
 }
 
 fn with_options(state: &ServiceState, view: &ServiceView) -> WithOptions<api::ServiceStatus> {
-    WithOptions {
-        options: state.service.options().clone(),
-        service: status(state, view),
-    }
+    WithOptions { options: state.service.options().clone(), service: status(state, view) }
 }
 
 fn status(state: &ServiceState, view: &ServiceView) -> api::ServiceStatus {
     let service = &state.service;
-    let (spec, balanced) = (
-        service.spec(),
-        balance(service, &view.rules.reached, &view.rules.lost),
-    );
+    let (spec, balanced) = (service.spec(), balance(service, &view.rules.reached, &view.rules.lost));
     let mut trouble = Vec::new();
     if balanced.backends.is_empty() && balanced.ill.is_empty() {
         let labels = spec.labels.iter().map(|(k, v)| format!("{k}={v}"));
@@ -81,23 +72,14 @@ fn status(state: &ServiceState, view: &ServiceView) -> api::ServiceStatus {
         trouble.push("connections are refused: none of its containers is healthy".to_owned());
     }
     let ill = balanced.ill.iter().take(MAX_LISTED);
-    trouble.extend(ill.map(|(addr, health)| {
-        format!("{addr} gets no new connections: its weft.health is {health}")
-    }));
-    let apart = balanced
-        .backends
-        .iter()
-        .find(|addr| view.rules.elsewhere.contains_key(addr));
+    trouble.extend(ill.map(|(addr, health)| format!("{addr} gets no new connections: its weft.health is {health}")));
+    let apart = balanced.backends.iter().find(|addr| view.rules.elsewhere.contains_key(addr));
     let apart = apart.filter(|_| service.publication().is_some());
-    trouble.extend(apart.map(|addr| {
-        format!("{addr} gets no connections from outside: it is not on the default network")
-    }));
+    trouble
+        .extend(apart.map(|addr| format!("{addr} gets no connections from outside: it is not on the default network")));
     trouble.extend_from_slice(&state.trouble);
     trouble.extend_from_slice(&view.trouble);
-    trouble.extend(overshadowed(
-        service,
-        view.services.iter().map(|one| &one.service),
-    ));
+    trouble.extend(overshadowed(service, view.services.iter().map(|one| &one.service)));
     api::ServiceStatus {
         info: api::ServiceInfo {
             service: spec.clone(),
@@ -113,11 +95,8 @@ fn status(state: &ServiceState, view: &ServiceView) -> api::ServiceStatus {
 
 /// The addresses of the containers that have a service's labels, in whatever subnet.
 fn selected<'a>(service: &'a Service, view: &'a ServiceView) -> impl Iterator<Item = &'a IpAddr> {
-    let containers = view.rules.reached.iter().filter(|one| {
-        one.labels
-            .as_ref()
-            .is_some_and(|labels| service.selects(labels))
-    });
+    let containers =
+        view.rules.reached.iter().filter(|one| one.labels.as_ref().is_some_and(|labels| service.selects(labels)));
     containers.flat_map(|one| &one.addresses)
 }
 
@@ -130,21 +109,12 @@ async fn apply(
     definition.service.addresses = addresses_of(&daemon, &definition.service).await?;
     let name = definition.service.name.clone();
     let is_published = definition.publish.is_some();
-    let floats = definition
-        .publish
-        .as_ref()
-        .is_some_and(|it| it.address.is_some());
-    let service = Service::new(definition)
-        .map_err(Failure::bad)?
-        .with_options(request.options);
-    daemon
-        .command(|peer, now| peer.apply_service(service, now))
-        .await?;
+    let floats = definition.publish.as_ref().is_some_and(|it| it.address.is_some());
+    let service = Service::new(definition).map_err(Failure::bad)?.with_options(request.options);
+    daemon.command(|peer, now| peer.apply_service(service, now)).await?;
     if floats {
         let name = name.clone();
-        daemon
-            .until(CARRY_TIMEOUT, move |peer| peer.is_floating(&name))
-            .await?;
+        daemon.until(CARRY_TIMEOUT, move |peer| peer.is_floating(&name)).await?;
     }
     sleep(if floats { PROBE_DELAY } else { PUBLISH_DELAY }).await;
     let mut taken_ports = Vec::new();
@@ -152,10 +122,7 @@ async fn apply(
         taken_ports = ports_taken_elsewhere(&daemon, &name).await?;
     }
     let find = move |view: &ServiceView| {
-        let found = view
-            .services
-            .iter()
-            .find(|one| one.service.spec().name == name);
+        let found = view.services.iter().find(|one| one.service.spec().name == name);
         found.map(|one| with_options(one, view))
     };
     let found = daemon.examine(Peer::service_view, find).await?;
@@ -171,13 +138,9 @@ async fn ports_taken_elsewhere(daemon: &Handle, service: &str) -> Result<Vec<Str
     loop {
         let (_, answers) = diagnosis::ask(daemon, Peer::survey).await?;
         let own = daemon.query(Peer::followed).await?;
-        let others = answers
-            .values()
-            .filter_map(|details| details.followed.as_ref());
+        let others = answers.values().filter_map(|details| details.followed.as_ref());
         if others.chain([&own]).all(|host| host.is_current) || begun.elapsed() > FOLLOW_DELAY {
-            let warnings = answers
-                .into_values()
-                .filter_map(|mut details| details.taken_ports.remove(service));
+            let warnings = answers.into_values().filter_map(|mut details| details.taken_ports.remove(service));
             return Ok(warnings.flatten().collect());
         }
         sleep(FOLLOW_POLL).await;
@@ -188,9 +151,7 @@ async fn ports_taken_elsewhere(daemon: &Handle, service: &str) -> Result<Vec<Str
 async fn addresses_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>, Failure> {
     let name = spec.name.clone();
     let before = daemon.query(move |peer| peer.service(&name)).await?;
-    let before = before
-        .map(|service| service.spec().addresses.clone())
-        .unwrap_or_default();
+    let before = before.map(|service| service.spec().addresses.clone()).unwrap_or_default();
     let is_chosen = !spec.addresses.is_empty();
     let wanted = match is_chosen {
         true => spec.addresses.clone(),
@@ -199,15 +160,9 @@ async fn addresses_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>,
     let mut all = Vec::new();
     for cidr in wanted {
         let is_ipv4 = cidr.addr().is_ipv4();
-        let before = before
-            .iter()
-            .find(|cidr| cidr.addr().is_ipv4() == is_ipv4)
-            .copied();
+        let before = before.iter().find(|cidr| cidr.addr().is_ipv4() == is_ipv4).copied();
         let wanted = Some(cidr).filter(|_| is_chosen || before.is_none());
-        all.push(
-            addresses::of_object(daemon, (Kind::Service, &spec.name), wanted, before, is_ipv4)
-                .await?,
-        );
+        all.push(addresses::of_object(daemon, (Kind::Service, &spec.name), wanted, before, is_ipv4).await?);
     }
     Ok(all)
 }
@@ -222,50 +177,26 @@ async fn subnets_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>, F
     }
     let labels = spec.labels.clone();
     daemon
-        .call(move |daemon, now| {
-            daemon
-                .peer
-                .ask_for_labels(labels.keys().map(String::as_str).collect(), now)
-        })
+        .call(move |daemon, now| daemon.peer.ask_for_labels(labels.keys().map(String::as_str).collect(), now))
         .await?;
     sleep(PUBLISH_DELAY).await;
     let containers = daemon.query(|peer| peer.gateway_view().containers).await?;
-    let has_labels = |own: &Labels| {
-        spec.labels
-            .iter()
-            .all(|(key, value)| own.get(key) == Some(value))
-    };
-    let held = containers
-        .iter()
-        .filter(|one| one.labels.as_ref().is_some_and(has_labels))
-        .flat_map(|one| &one.addresses);
+    let has_labels = |own: &Labels| spec.labels.iter().all(|(key, value)| own.get(key) == Some(value));
+    let held =
+        containers.iter().filter(|one| one.labels.as_ref().is_some_and(has_labels)).flat_map(|one| &one.addresses);
     let is_used = |subnet: &Cidr| held.clone().any(|addr| subnet.contains(*addr));
     others.retain(is_used);
     others.sort_unstable();
     others.dedup_by_key(|range| range.addr().is_ipv4());
-    Ok(if others.is_empty() || defaults.iter().any(is_used) {
-        defaults
-    } else {
-        others
-    })
+    Ok(if others.is_empty() || defaults.iter().any(is_used) { defaults } else { others })
 }
 
-async fn set_health(
-    State(daemon): State<Handle>,
-    Body(request): Body<api::SetHealth>,
-) -> Reply<Json<api::HealthSet>> {
-    let addresses: Vec<IpAddr> = daemon
-        .command(move |peer, now| peer.set_health(&request, now))
-        .await?;
+async fn set_health(State(daemon): State<Handle>, Body(request): Body<api::SetHealth>) -> Reply<Json<api::HealthSet>> {
+    let addresses: Vec<IpAddr> = daemon.command(move |peer, now| peer.set_health(&request, now)).await?;
     let own = addresses.clone();
     let selecting = move |view: &ServiceView| {
-        let those = view
-            .services
-            .iter()
-            .filter(|one| selected(&one.service, view).any(|addr| own.contains(addr)));
-        those
-            .map(|one| one.service.spec().name.clone())
-            .collect::<Vec<_>>()
+        let those = view.services.iter().filter(|one| selected(&one.service, view).any(|addr| own.contains(addr)));
+        those.map(|one| one.service.spec().name.clone()).collect::<Vec<_>>()
     };
     let services = daemon.examine(Peer::service_view, selecting).await?;
     let (begun, mut behind) = (Instant::now(), Vec::new());
@@ -276,65 +207,28 @@ async fn set_health(
         }
         sleep(FOLLOW_POLL).await;
     }
-    Ok(Json(api::HealthSet {
-        addresses,
-        services,
-        behind,
-    }))
+    Ok(Json(api::HealthSet { addresses, services, behind }))
 }
 
 /// The hosts within reach whose kernels do not yet treat these addresses as this peer does.
-async fn hosts_behind(
-    daemon: &Handle,
-    addresses: &[IpAddr],
-    counts_older: bool,
-) -> Result<Vec<String>, Failure> {
+async fn hosts_behind(daemon: &Handle, addresses: &[IpAddr], counts_older: bool) -> Result<Vec<String>, Failure> {
     let (survey, answers) = diagnosis::ask(daemon, Peer::survey).await?;
-    let mut followed: BTreeMap<_, _> = answers
-        .into_iter()
-        .filter_map(|(peer, details)| Some((peer, details.followed?)))
-        .collect();
-    let (name, own) = daemon
-        .query(|peer| (peer.config().name, peer.followed()))
-        .await?;
-    let out = |host: &Followed| {
-        addresses
-            .iter()
-            .filter(|addr| host.out_of_service.contains(addr))
-            .collect::<BTreeSet<_>>()
-    };
+    let mut followed: BTreeMap<_, _> =
+        answers.into_iter().filter_map(|(peer, details)| Some((peer, details.followed?))).collect();
+    let (name, own) = daemon.query(|peer| (peer.config().name, peer.followed())).await?;
+    let out =
+        |host: &Followed| addresses.iter().filter(|addr| host.out_of_service.contains(addr)).collect::<BTreeSet<_>>();
     let expected = out(&own);
     followed.insert(name, own);
-    let is_behind = |name| {
-        followed.get(name).map_or(counts_older, |host| {
-            !host.is_current || out(host) != expected
-        })
-    };
-    let behind = survey
-        .hosts
-        .iter()
-        .filter(|host| is_behind(&host.name))
-        .map(|host| &host.nickname);
-    let silent = survey
-        .silent
-        .iter()
-        .filter(|host| host.why == Silence::NoAnswer)
-        .map(|host| &host.nickname);
+    let is_behind = |name| followed.get(name).map_or(counts_older, |host| !host.is_current || out(host) != expected);
+    let behind = survey.hosts.iter().filter(|host| is_behind(&host.name)).map(|host| &host.nickname);
+    let silent = survey.silent.iter().filter(|host| host.why == Silence::NoAnswer).map(|host| &host.nickname);
     Ok(behind.chain(silent).cloned().collect())
 }
 
 /// Waits until a container has the rules for services: the caller is about to start it.
-async fn client(
-    State(daemon): State<Handle>,
-    Segment(container): Segment<ContainerId>,
-) -> Reply<StatusCode> {
-    let version = daemon
-        .query(|peer| peer.desired().containers.version())
-        .await?;
-    daemon
-        .until(MAX_START_DELAY, move |peer| {
-            peer.reaches_services(&container, version)
-        })
-        .await?;
+async fn client(State(daemon): State<Handle>, Segment(container): Segment<ContainerId>) -> Reply<StatusCode> {
+    let version = daemon.query(|peer| peer.desired().containers.version()).await?;
+    daemon.until(MAX_START_DELAY, move |peer| peer.reaches_services(&container, version)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

@@ -100,13 +100,7 @@ impl Overview {
             source: policy.source,
             selects: policy.containers.len(),
         });
-        Self {
-            report: brief(report),
-            containers,
-            services,
-            gateways,
-            policy_list: policies.collect(),
-        }
+        Self { report: brief(report), containers, services, gateways, policy_list: policies.collect() }
     }
 }
 
@@ -117,17 +111,8 @@ fn brief(report: Report) -> Report {
         router.peers.iter_mut().for_each(|peer| peer.links.clear());
     }
     Report {
-        router: report::Router {
-            unicast_routes: Vec::new(),
-            flood_routes: Vec::new(),
-            macs: Vec::new(),
-            ..router
-        },
-        ipam: report.ipam.map(|ipam| report::Ipam {
-            owners: Vec::new(),
-            holders: Vec::new(),
-            ..ipam
-        }),
+        router: report::Router { unicast_routes: Vec::new(), flood_routes: Vec::new(), macs: Vec::new(), ..router },
+        ipam: report.ipam.map(|ipam| report::Ipam { owners: Vec::new(), holders: Vec::new(), ..ipam }),
         pools: Vec::new(),
         networks: Vec::new(),
         ..report
@@ -142,17 +127,11 @@ struct Connection {
 }
 
 /// Answers until this future is dropped.
-pub(crate) async fn serve(
-    mut listener: impl Listener<Addr = SocketAddr>,
-    pages: Router,
-    addr: SocketAddr,
-) {
+pub(crate) async fn serve(mut listener: impl Listener<Addr = SocketAddr>, pages: Router, addr: SocketAddr) {
     let pages = pages
         .layer(middleware::from_fn_with_state(Recent::default(), recent))
         .layer(middleware::from_fn(flows_stay_here))
-        .layer(middleware::from_fn(move |request, next| {
-            same_host(addr, request, next)
-        }));
+        .layer(middleware::from_fn(move |request, next| same_host(addr, request, next)));
     let (mut connections, mut oldest_first) = (JoinSet::new(), VecDeque::<Connection>::new());
     loop {
         let (stream, from) = listener.accept().await;
@@ -181,11 +160,7 @@ pub(crate) async fn serve(
         });
         let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), service);
         let task = connections.spawn(async { drop(connection.await) });
-        oldest_first.push_back(Connection {
-            from: from.ip(),
-            task,
-            asks,
-        });
+        oldest_first.push_back(Connection { from: from.ip(), task, asks });
     }
 }
 
@@ -195,9 +170,7 @@ fn most_dispensable(oldest_first: &VecDeque<Connection>) -> usize {
     let idle = idle.filter(|(_, connection)| !connection.asks.load(Ordering::Relaxed));
     let held = |from| oldest_first.iter().filter(|c| c.from == from).count();
     // Of several that are equal, the last is found: hence from the newest to the oldest.
-    let found = idle
-        .rev()
-        .max_by_key(|(_, connection)| held(connection.from));
+    let found = idle.rev().max_by_key(|(_, connection)| held(connection.from));
     found.map_or(0, |(place, _)| place)
 }
 
@@ -228,22 +201,14 @@ async fn recent(State(recent): State<Recent>, request: Request, next: Next) -> R
     // It is in memory already.
     let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
     if parts.status == StatusCode::OK {
-        let answer = Answer {
-            made,
-            headers: parts.headers.clone(),
-            body: body.clone(),
-        };
+        let answer = Answer { made, headers: parts.headers.clone(), body: body.clone() };
         answers.push((page, answer));
     }
     Response::from_parts(parts, Body::from(body))
 }
 
 /// Hides the flows from other machines, which may have access to the address in order to scrape the metrics.
-async fn flows_stay_here(
-    ConnectInfo(from): ConnectInfo<SocketAddr>,
-    request: Request,
-    next: Next,
-) -> Response {
+async fn flows_stay_here(ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request, next: Next) -> Response {
     if request.uri().path() != FLOWS || from.ip().to_canonical().is_loopback() {
         return next.run(request).await;
     }
@@ -269,14 +234,11 @@ async fn same_host(addr: SocketAddr, request: Request, next: Next) -> Response {
 /// Keeps all but the metrics and the health checks from other machines, and from containers.
 pub(crate) fn private(pages: Router) -> Router {
     let check = async |ConnectInfo(from): ConnectInfo<SocketAddr>, request: Request, next: Next| {
-        let is_public =
-            [routes::METRICS, routes::HEALTH, routes::READY].contains(&request.uri().path());
+        let is_public = [routes::METRICS, routes::HEALTH, routes::READY].contains(&request.uri().path());
         if is_public || from.ip().to_canonical().is_loopback() {
             return next.run(request).await;
         }
-        let refusal = Failure::bad(
-            "with --status-private, this is shown only to clients at a loopback address",
-        );
+        let refusal = Failure::bad("with --status-private, this is shown only to clients at a loopback address");
         Refusal(refusal.hint("use `kubectl port-forward` or `ssh -L`")).into_response()
     };
     pages.layer(middleware::from_fn(check))
@@ -301,11 +263,7 @@ mod tests {
         let addr = listener.local_addr().unwrap();
         let made = Arc::new(AtomicU32::new(0));
         let count = move || async move { format!("made {}", made.fetch_add(1, Ordering::Relaxed)) };
-        tokio::spawn(serve(
-            listener,
-            Router::new().route("/status", get(count)),
-            addr,
-        ));
+        tokio::spawn(serve(listener, Router::new().route("/status", get(count)), addr));
         addr
     }
 
@@ -355,19 +313,9 @@ mod tests {
         let (crowd, gathered) = tokio::sync::watch::channel(false);
         let slow = move || {
             let mut gathered = gathered.clone();
-            async move {
-                gathered
-                    .wait_for(|there| *there)
-                    .await
-                    .map(|_| "late")
-                    .unwrap()
-            }
+            async move { gathered.wait_for(|there| *there).await.map(|_| "late").unwrap() }
         };
-        tokio::spawn(serve(
-            listener,
-            Router::new().route("/status", get(slow)),
-            addr,
-        ));
+        tokio::spawn(serve(listener, Router::new().route("/status", get(slow)), addr));
         let answer = tokio::spawn(async move { ask(addr, "127.0.0.1").await });
         tokio::task::yield_now().await;
         let mut idle = Vec::new();
@@ -436,10 +384,7 @@ mod tests {
     #[test]
     fn the_page_has_words_for_every_reason_of_a_drop() {
         for reason in weft_router::frames::drop_reason::DropReason::ALL {
-            assert!(
-                PAGE.contains(&format!("\n  {}: ", reason.label())),
-                "{reason:?}"
-            );
+            assert!(PAGE.contains(&format!("\n  {}: ", reason.label())), "{reason:?}");
         }
     }
 

@@ -17,24 +17,15 @@ use crate::random;
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) fn routes() -> Router<Handle> {
-    let trust = async |State(daemon): State<Handle>| {
-        respond(daemon.call(|daemon, now| daemon.peer.trust(now)).await)
-    };
-    let convert = command(|peer, Body::<api::Convert>(how), now| {
-        peer.convert(how.force, &[secret()?, secret()?], now)
-    });
+    let trust = async |State(daemon): State<Handle>| respond(daemon.call(|daemon, now| daemon.peer.trust(now)).await);
+    let convert = command(|peer, Body::<api::Convert>(how), now| peer.convert(how.force, &[secret()?, secret()?], now));
     let network_key = get(query(|peer, ()| peer.export_key()))
         .put(command(|peer, Body(key), now| peer.unlock(&key, now)))
         .delete(command(|peer, Body(how), now| peer.lock(how, now)))
-        .post(command(|peer, Body(request), now| {
-            peer.recover(&request, &secret()?, now)
-        }));
+        .post(command(|peer, Body(request), now| peer.recover(&request, &secret()?, now)));
     let add_admin = command(|peer, Segment::<String>(host), now| peer.add_admin(&host, now));
-    let cancel =
-        command(|peer, Segment::<String>(id), now| peer.remove(Kind::Invitation, &id, now));
-    let revoke = command(|peer, Body::<api::RevokeHosts>(request), now| {
-        peer.revoke_hosts(&request.hosts, now)
-    });
+    let cancel = command(|peer, Segment::<String>(id), now| peer.remove(Kind::Invitation, &id, now));
+    let revoke = command(|peer, Body::<api::RevokeHosts>(request), now| peer.revoke_hosts(&request.hosts, now));
     Router::new()
         .route(routes::TRUST, get(trust).post(convert))
         .route(routes::NETWORK_KEY, network_key)
@@ -44,23 +35,12 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::REVOCATIONS, post(revoke))
 }
 
-async fn invite(
-    State(daemon): State<Handle>,
-    Body(request): Body<api::Invite>,
-) -> Reply<Json<api::Invited>> {
+async fn invite(State(daemon): State<Handle>, Body(request): Body<api::Invite>) -> Reply<Json<api::Invited>> {
     if daemon.query(Peer::is_alone_and_open).await? {
-        daemon
-            .command(|peer, now| peer.convert(false, &[secret()?, secret()?], now))
-            .await?;
-        daemon
-            .until(FOUNDING_TIMEOUT, Peer::requires_certificates)
-            .await?;
+        daemon.command(|peer, now| peer.convert(false, &[secret()?, secret()?], now)).await?;
+        daemon.until(FOUNDING_TIMEOUT, Peer::requires_certificates).await?;
     }
-    Ok(Json(
-        daemon
-            .command(move |peer, now| peer.invite(&request, secret()?, now))
-            .await?,
-    ))
+    Ok(Json(daemon.command(move |peer, now| peer.invite(&request, secret()?, now)).await?))
 }
 
 fn secret() -> Result<[u8; 32], Failure> {

@@ -24,38 +24,17 @@ pub(crate) fn pages(daemon: Handle) -> Router {
         })
     };
     Router::new()
-        .route(
-            "/status",
-            text(|report| Some(weave::status::overview(report))),
-        )
+        .route("/status", text(|report| Some(weave::status::overview(report))))
         .route("/status/{part}", get(part))
         .route("/report", get(report))
         .route("/metrics", get(metrics))
-        .route(
-            "/domain",
-            text(|report| Some(report.dns.as_ref()?.domain.clone())),
-        )
-        .route(
-            "/dns-address",
-            text(|report| Some(report.network.dns?.to_string())),
-        )
-        .route(
-            "/ipinfo/defaultsubnet",
-            text(|report| Some(report.network.default_subnet?.to_string())),
-        )
-        .route(
-            "/dns-address-port",
-            text(|report| Some(report.dns.as_ref()?.addresses.first()?.to_string())),
-        )
-        .route(
-            "/proxyaddrs",
-            text(|_| Some(weave::proxy_addresses()?.join("\n") + "\n")),
-        )
+        .route("/domain", text(|report| Some(report.dns.as_ref()?.domain.clone())))
+        .route("/dns-address", text(|report| Some(report.network.dns?.to_string())))
+        .route("/ipinfo/defaultsubnet", text(|report| Some(report.network.default_subnet?.to_string())))
+        .route("/dns-address-port", text(|report| Some(report.dns.as_ref()?.addresses.first()?.to_string())))
+        .route("/proxyaddrs", text(|_| Some(weave::proxy_addresses()?.join("\n") + "\n")))
         // It names what keeps routes in step with the ring, which weft has no need of.
-        .route(
-            "/ipinfo/tracker",
-            text(|report| report.ipam.as_ref().map(|_| "\n".to_owned())),
-        )
+        .route("/ipinfo/tracker", text(|report| report.ipam.as_ref().map(|_| "\n".to_owned())))
         .route("/ring", get(ring))
         .route("/ip", get(owned))
         .route("/ip/{container}", get(in_default_subnet))
@@ -86,9 +65,7 @@ async fn report(State(daemon): State<Handle>, RawQuery(query): RawQuery) -> Repl
     if query.is_some() {
         // Loops in a template would let any local user keep the router busy.
         let refusal = Failure::bad("this port fills in no templates");
-        return Err(refusal
-            .hint("use `weave report -f`, or read the JSON")
-            .into());
+        return Err(refusal.hint("use `weave report -f`, or read the JSON").into());
     }
     let report = super::report(&daemon).await?;
     Ok(Json(weave::report(&report)))
@@ -97,9 +74,7 @@ async fn report(State(daemon): State<Handle>, RawQuery(query): RawQuery) -> Repl
 /// Succeeds once the range is divided. Unlike Weave Net's, it does not bring that about.
 async fn ring(State(daemon): State<Handle>) -> Reply<()> {
     let report = super::report(&daemon).await?;
-    let ipam = report
-        .ipam
-        .ok_or_else(|| Failure::missing("that part is switched off"))?;
+    let ipam = report.ipam.ok_or_else(|| Failure::missing("that part is switched off"))?;
     if ipam.owners.is_empty() {
         let refusal = Failure::unavailable("the range is not divided yet");
         return Err(refusal.hint("run `weave prime`").into());
@@ -130,9 +105,7 @@ async fn in_subnet(
 fn addresses(report: &Report, container: &str, subnet: Option<Cidr>) -> String {
     let is_it = |id: &str| weave_name::holder(id) == weave_name::holder(container);
     let owned = weave::owned(report).into_iter();
-    let held = owned
-        .filter(|(id, _)| is_it(id))
-        .flat_map(|(_, cidrs)| cidrs);
+    let held = owned.filter(|(id, _)| is_it(id)).flat_map(|(_, cidrs)| cidrs);
     let inside = held.filter(|cidr| subnet.is_none_or(|subnet| subnet.contains(cidr.addr())));
     Vec::from_iter(inside.map(|cidr| cidr.to_string())).join(" ")
 }

@@ -60,17 +60,11 @@ impl View {
 impl From<&View> for SavedView {
     fn from(view: &View) -> Self {
         let (nodes, namespaces) = (view.nodes.iter(), view.namespaces.iter());
-        let policies = view.all_policies().map(|info| KeptPolicy {
-            since: info.since,
-            manifest: info.policy.to_json(),
-        });
+        let policies =
+            view.all_policies().map(|info| KeptPolicy { since: info.since, manifest: info.policy.to_json() });
         Self {
-            nodes: nodes
-                .map(|((_, name), info)| (name.clone(), info.address))
-                .collect(),
-            namespaces: namespaces
-                .map(|((_, name), info)| (name.clone(), info.clone()))
-                .collect(),
+            nodes: nodes.map(|((_, name), info)| (name.clone(), info.address)).collect(),
+            namespaces: namespaces.map(|((_, name), info)| (name.clone(), info.clone())).collect(),
             policies: policies.collect(),
         }
     }
@@ -81,10 +75,7 @@ impl From<SavedView> for View {
         let name = |name: String| (String::new(), name);
         let policies = kept.policies.into_iter().filter_map(|mut kept| {
             let part = |at| Some(kept.manifest.pointer(at)?.as_str()?.to_owned());
-            let name = (
-                part("/metadata/namespace").unwrap_or_default(),
-                part("/metadata/name")?,
-            );
+            let name = (part("/metadata/namespace").unwrap_or_default(), part("/metadata/name")?);
             let spec = kept.manifest.get_mut("spec").map(Value::take);
             let info = read_policy(name.clone(), spec.unwrap_or_default(), kept.since)?;
             Some((name, info))
@@ -95,24 +86,10 @@ impl From<SavedView> for View {
             nodes: Arc::new(
                 kept.nodes
                     .into_iter()
-                    .map(|(n, address)| {
-                        (
-                            name(n),
-                            NodeInfo {
-                                address,
-                                is_ready: true,
-                                is_network_unavailable: false,
-                            },
-                        )
-                    })
+                    .map(|(n, address)| (name(n), NodeInfo { address, is_ready: true, is_network_unavailable: false }))
                     .collect(),
             ),
-            namespaces: Arc::new(
-                kept.namespaces
-                    .into_iter()
-                    .map(|(n, info)| (name(n), info))
-                    .collect(),
-            ),
+            namespaces: Arc::new(kept.namespaces.into_iter().map(|(n, info)| (name(n), info)).collect()),
             policies: Arc::new(policies),
             is_resumed: true,
             ..Self::default()
@@ -137,33 +114,22 @@ mod tests {
         let (mut view, now) = (View::default(), Instant::now());
         let metadata = json!({ "name": "a", "uid": "1", "labels": { "team": "x" } });
         let node = json!({ "metadata": metadata, "status": { "addresses": [{ "type": "InternalIP", "address": "fd00::1" }] } });
-        view.apply(
-            Update::<Node>::Set(serde_json::from_value(node).unwrap()),
-            now,
-        );
+        view.apply(Update::<Node>::Set(serde_json::from_value(node).unwrap()), now);
         let namespace = serde_json::from_value(json!({ "metadata": metadata })).unwrap();
         view.apply(Update::<Namespace>::Set(namespace), now);
-        let policy =
-            json!({ "metadata": { "name": "p", "namespace": "a" }, "spec": { "podSelector": {} } });
+        let policy = json!({ "metadata": { "name": "p", "namespace": "a" }, "spec": { "podSelector": {} } });
         let policy = serde_json::from_value(policy).unwrap();
         view.apply(Update::<NetworkPolicy>::Set(policy), now);
         let spec = json!({ "tier": "Admin", "priority": 1, "subject": { "namespaces": {} } });
-        let policy =
-            serde_json::from_value(json!({ "metadata": { "name": "p" }, "spec": spec })).unwrap();
-        view.apply(
-            Update::<weft_kubernetes::ClusterNetworkPolicy>::Set(policy),
-            now,
-        );
+        let policy = serde_json::from_value(json!({ "metadata": { "name": "p" }, "spec": spec })).unwrap();
+        view.apply(Update::<weft_kubernetes::ClusterNetworkPolicy>::Set(policy), now);
         for _ in 0..2 {
             save(dir.path(), &view).unwrap();
         }
 
         let again = load(dir.path());
         assert!(again.is_resumed);
-        assert_eq!(
-            (&again.nodes, &again.namespaces),
-            (&view.nodes, &view.namespaces)
-        );
+        assert_eq!((&again.nodes, &again.namespaces), (&view.nodes, &view.namespaces));
         assert!(again.all_policies().eq(view.all_policies()) && again.cluster_policies.len() == 1);
         fs::write(dir.path().join(FILE), "{").unwrap();
         assert!(!load(dir.path()).is_resumed);

@@ -17,11 +17,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 pub(super) async fn keep_available(client: Client, node: String, mut view: watch::Receiver<View>) {
     let path = format!("/api/v1/nodes/{node}/status");
     let name = (String::new(), node);
-    let is_set = |view: &View| {
-        view.nodes
-            .get(&name)
-            .is_some_and(|node| node.is_network_unavailable)
-    };
+    let is_set = |view: &View| view.nodes.get(&name).is_some_and(|node| node.is_network_unavailable);
     let cleared = json!({ "status": { "conditions": [{
         "type": "NetworkUnavailable", "status": "False", "reason": "WeftIsUp", "message": "weft runs on this node",
     }] } });

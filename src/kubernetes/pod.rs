@@ -28,10 +28,7 @@ impl PodRef {
         let name = labels.get(POD_NAME_LABEL)?.clone();
         let namespace = labels.get(NAMESPACE_LABEL)?.clone();
         let uid = labels.get(POD_UID_LABEL).cloned().unwrap_or_default();
-        Some(Self {
-            name: (namespace, name),
-            uid,
-        })
+        Some(Self { name: (namespace, name), uid })
     }
 
     /// Whether this refers to the given pod of the API server.
@@ -79,11 +76,7 @@ pub(crate) fn labels(pod: &Pod) -> Labels {
 pub(crate) fn with_attachment(mut labels: Labels, reported: &Labels) -> Labels {
     for key in [PORT_MAPPINGS_LABEL, NOT_OBEYED_LABEL] {
         labels.remove(key);
-        labels.extend(
-            reported
-                .get_key_value(key)
-                .map(|(key, value)| (key.clone(), value.clone())),
-        );
+        labels.extend(reported.get_key_value(key).map(|(key, value)| (key.clone(), value.clone())));
     }
     labels
 }
@@ -96,11 +89,7 @@ fn ports(pod: &Pod) -> String {
         let comma = if ports.is_empty() { "" } else { "," };
         let protocol = port.protocol.to_ascii_lowercase();
         // Writing to a string cannot fail.
-        let _ = write!(
-            ports,
-            "{comma}{}={}/{protocol}",
-            port.name, port.container_port
-        );
+        let _ = write!(ports, "{comma}{}={}/{protocol}", port.name, port.container_port);
         if ports.len() > MAX_PORTS {
             ports.truncate(before);
         }
@@ -135,10 +124,7 @@ mod tests {
         let found = PodRef::of(&labels).unwrap();
         assert!(found.is(&pod));
         assert_eq!(found.path().unwrap(), "/api/v1/namespaces/shop/pods/web-0");
-        let other = PodRef {
-            uid: "2".to_owned(),
-            ..found
-        };
+        let other = PodRef { uid: "2".to_owned(), ..found };
         assert!(!other.is(&pod));
         assert_eq!(PodRef::of(&Labels::new()), None);
     }
@@ -147,10 +133,7 @@ mod tests {
     fn only_a_name_leads_to_a_pod() {
         for name in ["../../secrets", "a?b", "a/b", ".", "A"] {
             let name = ("shop".to_owned(), name.to_owned());
-            let pod = PodRef {
-                name,
-                uid: String::new(),
-            };
+            let pod = PodRef { name, uid: String::new() };
             assert!(pod.path().is_err(), "{pod}");
         }
     }

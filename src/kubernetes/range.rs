@@ -16,10 +16,8 @@ use crate::state::Launched;
 
 const VARIABLE: &str = "WEFT_IPALLOC_RANGE";
 /// Where clusters name it: a ConfigMap of `kube-system`, a YAML document in that, and a key. kube-proxy's is what counts.
-const PLACES: [(&str, &str, &str); 2] = [
-    ("kube-proxy", "config.conf", "clusterCIDR"),
-    ("kubeadm-config", "ClusterConfiguration", "podSubnet"),
-];
+const PLACES: [(&str, &str, &str); 2] =
+    [("kube-proxy", "config.conf", "clusterCIDR"), ("kubeadm-config", "ClusterConfiguration", "podSubnet")];
 /// A router that has run before does not wait longer for the API server.
 const PATIENCE: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_secs(2);
@@ -33,42 +31,30 @@ pub(crate) fn adopt(args: &LaunchArgs, tell: impl Fn(&str)) -> anyhow::Result<()
     if !args.kubernetes.kubernetes_range {
         return Ok(());
     }
-    let client = Client::new(Account::new(&args.kubernetes.kubernetes_account, |name| {
-        env::var(name).ok()
-    })?);
+    let client = Client::new(Account::new(&args.kubernetes.kubernetes_account, |name| env::var(name).ok())?);
     let range = loop {
         match (
             block_on(async {
-                timeout(PATIENCE, of_cluster(&client))
-                    .await
-                    .unwrap_or(Err(ApiError::Silent(PATIENCE)))
+                timeout(PATIENCE, of_cluster(&client)).await.unwrap_or(Err(ApiError::Silent(PATIENCE)))
             })?,
             Launched::last(&args.host.state_dir),
         ) {
             (Ok(named), _) => break named,
             (Err(_), Some(last)) => break last.into_range(),
-            (Err(error), None) => tell(&format!(
-                "waiting for the API server to name the range of pods: {error}"
-            )),
+            (Err(error), None) => tell(&format!("waiting for the API server to name the range of pods: {error}")),
         }
         thread::sleep(RETRY);
     };
     let Some(range) = range.filter(|range| env::var(VARIABLE).as_ref() != Ok(range)) else {
         return Ok(());
     };
-    let error = Command::new(env::current_exe()?)
-        .args(env::args_os().skip(1))
-        .env(VARIABLE, range)
-        .exec();
+    let error = Command::new(env::current_exe()?).args(env::args_os().skip(1)).env(VARIABLE, range).exec();
     Err(error).context("cannot start again with the cluster's range")
 }
 
 async fn of_cluster(client: &Client) -> Result<Option<String>, ApiError> {
     for (map, document, key) in PLACES {
-        let found: Value = match client
-            .get(&format!("/api/v1/namespaces/kube-system/configmaps/{map}"))
-            .await
-        {
+        let found: Value = match client.get(&format!("/api/v1/namespaces/kube-system/configmaps/{map}")).await {
             Err(ApiError::Refused { status: 404, .. }) => continue,
             found => found?,
         };
@@ -81,11 +67,8 @@ async fn of_cluster(client: &Client) -> Result<Option<String>, ApiError> {
 
 /// The value of a key in YAML as Kubernetes writes it, unless it is empty.
 fn value_of<'a>(document: &'a str, key: &str) -> Option<&'a str> {
-    let value = document
-        .lines()
-        .find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(':'))?;
-    Some(value.split('#').next()?.trim().trim_matches(['"', '\'']))
-        .filter(|value| !value.is_empty())
+    let value = document.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(':'))?;
+    Some(value.split('#').next()?.trim().trim_matches(['"', '\''])).filter(|value| !value.is_empty())
 }
 
 #[cfg(test)]
@@ -94,12 +77,8 @@ mod tests {
 
     #[test]
     fn a_range_is_found_unless_it_is_empty() {
-        let document =
-            "networking:\n  podSubnet: \"10.244.0.0/16,fd00::/56\" # pods\nclusterCIDR: \"\"\n";
-        assert_eq!(
-            value_of(document, "podSubnet"),
-            Some("10.244.0.0/16,fd00::/56")
-        );
+        let document = "networking:\n  podSubnet: \"10.244.0.0/16,fd00::/56\" # pods\nclusterCIDR: \"\"\n";
+        assert_eq!(value_of(document, "podSubnet"), Some("10.244.0.0/16,fd00::/56"));
         assert_eq!(value_of(document, "clusterCIDR"), None);
     }
 }

@@ -45,8 +45,7 @@ weft_wire::labelled! {
 
 impl Kind {
     /// Those that decide which policies are about a pod.
-    pub(super) const OF_POLICIES: [Self; 3] =
-        [Self::Policies, Self::ClusterPolicies, Self::Namespaces];
+    pub(super) const OF_POLICIES: [Self; 3] = [Self::Policies, Self::ClusterPolicies, Self::Namespaces];
 }
 
 /// Whether the objects of one kind are up to date.
@@ -157,25 +156,14 @@ impl View {
 
     /// Whether every cached kind was received in this run or the last; the next would treat a missing one as empty.
     pub(super) fn is_whole(&self) -> bool {
-        let kept = [
-            Kind::Nodes,
-            Kind::Namespaces,
-            Kind::Policies,
-            Kind::ClusterPolicies,
-        ];
-        self.is_resumed
-            || kept
-                .iter()
-                .all(|kind| self.sync_states[*kind as usize].is_listed)
+        let kept = [Kind::Nodes, Kind::Namespaces, Kind::Policies, Kind::ClusterPolicies];
+        self.is_resumed || kept.iter().all(|kind| self.sync_states[*kind as usize].is_listed)
     }
 
     /// Why any of these kinds is not known.
     pub(crate) fn why_unknown(&self, kinds: &[Kind]) -> String {
         let fault = kinds.iter().find_map(|kind| self.fault(*kind));
-        fault.map_or_else(
-            || "the API server has not answered yet".to_owned(),
-            |(_, why)| why.clone(),
-        )
+        fault.map_or_else(|| "the API server has not answered yet".to_owned(), |(_, why)| why.clone())
     }
 
     /// The labels of a pod, if it is one of this node.
@@ -191,15 +179,10 @@ impl View {
 
     /// What the peer on this node needs of it.
     pub(super) fn for_peer(&self, server: String, node: String) -> ClusterView {
-        let system = self
-            .namespaces
-            .get(&(String::new(), "kube-system".to_owned()));
+        let system = self.namespaces.get(&(String::new(), "kube-system".to_owned()));
         let has_nodes = self.is_resumed || self.sync_states[Kind::Nodes as usize].is_listed;
-        let namespaces: Namespaces = self
-            .namespaces
-            .iter()
-            .map(|((_, name), info)| (name.clone(), info.labels.clone()))
-            .collect();
+        let namespaces: Namespaces =
+            self.namespaces.iter().map(|((_, name), info)| (name.clone(), info.labels.clone())).collect();
         let mut faults = BTreeMap::new();
         for kind in Kind::ALL {
             if let Some((since, why)) = self.fault(kind) {
@@ -209,28 +192,16 @@ impl View {
             }
         }
         ClusterView {
-            has_ready_others: self
-                .nodes
-                .iter()
-                .any(|((_, name), info)| info.is_ready && *name != node),
+            has_ready_others: self.nodes.iter().any(|((_, name), info)| info.is_ready && *name != node),
             server,
             node,
-            id: system
-                .map(|system| system.uid.clone())
-                .filter(|uid| !uid.is_empty()),
-            nodes: self
-                .nodes
-                .iter()
-                .map(|((_, name), info)| (name.clone(), info.address))
-                .collect(),
+            id: system.map(|system| system.uid.clone()).filter(|uid| !uid.is_empty()),
+            nodes: self.nodes.iter().map(|((_, name), info)| (name.clone(), info.address)).collect(),
             nodes_unknown: (!has_nodes).then(|| self.why_unknown(&[Kind::Nodes])),
             are_nodes_current: self.is_current(Kind::Nodes),
             policies: self.all_policies().cloned().collect(),
             namespaces: Arc::new(namespaces),
-            current: Kind::ALL
-                .into_iter()
-                .map(|kind| (kind.label().to_owned(), self.is_current(kind)))
-                .collect(),
+            current: Kind::ALL.into_iter().map(|kind| (kind.label().to_owned(), self.is_current(kind))).collect(),
             faults,
         }
     }
@@ -317,16 +288,8 @@ impl Mirrored for ClusterNetworkPolicy {
 
 /// Parses a policy, which is cluster-wide if it has no namespace. One that is not understood denies all traffic. `None` if its name is invalid, which the server
 /// never allows.
-pub(super) fn read_policy(
-    (namespace, name): Name,
-    spec: Value,
-    since: u64,
-) -> Option<ClusterPolicy> {
-    let id = if namespace.is_empty() {
-        PolicyId::of_cluster(&name)
-    } else {
-        PolicyId::new(&namespace, &name)
-    };
+pub(super) fn read_policy((namespace, name): Name, spec: Value, since: u64) -> Option<ClusterPolicy> {
+    let id = if namespace.is_empty() { PolicyId::of_cluster(&name) } else { PolicyId::new(&namespace, &name) };
     let closed = Policy::closed(id.ok()?, &spec);
     let mut manifest = closed.to_json();
     manifest["spec"] = spec;
@@ -334,11 +297,7 @@ pub(super) fn read_policy(
         Ok(policy) => (policy, None),
         Err(error) => (closed, Some(error.to_string())),
     };
-    Some(ClusterPolicy {
-        policy: Arc::new(policy),
-        since,
-        fault,
-    })
+    Some(ClusterPolicy { policy: Arc::new(policy), since, fault })
 }
 
 /// The time of `2026-01-31T12:00:00Z` (RFC 3339, as the API writes it).
@@ -354,11 +313,7 @@ fn unix_seconds(text: &str) -> Option<u64> {
         return None;
     }
     // Years counted from March end with the leap day.
-    let (year, month) = if month < 3 {
-        (year - 1, month + 9)
-    } else {
-        (year, month - 3)
-    };
+    let (year, month) = if month < 3 { (year - 1, month + 9) } else { (year, month - 3) };
     let days = year * 365 + year / 4 - year / 100 + year / 400 + (month * 153 + 2) / 5 + day - 1;
     let since_1970 = days.checked_sub(719_468)?;
     Some(since_1970 * 86_400 + hour * 3600 + minute * 60 + second)

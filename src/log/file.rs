@@ -75,13 +75,7 @@ mod tests {
     fn a_long_file_begins_anew_and_keeps_what_was_in_it_beside() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("weft.log");
-        let open = || {
-            File::options()
-                .create(true)
-                .append(true)
-                .open(&path)
-                .unwrap()
-        };
+        let open = || File::options().create(true).append(true).open(&path).unwrap();
         let (file, mut other) = (open(), open());
         let long = vec![b'x'; usize::try_from(MOST).unwrap()];
         other.write_all(&long).unwrap();

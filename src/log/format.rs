@@ -22,10 +22,7 @@ pub(super) struct Format {
 
 impl Format {
     #[cfg(test)]
-    pub(super) const TEXT: Self = Self {
-        json: false,
-        journal: false,
-    };
+    pub(super) const TEXT: Self = Self { json: false, journal: false };
 
     /// The format that suits the destination of standard error.
     pub(super) fn of_stderr(json: bool) -> Self {
@@ -103,42 +100,27 @@ fn cut_fields(line: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    const JSON: Format = Format {
-        json: true,
-        journal: false,
-    };
+    const JSON: Format = Format { json: true, journal: false };
 
     #[test]
     fn a_long_line_ends_and_a_json_line_is_still_one() {
         let text = "ü".repeat(MAX_LINE);
         let line = Format::TEXT.line(Level::INFO, format!("{text}\n").as_bytes());
         let line = String::from_utf8(line).unwrap();
-        assert!(
-            line.ends_with("ü…\n") && line.len() < MAX_LINE + 10,
-            "{line}"
-        );
+        assert!(line.ends_with("ü…\n") && line.len() < MAX_LINE + 10, "{line}");
 
-        let long = format!(
-            "{}\n",
-            json!({ "level": "WARN", "message": text, "peer": "host2" })
-        );
+        let long = format!("{}\n", json!({ "level": "WARN", "message": text, "peer": "host2" }));
         let line = JSON.line(Level::WARN, long.as_bytes());
         assert!(line.len() < MAX_LINE + 100);
         let read: Value = serde_json::from_slice(&line).unwrap();
-        assert_eq!(
-            (&read["level"], &read["peer"]),
-            (&json!("WARN"), &json!("host2"))
-        );
+        assert_eq!((&read["level"], &read["peer"]), (&json!("WARN"), &json!("host2")));
         let remark: Value = serde_json::from_slice(&JSON.remark("so \"it\" is")).unwrap();
         assert_eq!(remark["message"], "so \"it\" is");
     }
 
     #[test]
     fn the_journal_is_told_how_urgent_a_line_is() {
-        let journal = Format {
-            json: false,
-            journal: true,
-        };
+        let journal = Format { json: false, journal: true };
         assert_eq!(journal.line(Level::ERROR, b"x\n"), b"<3>x\n");
         assert_eq!(journal.remark("x"), b"<4>weft: x\n");
         assert_eq!(Format::TEXT.line(Level::ERROR, b"x\n"), b"x\n");

@@ -29,20 +29,13 @@ where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
     let (filter, handle) = Changeable::new(filter(level.into()));
-    let lines = fmt::layer()
-        .with_target(false)
-        .with_ansi(io::stderr().is_terminal())
-        .with_writer(writer);
+    let lines = fmt::layer().with_target(false).with_ansi(io::stderr().is_terminal()).with_writer(writer);
     let lines = match format {
         LogFormat::Text => lines.fmt_fields(OneLine).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_ansi(false).boxed(),
     };
     // In a test several routers may begin in one process: the first one's log is all there is.
-    if tracing_subscriber::registry()
-        .with(lines.with_filter(filter))
-        .try_init()
-        .is_ok()
-    {
+    if tracing_subscriber::registry().with(lines.with_filter(filter)).try_init().is_ok() {
         let _ = (FILTER.set(handle), FORMAT.set(format));
     }
 }
@@ -51,11 +44,7 @@ where
 struct OneLine;
 
 impl<'writer> FormatFields<'writer> for OneLine {
-    fn format_fields<R: RecordFields>(
-        &self,
-        mut writer: Writer<'writer>,
-        fields: R,
-    ) -> std::fmt::Result {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         writer.write_str(&one_line(&text))

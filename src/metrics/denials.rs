@@ -29,8 +29,7 @@ impl Denials {
             }
             self.last.insert(key, flow.frames);
         }
-        self.totals
-            .retain(|(policy, _), _| policy.is_empty() || exist.contains(policy));
+        self.totals.retain(|(policy, _), _| policy.is_empty() || exist.contains(policy));
         self.totals.clone()
     }
 }
@@ -42,9 +41,7 @@ fn causes(flow: &DeniedFlow) -> Vec<(String, String)> {
         Some(by) if by.policies.is_empty() => vec![(String::new(), by.direction.clone())],
         Some(by) => {
             let policies = by.policies.iter();
-            policies
-                .map(|policy| (policy.clone(), by.direction.clone()))
-                .collect()
+            policies.map(|policy| (policy.clone(), by.direction.clone())).collect()
         }
         None if flow.protocol == SPOOFED => vec![(String::new(), SPOOFED.to_owned())],
         None => vec![(String::new(), "unknown".to_owned())],

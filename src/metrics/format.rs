@@ -20,20 +20,14 @@ impl Format {
         let quality = |kind: &str| {
             let of_range = |range: &&str| {
                 let mut parts = range.split(';').map(str::trim);
-                parts
-                    .next()
-                    .filter(|first| first.eq_ignore_ascii_case(kind))?;
+                parts.next().filter(|first| first.eq_ignore_ascii_case(kind))?;
                 let weight = parts.find_map(|part| part.strip_prefix("q=")?.parse().ok());
                 Some(weight.unwrap_or(1.0))
             };
             ranges.iter().filter_map(of_range).fold(0.0, f32::max)
         };
         let open = quality("application/openmetrics-text");
-        if open > 0.0 && open >= quality("text/plain") {
-            Self::OpenMetrics
-        } else {
-            Self::Prometheus
-        }
+        if open > 0.0 && open >= quality("text/plain") { Self::OpenMetrics } else { Self::Prometheus }
     }
 
     /// Its `Content-Type`.
@@ -76,10 +70,7 @@ mod tests {
             ("*/*", Format::Prometheus),
             ("text/plain", Format::Prometheus),
             ("application/openmetrics-text;q=0", Format::Prometheus),
-            (
-                "application/openmetrics-text;q=0.2, text/plain;version=0.0.4",
-                Format::Prometheus,
-            ),
+            ("application/openmetrics-text;q=0.2, text/plain;version=0.0.4", Format::Prometheus),
             ("application/openmetrics-text", Format::OpenMetrics),
             (
                 "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3,*/*;q=0.2",

@@ -13,11 +13,7 @@ use super::{Labels, Page, addresses, number, own_names};
 pub(super) fn page(report: &Report, terminations: u64) -> Page {
     let mut page = Page::new("weave");
     connections(&mut page, report);
-    page.counter(
-        "connection_terminations",
-        "Number of peer connections terminated",
-        terminations,
-    );
+    page.counter("connection_terminations", "Number of peer connections terminated", terminations);
     if let Some(own) = own_names(report) {
         page.gauge("dns_entries", "Number of DNS entries of this host", own);
     }
@@ -31,11 +27,7 @@ pub(super) fn page(report: &Report, terminations: u64) -> Page {
     page.gauge("max_ips", "Size of the range of addresses", size);
     let gone = ipam.owners.iter().filter(|owner| !owner.reachable);
     let gone = addresses(gone);
-    page.gauge(
-        "ipam_unreachable_count",
-        "Number of addresses owned by unreachable peers",
-        gone,
-    );
+    page.gauge("ipam_unreachable_count", "Number of addresses owned by unreachable peers", gone);
     page.0.register(
         "ipam_unreachable_percentage",
         "Percentage of all addresses owned by unreachable peers",
@@ -43,16 +35,8 @@ pub(super) fn page(report: &Report, terminations: u64) -> Page {
     );
     let is_claim = |pending: &&Pending| pending.wants.parse::<Cidr>().is_ok();
     let claims = ipam.pending.iter().filter(is_claim).count();
-    page.gauge(
-        "ipam_pending_allocates",
-        "Number of pending address requests",
-        ipam.pending.len() - claims,
-    );
-    page.gauge(
-        "ipam_pending_claims",
-        "Number of pending claims to an address",
-        claims,
-    );
+    page.gauge("ipam_pending_allocates", "Number of pending address requests", ipam.pending.len() - claims);
+    page.gauge("ipam_pending_claims", "Number of pending claims to an address", claims);
     page
 }
 
@@ -75,11 +59,8 @@ fn connections(page: &mut Page, report: &Report) {
     for ((state, datapath, encryption), count) in counts {
         let encryption = if encryption { "yes" } else { "" };
         // Sorted, as in Weave Net, for scripts that match whole lines.
-        let labels = vec![
-            ("encryption", encryption.to_owned()),
-            ("state", state.to_string()),
-            ("type", datapath.to_owned()),
-        ];
+        let labels =
+            vec![("encryption", encryption.to_owned()), ("state", state.to_string()), ("type", datapath.to_owned())];
         family.get_or_create(&labels).set(number(count));
     }
     let help = "Number of peer-to-peer connections";

@@ -16,12 +16,7 @@ use super::Reach;
 
 /// Reserves the address for the resolver by removing it from the bridges, where earlier versions put it. The default
 /// bridge keeps it only if weft may not create network namespaces.
-pub(crate) async fn reserve(
-    netlink: &Netlink,
-    bridge: &str,
-    addr: Ipv4Addr,
-    pools: &[Cidr],
-) -> anyhow::Result<()> {
+pub(crate) async fn reserve(netlink: &Netlink, bridge: &str, addr: Ipv4Addr, pools: &[Cidr]) -> anyhow::Result<()> {
     let others = netlink.list_noted(&note_of(bridge)).await?;
     let bridges: Vec<&str> = others.iter().map(String::as_str).chain([bridge]).collect();
     if station::is_possible() {
@@ -31,11 +26,7 @@ pub(crate) async fn reserve(
         "the resolver shares this host's addresses and firewall: weft may not make network namespaces (CAP_SYS_ADMIN)"
     );
     // A predecessor may be answering there.
-    if netlink
-        .list_addresses(bridge)
-        .await?
-        .contains(&(addr.into(), 32))
-    {
+    if netlink.list_addresses(bridge).await?.contains(&(addr.into(), 32)) {
         return Ok(());
     }
     resolver_address::clear(netlink, &bridges, addr).await?;
@@ -48,10 +39,7 @@ impl Reach {
     /// The clients that must reach the resolver: containers in the peer's pools, on each of its bridges.
     pub(crate) fn of(peer: &Peer) -> Self {
         Self {
-            bridges: peer
-                .local_networks()
-                .map(|(key, _, bridge)| (bridge.to_owned(), Arc::new(key.clone())))
-                .collect(),
+            bridges: peer.local_networks().map(|(key, _, bridge)| (bridge.to_owned(), Arc::new(key.clone()))).collect(),
             mac: mac(peer.config().name.to_mac()),
             pools: ipv4(&peer.desired().ranges),
         }

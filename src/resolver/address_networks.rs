@@ -19,10 +19,7 @@ impl AddressNetworks {
     pub(crate) fn new(bindings: BindingView, networks: &Networks) -> Self {
         let keys = std::iter::once(&NetworkKey::Default).chain(networks.keys());
         let numbered = keys.filter_map(|key| Some((key.clone(), networks.number(key)?)));
-        Self {
-            bindings,
-            networks: numbered.collect(),
-        }
+        Self { bindings, networks: numbered.collect() }
     }
 
     /// Whether an address is known to be in other networks than this one only.

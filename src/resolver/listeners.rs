@@ -108,33 +108,17 @@ impl Places {
         also_listen: Vec<SocketAddr>,
     ) -> Result<Self, StartError> {
         let netlink = Netlink::new()?;
-        let means = Means {
-            service,
-            netlink,
-            listen,
-        };
+        let means = Means { service, netlink, listen };
         let way = match means.host_has_address().await? {
             true => means.listen_as_host()?,
-            false => Way::Stations(Stations {
-                places: BTreeMap::new(),
-                untracked: Untracked::start(*listen.ip()),
-            }),
+            false => Way::Stations(Stations { places: BTreeMap::new(), untracked: Untracked::start(*listen.ip()) }),
         };
         let also = also_listen.into_iter().map(|address| (address, None));
-        Ok(Self {
-            means,
-            way,
-            also: also.collect(),
-            redirection: Redirection::start(),
-        })
+        Ok(Self { means, way, also: also.collect(), redirection: Redirection::start() })
     }
 
     /// Maintains all listeners until the resolver is dropped.
-    pub(super) async fn keep(
-        mut self,
-        mut plans: watch::Receiver<Plan>,
-        found: watch::Sender<Found>,
-    ) {
+    pub(super) async fn keep(mut self, mut plans: watch::Receiver<Plan>, found: watch::Sender<Found>) {
         loop {
             let service = &self.means.service;
             // Links and tables are the other router's meanwhile.
@@ -144,10 +128,7 @@ impl Places {
             }
             let Plan { number, reach } = plans.borrow_and_update().clone();
             let trouble = self.look(&reach).await;
-            let before = found.send_replace(Found {
-                number,
-                trouble: trouble.clone(),
-            });
+            let before = found.send_replace(Found { number, trouble: trouble.clone() });
             for new in trouble.iter().filter(|t| !before.trouble.contains(t)) {
                 warn!("{new}");
             }
@@ -200,16 +181,13 @@ impl Places {
             }
         }
         if !self.also.is_empty() {
-            let is_beside =
-                matches!(&self.way, Way::Stations(all) if all.places.contains_key(&Side::Host));
+            let is_beside = matches!(&self.way, Way::Stations(all) if all.places.contains_key(&Side::Host));
             // Where it could not listen, another server may.
             let ours = self.also.iter().filter(|(_, tasks)| tasks.is_some());
             let asked = ours.map(|(address, _)| *address).filter(|_| is_beside);
             let asked: Vec<SocketAddr> = asked.collect();
             let redirection = &mut self.redirection;
-            redirection
-                .keep(&means.netlink, *means.listen.ip(), &asked)
-                .await;
+            redirection.keep(&means.netlink, *means.listen.ip(), &asked).await;
         }
         trouble
     }
@@ -224,10 +202,7 @@ impl Means {
     }
 
     fn listen_as_host(&self) -> Result<Way, StartError> {
-        Ok(Way::Host {
-            _everywhere: self.listen_at(self.listen.into(), None)?,
-            bridges: BTreeMap::new(),
-        })
+        Ok(Way::Host { _everywhere: self.listen_at(self.listen.into(), None)?, bridges: BTreeMap::new() })
     }
 
     /// Listens at an address of this host, for what comes in by one bridge or by any link.
@@ -250,16 +225,10 @@ impl Means {
         Ok(tasks)
     }
 
-    async fn keep_bridges(
-        &self,
-        bridges: &mut BTreeMap<u32, JoinSet<()>>,
-        reach: &Reach,
-    ) -> Vec<String> {
+    async fn keep_bridges(&self, bridges: &mut BTreeMap<u32, JoinSet<()>>, reach: &Reach) -> Vec<String> {
         let mut trouble = Vec::new();
         if let Err(error) = self.keep_address(reach).await {
-            trouble.push(format!(
-                "containers of some networks or address ranges get no DNS answers: {error}"
-            ));
+            trouble.push(format!("containers of some networks or address ranges get no DNS answers: {error}"));
         }
         let mut there = BTreeMap::new();
         for bridge in &reach.bridges {
@@ -295,9 +264,7 @@ impl Means {
     async fn keep_stations(&self, stations: &mut Stations, reach: &Reach) -> Vec<String> {
         let mut trouble = Vec::new();
         let Stations { places, untracked } = stations;
-        untracked
-            .set(&reach.bridges.keys().cloned().collect())
-            .await;
+        untracked.set(&reach.bridges.keys().cloned().collect()).await;
         let wanted = sides(reach);
         places.retain(|side, place| wanted.get(side) == Some(&place.network));
         for (side, network) in wanted {
@@ -333,17 +300,8 @@ impl Means {
         let (links, inherited): (Vec<_>, Vec<_>) = Pair::inherit(all, &prefix).into_iter().unzip();
         let station = match links.first().and_then(|name| name.split(' ').next()) {
             Some(link) => {
-                let found = inherited
-                    .iter()
-                    .filter_map(|pair| pair.udp.local_addr().ok());
-                Station::inherit(
-                    &self.netlink,
-                    link,
-                    side.clone(),
-                    addr,
-                    found.eq(wanted.clone()),
-                )
-                .await
+                let found = inherited.iter().filter_map(|pair| pair.udp.local_addr().ok());
+                Station::inherit(&self.netlink, link, side.clone(), addr, found.eq(wanted.clone())).await
             }
             None => None,
         };
@@ -359,11 +317,7 @@ impl Means {
             let sockets = sockets.keep(all, &format!("{prefix}{} {number}", station.link()))?;
             self.service.serve(sockets, network.clone(), &mut tasks)?;
         }
-        Ok(Place {
-            station,
-            network,
-            _tasks: tasks,
-        })
+        Ok(Place { station, network, _tasks: tasks })
     }
 }
 

@@ -108,11 +108,7 @@ impl Resolver {
         thread.spawn(run).map_err(StartError::Thread)?;
         let broke_off = |_| StartError::Thread(io::ErrorKind::BrokenPipe.into());
         outcome.recv().map_err(broke_off)??;
-        Ok(Self {
-            service,
-            plan,
-            found,
-        })
+        Ok(Self { service, plan, found })
     }
 
     /// Sets the bridges from which the resolver is reachable. Takes effect asynchronously; failures are retried. Returns
@@ -126,9 +122,7 @@ impl Resolver {
             }
             changed
         });
-        self.service
-            .mode
-            .send_if_modified(|mode| std::mem::replace(mode, Mode::Serving) != Mode::Serving);
+        self.service.mode.send_if_modified(|mode| std::mem::replace(mode, Mode::Serving) != Mode::Serving);
         is_new
     }
 
@@ -144,19 +138,13 @@ impl Resolver {
         let mut found = self.found.clone();
         async move {
             // Names are not worth a longer wait.
-            let _ = timeout(
-                LISTEN_TIMEOUT,
-                found.wait_for(|found| found.number >= number),
-            )
-            .await;
+            let _ = timeout(LISTEN_TIMEOUT, found.wait_for(|found| found.number >= number)).await;
         }
     }
 
     /// Stops the service and waits briefly for it to shut down.
     pub(crate) async fn end(self) {
-        let Self {
-            plan, mut found, ..
-        } = self;
+        let Self { plan, mut found, .. } = self;
         drop(plan);
         let ended = async { while found.changed().await.is_ok() {} };
         let _ = timeout(LISTEN_TIMEOUT, ended).await;
@@ -177,16 +165,12 @@ impl Resolver {
     /// Replaces the names that it answers from. While `more_are_awaited`, a query for any other waits.
     pub(crate) fn set_names(&self, names: NameTable, more_are_awaited: bool) {
         self.service.table.store(Arc::new(names));
-        self.service
-            .awaits_names
-            .store(more_are_awaited, Ordering::SeqCst);
+        self.service.awaits_names.store(more_are_awaited, Ordering::SeqCst);
     }
 
     /// Updates the data used to answer with addresses in the client's network.
     pub(crate) fn set_address_networks(&self, address_networks: AddressNetworks) {
-        self.service
-            .address_networks
-            .store(Arc::new(address_networks));
+        self.service.address_networks.store(Arc::new(address_networks));
     }
 
     /// Sets the clients whose Compose project decides what some names mean, by their addresses.

@@ -40,11 +40,7 @@ struct Taken {
 impl Quota {
     /// Room for `most` in total, of which no client gets more than `most_of_one`.
     pub(super) fn new(most: usize, most_of_one: usize) -> Self {
-        Self {
-            most,
-            most_of_one,
-            inside: Arc::default(),
-        }
+        Self { most, most_of_one, inside: Arc::default() }
     }
 
     /// Reserves a slot for this client, released on drop; `None` if there is no room and no entry is old enough to
@@ -68,18 +64,8 @@ impl Quota {
         let number = inside.next;
         inside.next += 1;
         let (hold, held) = oneshot::channel();
-        inside.taken.push_back(Taken {
-            number,
-            client,
-            since: now,
-            _hold: hold,
-        });
-        Some(Place {
-            number,
-            client,
-            held,
-            inside: self.inside.clone(),
-        })
+        inside.taken.push_back(Taken { number, client, since: now, _hold: hold });
+        Some(Place { number, client, held, inside: self.inside.clone() })
     }
 }
 

@@ -66,11 +66,7 @@ pub(super) enum Mode {
 pub(super) type Origin = Option<Arc<NetworkKey>>;
 
 impl Service {
-    pub(super) fn new(
-        config: DnsConfig,
-        table: Arc<ArcSwap<NameTable>>,
-        sockets: Sockets,
-    ) -> Result<Self, StartError> {
+    pub(super) fn new(config: DnsConfig, table: Arc<ArcSwap<NameTable>>, sockets: Sockets) -> Result<Self, StartError> {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(StartError::Randomness)?;
         let own = [vec![config.listen.into()], config.also_listen].concat();
@@ -81,32 +77,19 @@ impl Service {
             domain: config.domain,
             ttl: config.ttl,
             rng: Mutex::new(ChaCha20Rng::from_seed(seed)),
-            upstream: Upstream::new(
-                vec![config.resolv_conf, USUAL_LIST.into()],
-                own,
-                config.fallback_timeout,
-            ),
+            upstream: Upstream::new(vec![config.resolv_conf, USUAL_LIST.into()], own, config.fallback_timeout),
             flights: Quota::new(MAX_FLIGHTS, MAX_FLIGHTS / SHARES),
             connections: Quota::new(MAX_CONNECTIONS, MAX_CONNECTIONS / SHARES),
             counters: Counters::default(),
             awaits_names: AtomicBool::new(false),
-            mode: watch::Sender::new(if sockets.has_inherited() {
-                Mode::Waiting
-            } else {
-                Mode::Serving
-            }),
+            mode: watch::Sender::new(if sockets.has_inherited() { Mode::Waiting } else { Mode::Serving }),
             busy: watch::Sender::new(()),
             sockets,
         })
     }
 
     /// Serves these sockets until the tasks end.
-    pub(super) fn serve(
-        self: &Arc<Self>,
-        sockets: Pair,
-        origin: Origin,
-        tasks: &mut JoinSet<()>,
-    ) -> io::Result<()> {
+    pub(super) fn serve(self: &Arc<Self>, sockets: Pair, origin: Origin, tasks: &mut JoinSet<()>) -> io::Result<()> {
         let udp = Arc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = TcpListener::from_std(sockets.tcp)?;
         let (service, held) = (self.clone(), (sockets.kept, self.busy.subscribe()));
@@ -137,21 +120,11 @@ impl Service {
     }
 
     /// Decides how to handle a query. The only place that knows both the names and the client.
-    fn answer(
-        &self,
-        query: &[u8],
-        transport: Transport,
-        client: IpAddr,
-        origin: &Origin,
-    ) -> Answer {
+    fn answer(&self, query: &[u8], transport: Transport, client: IpAddr, origin: &Origin) -> Answer {
         let awaits_names = self.awaits_names.load(Ordering::SeqCst);
         let (table, clients) = (self.table.load(), self.clients.load());
-        let view = View {
-            table: &table,
-            domain: &self.domain,
-            ttl: self.ttl,
-            client: clients.get(&client.to_canonical()),
-        };
+        let view =
+            View { table: &table, domain: &self.domain, ttl: self.ttl, client: clients.get(&client.to_canonical()) };
         let mut rng = self.rng.lock().unwrap_or_else(PoisonError::into_inner);
         let places = self.address_networks.load();
         let is_elsewhere = |addr| {
@@ -160,10 +133,7 @@ impl Service {
         };
         let answer = answer(query, transport, &view, is_elsewhere, &mut *rng);
         match &answer {
-            Answer::Reply {
-                verdict: Verdict::NoName,
-                ..
-            } if awaits_names => return Answer::Wait,
+            Answer::Reply { verdict: Verdict::NoName, .. } if awaits_names => return Answer::Wait,
             Answer::Reply { verdict, .. } => self.counters.add((*verdict).into()),
             Answer::Ignore => self.counters.add(Outcome::Ignored),
             // Counted when it is known what became of it.
@@ -195,12 +165,7 @@ impl Service {
     }
 
     /// The reply of the first upstream server that gives one, else that there was none.
-    async fn forward(
-        &self,
-        query: &[u8],
-        transport: Transport,
-        mut place: Place,
-    ) -> Option<Vec<u8>> {
+    async fn forward(&self, query: &[u8], transport: Transport, mut place: Place) -> Option<Vec<u8>> {
         let reply = tokio::select! {
             reply = self.upstream.ask(query, transport) => reply,
             () = place.lost() => return self.overload(query, place.client()),
@@ -222,9 +187,7 @@ impl Service {
 
 impl fmt::Debug for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Service")
-            .field("domain", &self.domain)
-            .finish_non_exhaustive()
+        f.debug_struct("Service").field("domain", &self.domain).finish_non_exhaustive()
     }
 }
 
@@ -250,22 +213,18 @@ async fn serve_datagrams(service: Arc<Service>, socket: Arc<UdpSocket>, origin: 
         let reply = match service.answer(query, Transport::Udp, client.ip(), &origin) {
             Answer::Ignore => None,
             Answer::Reply { bytes, .. } => Some(bytes),
-            Answer::Forward | Answer::Wait => {
-                match service.flights.enter(client.ip(), Instant::now()) {
-                    None => service.overload(query, client.ip()),
-                    Some(place) => {
-                        let (service, socket, query) =
-                            (service.clone(), socket.clone(), query.to_owned());
-                        let origin = origin.clone();
-                        flights.spawn(async move {
-                            let reply =
-                                service.answer_later(&query, Transport::Udp, &origin, place);
-                            send(&socket, reply.await, client).await;
-                        });
-                        None
-                    }
+            Answer::Forward | Answer::Wait => match service.flights.enter(client.ip(), Instant::now()) {
+                None => service.overload(query, client.ip()),
+                Some(place) => {
+                    let (service, socket, query) = (service.clone(), socket.clone(), query.to_owned());
+                    let origin = origin.clone();
+                    flights.spawn(async move {
+                        let reply = service.answer_later(&query, Transport::Udp, &origin, place);
+                        send(&socket, reply.await, client).await;
+                    });
+                    None
                 }
-            }
+            },
         };
         send(&socket, reply, client).await;
     }
@@ -309,12 +268,7 @@ async fn serve_connections(service: Arc<Service>, listener: TcpListener, origin:
 
 /// Answers one query after the other; a client that wants them at the same time opens another
 /// connection, so no more than one query of each is under way.
-async fn serve_connection(
-    service: &Service,
-    stream: TcpStream,
-    client: IpAddr,
-    origin: &Origin,
-) -> io::Result<()> {
+async fn serve_connection(service: &Service, stream: TcpStream, client: IpAddr, origin: &Origin) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut stream = BufReader::new(stream);
     loop {
@@ -324,11 +278,7 @@ async fn serve_connection(
             Answer::Reply { bytes, .. } => Some(bytes),
             Answer::Forward | Answer::Wait => match service.flights.enter(client, Instant::now()) {
                 None => service.overload(&query, client),
-                Some(place) => {
-                    service
-                        .answer_later(&query, Transport::Tcp, origin, place)
-                        .await
-                }
+                Some(place) => service.answer_later(&query, Transport::Tcp, origin, place).await,
             },
         };
         if let Some(reply) = reply {

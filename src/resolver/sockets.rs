@@ -24,40 +24,22 @@ impl Pair {
     /// Opens sockets on one link or on all. Among matching sockets the kernel prefers the newest, so those of bridges
     /// are opened last.
     pub(super) fn open(address: SocketAddr, link: Option<&str>) -> Result<Self, StartError> {
-        let failed = |transport| {
-            move |source| StartError::Bind {
-                address,
-                transport,
-                source,
-            }
-        };
+        let failed = |transport| move |source| StartError::Bind { address, transport, source };
         let udp = socket(address, link, Type::DGRAM).map_err(failed("UDP"))?;
         // With port 0 the system chooses one, which must be the same for both.
         let chosen = udp.local_addr().map_err(failed("UDP"))?;
         let chosen = chosen.as_socket().unwrap_or(address);
         let tcp = socket(chosen, link, Type::STREAM).map_err(failed("TCP"))?;
         tcp.listen(BACKLOG).map_err(failed("TCP"))?;
-        Ok(Self {
-            udp: udp.into(),
-            tcp: tcp.into(),
-            kept: Vec::new(),
-        })
+        Ok(Self { udp: udp.into(), tcp: tcp.into(), kept: Vec::new() })
     }
 
     /// The predecessor's pairs whose names begin so, each with the rest of its name.
     pub(super) fn inherit(sockets: &Sockets, prefix: &str) -> Vec<(String, Self)> {
         let pair = |((name, udp), (_, tcp)): ((String, OwnedFd), (String, OwnedFd))| {
-            (
-                name,
-                Self {
-                    udp: udp.into(),
-                    tcp: tcp.into(),
-                    kept: Vec::new(),
-                },
-            )
+            (name, Self { udp: udp.into(), tcp: tcp.into(), kept: Vec::new() })
         };
-        let [udp, tcp] =
-            ["udp", "tcp"].map(|transport| sockets.take_all(&format!("dns {transport} {prefix}")));
+        let [udp, tcp] = ["udp", "tcp"].map(|transport| sockets.take_all(&format!("dns {transport} {prefix}")));
         udp.into_iter().zip(tcp).map(pair).collect()
     }
 

@@ -13,14 +13,9 @@ pub(super) async fn read_message(stream: &mut (impl AsyncRead + Unpin)) -> io::R
 }
 
 /// Writes one message with the two bytes of length before it, all at once.
-pub(super) async fn write_message(
-    stream: &mut (impl AsyncWrite + Unpin),
-    message: &[u8],
-) -> io::Result<()> {
+pub(super) async fn write_message(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io::Result<()> {
     let len = u16::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidData)?;
-    stream
-        .write_all(&[&len.to_be_bytes(), message].concat())
-        .await?;
+    stream.write_all(&[&len.to_be_bytes(), message].concat()).await?;
     stream.flush().await
 }
 

@@ -23,11 +23,7 @@ async fn names_are_answered_over_udp_and_tcp_from_the_table_as_it_is() {
     let test = Test::start(&[]).await;
     assert_eq!(test.udp(&query(1, "web.weft.local")).await, Some((1, 0, 1)));
     assert_eq!(test.tcp(&query(2, "WEB")).await, Some((2, 0, 1)));
-    assert_eq!(
-        test.udp(&query(3, "new.weft.local")).await,
-        Some((3, 3, 0)),
-        "no such name"
-    );
+    assert_eq!(test.udp(&query(3, "new.weft.local")).await, Some((3, 3, 0)), "no such name");
     let mut table = NameTable::clone(&test.table.load());
     add(&mut table, "new", 9);
     test.table.store(Arc::new(table));
@@ -53,13 +49,7 @@ async fn what_is_not_ours_goes_upstream_and_back_unchanged_over_the_same_transpo
 async fn names_of_ours_never_go_upstream_even_if_nobody_has_them() {
     let server = Server::start(Manner::Replies).await;
     let test = Test::start(&[server.address]).await;
-    for name in [
-        "nobody",
-        "nobody.weft.local",
-        "x.web.weft.local",
-        "weft.local",
-        "example.com.weft.local",
-    ] {
+    for name in ["nobody", "nobody.weft.local", "x.web.weft.local", "weft.local", "example.com.weft.local"] {
         assert!(test.udp(&query(1, name)).await.is_some(), "{name}");
     }
     assert!(server.seen().is_empty());
@@ -67,11 +57,8 @@ async fn names_of_ours_never_go_upstream_even_if_nobody_has_them() {
 
 #[tokio::test]
 async fn a_server_that_fails_or_says_nothing_is_followed_by_the_next() {
-    let (closed, silent, good) = (
-        free_address().await,
-        Server::start(Manner::Silent).await,
-        Server::start(Manner::Replies).await,
-    );
+    let (closed, silent, good) =
+        (free_address().await, Server::start(Manner::Silent).await, Server::start(Manner::Replies).await);
     let servers = [closed, silent.address, good.address];
     let test = Test::start_patient(&servers, Duration::from_millis(700)).await;
     assert_eq!(test.udp(&query(1, "example.com")).await, Some((1, 3, 0)));
@@ -84,16 +71,8 @@ async fn without_any_upstream_reply_the_client_is_told_of_the_failure() {
     let silent = Server::start(Manner::Silent).await;
     for servers in [vec![], vec![free_address().await], vec![silent.address]] {
         let test = Test::start_patient(&servers, Duration::from_millis(50)).await;
-        assert_eq!(
-            test.udp(&query(5, "example.com")).await,
-            Some((5, 2, 0)),
-            "{servers:?}"
-        );
-        assert_eq!(
-            test.tcp(&query(6, "example.com")).await,
-            Some((6, 2, 0)),
-            "{servers:?}"
-        );
+        assert_eq!(test.udp(&query(5, "example.com")).await, Some((5, 2, 0)), "{servers:?}");
+        assert_eq!(test.tcp(&query(6, "example.com")).await, Some((6, 2, 0)), "{servers:?}");
         assert_eq!(test.count(Outcome::Unanswered), 2);
     }
 }
@@ -117,13 +96,7 @@ async fn nothing_a_client_sends_stops_the_service() {
         client.send_to(&damaged, test.address).await.unwrap();
     }
     client.send_to(&[0; 60_000], test.address).await.unwrap();
-    for bytes in [
-        &b"\0"[..],
-        b"\0\0",
-        b"\xff\xff",
-        b"\0\x05hello",
-        b"GET / HTTP/1.1\r\n\r\n",
-    ] {
+    for bytes in [&b"\0"[..], b"\0\0", b"\xff\xff", b"\0\x05hello", b"GET / HTTP/1.1\r\n\r\n"] {
         let mut stream = TcpStream::connect(test.address).await.unwrap();
         stream.write_all(bytes).await.unwrap();
     }
@@ -136,16 +109,8 @@ async fn a_connection_carries_many_queries_at_once() {
     let server = Server::start(Manner::Replies).await;
     let test = Test::start(&[server.address]).await;
     let mut stream = TcpStream::connect(test.address).await.unwrap();
-    let queries = [
-        query(1, "web"),
-        query(2, "example.com"),
-        query(3, "fifty"),
-        query(4, "web"),
-    ];
-    let all: Vec<u8> = queries
-        .iter()
-        .flat_map(|q| [&(q.len() as u16).to_be_bytes(), &q[..]].concat())
-        .collect();
+    let queries = [query(1, "web"), query(2, "example.com"), query(3, "fifty"), query(4, "web")];
+    let all: Vec<u8> = queries.iter().flat_map(|q| [&(q.len() as u16).to_be_bytes(), &q[..]].concat()).collect();
     stream.write_all(&all).await.unwrap();
     for expected in [(1, 0, 1), (2, 3, 0), (3, 0, 50), (4, 0, 1)] {
         assert_eq!(summary(&read_message(&mut stream).await.unwrap()), expected);
@@ -167,11 +132,7 @@ async fn a_connection_that_rests_is_closed_even_in_the_middle_of_a_query() {
         let mut stream = TcpStream::connect(test.address).await.unwrap();
         stream.write_all(sent).await.unwrap();
         let mut rest = Vec::new();
-        assert_eq!(
-            stream.read_to_end(&mut rest).await.unwrap_or(0),
-            0,
-            "closed without a word"
-        );
+        assert_eq!(stream.read_to_end(&mut rest).await.unwrap_or(0), 0, "closed without a word");
     }
 }
 
@@ -183,11 +144,7 @@ async fn one_client_cannot_take_all_connections() {
         open.push(connection(test.address, 1).await);
     }
     let mut one_more = connection(test.address, 1).await;
-    assert_eq!(
-        one_more.read(&mut [0]).await.unwrap_or(0),
-        0,
-        "closed at once"
-    );
+    assert_eq!(one_more.read(&mut [0]).await.unwrap_or(0), 0, "closed at once");
     let mut other = connection(test.address, 2).await;
     write_message(&mut other, &query(1, "web")).await.unwrap();
     assert_eq!(summary(&read_message(&mut other).await.unwrap()), (1, 0, 1));
@@ -211,38 +168,23 @@ async fn queries_that_wait_for_upstream_are_bounded_and_keep_nobody_else_waiting
     let greedy = client(1).await;
     let most = MAX_FLIGHTS / SHARES;
     for id in 0..=most as u16 {
-        greedy
-            .send_to(&query(id, "example.com"), test.address)
-            .await
-            .unwrap();
+        greedy.send_to(&query(id, "example.com"), test.address).await.unwrap();
     }
     let mut buffer = [0; 512];
     let (len, _) = greedy.recv_from(&mut buffer).await.unwrap();
     // The last, or the first if that has waited for long already.
     assert_eq!(summary(&buffer[..len]).1, 2, "one too many fails at once");
-    greedy
-        .send_to(&query(1, "web"), test.address)
-        .await
-        .unwrap();
+    greedy.send_to(&query(1, "web"), test.address).await.unwrap();
     let (len, _) = greedy.recv_from(&mut buffer).await.unwrap();
-    assert_eq!(
-        summary(&buffer[..len]),
-        (1, 0, 1),
-        "names of ours need no upstream"
-    );
+    assert_eq!(summary(&buffer[..len]), (1, 0, 1), "names of ours need no upstream");
     let other = client(2).await;
-    other
-        .send_to(&query(0x0900, "example.com"), test.address)
-        .await
-        .unwrap();
+    other.send_to(&query(0x0900, "example.com"), test.address).await.unwrap();
     let all_seen = async {
         while !silent.seen().iter().any(|(_, query)| query[..2] == [9, 0]) {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(AMPLE, all_seen)
-        .await
-        .expect("the other client's query goes upstream");
+    timeout(AMPLE, all_seen).await.expect("the other client's query goes upstream");
     assert_eq!(test.count(Outcome::Overload), 1);
 }
 
@@ -262,16 +204,10 @@ async fn a_query_that_no_client_sends_over_udp_is_not_looked_into() {
 async fn an_address_that_cannot_be_had_is_named_with_what_to_do() {
     let taken = Test::start(&[]).await;
     let error = try_start(taken.address).unwrap_err().to_string();
-    assert!(
-        error.contains(&taken.address.to_string()) && error.contains("another DNS server"),
-        "{error}"
-    );
+    assert!(error.contains(&taken.address.to_string()) && error.contains("another DNS server"), "{error}");
     let error = Pair::open("203.0.113.1:53".parse().unwrap(), None);
     let error = error.unwrap_err().to_string();
-    assert!(
-        error.contains("203.0.113.1:53") && error.contains("an address of this host"),
-        "{error}"
-    );
+    assert!(error.contains("203.0.113.1:53") && error.contains("an address of this host"), "{error}");
 }
 
 #[tokio::test]
@@ -297,9 +233,7 @@ async fn a_resolver_serves_while_its_starter_is_busy_and_ends_when_it_is_dropped
             tokio::task::yield_now().await;
         }
     };
-    timeout(AMPLE, free_again)
-        .await
-        .expect("the sockets are closed");
+    timeout(AMPLE, free_again).await.expect("the sockets are closed");
 }
 
 /// Longer than anything takes that works, on however busy a machine.
@@ -339,13 +273,7 @@ impl Test {
         let service = Arc::new(Service::new(config, table.clone(), Default::default()).unwrap());
         let mut tasks = JoinSet::new();
         service.serve(sockets, None, &mut tasks).unwrap();
-        Self {
-            service,
-            _tasks: tasks,
-            address,
-            table,
-            _resolv_conf: resolv_conf,
-        }
+        Self { service, _tasks: tasks, address, table, _resolv_conf: resolv_conf }
     }
 
     async fn udp(&self, query: &[u8]) -> Option<(u16, u8, u16)> {
@@ -435,11 +363,7 @@ impl Server {
                 open.push(stream);
             }
         });
-        Self {
-            address,
-            seen,
-            _task: task,
-        }
+        Self { address, seen, _task: task }
     }
 
     fn seen(&self) -> Vec<(&'static str, Vec<u8>)> {
@@ -471,9 +395,7 @@ fn summary(reply: &[u8]) -> (u16, u8, u16) {
 
 fn add(table: &mut NameTable, name: &str, last: u8) {
     let name = Name::new(name, &"weft.local".parse().unwrap()).unwrap();
-    table
-        .add_own(name, "container", [10, 32, 0, last].into())
-        .unwrap();
+    table.add_own(name, "container", [10, 32, 0, last].into()).unwrap();
 }
 
 fn config(address: SocketAddr, resolv_conf: PathBuf, fallback_timeout: Duration) -> DnsConfig {
@@ -481,45 +403,26 @@ fn config(address: SocketAddr, resolv_conf: PathBuf, fallback_timeout: Duration)
     let SocketAddr::V4(listen) = address else {
         panic!("{address} is not IPv4");
     };
-    DnsConfig {
-        listen,
-        also_listen: Vec::new(),
-        domain,
-        ttl: 1,
-        resolv_conf,
-        fallback_timeout,
-    }
+    DnsConfig { listen, also_listen: Vec::new(), domain, ttl: 1, resolv_conf, fallback_timeout }
 }
 
 fn try_start(address: SocketAddr) -> Result<Resolver, StartError> {
     let table = NameTable::new(PeerName::from_bytes([2; 6]));
     let config = config(address, "/dev/null".into(), Duration::ZERO);
-    Resolver::start(
-        config,
-        Arc::new(ArcSwap::from_pointee(table)),
-        Default::default(),
-    )
+    Resolver::start(config, Arc::new(ArcSwap::from_pointee(table)), Default::default())
 }
 
 async fn free_address() -> SocketAddr {
-    UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap()
+    UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap().local_addr().unwrap()
 }
 
 /// A client with the loopback address 127.0.0.`last`.
 async fn client(last: u8) -> UdpSocket {
-    UdpSocket::bind((Ipv4Addr::new(127, 0, 0, last), 0))
-        .await
-        .unwrap()
+    UdpSocket::bind((Ipv4Addr::new(127, 0, 0, last), 0)).await.unwrap()
 }
 
 async fn connection(to: SocketAddr, last: u8) -> TcpStream {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
-    socket
-        .bind((Ipv4Addr::new(127, 0, 0, last), 0).into())
-        .unwrap();
+    socket.bind((Ipv4Addr::new(127, 0, 0, last), 0).into()).unwrap();
     socket.connect(to).await.unwrap()
 }

@@ -94,25 +94,15 @@ impl Upstream {
         self.ask_each(&servers, query, transport).await
     }
 
-    async fn ask_each(
-        &self,
-        servers: &[SocketAddr],
-        query: &[u8],
-        transport: Transport,
-    ) -> Option<Vec<u8>> {
+    async fn ask_each(&self, servers: &[SocketAddr], query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let query: Arc<[u8]> = query.into();
         let begun = Instant::now();
         let mut flights = Flights::new(self.silence.clone());
         let mut best: Option<(Worth, Vec<u8>)> = None;
         for (place, server) in servers.iter().copied().enumerate() {
-            flights.add(
-                place,
-                server,
-                self.ask_one(query.clone(), server, transport),
-            );
+            flights.add(place, server, self.ask_one(query.clone(), server, transport));
             let last = place + 1 == servers.len();
-            let time =
-                self.silence(|silence| silence.head_start(server, servers.len(), Instant::now()));
+            let time = self.silence(|silence| silence.head_start(server, servers.len(), Instant::now()));
             let mut head_start = std::pin::pin!(sleep(time));
             loop {
                 let (from, reply) = tokio::select! {
@@ -190,17 +180,14 @@ fn read(files: &[PathBuf], own: &[SocketAddr], now: Instant) -> List {
     let text = files.iter().find_map(|file| {
         let mut text = Vec::new();
         let read = File::open(file).and_then(|file| file.take(MAX_FILE).read_to_end(&mut text));
-        let failed = |error: &_| debug!(file = %file.display(), %error, "the list of upstream DNS servers cannot be read");
+        let failed =
+            |error: &_| debug!(file = %file.display(), %error, "the list of upstream DNS servers cannot be read");
         read.inspect_err(failed).ok().map(|_| text)
     });
     let text = text.unwrap_or_default();
     let servers = resolv_conf::servers(&text).into_iter();
     let others = servers.filter(|server| !own.iter().any(|own| is_own(*server, *own)));
-    List {
-        looked: now,
-        servers: others.collect(),
-        tcp_only: resolv_conf::is_tcp_only(&text),
-    }
+    List { looked: now, servers: others.collect(), tcp_only: resolv_conf::is_tcp_only(&text) }
 }
 
 fn report(files: &[PathBuf], servers: &[SocketAddr]) {

@@ -14,9 +14,7 @@ use super::AlreadyRunning;
 use crate::config::Config;
 use crate::handover::Sockets;
 use crate::machine_identity::{Machine, Verdict};
-use crate::state::{
-    Launched, PoolState, RuntimeCopy, State, StateError, Store, history, neighbours,
-};
+use crate::state::{Launched, PoolState, RuntimeCopy, State, StateError, Store, history, neighbours};
 use crate::{random, survivors};
 
 /// The name of the state's lock among the descriptors of a handover.
@@ -38,11 +36,7 @@ pub(super) struct Found {
 impl Found {
     pub(super) async fn open(dir: &Path, sockets: &Sockets) -> anyhow::Result<Self> {
         let store = lock(dir, sockets).await?;
-        let new = || {
-            anyhow::Ok(State::new(&Identity::generate(
-                &mut ChaCha20Rng::from_seed(random::seed()?),
-            )))
-        };
+        let new = || anyhow::Ok(State::new(&Identity::generate(&mut ChaCha20Rng::from_seed(random::seed()?))));
         let loaded = store.load()?;
         let is_new = loaded.is_none();
         let mut state = loaded.map_or_else(new, Ok)?;
@@ -66,31 +60,16 @@ impl Found {
                 }
                 // The targets are not private to the host we were cloned from.
                 let (targets, stopped_cleanly) = (state.targets, state.stopped_cleanly);
-                state = State {
-                    targets,
-                    stopped_cleanly,
-                    ..new()?
-                };
+                state = State { targets, stopped_cleanly, ..new()? };
                 here
             }
         });
-        let identity = state.identity().with_context(|| {
-            format!(
-                "the key in the state directory {} is damaged",
-                dir.display()
-            )
-        })?;
+        let identity =
+            state.identity().with_context(|| format!("the key in the state directory {} is damaged", dir.display()))?;
         if let Some(kept) = &set_aside {
             warn!(name = %identity.peer_name(), kept = %kept.display(), "the state is a copy of another host's: this one starts as a new peer");
         }
-        Ok(Self {
-            identity,
-            store,
-            state,
-            is_new: is_new || set_aside.is_some(),
-            set_aside,
-            doubt,
-        })
+        Ok(Self { identity, store, state, is_new: is_new || set_aside.is_some(), set_aside, doubt })
     }
 
     /// Adds the containers that the state lacks, and writes it with the number of this run. Returns why that failed, if so.
@@ -121,12 +100,7 @@ impl Found {
     /// The state as the peer takes it.
     pub(super) fn for_peer(&self) -> anyhow::Result<weft_peer::state::State> {
         Ok(weft_peer::state::State {
-            pools: self
-                .state
-                .pools
-                .values()
-                .map(PoolState::saved)
-                .collect::<Result<_, _>>()?,
+            pools: self.state.pools.values().map(PoolState::saved).collect::<Result<_, _>>()?,
             names: self.state.names.clone(),
             sections: self.state.sections(),
             history: history::load(self.store.path()),
@@ -139,10 +113,7 @@ impl Found {
 async fn lock(dir: &Path, sockets: &Sockets) -> anyhow::Result<Store> {
     let store = match sockets.take::<File>(LOCK) {
         Some(lock) => Store::inherit(dir, lock).with_context(|| {
-            format!(
-                "the running router's state is not in {}: give the same --state-dir",
-                dir.display()
-            )
+            format!("the running router's state is not in {}: give the same --state-dir", dir.display())
         })?,
         None => match Store::open_when_free(dir).await {
             Err(StateError::Locked(dir)) => {

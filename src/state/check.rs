@@ -31,39 +31,16 @@ pub(super) fn problems(state: &State) -> Vec<String> {
     let mut found: Vec<String> = [
         flaws("secret", [&state.secret], key),
         flaws("passwords", keys, key),
-        flaws(
-            "trust",
-            state
-                .trust
-                .iter()
-                .flat_map(|it| it.psks.iter().chain(&it.network_key)),
-            key,
-        ),
+        flaws("trust", state.trust.iter().flat_map(|it| it.psks.iter().chain(&it.network_key)), key),
         flaws("targets", &state.targets, is::<Target>),
         flaws("names", state.names.iter().map(|name| &name.name), name),
-        flaws(
-            "suspended_names",
-            state.suspended_names.iter().map(|name| &name.name),
-            name,
-        ),
-        flaws(
-            "attachments",
-            { state.attachments.values().flatten() }.map(|kept| &kept.network),
-            is::<NetworkKey>,
-        ),
+        flaws("suspended_names", state.suspended_names.iter().map(|name| &name.name), name),
+        flaws("attachments", { state.attachments.values().flatten() }.map(|kept| &kept.network), is::<NetworkKey>),
         flaws("exposed", state.exposed.iter().map(|e| &e.cidr), is::<Cidr>),
-        flaws(
-            "bindings",
-            bindings.iter().map(|b| &b.network),
-            is::<NetworkKey>,
-        ),
+        flaws("bindings", bindings.iter().map(|b| &b.network), is::<NetworkKey>),
         flaws("bindings", bindings.iter().map(|b| &b.mac), is::<MacAddr>),
         flaws("networks", state.networks.keys(), is::<NetworkKey>),
-        flaws(
-            "kubernetes_nodes",
-            state.kubernetes_nodes.keys(),
-            is::<PeerName>,
-        ),
+        flaws("kubernetes_nodes", state.kubernetes_nodes.keys(), is::<PeerName>),
         objects::<Policy>("policies", &state.policies),
         objects::<Gateway>("gateways", &state.gateways),
         objects::<Service>("services", &state.services),
@@ -87,9 +64,8 @@ pub(super) fn dangers(before: Option<&State>, after: &State) -> Vec<String> {
     let (was, is) = (before.map(allocated), allocated(after));
     let was_held = |addr: &IpAddr| was.as_ref().is_none_or(|was| was.contains(addr));
     let freed = in_use(after).filter(|(addr, _)| was_held(addr) && !is.contains(addr));
-    let freed = freed.map(|(addr, user)| {
-        format!("{addr} may be given to another container, while {user} still has it")
-    });
+    let freed =
+        freed.map(|(addr, user)| format!("{addr} may be given to another container, while {user} still has it"));
     let pools = before.into_iter().flat_map(|before| &before.pools);
     let changed = pools.filter_map(|(range, pool)| danger(range, pool, after.pools.get(range)));
     freed.chain(changed).collect()
@@ -105,9 +81,7 @@ fn danger(range: &str, before: &PoolState, after: Option<&PoolState>) -> Option<
     let (was, is) = (before.saved().ok()?, after.saved().ok()?);
     if was.us != is.us {
         let us = is.us;
-        return Some(format!(
-            "{range} is said to be the state of {us}: only a router of that name starts with it"
-        ));
+        return Some(format!("{range} is said to be the state of {us}: only a router of that name starts with it"));
     }
     (was.ring != is.ring).then(|| {
         format!(
@@ -159,12 +133,9 @@ fn key(text: &str) -> Result<(), String> {
 /// Any domain will do: weft's own is an argument of the next `launch`.
 fn name(text: &str) -> Result<(), String> {
     let (_, domain) = text.split_once('.').unwrap_or_default();
-    let domain: Domain = domain
-        .parse()
-        .map_err(|_| format!("{text:?} is not a fully qualified name, such as db.weft.local."))?;
-    Name::new(text, &domain)
-        .map(drop)
-        .map_err(|why| why.to_string())
+    let domain: Domain =
+        domain.parse().map_err(|_| format!("{text:?} is not a fully qualified name, such as db.weft.local."))?;
+    Name::new(text, &domain).map(drop).map_err(|why| why.to_string())
 }
 
 /// Objects that do not parse. Those of a later release do not either, but this one has not written them.
@@ -175,9 +146,7 @@ fn objects<T: Object>(place: &str, kept: &BTreeMap<String, SharedState>) -> Vec<
         object.is_some_and(|object| object.is_none_or(|object| object.id() != **id))
     };
     let wrong = kept.iter().filter(is_wrong);
-    wrong
-        .map(|(id, _)| format!("{place}: {id}: its manifest is invalid"))
-        .collect()
+    wrong.map(|(id, _)| format!("{place}: {id}: its manifest is invalid")).collect()
 }
 
 /// Whether the allocator can start with this.
@@ -224,11 +193,7 @@ mod tests {
         texts.names[0].name = "c1".to_owned();
         texts.bindings[0].mac = "1a:fc".to_owned();
         texts.exposed[0].cidr = "10.37.213.141/40".to_owned();
-        let object = SharedState {
-            since: 1,
-            manifest: Some(serde_json::json!({ "spec": 7 }).into()),
-            signature: None,
-        };
+        let object = SharedState { since: 1, manifest: Some(serde_json::json!({ "spec": 7 }).into()), signature: None };
         texts.policies.insert("default/web".to_owned(), object);
         let found = [problems(&twice), problems(&texts)].concat();
         let places = [
@@ -269,11 +234,7 @@ mod tests {
         assert!(harm(&ring).contains("the ring of 10.32.0.0/12"));
 
         let mut freed = with_pool(|saved| drop(saved.allocations.remove(0)));
-        assert!(
-            harm(&freed).contains("10.37.213.137 may be given"),
-            "{}",
-            harm(&freed)
-        );
+        assert!(harm(&freed).contains("10.37.213.137 may be given"), "{}", harm(&freed));
         freed.bindings.remove(0);
         assert_eq!(harm(&freed), "");
     }

@@ -68,11 +68,7 @@ pub fn run(global: &GlobalArgs, args: &StateArgs) -> anyhow::Result<()> {
         StateCommand::Show { secrets } => {
             let state = parse(dir, &text)?;
             let nicknames = nicknames(&state, &global.socket);
-            let leave_out = if secrets {
-                LeaveOut::Nothing
-            } else {
-                LeaveOut::Secrets
-            };
+            let leave_out = if secrets { LeaveOut::Nothing } else { LeaveOut::Secrets };
             output.text(&editable_text::write(&state, &nicknames, leave_out)?)?;
         }
         StateCommand::Edit => edit(dir, &global.socket, &mut output)?,
@@ -119,20 +115,12 @@ fn edit(dir: &Path, socket: &Path, output: &mut Output) -> anyhow::Result<()> {
 }
 
 /// Lets the user edit the previous state or an invalid text; `None` if they leave it unchanged.
-fn edited(
-    text: String,
-    before: Option<&State>,
-    dir: &Path,
-    output: &mut Output,
-) -> anyhow::Result<Option<State>> {
+fn edited(text: String, before: Option<&State>, dir: &Path, output: &mut Output) -> anyhow::Result<Option<State>> {
     let known = before.map(check::problems).unwrap_or_default();
     let (mut text, mut complaints) = match before {
         Some(state) => {
             let nicknames = nicknames_kept(state);
-            (
-                editable_text::write(state, &nicknames, LeaveOut::Promises)?,
-                known.clone(),
-            )
+            (editable_text::write(state, &nicknames, LeaveOut::Promises)?, known.clone())
         }
         None => {
             let text = editable_text::body(&text);
@@ -141,8 +129,7 @@ fn edited(
         }
     };
     loop {
-        let changed =
-            editable_text::body(&editor::edit(&editable_text::headed(&complaints, &text))?);
+        let changed = editable_text::body(&editor::edit(&editable_text::headed(&complaints, &text))?);
         if changed == text {
             return Ok(None);
         }
@@ -184,10 +171,7 @@ fn nicknames(state: &State, socket: &Path) -> Nicknames {
 }
 
 fn nicknames_kept(state: &State) -> Nicknames {
-    let nodes = state
-        .kubernetes_nodes
-        .iter()
-        .filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
+    let nodes = state.kubernetes_nodes.iter().filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
     let mut nicknames: Nicknames = nodes.collect();
     for saved in state.pools.values().filter_map(|pool| pool.saved().ok()) {
         nicknames.insert(saved.us, "this host".to_owned());

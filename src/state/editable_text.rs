@@ -41,11 +41,7 @@ pub(super) enum LeaveOut {
 ///
 /// # Errors
 /// The state cannot be written as JSON.
-pub(super) fn write(
-    state: &State,
-    nicknames: &Nicknames,
-    leave_out: LeaveOut,
-) -> serde_json::Result<String> {
+pub(super) fn write(state: &State, nicknames: &Nicknames, leave_out: LeaveOut) -> serde_json::Result<String> {
     let mut shown = state.clone();
     for pool in shown.pools.values_mut() {
         if let Ok(saved) = pool.saved() {
@@ -177,11 +173,7 @@ fn joined(json: &str) -> String {
     while let Some((first, after)) = rest.split_first() {
         let inner = inner(first, after).unwrap_or_default();
         let words = inner.iter().map(|line| line.trim_start());
-        let line = [*first]
-            .into_iter()
-            .chain(words)
-            .collect::<Vec<_>>()
-            .join(" ");
+        let line = [*first].into_iter().chain(words).collect::<Vec<_>>().join(" ");
         let is_short = line.len() <= MAX_LINE;
         text.push_str(if is_short { &line } else { first });
         text.push('\n');

@@ -29,10 +29,7 @@ pub(super) fn edit(text: &str) -> anyhow::Result<String> {
     let chosen = chosen.find(|editor| !editor.trim().is_empty());
     // It may be a command with options.
     let script = chosen.map_or_else(|| ANY.to_owned(), |editor| format!("{editor} \"$1\""));
-    let status = Command::new("sh")
-        .args(["-c", &script, "weft"])
-        .arg(&file)
-        .status();
+    let status = Command::new("sh").args(["-c", &script, "weft"]).arg(&file).status();
     match status.context("cannot start a shell")?.code() {
         Some(0) => {}
         Some(NOT_FOUND) => {
@@ -40,8 +37,7 @@ pub(super) fn edit(text: &str) -> anyhow::Result<String> {
         }
         _ => bail!("the editor ended with an error, so the state stays as it was"),
     }
-    let bytes = files::read(&file, files::MAX_RECORDS)
-        .with_context(|| format!("cannot read {}", file.display()))?;
+    let bytes = files::read(&file, files::MAX_RECORDS).with_context(|| format!("cannot read {}", file.display()))?;
     Ok(weft_api::values::decoded(&bytes))
 }
 
@@ -51,10 +47,7 @@ pub(super) fn agrees(question: &str, usual: bool) -> bool {
     let mut answer = String::new();
     // Whoever does not see the question will not answer it.
     let _ = write!(io::stderr(), "{question} {choice} ");
-    let read = io::stdin()
-        .lock()
-        .take(files::MAX_SETTINGS)
-        .read_line(&mut answer);
+    let read = io::stdin().lock().take(files::MAX_SETTINGS).read_line(&mut answer);
     match answer.trim().to_lowercase().as_str() {
         "" => usual && read.is_ok_and(|length| length > 0),
         answer => ["y", "yes"].contains(&answer),

@@ -49,27 +49,18 @@ pub(crate) struct Launched {
 
 impl Launched {
     pub(crate) fn new(settings: &[Setting], password: bool) -> Self {
-        let shared = settings
-            .iter()
-            .filter(|setting| SHARED.contains(&&*setting.name));
+        let shared = settings.iter().filter(|setting| SHARED.contains(&&*setting.name));
         Self {
             password,
             exact_password: false,
             adopted: settings.iter().any(|setting| setting.from == NETWORK),
-            settings: shared
-                .map(|setting| (setting.name.clone(), setting.value.clone()))
-                .collect(),
+            settings: shared.map(|setting| (setting.name.clone(), setting.value.clone())).collect(),
         }
     }
 
     /// The next launch is to have the network's settings.
     pub(crate) fn adopting(settings: BTreeMap<String, String>, password: bool) -> Self {
-        Self {
-            password,
-            exact_password: false,
-            adopted: true,
-            settings,
-        }
+        Self { password, exact_password: false, adopted: true, settings }
     }
 
     /// Whether the run may have had its password from a line that is read otherwise than it is written.
@@ -79,9 +70,7 @@ impl Launched {
 
     /// The shared settings that are left to the network. A default subnet goes with its range.
     pub(crate) fn untold(settings: &[Setting]) -> BTreeSet<String> {
-        let untold = settings
-            .iter()
-            .filter(|it| it.from == DEFAULT && SHARED.contains(&&*it.name));
+        let untold = settings.iter().filter(|it| it.from == DEFAULT && SHARED.contains(&&*it.name));
         let mut untold: BTreeSet<String> = untold.map(|setting| setting.name.clone()).collect();
         if !untold.contains(NetworkSettings::RANGES) {
             untold.remove(NetworkSettings::SUBNET);
@@ -95,38 +84,21 @@ impl Launched {
     /// One of them is no value for its flag.
     pub(crate) fn hand_down(&self, args: &mut LaunchArgs) -> Result<(), String> {
         let untold = Self::untold(&args.settings);
-        let inherited = || {
-            self.settings
-                .iter()
-                .filter(|(name, _)| untold.contains(*name))
-        };
-        let is_given = |(name, value): &(&String, &String)| {
-            !value.is_empty() || *name == NetworkSettings::RANGES
-        };
-        let words: Vec<String> = inherited()
-            .filter(is_given)
-            .map(|(name, value)| format!("--{name}={value}"))
-            .collect();
+        let inherited = || self.settings.iter().filter(|(name, _)| untold.contains(*name));
+        let is_given = |(name, value): &(&String, &String)| !value.is_empty() || *name == NetworkSettings::RANGES;
+        let words: Vec<String> =
+            inherited().filter(is_given).map(|(name, value)| format!("--{name}={value}")).collect();
         let parsed = parse_launch(&Vec::from_iter(words.iter().map(String::as_str)))?;
         for (name, value) in inherited() {
             match name.as_str() {
                 NetworkSettings::DOMAIN => args.dns.dns_domain.clone_from(&parsed.dns.dns_domain),
-                NetworkSettings::RANGES => args
-                    .ipam
-                    .ipalloc_range
-                    .clone_from(&parsed.ipam.ipalloc_range),
-                NetworkSettings::SUBNET => {
-                    args.ipam.ipalloc_default_subnet = parsed.ipam.ipalloc_default_subnet
-                }
+                NetworkSettings::RANGES => args.ipam.ipalloc_range.clone_from(&parsed.ipam.ipalloc_range),
+                NetworkSettings::SUBNET => args.ipam.ipalloc_default_subnet = parsed.ipam.ipalloc_default_subnet,
                 NetworkSettings::MTU => args.mesh.mtu = parsed.mesh.mtu,
                 "port" => args.mesh.port = parsed.mesh.port,
                 _ => args.identity.cluster.clone_from(&parsed.identity.cluster),
             }
-            for setting in args
-                .settings
-                .iter_mut()
-                .filter(|setting| setting.name == *name)
-            {
+            for setting in args.settings.iter_mut().filter(|setting| setting.name == *name) {
                 (setting.value, setting.from) = (value.clone(), NETWORK.to_owned());
             }
         }
@@ -139,10 +111,7 @@ impl Launched {
             // Up to release 0.1.0 only a password that took the place of another left a trace.
             let state = State::peek(dir)?;
             let password = !state.passwords.is_empty();
-            password.then(|| Self {
-                password,
-                ..Self::default()
-            })
+            password.then(|| Self { password, ..Self::default() })
         })
     }
 

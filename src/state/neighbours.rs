@@ -15,9 +15,7 @@ const FRESH: &str = ".state-neighbours";
 /// Loads the last run's neighbours; none if the file is missing or damaged, since it is only a hint.
 pub(crate) fn load(dir: &Path) -> Neighbours {
     let read = private_file::load(dir, FILE);
-    let read = read.inspect_err(
-        |error| warn!(%error, "{FILE} cannot be read: this host knows no earlier neighbours"),
-    );
+    let read = read.inspect_err(|error| warn!(%error, "{FILE} cannot be read: this host knows no earlier neighbours"));
     read.ok().flatten().unwrap_or_default()
 }
 
@@ -35,10 +33,7 @@ mod tests {
     fn neighbours_are_known_to_the_next_run_and_a_damaged_file_harms_nobody() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path()), Neighbours::new());
-        let known = Neighbours::from([(
-            PeerName::from_bytes([2; 6]),
-            "[fd00::1]:6783".parse().unwrap(),
-        )]);
+        let known = Neighbours::from([(PeerName::from_bytes([2; 6]), "[fd00::1]:6783".parse().unwrap())]);
         save(dir.path(), &known).unwrap();
         assert_eq!(load(dir.path()), known);
         std::fs::write(dir.path().join(FILE), "{\"a\":").unwrap();

@@ -39,11 +39,7 @@ fn create(dir: &File, name: &str, text: &[u8]) -> io::Result<File> {
     let path = within(dir, name);
     // A file left by a crash may be world-readable.
     remove_if_present(&path)?;
-    let mut file = File::options()
-        .create_new(true)
-        .write(true)
-        .mode(0o600)
-        .open(&path)?;
+    let mut file = File::options().create_new(true).write(true).mode(0o600).open(&path)?;
     file.write_all(text)?;
     Ok(file)
 }

@@ -7,9 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use weft_ipam::{
-    Acceptor, Addr, Allocation, Cidr, Decree, Entry, Quarantine, Saved, SavedRing, Votes,
-};
+use weft_ipam::{Acceptor, Addr, Allocation, Cidr, Decree, Entry, Quarantine, Saved, SavedRing, Votes};
 use weft_wire::PeerName;
 
 /// Why a readable form does not make a pool.
@@ -70,14 +68,8 @@ impl Pool {
         let entries = ring.as_mut().map(|ring| std::mem::take(&mut ring.entries));
         let entries = entries.unwrap_or_default();
         let ends = ends(entries.iter().map(|(first, _)| *first), saved.pool);
-        let ranges = entries
-            .iter()
-            .zip(ends)
-            .map(|((first, entry), last)| Range {
-                first: *first,
-                last,
-                entry: *entry,
-            });
+        let ranges =
+            entries.iter().zip(ends).map(|((first, entry), last)| Range { first: *first, last, entry: *entry });
         Self {
             range: saved.pool,
             peer: saved.us,
@@ -85,10 +77,7 @@ impl Pool {
             quarantines: saved.quarantines,
             ranges: ranges.collect(),
             ring,
-            promises: Some(Promises {
-                founding: saved.acceptor,
-                takeover: saved.votes,
-            }),
+            promises: Some(Promises { founding: saved.acceptor, takeover: saved.votes }),
         }
     }
 
@@ -99,8 +88,7 @@ impl Pool {
     pub(super) fn saved(&self) -> Result<Saved, Misfit> {
         let ends = ends(self.ranges.iter().map(|range| range.first), self.range);
         let mut ranges = self.ranges.iter().zip(ends);
-        if let Some((Range { first, last, .. }, _)) = ranges.find(|(range, end)| range.last != *end)
-        {
+        if let Some((Range { first, last, .. }, _)) = ranges.find(|(range, end)| range.last != *end) {
             let (first, last) = (*first, *last);
             return Err(Misfit::End { first, last });
         }

@@ -44,42 +44,21 @@ impl<'a> Recovery<'a> {
     ///
     /// # Errors
     /// A pool of the state is damaged.
-    pub(crate) fn new(
-        state: &'a mut State,
-        us: PeerName,
-        ranges: Vec<Cidr>,
-    ) -> Result<Self, RingError> {
+    pub(crate) fn new(state: &'a mut State, us: PeerName, ranges: Vec<Cidr>) -> Result<Self, RingError> {
         let pools = state.pools.values().map(PoolState::saved);
-        Ok(Self {
-            pools: pools.collect::<Result<_, _>>()?,
-            state,
-            us,
-            ranges,
-            dirty: BTreeSet::new(),
-        })
+        Ok(Self { pools: pools.collect::<Result<_, _>>()?, state, us, ranges, dirty: BTreeSet::new() })
     }
 
     /// Takes from the last run's copy the containers whose `ports` exist, and the exposed addresses that the host has.
-    pub(crate) fn merge(
-        &mut self,
-        copy: &State,
-        ports: &BTreeSet<String>,
-        host: &BTreeSet<IpAddr>,
-    ) {
-        let running = copy
-            .bindings
-            .iter()
-            .filter(|binding| ports.contains(&binding.port));
+    pub(crate) fn merge(&mut self, copy: &State, ports: &BTreeSet<String>, host: &BTreeSet<IpAddr>) {
+        let running = copy.bindings.iter().filter(|binding| ports.contains(&binding.port));
         let running: Vec<&BindingState> = running.collect();
         let exposed = copy.exposed.iter().filter_map(|exposed| {
             let addr = exposed.cidr.parse::<weft_api::Cidr>().ok()?.addr();
             host.contains(&addr).then_some((addr, exposed))
         });
         let exposed: BTreeMap<_, _> = exposed.collect();
-        let addresses = running
-            .iter()
-            .flat_map(|binding| &binding.addresses)
-            .chain(exposed.keys());
+        let addresses = running.iter().flat_map(|binding| &binding.addresses).chain(exposed.keys());
         let addresses: BTreeSet<Addr> = addresses.map(|addr| Addr::from(*addr)).collect();
         let containers: BTreeSet<&str> = running.iter().map(|b| b.container.as_str()).collect();
         self.merge_allocations(copy, |held| {
@@ -97,11 +76,7 @@ impl<'a> Recovery<'a> {
         // Without them these containers would be open until a peer sends them again, if there is a peer. A removal is
         // not copied: to undo one may be why the state was restored.
         for (id, policy) in copy.policies.iter().filter(|_| !running.is_empty()) {
-            let is_newer = self
-                .state
-                .policies
-                .get(id)
-                .is_none_or(|old| old.since < policy.since);
+            let is_newer = self.state.policies.get(id).is_none_or(|old| old.since < policy.since);
             if is_newer && policy.manifest.is_some() {
                 self.state.policies.insert(id.clone(), policy.clone());
             }
@@ -116,9 +91,7 @@ impl<'a> Recovery<'a> {
                 wanted.insert((held.addr, held.container.clone()), (held, saved.pool));
             }
         }
-        self.release(|held| {
-            in_use(held) && !wanted.contains_key(&(held.addr, held.container.clone()))
-        });
+        self.release(|held| in_use(held) && !wanted.contains_key(&(held.addr, held.container.clone())));
         for held in self.pools.iter().flat_map(|saved| &saved.allocations) {
             wanted.remove(&(held.addr, held.container.clone()));
         }
@@ -141,11 +114,7 @@ impl<'a> Recovery<'a> {
             return;
         }
         state.suspended_names.retain(|name| name.container != *id);
-        for name in copy
-            .names
-            .iter()
-            .filter(|name| binding.addresses.contains(&name.addr))
-        {
+        for name in copy.names.iter().filter(|name| binding.addresses.contains(&name.addr)) {
             if !state.names.contains(name) {
                 state.names.push(name.clone());
             }
@@ -156,22 +125,10 @@ impl<'a> Recovery<'a> {
     /// Adds an interface that is missing from the copy too, or completes the addresses of one that the state has.
     /// `ports` are those that exist.
     pub(crate) fn adopt(&mut self, survivor: Survivor, ports: &BTreeSet<String>) {
-        let Survivor {
-            mut binding,
-            links,
-            allocations,
-            has_engine,
-        } = survivor;
-        let before = self
-            .state
-            .bindings
-            .iter()
-            .find(|known| known.port == binding.port)
-            .cloned();
+        let Survivor { mut binding, links, allocations, has_engine } = survivor;
+        let before = self.state.bindings.iter().find(|known| known.port == binding.port).cloned();
         let same = before.as_ref().filter(|known| known.mac == binding.mac);
-        let known = same
-            .map(|known| known.addresses.clone())
-            .unwrap_or_default();
+        let known = same.map(|known| known.addresses.clone()).unwrap_or_default();
         if let Some(same) = same {
             if binding.addresses.iter().all(|addr| known.contains(addr)) {
                 return;
@@ -183,58 +140,35 @@ impl<'a> Recovery<'a> {
             self.state.engine_labels.remove(&binding.container);
             if !has_engine {
                 let lost = BTreeMap::from([(LABELS_LOST.to_owned(), String::new())]);
-                self.state
-                    .engine_labels
-                    .insert(binding.container.clone(), lost);
+                self.state.engine_labels.insert(binding.container.clone(), lost);
             }
         }
         let gone = before.into_iter().flat_map(|before| before.addresses);
         for addr in gone.filter(|addr| !binding.addresses.contains(addr)) {
-            self.release(|held| {
-                held.addr == Addr::from(addr) && held.container.as_str() == binding.container
-            });
+            self.release(|held| held.addr == Addr::from(addr) && held.container.as_str() == binding.container);
         }
-        let others = self
-            .state
-            .bindings
-            .iter()
-            .filter(|other| other.port != binding.port && ports.contains(&other.port));
+        let others =
+            self.state.bindings.iter().filter(|other| other.port != binding.port && ports.contains(&other.port));
         // What a container says of its interface does not take an address from another one that runs.
         let taken = others.flat_map(|other| &other.addresses).chain(&known);
         let taken: BTreeSet<Addr> = taken.map(|addr| Addr::from(*addr)).collect();
-        for held in allocations
-            .into_iter()
-            .filter(|held| !taken.contains(&held.addr))
-        {
+        for held in allocations.into_iter().filter(|held| !taken.contains(&held.addr)) {
             self.hold(held, None);
         }
         if links.is_some() {
-            let network = self
-                .state
-                .networks
-                .entry(binding.network.clone())
-                .or_default();
+            let network = self.state.networks.entry(binding.network.clone()).or_default();
             network.links = links;
             // An endpoint's network has a Docker network as its user, which the plugin registers again.
-            if !binding
-                .container
-                .starts_with(weft_engines::docker_client::ENDPOINT_PREFIX)
-            {
+            if !binding.container.starts_with(weft_engines::docker_client::ENDPOINT_PREFIX) {
                 let user = super::UserState { multicast: true };
-                network
-                    .users
-                    .entry(binding.container.clone())
-                    .or_insert(user);
+                network.users.entry(binding.container.clone()).or_insert(user);
             }
         }
         self.bind(binding);
     }
 
     fn bind(&mut self, binding: BindingState) {
-        info!(
-            container = binding.container,
-            "a running container is missing from the state: it is added"
-        );
+        info!(container = binding.container, "a running container is missing from the state: it is added");
         let bindings = &mut self.state.bindings;
         bindings.retain(|other| other.port != binding.port && other.mac != binding.mac);
         bindings.push(binding);
@@ -298,14 +232,8 @@ impl<'a> Recovery<'a> {
 
     /// Packs the pools that have changed back into the state.
     pub(crate) fn finish(self) {
-        for saved in self
-            .pools
-            .iter()
-            .filter(|saved| self.dirty.contains(&saved.pool))
-        {
-            self.state
-                .pools
-                .insert(saved.pool.to_string(), PoolState::new(saved));
+        for saved in self.pools.iter().filter(|saved| self.dirty.contains(&saved.pool)) {
+            self.state.pools.insert(saved.pool.to_string(), PoolState::new(saved));
         }
     }
 }

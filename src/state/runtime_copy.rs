@@ -100,14 +100,9 @@ mod tests {
     #[test]
     fn the_copy_has_no_secret_and_yields_to_a_later_run_of_the_same_peer() {
         let dir = tempfile::TempDir::new().unwrap();
-        let of =
-            |peer: &str| RuntimeCopy::new(&dir.path().join("weft.sock"), peer.parse().unwrap());
+        let of = |peer: &str| RuntimeCopy::new(&dir.path().join("weft.sock"), peer.parse().unwrap());
         let (own, other) = (of("02:00:00:00:00:01"), of("02:00:00:00:00:02"));
-        let run = |generation| State {
-            generation,
-            secret: "5ec7e7".to_owned(),
-            ..State::default()
-        };
+        let run = |generation| State { generation, secret: "5ec7e7".to_owned(), ..State::default() };
         own.save(&run(7));
         assert_eq!(own.load(&run(7)).unwrap().secret, "");
         assert!(own.load(&run(6)).is_some() && other.load(&run(8)).is_some());

@@ -60,9 +60,7 @@ pub(crate) enum StateError {
         reason: String,
     },
     /// The file was written by another version of weft.
-    #[error(
-        "the state file {path} has format {found}, this weft reads format {FORMAT}: use the version that wrote it"
-    )]
+    #[error("the state file {path} has format {found}, this weft reads format {FORMAT}: use the version that wrote it")]
     Format {
         /// The file.
         path: PathBuf,
@@ -103,9 +101,7 @@ pub(crate) fn make(dir: &Path) -> Result<(), StateError> {
     let parent = dir.parent().map_or(Ok(()), fs::create_dir_all);
     let made = parent.and_then(|()| DirBuilder::new().mode(0o700).create(dir));
     match made {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(failed("create", dir)(error))
-        }
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(failed("create", dir)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
 }
@@ -128,12 +124,7 @@ impl Store {
             .or_else(|error| File::open(within(&dir, LOCK)).map_err(|_| error))
             .map_err(failed("open", &path.join(LOCK)))?;
         match try_lock(&lock).map_err(failed("lock", &path.join(LOCK)))? {
-            true => Ok(Self {
-                path: path.to_owned(),
-                dir,
-                lock,
-                runtime_copy: None,
-            }),
+            true => Ok(Self { path: path.to_owned(), dir, lock, runtime_copy: None }),
             false => Err(StateError::Locked(path.to_owned())),
         }
     }
@@ -149,12 +140,7 @@ impl Store {
         let dir = File::open(path).ok()?;
         let id = |found: Metadata| (found.dev(), found.ino());
         let is_its_lock = id(fs::metadata(within(&dir, LOCK)).ok()?) == id(lock.metadata().ok()?);
-        is_its_lock.then(|| Self {
-            path: path.to_owned(),
-            dir,
-            lock,
-            runtime_copy: None,
-        })
+        is_its_lock.then(|| Self { path: path.to_owned(), dir, lock, runtime_copy: None })
     }
 
     /// A handle that keeps the directory locked even after the store is dropped.
@@ -267,12 +253,10 @@ impl Store {
 
     fn replace(&self, name: &str, text: &[u8]) -> io::Result<()> {
         let replaced = private_file::replace(&self.dir, FRESH, name, text);
-        replaced
-            .and_then(|()| self.dir.sync_all())
-            .inspect_err(|_| {
-                // The partial file takes up needed space.
-                let _ = fs::remove_file(within(&self.dir, FRESH));
-            })
+        replaced.and_then(|()| self.dir.sync_all()).inspect_err(|_| {
+            // The partial file takes up needed space.
+            let _ = fs::remove_file(within(&self.dir, FRESH));
+        })
     }
 }
 
@@ -318,28 +302,18 @@ fn is_planted(dir: &File) -> bool {
 pub(super) fn parse(path: &Path, text: &str) -> Result<State, StateError> {
     let any: FormatOnly = serde_json::from_str(text).map_err(|error| damaged(path, error))?;
     if any.format != FORMAT {
-        return Err(StateError::Format {
-            path: path.join(FILE),
-            found: any.format,
-        });
+        return Err(StateError::Format { path: path.join(FILE), found: any.format });
     }
     serde_json::from_str(text).map_err(|error| damaged(path, error))
 }
 
 fn damaged(path: &Path, reason: impl ToString) -> StateError {
-    StateError::Damaged {
-        path: path.join(FILE),
-        reason: reason.to_string(),
-    }
+    StateError::Damaged { path: path.join(FILE), reason: reason.to_string() }
 }
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StateError + use<> {
     let path = path.to_owned();
-    move |source| StateError::Io {
-        action,
-        path,
-        source,
-    }
+    move |source| StateError::Io { action, path, source }
 }
 
 #[derive(Deserialize)]
@@ -399,10 +373,7 @@ mod tests {
         // What is damaged is not taken for another encoding.
         store.save(&sample()).unwrap();
         let mut damaged = fs::read(&path).unwrap();
-        let at = damaged
-            .windows(6)
-            .position(|part| part == b"host2:")
-            .unwrap();
+        let at = damaged.windows(6).position(|part| part == b"host2:").unwrap();
         damaged[at] = 0xe4;
         fs::write(&path, &damaged).unwrap();
         assert!(matches!(store.load(), Err(StateError::Damaged { .. })));
@@ -441,10 +412,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         store.save(&sample()).unwrap();
-        let mode = fs::metadata(dir.path().join(FILE))
-            .unwrap()
-            .permissions()
-            .mode();
+        let mode = fs::metadata(dir.path().join(FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 
@@ -487,10 +455,7 @@ mod tests {
     fn a_second_router_on_the_directory_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let _first = Store::open(dir.path()).unwrap();
-        assert!(matches!(
-            Store::open(dir.path()),
-            Err(StateError::Locked(_))
-        ));
+        assert!(matches!(Store::open(dir.path()), Err(StateError::Locked(_))));
     }
 
     #[test]
@@ -502,10 +467,7 @@ mod tests {
         let whole = fs::read(&path).unwrap();
         for len in 0..whole.len() - 2 {
             fs::write(&path, &whole[..len]).unwrap();
-            assert!(
-                matches!(store.load(), Err(StateError::Damaged { .. })),
-                "cut at {len}"
-            );
+            assert!(matches!(store.load(), Err(StateError::Damaged { .. })), "cut at {len}");
             assert_eq!(fs::read(&path).unwrap().len(), len);
         }
     }
@@ -567,16 +529,14 @@ mod tests {
     }
 
     const DIR: &str = "WEFT_TEST_STATE_DIR";
-    const THIS: &str = "state::store::tests::a_writer_killed_at_any_moment_leaves_a_whole_state_no_older_than_what_it_said";
+    const THIS: &str =
+        "state::store::tests::a_writer_killed_at_any_moment_leaves_a_whole_state_no_older_than_what_it_said";
 
     #[test]
     fn a_file_of_another_format_is_named_so() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         fs::write(dir.path().join(FILE), r#"{"format": 9, "new": true}"#).unwrap();
-        assert!(matches!(
-            store.load(),
-            Err(StateError::Format { found: 9, .. })
-        ));
+        assert!(matches!(store.load(), Err(StateError::Format { found: 9, .. })));
     }
 }

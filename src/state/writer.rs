@@ -45,17 +45,8 @@ impl Writer {
     pub(crate) fn start(store: Store, state: State, doubt: Option<Machine>) -> io::Result<Self> {
         let (jobs, given) = mpsc::channel();
         let (outcomes_in, outcomes) = unbounded_channel();
-        let worker = Worker {
-            store,
-            state,
-            history: None,
-            doubt,
-            is_covered: false,
-            outcomes_in,
-        };
-        thread::Builder::new()
-            .name("weft-disk".to_owned())
-            .spawn(move || worker.run(&given))?;
+        let worker = Worker { store, state, history: None, doubt, is_covered: false, outcomes_in };
+        thread::Builder::new().name("weft-disk".to_owned()).spawn(move || worker.run(&given))?;
         Ok(Self { jobs, outcomes })
     }
 
@@ -118,22 +109,14 @@ impl Worker {
     }
 
     fn apply(&mut self, changes: Changes) {
-        let Changes {
-            pools,
-            names,
-            sections,
-            history,
-        } = changes;
+        let Changes { pools, names, sections, history } = changes;
         self.history = history.or(self.history.take());
         if let Some(sections) = sections {
             self.state.set_sections(Arc::unwrap_or_clone(sections));
         }
         for (pool, saved) in pools {
             match saved {
-                Some(saved) => self
-                    .state
-                    .pools
-                    .insert(pool.to_string(), PoolState::new(&saved)),
+                Some(saved) => self.state.pools.insert(pool.to_string(), PoolState::new(&saved)),
                 None => self.state.pools.remove(&pool.to_string()),
             };
         }
@@ -217,10 +200,7 @@ mod tests {
         let mut state = sample();
         let mut writer = Writer::start(Store::open(&path).unwrap(), state.clone(), None).unwrap();
         state.targets.push("host3:6783".to_owned());
-        writer.write(Changes {
-            sections: Some(Arc::new(state.sections())),
-            ..Changes::default()
-        });
+        writer.write(Changes { sections: Some(Arc::new(state.sections())), ..Changes::default() });
         assert_eq!(writer.outcome().await, Some(Outcome::Done(Ok(()))));
         found(&path, &state);
         fs::remove_file(path.join("state.json")).unwrap();

@@ -30,9 +30,7 @@ impl Census {
     pub(crate) fn take(lab: &Lab, hosts: u16) -> Self {
         let hosts = (1..=hosts).map(|n| format!("host{n}"));
         let hosts = hosts.map(|host| (host.clone(), Counts::of(lab, &host)));
-        Self {
-            hosts: hosts.collect(),
-        }
+        Self { hosts: hosts.collect() }
     }
 
     /// Compares with what there is now: how many things were compared, and what is wrong.
@@ -60,9 +58,7 @@ impl Counts {
         // A router that was launched a moment ago opens its files one after the other.
         let pid = eventually("a router runs", Duration::from_secs(10), || {
             let pid = lab.exec(host, &["cat", "/run/weft/weft.pid"]);
-            (pid.code == Some(0))
-                .then(|| pid.printed.trim().to_owned())
-                .ok_or("none")
+            (pid.code == Some(0)).then(|| pid.printed.trim().to_owned()).ok_or("none")
         });
         let links = ok(&["ip", "-o", "link"]);
         let links = links.lines().filter_map(|line| line.split(": ").nth(1));
@@ -74,10 +70,7 @@ impl Counts {
             rest.split_whitespace().next()?.parse().ok()
         });
         let states = ok(&["sh", "-c", "cat /proc/[0-9]*/stat 2>/dev/null; true"]);
-        let zombies = states
-            .lines()
-            .filter(|line| line.contains(") Z "))
-            .map(str::to_owned);
+        let zombies = states.lines().filter(|line| line.contains(") Z ")).map(str::to_owned);
         Self {
             links: links.map(str::to_owned).collect(),
             rules: rules.lines().map(|line| line.trim().to_owned()).collect(),
@@ -99,54 +92,23 @@ impl Counts {
         let sets = |what: &str, a: &BTreeSet<String>, b: &BTreeSet<String>| {
             let gone: Vec<_> = a.difference(b).collect();
             let new: Vec<_> = b.difference(a).collect();
-            (
-                a == b,
-                what.to_owned(),
-                format!("gone {gone:?}"),
-                format!("new {new:?}"),
-            )
+            (a == b, what.to_owned(), format!("gone {gone:?}"), format!("new {new:?}"))
         };
-        for (holds, what, before, after) in [
-            sets("links", &self.links, &now.links),
-            sets("firewall rules", &self.rules, &now.rules),
-        ] {
+        for (holds, what, before, after) in
+            [sets("links", &self.links, &now.links), sets("firewall rules", &self.rules, &now.rules)]
+        {
             check(holds, &what, before, after);
         }
         // One for each connection, and connections may be being made anew.
         let files = now.files <= self.files + 8;
-        check(
-            files,
-            "open files",
-            self.files.to_string(),
-            now.files.to_string(),
-        );
+        check(files, "open files", self.files.to_string(), now.files.to_string());
         let memory = now.memory <= self.memory + GROWTH;
-        check(
-            memory,
-            "KiB of memory",
-            self.memory.to_string(),
-            now.memory.to_string(),
-        );
-        check(
-            now.zombies.is_empty(),
-            "zombies",
-            "none".into(),
-            format!("{:?}", now.zombies),
-        );
+        check(memory, "KiB of memory", self.memory.to_string(), now.memory.to_string());
+        check(now.zombies.is_empty(), "zombies", "none".into(), format!("{:?}", now.zombies));
         let processes = now.processes <= self.processes;
-        check(
-            processes,
-            "processes",
-            self.processes.to_string(),
-            now.processes.to_string(),
-        );
+        check(processes, "processes", self.processes.to_string(), now.processes.to_string());
         let (before, after) = (self.namespaces, now.namespaces);
-        check(
-            after == before,
-            "network namespaces",
-            before.to_string(),
-            after.to_string(),
-        );
+        check(after == before, "network namespaces", before.to_string(), after.to_string());
         wrong
     }
 }

@@ -95,8 +95,6 @@ fn link(lab: &Lab, n: u16, state: &str) {
 }
 
 fn drops(lab: &Lab, n: u16, rule: &str) {
-    let rules = format!(
-        "table inet chaos {{ chain input {{ type filter hook input priority -300; {rule}; }}; }}"
-    );
+    let rules = format!("table inet chaos {{ chain input {{ type filter hook input priority -300; {rule}; }}; }}");
     lab.ok(&host(n), &["nft", &rules]);
 }

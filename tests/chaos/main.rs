@@ -109,9 +109,7 @@ fn main() -> ExitCode {
     let mut tally = Tally::default();
     let ended = catch_unwind(AssertUnwindSafe(|| run(minutes, seed, &mut tally)));
     if ended.is_err() {
-        tally
-            .failures
-            .push("the run broke off, see above".to_owned());
+        tally.failures.push("the run broke off, see above".to_owned());
     }
     report(tally, seed)
 }
@@ -132,10 +130,7 @@ fn run(minutes: f64, seed: u64, tally: &mut Tally) {
     let mut rng = ChaCha20Rng::seed_from_u64(seed);
     let lab = Lab::up("chaos", HOSTS, 1, &[]);
     let took = matrix::whole(&lab, HOSTS, WHOLE_WITHIN * 3).expect("a lab that is up is whole");
-    println!(
-        "a lab of {HOSTS} hosts is whole after {:.1} s",
-        took.as_secs_f64()
-    );
+    println!("a lab of {HOSTS} hosts is whole after {:.1} s", took.as_secs_f64());
     let before = Census::take(&lab, HOSTS);
     let end = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
     while Instant::now() < end {
@@ -154,14 +149,10 @@ fn run(minutes: f64, seed: u64, tally: &mut Tally) {
             }
             Err(why) => {
                 println!("  never   {what}: {why}");
-                tally
-                    .failures
-                    .push(format!("not whole after {what}: {why}"));
+                tally.failures.push(format!("not whole after {what}: {why}"));
                 // What comes next is to be judged by itself.
                 if let Err(why) = matrix::whole(&lab, HOSTS, WHOLE_WITHIN * 12) {
-                    tally
-                        .failures
-                        .push(format!("not even two minutes later: {why}"));
+                    tally.failures.push(format!("not even two minutes later: {why}"));
                     break;
                 }
             }
@@ -187,10 +178,7 @@ fn report(mut tally: Tally, seed: u64) -> ExitCode {
     };
     for percent in [50, 90, 99, 100] {
         if let Some((took, what)) = at(percent) {
-            println!(
-                "{percent:3} %: whole within {:.2} s  ({what})",
-                took.as_secs_f64()
-            );
+            println!("{percent:3} %: whole within {:.2} s  ({what})", took.as_secs_f64());
         }
     }
     for failure in &tally.failures {

@@ -16,9 +16,7 @@ pub(crate) fn whole(lab: &Lab, hosts: u16, within: Duration) -> Result<Duration,
             return Ok(took);
         }
         if took >= within {
-            let lacks = lacking
-                .iter()
-                .map(|(from, what)| format!("c{from}: {what}"));
+            let lacks = lacking.iter().map(|(from, what)| format!("c{from}: {what}"));
             return Err(lacks.collect::<Vec<_>>().join("; "));
         }
         left = lacking.into_iter().map(|(from, _)| from).collect();
@@ -31,10 +29,7 @@ fn ping(lab: &Lab, hosts: u16, from: &[u16]) -> Vec<(u16, String)> {
         .iter()
         .map(|n| {
             let mut words = vec!["weft", "lab", "ping", "--timeout", "1000"];
-            let others: Vec<_> = (1..=hosts)
-                .filter(|m| m != n)
-                .map(|m| format!("c{m}"))
-                .collect();
+            let others: Vec<_> = (1..=hosts).filter(|m| m != n).map(|m| format!("c{m}")).collect();
             words.extend(others.iter().map(String::as_str));
             let place = format!("c{n}");
             let mut command = lab.command(&place, &words);
@@ -42,16 +37,9 @@ fn ping(lab: &Lab, hosts: u16, from: &[u16]) -> Vec<(u16, String)> {
             (*n, command.spawn().unwrap())
         })
         .collect();
-    let outcomes = started
-        .into_iter()
-        .map(|(n, child)| (n, finish(child, "a ping")));
+    let outcomes = started.into_iter().map(|(n, child)| (n, finish(child, "a ping")));
     outcomes
         .filter(|(_, outcome)| outcome.code != Some(0))
-        .map(|(n, outcome)| {
-            (
-                n,
-                format!("{} {}", outcome.printed.trim(), outcome.said.trim()),
-            )
-        })
+        .map(|(n, outcome)| (n, format!("{} {}", outcome.printed.trim(), outcome.said.trim())))
         .collect()
 }

@@ -56,23 +56,14 @@ pub(super) fn run() -> (u64, Vec<String>) {
     );
     let checks = [
         (answers.slowest <= ANSWER, "`weft status` took too long"),
-        (
-            (pings.sent - pings.answered) * 100 < pings.sent,
-            "pings by name were lost",
-        ),
-        (
-            after.terminations == before.terminations,
-            "a neighbour was lost",
-        ),
+        ((pings.sent - pings.answered) * 100 < pings.sent, "pings by name were lost"),
+        (after.terminations == before.terminations, "a neighbour was lost"),
         (after.memory < MEMORY, "the router takes too much memory"),
         (after.log - before.log < LOG, "the log grows too fast"),
     ];
     let wrong = checks.iter().filter(|(holds, _)| !holds);
     if wrong.clone().count() > 0 {
-        println!(
-            "{}",
-            lab.ok("host1", &["tail", "-n", "40", "/var/lib/weft/weft.log"])
-        );
+        println!("{}", lab.ok("host1", &["tail", "-n", "40", "/var/lib/weft/weft.log"]));
     }
     let wrong = wrong.map(|(_, what)| format!("under overload: {what}"));
     (checks.len() as u64, wrong.collect())
@@ -81,16 +72,12 @@ pub(super) fn run() -> (u64, Vec<String>) {
 /// Has each write of host 1's state take four seconds: the file is flushed, and its directory. Only the thread that
 /// writes is traced, since that slows down all it does.
 fn slow_disk(lab: &Lab) {
-    let writer =
-        "basename $(dirname $(grep -l weft-disk /proc/$(cat /run/weft/weft.pid)/task/*/comm))";
+    let writer = "basename $(dirname $(grep -l weft-disk /proc/$(cat /run/weft/weft.pid)/task/*/comm))";
     let trace = "-e trace=fsync -e inject=fsync:delay_enter=2000000 -o /run/traced";
     let slow = format!("strace -p $({writer}) {trace} >/dev/null 2>&1 &");
     lab.ok("host1", &["sh", "-c", &slow]);
     eventually("the disk is slow", SOON, || {
-        lab.ok(
-            "host1",
-            &["weft", "dns-add", "10.32.9.8", "--name", "slow.weft.local"],
-        );
+        lab.ok("host1", &["weft", "dns-add", "10.32.9.8", "--name", "slow.weft.local"]);
         let traced = lab.exec("host1", &["cat", "/run/traced"]).printed;
         ensure(traced.contains("DELAYED"), traced)
     });
@@ -107,25 +94,17 @@ fn floods(lab: &Lab) -> Vec<Helper> {
     let floods = vec![
         lab.helper("c1", &["flood", "queries", "169.254.67.83", "1000"]),
         lab.helper("c2", &["flood", "macs", "ethwe", "100000"]),
-        lab.helper(
-            "host3",
-            &["tcp-hold", "host1", "6783", &strangers.join(",")],
-        ),
-        lab.helper(
-            "host1",
-            &["tcp-hold", "127.0.0.1", "6782", &local.join(",")],
-        ),
+        lab.helper("host3", &["tcp-hold", "host1", "6783", &strangers.join(",")]),
+        lab.helper("host1", &["tcp-hold", "127.0.0.1", "6782", &local.join(",")]),
     ];
     eventually("strangers hold all places", SOON, || {
         let away = metrics(lab, "host1")["weft_connections_turned_away_total"];
         ensure(away > 0, "not yet")
     });
     // Something to write, and to tell the packet filter.
-    let busy = "while :; do weft dns-add 10.32.9.9 --name busy.weft.local; weft dns-remove --name busy.weft.local; done";
-    lab.ok(
-        "host1",
-        &["sh", "-c", &format!("({busy}) >/dev/null 2>&1 &")],
-    );
+    let busy =
+        "while :; do weft dns-add 10.32.9.9 --name busy.weft.local; weft dns-remove --name busy.weft.local; done";
+    lab.ok("host1", &["sh", "-c", &format!("({busy}) >/dev/null 2>&1 &")]);
     lab.ok("host1", &["sh", "-c", "weft expose >/dev/null 2>&1 &"]);
     floods
 }
@@ -136,10 +115,7 @@ struct Answers {
 }
 
 fn answers(lab: &Lab, end: Instant) -> Answers {
-    let mut answers = Answers {
-        count: 0,
-        slowest: Duration::ZERO,
-    };
+    let mut answers = Answers { count: 0, slowest: Duration::ZERO };
     while Instant::now() < end {
         let asked = Instant::now();
         lab.ok("host1", &["weft", "status"]);
@@ -156,10 +132,7 @@ struct Pings {
 }
 
 fn pings(lab: &Lab, end: Instant) -> Pings {
-    let mut pings = Pings {
-        sent: 0,
-        answered: 0,
-    };
+    let mut pings = Pings { sent: 0, answered: 0 };
     while Instant::now() < end {
         let printed = lab.exec("c3", &["weft", "lab", "ping", "--count", "50", "c4"]);
         // c4 (10.32.0.7): 50/50 answers, …
@@ -182,10 +155,7 @@ impl Standing {
     fn of(lab: &Lab) -> Self {
         let metrics = metrics(lab, "host1");
         // With what was in it before it began anew.
-        let log = lab.ok(
-            "host1",
-            &["sh", "-c", "cat /var/lib/weft/weft.log* | wc -c"],
-        );
+        let log = lab.ok("host1", &["sh", "-c", "cat /var/lib/weft/weft.log* | wc -c"]);
         let own = "awk '/^RssAnon/ { print $2 }' /proc/$(cat /run/weft/weft.pid)/status";
         let own_kib: u64 = lab.ok("host1", &["sh", "-c", own]).trim().parse().unwrap();
         Self {

@@ -36,10 +36,7 @@ fn dockerd_starts_and_serves_other_networks_whatever_became_of_weft() {
     bed.ok(HOST, &["kill", "-STOP", router.trim()]);
     bed.stop_docker(HOST);
     let took = comes_up(&bed, SOON);
-    assert!(
-        took < Duration::from_secs(25),
-        "{took:?} with a stuck router"
-    );
+    assert!(took < Duration::from_secs(25), "{took:?} with a stuck router");
     serves(&bed);
     bed.ok(HOST, &["kill", "-CONT", router.trim()]);
 
@@ -63,10 +60,7 @@ fn dockerd_starts_and_serves_other_networks_whatever_became_of_weft() {
     });
     bed.ok(HOST, &["docker", "rm", "-f", "app01"]);
     bed.ok(HOST, &["weft", "reset"]);
-    let refused = bed.on(
-        HOST,
-        &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"],
-    );
+    let refused = bed.on(HOST, &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"]);
     assert!(refused.failure().contains("network weft not found"));
     bed.stop_docker(HOST);
     let took = comes_up(&bed, SOON);

@@ -80,11 +80,7 @@ impl Bed {
         let folder = TempDir::with_prefix("weft-bed-").unwrap();
         let mut keep = dying_with_us(&["unshare", "--net", "sleep", "infinity"]);
         let lan = keep.stdin(Stdio::null()).spawn().unwrap();
-        let mut bed = Self {
-            hosts: Vec::new(),
-            lan,
-            folder,
-        };
+        let mut bed = Self { hosts: Vec::new(), lan, folder };
         bed.make_lan();
         for number in 1..=count {
             let folder = bed.folder.path().join(name(number));
@@ -105,10 +101,7 @@ impl Bed {
         let names = self.names();
         thread::scope(|scope| {
             let each = &each;
-            let running: Vec<_> = names
-                .iter()
-                .map(|host| scope.spawn(move || each(self, host)))
-                .collect();
+            let running: Vec<_> = names.iter().map(|host| scope.spawn(move || each(self, host))).collect();
             for host in running {
                 assert!(host.join().is_ok(), "one of the hosts failed, see above");
             }
@@ -145,29 +138,20 @@ impl Bed {
     /// One echo from a container to a name or an address, which must be answered within two seconds.
     pub(crate) fn ping(&self, host: &str, container: &str, to: &str) -> Result<(), String> {
         let ping = ["ping", "-c", "1", "-W", "2", to];
-        let outcome = self.on(
-            host,
-            &[&["docker", "exec", container], ping.as_slice()].concat(),
-        );
-        ensure(
-            outcome.code == Some(0),
-            format!("{container} does not reach {to}: {outcome:?}"),
-        )
+        let outcome = self.on(host, &[&["docker", "exec", container], ping.as_slice()].concat());
+        ensure(outcome.code == Some(0), format!("{container} does not reach {to}: {outcome:?}"))
     }
 
     /// Waits until a container reaches a name or an address.
     #[track_caller]
     pub(crate) fn pings(&self, host: &str, container: &str, to: &str) {
-        eventually(&format!("{container} pings {to}"), SOON, || {
-            self.ping(host, container, to)
-        });
+        eventually(&format!("{container} pings {to}"), SOON, || self.ping(host, container, to));
     }
 
     /// Where a file of a host is for us.
     pub(crate) fn path(&self, host: &str, path: &str) -> PathBuf {
         let inside = path.strip_prefix("/run/").map(|rest| ("run", rest));
-        let inside =
-            inside.or_else(|| path.strip_prefix("/var/lib/").map(|rest| ("var-lib", rest)));
+        let inside = inside.or_else(|| path.strip_prefix("/var/lib/").map(|rest| ("var-lib", rest)));
         let (root, rest) = inside.unwrap_or_else(|| panic!("{path} is not the host's own"));
         self.host(host).folder.join(root).join(rest)
     }
@@ -217,18 +201,13 @@ impl Bed {
         let more: Vec<&str> = this.docker.iter().map(String::as_str).collect();
         let daemon = [&["dockerd", &cgroup], more.as_slice()].concat();
         let mut command = self.command(host, &daemon);
-        command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap());
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap());
         let mut child = command.stderr(log).spawn().unwrap();
         thread::spawn(move || child.wait());
         eventually(&format!("dockerd answers on {host}"), timeout, || {
             // Not for long: a daemon that is starting takes the call and answers when it is done.
             let answer = self.on(host, &["timeout", "5", "docker", "version"]);
-            ensure(
-                answer.code == Some(0),
-                format!("{answer:?}\n{}", self.docker_log(host)),
-            )
+            ensure(answer.code == Some(0), format!("{answer:?}\n{}", self.docker_log(host)))
         });
     }
 
@@ -237,9 +216,7 @@ impl Bed {
     pub(crate) fn stop_docker(&self, host: &str) {
         self.sh(host, "kill $(cat /run/docker.pid)");
         let pid = self.path(host, "/run/docker.pid");
-        eventually("dockerd is gone", SOON, || {
-            ensure(!pid.exists(), "its pid file is there")
-        });
+        eventually("dockerd is gone", SOON, || ensure(!pid.exists(), "its pid file is there"));
     }
 
     /// All of a host goes at once, as when its power is cut.
@@ -308,15 +285,7 @@ impl Bed {
 
     fn start_host(&self, number: usize, folder: &Path) -> Host {
         let _ = fs::remove_dir_all(folder.join("run"));
-        for part in [
-            "run/bin",
-            "etc",
-            "etc-work",
-            "local",
-            "local-work",
-            "opt",
-            "var-lib",
-        ] {
+        for part in ["run/bin", "etc", "etc-work", "local", "local-work", "opt", "var-lib"] {
             fs::create_dir_all(folder.join(part)).unwrap();
         }
         // Another one shows that a test fails with a release that had the fault.
@@ -332,28 +301,17 @@ impl Bed {
         let (name, place) = (name(number), folder.to_str().unwrap());
         unshare.extend(["sh", script.to_str().unwrap(), &name, place]);
         let mut command = dying_with_us(&unshare);
-        command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().unwrap());
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap());
         let parent = command.stderr(log).spawn().unwrap();
         let children = format!("/proc/{0}/task/{0}/children", parent.id());
         let first = eventually(&format!("{name} is up"), SOON, || {
             let said = fs::read_to_string(folder.join("host.log")).unwrap_or_default();
             ensure(folder.join("run/ready").exists(), said)?;
             let children = fs::read_to_string(&children).unwrap_or_default();
-            children
-                .trim()
-                .parse()
-                .map_err(|_| format!("no child: {children}"))
+            children.trim().parse().map_err(|_| format!("no child: {children}"))
         });
         self.connect(number, first);
-        Host {
-            number,
-            folder: folder.to_owned(),
-            parent,
-            first,
-            docker: Vec::new(),
-        }
+        Host { number, folder: folder.to_owned(), parent, first, docker: Vec::new() }
     }
 
     /// Puts a host on the LAN, with a route to the world beyond.
@@ -363,9 +321,7 @@ impl Bed {
         let lan = self.lan.id().to_string();
         let drop = ["nsenter", "-t", &lan, "-n", "ip", "link", "del", &port];
         run(&mut words(&drop));
-        self.on_lan(&format!(
-            "ip link add {port} type veth peer name eth0 netns {first}"
-        ));
+        self.on_lan(&format!("ip link add {port} type veth peer name eth0 netns {first}"));
         self.on_lan(&format!("ip link set {port} master lan up"));
         let first = first.to_string();
         for line in [
@@ -383,17 +339,9 @@ impl Bed {
     /// What helps to understand a failure.
     fn tell(&self) {
         for host in &self.hosts {
-            println!(
-                "--- dockerd of {}\n{}",
-                name(host.number),
-                self.docker_log(&name(host.number))
-            );
+            println!("--- dockerd of {}\n{}", name(host.number), self.docker_log(&name(host.number)));
             let log = fs::read_to_string(host.folder.join("var-lib/weft/weft.log"));
-            println!(
-                "--- router of {}\n{}",
-                name(host.number),
-                tail(&log.unwrap_or_default(), 15)
-            );
+            println!("--- router of {}\n{}", name(host.number), tail(&log.unwrap_or_default(), 15));
         }
     }
 }
@@ -424,8 +372,7 @@ impl Drop for Bed {
 #[track_caller]
 pub(crate) fn tool(variable: &str) -> PathBuf {
     let path = env::var_os(variable);
-    path.unwrap_or_else(|| panic!("{variable} is not set: run this by `cargo xtask`"))
-        .into()
+    path.unwrap_or_else(|| panic!("{variable} is not set: run this by `cargo xtask`")).into()
 }
 
 /// A command that is killed when this thread ends.
@@ -454,8 +401,7 @@ fn remove_folders(place: &Path) {
 /// The environment's path on every host. Docker's programs are this machine's, or those of another release
 /// in the folder that `WEFT_TEST_DOCKER` names.
 fn path() -> String {
-    let docker =
-        env::var("WEFT_TEST_DOCKER").map(|root| format!("{root}/usr/sbin:{root}/usr/bin:"));
+    let docker = env::var("WEFT_TEST_DOCKER").map(|root| format!("{root}/usr/sbin:{root}/usr/bin:"));
     let docker = docker.unwrap_or_default();
     format!("PATH={BIN}:{docker}/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 }

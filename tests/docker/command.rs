@@ -59,11 +59,7 @@ pub(crate) fn run_within(timeout: Duration, command: &mut Command) -> Outcome {
     };
     let output = output.unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Outcome {
-        code: output.status.code(),
-        printed: text(&output.stdout),
-        said: text(&output.stderr),
-    }
+    Outcome { code: output.status.code(), printed: text(&output.stdout), said: text(&output.stderr) }
 }
 
 /// A command of words.
@@ -76,19 +72,12 @@ pub(crate) fn words(words: &[&str]) -> Command {
 
 /// Waits until `look` succeeds and gives back what it found; its last complaint is told if it does not.
 #[track_caller]
-pub(crate) fn eventually<T, E: Display>(
-    what: &str,
-    within: Duration,
-    mut look: impl FnMut() -> Result<T, E>,
-) -> T {
+pub(crate) fn eventually<T, E: Display>(what: &str, within: Duration, mut look: impl FnMut() -> Result<T, E>) -> T {
     let begin = Instant::now();
     loop {
         match look() {
             Ok(found) => return found,
-            Err(why) => assert!(
-                begin.elapsed() < within,
-                "not within {within:?}: {what}; at last: {why}"
-            ),
+            Err(why) => assert!(begin.elapsed() < within, "not within {within:?}: {what}; at last: {why}"),
         }
         thread::sleep(Duration::from_millis(50));
     }
@@ -96,9 +85,5 @@ pub(crate) fn eventually<T, E: Display>(
 
 /// A condition as `eventually` wants it.
 pub(crate) fn ensure(condition: bool, otherwise: impl Display) -> Result<(), String> {
-    if condition {
-        Ok(())
-    } else {
-        Err(otherwise.to_string())
-    }
+    if condition { Ok(()) } else { Err(otherwise.to_string()) }
 }

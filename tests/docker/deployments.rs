@@ -41,58 +41,28 @@ fn no_request_fails_while_replicas_come_and_go() {
     }
     let compose = example::compose();
     let deploy = |host, version, replicas: usize, in_all: usize| {
-        fs::write(
-            bed.path(host, "/run/shop/docker-compose.yml"),
-            file(version),
-        )
-        .unwrap();
-        bed.sh(
-            host,
-            &format!("cd /run/shop && {compose} up -d --scale web={replicas}"),
-        );
+        fs::write(bed.path(host, "/run/shop/docker-compose.yml"), file(version)).unwrap();
+        bed.sh(host, &format!("cd /run/shop && {compose} up -d --scale web={replicas}"));
         eventually("all replicas serve", SOON * 2, || {
             let listed = bed.sh(HOSTS[0], "weft service list");
-            ensure(
-                listed.lines().count() == 1 && listed.contains(&format!(" {in_all} container")),
-                listed,
-            )
+            ensure(listed.lines().count() == 1 && listed.contains(&format!(" {in_all} container")), listed)
         });
     };
     deploy(HOSTS[0], 1, 1, 1);
     deploy(HOSTS[1], 1, 1, 2);
-    bed.sh(
-        HOSTS[0],
-        "weft service add shop --port 80:8080 --label weft.service=shop --publish 80",
-    );
+    bed.sh(HOSTS[0], "weft service add shop --port 80:8080 --label weft.service=shop --publish 80");
     let outside = load("http://node02/", "/run");
-    bed.sh(HOSTS[0], "docker run -d --name client --net weft $(weft dns-args) -v /run/shop:/shop busybox sleep infinity");
-    eventually("it answers", SOON, || {
-        let inside = bed.on(
-            HOSTS[0],
-            &["docker", "exec", "client", "wget", "-qO-", "http://shop/"],
-        );
-        let outside = bed.on("node03", &["curl", "-sm2", "http://node02/"]);
-        ensure(
-            inside.printed == "1\n" && outside.printed == "1\n",
-            format!("{inside:?} {outside:?}"),
-        )
-    });
-    bed.ok(
-        HOSTS[0],
-        &[
-            "docker",
-            "exec",
-            "-d",
-            "client",
-            "sh",
-            "-c",
-            &load("http://shop/", "/shop"),
-        ],
-    );
     bed.sh(
-        "node03",
-        &format!("setsid -f sh -c '{outside}' >/dev/null 2>&1"),
+        HOSTS[0],
+        "docker run -d --name client --net weft $(weft dns-args) -v /run/shop:/shop busybox sleep infinity",
     );
+    eventually("it answers", SOON, || {
+        let inside = bed.on(HOSTS[0], &["docker", "exec", "client", "wget", "-qO-", "http://shop/"]);
+        let outside = bed.on("node03", &["curl", "-sm2", "http://node02/"]);
+        ensure(inside.printed == "1\n" && outside.printed == "1\n", format!("{inside:?} {outside:?}"))
+    });
+    bed.ok(HOSTS[0], &["docker", "exec", "-d", "client", "sh", "-c", &load("http://shop/", "/shop")]);
+    bed.sh("node03", &format!("setsid -f sh -c '{outside}' >/dev/null 2>&1"));
 
     deploy(HOSTS[0], 1, 3, 4);
     deploy(HOSTS[1], 1, 2, 5);
@@ -102,19 +72,11 @@ fn no_request_fails_while_replicas_come_and_go() {
     deploy(HOSTS[1], 2, 1, 3);
 
     for (host, folder) in [(HOSTS[0], "/run/shop"), ("node03", "/run")] {
-        let answers = bed.sh(
-            host,
-            &format!("cd {folder}; touch end; until [ -e ended ]; do sleep 0.1; done; cat answers"),
-        );
-        let failures: Vec<_> = answers
-            .lines()
-            .filter(|line| !["1", "2"].contains(line))
-            .collect();
+        let answers =
+            bed.sh(host, &format!("cd {folder}; touch end; until [ -e ended ]; do sleep 0.1; done; cat answers"));
+        let failures: Vec<_> = answers.lines().filter(|line| !["1", "2"].contains(line)).collect();
         println!("{host}: {} requests, {failures:?}", answers.lines().count());
-        assert!(
-            failures.is_empty() && answers.contains('1') && answers.contains('2'),
-            "{failures:?}"
-        );
+        assert!(failures.is_empty() && answers.contains('1') && answers.contains('2'), "{failures:?}");
     }
 }
 
@@ -123,34 +85,23 @@ fn each_of_two_networks_has_its_services() {
     let bed = Bed::up(1);
     let node = HOSTS[0];
     let create = "docker network create -d weft --ipam-driver weft";
-    bed.sh(node, &format!("weft launch; {create} one; {create} --subnet 10.51.0.0/16 front; {create} --subnet 10.52.0.0/16 back"));
-    let serve = "busybox sh -c 'echo hello >/index.html; exec httpd -f'";
     bed.sh(
         node,
         &format!(
-            "docker run -d --net back -l weft.service=db -l weft.service.ports=5432:80 {serve}"
+            "weft launch; {create} one; {create} --subnet 10.51.0.0/16 front; {create} --subnet 10.52.0.0/16 back"
         ),
     );
-    bed.sh(node, "docker run -d --name app --net front $(weft dns-args) busybox sleep infinity; docker network connect back app");
+    let serve = "busybox sh -c 'echo hello >/index.html; exec httpd -f'";
+    bed.sh(node, &format!("docker run -d --net back -l weft.service=db -l weft.service.ports=5432:80 {serve}"));
+    bed.sh(
+        node,
+        "docker run -d --name app --net front $(weft dns-args) busybox sleep infinity; docker network connect back app",
+    );
     eventually("the service answers", SOON, || {
-        let answer = bed.on(
-            node,
-            &[
-                "docker",
-                "exec",
-                "app",
-                "timeout",
-                "2",
-                "wget",
-                "-qO-",
-                "http://db:5432/",
-            ],
-        );
+        let answer = bed.on(node, &["docker", "exec", "app", "timeout", "2", "wget", "-qO-", "http://db:5432/"]);
         ensure(answer.printed == "hello\n", format!("{answer:?}"))
     });
     bed.sh(node, "docker network connect weft app");
-    let refused = bed
-        .on(node, &["docker", "network", "connect", "one", "app"])
-        .failure();
+    let refused = bed.on(node, &["docker", "network", "connect", "one", "app"]).failure();
     assert!(refused.contains("give each its own"), "{refused}");
 }

@@ -112,14 +112,10 @@ fn containers_run_again_with_their_addresses_whichever_host_is_first_after_a_los
     // In order, too: Docker gives every address back then.
     bed.stop_docker(HOST);
     bed.start_docker(HOST);
-    eventually(
-        "app01 runs after dockerd's restart",
-        COMMAND_TIMEOUT,
-        || {
-            let now = address(&bed, HOST, "app01", "weft");
-            ensure(now == before, format!("it has {now:?} and had {before}"))
-        },
-    );
+    eventually("app01 runs after dockerd's restart", COMMAND_TIMEOUT, || {
+        let now = address(&bed, HOST, "app01", "weft");
+        ensure(now == before, format!("it has {now:?} and had {before}"))
+    });
 }
 
 #[test]

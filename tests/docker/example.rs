@@ -13,10 +13,7 @@ const INVITATION: &str = "weft join weft1_…";
 
 /// Compose, in the latest release that speaks to the Docker under test.
 pub(crate) fn compose() -> String {
-    tool("WEFT_TEST_CONDA")
-        .join("docker-compose")
-        .display()
-        .to_string()
+    tool("WEFT_TEST_CONDA").join("docker-compose").display().to_string()
 }
 
 /// Runs the blocks of a page whose lines begin with a prompt, such as `node01# `, and compares what they print.
@@ -24,26 +21,27 @@ fn follow(bed: &Bed, page: &str) {
     bed.on_all(|bed, host| {
         let plugins = "/usr/local/lib/docker/cli-plugins";
         let built = "/run/clone/target/release";
-        bed.sh(host, &format!("mkdir -p {plugins} {built}; ln -sf {} {plugins}/; cp -r {FOLDER}/. /run/clone", compose()));
-        bed.sh(host, &format!("ln -s $(realpath $(command -v weft)) {built}/weft; cp {built}/weft /usr/local/bin/; rm /run/bin/weft"));
+        bed.sh(
+            host,
+            &format!("mkdir -p {plugins} {built}; ln -sf {} {plugins}/; cp -r {FOLDER}/. /run/clone", compose()),
+        );
+        bed.sh(
+            host,
+            &format!(
+                "ln -s $(realpath $(command -v weft)) {built}/weft; cp {built}/weft /usr/local/bin/; rm /run/bin/weft"
+            ),
+        );
     });
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(page)).unwrap();
     let blocks = page.split("```console\n").skip(1);
-    let mut lines = blocks
-        .flat_map(|block| block.split("```").next().unwrap().lines())
-        .peekable();
+    let mut lines = blocks.flat_map(|block| block.split("```").next().unwrap().lines()).peekable();
     assert!(lines.peek().is_some(), "the page has another form");
     let mut invitation = String::new();
     while let Some(line) = lines.next() {
         let (at, command) = line.split_once("# ").unwrap();
         let command = command.replace(INVITATION, &invitation);
-        let expected: Vec<&str> =
-            iter::from_fn(|| lines.next_if(|next| !next.contains("# "))).collect();
-        let hosts: Vec<_> = bed
-            .names()
-            .into_iter()
-            .filter(|host| at == "all" || at == host)
-            .collect();
+        let expected: Vec<&str> = iter::from_fn(|| lines.next_if(|next| !next.contains("# "))).collect();
+        let hosts: Vec<_> = bed.names().into_iter().filter(|host| at == "all" || at == host).collect();
         assert!(!hosts.is_empty(), "{line}");
         if expected == [INVITATION] {
             invitation = bed.sh(at, &command);
@@ -66,10 +64,7 @@ fn carry_out(bed: &Bed, host: &str, command: &str, expected: &str) {
     } else {
         eventually(command, SOON * 2, || {
             let outcome = run();
-            ensure(
-                form(&(outcome.printed.clone() + &outcome.said)) == form(expected),
-                format!("{outcome:?}"),
-            )
+            ensure(form(&(outcome.printed.clone() + &outcome.said)) == form(expected), format!("{outcome:?}"))
         });
     }
     // A reader takes a moment to type the next command.
@@ -81,12 +76,8 @@ fn carry_out(bed: &Bed, host: &str, command: &str, expected: &str) {
 /// The words of a text without its headings, which only a terminal gets, and without addresses and times.
 fn form(text: &str) -> Vec<&str> {
     let lines = text.lines().filter(|line| !line.starts_with("NAME "));
-    let is_measured =
-        |word: &str| word.contains('.') && word.starts_with(|c: char| c.is_ascii_digit());
-    lines
-        .flat_map(str::split_whitespace)
-        .map(|word| if is_measured(word) { "…" } else { word })
-        .collect()
+    let is_measured = |word: &str| word.contains('.') && word.starts_with(|c: char| c.is_ascii_digit());
+    lines.flat_map(str::split_whitespace).map(|word| if is_measured(word) { "…" } else { word }).collect()
 }
 
 #[test]
@@ -100,10 +91,7 @@ fn the_tutorial_runs_on_three_hosts_as_printed() {
     bed.launch(&[]);
     follow(&bed, "docs/tutorial.md");
     eventually("nothing is left", SOON, || {
-        let left = bed.sh(
-            "node01",
-            "weft service list; weft policy list; weft dns-lookup db web; true",
-        );
+        let left = bed.sh("node01", "weft service list; weft policy list; weft dns-lookup db web; true");
         ensure(!left.contains("10.") && !left.contains("shop"), left)
     });
 }

@@ -29,26 +29,11 @@ pub(crate) struct Member {
 impl Member {
     /// In this container, on the interface with this address.
     #[track_caller]
-    pub(crate) fn join(
-        bed: &Bed,
-        host: &str,
-        container: &str,
-        network: &str,
-        address: Ipv4Addr,
-    ) -> Self {
-        let key = [
-            "docker",
-            "inspect",
-            "-f",
-            "{{.NetworkSettings.SandboxKey}}",
-            container,
-        ];
+    pub(crate) fn join(bed: &Bed, host: &str, container: &str, network: &str, address: Ipv4Addr) -> Self {
+        let key = ["docker", "inspect", "-f", "{{.NetworkSettings.SandboxKey}}", container];
         let key = bed.ok(host, &key);
         let place = bed.inside(host, key.trim().trim_start_matches("/var"));
-        Self {
-            network: network.to_owned(),
-            socket: socket_in(&place, address),
-        }
+        Self { network: network.to_owned(), socket: socket_in(&place, address) }
     }
 
     /// Says to all of a network, in both ways, which network it is from.
@@ -80,9 +65,8 @@ pub(crate) fn each_hears_its_own_network_and_no_other(members: &[Member], broadc
         }
     }
     let mut heard = vec![BTreeSet::new(); members.len()];
-    let wanted = |member: &Member| {
-        BTreeSet::from(["multicast", "broadcast"].map(|way| format!("{} {way}", member.network)))
-    };
+    let wanted =
+        |member: &Member| BTreeSet::from(["multicast", "broadcast"].map(|way| format!("{} {way}", member.network)));
     // Once more than needed: what is on its way to the wrong ones has come by then, too.
     let mut rounds_to_go = 2;
     while rounds_to_go > 0 {
@@ -91,20 +75,11 @@ pub(crate) fn each_hears_its_own_network_and_no_other(members: &[Member], broadc
         }
         for (member, heard) in members.iter().zip(&mut heard) {
             member.hear(heard);
-            assert!(
-                heard.is_subset(&wanted(member)),
-                "{member:?} heard {heard:?}"
-            );
+            assert!(heard.is_subset(&wanted(member)), "{member:?} heard {heard:?}");
         }
-        let all = members
-            .iter()
-            .zip(&heard)
-            .all(|(member, heard)| *heard == wanted(member));
+        let all = members.iter().zip(&heard).all(|(member, heard)| *heard == wanted(member));
         rounds_to_go -= u8::from(all);
-        assert!(
-            begin.elapsed() < SOON,
-            "not all have heard of all: {members:?} {heard:?}"
-        );
+        assert!(begin.elapsed() < SOON, "not all have heard of all: {members:?} {heard:?}");
     }
 }
 

@@ -20,14 +20,7 @@ const BASE: &str = "weft-base";
 #[track_caller]
 pub(crate) fn load_busybox(bed: &Bed, host: &str, engine: &str) {
     let (_folder, tar) = pack(busybox);
-    let import = [
-        engine,
-        "import",
-        "-c",
-        "CMD [\"sh\"]",
-        tar.to_str().unwrap(),
-        BUSYBOX,
-    ];
+    let import = [engine, "import", "-c", "CMD [\"sh\"]", tar.to_str().unwrap(), BUSYBOX];
     bed.ok(host, &import);
 }
 
@@ -40,20 +33,9 @@ pub(crate) fn build_router(bed: &Bed, host: &str) {
     let source = source.path().to_str().unwrap();
     let argument = format!("BASE={BASE}");
     // The classic builder: BuildKit would want a front end from a registry.
-    let build = [
-        "env",
-        "DOCKER_BUILDKIT=0",
-        "docker",
-        "build",
-        "--build-arg",
-        &argument,
-    ];
+    let build = ["env", "DOCKER_BUILDKIT=0", "docker", "build", "--build-arg", &argument];
     let command = [&build, ["-t", ROUTER, source].as_slice()].concat();
-    run_within(
-        std::time::Duration::from_secs(120),
-        &mut bed.command(host, &command),
-    )
-    .success();
+    run_within(std::time::Duration::from_secs(120), &mut bed.command(host, &command)).success();
 }
 
 /// A root made by `fill`, as an archive.
@@ -69,17 +51,12 @@ fn pack(fill: impl FnOnce(&Path)) -> (TempDir, PathBuf) {
 
 /// Fills a folder with the files of [`BUSYBOX`].
 pub(crate) fn busybox(root: &Path) {
-    for folder in [
-        "bin", "etc", "proc", "sys", "dev", "tmp", "root", "run", "var",
-    ] {
+    for folder in ["bin", "etc", "proc", "sys", "dev", "tmp", "root", "run", "var"] {
         fs::create_dir(root.join(folder)).unwrap();
     }
     fs::copy("/bin/busybox", root.join("bin/busybox")).unwrap();
     libraries(root, "/bin/busybox");
-    for applet in run(&mut words(&["/bin/busybox", "--list"]))
-        .success()
-        .lines()
-    {
+    for applet in run(&mut words(&["/bin/busybox", "--list"])).success().lines() {
         if applet != "busybox" {
             symlink("busybox", root.join("bin").join(applet)).unwrap();
         }
@@ -91,10 +68,7 @@ pub(crate) fn busybox(root: &Path) {
 /// What Debian's base would give the router: its libraries, and iptables with its own.
 pub(crate) fn base(root: &Path) {
     busybox(root);
-    for program in [
-        "/usr/sbin/xtables-nft-multi",
-        "/usr/sbin/xtables-legacy-multi",
-    ] {
+    for program in ["/usr/sbin/xtables-nft-multi", "/usr/sbin/xtables-legacy-multi"] {
         copy(root, program);
         libraries(root, program);
     }
@@ -117,14 +91,7 @@ pub(crate) fn base(root: &Path) {
 
 /// Where iptables has its matches and targets.
 fn xtables() -> PathBuf {
-    let found = run(&mut words(&[
-        "find",
-        "/usr/lib",
-        "-maxdepth",
-        "2",
-        "-name",
-        "xtables",
-    ]));
+    let found = run(&mut words(&["find", "/usr/lib", "-maxdepth", "2", "-name", "xtables"]));
     PathBuf::from(found.success().lines().next().unwrap())
 }
 

@@ -23,8 +23,7 @@ fn make(bed: &Bed, host: &str, name: &str, options: &str) {
 /// Runs a container on a network until it is ended.
 #[track_caller]
 fn start(bed: &Bed, host: &str, name: &str, network: &str, more: &str) {
-    let line =
-        format!("docker run -d --name {name} --net={network} {more} {BUSYBOX} sleep infinity");
+    let line = format!("docker run -d --name {name} --net={network} {more} {BUSYBOX} sleep infinity");
     bed.sh(host, &line);
 }
 
@@ -39,10 +38,7 @@ fn address(bed: &Bed, host: &str, container: &str, network: &str, field: &str) -
 #[track_caller]
 fn never_pings(bed: &Bed, host: &str, container: &str, to: &str) {
     let reached = bed.ping(host, container, to).is_ok();
-    assert!(
-        !reached,
-        "{container} reaches {to}, which is on another network"
-    );
+    assert!(!reached, "{container} reaches {to}, which is on another network");
 }
 
 #[test]
@@ -88,17 +84,11 @@ fn two_networks_are_two_ethernets_and_a_container_on_both_talks_to_both() {
     }
     groups::each_hears_its_own_network_and_no_other(&members, [10, 50, 255, 255].into());
 
-    bed.ok(
-        "node03",
-        &["docker", "network", "connect", "apart", "blue3"],
-    );
+    bed.ok("node03", &["docker", "network", "connect", "apart", "blue3"]);
     bed.pings("node03", "blue3", &on(1, "blue"));
     bed.pings("node03", "blue3", &on(1, "apart"));
     never_pings(&bed, "node01", "blue1", &on(1, "apart"));
-    bed.ok(
-        "node03",
-        &["docker", "network", "disconnect", "apart", "blue3"],
-    );
+    bed.ok("node03", &["docker", "network", "disconnect", "apart", "blue3"]);
     never_pings(&bed, "node03", "blue3", &on(1, "apart"));
     bed.pings("node03", "blue3", &on(1, "blue"));
 
@@ -112,15 +102,11 @@ fn two_networks_are_two_ethernets_and_a_container_on_both_talks_to_both() {
     make(&bed, "node01", "lone", "--subnet 10.70.0.0/16");
     start(&bed, "node01", "lone1", "lone", "");
     bed.ping("node01", "lone1", "10.70.9.9").unwrap_err();
-    eventually(
-        "node03 drops frames of a network it is not in",
-        SOON,
-        || {
-            let report = ["weft", "report", "--format", "{{router.drops}}"];
-            let drops = bed.ok("node03", &report);
-            ensure(drops.contains("unknown_network"), drops)
-        },
-    );
+    eventually("node03 drops frames of a network it is not in", SOON, || {
+        let report = ["weft", "report", "--format", "{{router.drops}}"];
+        let drops = bed.ok("node03", &report);
+        ensure(drops.contains("unknown_network"), drops)
+    });
     bed.ok("node01", &["docker", "rm", "-f", "lone1"]);
     bed.ok("node01", &["docker", "network", "rm", "lone"]);
 
@@ -138,68 +124,40 @@ fn a_network_has_what_its_options_say() {
     for host in ["node01", "node02"] {
         make(&bed, host, "chosen", options);
         make(&bed, host, "inner", "--internal --subnet 10.61.0.0/16");
-        make(
-            &bed,
-            host,
-            "six",
-            "--ipv6 --subnet 10.62.0.0/16 --subnet fd57:1::/64 -o weft.multicast=false",
-        );
+        make(&bed, host, "six", "--ipv6 --subnet 10.62.0.0/16 --subnet fd57:1::/64 -o weft.multicast=false");
     }
     start(&bed, "node01", "one", "chosen", "--ip 10.60.7.7 -p 8080:80");
     start(&bed, "node02", "two", "chosen", "");
     let two = address(&bed, "node02", "two", "chosen", "IPAddress");
     assert!(two.starts_with("10.60.4.") && two != "10.60.4.9", "{two}");
     bed.pings("node02", "two", "10.60.7.7");
-    let taken = bed.on(
-        "node02",
-        &[
-            "docker",
-            "run",
-            "--rm",
-            "--net=chosen",
-            "--ip=10.60.7.7",
-            BUSYBOX,
-            "true",
-        ],
-    );
+    let taken = bed.on("node02", &["docker", "run", "--rm", "--net=chosen", "--ip=10.60.7.7", BUSYBOX, "true"]);
     let said = taken.failure();
     assert!(said.contains("10.60.7.7"), "{said}");
 
     // The gateway bridge has the way out and the published ports.
     bed.pings("node01", "one", INTERNET);
-    bed.sh(
-        "node01",
-        "docker exec one sh -c 'echo hello > /index.html; httpd -h / -p 80'",
-    );
+    bed.sh("node01", "docker exec one sh -c 'echo hello > /index.html; httpd -h / -p 80'");
     let url = "http://10.77.0.1:8080/index.html";
     let page = bed.ok("node02", &["busybox", "wget", "-q", "-O", "-", url]);
     assert_eq!(page.trim(), "hello");
 
     start(&bed, "node01", "in1", "inner", "");
     start(&bed, "node02", "in2", "inner", "");
-    bed.pings(
-        "node01",
-        "in1",
-        &address(&bed, "node02", "in2", "inner", "IPAddress"),
-    );
+    bed.pings("node01", "in1", &address(&bed, "node02", "in2", "inner", "IPAddress"));
     never_pings(&bed, "node01", "in1", INTERNET);
 
     start(&bed, "node01", "six1", "six", "");
     start(&bed, "node02", "six2", "six", "");
     let six = address(&bed, "node02", "six2", "six", "GlobalIPv6Address");
     eventually("six1 pings six2", SOON, || {
-        let ping = [
-            "docker", "exec", "six1", "ping", "-6", "-c", "1", "-w", "1", &six,
-        ];
+        let ping = ["docker", "exec", "six1", "ping", "-6", "-c", "1", "-w", "1", &six];
         let pinged = bed.on("node01", &ping);
         ensure(pinged.code == Some(0), format!("{pinged:?}"))
     });
     // Out of the ring, so nobody else gets it.
     let held = bed.ok("node02", &["weft", "report"]);
-    assert!(
-        held.contains(&format!("{six}/64")),
-        "{six} is not in {held}"
-    );
+    assert!(held.contains(&format!("{six}/64")), "{six} is not in {held}");
     let ip6 = format!("--ip6={six}");
     let run = ["docker", "run", "--rm", "--net=six", &ip6, BUSYBOX, "true"];
     let said = bed.on("node01", &run).failure();
@@ -207,18 +165,8 @@ fn a_network_has_what_its_options_say() {
     let routes = bed.ok("node01", &["docker", "exec", "six1", "ip", "route"]);
     assert!(!routes.contains("224.0.0.0"), "{routes}");
 
-    for (option, why) in [
-        ("com.docker.network.driver.mtu=9000", "--mtu 9000"),
-        ("weft.colour=blue", "weft.colour"),
-    ] {
-        let create = [
-            "docker",
-            "network",
-            "create",
-            "-d",
-            "weft",
-            "--ipam-driver=weft",
-        ];
+    for (option, why) in [("com.docker.network.driver.mtu=9000", "--mtu 9000"), ("weft.colour=blue", "weft.colour")] {
+        let create = ["docker", "network", "create", "-d", "weft", "--ipam-driver=weft"];
         let wrong = [&create[..], &["-o", option, "wrong"]].concat();
         let said = bed.on("node01", &wrong).failure();
         assert!(said.contains(why), "{said}");

@@ -15,17 +15,8 @@ fn a_control_socket_beside_dockers_own_leaves_that_alone() {
     works();
     bed.ok("node01", &[&weft, ["reset"].as_slice()].concat());
     works();
-    bed.ok(
-        "node01",
-        &["weft", "--socket", "/run/x.sock", "reset", "--force"],
-    );
-    let plugin = [
-        "weft",
-        "reset",
-        "--force",
-        "--plugin-socket",
-        "/run/docker.sock",
-    ];
+    bed.ok("node01", &["weft", "--socket", "/run/x.sock", "reset", "--force"]);
+    let plugin = ["weft", "reset", "--force", "--plugin-socket", "/run/docker.sock"];
     bed.ok("node01", &plugin);
     works();
 }
@@ -35,10 +26,7 @@ fn undoing_the_set_up_leaves_dockerd_running_and_its_containers_startable() {
     let bed = Bed::up(1);
     let config = "/etc/docker/daemon.json";
     let other = r#"{ "runtimes": { "other": { "path": "/usr/sbin/runc" } } }"#;
-    bed.sh(
-        "node01",
-        &format!("mkdir -p /etc/docker && echo '{other}' > {config}"),
-    );
+    bed.sh("node01", &format!("mkdir -p /etc/docker && echo '{other}' > {config}"));
     bed.launch(&[]);
     bed.ok("node01", &["weft", "setup", "docker", "--default-runtime"]);
     let run = |name: &str| format!("docker run -d --name {name} {BUSYBOX} sleep infinity");
@@ -56,8 +44,7 @@ fn undoing_the_set_up_leaves_dockerd_running_and_its_containers_startable() {
     let undo = bed.sh("node01", "weft setup docker --undo 2>&1");
     assert!(!undo.contains("web"), "{undo}");
     bed.sh("node01", &run("plain"));
-    let kept: serde_json::Value =
-        serde_json::from_str(&bed.ok("node01", &["cat", config])).unwrap();
+    let kept: serde_json::Value = serde_json::from_str(&bed.ok("node01", &["cat", config])).unwrap();
     let other: serde_json::Value = serde_json::from_str(other).unwrap();
     assert_eq!(kept, other);
 }

@@ -24,24 +24,12 @@ fn addresses(bed: &Bed, host: &str, service: &str) -> BTreeMap<String, String> {
 /// Waits until so many tasks of a service run on these hosts, and gives back what they have.
 #[track_caller]
 fn running(bed: &Bed, hosts: &[&str], service: &str, count: usize) -> BTreeMap<String, String> {
-    eventually(
-        &format!("{count} of {service} run on {hosts:?}"),
-        LONG,
-        || {
-            let found: BTreeMap<_, _> = hosts
-                .iter()
-                .flat_map(|host| addresses(bed, host, service))
-                .collect();
-            let told = || {
-                bed.on(
-                    hosts[0],
-                    &["docker", "service", "ps", "--no-trunc", service],
-                )
-            };
-            ensure(found.len() == count, format!("{found:?} {:?}", told()))?;
-            Ok::<_, String>(found)
-        },
-    )
+    eventually(&format!("{count} of {service} run on {hosts:?}"), LONG, || {
+        let found: BTreeMap<_, _> = hosts.iter().flat_map(|host| addresses(bed, host, service)).collect();
+        let told = || bed.on(hosts[0], &["docker", "service", "ps", "--no-trunc", service]);
+        ensure(found.len() == count, format!("{found:?} {:?}", told()))?;
+        Ok::<_, String>(found)
+    })
 }
 
 #[test]
@@ -58,16 +46,7 @@ fn when_another_takes_over_networks_and_addresses_stay_true() {
     let stay: BTreeMap<_, _> = running(&bed, &others, "web", 2);
     bed.power_off("node01");
     eventually("another manager leads", LONG, || {
-        let nodes = bed.on(
-            "node02",
-            &[
-                "docker",
-                "node",
-                "ls",
-                "--format",
-                "{{.Hostname}} {{.ManagerStatus}}",
-            ],
-        );
+        let nodes = bed.on("node02", &["docker", "node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"]);
         let leads = |line: &str| line.ends_with("Leader") && !line.starts_with("node01");
         ensure(nodes.printed.lines().any(leads), format!("{nodes:?}"))
     });
@@ -78,11 +57,7 @@ fn when_another_takes_over_networks_and_addresses_stay_true() {
     }
     serve(&bed, "node02", "db", 2);
     let db = running(&bed, &others, "db", 2);
-    let all: BTreeSet<_> = before
-        .values()
-        .chain(after.values())
-        .chain(db.values())
-        .collect();
+    let all: BTreeSet<_> = before.values().chain(after.values()).chain(db.values()).collect();
     // Three, the one for node01's, and two.
     assert_eq!(all.len(), 6, "{before:?} {after:?} {db:?}");
     for host in others {

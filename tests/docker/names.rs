@@ -19,35 +19,22 @@ fn hosts(count: usize) -> Bed {
 /// Waits until a name stands for so many addresses on a host, and gives them back.
 #[track_caller]
 fn resolves(bed: &Bed, host: &str, name: &str, count: usize) -> Vec<String> {
-    eventually(
-        &format!("{host} finds {count} of {name}"),
-        COMMAND_TIMEOUT,
-        || {
-            let found = bed.on(host, &["weft", "dns-lookup", name]);
-            let addresses: Vec<_> = found
-                .printed
-                .split_whitespace()
-                .map(str::to_owned)
-                .collect();
-            ensure(addresses.len() == count, format!("{found:?}"))?;
-            Ok::<_, String>(addresses)
-        },
-    )
+    eventually(&format!("{host} finds {count} of {name}"), COMMAND_TIMEOUT, || {
+        let found = bed.on(host, &["weft", "dns-lookup", name]);
+        let addresses: Vec<_> = found.printed.split_whitespace().map(str::to_owned).collect();
+        ensure(addresses.len() == count, format!("{found:?}"))?;
+        Ok::<_, String>(addresses)
+    })
 }
 
 #[test]
 fn containers_on_the_plugins_network_have_all_their_names_on_every_host() {
     let bed = hosts(2);
     let run = |host: &str, more: &str| {
-        let line = format!(
-            "eval $(weft env 2>/dev/null); docker run -d --net weft {more} {BUSYBOX} sleep infinity"
-        );
+        let line = format!("eval $(weft env 2>/dev/null); docker run -d --net weft {more} {BUSYBOX} sleep infinity");
         bed.sh(host, &line);
     };
-    run(
-        "node01",
-        "--name app01 --hostname www --network-alias shop --label com.docker.compose.service=web",
-    );
+    run("node01", "--name app01 --hostname www --network-alias shop --label com.docker.compose.service=web");
     run("node01", "--name app03 --network-alias shop");
     run("node02", "--name app02 --network-alias shop");
     run("node02", "--name own --dns 192.0.2.53");
@@ -71,30 +58,15 @@ fn containers_on_the_plugins_network_have_all_their_names_on_every_host() {
     eventually("the order changes", SOON, || {
         let orders: BTreeSet<String> = (0..12)
             .map(|_| {
-                let lookup = [
-                    "docker",
-                    "exec",
-                    "app02",
-                    "nslookup",
-                    "shop.weft.local",
-                    "169.254.67.83",
-                ];
+                let lookup = ["docker", "exec", "app02", "nslookup", "shop.weft.local", "169.254.67.83"];
                 bed.ok("node02", &lookup)
             })
             .collect();
         ensure(orders.len() > 1, format!("{orders:?}"))
     });
-    bed.ok(
-        "node01",
-        &["docker", "network", "disconnect", "weft", "app03"],
-    );
+    bed.ok("node01", &["docker", "network", "disconnect", "weft", "app03"]);
     resolves(&bed, "node02", "shop", 2);
-    bed.ok(
-        "node01",
-        &[
-            "docker", "network", "connect", "--alias", "late", "weft", "app03",
-        ],
-    );
+    bed.ok("node01", &["docker", "network", "connect", "--alias", "late", "weft", "app03"]);
     resolves(&bed, "node02", "late", 1);
     bed.ok("node01", &["docker", "rename", "app03", "app04"]);
     resolves(&bed, "node02", "app04", 1);
@@ -108,10 +80,7 @@ fn what_happens_while_somebody_is_away_is_made_good() {
     let bed = hosts(1);
     let host = "node01";
     let run = |name: &str, more: &str| {
-        bed.sh(
-            host,
-            &format!("docker run -d --name {name} {more} {BUSYBOX} sleep infinity"),
-        );
+        bed.sh(host, &format!("docker run -d --name {name} {more} {BUSYBOX} sleep infinity"));
     };
     run("gone", "--net=weft");
     run("stays", "--net=weft --restart=always");
@@ -141,15 +110,10 @@ fn what_happens_while_somebody_is_away_is_made_good() {
     for name in ["stays", "loose"] {
         resolves(&bed, host, name, 1);
     }
-    let show = [
-        "docker", "exec", "loose", "ip", "-4", "-o", "addr", "show", "ethwe",
-    ];
+    let show = ["docker", "exec", "loose", "ip", "-4", "-o", "addr", "show", "ethwe"];
     eventually("loose is attached again", COMMAND_TIMEOUT, || {
         let shown = bed.on(host, &show);
-        ensure(
-            shown.printed.contains(&format!("{}/", before[0])),
-            format!("{shown:?}"),
-        )
+        ensure(shown.printed.contains(&format!("{}/", before[0])), format!("{shown:?}"))
     });
     assert_eq!(resolves(&bed, host, "loose", 1), before);
 }
@@ -158,10 +122,7 @@ fn what_happens_while_somebody_is_away_is_made_good() {
 fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
     let bed = hosts(2);
     let keep = format!("{BUSYBOX} sleep infinity");
-    bed.sh(
-        "node01",
-        &format!("docker run -d --name app01 --net weft {keep}"),
-    );
+    bed.sh("node01", &format!("docker run -d --name app01 --net weft {keep}"));
     let there = resolves(&bed, "node02", "app01", 1).concat();
     let docker_anew = |setup: &[&str]| {
         bed.ok("node02", &[&["weft", "setup", "docker"], setup].concat());
@@ -169,10 +130,7 @@ fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
         bed.start_docker("node02");
     };
     let is_told = |name: &str, more: &str| {
-        bed.sh(
-            "node02",
-            &format!("docker run -d --name {name} {more} {keep}"),
-        );
+        bed.sh("node02", &format!("docker run -d --name {name} {more} {keep}"));
         let attached = bed.on("node02", &["weft", "attach", name]);
         assert_eq!(attached.code, Some(0), "{attached:?}");
         bed.ok("node02", &["docker", "rm", "-f", name]);
@@ -184,16 +142,10 @@ fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
     bed.sh("node02", "docker network create other");
     assert!(!is_told("behind-dockers", "--net other"));
     // On weft, on a network of theirs that weft is no part of, on Docker's own, and by the runtime.
-    for (name, more) in [
-        ("on-weft", "--net weft"),
-        ("on-other", "--net other"),
-        ("on-bridge", ""),
-        ("by-runtime", "--runtime=weft"),
-    ] {
-        bed.sh(
-            "node02",
-            &format!("docker run -d --name {name} {more} {keep}"),
-        );
+    for (name, more) in
+        [("on-weft", "--net weft"), ("on-other", "--net other"), ("on-bridge", ""), ("by-runtime", "--runtime=weft")]
+    {
+        bed.sh("node02", &format!("docker run -d --name {name} {more} {keep}"));
         eventually(&format!("{name} finds app01"), SOON, || {
             let found = bed.on("node02", &["docker", "exec", name, "nslookup", "app01"]);
             ensure(found.printed.contains(&there), format!("{found:?}"))

@@ -95,10 +95,7 @@ fn a_missing_or_wedged_router_is_an_error_soon_and_its_return_makes_things_work(
     let router = bed.ok(host, &["cat", "/run/weft/weft.pid"]);
     bed.ok(host, &["kill", "-STOP", router.trim()]);
     let said = try_to_start();
-    assert!(
-        said.contains("no address") && said.contains("weft network ranges"),
-        "{said}"
-    );
+    assert!(said.contains("no address") && said.contains("weft network ranges"), "{said}");
     bed.ok(host, &["docker", "rm", "-f", "app01"]);
     bed.ok(host, &["kill", "-CONT", router.trim()]);
 
@@ -106,10 +103,7 @@ fn a_missing_or_wedged_router_is_an_error_soon_and_its_return_makes_things_work(
     let said = try_to_start();
     assert!(said.contains("start it with `weft launch`"), "{said}");
     bed.ok(host, &["weft", "launch"]);
-    bed.ok(
-        host,
-        &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"],
-    );
+    bed.ok(host, &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"]);
 }
 
 #[test]
@@ -136,10 +130,7 @@ fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and
     bed.start_docker("node01");
     reached(&bed);
     // dockerd goes last: containerd, its child, ends with it and might be gone before its turn.
-    bed.sh(
-        "node01",
-        "kill -9 $(pgrep -x containerd) $(pgrep -x dockerd)",
-    );
+    bed.sh("node01", "kill -9 $(pgrep -x containerd) $(pgrep -x dockerd)");
     bed.start_docker("node01");
     reached(&bed);
 
@@ -148,10 +139,7 @@ fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and
     bed.sh("node01", &format!("kill -9 $({plugins})"));
     eventually("another plugin is there", SOON, || {
         let found = bed.on("node01", &["sh", "-c", plugins]);
-        ensure(
-            found.code == Some(0) && found.printed != before,
-            format!("{found:?}"),
-        )
+        ensure(found.code == Some(0) && found.printed != before, format!("{found:?}"))
     });
     bed.ok("node01", &["docker", "restart", "-t", "0", "app01"]);
     reached(&bed);

@@ -20,15 +20,9 @@ fn overhead_of_docker_run() {
     bed.ok(host, &["weft", "setup", "docker"]);
     let ways = [
         ("docker run --rm busybox true", format!("docker {run}")),
-        (
-            "--runtime=weft",
-            format!("docker run --runtime=weft --rm {BUSYBOX} true"),
-        ),
+        ("--runtime=weft", format!("docker run --runtime=weft --rm {BUSYBOX} true")),
         ("through `weft env`", format!("{proxy} {run}")),
-        (
-            "--net=weft",
-            format!("docker run --net=weft --rm {BUSYBOX} true"),
-        ),
+        ("--net=weft", format!("docker run --net=weft --rm {BUSYBOX} true")),
     ];
     let mut took = vec![Vec::new(); ways.len()];
     for _ in 0..RUNS {
@@ -42,11 +36,7 @@ fn overhead_of_docker_run() {
     println!("median of {RUNS}");
     for ((name, _), time) in ways.iter().zip(&medians) {
         let more = time.as_secs_f64() - medians[0].as_secs_f64();
-        println!(
-            "{:>7.1} ms  {:>+6.1} ms  {name}",
-            time.as_secs_f64() * 1e3,
-            more * 1e3
-        );
+        println!("{:>7.1} ms  {:>+6.1} ms  {name}", time.as_secs_f64() * 1e3, more * 1e3);
     }
 }
 

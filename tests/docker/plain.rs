@@ -34,18 +34,13 @@ fn led(bed: &Bed, host: &str, line: &str) -> String {
 
 /// What follows `inet` in what `ip` shows.
 fn in_text(shown: &str) -> Option<String> {
-    let word = shown
-        .split_whitespace()
-        .skip_while(|word| *word != "inet")
-        .nth(1);
+    let word = shown.split_whitespace().skip_while(|word| *word != "inet").nth(1);
     word.map(str::to_owned)
 }
 
 /// The addresses of the container app01 on `ethwe`, of IPv4 and of IPv6.
 fn both_addresses(bed: &Bed) -> Result<[String; 2], String> {
-    let show = [
-        "docker", "exec", "app01", "ip", "-o", "addr", "show", "ethwe", "scope", "global",
-    ];
+    let show = ["docker", "exec", "app01", "ip", "-o", "addr", "show", "ethwe", "scope", "global"];
     let shown = bed.on("node01", &show);
     let mut words = shown.printed.split_whitespace();
     let mut after = |family: &str| words.find(|word| *word == family).and(words.next());
@@ -87,23 +82,14 @@ fn the_tutorial_works_word_for_word_with_and_without_setting_docker_up() {
     bed.ok("node01", &["weft", "connect", "node02"]);
     let env = bed.on("node01", &["weft", "env"]);
     assert!(env.said.contains("weft setup docker"), "{env:?}");
-    assert_eq!(
-        env.printed,
-        "export DOCKER_HOST=unix:///run/weft/docker.sock\n"
-    );
+    assert_eq!(env.printed, "export DOCKER_HOST=unix:///run/weft/docker.sock\n");
     tell_the_story(&bed, "app01", "app02");
     for host in bed.names() {
         bed.ok(&host, &["weft", "setup", "docker"]);
         assert_eq!(bed.on(&host, &["weft", "env"]).said, "");
     }
     tell_the_story(&bed, "app03", "app04");
-    let runtime = [
-        "docker",
-        "inspect",
-        "-f",
-        "{{.HostConfig.Runtime}}",
-        "app03",
-    ];
+    let runtime = ["docker", "inspect", "-f", "{{.HostConfig.Runtime}}", "app03"];
     assert_eq!(bed.ok("node01", &runtime).trim(), "weft");
     let restored = "eval $(weft env); eval $(weft env --restore); echo \"[$DOCKER_HOST]\"";
     assert_eq!(bed.sh("node01", restored), "[]\n");
@@ -120,10 +106,7 @@ fn sixty_containers_started_at_once_have_their_addresses_from_the_first_instruct
                 scope.spawn(move || {
                     let name = format!("c{number}-{host}");
                     let begin = ["docker", "run", "-d", "--runtime=weft", "--name", &name];
-                    bed.ok(
-                        host,
-                        &[&begin, [BUSYBOX, "sh", "-c", first].as_slice()].concat(),
-                    );
+                    bed.ok(host, &[&begin, [BUSYBOX, "sh", "-c", first].as_slice()].concat());
                 });
             }
         });
@@ -137,10 +120,7 @@ fn sixty_containers_started_at_once_have_their_addresses_from_the_first_instruct
                 ensure(is_there, format!("{logs:?}")).map(|()| logs.printed)
             });
             let address = at_first(&logs);
-            assert!(
-                addresses.insert(address.clone()),
-                "{address} was given twice"
-            );
+            assert!(addresses.insert(address.clone()), "{address} was given twice");
         }
     }
     assert_eq!(addresses.len(), 60);
@@ -163,42 +143,24 @@ fn fifty_short_containers_in_a_row_do_with_fourteen_addresses_of_three_hosts() {
 fn a_container_keeps_its_address_and_name_whatever_is_started_again() {
     let ranges = "--ipalloc-range=10.32.0.0/12,fd57:7::/64";
     let mut bed = hosts_set_up(1, &[ranges]);
-    let run = [
-        "docker",
-        "run",
-        "-d",
-        "--runtime=weft",
-        "--restart=always",
-        "--name",
-        "app01",
-    ];
-    bed.ok(
-        "node01",
-        &[&run, [BUSYBOX, "sleep", "infinity"].as_slice()].concat(),
-    );
+    let run = ["docker", "run", "-d", "--runtime=weft", "--restart=always", "--name", "app01"];
+    bed.ok("node01", &[&run, [BUSYBOX, "sleep", "infinity"].as_slice()].concat());
     let before = both_addresses(&bed).unwrap();
     assert!(before[1].starts_with("fd57:7:"), "{before:?}");
     let still = |bed: &Bed, what: &str| {
-        eventually(
-            &format!("app01 is as it was after {what}"),
-            COMMAND_TIMEOUT,
-            || {
-                let shown = both_addresses(bed)?;
-                ensure(shown == before, format!("{shown:?}"))?;
-                let name = bed.on("node01", &["weft", "dns-lookup", "app01"]);
-                let is_found = |cidr: &String| {
-                    let bare = cidr.split('/').next();
-                    name.printed.lines().any(|line| Some(line) == bare)
-                };
-                ensure(before.iter().all(is_found), format!("{name:?}"))
-            },
-        );
+        eventually(&format!("app01 is as it was after {what}"), COMMAND_TIMEOUT, || {
+            let shown = both_addresses(bed)?;
+            ensure(shown == before, format!("{shown:?}"))?;
+            let name = bed.on("node01", &["weft", "dns-lookup", "app01"]);
+            let is_found = |cidr: &String| {
+                let bare = cidr.split('/').next();
+                name.printed.lines().any(|line| Some(line) == bare)
+            };
+            ensure(before.iter().all(is_found), format!("{name:?}"))
+        });
     };
     still(&bed, "nothing");
-    bed.sh(
-        "node01",
-        "kill -9 $(docker inspect -f '{{.State.Pid}}' app01)",
-    );
+    bed.sh("node01", "kill -9 $(docker inspect -f '{{.State.Pid}}' app01)");
     still(&bed, "its own end");
     bed.ok("node01", &["docker", "restart", "-t", "0", "app01"]);
     still(&bed, "docker restart");
@@ -221,11 +183,7 @@ fn a_container_keeps_its_address_and_name_whatever_is_started_again() {
 #[test]
 fn what_docker_prints_is_the_same_through_the_proxy() {
     let bed = hosts_set_up(1, &[]);
-    led(
-        &bed,
-        "node01",
-        "docker run -d --name app01 busybox sleep infinity",
-    );
+    led(&bed, "node01", "docker run -d --name app01 busybox sleep infinity");
     bed.sh("node01", "mkdir /run/b && printf 'FROM busybox\\nCOPY f /f\\nRUN cat /f\\n' > /run/b/Dockerfile && head -c 3000000 /dev/zero > /run/b/f");
     // So that both builds below find the same in Docker's cache, and print the same.
     bed.sh("node01", "DOCKER_BUILDKIT=0 docker build -q /run/b");
@@ -259,9 +217,7 @@ fn what_docker_prints_is_the_same_through_the_proxy() {
 fn a_compose_project_gets_only_its_own_service_of_a_name() {
     let bed = hosts_set_up(2, &[]);
     let run = |host: &str, project: &str, service: &str, more: &str| {
-        let labels = format!(
-            "-l com.docker.compose.project={project} -l com.docker.compose.service={service}"
-        );
+        let labels = format!("-l com.docker.compose.project={project} -l com.docker.compose.service={service}");
         let line = format!("docker run {labels} --name {project}-{service}-1 {more}");
         led(&bed, host, &line)
     };
@@ -292,10 +248,7 @@ fn a_compose_project_gets_only_its_own_service_of_a_name() {
     let refused = bed.ping("node01", "test-app-1", "db").unwrap_err();
     assert!(refused.contains("bad address"), "{refused}");
     let traced = bed.on("node01", &["weft", "trace", "test-app-1", "db"]);
-    assert!(
-        format!("{traced:?}").contains("of the project test"),
-        "{traced:?}"
-    );
+    assert!(format!("{traced:?}").contains("of the project test"), "{traced:?}");
     bed.pings("node01", "tools-app-1", "db");
     bed.sh("node02", "docker start test-db-1");
     bed.pings("node01", "test-app-1", "db");
@@ -305,8 +258,7 @@ fn a_compose_project_gets_only_its_own_service_of_a_name() {
 fn services_of_compose_find_each_other_across_hosts() {
     let bed = hosts_set_up(2, &[]);
     for (host, service) in [("node01", "web"), ("node02", "db")] {
-        let file =
-            format!("services:\n  {service}:\n    image: {BUSYBOX}\n    command: sleep infinity\n");
+        let file = format!("services:\n  {service}:\n    image: {BUSYBOX}\n    command: sleep infinity\n");
         bed.sh(host, "mkdir /run/shop");
         std::fs::write(bed.path(host, "/run/shop/docker-compose.yml"), file).unwrap();
         let scale = format!("cd /run/shop && docker-compose up -d --scale {service}=2");
@@ -317,29 +269,16 @@ fn services_of_compose_find_each_other_across_hosts() {
     // The first answer needs one of the two names only, and they come from the other host one by one.
     eventually("db is the name of both containers", COMMAND_TIMEOUT, || {
         let found = bed.on("node01", &["weft", "dns-lookup", "db"]);
-        ensure(
-            found.printed.split_whitespace().count() == 2,
-            format!("{found:?}"),
-        )
+        ensure(found.printed.split_whitespace().count() == 2, format!("{found:?}"))
     });
-    led(
-        &bed,
-        "node02",
-        "cd /run/shop && docker-compose restart -t 0",
-    );
+    led(&bed, "node02", "cd /run/shop && docker-compose restart -t 0");
     bed.pings("node01", "shop_web_1", "db");
     led(&bed, "node02", "cd /run/shop && docker-compose down -t 0");
     bed.on("node02", &["weft", "dns-lookup", "db"]).failure();
-    let holders = bed.ok(
-        "node02",
-        &["weft", "report", "--format", "{{ipam.holders}}"],
-    );
+    let holders = bed.ok("node02", &["weft", "report", "--format", "{{ipam.holders}}"]);
     // The names went with the containers; the addresses go with what Docker no longer has.
     eventually("their addresses are free again", COMMAND_TIMEOUT, || {
-        let now = bed.ok(
-            "node02",
-            &["weft", "report", "--format", "{{ipam.holders}}"],
-        );
+        let now = bed.ok("node02", &["weft", "report", "--format", "{{ipam.holders}}"]);
         ensure(now.trim() == "[]", format!("{holders} {now}"))
     });
 }
@@ -347,36 +286,14 @@ fn services_of_compose_find_each_other_across_hosts() {
 #[test]
 fn a_router_that_is_stuck_or_gone_is_in_the_way_of_nothing_but_the_network() {
     let bed = hosts_set_up(1, &[]);
-    let stop = |signal: &str| {
-        bed.sh(
-            "node01",
-            &format!("kill -{signal} $(cat /run/weft/weft.pid)"),
-        )
-    };
+    let stop = |signal: &str| bed.sh("node01", &format!("kill -{signal} $(cat /run/weft/weft.pid)"));
     let others_work = || {
         let begin = Instant::now();
-        led(
-            &bed,
-            "node01",
-            "docker ps; docker run --rm --net=host busybox true",
-        );
-        assert!(
-            begin.elapsed() < Duration::from_secs(5),
-            "{:?}",
-            begin.elapsed()
-        );
+        led(&bed, "node01", "docker ps; docker run --rm --net=host busybox true");
+        assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
         let begin = Instant::now();
-        let refused = bed
-            .on(
-                "node01",
-                &["sh", "-c", "eval $(weft env); docker run --rm busybox true"],
-            )
-            .failure();
-        assert!(
-            begin.elapsed() < Duration::from_secs(30),
-            "{:?}",
-            begin.elapsed()
-        );
+        let refused = bed.on("node01", &["sh", "-c", "eval $(weft env); docker run --rm busybox true"]).failure();
+        assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
         refused
     };
     led(&bed, "node01", "docker run --rm busybox true");

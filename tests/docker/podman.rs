@@ -17,16 +17,11 @@ pub(crate) fn install(bed: &Bed, host: &str) {
     let policy = "etc/containers/policy.json";
     fs::copy(root.join(policy), settings.join("policy.json")).unwrap();
     for program in ["usr/bin/podman", "usr/libexec/podman/quadlet"].map(Path::new) {
-        let link = bed
-            .inside(host, "/usr/local/bin")
-            .join(program.file_name().unwrap());
+        let link = bed.inside(host, "/usr/local/bin").join(program.file_name().unwrap());
         symlink(root.join(program), link).unwrap();
     }
     images::load_busybox(bed, host, "podman");
-    bed.sh(
-        host,
-        "weft setup podman && podman network create -d weft weft",
-    );
+    bed.sh(host, "weft setup podman && podman network create -d weft weft");
 }
 
 /// Where all is. The kernel has the control groups that podman takes for old, and gives nobody here more than we have.

@@ -19,9 +19,10 @@ fn a_policy_is_about_containers_by_their_labels() {
     });
     // One is there before the policy, one comes after it; by the plugin's network and by the runtime.
     let run = |host: &str, name: &str, role: &str, way: &str| {
-        bed.sh(host, &format!(
-            "docker run -d --name {name} --label role={role} {way} $(weft dns-args) {BUSYBOX} sleep infinity"
-        ));
+        bed.sh(
+            host,
+            &format!("docker run -d --name {name} --label role={role} {way} $(weft dns-args) {BUSYBOX} sleep infinity"),
+        );
     };
     run("node01", "web1", "web", "--net weft");
     run("node01", "other1", "other", "--net weft");
@@ -41,21 +42,14 @@ fn a_policy_is_about_containers_by_their_labels() {
             bed.pings("node01", web, db);
         }
         for other in ["other1", "other2"] {
-            eventually(
-                &format!("{other} does not reach {db}"),
-                COMMAND_TIMEOUT,
-                || {
-                    let refused = bed.ping("node01", other, db).is_err();
-                    ensure(refused, "it answers")
-                },
-            );
+            eventually(&format!("{other} does not reach {db}"), COMMAND_TIMEOUT, || {
+                let refused = bed.ping("node01", other, db).is_err();
+                ensure(refused, "it answers")
+            });
         }
     }
     // Labels of a container on Docker's network are Docker's.
-    let refused = bed.on(
-        "node01",
-        &["weft", "attach", "--label", "role=db", "other1"],
-    );
+    let refused = bed.on("node01", &["weft", "attach", "--label", "role=db", "other1"]);
     assert!(refused.failure().contains("docker run --label"));
     // Whoever is not selected is open.
     bed.pings("node02", "db1", "other1");

@@ -20,11 +20,7 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
         let (host, container) = (format!("node0{number}"), format!("app0{number}"));
         start_container(&bed, &host, &container, &[]);
         let attach = ["weft", "attach", &container];
-        let inside: &[&str] = if number == 3 {
-            &["docker", "exec", "weft"]
-        } else {
-            &[]
-        };
+        let inside: &[&str] = if number == 3 { &["docker", "exec", "weft"] } else { &[] };
         bed.ok(&host, &[inside, &attach].concat());
     }
     for from in 1..=3 {
@@ -42,10 +38,7 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
 
     // The image is upgraded as the manual says.
     let pings = "ping -q -i 0.02 app03 >/tmp/pings & until [ -e /tmp/end ]; do sleep 0.1; done; kill -INT $!; wait; touch /tmp/ended";
-    bed.ok(
-        "node01",
-        &["docker", "exec", "-d", "app01", "sh", "-c", pings],
-    );
+    bed.ok("node01", &["docker", "exec", "-d", "app01", "sh", "-c", pings]);
     let next = command_of_the_manual().replace("--name weft ", "--name next ");
     bed.sh("node03", &next.replace("HOST1", "node01"));
     eventually("the new container has taken over", SOON, || {
@@ -57,18 +50,9 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
     bed.pings("node01", "app01", "app05");
     let end = "touch /tmp/end; until [ -e /tmp/ended ]; do sleep 0.1; done; cat /tmp/pings";
     let pings = bed.ok("node01", &["docker", "exec", "app01", "sh", "-c", end]);
-    let counts = pings
-        .lines()
-        .find(|line| line.contains("transmitted"))
-        .unwrap();
-    let counts: Vec<u32> = counts
-        .split(' ')
-        .filter_map(|word| word.parse().ok())
-        .collect();
-    assert!(
-        counts[0] > 10 && counts[0] - counts[1] <= 1,
-        "the last may be under way: {pings}"
-    );
+    let counts = pings.lines().find(|line| line.contains("transmitted")).unwrap();
+    let counts: Vec<u32> = counts.split(' ').filter_map(|word| word.parse().ok()).collect();
+    assert!(counts[0] > 10 && counts[0] - counts[1] <= 1, "the last may be under way: {pings}");
 }
 
 #[test]
@@ -98,19 +82,13 @@ fn a_host_keeps_its_containers_over_a_restart_of_docker_and_a_loss_of_power() {
 pub(crate) fn start_container(bed: &Bed, host: &str, name: &str, more: &[&str]) {
     let begin = ["docker", "run", "-d", "--name", name];
     let program = [BUSYBOX, "sleep", "infinity"];
-    bed.ok(
-        host,
-        &[&begin, DNS.as_slice(), more, program.as_slice()].concat(),
-    );
+    bed.ok(host, &[&begin, DNS.as_slice(), more, program.as_slice()].concat());
 }
 
 /// Runs the router as a container, and waits until it answers.
 #[track_caller]
 pub(crate) fn launch_as_container(bed: &Bed, host: &str, peers: &[&str]) {
-    bed.sh(
-        host,
-        &command_of_the_manual().replace("HOST1", &peers.join(" ")),
-    );
+    bed.sh(host, &command_of_the_manual().replace("HOST1", &peers.join(" ")));
     eventually("the router in a container answers", SOON, || {
         let status = bed.on(host, &["docker", "exec", "weft", "weft", "status"]);
         let logs = || bed.on(host, &["docker", "logs", "weft"]);

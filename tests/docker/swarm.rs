@@ -32,10 +32,7 @@ pub(crate) fn hosts(count: usize) -> Bed {
 /// `worker` or `manager`.
 #[track_caller]
 pub(crate) fn join(bed: &Bed, others: &str) {
-    bed.ok(
-        "node01",
-        &["docker", "swarm", "init", "--advertise-addr", "10.77.0.1"],
-    );
+    bed.ok("node01", &["docker", "swarm", "init", "--advertise-addr", "10.77.0.1"]);
     let token = bed.ok("node01", &["docker", "swarm", "join-token", "-q", others]);
     for host in bed.names().iter().skip(1) {
         let join = format!("docker swarm join --token {} 10.77.0.1:2377", token.trim());
@@ -63,57 +60,32 @@ pub(crate) fn set_up(bed: &Bed) {
 #[track_caller]
 pub(crate) fn plugins_are_known(bed: &Bed) {
     for host in bed.names() {
-        eventually(
-            &format!("the manager knows of the plugin on {host}"),
-            COMMAND_TIMEOUT,
-            || {
-                let plugins = [
-                    "docker",
-                    "node",
-                    "inspect",
-                    "-f",
-                    "{{.Description.Engine.Plugins}}",
-                    &host,
-                ];
-                let listed = bed.on("node01", &plugins);
-                ensure(listed.printed.contains(DRIVER), format!("{listed:?}"))
-            },
-        );
+        eventually(&format!("the manager knows of the plugin on {host}"), COMMAND_TIMEOUT, || {
+            let plugins = ["docker", "node", "inspect", "-f", "{{.Description.Engine.Plugins}}", &host];
+            let listed = bed.on("node01", &plugins);
+            ensure(listed.printed.contains(DRIVER), format!("{listed:?}"))
+        });
     }
 }
 
 /// The names of a service's containers on a host.
 pub(crate) fn tasks(bed: &Bed, host: &str, service: &str) -> Vec<String> {
     let filter = format!("label=com.docker.swarm.service.name={service}");
-    let list = bed.on(
-        host,
-        &["docker", "ps", "-f", &filter, "--format", "{{.Names}}"],
-    );
+    let list = bed.on(host, &["docker", "ps", "-f", &filter, "--format", "{{.Names}}"]);
     list.printed.lines().map(str::to_owned).collect()
 }
 
 /// Waits until a service has one task on each host, and gives back their names.
 #[track_caller]
 fn one_on_each(bed: &Bed, service: &str) -> [String; 2] {
-    eventually(
-        &format!("{service} runs on both hosts"),
-        COMMAND_TIMEOUT,
-        || {
-            let running = ["node01", "node02"].map(|host| tasks(bed, host, service));
-            let told = || {
-                bed.on(
-                    "node01",
-                    &["docker", "service", "ps", "--no-trunc", service],
-                )
-            };
-            match running {
-                [one, other] if one.len() == 1 && other.len() == 1 => {
-                    Ok([one[0].clone(), other[0].clone()])
-                }
-                other => Err(format!("{other:?} {:?}", told())),
-            }
-        },
-    )
+    eventually(&format!("{service} runs on both hosts"), COMMAND_TIMEOUT, || {
+        let running = ["node01", "node02"].map(|host| tasks(bed, host, service));
+        let told = || bed.on("node01", &["docker", "service", "ps", "--no-trunc", service]);
+        match running {
+            [one, other] if one.len() == 1 && other.len() == 1 => Ok([one[0].clone(), other[0].clone()]),
+            other => Err(format!("{other:?} {:?}", told())),
+        }
+    })
 }
 
 /// Makes a service on the network, with so many tasks spread over the nodes.
@@ -137,10 +109,7 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
     serve(&bed, "node01", "db", 2);
     let web = one_on_each(&bed, "web");
     let db = one_on_each(&bed, "db");
-    let inside = bed.ok(
-        "node02",
-        &["docker", "exec", &web[1], "ip", "-4", "-o", "addr"],
-    );
+    let inside = bed.ok("node02", &["docker", "exec", &web[1], "ip", "-4", "-o", "addr"]);
     assert!(inside.contains("ethwe0"), "{inside}");
     assert!(inside.contains("/12"), "{inside}");
     // By the service's name, by the other task's, from either side.
@@ -168,10 +137,7 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
         eventually(&format!("weft knows {name}"), SOON, || {
             let found = bed.on("node01", &["weft", "dns-lookup", name]);
             let count = found.printed.split_whitespace().count();
-            ensure(
-                count == if name == "hand" { 1 } else { 2 },
-                format!("{found:?}"),
-            )
+            ensure(count == if name == "hand" { 1 } else { 2 }, format!("{found:?}"))
         });
     }
     goes_without_a_trace(&bed);
@@ -191,18 +157,11 @@ fn goes_without_a_trace(bed: &Bed) {
         ensure(removed.code == Some(0), removed.said)
     });
     for host in bed.names() {
-        eventually(
-            "no address is held, no name is left",
-            COMMAND_TIMEOUT,
-            || {
-                let holders = bed.ok(&host, &["weft", "report", "--format", "{{ipam.holders}}"]);
-                let names = bed.ok(&host, &["weft", "report", "--format", "{{dns.entries}}"]);
-                ensure(
-                    holders.trim() == "[]" && names.trim() == "[]",
-                    format!("{holders} {names}"),
-                )
-            },
-        );
+        eventually("no address is held, no name is left", COMMAND_TIMEOUT, || {
+            let holders = bed.ok(&host, &["weft", "report", "--format", "{{ipam.holders}}"]);
+            let names = bed.ok(&host, &["weft", "report", "--format", "{{dns.entries}}"]);
+            ensure(holders.trim() == "[]" && names.trim() == "[]", format!("{holders} {names}"))
+        });
         eventually("the plugin is removed", COMMAND_TIMEOUT, || {
             let undone = bed.on(&host, &["weft", "setup", "docker-plugin", "--undo"]);
             ensure(undone.code == Some(0), undone.said)

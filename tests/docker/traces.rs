@@ -72,14 +72,8 @@ fn nothing_is_left_after_a_reset_however_weft_was_used() {
     for (host, before) in bed.names().iter().zip(&before) {
         eventually("all is as it was before weft", COMMAND_TIMEOUT, || {
             let now = look(&bed, host);
-            let (more, less): (Vec<_>, Vec<_>) = (
-                now.difference(before).collect(),
-                before.difference(&now).collect(),
-            );
-            ensure(
-                more.is_empty() && less.is_empty(),
-                format!("{host} has {more:#?}, and lacks {less:#?}"),
-            )
+            let (more, less): (Vec<_>, Vec<_>) = (now.difference(before).collect(), before.difference(&now).collect());
+            ensure(more.is_empty() && less.is_empty(), format!("{host} has {more:#?}, and lacks {less:#?}"))
         });
     }
 }

@@ -30,19 +30,9 @@ struct Step<'a> {
 
 #[test]
 fn scripts_for_weave_net_run_unchanged() {
-    let bed = Bed::up_with(
-        3,
-        &[
-            "-H=unix:///var/run/docker.sock",
-            "-H=tcp://127.0.0.1:2375",
-            "--tls=false",
-        ],
-    );
+    let bed = Bed::up_with(3, &["-H=unix:///var/run/docker.sock", "-H=tcp://127.0.0.1:2375", "--tls=false"]);
     bed.on_all(|bed, host| {
-        bed.sh(
-            host,
-            "WEAVE_CNI_PLUGIN_DIR=/run/cni weft setup weave --bin-dir /run/bin",
-        );
+        bed.sh(host, "WEAVE_CNI_PLUGIN_DIR=/run/cni weft setup weave --bin-dir /run/bin");
     });
     // To look into one: all others but the first, which launches, are left out.
     let only = std::env::var("WEFT_TEST_SCRIPT").unwrap_or_default();
@@ -60,12 +50,7 @@ fn scripts_for_weave_net_run_unchanged() {
             bed.sh(host, "docker ps -aq | xargs -r docker rm -f >/dev/null");
         });
     }
-    assert!(
-        failed.is_empty(),
-        "{passed} passed, {} failed\n{}",
-        failed.len(),
-        failed.join("\n")
-    );
+    assert!(failed.is_empty(), "{passed} passed, {} failed\n{}", failed.len(), failed.join("\n"));
     assert!(passed > 0);
 }
 
@@ -73,8 +58,7 @@ fn steps(text: &str) -> Vec<Step<'_>> {
     let mut steps: Vec<Step<'_>> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty()) {
         let typed = line.split_at_checked(3).filter(|(prompt, _)| {
-            prompt.starts_with(|c: char| c.is_ascii_digit())
-                && (prompt.ends_with("$ ") || prompt.ends_with("~ "))
+            prompt.starts_with(|c: char| c.is_ascii_digit()) && (prompt.ends_with("$ ") || prompt.ends_with("~ "))
         });
         match (typed, steps.last_mut()) {
             (Some((prompt, line)), _) => steps.push(Step {
@@ -94,21 +78,14 @@ fn take(bed: &Bed, step: &Step<'_>) -> Result<(), String> {
     let begin = Instant::now();
     loop {
         let done = bed.on(&step.host, &["sh", "-c", step.line]);
-        let printed: Vec<&str> = done
-            .printed
-            .lines()
-            .filter(|line| !line.is_empty())
-            .collect();
+        let printed: Vec<&str> = done.printed.lines().filter(|line| !line.is_empty()).collect();
         let fits = printed.len() == step.expected.len() && { step.expected.iter().zip(&printed) }
             .all(|(pattern, line)| is_like(line, pattern));
         if fits {
             return Ok(());
         }
         if !step.patient || begin.elapsed() > SOON {
-            return Err(format!(
-                "{} typed: {}\nprinted: {printed:#?}\nsaid: {}",
-                step.host, step.line, done.said
-            ));
+            return Err(format!("{} typed: {}\nprinted: {printed:#?}\nsaid: {}", step.host, step.line, done.said));
         }
         thread::sleep(Duration::from_millis(100));
     }

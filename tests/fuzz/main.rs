@@ -32,11 +32,7 @@ fn no_input_breaks_a_target() {
                 change(&mut input, &mut rng);
             }
             let tried = std::panic::catch_unwind(|| (target.run)(&input));
-            assert!(
-                tried.is_ok(),
-                "target {}, round {round}, input {input:02x?}",
-                target.name
-            );
+            assert!(tried.is_ok(), "target {}, round {round}, input {input:02x?}", target.name);
         }
     }
 }

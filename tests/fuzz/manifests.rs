@@ -22,19 +22,13 @@ pub(super) fn run(data: &[u8]) {
         port: Some("weftpl1".to_owned()),
     })];
     if let Some(policy) = parse::<Policy>(text) {
-        let rules = PolicyRules {
-            policies: vec![policy.into()],
-            containers: containers.clone(),
-            ..PolicyRules::default()
-        };
+        let rules =
+            PolicyRules { policies: vec![policy.into()], containers: containers.clone(), ..PolicyRules::default() };
         check(&policy::Builder::default().build(&rules).expect("a table"));
     }
     if let Some(service) = parse::<Service>(text) {
-        let rules = ServiceRules {
-            services: vec![service.into()],
-            reached: containers.clone(),
-            ..ServiceRules::default()
-        };
+        let rules =
+            ServiceRules { services: vec![service.into()], reached: containers.clone(), ..ServiceRules::default() };
         check(&service::Builder::default().build(&rules).expect("a table"));
     }
     if let Some(gateway) = parse::<Gateway>(text) {
@@ -62,12 +56,7 @@ fn check(table: &Table) {
         assert!(name.len() < 256 && name.chars().all(is_plain), "{name}");
     }
     let key_length = |set: &Name| table.sets[set].key.len();
-    for step in table
-        .chains
-        .values()
-        .flat_map(|chain| &chain.rules)
-        .flat_map(|rule| &rule.steps)
-    {
+    for step in table.chains.values().flat_map(|chain| &chain.rules).flat_map(|rule| &rule.steps) {
         if let Step::Lookup { key, set, .. } | Step::Record { key, set, .. } = step {
             assert_eq!(key_length(set), key.len(), "{step:?}");
         } else if let Step::Vmap(_, Map::Named(map)) = step {

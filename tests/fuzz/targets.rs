@@ -22,16 +22,10 @@ use weft_router::frames::offload::{BigPacket, Coalesced, super_frame_header};
 use weft_router::frames::pieces;
 use weft_router::frames::session::RecvSession;
 use weft_router::{Config, Event, Identity, Router};
-use weft_wire::control::{
-    Control, Hello, Introduction, Preamble, Refusal, RefusalReason, Routed, Suite,
-};
+use weft_wire::control::{Control, Hello, Introduction, Preamble, Refusal, RefusalReason, Routed, Suite};
 use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader, Ticket};
-use weft_wire::message::{
-    FloodHeader, FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe, UnicastHeader,
-};
-use weft_wire::packet::{
-    Counter, Header, OVERHEAD, ParityHeader, PieceHeader, ReceiverIndex, TAG_LEN,
-};
+use weft_wire::message::{FloodHeader, FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe, UnicastHeader};
+use weft_wire::packet::{Counter, Header, OVERHEAD, ParityHeader, PieceHeader, ReceiverIndex, TAG_LEN};
 use weft_wire::relayed::{Part, Relayed};
 use weft_wire::{Network, Nickname, PeerName, PeerUid};
 
@@ -47,56 +41,16 @@ pub struct Target {
 
 /// Every target.
 pub const ALL: &[Target] = &[
-    Target {
-        name: "packet",
-        run: packet,
-        corpus: packet_corpus,
-    },
-    Target {
-        name: "message",
-        run: message,
-        corpus: message_corpus,
-    },
-    Target {
-        name: "control",
-        run: control,
-        corpus: control_corpus,
-    },
-    Target {
-        name: "router",
-        run: router,
-        corpus: router_corpus,
-    },
-    Target {
-        name: "gossip",
-        run: gossip,
-        corpus: gossip_corpus,
-    },
-    Target {
-        name: "ring",
-        run: ring,
-        corpus: ring_corpus,
-    },
-    Target {
-        name: "query",
-        run: query,
-        corpus: query_corpus,
-    },
-    Target {
-        name: "manifest",
-        run: manifests::run,
-        corpus: manifests::corpus,
-    },
-    Target {
-        name: "token",
-        run: trust::token,
-        corpus: trust::token_corpus,
-    },
-    Target {
-        name: "certificate",
-        run: trust::certificate,
-        corpus: trust::certificate_corpus,
-    },
+    Target { name: "packet", run: packet, corpus: packet_corpus },
+    Target { name: "message", run: message, corpus: message_corpus },
+    Target { name: "control", run: control, corpus: control_corpus },
+    Target { name: "router", run: router, corpus: router_corpus },
+    Target { name: "gossip", run: gossip, corpus: gossip_corpus },
+    Target { name: "ring", run: ring, corpus: ring_corpus },
+    Target { name: "query", run: query, corpus: query_corpus },
+    Target { name: "manifest", run: manifests::run, corpus: manifests::corpus },
+    Target { name: "token", run: trust::token, corpus: trust::token_corpus },
+    Target { name: "certificate", run: trust::certificate, corpus: trust::certificate_corpus },
 ];
 
 const US: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
@@ -121,30 +75,14 @@ pub fn packet(data: &[u8]) {
         assert!(data.len() >= RECORD_HEADER_LEN + usize::from(header.len));
     }
     let mut session = RecvSession::new(Suite::Aes256Gcm, &[7; 32]);
-    assert!(
-        session.open(&mut data.to_vec()).is_err(),
-        "opened without having been sealed"
-    );
+    assert!(session.open(&mut data.to_vec()).is_err(), "opened without having been sealed");
 }
 
 fn packet_corpus() -> Vec<Vec<u8>> {
-    let header = Header {
-        receiver: ReceiverIndex(7),
-        counter: Counter(1 << 40),
-    };
-    let piece = PieceHeader {
-        receiver: ReceiverIndex(7),
-        piece: FragmentHeader {
-            index: 0,
-            count: 3,
-            size: 56,
-            number: 9,
-        },
-    };
-    let parity = ParityHeader {
-        first: piece,
-        last_len: 39,
-    };
+    let header = Header { receiver: ReceiverIndex(7), counter: Counter(1 << 40) };
+    let piece =
+        PieceHeader { receiver: ReceiverIndex(7), piece: FragmentHeader { index: 0, count: 3, size: 56, number: 9 } };
+    let parity = ParityHeader { first: piece, last_len: 39 };
     vec![
         [&header.emit()[..], &[0; TAG_LEN + 40]].concat(),
         [&piece.emit()[..], &[0; 40]].concat(),
@@ -182,11 +120,7 @@ pub fn message(data: &[u8]) {
 fn super_frame(frame: &[u8], size: u16) {
     let packet = || {
         let header = super_frame_header(frame, size)?;
-        BigPacket::new(Coalesced {
-            header,
-            frame,
-            frames: 1,
-        })
+        BigPacket::new(Coalesced { header, frame, frames: 1 })
     };
     if let (Some(mut packet), Some(again)) = (packet(), packet()) {
         assert!(!packet.append(&again));
@@ -196,61 +130,27 @@ fn super_frame(frame: &[u8], size: u16) {
 }
 
 fn message_corpus() -> Vec<Vec<u8>> {
-    let unicast = UnicastHeader {
-        hops: 3,
-        unfinished: false,
-        network: Network::DEFAULT,
-        source: US,
-        destination: THEM,
-    };
-    let flood = FloodHeader {
-        hops: 3,
-        network: Network::DEFAULT,
-        origin: US,
-        number: 9,
-    };
-    let fragment = FragmentHeader {
-        index: 0,
-        count: 2,
-        size: 60,
-        number: 4,
-    };
-    let probe = Probe {
-        reply: false,
-        lane: weft_wire::lane::Lane::new(3),
-        size: 140,
-        number: 6,
-    };
+    let unicast =
+        UnicastHeader { hops: 3, unfinished: false, network: Network::DEFAULT, source: US, destination: THEM };
+    let flood = FloodHeader { hops: 3, network: Network::DEFAULT, origin: US, number: 9 };
+    let fragment = FragmentHeader { index: 0, count: 2, size: 60, number: 4 };
+    let probe = Probe { reply: false, lane: weft_wire::lane::Lane::new(3), size: 140, number: 6 };
     vec![
         [&fragment.emit()[..], &[3; 60]].concat(),
         [&probe.emit()[..], &[0; 100]].concat(),
-        Probe {
-            reply: true,
-            ..probe
-        }
-        .emit()
-        .to_vec(),
+        Probe { reply: true, ..probe }.emit().to_vec(),
         [&unicast.emit()[..], &[1; 60]].concat(),
         [&flood.emit()[..], &[2; 60]].concat(),
         [&unicast.emit_tunnelled()[..], &[5; 60]].concat(),
         [
             &unicast.emit_super_frame(20)[..],
             &[2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 9, 8, 0],
-            &[
-                0x45, 0, 0, 80, 0, 0, 0x40, 0, 64, 6, 0x26, 0x5f, 10, 32, 0, 9, 10, 32, 0, 1,
-            ],
-            &[
-                0, 1, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1, 0x50, 0x10, 1, 0, 0, 0, 0, 0,
-            ],
+            &[0x45, 0, 0, 80, 0, 0, 0x40, 0, 64, 6, 0x26, 0x5f, 10, 32, 0, 9, 10, 32, 0, 1],
+            &[0, 1, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1, 0x50, 0x10, 1, 0, 0, 0, 0, 0],
             &[4; 40],
         ]
         .concat(),
-        Heartbeat {
-            reply: true,
-            stamp: 5,
-        }
-        .emit()
-        .to_vec(),
+        Heartbeat { reply: true, stamp: 5 }.emit().to_vec(),
     ]
 }
 
@@ -274,16 +174,8 @@ fn control_corpus() -> Vec<Vec<u8>> {
         pools: vec!["10.32.0.0/12".to_owned()],
         version: "0.1.0".to_owned(),
     };
-    let refusal = Refusal {
-        reason: RefusalReason::Limit,
-        text: "enough".to_owned(),
-    };
-    let routed = Routed {
-        source: US,
-        destination: THEM,
-        hops: 16,
-        body: vec![1, 2, 3],
-    };
+    let refusal = Refusal { reason: RefusalReason::Limit, text: "enough".to_owned() };
+    let routed = Routed { source: US, destination: THEM, hops: 16, body: vec![1, 2, 3] };
     let relayed = Relayed {
         source: US,
         destination: THEM,
@@ -339,21 +231,12 @@ pub fn router(data: &[u8]) {
         router.handle_bytes(conn, chunk, now);
     }
     while let Some(event) = router.poll_event() {
-        assert!(
-            !matches!(event, Event::Connected { .. }),
-            "a stranger got in"
-        );
+        assert!(!matches!(event, Event::Connected { .. }), "a stranger got in");
     }
 }
 
 fn router_corpus() -> Vec<Vec<u8>> {
-    let preamble = Preamble {
-        oldest: 1,
-        newest: 1,
-        password: false,
-        is_applicant: false,
-        cluster: [0; 8],
-    };
+    let preamble = Preamble { oldest: 1, newest: 1, password: false, is_applicant: false, cluster: [0; 8] };
     // A preamble, then a handshake chunk of 32 bytes.
     let handshake = [preamble.emit(), vec![0, 33, 0], vec![9; 32]].concat();
     vec![handshake, Ticket(7).opening()]
@@ -405,10 +288,7 @@ fn gossip_corpus() -> Vec<Vec<u8>> {
         [vec![1, 0], vec![7; 16]].concat(),
         [vec![1, 2], vec![0xff; 8], vec![2, 0, 0, 0, 0, 9, 1, 3, 0]].concat(),
         // One run with one entry.
-        [vec![
-            1, 4, 0, 2, 0, 0, 0, 0, 9, 1, 1, 0, 0, 1, 1, 1, 1, b'k', 1, b'v', 0,
-        ]]
-        .concat(),
+        [vec![1, 4, 0, 2, 0, 0, 0, 0, 9, 1, 1, 0, 0, 1, 1, 1, 1, b'k', 1, b'v', 0]].concat(),
     ]
 }
 
@@ -432,12 +312,7 @@ pub fn ring(data: &[u8]) {
     allocator.prime(RequestId(1), now);
     let _ = allocator.handle_message(THEM, data, now);
     while allocator.poll_event().is_some() {}
-    let owned: u128 = allocator
-        .status()
-        .owners
-        .iter()
-        .map(|owner| owner.addresses)
-        .sum();
+    let owned: u128 = allocator.status().owners.iter().map(|owner| owner.addresses).sum();
     assert_eq!(owned, 256, "space was lost or made");
     if let Ok(saved) = Saved::parse(data) {
         assert_eq!(Saved::parse(&saved.emit()), Ok(saved));
@@ -446,15 +321,14 @@ pub fn ring(data: &[u8]) {
 
 /// A ring with as many decisions as can be counted.
 const MOST_DECISIONS: &[u8] = &[
-    0x03, 0x04, 0x0a, 0x20, 0x00, 0x00, 0x18, 0x03, 0x00, 0x00, 0x00, 0x00, 0x01, 0x01, 0xa3, 0x72,
-    0xa3, 0xce, 0x7a, 0x09, 0xc6, 0xbc, 0xf2, 0x99, 0xdd, 0x52, 0x58, 0x21, 0x6a, 0x48, 0x00, 0x00,
-    0x00, 0x02, 0x02, 0x00, 0x00, 0x00, 0x00, 0x01, 0x02, 0x00, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff,
-    0xff, 0xff, 0x00, 0x00, 0x00, 0x02, 0x00, 0x00, 0x02, 0x00, 0x00, 0x01, 0x02, 0x00, 0x00, 0x00,
-    0x00, 0x02, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x02, 0x0a, 0x20,
-    0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x01, 0x02, 0x00, 0x00, 0x00, 0x00, 0x01,
-    0x00, 0x00, 0xfa, 0x00, 0x00, 0x00, 0x00, 0x80, 0x0a, 0x20, 0x00, 0xc0, 0x00, 0x00, 0x00, 0x00,
-    0x00, 0x00, 0x00, 0x01, 0x02, 0x00, 0x00, 0x00, 0x00, 0x02, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00,
-    0x00, 0x80, 0x00, 0x00, 0x00, 0x00,
+    0x03, 0x04, 0x0a, 0x20, 0x00, 0x00, 0x18, 0x03, 0x00, 0x00, 0x00, 0x00, 0x01, 0x01, 0xa3, 0x72, 0xa3, 0xce, 0x7a,
+    0x09, 0xc6, 0xbc, 0xf2, 0x99, 0xdd, 0x52, 0x58, 0x21, 0x6a, 0x48, 0x00, 0x00, 0x00, 0x02, 0x02, 0x00, 0x00, 0x00,
+    0x00, 0x01, 0x02, 0x00, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x00, 0x00, 0x00, 0x02, 0x00, 0x00, 0x02,
+    0x00, 0x00, 0x01, 0x02, 0x00, 0x00, 0x00, 0x00, 0x02, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00,
+    0x00, 0x02, 0x0a, 0x20, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x01, 0x02, 0x00, 0x00, 0x00, 0x00,
+    0x01, 0x00, 0x00, 0xfa, 0x00, 0x00, 0x00, 0x00, 0x80, 0x0a, 0x20, 0x00, 0xc0, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00,
+    0x00, 0x01, 0x02, 0x00, 0x00, 0x00, 0x00, 0x02, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x80, 0x00, 0x00, 0x00,
+    0x00,
 ];
 
 fn ring_corpus() -> Vec<Vec<u8>> {
@@ -497,20 +371,11 @@ pub fn query(data: &[u8]) {
     let domain: Domain = "weft.local.".parse().expect("a domain");
     let mut table = NameTable::new(US);
     let name = weft_dns::Name::new("web", &domain).expect("a name");
-    table
-        .add_own(name, "c1", [10, 32, 0, 1].into())
-        .expect("room for one");
-    let view = View {
-        table: &table,
-        domain: &domain,
-        ttl: 1,
-        client: None,
-    };
+    table.add_own(name, "c1", [10, 32, 0, 1].into()).expect("room for one");
+    let view = View { table: &table, domain: &domain, ttl: 1, client: None };
     let mut rng = ChaCha20Rng::seed_from_u64(1);
     for transport in [Transport::Udp, Transport::Tcp] {
-        if let weft_dns::Answer::Reply { bytes, .. } =
-            weft_dns::answer(data, transport, &view, |_| false, &mut rng)
-        {
+        if let weft_dns::Answer::Reply { bytes, .. } = weft_dns::answer(data, transport, &view, |_| false, &mut rng) {
             assert_eq!(bytes[..2], data[..2], "the answer to another question");
             assert_ne!(bytes[2] & 0x80, 0, "an answer that is a question");
         }

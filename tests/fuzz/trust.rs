@@ -9,14 +9,8 @@ pub fn token(data: &[u8]) {
         assert_eq!(token.reveal().parse(), Ok(token));
     }
     // Few inputs have the right checksum, so they also go in as the fields behind it.
-    let addresses = String::from_utf8_lossy(data)
-        .split(',')
-        .map(str::to_owned)
-        .collect();
-    let token = Token {
-        addresses,
-        ..example()
-    };
+    let addresses = String::from_utf8_lossy(data).split(',').map(str::to_owned).collect();
+    let token = Token { addresses, ..example() };
     assert_eq!(token.reveal().parse(), Ok(token));
 }
 
@@ -43,10 +37,7 @@ pub fn certificate(data: &[u8]) {
     if let Ok(certificate) = Certificate::parse(data) {
         assert_eq!(certificate.emit(), data);
         KNOWN.with(|(authority, signed)| {
-            assert_eq!(
-                authority.check(&certificate, verify).is_ok(),
-                signed.contains(&certificate)
-            )
+            assert_eq!(authority.check(&certificate, verify).is_ok(), signed.contains(&certificate))
         });
     }
 }
@@ -61,22 +52,12 @@ fn key(n: u8) -> SigningKey {
 }
 
 fn authority() -> Authority {
-    Authority {
-        network_keys: [key(0).public()].into(),
-        ..Authority::default()
-    }
+    Authority { network_keys: [key(0).public()].into(), ..Authority::default() }
 }
 
 /// Those of an admin host, and of a member that it has admitted.
 fn signed() -> [Certificate; 2] {
-    let subject = |n| Subject {
-        name: PeerName::from_bytes([n; 6]),
-        static_key: [n; 32],
-        signing_key: key(n).public(),
-    };
+    let subject = |n| Subject { name: PeerName::from_bytes([n; 6]), static_key: [n; 32], signing_key: key(n).public() };
     let admin = Admin::network_key(key(0)).certify(subject(1), Role::Admin);
-    [
-        Admin::host(key(1), admin.clone()).certify(subject(2), Role::Member),
-        admin,
-    ]
+    [Admin::host(key(1), admin.clone()).certify(subject(2), Role::Member), admin]
 }

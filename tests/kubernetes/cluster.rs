@@ -26,12 +26,8 @@ impl Cluster {
     /// A control plane and so many nodes, `n1` and on, which have the router's image.
     pub(crate) fn up(nodes: usize) -> Self {
         let folder = env::var_os("WEFT_TEST_KUBERNETES");
-        let folder =
-            folder.expect("WEFT_TEST_KUBERNETES names no folder: run `cargo xtask kubernetes`");
-        let cluster = Self {
-            folder: folder.into(),
-            nodes: (1..=nodes).map(|number| format!("n{number}")).collect(),
-        };
+        let folder = folder.expect("WEFT_TEST_KUBERNETES names no folder: run `cargo xtask kubernetes`");
+        let cluster = Self { folder: folder.into(), nodes: (1..=nodes).map(|number| format!("n{number}")).collect() };
         cluster.script(&["up", &nodes.to_string()]).success();
         cluster
     }
@@ -44,8 +40,7 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn helm(&self, args: &str) -> String {
         let args: Vec<&str> = args.split_whitespace().collect();
-        self.script(&[&["helm", "-n", "kube-system"], args.as_slice()].concat())
-            .success()
+        self.script(&[&["helm", "-n", "kube-system"], args.as_slice()].concat()).success()
     }
 
     /// `kubectl` as the cluster's administrator.
@@ -86,23 +81,17 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn weft(&self, node: &str, command: &str) -> String {
         let pod = self.router(node);
-        self.kubectl(&format!(
-            "exec -n kube-system {pod} -c weft -- weft {command}"
-        ))
+        self.kubectl(&format!("exec -n kube-system {pod} -c weft -- weft {command}"))
     }
 
     /// The router's pod of a node.
     #[track_caller]
     pub(crate) fn router(&self, node: &str) -> String {
-        let of_node =
-            format!("pods -n kube-system -l app=weft --field-selector spec.nodeName={node}");
+        let of_node = format!("pods -n kube-system -l app=weft --field-selector spec.nodeName={node}");
         let pods = self.get(&of_node);
         let mut pods = pods["items"].as_array().unwrap().iter();
         let pod = pods.find(|pod| pod["metadata"]["deletionTimestamp"].is_null());
-        pod.unwrap()["metadata"]["name"]
-            .as_str()
-            .unwrap()
-            .to_owned()
+        pod.unwrap()["metadata"]["name"].as_str().unwrap().to_owned()
     }
 
     /// Applies what is written in a manifest.
@@ -135,17 +124,13 @@ impl Cluster {
                 ready.any(|condition| condition["status"] == "True")
             };
             let ready = nodes["items"].as_array().unwrap().iter().map(is_ready);
-            ensure(
-                ready.clone().all(|ready| ready == wanted),
-                format!("{:?}", ready.collect::<Vec<_>>()),
-            )
+            ensure(ready.clone().all(|ready| ready == wanted), format!("{:?}", ready.collect::<Vec<_>>()))
         });
     }
 
     /// Where a file of a node is for us.
     pub(crate) fn path(&self, node: &str, path: &str) -> PathBuf {
-        let first =
-            fs::read_to_string(self.folder.join("run").join(node).join("init.pid")).unwrap();
+        let first = fs::read_to_string(self.folder.join("run").join(node).join("init.pid")).unwrap();
         format!("/proc/{}/root/{path}", first.trim()).into()
     }
 
@@ -159,11 +144,8 @@ impl Cluster {
     pub(crate) fn tell(&self) {
         println!("{}", self.try_kubectl("get pods -A -o wide").printed);
         for node in &self.nodes {
-            let of_node =
-                format!("-n kube-system -l app=weft --field-selector spec.nodeName={node}");
-            let pods = self
-                .try_kubectl(&format!("get pods {of_node} -o name"))
-                .printed;
+            let of_node = format!("-n kube-system -l app=weft --field-selector spec.nodeName={node}");
+            let pods = self.try_kubectl(&format!("get pods {of_node} -o name")).printed;
             for pod in pods.lines() {
                 let logs = format!("logs -n kube-system {pod} --all-containers --tail=15");
                 println!("--- {node}\n{}", self.try_kubectl(&logs).printed);

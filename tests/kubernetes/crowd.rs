@@ -21,12 +21,8 @@ pub(crate) fn come_and_go(cluster: &Cluster) -> String {
     let nodes = ["n1", "n2"];
     let before = nodes.map(|node| held(cluster, node));
     let calls = nodes.map(|node| calls(cluster, node));
-    nodes
-        .iter()
-        .for_each(|node| start_accounting(cluster, node));
-    let pods: Vec<Value> = (0..COUNT)
-        .map(|number| pod(number, nodes[number % 2]))
-        .collect();
+    nodes.iter().for_each(|node| start_accounting(cluster, node));
+    let pods: Vec<Value> = (0..COUNT).map(|number| pod(number, nodes[number % 2])).collect();
     let begin = Instant::now();
     cluster.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string());
     let addresses = eventually("all pods run", PODS_TIMEOUT, || {
@@ -114,9 +110,7 @@ fn calls(cluster: &Cluster, node: &str) -> Vec<(f64, u64)> {
     let ask = "exec 3<>/dev/tcp/127.0.0.1/1338; printf 'GET /v1/metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
     let metrics = cluster.on(node, ask).success();
     let lines = metrics.lines().filter(|line| {
-        line.contains("network_plugin_operations_duration")
-            && line.contains("_bucket")
-            && line.contains("set_up_pod")
+        line.contains("network_plugin_operations_duration") && line.contains("_bucket") && line.contains("set_up_pod")
     });
     let counts = lines.filter_map(|line| {
         let (_, limit) = line.split_once("le=\"")?;
@@ -128,21 +122,10 @@ fn calls(cluster: &Cluster, node: &str) -> Vec<(f64, u64)> {
 
 /// The smallest limit that held for half of the calls; buckets count all below them.
 fn median(took: &[(f64, u64)]) -> f64 {
-    let count = |limit: f64| -> u64 {
-        took.iter()
-            .filter(|(l, _)| *l == limit)
-            .map(|(_, n)| n)
-            .sum()
-    };
+    let count = |limit: f64| -> u64 { took.iter().filter(|(l, _)| *l == limit).map(|(_, n)| n).sum() };
     let all = count(f64::INFINITY);
-    assert!(
-        all >= COUNT as u64,
-        "containerd counts too few calls: {took:?}"
-    );
+    assert!(all >= COUNT as u64, "containerd counts too few calls: {took:?}");
     let mut limits: Vec<f64> = took.iter().map(|(limit, _)| *limit).collect();
     limits.sort_by(f64::total_cmp);
-    limits
-        .into_iter()
-        .find(|limit| count(*limit) * 2 >= all)
-        .unwrap()
+    limits.into_iter().find(|limit| count(*limit) * 2 >= all).unwrap()
 }

@@ -13,27 +13,20 @@ const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dist/helm/weft");
 /// The range comes from kube-proxy's settings.
 pub(crate) fn install(cluster: &Cluster) -> String {
     let begin = Instant::now();
-    cluster.helm(&format!(
-        "install weft {CHART} --set password.value={PASSWORD}"
-    ));
+    cluster.helm(&format!("install weft {CHART} --set password.value={PASSWORD}"));
     cluster.nodes_are_ready(true);
     roll_out(cluster);
     format!(": after {:.1} s", begin.elapsed().as_secs_f64())
 }
 
 pub(crate) fn roll_out(cluster: &Cluster) {
-    cluster.kubectl(&format!(
-        "rollout status -n kube-system daemonset/weft --timeout={}s",
-        LONG.as_secs()
-    ));
+    cluster.kubectl(&format!("rollout status -n kube-system daemonset/weft --timeout={}s", LONG.as_secs()));
 }
 
 pub(crate) fn restart(cluster: &Cluster) -> String {
     let lost = silence(cluster, || {
         let router = cluster.router("n1");
-        cluster.try_kubectl(&format!(
-            "exec -n kube-system {router} -c weft -- busybox kill 1"
-        ));
+        cluster.try_kubectl(&format!("exec -n kube-system {router} -c weft -- busybox kill 1"));
     });
     assert!(lost.same_node.is_zero(), "{lost:?}");
     format!(": {lost}")
@@ -45,9 +38,7 @@ pub(crate) fn upgrade(cluster: &Cluster) -> String {
     let password = || cluster.get("secret -n kube-system weft")["data"].take();
     let before = (addresses(), password());
     let lost = silence(cluster, || {
-        cluster.helm(&format!(
-            "upgrade weft {CHART} --reset-values --set resources.requests.cpu=60m"
-        ));
+        cluster.helm(&format!("upgrade weft {CHART} --reset-values --set resources.requests.cpu=60m"));
         roll_out(cluster);
     });
     assert!(lost.is_none(), "{lost:?}");
@@ -57,20 +48,12 @@ pub(crate) fn upgrade(cluster: &Cluster) -> String {
 
 pub(crate) fn rotate(cluster: &Cluster) -> String {
     let passwords = |node: &str| {
-        let all: serde_json::Value =
-            serde_json::from_str(&cluster.weft(node, "password list --json")).unwrap();
-        all["passwords"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|one| one["id"].clone())
-            .collect::<Vec<_>>()
+        let all: serde_json::Value = serde_json::from_str(&cluster.weft(node, "password list --json")).unwrap();
+        all["passwords"].as_array().unwrap().iter().map(|one| one["id"].clone()).collect::<Vec<_>>()
     };
     let old = passwords("n1");
     let lost = silence(cluster, || {
-        cluster.helm(&format!(
-            "upgrade weft {CHART} --reuse-values --set password.value=new-{PASSWORD}"
-        ));
+        cluster.helm(&format!("upgrade weft {CHART} --reuse-values --set password.value=new-{PASSWORD}"));
         for node in &cluster.nodes {
             eventually("the new password is the only one", LONG, || {
                 let now = passwords(node);
@@ -85,9 +68,7 @@ pub(crate) fn rotate(cluster: &Cluster) -> String {
 /// Its token ends as when weft is removed, and its successor cannot start.
 pub(crate) fn delete_by_force(cluster: &Cluster) -> String {
     let router = cluster.router("n1");
-    cluster.helm(&format!(
-        "upgrade weft {CHART} --reuse-values --set image.tag=missing,image.pullPolicy=Never"
-    ));
+    cluster.helm(&format!("upgrade weft {CHART} --reuse-values --set image.tag=missing,image.pullPolicy=Never"));
     cluster.kubectl(&format!("delete pod -n kube-system {router} --force"));
     eventually("its containers have ended", LONG, || {
         let left = cluster.on("n1", "pgrep -ax weft").printed;
@@ -109,10 +90,7 @@ pub(crate) fn lose_node(cluster: &Cluster) -> String {
         let ipam = cluster.weft("n1", "status ipam");
         ensure(!ipam.contains("(n3)"), ipam)
     });
-    format!(
-        ": its addresses are free after {:.0} s",
-        begin.elapsed().as_secs_f64()
-    )
+    format!(": its addresses are free after {:.0} s", begin.elapsed().as_secs_f64())
 }
 
 /// Then the plain manifest makes a new network.
@@ -122,20 +100,14 @@ pub(crate) fn uninstall(cluster: &Cluster) -> String {
     let traces = "ip -o link; ip rule; nft list tables; iptables -S; ip6tables -S; \
         find /etc/cni /opt/cni /run/weft /var/lib/weft -type f; pgrep -ax weft";
     for node in &cluster.nodes {
-        eventually(
-            &format!("nothing is left on {node}"),
-            SOON + Duration::from_secs(30),
-            || {
-                let left = cluster.on(node, &format!("({traces}) | grep weft")).printed;
-                ensure(left.is_empty(), left)
-            },
-        );
+        eventually(&format!("nothing is left on {node}"), SOON + Duration::from_secs(30), || {
+            let left = cluster.on(node, &format!("({traces}) | grep weft")).printed;
+            ensure(left.is_empty(), left)
+        });
     }
     cluster.nodes_are_ready(false);
     let image = concat!("weft:", env!("CARGO_PKG_VERSION"));
-    cluster.kubectl(&format!(
-        "create secret generic weft -n kube-system --from-literal=password={PASSWORD}"
-    ));
+    cluster.kubectl(&format!("create secret generic weft -n kube-system --from-literal=password={PASSWORD}"));
     cluster.apply(&include_str!("../../dist/kubernetes.yaml").replace("weft:latest", image));
     cluster.nodes_are_ready(true);
     cluster.make(&[server("a", "n1", None), server("b", "n2", None)]);

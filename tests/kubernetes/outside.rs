@@ -30,15 +30,10 @@ pub(crate) fn join(cluster: &Cluster) -> String {
     });
     let container = format!("{BUSYBOX} sleep infinity");
     let run = "run -d --net weft --name";
-    bed.sh(
-        DOCKER,
-        &format!("docker {run} app01 $(weft dns-args) {container}"),
-    );
+    bed.sh(DOCKER, &format!("docker {run} app01 $(weft dns-args) {container}"));
     bed.sh(PODMAN, &format!("podman {run} app02 {container}"));
 
-    let exec = |host: &str, container: &str, line: &str| {
-        bed.on(host, &["sh", "-c", &format!("{container} {line}")])
-    };
+    let exec = |host: &str, container: &str, line: &str| bed.on(host, &["sh", "-c", &format!("{container} {line}")]);
     let containers: [(&str, Ask<'_>); 3] = [
         ("a.default", &|line| cluster.inside("a", line)),
         ("app01", &|line| exec(DOCKER, "docker exec app01", line)),

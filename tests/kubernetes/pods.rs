@@ -16,11 +16,7 @@ pub(crate) fn serve(port: u16) -> String {
 
 /// A command that prints what such a server says.
 pub(crate) fn ask(to: &str, port: u16) -> String {
-    let to = if to.contains(':') {
-        format!("[{to}]")
-    } else {
-        to.to_owned()
-    };
+    let to = if to.contains(':') { format!("[{to}]") } else { to.to_owned() };
     format!("socat -u -T2 TCP:{to}:{port},connect-timeout=1 -")
 }
 
@@ -60,10 +56,7 @@ impl Cluster {
         self.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": objects }).to_string());
         for pod in objects.iter().filter(|object| object["kind"] == "Pod") {
             let name = pod["metadata"]["name"].as_str().unwrap();
-            self.kubectl(&format!(
-                "wait --for=condition=Ready pod/{name} --timeout={}s",
-                LONG.as_secs()
-            ));
+            self.kubectl(&format!("wait --for=condition=Ready pod/{name} --timeout={}s", LONG.as_secs()));
         }
     }
 
@@ -71,26 +64,14 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn addresses(&self, pod: &str) -> [IpAddr; 2] {
         let pod = self.get(&format!("pod {pod}"));
-        [0, 1].map(|family| {
-            pod["status"]["podIPs"][family]["ip"]
-                .as_str()
-                .unwrap()
-                .parse()
-                .unwrap()
-        })
+        [0, 1].map(|family| pod["status"]["podIPs"][family]["ip"].as_str().unwrap().parse().unwrap())
     }
 
     /// Those of a service.
     #[track_caller]
     pub(crate) fn service_addresses(&self, service: &str) -> [IpAddr; 2] {
         let service = self.get(&format!("service {service}"));
-        [0, 1].map(|family| {
-            service["spec"]["clusterIPs"][family]
-                .as_str()
-                .unwrap()
-                .parse()
-                .unwrap()
-        })
+        [0, 1].map(|family| service["spec"]["clusterIPs"][family].as_str().unwrap().parse().unwrap())
     }
 
     /// As whom a server sees a pod, or a host if `from` is one.
@@ -99,33 +80,22 @@ impl Cluster {
             true => self.on(from, &ask(to, port)),
             false => self.inside(from, &ask(to, port)),
         };
-        let seen = outcome
-            .printed
-            .trim()
-            .trim_matches(['[', ']'])
-            .parse::<IpAddr>();
-        seen.map(|seen| seen.to_canonical())
-            .map_err(|_| outcome.said)
+        let seen = outcome.printed.trim().trim_matches(['[', ']']).parse::<IpAddr>();
+        seen.map(|seen| seen.to_canonical()).map_err(|_| outcome.said)
     }
 
     /// The same as soon as it answers.
     #[track_caller]
     pub(crate) fn seen(&self, from: &str, to: &str, port: u16) -> IpAddr {
-        eventually(&format!("{from} asks {to} at {port}"), SOON, || {
-            self.try_to_ask(from, to, port)
-        })
+        eventually(&format!("{from} asks {to} at {port}"), SOON, || self.try_to_ask(from, to, port))
     }
 
     /// Waits until the question is dropped.
     #[track_caller]
     pub(crate) fn is_denied(&self, from: &str, to: &str, port: u16) {
-        eventually(
-            &format!("{from} is kept from {to} at {port}"),
-            SOON,
-            || match self.try_to_ask(from, to, port) {
-                Err(said) if said.contains("timed out") => Ok(()),
-                other => Err(format!("{other:?}")),
-            },
-        );
+        eventually(&format!("{from} is kept from {to} at {port}"), SOON, || match self.try_to_ask(from, to, port) {
+            Err(said) if said.contains("timed out") => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
     }
 }

@@ -26,17 +26,13 @@ pub(crate) fn all_hold(cluster: &Cluster) -> String {
     cluster.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": pods }).to_string());
     for namespace in ["default", "shop"] {
         let timeout = LONG.as_secs();
-        cluster.kubectl(&format!(
-            "wait -n {namespace} --for=condition=Ready pod -l case --timeout={timeout}s"
-        ));
+        cluster.kubectl(&format!("wait -n {namespace} --for=condition=Ready pod -l case --timeout={timeout}s"));
     }
     let address = |place: &Place| {
         let pod = cluster.get(&format!("pod -n {} {}", place.namespace, place.name));
         let both = &pod["status"]["podIPs"];
         let of = |family: usize| both[family]["ip"].as_str().map(str::to_owned);
-        FAMILIES
-            .map(|family| of(family).expect("an address of each family"))
-            .to_vec()
+        FAMILIES.map(|family| of(family).expect("an address of each family")).to_vec()
     };
     let addresses: Vec<Vec<String>> = PLACES.iter().map(address).collect();
     let begin = Instant::now();
@@ -68,10 +64,7 @@ fn try_cases(cluster: &Cluster, addresses: &[Vec<String>]) -> usize {
                 let reached = reached(cluster, addresses, family);
                 let differs: Vec<_> = reached.symmetric_difference(&expected).collect();
                 let (spec, like) = (&case.spec, &addresses[0][family]);
-                ensure(
-                    differs.is_empty(),
-                    format!("{spec}, at addresses like {like}: {differs:?}"),
-                )
+                ensure(differs.is_empty(), format!("{spec}, at addresses like {like}: {differs:?}"))
             });
         }
     }
@@ -94,12 +87,7 @@ fn trust(cluster: &Cluster, subnet: &str) {
 }
 
 fn pod(place: &Place) -> Value {
-    let Place {
-        name,
-        host,
-        namespace,
-        role,
-    } = place;
+    let Place { name, host, namespace, role } = place;
     let serve = format!("{UDP_ECHO} & {} & {}", serve(7001), serve(7002));
     json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -120,31 +108,20 @@ fn reached(cluster: &Cluster, addresses: &[Vec<String>], family: usize) -> BTree
     thread::scope(|scope| {
         let asking = PLACES.iter().map(|from| {
             let others = { PLACES.iter().zip(addresses) }.filter(|(to, _)| to.name != from.name);
-            let questions: String = others
-                .map(|(to, addresses)| questions(from, to, &addresses[family]))
-                .collect();
+            let questions: String = others.map(|(to, addresses)| questions(from, to, &addresses[family])).collect();
             let line = format!("{questions} wait");
             scope.spawn(move || cluster.inside_of(from.namespace, from.name, &line))
         });
         let asking: Vec<_> = asking.collect();
-        let answers = asking
-            .into_iter()
-            .map(|asked| asked.join().unwrap().printed);
-        answers
-            .flat_map(|printed| printed.lines().map(str::to_owned).collect::<Vec<_>>())
-            .collect()
+        let answers = asking.into_iter().map(|asked| asked.join().unwrap().printed);
+        answers.flat_map(|printed| printed.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
     })
 }
 
 /// Lines for a shell that prints who answers.
 fn questions(from: &Place, to: &Place, address: &str) -> String {
     let (from, to) = (from.name, to.name);
-    let tcp = |port: u16| {
-        format!(
-            "({} >/dev/null && echo {from} {to} tcp {port}) 2>/dev/null &\n",
-            ask(address, port)
-        )
-    };
+    let tcp = |port: u16| format!("({} >/dev/null && echo {from} {to} tcp {port}) 2>/dev/null &\n", ask(address, port));
     let at = SocketAddr::new(address.parse().unwrap(), 7001);
     let udp = format!("(echo {from} {to} udp 7001 | socat -t2 - UDP:{at}) 2>/dev/null &\n");
     tcp(7001) + &tcp(7002) + &udp
@@ -165,7 +142,8 @@ pub(crate) fn of_cluster(cluster: &Cluster) -> String {
     });
     cluster.apply(&definition.to_string());
     cluster.kubectl("wait --for=condition=Established crd --all");
-    let pods = |app: &str| json!({ "pods": { "namespaceSelector": {}, "podSelector": { "matchLabels": { "app": app } } } });
+    let pods =
+        |app: &str| json!({ "pods": { "namespaceSelector": {}, "podSelector": { "matchLabels": { "app": app } } } });
     let policies = json!({ "apiVersion": "v1", "kind": "List", "items": [{
         "apiVersion": format!("{group}/v1alpha2"), "kind": "ClusterNetworkPolicy", "metadata": { "name": "b" },
         "spec": { "tier": "Admin", "priority": 1, "subject": pods("b"), "ingress": [
@@ -177,9 +155,7 @@ pub(crate) fn of_cluster(cluster: &Cluster) -> String {
         "spec": { "podSelector": {}, "ingress": [{}] },
     }] });
     cluster.apply(&policies.to_string());
-    let addresses = cluster
-        .service_addresses("b")
-        .map(|address| address.to_string());
+    let addresses = cluster.service_addresses("b").map(|address| address.to_string());
     for b in &addresses {
         cluster.is_denied("c", b, 80);
         cluster.seen("a", b, 80);

@@ -68,12 +68,8 @@ struct Helper {
 impl Helper {
     fn start(cluster: &Cluster, pod: &str, task: &str) -> Self {
         let namespace = cluster.inside(pod, "readlink /proc/self/ns/net").success();
-        let mut all = fs::read_dir("/proc")
-            .unwrap()
-            .flatten()
-            .map(|process| process.path().join("ns/net"));
-        let path =
-            all.find(|path| fs::read_link(path).is_ok_and(|it| it.as_os_str() == namespace.trim()));
+        let mut all = fs::read_dir("/proc").unwrap().flatten().map(|process| process.path().join("ns/net"));
+        let path = all.find(|path| fs::read_link(path).is_ok_and(|it| it.as_os_str() == namespace.trim()));
         let mut process = Command::new("nsenter")
             .arg(format!("--net={}", path.unwrap().display()))
             .arg(env::var_os("WEFT_TEST_HELPER").unwrap())
@@ -90,8 +86,7 @@ impl Helper {
     }
 
     fn report(&mut self) -> Option<String> {
-        self.lines
-            .find_map(|line| Some(line.ok()?.split_once("helper: ")?.1.to_owned()))
+        self.lines.find_map(|line| Some(line.ok()?.split_once("helper: ")?.1.to_owned()))
     }
 
     /// Its reports after the first.

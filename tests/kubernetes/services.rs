@@ -39,8 +39,7 @@ struct Way {
 fn ways(cluster: &Cluster) -> Vec<Way> {
     let [a, b, c] = ["a", "b", "c"].map(|pod| cluster.addresses(pod));
     let [to_a, to_b] = ["a", "b"].map(|service| cluster.service_addresses(service));
-    let on_lan =
-        |n: u8| [format!("10.88.0.{n}"), format!("fd88::{n}")].map(|addr| addr.parse().unwrap());
+    let on_lan = |n: u8| [format!("10.88.0.{n}"), format!("fd88::{n}")].map(|addr| addr.parse().unwrap());
     let [n1, n2, n3, out] = [1, 2, 3, 100].map(on_lan);
     let all = [
         ("a", b, 80, Some(a), false),
@@ -58,15 +57,14 @@ fn ways(cluster: &Cluster) -> Vec<Way> {
         ("b", n1, HOST_PORT, None, false),
         ("b", n3, HOST_PORT, None, false),
     ];
-    let both =
-        |(from, to, port, seen, is_of_own_node): (_, [IpAddr; 2], _, Option<[IpAddr; 2]>, _)| {
-            [0, 1].map(|family| Way {
-                from,
-                to: (to[family].to_string(), port),
-                seen: seen.map(|seen| seen[family]),
-                is_of_own_node,
-            })
-        };
+    let both = |(from, to, port, seen, is_of_own_node): (_, [IpAddr; 2], _, Option<[IpAddr; 2]>, _)| {
+        [0, 1].map(|family| Way {
+            from,
+            to: (to[family].to_string(), port),
+            seen: seen.map(|seen| seen[family]),
+            is_of_own_node,
+        })
+    };
     all.into_iter().flat_map(both).collect()
 }
 
@@ -79,10 +77,7 @@ pub(crate) fn all_ways_are_open(cluster: &Cluster) -> String {
     let ways = ways(cluster);
     ways.iter().for_each(|way| is_open(cluster, way));
     // A pod reaches itself through its service, and others by weft's names.
-    cluster
-        .service_addresses("a")
-        .iter()
-        .for_each(|own| _ = cluster.seen("a", &own.to_string(), 80));
+    cluster.service_addresses("a").iter().for_each(|own| _ = cluster.seen("a", &own.to_string(), 80));
     for name in ["b", "b.default.weft.local"] {
         cluster.seen("a", name, 80);
     }
@@ -110,10 +105,7 @@ pub(crate) fn with_default_deny(cluster: &Cluster) -> String {
     }
     // Policies see the port of the pod, unless the client's own node leaves the translation to another.
     let egress = [80, HOST_PORT, NODE_PORTS[1]].map(|port| json!({ "port": port }));
-    apply(
-        "web",
-        json!({ "ingress": [{ "ports": [{ "port": 80 }] }], "egress": [{ "ports": egress }] }),
-    );
+    apply("web", json!({ "ingress": [{ "ports": [{ "port": 80 }] }], "egress": [{ "ports": egress }] }));
     ways.iter().for_each(|way| is_open(cluster, way));
     cluster.kubectl("delete networkpolicy deny web");
     format!(": {} ways, closed and opened", ways.len())

@@ -23,10 +23,7 @@ impl Silence {
 impl fmt::Display for Silence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (same, other) = (self.same_node.as_secs_f64(), self.other_node.as_secs_f64());
-        write!(
-            f,
-            "silence of {other:.1} s between two nodes, of {same:.1} s on one"
-        )
+        write!(f, "silence of {other:.1} s between two nodes, of {same:.1} s on one")
     }
 }
 
@@ -35,10 +32,7 @@ pub(crate) fn silence(cluster: &Cluster, happens: impl FnOnce()) -> Silence {
     let (b, c) = (cluster.addresses("b")[0], cluster.addresses("c")[0]);
     thread::scope(|scope| {
         let ask = |addr: std::net::IpAddr| {
-            let line = format!(
-                "ping -i 0.1 -w {} {addr} & echo $! > /tmp/{addr}; wait",
-                LONG.as_secs()
-            );
+            let line = format!("ping -i 0.1 -w {} {addr} & echo $! > /tmp/{addr}; wait", LONG.as_secs());
             scope.spawn(move || longest(&cluster.inside("a", &line)))
         };
         let (other_node, same_node) = (ask(b), ask(c));
@@ -47,10 +41,7 @@ pub(crate) fn silence(cluster: &Cluster, happens: impl FnOnce()) -> Silence {
         // Both have heard what came of it.
         thread::sleep(Duration::from_secs(5));
         cluster.inside("a", &format!("kill -INT $(cat /tmp/{b} /tmp/{c})"));
-        Silence {
-            same_node: same_node.join().unwrap(),
-            other_node: other_node.join().unwrap(),
-        }
+        Silence { same_node: same_node.join().unwrap(), other_node: other_node.join().unwrap() }
     })
 }
 
@@ -63,8 +54,6 @@ fn longest(pinged: &Outcome) -> Duration {
     });
     let heard: Vec<u32> = sequence.collect();
     assert!(heard.len() > 10, "{pinged:?}");
-    let gaps = heard
-        .windows(2)
-        .map(|pair| pair[1].saturating_sub(pair[0] + 1));
+    let gaps = heard.windows(2).map(|pair| pair[1].saturating_sub(pair[0] + 1));
     Duration::from_millis(100) * gaps.max().unwrap_or(0)
 }

@@ -17,10 +17,7 @@ pub(crate) struct Step {
 pub(crate) const ALL: &[Step] = &[
     needed("nodes become ready by `helm install`", lifecycle::install),
     needed("pods to be asked", services::make_pods),
-    step(
-        "ClusterIP, NodePort and hostPort",
-        services::all_ways_are_open,
-    ),
+    step("ClusterIP, NodePort and hostPort", services::all_ways_are_open),
     step("the same with default deny", services::with_default_deny),
     step("policies mean what the API says", policies::all_hold),
     step("a ClusterNetworkPolicy", policies::of_cluster),
@@ -28,10 +25,7 @@ pub(crate) const ALL: &[Step] = &[
     step("NetworkUnavailable is cleared", condition),
     step("containers of podman and Docker", outside::join),
     step("`helm upgrade`", lifecycle::upgrade),
-    step(
-        "`kubectl rollout restart` under load",
-        rollouts::harm_nothing,
-    ),
+    step("`kubectl rollout restart` under load", rollouts::harm_nothing),
     step("the Secret changes", lifecycle::rotate),
     step("the router restarts", lifecycle::restart),
     step("its pod is deleted by force", lifecycle::delete_by_force),
@@ -41,34 +35,22 @@ pub(crate) const ALL: &[Step] = &[
 ];
 
 const fn step(name: &'static str, take: fn(&Cluster) -> String) -> Step {
-    Step {
-        name,
-        always: false,
-        take,
-    }
+    Step { name, always: false, take }
 }
 
 const fn needed(name: &'static str, take: fn(&Cluster) -> String) -> Step {
-    Step {
-        name,
-        always: true,
-        take,
-    }
+    Step { name, always: true, take }
 }
 
 /// Each node is an endpoint of the Service, and shows a pod nothing else.
 fn metrics(cluster: &Cluster) -> String {
-    let slices =
-        cluster.get("endpointslices -n kube-system -l kubernetes.io/service-name=weft-metrics");
-    let (endpoints, port) = (
-        slices["items"][0]["endpoints"].as_array().unwrap(),
-        &slices["items"][0]["ports"][0]["port"],
-    );
+    let slices = cluster.get("endpointslices -n kube-system -l kubernetes.io/service-name=weft-metrics");
+    let (endpoints, port) =
+        (slices["items"][0]["endpoints"].as_array().unwrap(), &slices["items"][0]["ports"][0]["port"]);
     assert_eq!(endpoints.len(), cluster.nodes.len(), "{slices}");
     for endpoint in endpoints {
         let address = endpoint["addresses"][0].as_str().unwrap();
-        let get =
-            |path: &str| cluster.inside("b", &format!("wget -qO- http://{address}:{port}{path}"));
+        let get = |path: &str| cluster.inside("b", &format!("wget -qO- http://{address}:{port}{path}"));
         assert!(get("/metrics").success().contains("weft_ready 1"));
         assert!(get("/report").failure().contains("400"));
     }
@@ -76,8 +58,7 @@ fn metrics(cluster: &Cluster) -> String {
 }
 
 fn condition(cluster: &Cluster) -> String {
-    let set =
-        json!({ "status": { "conditions": [{ "type": "NetworkUnavailable", "status": "True" }] } });
+    let set = json!({ "status": { "conditions": [{ "type": "NetworkUnavailable", "status": "True" }] } });
     cluster.kubectl(&format!("patch node n2 --subresource=status -p {set}"));
     cluster.kubectl("wait node/n2 --for=condition=NetworkUnavailable=False --timeout=30s");
     eventually("the taint is gone", SOON, || {

@@ -17,10 +17,7 @@ fn the_state_is_written_in_few_steps_however_long_it_is() {
     lab.ok("host1", &[&add[..], &addresses].concat());
     let writes = || {
         let line = format!("sed -n 's/syscw: //p' /proc/{}/io", lab.router("host1"));
-        lab.ok("host1", &["sh", "-c", &line])
-            .trim()
-            .parse::<u64>()
-            .unwrap()
+        lab.ok("host1", &["sh", "-c", &line]).trim().parse::<u64>().unwrap()
     };
     let before = writes();
     lab.ok("host1", &["weft", "dns-add", "--name", "more", "10.99.1.1"]);

@@ -11,8 +11,7 @@ use super::support::{Lab, Outcome, SOON, WEFT, ensure, eventually, possible, run
 fn advised(outcome: &Outcome) -> String {
     let mut quoted = outcome.said.split('`').skip(1).step_by(2);
     let last = quoted.by_ref().last();
-    last.unwrap_or_else(|| panic!("no advice in {outcome:?}"))
-        .to_owned()
+    last.unwrap_or_else(|| panic!("no advice in {outcome:?}")).to_owned()
 }
 
 fn typed(lab: &Lab, host: &str, command: &str) -> Outcome {
@@ -44,12 +43,7 @@ fn an_address_in_use_is_freed_by_what_the_refusal_says() {
     let made = advised(&refused);
     assert_eq!(made, "ip netns add web");
     typed(&lab, "host1", &made).success();
-    typed(
-        &lab,
-        "host1",
-        "weft attach --name web 10.32.9.9/12 netns:web",
-    )
-    .success();
+    typed(&lab, "host1", "weft attach --name web 10.32.9.9/12 netns:web").success();
 
     typed(&lab, "host2", "ip netns add other").success();
     // The name comes by gossip.
@@ -77,14 +71,8 @@ fn what_was_not_done_is_said_and_is_no_failure() {
         ("weft connect nowhere", "not yet: cannot resolve nowhere"),
         ("weft connect host2", "then name it as HOST:PORT"),
         ("weft forget elsewhere", "elsewhere was not among"),
-        (
-            "weft dns-remove --name none netns:c1",
-            "nothing was removed",
-        ),
-        (
-            "weft detach 10.9.9.9/24 netns:c1",
-            "has no address 10.9.9.9/24",
-        ),
+        ("weft dns-remove --name none netns:c1", "nothing was removed"),
+        ("weft detach 10.9.9.9/24 netns:c1", "has no address 10.9.9.9/24"),
         ("weft detach netns:c1", "is not on the network"),
     ] {
         let outcome = typed(&lab, "host1", command);
@@ -94,19 +82,14 @@ fn what_was_not_done_is_said_and_is_no_failure() {
     }
     eventually("a host that is alone warns", SOON, || {
         let warnings = lab.report("host1").warnings;
-        let alone = warnings
-            .iter()
-            .any(|text| text.starts_with("no peer is connected"));
+        let alone = warnings.iter().any(|text| text.starts_with("no peer is connected"));
         ensure(alone, format!("{warnings:?}"))
     });
     lab.ok("host2", &["weft", "launch"]);
     let outcome = typed(&lab, "host1", "weft connect host2");
     assert!(outcome.said.contains("connected to host2"), "{outcome:?}");
     let warnings = lab.report("host1").warnings;
-    assert!(
-        !warnings.iter().any(|w| w.starts_with("no peer")),
-        "{warnings:?}"
-    );
+    assert!(!warnings.iter().any(|w| w.starts_with("no peer")), "{warnings:?}");
 
     lab.ok("host2", &["weft", "stop"]);
     let no_udp = "nft add table inet other

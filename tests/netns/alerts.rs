@@ -23,9 +23,7 @@ fn alerts_and_panels_are_about_metrics_that_there_are() {
     let lines = lab.task("host1", &["http-get", "127.0.0.1:6782", "/metrics"]);
     let known = lines.iter().filter_map(|line| line.strip_prefix("# TYPE "));
     let known: BTreeSet<&str> = known.filter_map(|line| line.split(' ').next()).collect();
-    let alerts = ALERTS
-        .lines()
-        .filter_map(|line| line.trim().strip_prefix("expr: "));
+    let alerts = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("expr: "));
     let panels = panels();
     let queries = alerts.chain(panels.iter().map(String::as_str));
     let words = queries.flat_map(|query| query.split(|c: char| !c.is_alphanumeric() && c != '_'));
@@ -37,15 +35,9 @@ fn alerts_and_panels_are_about_metrics_that_there_are() {
     let values = metrics(&lab, "host1");
     let of_host2 = |name: &str| {
         let start = format!("weft_peer_{name}_total{{peer=\"host2\"");
-        *values
-            .iter()
-            .find(|(key, _)| key.starts_with(&start))
-            .unwrap()
-            .1
+        *values.iter().find(|(key, _)| key.starts_with(&start)).unwrap().1
     };
-    assert!(
-        of_host2("sent_bytes") > 0 && of_host2("received_bytes") > of_host2("received_packets")
-    );
+    assert!(of_host2("sent_bytes") > 0 && of_host2("received_bytes") > of_host2("received_packets"));
     assert_eq!(values["weft_service_backends{service=\"web\"}"], 1);
     assert_eq!(values["weft_gateway_local{gateway=\"out\"}"], 1);
     if let Some(programs) = prometheus() {
@@ -53,31 +45,19 @@ fn alerts_and_panels_are_about_metrics_that_there_are() {
         let file = folder.path().join("metrics");
         std::fs::write(&file, lines.join("\n") + "\n").unwrap();
         let mut promtool = Command::new(programs.join("promtool"));
-        run(promtool
-            .args(["check", "metrics"])
-            .stdin(std::fs::File::open(file).unwrap()))
-        .success();
+        run(promtool.args(["check", "metrics"]).stdin(std::fs::File::open(file).unwrap())).success();
     }
     // Nothing is wrong, so nothing of this rings.
     assert_eq!(values["weft_connections{state=\"established\"}"], 1);
     assert_eq!(values["weft_peers{state=\"unreachable\"}"], 0);
-    assert_eq!(
-        (values["weft_ready"], values["weft_ipam_unreachable_owners"]),
-        (1, 0)
-    );
+    assert_eq!((values["weft_ready"], values["weft_ipam_unreachable_owners"]), (1, 0));
 
     // A host that is gone is still missed when it is no peer any more: alerts wait for minutes.
     lab.crash("host2");
-    eventually("the peer is forgotten", GONE, || {
-        ensure(lab.report("host1").router.peers.len() == 1, "it is known")
-    });
+    eventually("the peer is forgotten", GONE, || ensure(lab.report("host1").router.peers.len() == 1, "it is known"));
     eventually("it is missed", SOON, || {
         let values = metrics(&lab, "host1");
-        let missed = [
-            "weft_peers{state=\"unreachable\"}",
-            "weft_ipam_unreachable_owners",
-        ]
-        .map(|name| values[name]);
+        let missed = ["weft_peers{state=\"unreachable\"}", "weft_ipam_unreachable_owners"].map(|name| values[name]);
         ensure(missed == [1, 1], format!("{values:?}"))
     });
 }
@@ -93,17 +73,9 @@ fn deployed(name: &str) -> Lab {
     eventually("all is counted", GONE, || {
         let _ = lab.ping("c2", "c1");
         let values = metrics(&lab, "host1");
-        let denied =
-            "weft_policy_denied_packets_total{policy=\"default/shut\",direction=\"ingress\"}";
-        let counted = [
-            denied,
-            "weft_gateway_active{gateway=\"out\"}",
-            "weft_service_backends{service=\"web\"}",
-        ];
-        ensure(
-            counted.iter().all(|name| values.get(*name) > Some(&0)),
-            format!("{values:?}"),
-        )
+        let denied = "weft_policy_denied_packets_total{policy=\"default/shut\",direction=\"ingress\"}";
+        let counted = [denied, "weft_gateway_active{gateway=\"out\"}", "weft_service_backends{service=\"web\"}"];
+        ensure(counted.iter().all(|name| values.get(*name) > Some(&0)), format!("{values:?}"))
     });
     lab
 }
@@ -114,13 +86,8 @@ fn panels() -> Vec<String> {
     let panels = dashboard["panels"].as_array().unwrap().iter();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());
     let queries = targets.map(|target| target["expr"].as_str().unwrap());
-    let queries: Vec<String> = queries
-        .map(|query| {
-            query
-                .replace("$__rate_interval", "1m")
-                .replace("$host", ".*")
-        })
-        .collect();
+    let queries: Vec<String> =
+        queries.map(|query| query.replace("$__rate_interval", "1m").replace("$host", ".*")).collect();
     assert!(queries.len() > 10, "the dashboard has another form");
     queries
 }
@@ -147,10 +114,7 @@ fn each_alert_fires_when_it_should_and_only_then() {
     let mut promtool = Command::new(programs.join("promtool"));
     run(promtool.args(["test", "rules"]).arg(tests)).success();
     let alerts = Path::new(env!("CARGO_MANIFEST_DIR")).join("dist/prometheus-alerts.yml");
-    run(Command::new(programs.join("promtool"))
-        .args(["check", "rules"])
-        .arg(alerts))
-    .success();
+    run(Command::new(programs.join("promtool")).args(["check", "rules"]).arg(alerts)).success();
 }
 
 #[test]
@@ -180,11 +144,9 @@ fn a_real_prometheus_reads_the_metrics_and_evaluates_every_alert_and_panel() {
         }],
     });
     let folder = tempfile::tempdir().unwrap();
-    for (name, text) in [
-        ("alerts.yml", ALERTS.to_owned()),
-        ("panels.yml", rules.to_string()),
-        ("prometheus.yml", config.to_string()),
-    ] {
+    for (name, text) in
+        [("alerts.yml", ALERTS.to_owned()), ("panels.yml", rules.to_string()), ("prometheus.yml", config.to_string())]
+    {
         let file = folder.path().join(name);
         std::fs::write(&file, text).unwrap();
         lab.ok("host1", &["cp", file.to_str().unwrap(), "/run"]);
@@ -202,9 +164,7 @@ fn a_real_prometheus_reads_the_metrics_and_evaluates_every_alert_and_panel() {
     });
 
     let ask = |path: &str| -> Result<serde_json::Value, String> {
-        let lines = lab
-            .task("host1", &["http-get", "127.0.0.1:9090", path])
-            .concat();
+        let lines = lab.task("host1", &["http-get", "127.0.0.1:9090", path]).concat();
         serde_json::from_str(&lines).map_err(|error| format!("{error}: {lines}"))
     };
     eventually("every rule was evaluated", SOON, || {
@@ -213,18 +173,12 @@ fn a_real_prometheus_reads_the_metrics_and_evaluates_every_alert_and_panel() {
         let rules = groups.iter().flat_map(|group| group["rules"].as_array());
         let rules: Vec<_> = rules.flatten().collect();
         let ill: Vec<_> = rules.iter().filter(|rule| rule["health"] != "ok").collect();
-        ensure(
-            rules.len() > panels.len() && ill.is_empty(),
-            format!("{ill:?}"),
-        )?;
+        ensure(rules.len() > panels.len() && ill.is_empty(), format!("{ill:?}"))?;
         let fires = |rule: &&&serde_json::Value| rule["state"] == "firing";
         ensure(rules.iter().find(fires).is_none(), answer)
     });
     // Those that ask for what is above zero have nothing to show here.
-    let expected = panels
-        .iter()
-        .filter(|query| !query.ends_with("> 0"))
-        .count();
+    let expected = panels.iter().filter(|query| !query.ends_with("> 0")).count();
     eventually("the panels show something", SOON, || {
         let answer = ask("/api/v1/label/__name__/values")?;
         let names = answer["data"].as_array().ok_or("no names")?.iter();

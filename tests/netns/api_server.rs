@@ -28,10 +28,7 @@ const KINDS: [(&str, &str); 4] = [
     ("nodes", "/api/v1/nodes"),
     ("pods", "/api/v1/pods"),
     ("namespaces", "/api/v1/namespaces"),
-    (
-        "networkpolicies",
-        "/apis/networking.k8s.io/v1/networkpolicies",
-    ),
+    ("networkpolicies", "/apis/networking.k8s.io/v1/networkpolicies"),
 ];
 /// How often it is looked what is new.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -49,10 +46,7 @@ struct Cluster {
 /// Serves a folder at an address, until the process ends.
 pub(crate) fn serve(folder: &Path, at: SocketAddr) {
     let listener = TcpListener::bind(at).unwrap();
-    let cluster = Arc::new(Mutex::new(Cluster {
-        version: 1,
-        ..Cluster::default()
-    }));
+    let cluster = Arc::new(Mutex::new(Cluster { version: 1, ..Cluster::default() }));
     let (looking, looked_at) = (cluster.clone(), folder.to_owned());
     cluster.lock().unwrap().look(folder);
     thread::spawn(move || {
@@ -65,8 +59,7 @@ pub(crate) fn serve(folder: &Path, at: SocketAddr) {
     let key = PrivateKeyDer::from_pem_file(folder.join("key.pem")).unwrap();
     #[expect(deprecated, reason = "as in the router")]
     let provider = Arc::new(default_provider());
-    let config =
-        ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.unwrap().with_no_client_auth();
     let config = Arc::new(config.with_single_cert(vec![certificate], key).unwrap());
     let folder = folder.to_owned();
@@ -83,11 +76,7 @@ impl Cluster {
     fn look(&mut self, folder: &Path) {
         let mut found = BTreeMap::new();
         for (kind, (name, _)) in KINDS.iter().enumerate() {
-            for entry in fs::read_dir(folder.join(name))
-                .into_iter()
-                .flatten()
-                .flatten()
-            {
+            for entry in fs::read_dir(folder.join(name)).into_iter().flatten().flatten() {
                 let object = fs::read(entry.path()).ok();
                 if let Some(object) = object.and_then(|text| serde_json::from_slice(&text).ok()) {
                     found.insert((kind, entry.file_name().into_string().unwrap()), object);
@@ -102,12 +91,7 @@ impl Cluster {
             };
             bare(a) == bare(b)
         };
-        let gone: Vec<_> = self
-            .objects
-            .keys()
-            .filter(|key| !found.contains_key(*key))
-            .cloned()
-            .collect();
+        let gone: Vec<_> = self.objects.keys().filter(|key| !found.contains_key(*key)).cloned().collect();
         for key in gone {
             let object = self.objects.remove(&key).unwrap();
             self.note(key.0, "DELETED", object);
@@ -117,11 +101,7 @@ impl Cluster {
             if before.is_some_and(|before| same(before, &object)) {
                 continue;
             }
-            let what = if before.is_some() {
-                "MODIFIED"
-            } else {
-                "ADDED"
-            };
+            let what = if before.is_some() { "MODIFIED" } else { "ADDED" };
             let object = self.note(key.0, what, object);
             self.objects.insert(key, object);
         }
@@ -154,10 +134,7 @@ impl Caller {
         let mut stream = BufReader::new(stream);
         while let Some((path, token)) = request(&mut stream) {
             let (path, query) = path.split_once('?').unwrap_or((&path, ""));
-            let query: BTreeMap<_, _> = query
-                .split('&')
-                .filter_map(|part| part.split_once('='))
-                .collect();
+            let query: BTreeMap<_, _> = query.split('&').filter_map(|part| part.split_once('=')).collect();
             let expected = fs::read_to_string(self.folder.join("token")).unwrap_or_default();
             let fault = fs::read_to_string(self.folder.join("fault")).unwrap_or_default();
             let done = if token != expected.trim() {
@@ -191,37 +168,22 @@ impl Caller {
         }
     }
 
-    fn list(
-        &self,
-        stream: &mut Stream,
-        kind: usize,
-        query: &BTreeMap<&str, &str>,
-    ) -> std::io::Result<()> {
+    fn list(&self, stream: &mut Stream, kind: usize, query: &BTreeMap<&str, &str>) -> std::io::Result<()> {
         let list = {
             let cluster = self.cluster.lock().unwrap();
             let objects = cluster.objects.iter().filter(|((of, _), _)| *of == kind);
-            let objects = objects
-                .map(|(_, object)| object)
-                .filter(|object| is_meant(object, query));
+            let objects = objects.map(|(_, object)| object).filter(|object| is_meant(object, query));
             let items: Vec<_> = objects.collect();
             json!({ "metadata": { "resourceVersion": cluster.version.to_string() }, "items": items })
         };
         reply(stream, 200, &list)
     }
 
-    fn watch(
-        &self,
-        stream: &mut Stream,
-        kind: usize,
-        query: &BTreeMap<&str, &str>,
-    ) -> std::io::Result<()> {
+    fn watch(&self, stream: &mut Stream, kind: usize, query: &BTreeMap<&str, &str>) -> std::io::Result<()> {
         let mut version: u64 = query["resourceVersion"].parse().unwrap();
         let timeout = Duration::from_secs(query["timeoutSeconds"].parse().unwrap());
         let begin = Instant::now();
-        write!(
-            stream.get_mut(),
-            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
-        )?;
+        write!(stream.get_mut(), "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")?;
         loop {
             let fault = fs::read_to_string(self.folder.join("fault")).unwrap_or_default();
             if fault == "silent" {
@@ -236,14 +198,10 @@ impl Caller {
             }
             let (events, is_forgotten) = {
                 let cluster = self.cluster.lock().unwrap();
-                let new = cluster
-                    .events
-                    .iter()
-                    .filter(|(at, of, ..)| *at > version && *of == kind);
+                let new = cluster.events.iter().filter(|(at, of, ..)| *at > version && *of == kind);
                 let new = new.filter(|(.., object)| is_meant(object, query));
-                let events: Vec<_> = new
-                    .map(|(_, _, what, object)| json!({ "type": what, "object": object }))
-                    .collect();
+                let events: Vec<_> =
+                    new.map(|(_, _, what, object)| json!({ "type": what, "object": object })).collect();
                 let is_forgotten = version < cluster.forgotten;
                 version = version.max(cluster.version);
                 (events, is_forgotten)
@@ -263,9 +221,7 @@ impl Caller {
 
 /// Whether an object is on the node that is asked for.
 fn is_meant(object: &Value, query: &BTreeMap<&str, &str>) -> bool {
-    let node = query
-        .get("fieldSelector")
-        .map(|field| field.replace("spec.nodeName%3D", ""));
+    let node = query.get("fieldSelector").map(|field| field.replace("spec.nodeName%3D", ""));
     node.is_none_or(|node| object["spec"]["nodeName"] == json!(node))
 }
 
@@ -276,27 +232,17 @@ fn request(stream: &mut Stream) -> Option<(String, String)> {
         lines.push(std::mem::take(&mut line).trim().to_owned());
     }
     let path = lines.first()?.split(' ').nth(1)?.to_owned();
-    let token = lines
-        .iter()
-        .find_map(|line| line.strip_prefix("authorization: Bearer "));
+    let token = lines.iter().find_map(|line| line.strip_prefix("authorization: Bearer "));
     Some((path, token.unwrap_or_default().to_owned()))
 }
 
 fn refuse(stream: &mut Stream, status: u16, message: &str) -> std::io::Result<()> {
-    reply(
-        stream,
-        status,
-        &json!({ "kind": "Status", "code": status, "message": message }),
-    )
+    reply(stream, status, &json!({ "kind": "Status", "code": status, "message": message }))
 }
 
 fn reply(stream: &mut Stream, status: u16, body: &Value) -> std::io::Result<()> {
     let (stream, body) = (stream.get_mut(), body.to_string());
-    write!(
-        stream,
-        "HTTP/1.1 {status} -\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )?;
+    write!(stream, "HTTP/1.1 {status} -\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
     stream.flush()
 }
 

@@ -25,24 +25,14 @@ fn mend(lab: &Lab) {
 /// Sends so many bytes each way over a new connection.
 fn transfer(lab: &Lab, from: &str, to: &str, bytes: &str) {
     let server = lab.helper(to, &["tcp-serve", "0.0.0.0:7001"]);
-    assert_eq!(
-        lab.task(from, &["tcp-call", to, "7001", bytes]),
-        server.wait()
-    );
+    assert_eq!(lab.task(from, &["tcp-call", to, "7001", bytes]), server.wait());
 }
 
 fn wait_for_carrier(lab: &Lab, is_tcp: bool) {
     eventually("both hosts have changed the carrier", SOON * 2, || {
         let reports = HOSTS.map(|host| lab.report(host));
-        let all = [
-            connections(&reports[0], "host2"),
-            connections(&reports[1], "host1"),
-        ]
-        .concat();
-        ensure(
-            all.len() == 2 && all.iter().all(|one| one.over_tcp == is_tcp),
-            format!("{all:?}"),
-        )
+        let all = [connections(&reports[0], "host2"), connections(&reports[1], "host1")].concat();
+        ensure(all.len() == 2 && all.iter().all(|one| one.over_tcp == is_tcp), format!("{all:?}"))
     });
 }
 
@@ -57,17 +47,9 @@ fn a_connection_survives_the_fall_back_to_tcp_restarts_there_and_the_return_to_u
     let stream = lab.helper("c1", &["flow", &c2, "7000"]);
     drop_at_host2(&lab, "iifname eth0 meta l4proto udp");
     wait_for_carrier(&lab, true);
-    for command in [
-        &["status"][..],
-        &["host", "list"],
-        &["ping", "c2"],
-        &["check"],
-    ] {
+    for command in [&["status"][..], &["host", "list"], &["ping", "c2"], &["check"]] {
         let outcome = lab.exec("host1", &[&["weft"], command].concat());
-        assert!(
-            outcome.printed.contains("open UDP port 6783"),
-            "{command:?}: {outcome:?}"
-        );
+        assert!(outcome.printed.contains("open UDP port 6783"), "{command:?}: {outcome:?}");
     }
     lab.ok("c1", &["weft", "lab", "ping", "--size", "30000", "c2"]);
     for host in HOSTS.repeat(3) {
@@ -76,10 +58,7 @@ fn a_connection_survives_the_fall_back_to_tcp_restarts_there_and_the_return_to_u
     mend(&lab);
     wait_for_carrier(&lab, false);
     eventually("the data stream is closed", SOON * 3, || {
-        let open = lab.ok(
-            "host1",
-            &["ss", "-Htn", "state", "established", "dst", "198.18.0.2"],
-        );
+        let open = lab.ok("host1", &["ss", "-Htn", "state", "established", "dst", "198.18.0.2"]);
         ensure(open.lines().count() == 1, open)
     });
     assert_eq!(stream.end(), sink.wait());
@@ -94,11 +73,7 @@ fn hosts_that_never_had_udp_lose_no_ping_when_they_restart() {
     let lab = Lab::bare("tcp-only", 2, 1);
     drop_at_host2(&lab, "iifname eth0 meta l4proto udp");
     for (host, container) in HOSTS.into_iter().zip(["c1", "c2"]) {
-        sh(
-            &lab,
-            host,
-            &format!("weft launch {PASSWORD} host1; weft attach netns:{container}"),
-        );
+        sh(&lab, host, &format!("weft launch {PASSWORD} host1; weft attach netns:{container}"));
     }
     sh(&lab, "host2", "weft dns-add --name c2 netns:c2");
     lab.pings("c1", "c2", SOON);
@@ -117,33 +92,21 @@ fn a_lossy_link_gives_way_to_a_detour() {
     for trust in [&[][..], &["--trusted-subnets", "198.18.0.0/24"]] {
         let lab = Lab::up("lossy", 3, 1, &[&[PASSWORD], trust].concat());
         let pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
-        drop_at_host2(
-            &lab,
-            "ip saddr 198.18.0.1 meta l4proto udp numgen random mod 100 < 20",
-        );
+        drop_at_host2(&lab, "ip saddr 198.18.0.1 meta l4proto udp numgen random mod 100 < 20");
         let begin = Instant::now();
         eventually("frames take the detour", Duration::from_secs(90), || {
-            let ways = [
-                reach(&lab.report("host1"), "host2"),
-                reach(&lab.report("host2"), "host1"),
-            ];
-            ensure(
-                ways.iter().all(|way| matches!(way, Some(Reach::Via(_)))),
-                format!("{ways:?}"),
-            )
+            let ways = [reach(&lab.report("host1"), "host2"), reach(&lab.report("host2"), "host1")];
+            ensure(ways.iter().all(|way| matches!(way, Some(Reach::Via(_)))), format!("{ways:?}"))
         });
         println!("{trust:?}: left after {:?}", begin.elapsed());
         drop(pings.1.end());
         eventually("no ping is lost", SOON * 2, || {
-            let printed = lab
-                .exec("c1", &["weft", "lab", "ping", "--count", "50", "c2"])
-                .printed;
+            let printed = lab.exec("c1", &["weft", "lab", "ping", "--count", "50", "c2"]).printed;
             ensure(printed.contains("50/50"), printed)
         });
         let printed = lab.ok("host1", &["weft", "ping", "host2"]);
         assert!(
-            printed.contains("host3")
-                && (printed.contains("loses packets") || printed.contains("detour")),
+            printed.contains("host3") && (printed.contains("loses packets") || printed.contains("detour")),
             "{printed}"
         );
     }
@@ -157,19 +120,12 @@ fn a_second_link_takes_over_before_the_control_connection_times_out() {
     let lab = Lab::up("second-link", 2, 1, &[PASSWORD]);
     for (host, n) in HOSTS.into_iter().zip(1..) {
         let add = "ip link add side0 link eth0 up type macvlan mode bridge";
-        sh(
-            &lab,
-            host,
-            &format!("{add}; ip addr add 192.0.2.{n}/24 dev side0"),
-        );
+        sh(&lab, host, &format!("{add}; ip addr add 192.0.2.{n}/24 dev side0"));
     }
     lab.ok("host2", &["weft", "connect", "192.0.2.1"]);
     eventually("both addresses are known to lead to host 1", SOON, || {
         let targets = lab.report("host2").router.target_status;
-        ensure(
-            targets.iter().all(|target| target.connected),
-            format!("{targets:?}"),
-        )
+        ensure(targets.iter().all(|target| target.connected), format!("{targets:?}"))
     });
     let _pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
     for (dead, other) in [("198.18.0.1", "192.0.2.1"), ("192.0.2.1", "198.18.0.1")] {
@@ -179,10 +135,7 @@ fn a_second_link_takes_over_before_the_control_connection_times_out() {
         println!("back after {:?}", begin.elapsed());
         let report = lab.report("host2");
         let links = connections(&report, "host1");
-        assert!(
-            links.iter().any(|link| link.address.starts_with(other)),
-            "{links:?}"
-        );
+        assert!(links.iter().any(|link| link.address.starts_with(other)), "{links:?}");
         mend(&lab);
     }
 }
@@ -194,13 +147,8 @@ fn source_ports(lab: &Lab) -> usize {
         add rule inet seen in udp dport 6783 udp length > 1000 add @ports { udp sport }";
     lab.ok("host2", &["nft", rules]);
     (0..20).for_each(|_| transfer(lab, "c1", "c2", "20000"));
-    let set = sh(
-        lab,
-        "host2",
-        "nft list set inet seen ports; nft delete table inet seen",
-    );
-    set.split_once("elements")
-        .map_or(0, |(_, ports)| ports.split(',').count())
+    let set = sh(lab, "host2", "nft list set inet seen ports; nft delete table inet seen");
+    set.split_once("elements").map_or(0, |(_, ports)| ports.split(',').count())
 }
 
 #[test]

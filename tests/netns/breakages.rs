@@ -74,8 +74,7 @@ E"
         self.0.ok("lan", &["sh", "-c", &rules]);
         // Asked of a third host, to which nothing is wrong itself.
         self.names("host3", says);
-        self.0
-            .ok("lan", &["nft", "delete", "table", "bridge", "cut"]);
+        self.0.ok("lan", &["nft", "delete", "table", "bridge", "cut"]);
         self.is_well();
     }
 
@@ -96,10 +95,7 @@ fn what_is_cut_between_two_hosts_is_named_by_a_third() {
     bed.is_well();
     bed.cut("iifname host1 udp dport 6783", &["host1, host2: ", "UDP"]);
     bed.cut("tcp dport 6783", &["host1, host2: ", "Open TCP port 6783"]);
-    bed.cut(
-        "meta length > 1000",
-        &["host1, host2: ", "launch all hosts with --mtu "],
-    );
+    bed.cut("meta length > 1000", &["host1, host2: ", "launch all hosts with --mtu "]);
 }
 
 #[test]
@@ -107,12 +103,7 @@ fn what_is_wrong_with_one_host_is_named_with_its_remedy() {
     if !possible() {
         return;
     }
-    let bed = Bed(Lab::up(
-        "breakages",
-        4,
-        1,
-        &["--password", "the-one-of-all"],
-    ));
+    let bed = Bed(Lab::up("breakages", 4, 1, &["--password", "the-one-of-all"]));
     let lab = &bed.0;
     bed.is_well();
 
@@ -121,36 +112,16 @@ fn what_is_wrong_with_one_host_is_named_with_its_remedy() {
 
     let folder = tempfile::tempdir().unwrap();
     bed.relaunch("host4", &[&hour_ahead(folder.path())]);
-    bed.names(
-        "host1",
-        &[
-            "host4: its clock is 3600 s ahead of the others: synchronise it",
-            "\n1 problem: ",
-        ],
-    );
+    bed.names("host1", &["host4: its clock is 3600 s ahead of the others: synchronise it", "\n1 problem: "]);
 
     lab.ok(
         "host4",
-        &[
-            "sh",
-            "-c",
-            "mkdir /run/s && mount -t tmpfs -o size=256k none /run/s && cp -a /var/lib/weft /run/s",
-        ],
+        &["sh", "-c", "mkdir /run/s && mount -t tmpfs -o size=256k none /run/s && cp -a /var/lib/weft /run/s"],
     );
     bed.relaunch("host4", &["WEFT_STATE_DIR=/run/s/weft"]);
     bed.is_well();
-    lab.exec(
-        "host4",
-        &[
-            "sh",
-            "-c",
-            "dd if=/dev/zero of=/run/s/full bs=1k; timeout 5 weft dns-add 10.32.0.7 -h there",
-        ],
-    );
-    bed.names(
-        "host1",
-        &["host4: the state cannot be written", "No space left"],
-    );
+    lab.exec("host4", &["sh", "-c", "dd if=/dev/zero of=/run/s/full bs=1k; timeout 5 weft dns-add 10.32.0.7 -h there"]);
+    bed.names("host1", &["host4: the state cannot be written", "No space left"]);
     lab.ok("host4", &["rm", "/run/s/full"]);
 
     // A container that has lost its address gets it back; one that does not answer is named.
@@ -159,17 +130,11 @@ fn what_is_wrong_with_one_host_is_named_with_its_remedy() {
     lab.ok("c4", &["ip", "link", "set", "ethwe", "arp", "off"]);
     eventually("it is named", NOTICED, || {
         let ping = lab.exec("host1", &["weft", "ping", "c4"]).failure(1);
-        ensure(
-            ping.contains("does not answer, even on its own host host4"),
-            ping,
-        )
+        ensure(ping.contains("does not answer, even on its own host host4"), ping)
     });
     lab.ok("c4", &["ip", "link", "set", "ethwe", "arp", "on"]);
 
-    bed.relaunch(
-        "host4",
-        &["WEFT_PASSWORD=another-one", "WEFT_STATE_DIR=/run/s/weft"],
-    );
+    bed.relaunch("host4", &["WEFT_PASSWORD=another-one", "WEFT_STATE_DIR=/run/s/weft"]);
     bed.names("host1", &["198.18.0.4 was refused: wrong password"]);
     bed.names("host4", &["host4, host1: wrong password"]);
     bed.relaunch("host4", &["WEFT_STATE_DIR=/run/s/weft"]);
@@ -180,10 +145,7 @@ fn what_is_wrong_with_one_host_is_named_with_its_remedy() {
 nft 'add chain inet other in { type filter hook input priority 0; policy drop; }'
 nft add rule inet other in iifname lo accept";
     lab.ok("host2", &["sh", "-c", rules]);
-    bed.names(
-        "host1",
-        &["does its firewall let TCP and UDP port 6783 in?"],
-    );
+    bed.names("host1", &["does its firewall let TCP and UDP port 6783 in?"]);
     eventually("it is forgotten", NOTICED, || {
         let peers = lab.ok("host1", &["weft", "status", "peers"]);
         ensure(!peers.contains("(host2)"), peers)
@@ -195,10 +157,7 @@ nft add rule inet other in iifname lo accept";
     bed.is_well();
 
     lab.crash("host3");
-    bed.names(
-        "host1",
-        &["host3: ", "is weft running on it", "weft rmpeer host3\n"],
-    );
+    bed.names("host1", &["host3: ", "is weft running on it", "weft rmpeer host3\n"]);
     eventually("containers there are gone", NOTICED, || {
         let names = lab.ok("host1", &["weft", "status", "dns"]);
         ensure(!names.lines().any(|line| line.starts_with("c3 ")), names)

@@ -70,9 +70,7 @@ pub(super) fn stay(to: &str, port: &str) {
     let mut server = TcpStream::connect(to).unwrap();
     let end = told_to_end();
     report("ready");
-    server
-        .set_read_timeout(Some(Duration::from_secs(30)))
-        .unwrap();
+    server.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
     while !end.load(Ordering::Relaxed) {
         if ask(&mut server).is_none() {
             report("broken");

@@ -40,62 +40,37 @@ fn five_hosts_are_converted_under_traffic_and_no_connection_breaks() {
     sh(
         &lab,
         "host2",
-        &format!(
-            "echo '{POLICY}' | weft policy apply -; weft service add web --port 8080 --label app=web"
-        ),
+        &format!("echo '{POLICY}' | weft policy apply -; weft service add web --port 8080 --label app=web"),
     );
     sh(&lab, "host3", "weft attach --label app=web netns:c3");
     let _server = lab.helper("c3", &["service-serve"]);
-    let (web, c3) = (
-        format!("{}:8080", address(&lab, "web")),
-        address(&lab, "c3"),
-    );
+    let (web, c3) = (format!("{}:8080", address(&lab, "web")), address(&lab, "c3"));
     eventually("the service answers", SOON, || {
         let answer = lab.task("c4", &["service-call", &web, "1"]).remove(0);
         ensure(answer.starts_with(&c3), answer)
     });
-    let (sink, stream) = (
-        lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]),
-        lab.helper("c5", &["flow", &c3, "7000"]),
-    );
-    let tasks = vec![
-        steady(&lab, "c2", "query", "c5.weft.local"),
-        steady(&lab, "c4", "connect", &web),
-    ];
+    let (sink, stream) = (lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]), lab.helper("c5", &["flow", &c3, "7000"]));
+    let tasks = vec![steady(&lab, "c2", "query", "c5.weft.local"), steady(&lab, "c4", "connect", &web)];
     let before = hosts.each_ref().map(|host| terminations(&lab, host));
 
     sh(&lab, "host1", "weft admin init");
     for host in &hosts {
         eventually("the conversion has ended", SOON, || {
             let shown = sh(&lab, host, "weft admin show");
-            ensure(
-                shown.contains("Network") && !shown.contains("Converting"),
-                shown,
-            )
+            ensure(shown.contains("Network") && !shown.contains("Converting"), shown)
         });
     }
     sh(&lab, "host3", "weft restart");
-    sh(
-        &lab,
-        "host1",
-        "weft service add other --port 80 --label app=other",
-    );
+    sh(&lab, "host1", "weft service add other --port 80 --label app=other");
     comes_to_show(&lab, "host3", "weft service list", "other");
     end_unharmed(tasks);
     assert_eq!(stream.end(), sink.wait());
-    assert_eq!(
-        hosts.each_ref().map(|host| terminations(&lab, host)),
-        before
-    );
+    assert_eq!(hosts.each_ref().map(|host| terminations(&lab, host)), before);
     assert!(sh(&lab, "host5", "weft policy list").contains("all"));
 
     // The password admits nobody, and a member needs it no more.
     sh(&lab, "host4", "weft stop; weft launch");
-    sh(
-        &lab,
-        "host5",
-        &format!("weft reset --force; weft launch {PASSWORD} host1"),
-    );
+    sh(&lab, "host5", &format!("weft reset --force; weft launch {PASSWORD} host1"));
     comes_to_show(&lab, "host5", "weft debug connections", "weft invite");
     lab.pings("c4", "c3", SOON);
 }
@@ -110,17 +85,9 @@ fn only_admins_change_the_network_and_the_key_may_live_elsewhere() {
     let add = |name| format!("weft service add {name} --port 80 --label app=web");
     let is_refused = |host, script: &str| {
         let outcome = lab.exec(host, &["sh", "-c", script]);
-        assert!(
-            outcome.code != Some(0) && outcome.said.contains("weft admin unlock"),
-            "{outcome:?}"
-        );
+        assert!(outcome.code != Some(0) && outcome.said.contains("weft admin unlock"), "{outcome:?}");
     };
-    for script in [
-        &add("one"),
-        "weft invite",
-        "weft host revoke host3",
-        "weft admin add host2",
-    ] {
+    for script in [&add("one"), "weft invite", "weft host revoke host3", "weft admin add host2"] {
         is_refused("host2", script);
     }
     sh(&lab, "host1", "weft admin add host2");
@@ -130,15 +97,7 @@ fn only_admins_change_the_network_and_the_key_may_live_elsewhere() {
 
     let key = sh(&lab, "host1", "weft admin export --remove");
     is_refused("host1", &add("two"));
-    sh(
-        &lab,
-        "host3",
-        &format!(
-            "echo {} | weft admin unlock -; {}; weft admin lock",
-            key.trim(),
-            add("two")
-        ),
-    );
+    sh(&lab, "host3", &format!("echo {} | weft admin unlock -; {}; weft admin lock", key.trim(), add("two")));
     is_refused("host3", &add("three"));
     for name in ["one", "two"] {
         comes_to_show(&lab, "host1", "weft service list", name);
@@ -183,10 +142,7 @@ fn relayed_frames_go_through_a_tunnel_which_outlasts_a_restart() {
     lab.pings("c2", "c3", SOON);
     // A relayed frame without a tunnel would be dropped as forged.
     let before = metrics(&lab, "host1")["weft_frames_relayed_total"];
-    let (sink, stream) = (
-        lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]),
-        lab.helper("c2", &["flow", "c3", "7000"]),
-    );
+    let (sink, stream) = (lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]), lab.helper("c2", &["flow", "c3", "7000"]));
     for host in ["host2", "host3", "host2"] {
         sh(&lab, host, "weft restart");
         eventually("large frames pass", SOON, || {
@@ -205,25 +161,10 @@ fn every_thread_of_the_router_has_only_the_capabilities_of_the_unit() {
     }
     let lab = Lab::up("capabilities", 1, 1, &[]);
     let unit = include_str!("../../dist/weft.service").lines();
-    let listed = unit
-        .filter_map(|line| line.strip_prefix("CapabilityBoundingSet="))
-        .flat_map(|all| all.split(' '));
-    let known =
-        listed.map(|name| rustix::thread::CapabilitySet::from_name(&name["CAP_".len()..]).unwrap());
+    let listed = unit.filter_map(|line| line.strip_prefix("CapabilityBoundingSet=")).flat_map(|all| all.split(' '));
+    let known = listed.map(|name| rustix::thread::CapabilitySet::from_name(&name["CAP_".len()..]).unwrap());
     let allowed: u64 = known.map(|set| set.bits()).sum();
-    let sets = sh(
-        &lab,
-        "host1",
-        &format!(
-            "grep -h ^Cap /proc/{}/task/*/status | cut -f2",
-            lab.router("host1")
-        ),
-    );
-    let held = sets
-        .lines()
-        .fold(0, |held, set| held | u64::from_str_radix(set, 16).unwrap());
-    assert!(
-        held != 0 && held & !allowed == 0,
-        "{held:x} beyond {allowed:x}"
-    );
+    let sets = sh(&lab, "host1", &format!("grep -h ^Cap /proc/{}/task/*/status | cut -f2", lab.router("host1")));
+    let held = sets.lines().fold(0, |held, set| held | u64::from_str_radix(set, 16).unwrap());
+    assert!(held != 0 && held & !allowed == 0, "{held:x} beyond {allowed:x}");
 }

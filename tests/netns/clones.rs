@@ -32,10 +32,7 @@ fn a_copied_state_is_set_aside_and_the_host_joins_as_a_new_peer() {
     assert_ne!(report.router.name, original.router.name);
     assert_eq!(report.holders().count(), 0);
     let kept = report.copied_state.clone().unwrap();
-    assert_eq!(
-        lab.ok("host2", &["cat", &kept]),
-        lab.ok("host2", &["cat", &copy])
-    );
+    assert_eq!(lab.ok("host2", &["cat", &kept]), lab.ok("host2", &["cat", &copy]));
     let warned = |report: &Report| report.warnings.iter().any(|text| text.contains(&kept));
     assert!(warned(&report), "{:?}", report.warnings);
 
@@ -79,9 +76,7 @@ fn a_copy_that_runs_beside_the_first_harms_nobody_and_is_mended_by_a_new_identit
     lab.ok("host2", &["mkdir", "-p", "/var/lib/weft"]);
     lab.ok("host2", &["cp", &copy, STATE]);
     // Who came first is told by whole seconds; in the same one, chance would decide.
-    eventually("it is another second", SOON, || {
-        ensure(unix_seconds() > launched, String::new())
-    });
+    eventually("it is another second", SOON, || ensure(unix_seconds() > launched, String::new()));
     lab.ok("host2", &["weft", "launch", "host1", "host3"]);
     assert_eq!(lab.report("host2").router.name, original);
     for host in ["host1", "host2"] {

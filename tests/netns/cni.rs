@@ -30,10 +30,7 @@ fn address(result: &Value) -> String {
 /// How many addresses containers of a host hold.
 fn held(lab: &Lab, host: &str) -> usize {
     let report = lab.report(host);
-    report
-        .holders()
-        .filter(|holder| holder.container.as_str().starts_with("cni:"))
-        .count()
+    report.holders().filter(|holder| holder.container.as_str().starts_with("cni:")).count()
 }
 
 #[track_caller]
@@ -56,10 +53,7 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     let none = json!({});
     let gateway = json!({ "isDefaultGateway": true, "ipMasq": true });
     let lan = json!({ "ipam": { "routes": [{ "dst": "198.18.0.0/24" }] }, "ipMasq": true });
-    lab.ok(
-        "host2",
-        &["sh", "-c", "echo 0 > /proc/sys/net/ipv4/ip_forward"],
-    );
+    lab.ok("host2", &["sh", "-c", "echo 0 > /proc/sys/net/ipv4/ip_forward"]);
     let web = answer(call(&lab, "host1", "ADD", "web", &gateway));
     let db = answer(call(&lab, "host2", "ADD", "db", &lan));
     assert_eq!(web["interfaces"][1]["name"], "eth0");
@@ -83,20 +77,13 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     let again = call(&lab, "host1", "ADD", "web", &nowhere);
     assert_eq!(again.code, Some(1), "{again:?}");
     reach(("host1", "web"), &address(&db));
-    assert_eq!(
-        lab.ok("host2", &["weft", "dns-lookup", "web.shop.weft.local"])
-            .trim(),
-        address(&web)
-    );
+    assert_eq!(lab.ok("host2", &["weft", "dns-lookup", "web.shop.weft.local"]).trim(), address(&web));
 
     let listed = lab.ok("host1", &["weft", "ps"]);
     assert!(listed.contains("\nid-web "), "{listed}");
 
     call(&lab, "host1", "CHECK", "web", &json!({ "prevResult": web })).success();
-    lab.ok(
-        "host1",
-        &["ip", "netns", "exec", "web", "ip", "link", "del", "eth0"],
-    );
+    lab.ok("host1", &["ip", "netns", "exec", "web", "ip", "link", "del", "eth0"]);
     let changed = call(&lab, "host1", "CHECK", "web", &json!({ "prevResult": web }));
     assert_eq!(changed.code, Some(1));
     assert!(changed.printed.contains("eth0 is gone"), "{changed:?}");
@@ -108,14 +95,7 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     // What was lost without a word is collected.
     answer(call(&lab, "host2", "ADD", "tmp", &none));
     let valid = json!([{ "containerID": "id-db", "ifname": "eth0" }]);
-    call(
-        &lab,
-        "host2",
-        "GC",
-        "db",
-        &json!({ "cni.dev/valid-attachments": valid }),
-    )
-    .success();
+    call(&lab, "host2", "GC", "db", &json!({ "cni.dev/valid-attachments": valid })).success();
     assert_eq!(held(&lab, "host2"), 1);
     let links = lab.ok("host2", &["ip", "netns", "exec", "tmp", "ip", "link"]);
     assert!(!links.contains("eth0"), "{links}");
@@ -134,14 +114,7 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     answer(call(&lab, "host2", "ADD", "tmp", &none));
     call(&lab, "host2", "GC", "db", &none).success();
     assert_eq!(held(&lab, "host2"), 1);
-    call(
-        &lab,
-        "host2",
-        "GC",
-        "db",
-        &json!({ "cni.dev/valid-attachments": null }),
-    )
-    .success();
+    call(&lab, "host2", "GC", "db", &json!({ "cni.dev/valid-attachments": null })).success();
     assert_eq!(held(&lab, "host2"), 0);
 
     let version = answer(call(&lab, "host1", "VERSION", "web", &none));
@@ -255,10 +228,7 @@ fn podmans_driver_sets_containers_up_and_tears_them_down() {
     let address = address.split('/').next().unwrap();
     assert_eq!(status["dns_search_domains"][0], "weft.local.");
     lab.pings("c1", address, SOON);
-    assert_eq!(
-        lab.ok("host1", &["weft", "dns-lookup", "www"]).trim(),
-        address
-    );
+    assert_eq!(lab.ok("host1", &["weft", "dns-lookup", "www"]).trim(), address);
     let listed = lab.ok("host1", &["weft", "ps"]);
     assert!(listed.contains("\n752947ff91f9 "), "{listed}");
     for _ in 0..2 {
@@ -286,16 +256,10 @@ fn what_ends_without_a_word_is_freed_and_what_runs_keeps_its_address() {
     lab.crash("host1");
     sh("ip -n old link del eth0; weft launch; ip netns add new");
     holds(&lab, "host1", 1);
-    assert_eq!(
-        address(&answer(call(&lab, "host1", "ADD", "new", &fixed))),
-        "10.32.7.7"
-    );
+    assert_eq!(address(&answer(call(&lab, "host1", "ADD", "new", &fixed))), "10.32.7.7");
     let names = sh("weft status dns");
     let has = |pod: &str| names.contains(&format!("{pod}.shop"));
-    assert!(
-        has("one") && has("new") && !has("twin") && !has("old"),
-        "{names}"
-    );
+    assert!(has("one") && has("new") && !has("twin") && !has("old"), "{names}");
 }
 
 #[test]
@@ -306,22 +270,17 @@ fn another_plugins_interface_and_routes_are_left_alone() {
     let lab = Lab::up("foreign", 1, 0, &[]);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     let gateway = json!({ "isDefaultGateway": true, "ipMasq": true });
-    let nowhere = json!({ "isDefaultGateway": true, "ipam": { "routes": [{ "dst": "203.0.113.0/24", "gw": "192.0.2.1" }] } });
-    for (pod, theirs, config, code) in [
-        ("same", "eth0", &gateway, 1),
-        ("beside", "eth9", &gateway, 0),
-        ("fails", "eth9", &nowhere, 1),
-    ] {
+    let nowhere =
+        json!({ "isDefaultGateway": true, "ipam": { "routes": [{ "dst": "203.0.113.0/24", "gw": "192.0.2.1" }] } });
+    for (pod, theirs, config, code) in
+        [("same", "eth0", &gateway, 1), ("beside", "eth9", &gateway, 0), ("fails", "eth9", &nowhere, 1)]
+    {
         sh(&format!(
             "ip netns add {pod}; ip link add {pod} up type veth peer name {theirs} netns {pod}
             ip -n {pod} addr add 172.30.0.2/24 dev {theirs}; ip -n {pod} link set {theirs} up
             ip -n {pod} route add default via 172.30.0.1"
         ));
-        let look = || {
-            sh(&format!(
-                "ip -n {pod} -4 -o addr; ip -n {pod} route | sed 's/ linkdown//'"
-            ))
-        };
+        let look = || sh(&format!("ip -n {pod} -4 -o addr; ip -n {pod} route | sed 's/ linkdown//'"));
         let before = look();
         let added = call(&lab, "host1", "ADD", pod, config);
         assert_eq!(added.code, Some(code), "{added:?}");
@@ -355,21 +314,12 @@ fn keys_are_obeyed_or_named_in_the_status() {
     assert_eq!(addresses, ["10.46.0.250", "10.46.0.251"]);
     let full = add("host1", "three");
     assert!(full.printed.contains("widen the range"), "{full:?}");
-    assert_eq!(
-        one["dns"],
-        json!({ "nameservers": ["169.254.67.83"], "search": ["example.org"] })
-    );
+    assert_eq!(one["dns"], json!({ "nameservers": ["169.254.67.83"], "search": ["example.org"] }));
 
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     let has = sh("ip -n one link show eth0; ip -n one route show table 7; weft ps one.shop");
     let gateway = one["ips"][0]["gateway"].as_str().unwrap();
-    for part in [
-        "mtu 1300",
-        &format!("via {gateway} dev eth0"),
-        "metric 9",
-        "mtu 1200",
-        &address(&one),
-    ] {
+    for part in ["mtu 1300", &format!("via {gateway} dev eth0"), "metric 9", "mtu 1200", &address(&one)] {
         assert!(has.contains(part), "{part}: {has}");
     }
     assert!(sh("weft status").contains("network weft are not obeyed: netwrok;"));
@@ -386,15 +336,8 @@ fn an_attached_container_is_labelled_by_its_name_or_namespace() {
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     sh("ip netns add web");
     let web = address(&answer(call(&lab, "host1", "ADD", "web", &json!({}))));
-    for (label, target) in [
-        ("app=one", "netns:web"),
-        ("app=two", "web.shop"),
-        ("app=three", "id-web"),
-    ] {
-        assert_eq!(
-            sh(&format!("weft attach --label {label} {target}")).trim(),
-            web
-        );
+    for (label, target) in [("app=one", "netns:web"), ("app=two", "web.shop"), ("app=three", "id-web")] {
+        assert_eq!(sh(&format!("weft attach --label {label} {target}")).trim(), web);
         sh(&format!("weft service add shop --port 80 --label {label}"));
         eventually("it is a backend", SOON, || {
             let listed = sh("weft service list");
@@ -412,11 +355,11 @@ fn published_ports_lead_to_the_container_from_everywhere_and_go_with_it() {
     let lab = Lab::bare("ports-of-host", 2, 3);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     sh("weft launch");
-    let port = |ip: &str, port: u16| json!({ "hostIP": ip, "hostPort": port, "containerPort": 7001, "protocol": "tcp" });
+    let port =
+        |ip: &str, port: u16| json!({ "hostIP": ip, "hostPort": port, "containerPort": 7001, "protocol": "tcp" });
     let plain = json!({ "isDefaultGateway": true, "ipMasq": true });
     let (mut publishing, mut apart) = (plain.clone(), plain.clone());
-    publishing["runtimeConfig"] =
-        json!({ "portMappings": [port("", 7010), port("127.0.0.1", 7011)] });
+    publishing["runtimeConfig"] = json!({ "portMappings": [port("", 7010), port("127.0.0.1", 7011)] });
     apart["ipam"] = json!({ "subnet": "10.50.0.0/24" });
     let server = answer(call(&lab, "host1", "ADD", "c1", &publishing));
     let host = server["ips"][0]["gateway"].as_str().unwrap();
@@ -426,16 +369,11 @@ fn published_ports_lead_to_the_container_from_everywhere_and_go_with_it() {
     let is_seen_as = |from: &str, to: &str, port: &str, expected: &str| {
         eventually(&format!("{from} asks {to}:{port}"), SOON, || {
             let seen = lab.task(from, &["seen-as", to, port]);
-            ensure(
-                seen.last().is_some_and(|seen| seen == expected),
-                format!("{seen:?}"),
-            )
+            ensure(seen.last().is_some_and(|seen| seen == expected), format!("{seen:?}"))
         });
     };
     for filtered in ["0", "1"] {
-        sh(&format!(
-            "sysctl -qw net.bridge.bridge-nf-call-iptables={filtered}; nft flush ruleset"
-        ));
+        sh(&format!("sysctl -qw net.bridge.bridge-nf-call-iptables={filtered}; nft flush ruleset"));
         is_seen_as("host2", "198.18.0.1", "7010", "198.18.0.2");
         for (from, to, port) in [
             ("host1", "127.0.0.1", "7011"),
@@ -464,16 +402,13 @@ fn published_ports_lead_to_the_container_from_everywhere_and_go_with_it() {
         ("c3", &server, "7001"),
     ] {
         let seen = lab.task(from, &["seen-as", to, port]);
-        let is_answered = seen
-            .last()
-            .is_some_and(|seen| seen.parse::<std::net::IpAddr>().is_ok());
+        let is_answered = seen.last().is_some_and(|seen| seen.parse::<std::net::IpAddr>().is_ok());
         assert!(!is_answered, "{from} reaches {to}:{port}: {seen:?}");
     }
 
     call(&lab, "host1", "DEL", "c1", &plain).success();
     eventually("the ports are gone", SOON, || {
-        let left =
-            sh("nft list table inet weft_expose; cat /proc/sys/net/ipv4/conf/weft/route_localnet");
+        let left = sh("nft list table inet weft_expose; cat /proc/sys/net/ipv4/conf/weft/route_localnet");
         ensure(!left.contains("7010") && left.ends_with("0\n"), left)
     });
 }

@@ -24,9 +24,7 @@ fn a_full_disk_holds_up_addresses_alone_and_they_come_when_there_is_room() {
     lab.pings("c2", "c1", SOON);
     let warns = |lab: &Lab| {
         let warnings = lab.report("host2").warnings;
-        warnings
-            .iter()
-            .any(|text| text.contains("cannot be written"))
+        warnings.iter().any(|text| text.contains("cannot be written"))
     };
     // Nor does a peer that comes back meanwhile wait for this disk.
     lab.ok("host1", &["weft", "stop"]);
@@ -37,10 +35,7 @@ fn a_full_disk_holds_up_addresses_alone_and_they_come_when_there_is_room() {
     lab.ok("host2", &["ip", "netns", "add", "more"]);
     let attach = "weft attach --name more netns:more > /run/more 2>&1 &";
     lab.ok("host2", &["sh", "-c", attach]);
-    let refused = lab.exec(
-        "host2",
-        &["weft", "dns-add", "10.32.9.9", "--name", "late.weft.local"],
-    );
+    let refused = lab.exec("host2", &["weft", "dns-add", "10.32.9.9", "--name", "late.weft.local"]);
     assert!(refused.failure(1).contains("make room"));
     eventually("the request waits for the disk", SOON, || {
         let status = lab.ok("host2", &["weft", "status", "ipam"]);
@@ -68,28 +63,19 @@ fn a_disk_that_is_read_only_keeps_no_host_off_the_network() {
         return;
     }
     let lab = Lab::up("read-only", 2, 1, &[]);
-    let (name, held) = (
-        lab.report("host2").router.name,
-        lab.ok("host2", &["weft", "ps"]),
-    );
+    let (name, held) = (lab.report("host2").router.name, lab.ok("host2", &["weft", "ps"]));
     lab.crash("host2");
-    let disk =
-        "set -e; mount --bind /var/lib/weft /var/lib/weft; mount -o remount,bind,ro /var/lib/weft";
+    let disk = "set -e; mount --bind /var/lib/weft /var/lib/weft; mount -o remount,bind,ro /var/lib/weft";
     lab.ok("host2", &["sh", "-c", disk]);
     lab.ok("host2", &["weft", "launch"]);
     assert_eq!(lab.report("host2").router.name, name);
     assert_eq!(lab.ok("host2", &["weft", "ps"]), held);
     lab.pings("c2", "c1", SOON);
 
-    lab.ok(
-        "host2",
-        &["mount", "-o", "remount,bind,rw", "/var/lib/weft"],
-    );
+    lab.ok("host2", &["mount", "-o", "remount,bind,rw", "/var/lib/weft"]);
     eventually("the state is written", SOON, || {
         let warnings = lab.report("host2").warnings;
-        let is_kept = !warnings
-            .iter()
-            .any(|text| text.contains("cannot be written"));
+        let is_kept = !warnings.iter().any(|text| text.contains("cannot be written"));
         ensure(is_kept, format!("{warnings:?}"))
     });
 }
@@ -102,20 +88,14 @@ fn nobody_waits_for_a_slow_disk_but_who_changes_something() {
     let lab = Lab::up("slow", 2, 1, &[]);
     lab.delay_calls("host1", "fsync", Duration::from_millis(1500));
     let add = "weft dns-add 10.32.9.9 --name slow.weft.local; touch /run/added";
-    lab.ok(
-        "host1",
-        &["sh", "-c", &format!("({add}) >/dev/null 2>&1 &")],
-    );
+    lab.ok("host1", &["sh", "-c", &format!("({add}) >/dev/null 2>&1 &")]);
     // The loop answers many times while one write is under way.
     let mut answered = 0;
     while lab.exec("host1", &["test", "-e", "/run/added"]).code != Some(0) {
         lab.ok("host1", &["weft", "dns-lookup", "c2"]);
         answered += 1;
     }
-    assert!(
-        answered >= 5,
-        "{answered} answers while something was written"
-    );
+    assert!(answered >= 5, "{answered} answers while something was written");
     lab.crash("host1");
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host1", &["weft", "dns-lookup", "slow"]);
@@ -181,10 +161,7 @@ fn a_state_directory_that_is_mounted_late_is_not_overwritten() {
     let lab = Lab::up("late-mount", 1, 1, &[]);
     let mount = "mkdir /run/disk && echo kept > /run/disk/state.json && mount --bind /run/disk /var/lib/weft";
     lab.ok("host1", &["sh", "-c", mount]);
-    lab.ok(
-        "host1",
-        &["weft", "dns-add", "10.32.9.9", "--name", "x.weft.local"],
-    );
+    lab.ok("host1", &["weft", "dns-add", "10.32.9.9", "--name", "x.weft.local"]);
     eventually("the status says so", SOON, || {
         let warnings = lab.report("host1").warnings;
         let is_said = warnings.iter().any(|text| text.contains("a mount over"));
@@ -226,18 +203,12 @@ fn one_list_of_peers_does_for_all_hosts() {
     }
     // Two of three are a majority; the name of the host itself is not a fourth.
     let begun = Instant::now();
-    assert!(
-        lab.ok("host1", &["weft", "attach", "netns:c1"])
-            .starts_with("10.")
-    );
+    assert!(lab.ok("host1", &["weft", "attach", "netns:c1"]).starts_with("10."));
     println!("it took {:?}", begun.elapsed());
 
     // Alone in its own list a host is the first one.
     lab.ok("host3", &["weft", "launch", "host3"]);
-    assert!(
-        lab.ok("host3", &["weft", "attach", "netns:c3"])
-            .starts_with("10.")
-    );
+    assert!(lab.ok("host3", &["weft", "attach", "netns:c3"]).starts_with("10."));
 }
 
 #[test]
@@ -276,10 +247,7 @@ fn a_launch_says_whom_it_connects_to_again_and_whose_address_is_wrong() {
     lab.ok("host2", &["weft", "stop"]);
     let wrong = lab.exec("host2", &["weft", "launch", "--host", "192.0.2.1"]);
     let said = wrong.failure(1);
-    assert!(
-        said.contains("192.0.2.1 is not an address of this host"),
-        "{said}"
-    );
+    assert!(said.contains("192.0.2.1 is not an address of this host"), "{said}");
 }
 
 #[test]

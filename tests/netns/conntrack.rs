@@ -21,12 +21,7 @@ fn a_segment_outside_the_window_does_not_reset_a_connection_to_a_service() {
     let backend = lab.ok("host1", &["sh", "-ec", add]);
     let is_served = |client, count| {
         let answers = calls(&lab, client, "10.32.7.9:80", count);
-        ensure(
-            answers
-                .iter()
-                .all(|answer| answer.starts_with(backend.trim())),
-            format!("{client}: {answers:?}"),
-        )
+        ensure(answers.iter().all(|answer| answer.starts_with(backend.trim())), format!("{client}: {answers:?}"))
     };
     for client in ["c1", "host1"] {
         eventually("the service answers", SOON, || is_served(client, 1));
@@ -44,43 +39,20 @@ fn a_container_whose_table_is_nearly_full_is_named() {
         return;
     }
     let lab = Lab::up("tracked", 1, 1, &[]);
-    lab.ok(
-        "host1",
-        &[
-            "weft",
-            "service",
-            "add",
-            "other",
-            "--port",
-            "80",
-            "--label",
-            "app=other",
-        ],
-    );
+    lab.ok("host1", &["weft", "service", "add", "other", "--port", "80", "--label", "app=other"]);
     eventually("the container tracks its flows", SOON, || {
         let tables = lab.ok("c1", &["nft", "list", "tables"]);
         ensure(tables.contains("weft_service"), tables)
     });
     let limit = fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_max").unwrap();
     let flows = limit.trim().parse::<u32>().unwrap() / 100 * 93;
-    lab.ok(
-        "c1",
-        &["sysctl", "-w", "net.netfilter.nf_conntrack_udp_timeout=300"],
-    );
+    lab.ok("c1", &["sysctl", "-w", "net.netfilter.nf_conntrack_udp_timeout=300"]);
     lab.task("c1", &["flood", "flows", &flows.to_string()]);
     eventually("the container is named", SOON, || {
         let checked = lab.exec("host1", &["weft", "check"]).printed;
-        ensure(
-            checked.contains("c1 tracks at least 90 %") && checked.contains("nf_conntrack_max="),
-            checked,
-        )
+        ensure(checked.contains("c1 tracks at least 90 %") && checked.contains("nf_conntrack_max="), checked)
     });
     let metrics = lab.task("host1", &["http-get", "127.0.0.1:6782", "/metrics"]);
-    let share = metrics
-        .iter()
-        .find_map(|line| line.strip_prefix("weft_conntrack_usage_ratio{of=\"containers\"} "));
-    assert!(
-        (0.9..1.0).contains(&share.unwrap().parse::<f64>().unwrap()),
-        "{share:?}"
-    );
+    let share = metrics.iter().find_map(|line| line.strip_prefix("weft_conntrack_usage_ratio{of=\"containers\"} "));
+    assert!((0.9..1.0).contains(&share.unwrap().parse::<f64>().unwrap()), "{share:?}");
 }

@@ -73,8 +73,7 @@ fn an_address_has_one_prefix_and_leaves_with_it() {
     assert!(!has().contains("10.41.8.5"), "{}", has());
 
     // A container keeps the networks it has beside ours.
-    let docker =
-        "ip link add eth0 type bridge; ip link set eth0 up; ip addr add 172.17.0.5/16 dev eth0";
+    let docker = "ip link add eth0 type bridge; ip link set eth0 up; ip addr add 172.17.0.5/16 dev eth0";
     lab.ok("c1", &["sh", "-ec", docker]);
     let refused = lab.exec("host1", &["weft", "attach", "172.17.0.9/16", "netns:c1"]);
     let said = refused.failure(1);
@@ -93,20 +92,11 @@ fn a_container_has_the_bandwidth_that_was_asked_for_last() {
     }
     let lab = Lab::up("bandwidth", 1, 1, &[]);
     for (rate, shown) in [("50M", "rate 50Mbit"), ("1Gbit", "rate 1Gbit")] {
-        lab.ok(
-            "host1",
-            &["weft", "attach", "--bandwidth", rate, "netns:c1"],
-        );
+        lab.ok("host1", &["weft", "attach", "--bandwidth", rate, "netns:c1"]);
         let queues = ["c1", "host1"].map(|place| lab.ok(place, &["tc", "qdisc"]));
-        assert!(
-            queues.iter().all(|all| all.matches(shown).count() == 1),
-            "{queues:?}"
-        );
+        assert!(queues.iter().all(|all| all.matches(shown).count() == 1), "{queues:?}");
     }
-    let refused = lab.exec(
-        "host1",
-        &["weft", "attach", "--bandwidth", "fast", "netns:c1"],
-    );
+    let refused = lab.exec("host1", &["weft", "attach", "--bandwidth", "fast", "netns:c1"]);
     assert!(refused.said.contains("such as 500k"), "{refused:?}");
 }
 
@@ -121,10 +111,7 @@ fn what_cannot_be_attached_is_refused_in_words_that_help() {
     let holder = lab.report("host1").router.name.to_string();
     let before = lab.ok("host2", &["weft", "ps"]);
     let cases: [(&[&str], &str); 9] = [
-        (
-            &["attach", "169.254.67.83/16", "netns:c2"],
-            "the address of the resolver",
-        ),
+        (&["attach", "169.254.67.83/16", "netns:c2"], "the address of the resolver"),
         (&["attach", "127.0.0.1/8", "netns:c2"], "loopback"),
         (&["attach", "netns:nobody"], "`ip netns add nobody`"),
         (&["attach", "netns:/run/nobody"], "/run/nobody"),
@@ -144,10 +131,7 @@ fn what_cannot_be_attached_is_refused_in_words_that_help() {
         assert_eq!(said.trim().lines().count(), 1, "{words:?} says {said}");
     }
     // What is not even understood is another matter.
-    let said = lab.exec(
-        "host2",
-        &["weft", "attach", "ip:10.32.0.300/12", "netns:c2"],
-    );
+    let said = lab.exec("host2", &["weft", "attach", "ip:10.32.0.300/12", "netns:c2"]);
     assert!(said.code.is_some_and(|code| code != 0), "{said:?}");
     assert!(said.said.contains("10.32.0.300"), "{said:?}");
     assert_eq!(lab.ok("host2", &["weft", "ps"]), before, "nothing changed");
@@ -187,16 +171,10 @@ fn names_are_added_looked_up_and_removed() {
             let mut found: Vec<_> = outcome.printed.lines().collect();
             found.sort_unstable();
             let code = if expected.is_empty() { 4 } else { 0 };
-            ensure(
-                found == expected && outcome.code == Some(code),
-                format!("{outcome:?}"),
-            )
+            ensure(found == expected && outcome.code == Some(code), format!("{outcome:?}"))
         });
     };
-    lab.ok(
-        "host2",
-        &["weft", "dns-add", "--name", "second", "netns:c2"],
-    );
+    lab.ok("host2", &["weft", "dns-add", "--name", "second", "netns:c2"]);
     looked_up("second", &[c2.trim()]);
     looked_up("second.weft.local", &[c2.trim()]);
     lab.pings("c1", "second", SOON);
@@ -207,15 +185,9 @@ fn names_are_added_looked_up_and_removed() {
     looked_up("printer", &["192.0.2.1", "192.0.2.2"]);
     let shown = lab.ok("host1", &["weft", "status", "dns"]);
     assert!(shown.contains("printer"), "{shown}");
-    lab.ok(
-        "host2",
-        &["weft", "dns-remove", "192.0.2.1", "--name", "printer"],
-    );
+    lab.ok("host2", &["weft", "dns-remove", "192.0.2.1", "--name", "printer"]);
     looked_up("printer", &["192.0.2.2"]);
-    lab.ok(
-        "host2",
-        &["weft", "dns-remove", "--name", "second", "netns:c2"],
-    );
+    lab.ok("host2", &["weft", "dns-remove", "--name", "second", "netns:c2"]);
     looked_up("second", &[]);
     looked_up("c2", &[c2.trim()]);
     // A container has its name at each address.
@@ -277,9 +249,8 @@ fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
         let launch = ["weft", "launch", "--ipalloc-range", "10.32.0.0/29"];
         lab.ok(host, &[&launch[..], peers].concat());
     }
-    let mut given: Vec<_> = (1..=6)
-        .map(|number| lab.ok("host1", &["weft", "attach", &format!("netns:c{number}")]))
-        .collect();
+    let mut given: Vec<_> =
+        (1..=6).map(|number| lab.ok("host1", &["weft", "attach", &format!("netns:c{number}")])).collect();
     given.sort();
     let all: Vec<_> = (1..=6).map(|last| format!("10.32.0.{last}\n")).collect();
     assert_eq!(given, all);
@@ -287,9 +258,8 @@ fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
     let waiting = start_attach(&lab);
     eventually("status tells who waits, and what for", SOON, || {
         let pending = lab.report("host1").ipam.unwrap().pending;
-        let found = pending.iter().any(|request| {
-            request.container.to_string().contains("c7") && !request.waits_for.is_empty()
-        });
+        let found =
+            pending.iter().any(|request| request.container.to_string().contains("c7") && !request.waits_for.is_empty());
         ensure(found, format!("{pending:?}"))
     });
     let shown = lab.ok("host1", &["weft", "status", "ipam"]);
@@ -298,10 +268,7 @@ fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
     assert_ne!(finish(waiting, "weft attach").code, Some(0));
     eventually("nothing waits any more", SOON, || {
         let ipam = lab.report("host1").ipam.unwrap();
-        ensure(
-            ipam.pending.is_empty() && ipam.active == 6,
-            format!("{ipam:?}"),
-        )
+        ensure(ipam.pending.is_empty() && ipam.active == 6, format!("{ipam:?}"))
     });
     let links = lab.ok("c7", &["cat", "/proc/net/dev"]);
     assert!(!links.contains("ethwe"), "{links}");

@@ -20,20 +20,11 @@ fn a_host_that_knows_the_password_gets_in_past_strangers_who_hold_all_places() {
     let task = ["tcp-hold", "host1", "6783", &strangers.join(",")];
     let held = lab.helper("host3", &task);
     assert_eq!(held.line(), "all taken");
-    let launch = [
-        "weft",
-        "launch",
-        "--password",
-        "a-password-for-the-lan",
-        "host1",
-    ];
+    let launch = ["weft", "launch", "--password", "a-password-for-the-lan", "host1"];
     lab.ok("host2", &launch);
     lab.pings("c2", "c1", SOON);
     let status = lab.ok("host1", &["weft", "status"]);
-    assert!(
-        status.contains("let only your hosts reach that port"),
-        "{status}"
-    );
+    assert!(status.contains("let only your hosts reach that port"), "{status}");
     held.end();
 }
 
@@ -53,14 +44,7 @@ fn a_host_gets_in_while_a_container_behind_its_address_tries_passwords() {
         });
     };
     connects(SOON * 2);
-    let task = [
-        "member",
-        "knocks",
-        "host1",
-        "a-wrong-password",
-        "weft",
-        "1000",
-    ];
+    let task = ["member", "knocks", "host1", "a-wrong-password", "weft", "1000"];
     let guesses = lab.helper("host2", &task);
     // Until the address is not answered any more.
     thread::sleep(Duration::from_secs(6));

@@ -26,39 +26,22 @@ fn a_ping_says_which_way_leads_to_a_container_and_where_it_ends() {
     assert!(ping("c1").success().contains("on this host"));
     assert!(ping("host2").success().starts_with("host2: direct, "));
 
-    assert!(
-        ping("c9")
-            .failure(4)
-            .contains("no container, service or host is called c9")
-    );
-    assert!(
-        ping("10.32.77.77")
-            .failure(1)
-            .contains("no container has the address")
-    );
+    assert!(ping("c9").failure(4).contains("no container, service or host is called c9"));
+    assert!(ping("10.32.77.77").failure(1).contains("no container has the address"));
     silence(&lab, "c3");
     eventually("the container is silent", NOTICED, || {
         let said = ping("c3").failure(1);
-        ensure(
-            said.contains("does not answer, even on its own host host2"),
-            said,
-        )
+        ensure(said.contains("does not answer, even on its own host host2"), said)
     });
 
     let attach = ["weft", "attach", "--network", "blue", "--name", "web"];
-    lab.ok(
-        "host2",
-        &[&attach[..], &["net:10.50.0.0/16", "netns:c4"]].concat(),
-    );
+    lab.ok("host2", &[&attach[..], &["net:10.50.0.0/16", "netns:c4"]].concat());
     let said = eventually("the name is known", SOON, || {
         let outcome = ping("web");
         ensure(outcome.code == Some(1), format!("{outcome:?}"))?;
         Ok::<_, String>(outcome.said)
     });
-    assert!(
-        said.contains("is in the network blue, which this host is not in"),
-        "{said}"
-    );
+    assert!(said.contains("is in the network blue, which this host is not in"), "{said}");
 }
 
 #[test]
@@ -72,28 +55,20 @@ fn a_check_finds_what_is_wrong_between_hosts() {
     assert!(well.contains("3 hosts, 3 links, weft 0."), "{well}");
 
     cut(&lab, "iifname host1 oifname host2 udp dport 6783");
-    let said = eventually("UDP is missed", NOTICED, || {
-        found(check(), 1, "host1, host2: ")
-    });
+    let said = eventually("UDP is missed", NOTICED, || found(check(), 1, "host1, host2: "));
     assert!(said.starts_with("host1, host2: "), "{said}");
     mend(&lab);
 
     cut(&lab, "meta length > 1000");
-    eventually("the narrow path is found", NOTICED, || {
-        found(check(), 1, "--mtu ")
-    });
+    eventually("the narrow path is found", NOTICED, || found(check(), 1, "--mtu "));
     mend(&lab);
 
     lab.ok("host1", &["weft", "connect", "198.18.99.99"]);
-    eventually("the wrong address is named", NOTICED, || {
-        found(check(), 1, "host1, 198.18.99.99: ")
-    });
+    eventually("the wrong address is named", NOTICED, || found(check(), 1, "host1, 198.18.99.99: "));
     lab.ok("host1", &["weft", "forget", "198.18.99.99"]);
 
     lab.crash("host3");
-    eventually("the dead host is named", NOTICED, || {
-        found(check(), 1, "weft rmpeer host3")
-    });
+    eventually("the dead host is named", NOTICED, || found(check(), 1, "weft rmpeer host3"));
 }
 
 /// What a check printed, if it ended with this code and says this.
@@ -158,9 +133,7 @@ fn a_router_logs_json_more_when_told_so_and_a_bundle_has_it_all_but_the_password
 
     lab.ok("host1", &["weft", "log-level", "info"]);
     lab.ok("host2", &["weft", "reset"]);
-    eventually("news is logged", SOON, || {
-        ensure(lines().lines().any(|line| is_news(&line)), "no news")
-    });
+    eventually("news is logged", SOON, || ensure(lines().lines().any(|line| is_news(&line)), "no news"));
     for line in lines().lines() {
         let line: serde_json::Value = serde_json::from_str(line).unwrap();
         assert!(line["message"].is_string(), "{line}");
@@ -178,10 +151,7 @@ fn frames_of_a_container_are_written_for_other_programs() {
     lab.ok("host1", &["sh", "-c", begin]);
     eventually("an echo is written", SOON, || {
         lab.ping("c1", "c2")?;
-        let file = lab.exec(
-            "host1",
-            &["od", "-An", "-tx1", "-v", "-w1000000", "/run/all"],
-        );
+        let file = lab.exec("host1", &["od", "-An", "-tx1", "-v", "-w1000000", "/run/all"]);
         let address = lab.exec("host1", &["weft", "dns-lookup", "c2"]).printed;
         let address: Ipv4Addr = address.trim().parse().map_err(|_| address.clone())?;
         let address = address.octets().map(|byte| format!(" {byte:02x}")).concat();
@@ -201,8 +171,7 @@ fn who_gets_no_answer_is_shown_with_the_reason() {
         return;
     }
     let lab = Lab::up("watch", 2, 1, &[]);
-    let line =
-        "weft watch --dropped > /run/watch 2>&1 & weft watch --json > /run/all 2>&1 & sleep 1";
+    let line = "weft watch --dropped > /run/watch 2>&1 & weft watch --json > /run/all 2>&1 & sleep 1";
     lab.ok("host1", &["sh", "-c", line]);
     let nobody = "10.32.99.99";
     lab.exec("c1", &["weft", "lab", "ping", nobody]);
@@ -211,27 +180,13 @@ fn who_gets_no_answer_is_shown_with_the_reason() {
     let shown = |file: &str, all: [&str; 2]| {
         eventually(&format!("{all:?} is shown"), SOON, || {
             let text = lab.ok("host1", &["cat", file]);
-            let found = text
-                .lines()
-                .any(|line| all.iter().all(|part| line.contains(part)));
+            let found = text.lines().any(|line| all.iter().all(|part| line.contains(part)));
             ensure(found, text)
         });
     };
-    shown(
-        "/run/watch",
-        [
-            "c1              -> 10.32.99.99 ",
-            "no container has the address",
-        ],
-    );
+    shown("/run/watch", ["c1              -> 10.32.99.99 ", "no container has the address"]);
     shown("/run/watch", ["-> c2:99/tcp ", "refused"]);
-    shown(
-        "/run/all",
-        [
-            "\"to\":\"c2\",\"port\":null,\"protocol\":\"ping\"",
-            "answered",
-        ],
-    );
+    shown("/run/all", ["\"to\":\"c2\",\"port\":null,\"protocol\":\"ping\"", "answered"]);
 }
 
 #[test]
@@ -262,9 +217,6 @@ fn the_status_page_has_flows_for_its_own_host_and_only_while_it_asks() {
     };
     assert!(get("/status/brief").contains(" 200 OK"));
     let refused = get("/status/flows");
-    assert!(
-        refused.contains("only to clients at a loopback"),
-        "{refused}"
-    );
+    assert!(refused.contains("only to clients at a loopback"), "{refused}");
     eventually("the watch ends", NOTICED, || ensure(!is_watching(), ""));
 }

@@ -22,9 +22,7 @@ fn the_sockets_for_docker_come_back_and_come_late() {
     };
     sh("mkdir /run/weave");
     // Docker itself need not be there.
-    let launch = format!(
-        "WEFT_NO_PLUGIN=false WEFT_DOCKER_HOST=unix:///run/none.sock weft launch -H unix://{FURTHER}"
-    );
+    let launch = format!("WEFT_NO_PLUGIN=false WEFT_DOCKER_HOST=unix:///run/none.sock weft launch -H unix://{FURTHER}");
     sh(&launch);
     for socket in [PROXY, FURTHER] {
         opens(socket);

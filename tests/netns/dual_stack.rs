@@ -49,10 +49,7 @@ fn a_container_that_asks_for_nothing_has_an_address_of_each_family() {
         assert!(status.contains("fd57:1::/64: ready"), "{status}");
         all.push(addresses);
     }
-    for (at, from, to, addresses) in [
-        ("host1", "c1", "c2", &all[1]),
-        ("host2", "c2", "c1", &all[0]),
-    ] {
+    for (at, from, to, addresses) in [("host1", "c1", "c2", &all[1]), ("host2", "c2", "c1", &all[0])] {
         eventually("the name has both addresses", SOON, || {
             let found = found(&lab, at, to);
             ensure(found == *addresses, format!("{found:?} of {addresses:?}"))
@@ -88,11 +85,8 @@ fn ipv6_addresses_are_asked_for_like_others() {
     let lab = Lab::bare("asked6", 2, 1);
     lab.ok("host1", &["weft", "launch", RANGES]);
     lab.ok("host2", &["weft", "launch", RANGES, "host1"]);
-    let attach = |host: &str, what: &str, target: &str| {
-        lab.ok(host, &["weft", "attach", what, target])
-            .trim()
-            .to_owned()
-    };
+    let attach =
+        |host: &str, what: &str, target: &str| lab.ok(host, &["weft", "attach", what, target]).trim().to_owned();
     assert_eq!(attach("host1", "ip:fd57:1::7/64", "netns:c1"), "fd57:1::7");
     let inside = attach("host2", "net:fd57:1::/96", "netns:c2");
     assert!(inside.starts_with("fd57:1::"), "{inside}");
@@ -110,19 +104,11 @@ fn ipv6_addresses_are_asked_for_like_others() {
     let exposed: Vec<_> = exposed.split_whitespace().collect();
     assert_eq!(exposed.len(), 2, "{exposed:?}");
     lab.pings6("c2", exposed[1], SOON);
-    assert_eq!(
-        lab.ok("host1", &["weft", "hide"])
-            .split_whitespace()
-            .count(),
-        2
-    );
+    assert_eq!(lab.ok("host1", &["weft", "hide"]).split_whitespace().count(), 2);
 
-    for (range, why) in [
-        ("fe80::/64", "link-local"),
-        ("ff02::/16", "multicast"),
-        ("fd57::/127", "fewer than 4"),
-        ("::/0", "IPv4"),
-    ] {
+    for (range, why) in
+        [("fe80::/64", "link-local"), ("ff02::/16", "multicast"), ("fd57::/127", "fewer than 4"), ("::/0", "IPv4")]
+    {
         lab.ok("host2", &["weft", "stop"]);
         let range = format!("--ipalloc-range={range}");
         let said = lab.exec("host2", &["weft", "launch", &range, "host1"]).said;
@@ -137,10 +123,7 @@ fn a_cluster_may_have_ipv6_addresses_alone() {
     }
     let lab = Lab::bare("only6", 2, 1);
     lab.ok("host1", &["weft", "launch", "--ipalloc-range=fd57:1::/64"]);
-    lab.ok(
-        "host2",
-        &["weft", "launch", "--ipalloc-range=fd57:1::/64", "host1"],
-    );
+    lab.ok("host2", &["weft", "launch", "--ipalloc-range=fd57:1::/64", "host1"]);
     let mut addresses = Vec::new();
     for (host, name) in [("host1", "c1"), ("host2", "c2")] {
         let target = format!("netns:{name}");
@@ -175,10 +158,8 @@ fn a_host_whose_settings_switch_ipv6_off_is_exposed_all_the_same() {
 
     // Where a router may not change that, the address is there once somebody else has.
     sh(&format!("weft stop; {switch_off}"));
-    sh(
-        "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys
-        weft launch --ipalloc-range=fd57:1::/64",
-    );
+    sh("mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys
+        weft launch --ipalloc-range=fd57:1::/64");
     eventually("it says what is missing", SOON, || {
         let status = lab.ok("host1", &["weft", "status"]);
         ensure(status.contains("IPv6 is switched off"), status)

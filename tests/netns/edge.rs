@@ -36,17 +36,11 @@ fn a_published_port_admits_only_its_clients_and_names_the_program_that_had_it() 
     }
     let lab = Lab::up("taken", 3, 1, &[]);
     let _servers = ["c1", "host2"].map(|place| lab.helper(place, &["service-serve"]));
-    let backend = lab.ok(
-        "host1",
-        &["weft", "attach", "--label", "app=web", "netns:c1"],
-    );
+    let backend = lab.ok("host1", &["weft", "attach", "--label", "app=web", "netns:c1"]);
     let add = "weft service add web --port 8080 --label app=web --publish 8080 --publish-from 198.18.0.3/32";
     let added = lab.ok("host1", &["sh", "-c", add]);
     let warning = "on host2, a program listens on 8080/tcp";
-    assert!(
-        added.contains("for 198.18.0.3/32") && added.contains(warning),
-        "{added}"
-    );
+    assert!(added.contains("for 198.18.0.3/32") && added.contains(warning), "{added}");
     assert_eq!(added.matches("a program listens").count(), 1, "{added}");
     eventually("a check names the host", SOON, || {
         let checked = lab.exec("host3", &["weft", "check"]).printed;
@@ -55,21 +49,10 @@ fn a_published_port_admits_only_its_clients_and_names_the_program_that_had_it() 
 
     eventually("the admitted client reaches the backend", SOON, || {
         let answers = calls(&lab, "host3", "198.18.0.2:8080", 3);
-        ensure(
-            answers
-                .iter()
-                .all(|answer| answer.starts_with(backend.trim())),
-            format!("{answers:?}"),
-        )
+        ensure(answers.iter().all(|answer| answer.starts_with(backend.trim())), format!("{answers:?}"))
     });
     let of_host = ["198.18.0.2 198.18.0.1".to_owned()];
-    come_to(
-        &lab,
-        "another client reaches the host's own program",
-        "host1",
-        "198.18.0.2:8080",
-        &of_host,
-    );
+    come_to(&lab, "another client reaches the host's own program", "host1", "198.18.0.2:8080", &of_host);
 }
 
 #[test]
@@ -78,19 +61,9 @@ fn an_attached_host_names_the_peer_whose_address_it_routes_to_containers() {
         return;
     }
     let lab = Lab::bare("shadowed", 2, 0);
-    lab.ok(
-        "host2",
-        &[
-            "sh",
-            "-ec",
-            "ip addr add 10.40.7.2/32 dev eth0; weft launch",
-        ],
-    );
+    lab.ok("host2", &["sh", "-ec", "ip addr add 10.40.7.2/32 dev eth0; weft launch"]);
     let join = "ip route add default via 198.18.0.2; weft launch 10.40.7.2; weft attach --host 10.32.0.9/12";
     lab.ok("host1", &["sh", "-ec", join]);
     let status = lab.ok("host1", &["weft", "status"]);
-    assert!(
-        status.contains("the host at 10.40.7.2 is inside 10.32.0.0/12"),
-        "{status}"
-    );
+    assert!(status.contains("the host at 10.40.7.2 is inside 10.32.0.0/12"), "{status}");
 }

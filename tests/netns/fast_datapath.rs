@@ -32,10 +32,7 @@ fn kernels_carry_unicast_frames_between_hosts_that_trust_each_other() {
     assert!(printed.contains("50/50 answers"), "{printed}");
     assert!(by_kernel(&lab, "host1").unwrap() - sent >= 50);
     let by_router = self::captured(&lab, "host1") - captured;
-    assert!(
-        by_router < 10,
-        "the router of host1 captured {by_router} frames"
-    );
+    assert!(by_router < 10, "the router of host1 captured {by_router} frames");
     // Broadcasts are the router's.
     let hearer = lab.helper("c2", &["frames-hear"]);
     let sent = by_kernel(&lab, "host1").unwrap();
@@ -76,10 +73,7 @@ fn kernels_go_on_while_a_router_is_dead_and_it_takes_over_without_a_break() {
     carried(&lab, Overlay::Fastdp, TAKEN);
     let sent = flow.end();
     assert_eq!(server.wait(), sent);
-    assert_eq!(
-        lab.ok("host2", &["cat", "/sys/class/net/weft-vx/ifindex"]),
-        device
-    );
+    assert_eq!(lab.ok("host2", &["cat", "/sys/class/net/weft-vx/ifindex"]), device);
     let changes = metrics(&lab, "host1");
     assert_eq!(changes["weft_carrier_changes_total{carrier=\"sealed\"}"], 0);
 }
@@ -102,14 +96,8 @@ fn a_cut_of_the_kernels_way_makes_frames_go_sealed_and_its_end_brings_them_back(
     lab.ping("c1", "c2").unwrap();
     for host in HOSTS {
         let changes = metrics(&lab, host);
-        assert_eq!(
-            changes["weft_carrier_changes_total{carrier=\"sealed\"}"], 1,
-            "{host}"
-        );
-        assert_eq!(
-            changes["weft_carrier_changes_total{carrier=\"fastdp\"}"], 2,
-            "{host}"
-        );
+        assert_eq!(changes["weft_carrier_changes_total{carrier=\"sealed\"}"], 1, "{host}");
+        assert_eq!(changes["weft_carrier_changes_total{carrier=\"fastdp\"}"], 2, "{host}");
     }
 }
 
@@ -121,23 +109,15 @@ fn whatever_becomes_of_the_links_the_kernel_comes_to_carry_frames_again() {
     let lab = fast_lab("fastgone");
     let c2 = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let ping = ["weft", "lab", "ping", "--count", "20", c2.trim()];
-    for harm in [
-        "ip link del weft-vx",
-        "ip link set weft-vx down",
-        "ip link del weft",
-    ] {
+    for harm in ["ip link del weft-vx", "ip link set weft-vx down", "ip link del weft"] {
         lab.ok("host1", &["sh", "-ec", harm]);
-        eventually(
-            &format!("all goes by the kernel after {harm}"),
-            TAKEN,
-            || {
-                // The device may be missing at either look, and another one at the second.
-                let before = by_kernel(&lab, "host1")?;
-                lab.exec("c1", &ping);
-                let sent = by_kernel(&lab, "host1")?.saturating_sub(before);
-                ensure(sent >= 20, format!("{sent} of 20"))
-            },
-        );
+        eventually(&format!("all goes by the kernel after {harm}"), TAKEN, || {
+            // The device may be missing at either look, and another one at the second.
+            let before = by_kernel(&lab, "host1")?;
+            lab.exec("c1", &ping);
+            let sent = by_kernel(&lab, "host1")?.saturating_sub(before);
+            ensure(sent >= 20, format!("{sent} of 20"))
+        });
         carried(&lab, Overlay::Fastdp, TAKEN);
     }
 }
@@ -207,9 +187,7 @@ fn what_a_stranger_forges_reaches_nobody() {
     lab.ok("host1", &["nft", "flush", "ruleset"]);
     eventually("the guard is back", SOON, || {
         let rules = lab.ok("host1", &["nft", "list", "ruleset"]);
-        let admits = |rule: &str| {
-            rule.contains("udp dport 6784 ip saddr @fast") && rule.ends_with(" accept")
-        };
+        let admits = |rule: &str| rule.contains("udp dport 6784 ip saddr @fast") && rule.ends_with(" accept");
         ensure(rules.lines().any(admits), rules)
     });
     let hearer = lab.helper("c1", &["frames-hear"]);
@@ -236,12 +214,7 @@ fn without_trust_at_both_ends_or_if_switched_off_frames_go_sealed_and_both_ends_
     let off = &[TRUST[0], TRUST[1], "--no-fastdp"][..];
     let cases: [(&[&str], &[&str], &str, &str); 2] = [
         (trust, &[], "trusted by us only", "trusted by the peer only"),
-        (
-            trust,
-            off,
-            "peer says: switched off (--no-fastdp)",
-            "switched off (--no-fastdp)",
-        ),
+        (trust, off, "peer says: switched off (--no-fastdp)", "switched off (--no-fastdp)"),
     ];
     for (first, second, here, there) in cases {
         lab.ok("host1", &[&["weft", "launch"], first].concat());
@@ -249,8 +222,7 @@ fn without_trust_at_both_ends_or_if_switched_off_frames_go_sealed_and_both_ends_
         for (host, why) in [("host1", here), ("host2", there)] {
             eventually(&format!("{host} says {why:?}"), SOON, || {
                 let shown = lab.ok(host, &["weft", "status", "connections"]);
-                let said =
-                    shown.contains("established") && shown.contains(&format!("no fastdp: {why}"));
+                let said = shown.contains("established") && shown.contains(&format!("no fastdp: {why}"));
                 ensure(said, shown)
             });
         }
@@ -276,10 +248,7 @@ fn a_reset_leaves_neither_the_kernels_way_nor_its_guard() {
     eventually("host2 lets nobody in", SOON, || {
         let links = lab.ok("host2", &["ls", "/sys/class/net"]);
         let rules = lab.ok("host2", &["nft", "list", "ruleset"]);
-        ensure(
-            !links.contains("weft-vx") && !rules.contains("6784"),
-            format!("{links}{rules}"),
-        )
+        ensure(!links.contains("weft-vx") && !rules.contains("6784"), format!("{links}{rules}"))
     });
 }
 
@@ -316,9 +285,7 @@ fn spoofing_fails(lab: &Lab) {
     let exposed = lab.ok("host1", &["weft", "expose"]);
     let exposed = exposed.trim();
     lab.ok("c1", &["ip", "address", "add", host2, "dev", "lo"]);
-    let route = [
-        "ip", "route", "replace", exposed, "dev", "ethwe", "src", host2,
-    ];
+    let route = ["ip", "route", "replace", exposed, "dev", "ethwe", "src", host2];
     lab.ok("c1", &route);
     let count = "nft -f - <<E
 add table inet seen

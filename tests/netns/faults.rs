@@ -42,10 +42,7 @@ fn what_keeps_a_router_from_starting_is_told_and_nothing_is_lost() {
 #[track_caller]
 fn fails(lab: &Lab, launch: &[&str], culprit: &str) {
     let said = lab.exec("host2", launch).failure(1);
-    let errors: Vec<_> = said
-        .lines()
-        .filter(|line| line.contains("error:"))
-        .collect();
+    let errors: Vec<_> = said.lines().filter(|line| line.contains("error:")).collect();
     assert_eq!(errors.len(), 1, "{said}");
     assert!(errors[0].contains(culprit), "{said}");
     let status = lab.exec("host2", &["weft", "status"]);
@@ -61,9 +58,7 @@ fn a_peer_whose_name_means_nothing_is_shown_as_such_and_others_are_reached() {
     lab.ok("host1", &["weft", "connect", "no-such-host"]);
     eventually("status tells why there is no connection", SOON, || {
         let shown = lab.ok("host1", &["weft", "status", "connections"]);
-        let told = shown
-            .lines()
-            .any(|line| line.contains("cannot resolve no-such-host") && line.contains("retry"));
+        let told = shown.lines().any(|line| line.contains("cannot resolve no-such-host") && line.contains("retry"));
         ensure(told, shown)
     });
     lab.ping("c1", "c2").unwrap();

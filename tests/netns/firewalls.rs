@@ -53,10 +53,7 @@ fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
     lab.ok("host1", &["weft", "hide", "10.2.2.101/24"]);
     eventually("no rule for it is left", SOON, || {
         let rules = lab.ok("host1", &["sh", "-c", "nft list ruleset; iptables -S"]);
-        ensure(
-            !rules.contains("weft_expose") && !rules.contains("-i weft -m"),
-            rules,
-        )
+        ensure(!rules.contains("weft_expose") && !rules.contains("-i weft -m"), rules)
     });
 }
 
@@ -67,8 +64,7 @@ fn a_bridge_whose_settings_cannot_be_written_ignores_routers_all_the_same() {
     }
     let lab = Lab::bare("sealed", 1, 1);
     // As Docker's profile for AppArmor has it: what may be read may not be written.
-    let launch =
-        "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys; weft launch";
+    let launch = "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys; weft launch";
     lab.ok("host1", &["unshare", "-m", "sh", "-ec", launch]);
     eventually("router advertisements are dropped", SOON, || {
         let rules = lab.ok("host1", &["nft", "list", "ruleset"]);

@@ -20,9 +20,7 @@ pub(super) fn pause_hear(port: u16) {
     report("ready");
     let mut last: Option<Instant> = None;
     let mut longest = Duration::ZERO;
-    socket
-        .set_read_timeout(Some(Duration::from_millis(20)))
-        .unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
     while !end.load(Ordering::Relaxed) {
         if socket.recv(&mut [0; 2048]).is_ok() {
             longest = longest.max(last.map(|last| last.elapsed()).unwrap_or_default());
@@ -171,8 +169,5 @@ fn a_flood_does_not_make_up_for_what_the_machine_could_not_send() {
 fn a_slow_flood_keeps_to_its_rate() {
     let (mut turns, begun) = (0..100, Instant::now());
     let sent = paced(100.0, || turns.next().is_none(), |_| {});
-    assert!(
-        (1..=begun.elapsed().as_millis() / 10).contains(&sent.into()),
-        "{sent}"
-    );
+    assert!((1..=begun.elapsed().as_millis() / 10).contains(&sent.into()), "{sent}");
 }

@@ -25,11 +25,7 @@ pub(super) fn random(number: usize, mtu: usize, rng: &mut ChaCha20Rng) -> Sent {
     }
     // A link lets one tag go by.
     let room = mtu - 4 * tags.len().saturating_sub(1);
-    let packet = Packet {
-        frame,
-        room,
-        id: rng.next_u32() as u16,
-    };
+    let packet = Packet { frame, room, id: rng.next_u32() as u16 };
     match number / TAGS.len() % 9 {
         0 => packet.opaque(&[0x88, 0xb5], rng),
         1 => packet.tcp(Version::V4, 1, rng),
@@ -92,20 +88,12 @@ impl Packet {
         let transport = self.frame.len();
         self.frame.extend(bytes(12, rng));
         // Length of the header; ACK, and PSH now and then; window.
-        self.frame
-            .extend([0x50, 0x10 | rng.next_u32() as u8 & 8, 1, 2]);
-        let kind = if version == Version::V4 {
-            Kind::Tcp4
-        } else {
-            Kind::Tcp6
-        };
+        self.frame.extend([0x50, 0x10 | rng.next_u32() as u8 & 8, 1, 2]);
+        let kind = if version == Version::V4 { Kind::Tcp4 } else { Kind::Tcp6 };
         self.with_checksum(version, (transport, 16), TCP, TCP_LEN + payload);
         self.frame.extend([0; 2]);
         self.frame.extend(bytes(payload, rng));
-        self.offloaded(
-            (transport, 16),
-            (segments > 1).then_some((kind, size, TCP_LEN)),
-        )
+        self.offloaded((transport, 16), (segments > 1).then_some((kind, size, TCP_LEN)))
     }
 
     fn udp(mut self, version: Version, segments: usize, rng: &mut ChaCha20Rng) -> Sent {
@@ -117,31 +105,14 @@ impl Packet {
         self.frame.extend(length(UDP_LEN + payload));
         self.with_checksum(version, (transport, 6), UDP, UDP_LEN + payload);
         self.frame.extend(bytes(payload, rng));
-        self.offloaded(
-            (transport, 6),
-            (segments > 1).then_some((Kind::Udp, size, UDP_LEN)),
-        )
+        self.offloaded((transport, 6), (segments > 1).then_some((Kind::Udp, size, UDP_LEN)))
     }
 
     /// Payload of each segment: as much as goes in, or less.
-    fn segment(
-        &self,
-        version: Version,
-        headers: usize,
-        segments: usize,
-        rng: &mut ChaCha20Rng,
-    ) -> usize {
-        let network = if version == Version::V4 {
-            V4_LEN
-        } else {
-            V6_LEN
-        };
+    fn segment(&self, version: Version, headers: usize, segments: usize, rng: &mut ChaCha20Rng) -> usize {
+        let network = if version == Version::V4 { V4_LEN } else { V6_LEN };
         let most = (self.room - network - headers).min(60_000 / segments);
-        if rng.next_u32() % 2 == 0 {
-            most
-        } else {
-            100 + below(most - 99, rng)
-        }
+        if rng.next_u32() % 2 == 0 { most } else { 100 + below(most - 99, rng) }
     }
 
     fn network(&mut self, version: Version, protocol: u8, len: usize, flags: u8) {
@@ -163,22 +134,14 @@ impl Packet {
     fn header_v4(&mut self, protocol: u8, len: usize, flags: u8) {
         let [high, low] = self.id.to_be_bytes();
         let [l0, l1] = length(V4_LEN + len);
-        let mut header = [
-            0x45, 0, l0, l1, high, low, flags, 0, 64, protocol, 0, 0, 10, 9, 0, 1, 10, 9, 0, 2,
-        ];
+        let mut header = [0x45, 0, l0, l1, high, low, flags, 0, 64, protocol, 0, 0, 10, 9, 0, 1, 10, 9, 0, 2];
         let sum = !sum(&header);
         header[10..12].copy_from_slice(&sum.to_be_bytes());
         self.frame.extend(header);
     }
 
     /// Goes on with a checksum that has the pseudo-header's sum only.
-    fn with_checksum(
-        &mut self,
-        version: Version,
-        (transport, offset): (usize, usize),
-        protocol: u8,
-        len: usize,
-    ) {
+    fn with_checksum(&mut self, version: Version, (transport, offset): (usize, usize), protocol: u8, len: usize) {
         assert_eq!(self.frame.len(), transport + offset);
         let addresses = if version == Version::V4 { 8 } else { 32 };
         let mut pseudo = self.frame[transport - addresses..transport].to_vec();
@@ -188,32 +151,19 @@ impl Packet {
     }
 
     fn done(self) -> Sent {
-        Sent {
-            header: VnetHeader::default(),
-            frame: self.frame,
-        }
+        Sent { header: VnetHeader::default(), frame: self.frame }
     }
 
-    fn offloaded(
-        self,
-        (transport, offset): (usize, u16),
-        segments: Option<(Kind, usize, usize)>,
-    ) -> Sent {
+    fn offloaded(self, (transport, offset): (usize, u16), segments: Option<(Kind, usize, usize)>) -> Sent {
         let header = VnetHeader {
-            checksum: Some(Partial {
-                start: transport as u16,
-                offset,
-            }),
+            checksum: Some(Partial { start: transport as u16, offset }),
             segments: segments.map(|(kind, size, headers)| Segments {
                 kind,
                 headers: (transport + headers) as u16,
                 size: size as u16,
             }),
         };
-        Sent {
-            header,
-            frame: self.frame,
-        }
+        Sent { header, frame: self.frame }
     }
 }
 
@@ -238,9 +188,7 @@ fn length(len: usize) -> [u8; 2] {
 
 /// Ones' complement sum of words (RFC 1071).
 fn sum(bytes: &[u8]) -> u16 {
-    let words = bytes
-        .chunks(2)
-        .map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]));
+    let words = bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1]));
     let sum: u32 = words.sum();
     let sum = (sum & 0xffff) + (sum >> 16);
     ((sum & 0xffff) + (sum >> 16)) as u16

@@ -40,10 +40,7 @@ pub(crate) fn outcome(knocks: &[String]) -> (BTreeSet<String>, Duration) {
     let worked: Vec<(u64, &str)> = worked.map(|(at, a)| (at.parse().unwrap(), a)).collect();
     let gaps = worked.windows(2).map(|pair| pair[1].0 - pair[0].0);
     let longest = Duration::from_millis(gaps.max().unwrap_or(u64::MAX));
-    (
-        worked.iter().map(|(_, addr)| (*addr).to_owned()).collect(),
-        longest,
-    )
+    (worked.iter().map(|(_, addr)| (*addr).to_owned()).collect(), longest)
 }
 
 fn carried_by(lab: &Lab, seen_from: &str, host: &str) {
@@ -71,11 +68,7 @@ fn connections_leave_by_one_address_whichever_host_fails() {
     let add = "weft gateway add out --address 198.18.0.77 --host host1,host2 --for out=yes";
     let added = lab.exec("host3", &["sh", "-c", add]);
     assert!(added.said.contains("no container uses out"), "{added:?}");
-    assert!(
-        added.printed.contains("carried by host1"),
-        "{}",
-        added.printed
-    );
+    assert!(added.printed.contains("carried by host1"), "{}", added.printed);
     for (host, container) in [("host1", "c1"), ("host3", "c3")] {
         let target = format!("netns:{container}");
         lab.ok(host, &["weft", "attach", "--label=out=yes", &target]);
@@ -123,18 +116,13 @@ fn connections_leave_by_one_address_whichever_host_fails() {
     let shut = r#"{ "metadata": { "name": "shut" }, "spec": { "podSelector": { "matchLabels": { "out": "yes" } }, "policyTypes": ["Egress"] } }"#;
     let apply = format!("echo '{shut}' | weft policy apply -");
     lab.ok("host1", &["sh", "-c", &apply]);
-    eventually("policies hold", SOON, || {
-        ensure(goes("c1").is_err() && goes("c3").is_err(), "they get out")
-    });
+    eventually("policies hold", SOON, || ensure(goes("c1").is_err() && goes("c3").is_err(), "they get out"));
     lab.ok("host1", &["weft", "policy", "remove", "shut"]);
     eventually("c3 gets out again", SOON, || goes("c3"));
     lab.ok("host2", &["weft", "gateway", "remove", "out"]);
     eventually("nobody has it any more", SOON, || {
         let left = lab.ok("host1", &["sh", "-c", "ip addr; nft list ruleset"]);
-        ensure(
-            !left.contains(OUTER) && !left.contains("weft_gateway"),
-            left,
-        )
+        ensure(!left.contains(OUTER) && !left.contains("weft_gateway"), left)
     });
     eventually("the container's routes are gone", SOON, || {
         let rules = lab.ok("c3", &["ip", "rule"]);
@@ -149,7 +137,8 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
     }
     let ranges = "--ipalloc-range=10.32.0.0/16,fd57:1::/64";
     let (lab, _world) = lab("gateway-office", &[ranges]);
-    let office = "ip addr add 10.9.0.1/32 dev lo; ip addr add fd09::1/128 dev lo; ip addr add fd98::4/64 dev eth0 nodad";
+    let office =
+        "ip addr add 10.9.0.1/32 dev lo; ip addr add fd09::1/128 dev lo; ip addr add fd98::4/64 dev eth0 nodad";
     lab.ok("host4", &["sh", "-c", office]);
     for (host, number) in [("host1", 1), ("host2", 2)] {
         let routes = format!(
@@ -170,10 +159,7 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
             let knocking = lab.helper("c3", &["world-knock", to, PORT]);
             thread::sleep(Duration::from_millis(300));
             let (addresses, _) = outcome(&knocking.end());
-            ensure(
-                addresses == [address.to_owned()].into(),
-                format!("{addresses:?}"),
-            )
+            ensure(addresses == [address.to_owned()].into(), format!("{addresses:?}"))
         });
     };
     seen_as("10.9.0.1", "198.18.0.1");
@@ -205,20 +191,14 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
     for (words, said) in [
         (&["out"][..], "--label all"),
         (&["out", "--for=all"], "--host"),
-        (
-            &["o t", "--to=10.8.0.0/16", "--host=host1"],
-            "not a valid gateway name",
-        ),
+        (&["o t", "--to=10.8.0.0/16", "--host=host1"], "not a valid gateway name"),
         (&["in", "--to=10.32.0.0/24", "--host=host1"], "leads out"),
         (&["out", "--for=all", "--address=198.18.0.1"], "host1 has"),
         (&["out", "--for=all", "--address=198.18.0.2"], "host2 has"),
     ] {
         let add = [&["weft", "gateway", "add"], words].concat();
         let refused = lab.exec("host1", &add);
-        assert!(
-            refused.code != Some(0) && refused.said.contains(said),
-            "{refused:?}"
-        );
+        assert!(refused.code != Some(0) && refused.said.contains(said), "{refused:?}");
     }
 }
 
@@ -241,17 +221,9 @@ fn second_link(lab: &Lab, hosts: &[u8]) {
     let edge = "add table ip edge; add chain ip edge in { type filter hook prerouting priority 0; }
         add rule ip edge in iifname eth0 ip saddr 10.9.0.0/16 drop; add rule ip edge in iifname eth0 ip daddr 10.9.0.0/16 drop";
     let link = "ip link add side0 up type vxlan id 9 dstport 4789";
-    sh(
-        lab,
-        "host4",
-        &format!("{link} local 198.18.0.4; ip addr add 10.9.0.254/16 dev side0; nft '{edge}'"),
-    );
+    sh(lab, "host4", &format!("{link} local 198.18.0.4; ip addr add 10.9.0.254/16 dev side0; nft '{edge}'"));
     for n in hosts {
-        sh(
-            lab,
-            &format!("host{n}"),
-            &format!("{link} remote 198.18.0.4; ip addr add 10.9.0.{n}/16 dev side0"),
-        );
+        sh(lab, &format!("host{n}"), &format!("{link} remote 198.18.0.4; ip addr add 10.9.0.{n}/16 dev side0"));
     }
 }
 
@@ -262,11 +234,7 @@ fn a_host_carries_only_while_packets_would_leave_it_the_right_way() {
     }
     let (lab, _world) = lab("gateway-able", &[]);
     second_link(&lab, &[1, 2]);
-    sh(
-        &lab,
-        "host3",
-        "weft attach netns:c3; weft gateway add office --to 10.9.0.0/16 --host host1,host2",
-    );
+    sh(&lab, "host3", "weft attach netns:c3; weft gateway add office --to 10.9.0.0/16 --host host1,host2");
     let office = ("10.9.0.254", PORT);
     seen_as(&lab, "c3", office, "10.9.0.1");
     sh(&lab, "host1", "ip link set side0 down");
@@ -281,21 +249,13 @@ fn a_host_carries_only_while_packets_would_leave_it_the_right_way() {
     sh(&lab, "host2", "ip link set side0 down");
     carried_by(&lab, "host3", "host1");
     assert_eq!(sh(&lab, "host3", "weft gateway list").lines().count(), 1);
-    sh(
-        &lab,
-        "host3",
-        "weft gateway add office --to 10.9.0.0/16 --host host1,host2 --interface side0",
-    );
+    sh(&lab, "host3", "weft gateway add office --to 10.9.0.0/16 --host host1,host2 --interface side0");
     says("would leave by eth0, and not by side0");
 
     // The route is in another table, as those of VPNs are.
     let vpn = "ip route add 203.0.113.0/24 via 198.18.0.4 table 52; ip rule add lookup 52; ip route del default";
     sh(&lab, "host1", vpn);
-    sh(
-        &lab,
-        "host3",
-        "weft gateway add office --to 203.0.113.0/24 --host host1,host2",
-    );
+    sh(&lab, "host3", "weft gateway add office --to 203.0.113.0/24 --host host1,host2");
     seen_as(&lab, "c3", (WORLD, PORT), "198.18.0.1");
     let knocking = lab.helper("c3", &["world-knock", WORLD, PORT]);
     knocking.line();
@@ -305,10 +265,7 @@ fn a_host_carries_only_while_packets_would_leave_it_the_right_way() {
     says("the next hop to 203.0.113.0/24, 198.18.0.4, does not answer");
     thread::sleep(Duration::from_secs(1));
     knocks.extend(knocking.end());
-    println!(
-        "new connections failed for {:?} when the next hop was gone",
-        outcome(&knocks).1
-    );
+    println!("new connections failed for {:?} when the next hop was gone", outcome(&knocks).1);
 }
 
 #[test]
@@ -319,18 +276,10 @@ fn an_address_is_taken_only_if_it_is_free_and_leaves_as_the_host_does_from_it() 
     let (lab, _world) = lab("gateway-address", &[]);
     second_link(&lab, &[1, 2]);
     for host in ["host1", "host2"] {
-        sh(
-            &lab,
-            host,
-            "ip route add default via 10.9.0.254 table 100; ip rule add from 10.9.0.0/16 lookup 100",
-        );
+        sh(&lab, host, "ip route add default via 10.9.0.254 table 100; ip rule add from 10.9.0.0/16 lookup 100");
     }
     let add = "weft gateway add out --for all --host host1,host2 --address";
-    sh(
-        &lab,
-        "host3",
-        &format!("weft attach netns:c3; {add} 10.9.0.77"),
-    );
+    sh(&lab, "host3", &format!("weft attach netns:c3; {add} 10.9.0.77"));
     seen_as(&lab, "c3", (WORLD, PORT), "10.9.0.77");
 
     sh(&lab, "host3", &format!("{add} 10.9.0.254"));
@@ -339,13 +288,7 @@ fn an_address_is_taken_only_if_it_is_free_and_leaves_as_the_host_does_from_it() 
             assert!(!sh(&lab, host, "ip addr").contains("10.9.0.254"));
         }
         let listed = sh(&lab, "host3", "weft gateway list");
-        ensure(
-            listed
-                .matches("another machine answers for 10.9.0.254 on side0")
-                .count()
-                == 2,
-            listed,
-        )
+        ensure(listed.matches("another machine answers for 10.9.0.254 on side0").count() == 2, listed)
     });
     sh(&lab, "host3", &format!("{add} 10.9.0.78"));
     seen_as(&lab, "c3", (WORLD, PORT), "10.9.0.78");
@@ -358,18 +301,14 @@ fn a_container_of_an_exposed_host_keeps_its_published_port_and_hides_its_address
         return;
     }
     let (lab, _world) = lab("gateway-exposed", &[]);
-    let exposed = r#"{"cniVersion": "1.0.0", "name": "weft", "type": "weft-cni", "isDefaultGateway": true, "ipMasq": true}"#;
+    let exposed =
+        r#"{"cniVersion": "1.0.0", "name": "weft", "type": "weft-cni", "isDefaultGateway": true, "ipMasq": true}"#;
     let attach = format!(
         "weft setup cni --bin-dir /run/bin --conf-dir /run/conf >&2; [ ! -d /proc/sys/net/bridge ] || sysctl -qw net.bridge.bridge-nf-call-iptables=1
         echo '{exposed}' | CNI_COMMAND=ADD CNI_CONTAINERID=c3 CNI_NETNS=/run/netns/c3 CNI_IFNAME=eth0 CNI_PATH=/run/bin /run/bin/weft-cni"
     );
     let result: serde_json::Value = serde_json::from_str(&sh(&lab, "host3", &attach)).unwrap();
-    let own = result["ips"][0]["address"]
-        .as_str()
-        .unwrap()
-        .split('/')
-        .next()
-        .unwrap();
+    let own = result["ips"][0]["address"].as_str().unwrap().split('/').next().unwrap();
     let port = format!(
         "add chain ip own in {{ type nat hook prerouting priority -100; }}; add rule ip own in tcp dport 8080 dnat to {own}:{PORT}"
     );
@@ -382,11 +321,7 @@ fn a_container_of_an_exposed_host_keeps_its_published_port_and_hides_its_address
         timeout 0.3 bash -c ': </dev/tcp/{WORLD}/9' || true");
     seen_as(&lab, "c3", (WORLD, PORT), "198.18.0.3");
     sh(&lab, "c3", &stray);
-    sh(
-        &lab,
-        "host3",
-        &format!("weft gateway add out --for all --host host1 --address {OUTER}"),
-    );
+    sh(&lab, "host3", &format!("weft gateway add out --for all --host host1 --address {OUTER}"));
     seen_as(&lab, "c3", (WORLD, PORT), OUTER);
     seen_as(&lab, "host4", ("198.18.0.3", "8080"), "198.18.0.4");
     sh(&lab, "c3", &stray);

@@ -14,7 +14,8 @@ use super::upgrade::released;
 const HOSTS: [&str; 3] = ["host1", "host2", "host3"];
 const PASSWORD: &str = "--password=the-password-of-this-lab";
 /// A policy that admits everybody: the rules are there, and must not lapse.
-pub(super) const POLICY: &str = r#"{"kind": "NetworkPolicy", "metadata": {"name": "all"}, "spec": {"podSelector": {}, "ingress": [{}]}}"#;
+pub(super) const POLICY: &str =
+    r#"{"kind": "NetworkPolicy", "metadata": {"name": "all"}, "spec": {"podSelector": {}, "ingress": [{}]}}"#;
 
 pub(super) fn sh(lab: &Lab, host: &str, script: &str) -> String {
     lab.ok(host, &["sh", "-ec", script])
@@ -30,20 +31,11 @@ pub(super) fn address(lab: &Lab, name: &str) -> String {
 /// Ends tasks of [`super::steady`], of which none may have failed.
 #[track_caller]
 pub(super) fn end_unharmed(tasks: Vec<(String, Helper)>) {
-    let ended = tasks
-        .into_iter()
-        .map(|(what, task)| thread::spawn(|| (what, task.end())));
-    let ended: Vec<_> = ended
-        .collect::<Vec<_>>()
-        .into_iter()
-        .map(|end| end.join().unwrap())
-        .collect();
+    let ended = tasks.into_iter().map(|(what, task)| thread::spawn(|| (what, task.end())));
+    let ended: Vec<_> = ended.collect::<Vec<_>>().into_iter().map(|end| end.join().unwrap()).collect();
     let mut harmed = Vec::new();
     for (what, lines) in &ended {
-        let numbers: Vec<u64> = lines[0]
-            .split(' ')
-            .map(|number| number.parse().unwrap())
-            .collect();
+        let numbers: Vec<u64> = lines[0].split(' ').map(|number| number.parse().unwrap()).collect();
         println!(
             "{what}: {} tried, {} failed, the longest took {:.1} ms",
             numbers[0],
@@ -56,28 +48,18 @@ pub(super) fn end_unharmed(tasks: Vec<(String, Helper)>) {
 }
 
 pub(super) fn steady(lab: &Lab, place: &str, what: &str, to: &str) -> (String, Helper) {
-    (
-        format!("{place}: {what} {to}"),
-        lab.helper(place, &["steady", what, to]),
-    )
+    (format!("{place}: {what} {to}"), lab.helper(place, &["steady", what, to]))
 }
 
 /// How many processes of a host have a data plane.
 fn routers(lab: &Lab, host: &str) -> usize {
-    let found = sh(
-        lab,
-        host,
-        "grep -ls weft-networks /proc/[0-9]*/task/*/comm || true",
-    );
+    let found = sh(lab, host, "grep -ls weft-networks /proc/[0-9]*/task/*/comm || true");
     found.lines().count()
 }
 
 fn has_one_router(lab: &Lab, host: &str) {
     eventually("one router runs", SOON * 2, || {
-        ensure(
-            lab.exec(host, &["weft", "status"]).code == Some(0),
-            "none answers",
-        )?;
+        ensure(lab.exec(host, &["weft", "status"]).code == Some(0), "none answers")?;
         let count = routers(lab, host);
         ensure(count == 1, count)
     });
@@ -106,34 +88,17 @@ fn each_router_is_replaced_twenty_times_and_nothing_fails() {
 fn replace_each_router_under_load(times: usize) {
     let lab = Lab::up("handover", 3, 1, &[PASSWORD]);
     let service = "weft service add web --port 8080 --label app=web";
-    sh(
-        &lab,
-        "host1",
-        &format!("echo '{POLICY}' | weft policy apply -; {service}"),
-    );
+    sh(&lab, "host1", &format!("echo '{POLICY}' | weft policy apply -; {service}"));
     sh(&lab, "host2", "weft attach --label app=web netns:c2");
     let _server = lab.helper("c2", &["service-serve"]);
-    let (web, c2, c3) = (
-        format!("{}:8080", address(&lab, "web")),
-        address(&lab, "c2"),
-        address(&lab, "c3"),
-    );
+    let (web, c2, c3) = (format!("{}:8080", address(&lab, "web")), address(&lab, "c2"), address(&lab, "c3"));
     eventually("the service answers", SOON, || {
         let answer = lab.task("c3", &["service-call", &web, "1"]).remove(0);
         ensure(answer.starts_with(&c2), answer)
     });
-    let (sink, stream) = (
-        lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]),
-        lab.helper("c2", &["flow", &c3, "7000"]),
-    );
-    let pings = [
-        steady(&lab, "c1", "ping", &c2),
-        steady(&lab, "c3", "ping", &address(&lab, "c1")),
-    ];
-    let tasks = vec![
-        steady(&lab, "c1", "query", "c3.weft.local"),
-        steady(&lab, "c3", "connect", &web),
-    ];
+    let (sink, stream) = (lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]), lab.helper("c2", &["flow", &c3, "7000"]));
+    let pings = [steady(&lab, "c1", "ping", &c2), steady(&lab, "c3", "ping", &address(&lab, "c1"))];
+    let tasks = vec![steady(&lab, "c1", "query", "c3.weft.local"), steady(&lab, "c3", "connect", &web)];
     let is_done = AtomicBool::new(false);
     let attached = thread::scope(|scope| {
         let attaching = scope.spawn(|| {
@@ -144,10 +109,7 @@ fn replace_each_router_under_load(times: usize) {
             );
             hosts.map(|host| lab.exec(host, &["sh", "-ec", &script])).collect::<Vec<_>>()
         });
-        let restarts = HOSTS
-            .repeat(times)
-            .into_iter()
-            .map(|host| lab.exec(host, &["weft", "restart"]));
+        let restarts = HOSTS.repeat(times).into_iter().map(|host| lab.exec(host, &["weft", "restart"]));
         let failed: Vec<_> = restarts.filter(|restart| restart.code != Some(0)).collect();
         is_done.store(true, Ordering::Relaxed);
         assert!(failed.is_empty(), "{failed:?}");
@@ -158,32 +120,18 @@ fn replace_each_router_under_load(times: usize) {
     for (what, pings) in pings {
         let lines = pings.end();
         let numbers: Vec<u64> = lines[0].split(' ').map(|n| n.parse().unwrap()).collect();
-        println!(
-            "{what}: {} tried, {} lost, the longest took {} ms",
-            numbers[0],
-            numbers[1],
-            numbers[2] / 1000
-        );
+        println!("{what}: {} tried, {} lost, the longest took {} ms", numbers[0], numbers[1], numbers[2] / 1000);
         assert!(numbers[1] * 200 < numbers[0], "{what}: {lines:?}");
     }
     println!("{} containers attached", attached.len());
-    let failed: Vec<_> = attached
-        .iter()
-        .filter(|attach| attach.code != Some(0))
-        .collect();
-    assert!(
-        failed.is_empty() && attached.len() > HOSTS.len(),
-        "{failed:?}"
-    );
+    let failed: Vec<_> = attached.iter().filter(|attach| attach.code != Some(0)).collect();
+    assert!(failed.is_empty() && attached.len() > HOSTS.len(), "{failed:?}");
     assert_eq!(stream.end(), sink.wait());
     for host in HOSTS {
         has_one_router(&lab, host);
         let log = sh(&lab, host, "cat /var/lib/weft/weft.log");
         let after = &log[log.find("handed over").unwrap()..];
-        assert!(
-            !after.contains("WARN") && !after.contains("ERROR"),
-            "{after}"
-        );
+        assert!(!after.contains("WARN") && !after.contains("ERROR"), "{after}");
     }
 }
 
@@ -196,51 +144,28 @@ fn the_fast_datapath_gateways_and_further_networks_stay_as_they_are() {
     sh(&lab, "host4", "ip addr add 10.9.0.1 dev lo");
     for host in HOSTS {
         let launch = format!("weft launch {} host1 host2", TRUST.join(" "));
-        sh(
-            &lab,
-            host,
-            &format!("ip route add 10.9.0.0/16 via 198.18.0.4; {launch}"),
-        );
+        sh(&lab, host, &format!("ip route add 10.9.0.0/16 via 198.18.0.4; {launch}"));
     }
     for (n, host) in (1..).zip(HOSTS) {
         let network = if n == 1 { "" } else { "--network blue" };
         sh(
             &lab,
             host,
-            &format!(
-                "ip netns add b; weft attach --name c{n} netns:c{n}; weft attach {network} 10.7.0.{n}/24 netns:b"
-            ),
+            &format!("ip netns add b; weft attach --name c{n} netns:c{n}; weft attach {network} 10.7.0.{n}/24 netns:b"),
         );
     }
-    sh(
-        &lab,
-        "host1",
-        "weft gateway add office --to 10.9.0.0/16 --host host2 --host host3",
-    );
+    sh(&lab, "host1", "weft gateway add office --to 10.9.0.0/16 --host host2 --host host3");
     lab.pings("c1", "10.9.0.1", SOON);
     let is_fast = |host| {
         let shown = lab.ok(host, &["weft", "status", "connections"]);
         ensure(shown.matches("unencrypted fastdp").count() == 2, shown)
     };
-    eventually("the kernels carry frames", TAKEN, || {
-        HOSTS.into_iter().try_for_each(is_fast)
-    });
+    eventually("the kernels carry frames", TAKEN, || HOSTS.into_iter().try_for_each(is_fast));
     let blue = "ip netns exec b weft lab ping 10.7.0.3";
-    eventually("blue works", SOON, || {
-        ensure(lab.exec("host2", &["sh", "-c", blue]).code == Some(0), "no")
-    });
-    let carrier = || {
-        sh(
-            &lab,
-            "host1",
-            "weft gateway list --json | grep -o '\"since\": *[0-9]*'",
-        )
-    };
+    eventually("blue works", SOON, || ensure(lab.exec("host2", &["sh", "-c", blue]).code == Some(0), "no"));
+    let carrier = || sh(&lab, "host1", "weft gateway list --json | grep -o '\"since\": *[0-9]*'");
     let before = carrier();
-    let tasks = vec![
-        steady(&lab, "c1", "ping", "10.9.0.1"),
-        steady(&lab, "c1", "ping", &address(&lab, "c3")),
-    ];
+    let tasks = vec![steady(&lab, "c1", "ping", "10.9.0.1"), steady(&lab, "c1", "ping", &address(&lab, "c3"))];
     for host in HOSTS.repeat(3) {
         let pings = format!("{blue} --count 20 >/run/pings & weft restart; wait; cat /run/pings");
         match host {
@@ -264,19 +189,13 @@ fn whoever_is_killed_at_whatever_step_one_router_goes_on_and_no_nonce_is_used_tw
     let (captured, file) = shared_file(&folder, "captured");
     let capture = lab.helper("host2", &["capture", "eth0", &file]);
     let pings = steady(&lab, "c1", "ping", &address(&lab, "c2")).1;
-    let steps = [
-        ("new", 1, "POST"),
-        ("old", 1, "Offer"),
-        ("new", 2, "Ready"),
-        ("old", 2, "Sessions"),
-        ("new", 3, "Done"),
-    ];
+    let steps =
+        [("new", 1, "POST"), ("old", 1, "Offer"), ("new", 2, "Ready"), ("old", 2, "Sessions"), ("new", 3, "Done")];
     for (sender, number, message) in steps {
         for victim in ["old", "new"] {
             println!("the {victim} router is killed before {message}");
-            let trace = format!(
-                "strace -o /run/trace -e trace=writev -e inject=writev:delay_enter=1000000:when={number}"
-            );
+            let trace =
+                format!("strace -o /run/trace -e trace=writev -e inject=writev:delay_enter=1000000:when={number}");
             let (old, new) = match sender {
                 "old" => (
                     format!(
@@ -306,9 +225,7 @@ fn whoever_is_killed_at_whatever_step_one_router_goes_on_and_no_nonce_is_used_tw
     pings.end();
     capture.end();
     let captured = fs::read(captured).unwrap();
-    let datagrams = read_capture(&captured)
-        .into_iter()
-        .filter_map(|frame| udp_payload(frame, 6783));
+    let datagrams = read_capture(&captured).into_iter().filter_map(|frame| udp_payload(frame, 6783));
     let nonces: Vec<_> = datagrams
         .map(|bytes| Header::parse(bytes).unwrap())
         .map(|header| (header.receiver, header.counter.0))
@@ -323,31 +240,19 @@ fn a_router_that_cannot_start_harms_nothing_and_says_why() {
         return;
     }
     let lab = Lab::up("handover-fail", 2, 1, &[PASSWORD]);
-    let (router, _taken) = (
-        lab.router("host1"),
-        lab.helper("host1", &["world-serve", "7000"]),
-    );
-    let tasks = vec![
-        steady(&lab, "c1", "ping", &address(&lab, "c2")),
-        steady(&lab, "c1", "query", "c2.weft.local"),
-    ];
+    let (router, _taken) = (lab.router("host1"), lab.helper("host1", &["world-serve", "7000"]));
+    let tasks = vec![steady(&lab, "c1", "ping", &address(&lab, "c2")), steady(&lab, "c1", "query", "c2.weft.local")];
     for (wrong, why) in [
         ("--mtu=none", "none is not a"),
         ("--no-such-flag", "--no-such-flag"),
-        (
-            "--status-addr=127.0.0.1:7000",
-            "cannot listen for status requests",
-        ),
+        ("--status-addr=127.0.0.1:7000", "cannot listen for status requests"),
         ("--host=192.0.2.1", "not an address of this host"),
         ("--state-dir=/run/elsewhere", "give the same --state-dir"),
         ("--name=02:00:00:00:00:01", "give the same --name"),
         ("--password-file=/nonexistent", "/nonexistent"),
     ] {
         let restart = lab.exec("host1", &["weft", "restart", wrong]);
-        assert!(
-            restart.code != Some(0) && restart.said.contains(why),
-            "{restart:?}"
-        );
+        assert!(restart.code != Some(0) && restart.said.contains(why), "{restart:?}");
     }
     let stranger = "setpriv --reuid=65534 --regid=65534 --clear-groups --inh-caps=+net_admin --ambient-caps=+net_admin";
     let stranger = format!(
@@ -356,10 +261,7 @@ fn a_router_that_cannot_start_harms_nothing_and_says_why() {
     let refused = lab.exec("host1", &["sh", "-c", &stranger]).failure(1);
     assert!(refused.contains("run it as root"), "{refused}");
     end_unharmed(tasks);
-    assert_eq!(
-        (lab.router("host1"), terminations(&lab, "host2")),
-        (router, 0)
-    );
+    assert_eq!((lab.router("host1"), terminations(&lab, "host2")), (router, 0));
 }
 
 /// As in a pod, where the resolver has no network namespace of its own.
@@ -397,11 +299,7 @@ fn a_restart_takes_new_settings_and_keeps_the_others() {
         let before = terminations(&lab, "host2");
         lab.ok("host1", &["weft", "restart", flag]);
         lab.pings("c1", "c2", SOON);
-        assert_eq!(
-            terminations(&lab, "host2") > before,
-            is_reconnected,
-            "{flag}"
-        );
+        assert_eq!(terminations(&lab, "host2") > before, is_reconnected, "{flag}");
     }
     end_unharmed(vec![queries]);
     let settings = sh(&lab, "host1", "weft settings | tr -s ' '");
@@ -409,10 +307,7 @@ fn a_restart_takes_new_settings_and_keeps_the_others() {
         assert!(settings.contains(setting), "{settings}");
     }
     // Nothing that it has learned goes into another network.
-    lab.ok(
-        "host1",
-        &["weft", "restart", "--password=the-password-of-another-lab"],
-    );
+    lab.ok("host1", &["weft", "restart", "--password=the-password-of-another-lab"]);
     assert_eq!(lab.exec("host1", &["weft", "dns-lookup", "c2"]).printed, "");
     assert!(lab.ping("c2", "c1").is_err());
 }
@@ -425,18 +320,10 @@ fn a_release_is_replaced_with_its_settings_and_as_a_neighbour_notices_nothing() 
     for before in released() {
         let lab = Lab::bare("handover-release", 2, 1);
         for host in ["host1", "host2"] {
-            sh(
-                &lab,
-                host,
-                &format!("{before} launch {PASSWORD} host1 host2"),
-            );
+            sh(&lab, host, &format!("{before} launch {PASSWORD} host1 host2"));
         }
         for (n, host) in [(1, "host1"), (2, "host2")] {
-            sh(
-                &lab,
-                host,
-                &format!("{before} attach --name c{n} netns:c{n}"),
-            );
+            sh(&lab, host, &format!("{before} attach --name c{n} netns:c{n}"));
         }
         // A release that can hand over is replaced under traffic, and takes over again at the end.
         let can_hand_over = lab.exec("host1", &[&before, "restart", "--help"]).code == Some(0);
@@ -445,10 +332,8 @@ fn a_release_is_replaced_with_its_settings_and_as_a_neighbour_notices_nothing() 
         }
         lab.pings("c1", "c2", SOON);
         let lost = terminations(&lab, "host2");
-        let tasks = vec![
-            steady(&lab, "c2", "ping", &address(&lab, "c1")),
-            steady(&lab, "c2", "query", "c1.weft.local"),
-        ];
+        let tasks =
+            vec![steady(&lab, "c2", "ping", &address(&lab, "c1")), steady(&lab, "c2", "query", "c1.weft.local")];
         for _ in 0..5 {
             lab.ok("host1", &["weft", "restart"]);
         }
@@ -483,14 +368,7 @@ fn a_supervised_router_stands_by_and_is_back_when_its_successor_ends() {
     is_router(&first);
     let third = sh(&lab, "host1", launch);
     is_router(&third);
-    sh(
-        &lab,
-        "host1",
-        &format!(
-            "kill {0}; while [ -e /proc/{0}/exe ]; do sleep 0.02; done",
-            first.trim()
-        ),
-    );
+    sh(&lab, "host1", &format!("kill {0}; while [ -e /proc/{0}/exe ]; do sleep 0.02; done", first.trim()));
     is_router(&third);
 }
 
@@ -508,14 +386,8 @@ fn over_a_stop_names_stay_and_a_container_waits_for_the_router() {
     // Its neighbour is slow to tell it the names.
     let neighbour = lab.router("host2");
     sh(&lab, "host2", &format!("kill -STOP {neighbour}"));
-    sh(
-        &lab,
-        "host1",
-        "weft stop; weft launch --foreground >/dev/null 2>&1 &",
-    );
-    eventually("it runs", SOON, || {
-        ensure(lab.exec("host1", &["weft", "status"]).code == Some(0), "no")
-    });
+    sh(&lab, "host1", "weft stop; weft launch --foreground >/dev/null 2>&1 &");
+    eventually("it runs", SOON, || ensure(lab.exec("host1", &["weft", "status"]).code == Some(0), "no"));
     let queries = steady(&lab, "c1", "query", "c2.weft.local");
     sh(&lab, "host2", &format!("kill -CONT {neighbour}"));
     lab.pings("c1", "c2", SOON);

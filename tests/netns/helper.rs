@@ -6,10 +6,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{
-    IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs,
-    UdpSocket,
-};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,9 +23,7 @@ use weft_linux::Netlink;
 use weft_linux::fdb::{fdb_dump_extern, fdb_replace};
 use weft_wire::MacAddr;
 
-use super::{
-    api_server, callers, flood, idle, machine, member, mirror, ports, probes, services, steady,
-};
+use super::{api_server, callers, flood, idle, machine, member, mirror, ports, probes, services, steady};
 
 /// The environment variable that holds the task.
 pub(crate) const TASK: &str = "NETNS_TASK";
@@ -86,9 +81,7 @@ fn perform(task: &[&str]) {
         ["tcp-hold", to, port, from] => idle::hold(to, port.parse().unwrap(), from),
         ["frames-hear"] => frames_hear(),
         ["frames-say", link, count, pause] => frames_say(link, count, pause.parse().unwrap()),
-        ["frames-as", link, mac, count, pause] => {
-            frames_as(link, mac, count, pause.parse().unwrap())
-        }
+        ["frames-as", link, mac, count, pause] => frames_as(link, mac, count, pause.parse().unwrap()),
         ["del-link", link] => del_link(link),
         ["machine-echo"] => machine::echo(),
         ["machine-call", count, mtu] => machine::call(count, mtu, false),
@@ -297,10 +290,7 @@ fn numbers_hear(port: u16) {
             Err(error) => assert!(nothing_yet(&error), "{error}"),
         }
     }
-    report(&format!(
-        "{} came, {again} again, {damaged} damaged",
-        seen.len()
-    ));
+    report(&format!("{} came, {again} again, {damaged} damaged", seen.len()));
 }
 
 /// Sends numbered datagrams until it is told to end.
@@ -360,11 +350,7 @@ fn udp_echo(at: SocketAddr) {
 /// together; each must come back as it was, and once.
 fn udp_lengths(to: &str, port: u16, step: usize) {
     let to = (to, port).to_socket_addrs().unwrap().next().unwrap();
-    let any: IpAddr = if to.is_ipv6() {
-        Ipv6Addr::UNSPECIFIED.into()
-    } else {
-        Ipv4Addr::UNSPECIFIED.into()
-    };
+    let any: IpAddr = if to.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).unwrap();
     socket.set_read_timeout(Some(LOOK_UP * 100)).unwrap();
     report("ready");
@@ -411,9 +397,7 @@ fn udp_hear(group: &str, port: u16) {
     socket.set_read_timeout(Some(LOOK_UP)).unwrap();
     if group != "-" {
         let group = group.parse().unwrap();
-        socket
-            .join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED)
-            .unwrap();
+        socket.join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED).unwrap();
     }
     let end = told_to_end();
     report("ready");
@@ -501,11 +485,7 @@ fn tcp_noise(to: &str, port: u16, count: &str) {
 fn http_get(from: &str, path: &str) {
     let mut peer = TcpStream::connect(from).unwrap();
     report("ready");
-    write!(
-        peer,
-        "GET {path} HTTP/1.0\r\nHost: {from}\r\nConnection: close\r\n\r\n"
-    )
-    .unwrap();
+    write!(peer, "GET {path} HTTP/1.0\r\nHost: {from}\r\nConnection: close\r\n\r\n").unwrap();
     let mut text = String::new();
     peer.read_to_string(&mut text).unwrap();
     let (head, page) = text.split_once("\r\n\r\n").unwrap();
@@ -573,9 +553,7 @@ fn bridge_entry(mac: &str) {
 fn bridge_entries() {
     report("ready");
     let macs = wait_for(async { fdb_dump_extern(&Netlink::new().unwrap(), TAP).await });
-    macs.unwrap()
-        .iter()
-        .for_each(|mac| report(&mac.to_string()));
+    macs.unwrap().iter().for_each(|mac| report(&mac.to_string()));
 }
 
 fn wait_for<T>(what: impl Future<Output = T>) -> T {
@@ -616,8 +594,7 @@ fn capture(link: &str, file: &str) {
     while ending.is_none_or(|since| since.elapsed() < LOOK_UP * 4) {
         match socket.read(&mut frame) {
             Ok(len) => {
-                file.write_all(&u32::try_from(len).unwrap().to_be_bytes())
-                    .unwrap();
+                file.write_all(&u32::try_from(len).unwrap().to_be_bytes()).unwrap();
                 file.write_all(&frame[..len]).unwrap();
                 count += 1;
             }
@@ -667,9 +644,7 @@ pub(super) fn link_named(name: &str) -> LinkAddr {
     let mut links = getifaddrs().unwrap();
     let link = links.find_map(|link| {
         let address = link.address?;
-        (link.interface_name == name)
-            .then(|| address.as_link_addr().copied())
-            .flatten()
+        (link.interface_name == name).then(|| address.as_link_addr().copied()).flatten()
     });
     let link = link.unwrap_or_else(|| panic!("no link {name}"));
     assert!(link.len() > 0, "{name} has no hardware address");
@@ -680,9 +655,7 @@ pub(super) fn link_named(name: &str) -> LinkAddr {
 fn change_address(link: &str, cidr: &str, add: bool) {
     let (addr, prefix) = cidr.split_once('/').unwrap();
     let (addr, prefix) = (addr.parse().unwrap(), prefix.parse().unwrap());
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.unwrap().block_on(async {
         let netlink = weft_linux::Netlink::new().unwrap();
         match add {

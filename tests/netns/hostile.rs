@@ -9,9 +9,7 @@ use weft_api::report::{ConnectionState, Known};
 
 use super::helper::{read_capture, udp_payload};
 use super::policies::apply;
-use super::support::{
-    Helper, Lab, SOON, connections, ensure, eventually, metrics, possible, shared_file,
-};
+use super::support::{Helper, Lab, SOON, connections, ensure, eventually, metrics, possible, shared_file};
 
 #[test]
 fn a_frame_with_the_mac_of_another_hosts_container_does_not_take_its_traffic_over() {
@@ -61,10 +59,7 @@ fn noise_and_replays_leave_the_router_alive_and_are_counted() {
     assert!(lab.ok("c2", &ping).contains("10/10 answers"));
     capture.end();
     let captured = fs::read(path).unwrap();
-    let known = read_capture(&captured)
-        .iter()
-        .filter(|frame| udp_payload(frame, 6783).is_some())
-        .count();
+    let known = read_capture(&captured).iter().filter(|frame| udp_payload(frame, 6783).is_some()).count();
     assert!(known >= 20, "only {known} datagrams to replay");
     let pid = lab.router("host1");
     let before = drops(&lab);
@@ -80,18 +75,12 @@ fn noise_and_replays_leave_the_router_alive_and_are_counted() {
     assert_eq!(lab.router("host1"), pid, "the router was started again");
     let report = lab.report("host1");
     for peer in ["host2", "host3"] {
-        let states: Vec<_> = connections(&report, peer)
-            .iter()
-            .map(|connection| connection.state)
-            .collect();
+        let states: Vec<_> = connections(&report, peer).iter().map(|connection| connection.state).collect();
         assert!(states.contains(&ConnectionState::Established), "{report:?}");
     }
     let after = drops(&lab);
     let more = |reason: &str| after[reason] - before[reason];
-    assert!(
-        more("malformed_packet") + more("unknown_receiver") > 10_000,
-        "noise is counted: {after:?}"
-    );
+    assert!(more("malformed_packet") + more("unknown_receiver") > 10_000, "noise is counted: {after:?}");
     // Each datagram for host 1 was sent again as it was, and with bytes changed: with a counter not seen
     // before, only its seal tells it from a true one.
     assert!(more("replayed") + more("too_old") > 10, "{after:?}");
@@ -128,13 +117,7 @@ fn what_a_member_says_of_another_peer_does_not_outlive_it() {
     let launch = |host, peer| lab.ok(host, &["env", password, "weft", "launch", peer]);
     let name = launch("host1", "host2");
     launch("host2", "host1");
-    let task = [
-        "member",
-        "lies",
-        "host2",
-        "a-password-for-the-lan",
-        name.trim(),
-    ];
+    let task = ["member", "lies", "host2", "a-password-for-the-lan", name.trim()];
     let member = lab.helper("host3", &task);
     thread::sleep(Duration::from_secs(5));
     member.end();
@@ -156,10 +139,7 @@ fn what_a_member_says_keeps_no_later_change_out_nor_the_member_in() {
     let lab = Lab::bare("spoiler", 3, 0);
     let (password, launch) = ("a-password-for-the-lan", "weft launch --password");
     lab.ok("host1", &["sh", "-c", &format!("{launch} {password}")]);
-    lab.ok(
-        "host2",
-        &["sh", "-c", &format!("{launch} {password} host1")],
-    );
+    lab.ok("host2", &["sh", "-c", &format!("{launch} {password} host1")]);
     let member = lab.helper("host3", &["member", "spoils", "host2", password]);
     eventually("host1 has heard of many passwords", SOON, || {
         let passwords = lab.ok("host1", &["weft", "password", "list"]);

@@ -46,9 +46,7 @@ pub(super) fn hold(to: &str, port: u16, from: &str) {
 fn connect(from: Ipv4Addr, to: SocketAddr) -> Option<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).ok()?;
     socket.bind(&SocketAddr::from((from, 0)).into()).ok()?;
-    socket
-        .connect_timeout(&to.into(), Duration::from_secs(1))
-        .ok()?;
+    socket.connect_timeout(&to.into(), Duration::from_secs(1)).ok()?;
     socket.set_nonblocking(true).ok()?;
     Some(socket.into())
 }

@@ -3,22 +3,17 @@
 use super::handover::sh;
 use super::support::{Lab, SOON, ensure, eventually, possible, run};
 
-const SETTINGS: &str = "--ipalloc-range 10.99.0.0/16 --ipalloc-default-subnet 10.99.4.0/24 --mtu 1300 --dns-domain corp.test.";
+const SETTINGS: &str =
+    "--ipalloc-range 10.99.0.0/16 --ipalloc-default-subnet 10.99.4.0/24 --mtu 1300 --dns-domain corp.test.";
 
 /// The line that `weft invite` prints.
 pub(super) fn invite(lab: &Lab, host: &str, flags: &str) -> String {
-    sh(lab, host, &format!("weft invite {flags}"))
-        .trim()
-        .to_owned()
+    sh(lab, host, &format!("weft invite {flags}")).trim().to_owned()
 }
 
 /// Attaches the container with this number to its host; returns its address.
 pub(super) fn attach(lab: &Lab, n: u16) -> String {
-    sh(
-        lab,
-        &format!("host{n}"),
-        &format!("weft attach --name c{n} netns:c{n}"),
-    )
+    sh(lab, &format!("host{n}"), &format!("weft attach --name c{n} netns:c{n}"))
 }
 
 #[track_caller]
@@ -53,11 +48,7 @@ fn the_pasted_line_is_all_and_leaves_no_secret_behind() {
         return;
     }
     let lab = Lab::bare("invite", 3, 1);
-    sh(
-        &lab,
-        "host1",
-        &format!("weft launch {SETTINGS} --cluster ours --port 7000"),
-    );
+    sh(&lab, "host1", &format!("weft launch {SETTINGS} --cluster ours --port 7000"));
     attach(&lab, 1);
     let line = invite(&lab, "host1", "");
     sh(&lab, "host2", &line);
@@ -69,33 +60,19 @@ fn the_pasted_line_is_all_and_leaves_no_secret_behind() {
             host,
             "cat /var/lib/weft/* /proc/$(cat /run/weft/weft.pid)/cmdline /proc/$(cat /run/weft/weft.pid)/environ 2>&1 | tr -d '\\0'; weft report",
         );
-        assert!(
-            all.contains("certificate") && !all.contains(&token[24..60]),
-            "{all}"
-        );
+        assert!(all.contains("certificate") && !all.contains(&token[24..60]), "{all}");
         // After a reboot nothing is given any more.
         lab.crash(host);
         sh(&lab, host, "weft launch");
     }
     lab.pings("c1", "c2.corp.test", SOON);
-    assert!(
-        lab.exec("host2", &["sh", "-c", &line])
-            .said
-            .contains("already")
-    );
+    assert!(lab.exec("host2", &["sh", "-c", &line]).said.contains("already"));
 
     // The network is closed now, also to a host that knows all its settings.
-    sh(
-        &lab,
-        "host3",
-        &format!("weft launch {SETTINGS} --cluster ours --port 7000 host1"),
-    );
+    sh(&lab, "host3", &format!("weft launch {SETTINGS} --cluster ours --port 7000 host1"));
     eventually("the stranger is refused", SOON, || {
         let shown = sh(&lab, "host3", "weft debug connections");
-        ensure(
-            shown.contains("failed") && shown.contains("weft invite"),
-            shown,
-        )
+        ensure(shown.contains("failed") && shown.contains("weft invite"), shown)
     });
     sh(&lab, "host3", &invite(&lab, "host1", ""));
     attach(&lab, 3);

@@ -22,10 +22,7 @@ fn a_tap_that_somebody_removed_is_there_again_and_carries_frames() {
     lab.task("host1", &["del-link", "weft-tap"]);
     eventually("there is a TAP again", SOON, || {
         // The port of the bridge that it was, by whoever comes first.
-        let plugged = lab.exec(
-            "host1",
-            &["ip", "link", "set", "weft-tap", "master", "weft", "up"],
-        );
+        let plugged = lab.exec("host1", &["ip", "link", "set", "weft-tap", "master", "weft", "up"]);
         ensure(plugged.code == Some(0), format!("{plugged:?}"))
     });
     lab.pings("c1", "c2", SOON);
@@ -40,8 +37,7 @@ mount --bind /run/no-nft "$real"
 "#;
 
 /// A filter of iptables that sees bridged frames and drops them.
-const DROPPING_FILTER: &str =
-    "sysctl -qw net.bridge.bridge-nf-call-iptables=1; iptables-nft -P FORWARD DROP";
+const DROPPING_FILTER: &str = "sysctl -qw net.bridge.bridge-nf-call-iptables=1; iptables-nft -P FORWARD DROP";
 
 #[test]
 fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
@@ -52,14 +48,8 @@ fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
     let sh = |host, script: &str| lab.ok(host, &["sh", "-ec", script]);
     let firewall = "sysctl -qw net.bridge.bridge-nf-call-iptables=1
         nft 'table inet people { chain f { type filter hook forward priority 0; policy drop; }; }'";
-    let launch = format!(
-        "weft launch --ipalloc-range=10.32.0.0/16,fd57:1::/64 {}",
-        TRUST.join(" ")
-    );
-    sh(
-        "host1",
-        &format!("{firewall}{HIDE_NFT}{launch}; ip route add default via 198.18.0.3"),
-    );
+    let launch = format!("weft launch --ipalloc-range=10.32.0.0/16,fd57:1::/64 {}", TRUST.join(" "));
+    sh("host1", &format!("{firewall}{HIDE_NFT}{launch}; ip route add default via 198.18.0.3"));
     sh("host2", &format!("{firewall}{HIDE_NFT}{launch} host1"));
     sh("host1", "weft attach --name c1 --label app=client netns:c1");
     sh("host2", "weft attach --name c2 --label app=web netns:c2");
@@ -72,15 +62,9 @@ fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
     };
 
     carried(&lab, Overlay::Fastdp, TAKEN);
-    sh(
-        "host1",
-        "weft service add web --port 80:8080 --port 80:8080/udp --label app=web --address 10.32.7.7/16",
-    );
+    sh("host1", "weft service add web --port 80:8080 --port 80:8080/udp --label app=web --address 10.32.7.7/16");
     answers("c1", "10.32.7.7:80", "10.32.");
-    sh(
-        "host1",
-        "weft gateway add out --address 198.18.0.77 --host host1 --for app=client --to 198.18.0.3/32",
-    );
+    sh("host1", "weft gateway add out --address 198.18.0.77 --host host1 --for app=client --to 198.18.0.3/32");
     answers("c1", "198.18.0.3:8080", "198.18.0.77");
     // The gateway keeps its users from link-local addresses, but not from the resolver.
     lab.pings("c1", "c2", SOON);
@@ -90,11 +74,7 @@ fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
     let app = |name| json!({ "matchLabels": { "app": name } });
     let from = json!([{ "podSelector": app("client") }, { "ipBlock": { "cidr": "192.0.2.0/24" } }]);
     let ingress = json!([{ "from": from, "ports": [{ "port": 8080, "endPort": 8081 }] }]);
-    apply(
-        &lab,
-        "host1",
-        &json!({ "podSelector": app("web"), "ingress": ingress }),
-    );
+    apply(&lab, "host1", &json!({ "podSelector": app("web"), "ingress": ingress }));
     eventually("a ping is denied", SOON, || {
         let is_dropped = lab.ping("c1", "c2").is_err();
         let denied = sh("host2", "weft policy denied");
@@ -128,10 +108,7 @@ fn a_large_rule_set_that_keeps_changing_is_not_listed_without_rest() {
     let listings = tool.calls(listing) - before;
     // Each takes a second and is followed by three of rest.
     let most = 2 + began.elapsed().as_secs() / 4;
-    assert!(
-        (1..=most).contains(&(listings as u64)),
-        "{listings} listings"
-    );
+    assert!((1..=most).contains(&(listings as u64)), "{listings} listings");
 }
 
 #[test]
@@ -141,13 +118,9 @@ fn a_reset_waits_for_the_rule_that_a_stopping_router_still_writes() {
     }
     let lab = Lab::bare("laterule", 1, 0);
     lab.ok("host1", &["sh", "-ec", DROPPING_FILTER]);
-    let tool = Tool::new(
-        r#"[ "$3" = -I ] && mkdir "${0%/*}/once" && echo asleep >>"${0%/*}/calls" && sleep 1"#,
-    );
+    let tool = Tool::new(r#"[ "$3" = -I ] && mkdir "${0%/*}/once" && echo asleep >>"${0%/*}/calls" && sleep 1"#);
     run(&mut tool.before_others(&lab, &["weft", "launch"])).success();
-    eventually("the router writes a rule", SOON, || {
-        ensure(tool.calls("asleep") > 0, "not yet")
-    });
+    eventually("the router writes a rule", SOON, || ensure(tool.calls("asleep") > 0, "not yet"));
     lab.ok("host1", &["weft", "reset"]);
     // Longer than the tool sleeps.
     thread::sleep(Duration::from_millis(1500));
@@ -165,10 +138,7 @@ fn a_slow_iptables_keeps_nobody_waiting() {
     let tool = Tool::with_brake();
     run(&mut tool.before_others(&lab, &launch)).success();
     for host in ["host2", "host3"] {
-        lab.ok(
-            host,
-            &[&["weft", "launch"], &TRUST[..], &["host1"]].concat(),
-        );
+        lab.ok(host, &[&["weft", "launch"], &TRUST[..], &["host1"]].concat());
     }
     carried(&lab, Overlay::Fastdp, TAKEN);
     tool.slow(true);

@@ -24,25 +24,14 @@ fn bed(name: &str) -> Bed {
     let lab = Lab::bare(name, 3, 2);
     let folder = tempfile::tempdir().unwrap();
     prepare(folder.path(), &[SERVER]);
-    let bed = Bed {
-        lab,
-        folder,
-        server: None,
-    };
+    let bed = Bed { lab, folder, server: None };
     bed.node(1);
     bed.node(2);
-    for (name, labels) in [
-        ("kube-system", json!({})),
-        ("shop", json!({ "team": "a" })),
-        ("other", json!({})),
-    ] {
+    for (name, labels) in [("kube-system", json!({})), ("shop", json!({ "team": "a" })), ("other", json!({}))] {
         let namespace = json!({ "metadata": { "labels": labels } });
         put(bed.path(), "namespaces", name, &namespace);
     }
-    Bed {
-        server: Some(bed.serve()),
-        ..bed
-    }
+    Bed { server: Some(bed.serve()), ..bed }
 }
 
 impl Bed {
@@ -102,18 +91,13 @@ impl Bed {
     /// At which ports a pod answers to another one.
     fn reaches(&self, from: &str, to: &str) -> Vec<String> {
         let reached = self.lab.task(from, &["ports-reach", to]);
-        let reached = reached
-            .iter()
-            .map(|line| line.replace(&format!("{to} "), ""));
+        let reached = reached.iter().map(|line| line.replace(&format!("{to} "), ""));
         reached.collect()
     }
 
     fn reaches_at(&self, from: &str, to: &str, ports: &[&str]) -> Result<(), String> {
         let reached = self.reaches(from, to);
-        ensure(
-            reached == ports,
-            format!("{from} reaches {to} at {reached:?}"),
-        )
+        ensure(reached == ports, format!("{from} reaches {to} at {reached:?}"))
     }
 }
 
@@ -147,24 +131,13 @@ fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
     let _ports = bed.lab.helper("c3", &["ports-serve"]);
     bed.added("shop.c1", "host1");
     bed.added("other.c2", "host1");
-    eventually("the policy holds", SOON, || {
-        bed.reaches_at("c1", &db, &["tcp 7001"])
-    });
+    eventually("the policy holds", SOON, || bed.reaches_at("c1", &db, &["tcp 7001"]));
     assert_eq!(bed.reaches("c2", &db), [""; 0]);
 
     let listed = bed.lab.ok("host1", &["weft", "policy", "list"]);
-    assert!(
-        listed.contains("shop/db") && listed.contains("of Kubernetes"),
-        "{listed}"
-    );
-    let kept = bed
-        .lab
-        .exec("host1", &["weft", "policy", "remove", "shop/db"])
-        .failure(1);
-    assert!(
-        kept.contains("kubectl delete networkpolicy -n shop db"),
-        "{kept}"
-    );
+    assert!(listed.contains("shop/db") && listed.contains("of Kubernetes"), "{listed}");
+    let kept = bed.lab.exec("host1", &["weft", "policy", "remove", "shop/db"]).failure(1);
+    assert!(kept.contains("kubectl delete networkpolicy -n shop db"), "{kept}");
     assert_eq!(bed.lab.report("host3").policies, 0);
 
     // Changes of a namespace's labels, of a pod's and of the policy.
@@ -187,15 +160,9 @@ fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
     drop(bed.server.take());
     eventually("the fault shows", SOON, || {
         let status = bed.lab.ok("host2", &["weft", "status"]);
-        ensure(
-            status.contains("no news of nodes, pods, namespaces, networkpolicies"),
-            status,
-        )
+        ensure(status.contains("no news of nodes, pods, namespaces, networkpolicies"), status)
     });
-    assert_eq!(
-        metrics(&bed.lab, "host2")["weft_kubernetes_current{kind=\"pods\"}"],
-        0
-    );
+    assert_eq!(metrics(&bed.lab, "host2")["weft_kubernetes_current{kind=\"pods\"}"], 0);
     for host in ["host1", "host2"] {
         eventually("the policy is on the disk", SOON, || {
             let kept = bed.lab.ok(host, &["cat", "/var/lib/weft/kubernetes.json"]);
@@ -204,19 +171,12 @@ fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
         bed.lab.crash(host);
         bed.launch(host);
     }
-    eventually("old rules hold", SOON, || {
-        bed.reaches_at("c1", &db, &["tcp 7001"])
-    });
+    eventually("old rules hold", SOON, || bed.reaches_at("c1", &db, &["tcp 7001"]));
     assert_eq!(bed.reaches("c2", &db), [""; 0]);
     bed.pod("shop.c4", "host2", &json!({ "role": "db" }));
     let begin = Instant::now();
     let refused = bed.add("shop.c4", "host2");
-    assert!(
-        refused
-            .printed
-            .contains("network policies are about the pod shop/c4"),
-        "{refused:?}"
-    );
+    assert!(refused.printed.contains("network policies are about the pod shop/c4"), "{refused:?}");
     assert!(begin.elapsed() < SOON, "{:?}", begin.elapsed());
 
     // What has changed meanwhile holds when it is back.
@@ -224,9 +184,7 @@ fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
     bed.server = Some(bed.serve());
     let late = bed.added("shop.c4", "host2");
     let _more = bed.lab.helper("c4", &["ports-serve"]);
-    eventually("news come again", SOON, || {
-        bed.reaches_at("c2", &db, &["tcp 7001"])
-    });
+    eventually("news come again", SOON, || bed.reaches_at("c2", &db, &["tcp 7001"]));
     assert_eq!(bed.reaches("c3", &late), [""; 0]);
     eventually("nothing is wrong", SOON, || {
         let status = bed.lab.ok("host2", &["weft", "status"]);
@@ -248,21 +206,13 @@ fn nodes_come_and_go_and_the_addresses_of_one_that_is_removed_are_free() {
     // Who does not know of the others would give out the same addresses as they.
     bed.pod("shop.c5", "host3", &json!({}));
     let refused = bed.add("shop.c5", "host3");
-    assert!(
-        refused
-            .printed
-            .contains("which nodes the Kubernetes cluster has"),
-        "{refused:?}"
-    );
+    assert!(refused.printed.contains("which nodes the Kubernetes cluster has"), "{refused:?}");
     bed.server = Some(bed.serve());
     bed.added("shop.c5", "host3");
     let owned = |host: &str| {
         let report = bed.lab.report(host);
         let owners = report.ipam.unwrap().owners.into_iter();
-        let mut owners: Vec<_> = owners
-            .filter(|o| o.addresses > 0)
-            .map(|o| o.nickname)
-            .collect();
+        let mut owners: Vec<_> = owners.filter(|o| o.addresses > 0).map(|o| o.nickname).collect();
         owners.sort();
         owners
     };
@@ -274,19 +224,13 @@ fn nodes_come_and_go_and_the_addresses_of_one_that_is_removed_are_free() {
     eventually("its node is kept", SOON * 2, || {
         let state = bed.lab.ok("host1", &["cat", "/var/lib/weft/state.json"]);
         let nodes = serde_json::from_str::<Value>(&state).unwrap()["kubernetes_nodes"].clone();
-        ensure(
-            nodes.as_object().is_some_and(|nodes| nodes.len() == 3),
-            nodes,
-        )
+        ensure(nodes.as_object().is_some_and(|nodes| nodes.len() == 3), nodes)
     });
     let server = bed.lab.ok("host3", &["cat", "/run/weft/weft.pid"]);
     bed.lab.ok("host3", &["kill", "-9", server.trim()]);
     eventually("it is out of reach", SOON * 3, || {
         let report = bed.lab.report("host1");
-        ensure(
-            report.ipam.unwrap().owners.iter().any(|o| !o.reachable),
-            "it is not",
-        )
+        ensure(report.ipam.unwrap().owners.iter().any(|o| !o.reachable), "it is not")
     });
     // The others start anew, and still know who it was.
     bed.lab.crash("host1");
@@ -327,17 +271,13 @@ impl Installer<'_> {
     }
 
     fn says(&self, what: &str) {
-        eventually(&format!("it says {what:?}"), SOON, || {
-            ensure(self.log().contains(what), self.log())
-        });
+        eventually(&format!("it says {what:?}"), SOON, || ensure(self.log().contains(what), self.log()));
     }
 
     /// Ends it, and answers whether the network is there then.
     fn ends(&self) -> bool {
         let host = self.host.path().display();
-        let end = format!(
-            "kill $(cat {host}/pid); while kill -0 $(cat {host}/pid); do sleep 0.05; done 2>/dev/null"
-        );
+        let end = format!("kill $(cat {host}/pid); while kill -0 $(cat {host}/pid); do sleep 0.05; done 2>/dev/null");
         self.bed.lab.ok("host1", &["sh", "-c", &end]);
         self.network().is_some()
     }
@@ -354,10 +294,7 @@ fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
         return;
     }
     let bed = bed("kube-setup");
-    let installer = Installer {
-        bed: &bed,
-        host: tempfile::tempdir().unwrap(),
-    };
+    let installer = Installer { bed: &bed, host: tempfile::tempdir().unwrap() };
     installer.start();
     installer.says("waiting for the router");
     assert_eq!(installer.network(), None);
@@ -387,15 +324,10 @@ fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
         echo '{{"cniVersion":"1.1.0"}}' | env CNI_COMMAND=ADD CNI_PATH=. ./weft-portmap; cat asked"#,
         bin.display()
     );
-    assert_eq!(
-        bed.lab.ok("host1", &["sh", "-ec", &call]),
-        r#"{"cniVersion":"1.1.0"}{"cniVersion":"1.0.0"}"#
-    );
+    assert_eq!(bed.lab.ok("host1", &["sh", "-ec", &call]), r#"{"cniVersion":"1.1.0"}{"cniVersion":"1.0.0"}"#);
 
     fs::remove_dir_all(installer.host.path().join("net.d")).unwrap();
-    eventually("the network is put back", SOON, || {
-        ensure(installer.network().is_some(), installer.log())
-    });
+    eventually("the network is put back", SOON, || ensure(installer.network().is_some(), installer.log()));
 
     // An upgrade, or a host that restarts.
     assert!(installer.ends());

@@ -80,10 +80,7 @@ fn a_lab_whose_command_is_killed_on_the_way_up_comes_down() {
     let lab = Lab::named("midway");
     let before = traces();
     let mut command = weft(&["lab", "--name", lab.name()]);
-    command
-        .env(TRACE, lab.name())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
+    command.env(TRACE, lab.name()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     eventually("the first processes of the lab run", SOON, || {
         let found = processes_of(lab.name());
@@ -110,9 +107,7 @@ fn the_systems_own_files_cannot_be_removed_from_a_lab() {
     for place in ["host1", "c1"] {
         let mounts = lab.ok(place, &["cat", "/proc/self/mountinfo"]);
         for point in ["/run/lab/etc", "/run/lab/var-lib"] {
-            let mut fields = mounts
-                .lines()
-                .map(|line| line.split(' ').collect::<Vec<_>>());
+            let mut fields = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
             let found = fields.find(|fields| fields[4] == point).unwrap();
             assert!(found[5].starts_with("ro,"), "{place}: {found:?}");
         }
@@ -124,23 +119,13 @@ fn the_systems_own_files_cannot_be_removed_from_a_lab() {
 /// What a lab could leave on the machine, besides processes.
 fn traces() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for folder in [
-        "/sys/class/net",
-        "/run",
-        "/run/netns",
-        "/run/weft",
-        "/var/lib",
-        "/var/lib/weft",
-        "/var/log",
-        "/etc",
-    ] {
+    for folder in ["/sys/class/net", "/run", "/run/netns", "/run/weft", "/var/lib", "/var/lib/weft", "/var/log", "/etc"]
+    {
         let Ok(entries) = fs::read_dir(folder) else {
             continue;
         };
         // The folder labs of other tests come and go in.
-        let names = entries
-            .map(|entry| entry.unwrap().path())
-            .filter(|path| path != Path::new("/run/weft-lab"));
+        let names = entries.map(|entry| entry.unwrap().path()).filter(|path| path != Path::new("/run/weft-lab"));
         found.extend(names.map(|path| path.display().to_string()));
     }
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -155,10 +140,7 @@ fn nothing_is_left(name: &str, before: &BTreeSet<String>) {
     let after = traces();
     let left: Vec<_> = after.difference(before).collect();
     let gone: Vec<_> = before.difference(&after).collect();
-    assert!(
-        left.is_empty() && gone.is_empty(),
-        "left: {left:?}, gone: {gone:?}"
-    );
+    assert!(left.is_empty() && gone.is_empty(), "left: {left:?}, gone: {gone:?}");
 }
 
 /// Command lines of all processes that descend from a command with this trace.
@@ -169,11 +151,8 @@ fn processes_of(name: &str) -> Vec<String> {
         let path = entry.unwrap().path();
         let mut environment = Vec::new();
         // Most entries are no processes, and processes come and go.
-        let read = fs::File::open(path.join("environ"))
-            .and_then(|mut file| file.read_to_end(&mut environment));
-        let ours = environment
-            .split(|byte| *byte == 0)
-            .any(|part| part == trace);
+        let read = fs::File::open(path.join("environ")).and_then(|mut file| file.read_to_end(&mut environment));
+        let ours = environment.split(|byte| *byte == 0).any(|part| part == trace);
         if read.is_ok() && ours {
             let line = fs::read(path.join("cmdline")).unwrap_or_default();
             let line = String::from_utf8_lossy(&line).replace('\0', " ");

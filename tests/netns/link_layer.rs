@@ -15,10 +15,7 @@ fn frames_of_an_odd_type_reach_all_others_once() {
     lab.task("c1", &["frames-say", "ethwe", "200", "2"]);
     for (hearer, place) in hearers.into_iter().zip(["c2", "c3"]) {
         let first = hearer.line();
-        assert_eq!(
-            first, "0",
-            "{place} missed the first frame, or frames were reordered"
-        );
+        assert_eq!(first, "0", "{place} missed the first frame, or frames were reordered");
         let_copies_arrive();
         let heard = [vec![first], hearer.end()].concat();
         let expected: Vec<_> = (0..200).map(|number| number.to_string()).collect();
@@ -67,21 +64,10 @@ fn nothing_is_delivered_twice_while_a_third_router_restarts() {
     let [at_host2, at_host3] = hearers.map(|hearer| copies(hearer.end()));
     for (place, copies) in [("c2", &at_host2), ("c3", &at_host3)] {
         let twice: Vec<_> = copies.iter().filter(|(_, count)| **count > 1).collect();
-        assert!(
-            twice.is_empty(),
-            "delivered more than once at {place}: {twice:?}"
-        );
+        assert!(twice.is_empty(), "delivered more than once at {place}: {twice:?}");
     }
-    assert_eq!(
-        at_host2.len(),
-        1000,
-        "frames between two hosts got lost because a third one restarted"
-    );
-    assert!(
-        at_host3.contains_key("999"),
-        "the host that restarted hears again; it heard {}",
-        at_host3.len()
-    );
+    assert_eq!(at_host2.len(), 1000, "frames between two hosts got lost because a third one restarted");
+    assert!(at_host3.contains_key("999"), "the host that restarted hears again; it heard {}", at_host3.len());
 }
 
 fn copies(heard: Vec<String>) -> BTreeMap<String, u32> {
@@ -101,11 +87,7 @@ fn a_router_knows_the_addresses_behind_each_peer() {
     let mac = lab.mac("c2");
     eventually("host1 learns where c2 is", SOON, || {
         let report = lab.report("host1");
-        let found = report
-            .router
-            .macs
-            .iter()
-            .any(|entry| entry.mac == mac && entry.nickname == "host2");
+        let found = report.router.macs.iter().any(|entry| entry.mac == mac && entry.nickname == "host2");
         ensure(found, format!("no {mac} in {:?}", report.router.macs))
     });
 }

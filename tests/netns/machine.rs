@@ -59,14 +59,9 @@ pub(super) fn call(count: &str, mtu: &str, lossy: bool) {
     let (mut frames, mut lost, mut left) = (0, 0, count);
     while left > 0 {
         let batch = left.min(BATCH);
-        let sent: Vec<Sent> = (0..batch)
-            .map(|nth| frames::random(left - nth, mtu, &mut rng))
-            .collect();
+        let sent: Vec<Sent> = (0..batch).map(|nth| frames::random(left - nth, mtu, &mut rng)).collect();
         left -= batch;
-        let mut expected: VecDeque<_> = sent
-            .iter()
-            .flat_map(|sent| pieces(sent.header.emit(), &sent.frame))
-            .collect();
+        let mut expected: VecDeque<_> = sent.iter().flat_map(|sent| pieces(sent.header.emit(), &sent.frame)).collect();
         frames += expected.len();
         for sent in &sent {
             let mut frame = sent.frame.clone();
@@ -144,10 +139,7 @@ impl Machine {
             if self.next_back(QUIET).is_some() {
                 break;
             }
-            assert!(
-                begin.elapsed() < FRAME_TIMEOUT,
-                "nobody sends anything back"
-            );
+            assert!(begin.elapsed() < FRAME_TIMEOUT, "nobody sends anything back");
         }
         // What else was said before it was there.
         while self.next_back(QUIET).is_some() {}

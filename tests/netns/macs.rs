@@ -56,12 +56,7 @@ fn frames_to_a_known_container_reach_it_alone_and_its_arp_is_answered_locally() 
         match place {
             // The bridge itself shows a broadcast to all local containers.
             "c2" => {}
-            _ => assert_eq!(
-                questions.count(),
-                0,
-                "a question for {} came to {place}",
-                to.addr
-            ),
+            _ => assert_eq!(questions.count(), 0, "a question for {} came to {place}", to.addr),
         }
     }
     for (host, before) in ["host1", "host2"].into_iter().zip(before) {
@@ -107,10 +102,7 @@ fn neighbour_solicitations_for_a_registered_address_are_answered_locally() {
     let (path, text) = shared_file(&folder, "c2");
     let capture = lab.helper("c2", &["capture", "ethwe", &text]);
     let server = lab.helper("c2", &["tcp-serve", "[::]:7000"]);
-    assert_eq!(
-        lab.task("c1", &["tcp-call", &to, "7000", "10"]),
-        ["10 bytes"]
-    );
+    assert_eq!(lab.task("c1", &["tcp-call", &to, "7000", "10"]), ["10 bytes"]);
     server.wait();
     capture.end();
     let seen = fs::read(path).unwrap();
@@ -138,10 +130,7 @@ fn bridge_entries_of_an_earlier_run_serve_on_and_go_unless_they_are_confirmed() 
     eventually("what nobody confirms goes", SOON * 3, || {
         let entries = lab.task("host1", &["bridge-entries"]);
         assert!(entries.contains(&c2.mac.to_string()), "{entries:?}");
-        ensure(
-            !entries.contains(&STRANGER.to_owned()),
-            format!("{entries:?}"),
-        )
+        ensure(!entries.contains(&STRANGER.to_owned()), format!("{entries:?}"))
     });
 }
 
@@ -154,10 +143,7 @@ fn without_mac_gossip_a_peer_learns_from_frames_alone() {
     for (from, to) in [("c1", "c2"), ("c2", "c1")] {
         lab.pings(from, to, SOON);
     }
-    let away: Vec<Mac> = macs(&lab, "host1")
-        .into_iter()
-        .filter(|mac| mac.nickname == "host2")
-        .collect();
+    let away: Vec<Mac> = macs(&lab, "host1").into_iter().filter(|mac| mac.nickname == "host2").collect();
     assert!(!away.is_empty(), "nothing was learned");
     assert!(away.iter().all(|mac| mac.known == Known::Seen), "{away:?}");
 }
@@ -183,10 +169,8 @@ fn a_container_that_moves_is_found_at_once_and_one_that_is_gone_is_forgotten() {
     lab.ok("host3", &["ip", "netns", "add", "brief"]);
     lab.ok("host3", &["weft", "attach", "10.99.0.3/24", "netns:brief"]);
     let ask = "ip netns exec brief cat /sys/class/net/ethwe/address";
-    let brief = Container {
-        mac: lab.ok("host3", &["sh", "-c", ask]).trim().parse().unwrap(),
-        addr: "10.99.0.3".to_owned(),
-    };
+    let brief =
+        Container { mac: lab.ok("host3", &["sh", "-c", ask]).trim().parse().unwrap(), addr: "10.99.0.3".to_owned() };
     registered(&lab, "host1", &brief, "host3");
     lab.ok("host3", &["ip", "netns", "del", "brief"]);
     gone(&lab, "host1", brief.mac);
@@ -278,11 +262,7 @@ fn who_gives_one_mac_to_containers_of_two_hosts_is_told() {
     for (host, container, addr) in [("host2", "c2", "10.99.0.2"), ("host3", "c3", "10.99.0.3")] {
         lab.task(host, &["bind", container, STRANGER, "any", addr]);
     }
-    let both = |line: &str| {
-        ["host2", "host3", STRANGER]
-            .iter()
-            .all(|word| line.contains(word))
-    };
+    let both = |line: &str| ["host2", "host3", STRANGER].iter().all(|word| line.contains(word));
     for command in [["cat", "/var/lib/weft/weft.log"], ["weft", "status"]] {
         eventually(&format!("{command:?} names both"), SOON * 2, || {
             let shown = lab.ok("host1", &command);
@@ -299,10 +279,7 @@ struct Container {
 
 impl Container {
     fn with(lab: &Lab, place: &str, addr: &str) -> Self {
-        Self {
-            mac: lab.mac(place),
-            addr: addr.to_owned(),
-        }
+        Self { mac: lab.mac(place), addr: addr.to_owned() }
     }
 }
 
@@ -330,9 +307,7 @@ fn macs(lab: &Lab, host: &str) -> Vec<Mac> {
 fn registered(lab: &Lab, host: &str, container: &Container, at: &str) {
     knows(lab, host, &container.mac.to_string(), |mac| {
         let mut addresses = mac.addresses.iter();
-        mac.nickname == at
-            && mac.known == Known::Registered
-            && addresses.any(|addr| addr.to_string() == container.addr)
+        mac.nickname == at && mac.known == Known::Registered && addresses.any(|addr| addr.to_string() == container.addr)
     });
 }
 
@@ -352,10 +327,7 @@ fn knows(lab: &Lab, host: &str, mac: &str, as_wanted: impl Fn(&Mac) -> bool) {
 fn gone(lab: &Lab, host: &str, mac: MacAddr) {
     eventually(&format!("{host} forgets {mac}"), SOON * 4, || {
         let macs = macs(lab, host);
-        ensure(
-            macs.iter().all(|entry| entry.mac != mac),
-            format!("{macs:?}"),
-        )
+        ensure(macs.iter().all(|entry| entry.mac != mac), format!("{macs:?}"))
     });
 }
 

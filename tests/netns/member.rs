@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
-use weft_gossip::{
-    Entry, Event as GossipEvent, Gossip, Kind, PasswordEntry, PeerInfo, Revision, SecretKey,
-};
+use weft_gossip::{Entry, Event as GossipEvent, Gossip, Kind, PasswordEntry, PeerInfo, Revision, SecretKey};
 use weft_router::{Config, ConnId, Event, Identity, Psk, Router};
 use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName, PeerUid};
@@ -70,12 +68,7 @@ fn knocks(to: &str, password: &str, cluster: &str, pause: &str) {
 /// `spoilt`.
 fn spoils(to: &str, password: &str) {
     let (since, manifest) = (u64::MAX, None);
-    let policy = Revision {
-        signature: None,
-        since,
-        manifest,
-        after: Vec::new(),
-    };
+    let policy = Revision { signature: None, since, manifest, after: Vec::new() };
     let passwords = (0..40_u8).map(|number| {
         let psk = match number {
             0 => Psk::derive("spoilt", "weft").unwrap(),
@@ -168,18 +161,11 @@ impl Member {
         let now = Instant::now();
         let mut router = Router::new(config, [9; 32], now);
         router.connect(&[to.parse().unwrap()], true, now);
-        Self {
-            router,
-            to: (to, PORT).to_socket_addrs().unwrap().next().unwrap(),
-            stream: None,
-        }
+        Self { router, to: (to, PORT).to_socket_addrs().unwrap().next().unwrap(), stream: None }
     }
 
     /// Does what is to be done, and takes what has come; `false` once the connection is closed.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "all other events are the caller's"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other events are the caller's")]
     fn step(&mut self, mut other: impl FnMut(Event)) -> bool {
         let now = Instant::now();
         self.router.handle_timeout(now);
@@ -191,9 +177,7 @@ impl Member {
                     let Ok(stream) = TcpStream::connect_timeout(&self.to, JOIN_TIMEOUT) else {
                         return false;
                     };
-                    stream
-                        .set_read_timeout(Some(Duration::from_millis(20)))
-                        .unwrap();
+                    stream.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
                     self.stream = Some((conn, stream));
                     self.router.handle_dialed(conn, self.to, now);
                 }

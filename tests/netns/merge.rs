@@ -37,10 +37,7 @@ fn when_networks_meet_an_address_stays_with_one_container_and_the_other_is_told(
         [("host2", "c3", "c4"), ("host1", "c1", "c2")]
     };
     let shown = lab.ok(loser.0, &["weft", "status", "ipam"]);
-    assert!(
-        shown.contains("conflict") && shown.contains("10.32.0.9"),
-        "{shown}"
-    );
+    assert!(shown.contains("conflict") && shown.contains("10.32.0.9"), "{shown}");
     let shown = lab.ok(keeper.0, &["weft", "status", "ipam"]);
     assert!(!shown.contains("conflict"), "{shown}");
 
@@ -48,10 +45,7 @@ fn when_networks_meet_an_address_stays_with_one_container_and_the_other_is_told(
     lab.ping(keeper.2, keeper.1).unwrap();
     let heard = lab.helper(keeper.2, &["udp-hear", "-", "7001"]);
     let to = lab.ok(keeper.0, &["weft", "dns-lookup", keeper.2]);
-    assert!(
-        lab.ping(loser.1, to.trim()).is_err(),
-        "it is answered across hosts"
-    );
+    assert!(lab.ping(loser.1, to.trim()).is_err(), "it is answered across hosts");
     lab.task(loser.1, &["udp-say", "10.47.255.255", "7001", "lost"]);
     lab.task(keeper.1, &["udp-say", "10.47.255.255", "7001", "kept"]);
     lab.task(loser.2, &["udp-say", "10.47.255.255", "7001", "other"]);

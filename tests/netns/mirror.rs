@@ -37,23 +37,15 @@ fn serve(at: &str) {
 
 /// Asks from one port all the time. For each line that it reads it reports the last answer, or `-` if none came.
 fn ask(to: SocketAddr) {
-    let (socket, last) = (
-        UdpSocket::bind("0.0.0.0:0").unwrap(),
-        Arc::new(Mutex::new("-".to_owned())),
-    );
+    let (socket, last) = (UdpSocket::bind("0.0.0.0:0").unwrap(), Arc::new(Mutex::new("-".to_owned())));
     socket.set_read_timeout(Some(INTERVAL * 4)).unwrap();
     let heard = last.clone();
     thread::spawn(move || {
         loop {
             let mut answer = [0; 100];
-            let length = socket
-                .send_to(b"?", to)
-                .and_then(|_| socket.recv(&mut answer));
-            *heard.lock().unwrap() = length
-                .map_or("-".into(), |length| {
-                    String::from_utf8_lossy(&answer[..length])
-                })
-                .into_owned();
+            let length = socket.send_to(b"?", to).and_then(|_| socket.recv(&mut answer));
+            *heard.lock().unwrap() =
+                length.map_or("-".into(), |length| String::from_utf8_lossy(&answer[..length])).into_owned();
             thread::sleep(INTERVAL);
         }
     });

@@ -33,14 +33,7 @@ fn a_host_that_is_down_is_named() {
     }
     let lab = Lab::bare("missed-down", 4, 1);
     for n in 1..=4 {
-        let launch = [
-            "env",
-            PASSWORD,
-            "weft",
-            "launch",
-            "--ipalloc-init=consensus=4",
-            "host1",
-        ];
+        let launch = ["env", PASSWORD, "weft", "launch", "--ipalloc-init=consensus=4", "host1"];
         lab.ok(&format!("host{n}"), &launch);
     }
     lab.ok("host1", &["weft", "attach", "netns:c1"]);
@@ -55,18 +48,11 @@ fn a_host_that_is_down_is_named() {
     list("3 of 4 hosts; host4 is down");
     assert_all_changes_note(&lab, "host4 is not reached");
     list("3 of 4 hosts; host4 is down");
-    assert_notes(
-        &lab,
-        &format!("weft password remove {old}"),
-        "host4 is down",
-    );
+    assert_notes(&lab, &format!("weft password remove {old}"), "host4 is down");
 
     let on_terminal = "echo n | script -qec 'weft revoke host3' /dev/null";
     let declined = lab.exec("host1", &["sh", "-c", on_terminal]);
-    assert!(
-        declined.printed.contains("nothing was changed"),
-        "{declined:?}"
-    );
+    assert!(declined.printed.contains("nothing was changed"), "{declined:?}");
     assert_notes(&lab, "weft revoke host3", "weft: host4 is down: ");
 }
 

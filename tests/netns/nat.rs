@@ -33,9 +33,7 @@ fn hosts_behind_two_nats_find_a_direct_way_and_fall_back_when_it_is_shut() {
     assert!(more < 10, "{more} frames still went over host1");
 
     shut(&lab, true);
-    goes(&lab, "over host1", |reach| {
-        matches!(reach, Some(Reach::Via(_)))
-    });
+    goes(&lab, "over host1", |reach| matches!(reach, Some(Reach::Via(_))));
     lab.pings("c4", "c5", SOON);
     shut(&lab, false);
     goes(&lab, "directly again", |reach| reach == Some(Reach::Direct));
@@ -131,10 +129,7 @@ fn goes(lab: &Lab, how: &str, wanted: impl Fn(Option<Reach>) -> bool) {
         eventually(&format!("{here} reaches {there} {how}"), FOUND, || {
             let report = lab.report(here);
             let found = reach(&report, there);
-            ensure(
-                wanted(found),
-                format!("{found:?}; {:?}", report.router.connections),
-            )
+            ensure(wanted(found), format!("{found:?}; {:?}", report.router.connections))
         });
     }
 }

@@ -43,10 +43,7 @@ fn launch(lab: &Lab) {
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host2", &["weft", "launch", "host1"]);
     lab.ok("host3", &["weft", "launch", "host1", "host2"]);
-    assert_eq!(
-        lab.task("host1", &["add-pool", "10.50.0.0/16"]),
-        ["10.50.0.0/16"]
-    );
+    assert_eq!(lab.task("host1", &["add-pool", "10.50.0.0/16"]), ["10.50.0.0/16"]);
     for host in ["host2", "host3"] {
         eventually("the pool is known", SOON, || {
             let shown = lab.ok(host, &["weft", "status"]);
@@ -97,11 +94,7 @@ fn no_frame_crosses(lab: &Lab, blue: &Addresses, red: &Addresses) {
     let folder = tempfile::tempdir().unwrap();
     let captures = RED.map(|(_, name)| {
         let (path, text) = shared_file(&folder, name);
-        (
-            name,
-            path,
-            lab.helper(name, &["capture", "ethwe-red", &text]),
-        )
+        (name, path, lab.helper(name, &["capture", "ethwe-red", &text]))
     });
     lab.task("c1", &["frames-say", "ethwe-blue", "50", "1"]);
     lab.task("c1", &["udp-say", "10.50.255.255", "7003", "to-all"]);
@@ -118,13 +111,8 @@ fn no_frame_crosses(lab: &Lab, blue: &Addresses, red: &Addresses) {
         let bytes = fs::read(path).unwrap();
         let frames = read_capture(&bytes);
         let senders: Vec<_> = frames.iter().filter_map(|frame| frame.get(6..12)).collect();
-        assert!(
-            senders.iter().any(|sender| *sender == own),
-            "{name} hears its own network"
-        );
-        let crossed = senders
-            .iter()
-            .filter(|sender| foreign.iter().any(|mac| mac == *sender));
+        assert!(senders.iter().any(|sender| *sender == own), "{name} hears its own network");
+        let crossed = senders.iter().filter(|sender| foreign.iter().any(|mac| mac == *sender));
         assert_eq!(crossed.count(), 0, "frames from blue came to {name} on red");
     }
 }
@@ -132,9 +120,7 @@ fn no_frame_crosses(lab: &Lab, blue: &Addresses, red: &Addresses) {
 fn mac(lab: &Lab, place: &str, link: &str) -> Vec<u8> {
     let text = lab.ok(place, &["cat", &format!("/sys/class/net/{link}/address")]);
     let digits = text.trim().split(':');
-    digits
-        .map(|pair| u8::from_str_radix(pair, 16).unwrap())
-        .collect()
+    digits.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
 }
 
 fn floods_reach_all_of_one_network(lab: &Lab) {
@@ -161,28 +147,8 @@ fn one_container_may_be_on_both(lab: &Lab, red: &Addresses) {
     let same = [&attach[..], &[SUBNET, "netns:c3"]].concat();
     let said = lab.exec("host2", &same).failure(1);
     assert!(said.contains("ethwe-blue"), "{said}");
-    lab.ok(
-        "host3",
-        &[
-            "weft",
-            "attach",
-            "--network",
-            "red",
-            "10.60.0.6/16",
-            "netns:c6",
-        ],
-    );
-    lab.ok(
-        "host2",
-        &[
-            "weft",
-            "attach",
-            "--network",
-            "red",
-            "10.60.0.3/16",
-            "netns:c3",
-        ],
-    );
+    lab.ok("host3", &["weft", "attach", "--network", "red", "10.60.0.6/16", "netns:c6"]);
+    lab.ok("host2", &["weft", "attach", "--network", "red", "10.60.0.3/16", "netns:c3"]);
     lab.pings("c3", "10.60.0.6", SOON);
     lab.pings("c3", "blue-c5.weft.local", SOON);
     // Between its two networks it is no bridge.
@@ -193,16 +159,11 @@ fn networks_end_with_their_last_container(lab: &Lab, red: &Addresses) {
     let links = |host: &str| lab.ok(host, &["ls", "/sys/class/net"]);
     let bridges = |host: &str| {
         let found = links(host);
-        let own = found
-            .split_whitespace()
-            .filter(|name| name.starts_with("weft-"));
+        let own = found.split_whitespace().filter(|name| name.starts_with("weft-"));
         own.filter(|name| *name != "weft-tap").count()
     };
     assert_eq!(bridges("host1"), 4, "{}", links("host1"));
-    lab.ok(
-        "host1",
-        &["weft", "detach", &format!("{}/16", red["c2"]), "netns:c2"],
-    );
+    lab.ok("host1", &["weft", "detach", &format!("{}/16", red["c2"]), "netns:c2"]);
     assert_eq!(bridges("host1"), 2, "{}", links("host1"));
     let shown = lab.ok("host1", &["weft", "status", "networks"]);
     assert!(shown.contains("name:red"), "others have it still: {shown}");

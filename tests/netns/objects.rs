@@ -54,19 +54,10 @@ fn after_a_partition_no_change_is_lost_in_silence() {
 
     both_show(&lab, POLICIES, "default/old", false);
     both_show(&lab, POLICIES, "default/web", false);
-    both_show(
-        &lab,
-        &["weft", "policy", "test", "c2", "c1:80"],
-        "denied",
-        true,
-    );
+    both_show(&lab, &["weft", "policy", "test", "c2", "c1:80"], "denied", true);
     let lost = "a change of the policy default/web is lost";
     let warnings = || lab.report("host1").warnings;
-    assert!(
-        matches!(&warnings()[..], [only] if only.starts_with(lost)),
-        "{:?}",
-        warnings()
-    );
+    assert!(matches!(&warnings()[..], [only] if only.starts_with(lost)), "{:?}", warnings());
     apply(&lab, "host1", &policy("web", false), "").success();
     assert_eq!(warnings(), [""; 0]);
 }
@@ -87,8 +78,7 @@ fn a_command_that_cannot_save_its_change_makes_none() {
     lab.ok("host1", &["weft", "attach", "netns:c1"]);
     apply(&lab, "host1", &policy("db", false), "").success();
     both_show(&lab, POLICIES, "default/db", true);
-    let all =
-        "for kind in policy service gateway password; do weft $kind list; done | cut -d' ' -f1";
+    let all = "for kind in policy service gateway password; do weft $kind list; done | cut -d' ' -f1";
     let lists = || ["host1", "host2"].map(|host| lab.ok(host, &["sh", "-c", all]));
     let before = lists();
 
@@ -123,16 +113,11 @@ fn a_dry_run_counts_the_containers_of_all_hosts_and_leaves_no_trace() {
     lab.ok("host2", &["weft", "attach", "--label=role=db", "netns:c2"]);
     let manifests = ["db", "web", "nobody"].map(|name| policy(name, false));
     let tried = apply(&lab, "host1", &manifests.join("\n---\n"), "--dry-run").success();
-    let counts = tried
-        .lines()
-        .filter_map(|line| line.split("selects ").nth(1));
+    let counts = tried.lines().filter_map(|line| line.split("selects ").nth(1));
     let counts: Vec<&str> = counts.map(|count| &count[..1]).collect();
     assert_eq!(counts, ["1", "1", "0"], "{tried}");
     for host in ["host1", "host2"] {
-        let kept = lab.ok(
-            host,
-            &["sh", "-c", "cd /var/lib/weft; cat state.json weft.log"],
-        );
+        let kept = lab.ok(host, &["sh", "-c", "cd /var/lib/weft; cat state.json weft.log"]);
         assert!(!kept.contains("default/"), "{kept}");
     }
 }

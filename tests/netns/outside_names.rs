@@ -27,9 +27,7 @@ fn a_container_resolves_what_its_host_resolves() {
     let resolves = |file: &str| {
         let write = format!("printf '{file}' > /etc/resolv.conf");
         lab.ok("host1", &["sh", "-c", &write]);
-        eventually("an outside name is found", SOON * 2, || {
-            lab.ping("c1", "www.example.com")
-        });
+        eventually("an outside name is found", SOON * 2, || lab.ping("c1", "www.example.com"));
     };
     // The first is not there, the second fails, the third has the answer.
     let _fails = Server::start(&lab, "host2", "198.18.0.2:53 none");
@@ -49,18 +47,11 @@ fn a_container_that_asks_for_what_never_comes_leaves_forwarding_to_others() {
     let lab = Lab::up("greedy", 1, 2, &[]);
     let target = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let _knows = Server::start(&lab, "host1", &format!("127.0.0.1:53 {target}"));
-    lab.ok(
-        "host1",
-        &["sh", "-c", "echo 'nameserver 127.0.0.1' > /etc/resolv.conf"],
-    );
+    lab.ok("host1", &["sh", "-c", "echo 'nameserver 127.0.0.1' > /etc/resolv.conf"]);
     lab.pings("c2", "www.example.com", SOON);
     // From two addresses, as a container of Docker's has.
-    lab.ok(
-        "c1",
-        &["ip", "address", "add", "10.32.99.99/12", "dev", "ethwe"],
-    );
-    let asks = ["", "10.32.99.99"]
-        .map(|from| lab.helper("c1", &["flood", "asks", "169.254.67.83", "100", from]));
+    lab.ok("c1", &["ip", "address", "add", "10.32.99.99/12", "dev", "ethwe"]);
+    let asks = ["", "10.32.99.99"].map(|from| lab.helper("c1", &["flood", "asks", "169.254.67.83", "100", from]));
     thread::sleep(Duration::from_secs(2));
     for _ in 0..10 {
         lab.ping("c2", "www.example.com").unwrap();

@@ -17,10 +17,7 @@ fn a_password_is_rotated_under_traffic() {
     }
     let lab = Lab::bare("rotated", HOSTS, 1);
     for n in 1..=HOSTS {
-        lab.ok(
-            &format!("host{n}"),
-            &["env", OLD, "weft", "launch", "host1"],
-        );
+        lab.ok(&format!("host{n}"), &["env", OLD, "weft", "launch", "host1"]);
     }
     let load = Load::start(&lab, "weft");
     let list = |host: &str| lab.ok(host, &["weft", "password", "list"]);
@@ -67,9 +64,7 @@ fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
     let new = format!("WEFT_PASSWORD={}", new.trim());
     eventually("both hosts accept both", SOON, || {
         let listed = lab.ok("host1", &["weft", "password", "list"]);
-        let all = listed
-            .lines()
-            .filter(|line| line.ends_with("accepted by 2 of 3 hosts; host3 is down"));
+        let all = listed.lines().filter(|line| line.ends_with("accepted by 2 of 3 hosts; host3 is down"));
         ensure(all.count() == 2, listed)
     });
     // It knows the old one only, and hears of the new one when it is back.
@@ -88,9 +83,7 @@ fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
         true
     });
     let left = ids().find(|id| Some(*id) != old).unwrap();
-    let only = lab
-        .exec("host1", &["weft", "password", "remove", left])
-        .failure(1);
+    let only = lab.exec("host1", &["weft", "password", "remove", left]).failure(1);
     assert!(only.contains("it is the only one"), "{only}");
     let printed = pings.wait_with_output().unwrap();
     let printed = String::from_utf8(printed.stdout).unwrap();

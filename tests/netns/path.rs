@@ -46,22 +46,14 @@ fn a_path_that_swallows_long_packets_carries_all_traffic_again_soon() {
         assert!(metrics["weft_frames_joined_total"] > 0, "{host}");
     }
     transfers(&lab);
-    assert!(
-        HOSTS
-            .iter()
-            .all(|host| lab.report(host).router.connections.len() == 1)
-    );
+    assert!(HOSTS.iter().all(|host| lab.report(host).router.connections.len() == 1));
 
     // With the path as it was, all goes unsplit again.
     lab.ok("lan", &["nft", "delete", "table", "bridge", "narrow"]);
-    eventually(
-        "long packets are tried again",
-        Duration::from_secs(50),
-        || {
-            let found = HOSTS.map(|host| mtu(&lab, host));
-            ensure(found == [Some(1376); 2], format!("{found:?}"))
-        },
-    );
+    eventually("long packets are tried again", Duration::from_secs(50), || {
+        let found = HOSTS.map(|host| mtu(&lab, host));
+        ensure(found == [Some(1376); 2], format!("{found:?}"))
+    });
 }
 
 #[test]
@@ -105,10 +97,7 @@ fn frames_larger_than_the_links_between_the_hosts_pass() {
     transfers(&lab);
     let metrics = metrics(&lab, "host1");
     assert!(metrics["weft_frames_split_total"] > 0);
-    assert_eq!(
-        metrics.get("weft_drops_total{reason=\"datagram_too_long\"}"),
-        Some(&0)
-    );
+    assert_eq!(metrics.get("weft_drops_total{reason=\"datagram_too_long\"}"), Some(&0));
 }
 
 #[test]
@@ -136,10 +125,7 @@ E"
             ensure(outcome.code == Some(0), format!("{outcome:?}"))
         });
         println!("{what}: left after {:?}", begin.elapsed());
-        assert!(matches!(
-            reach(&lab.report("host1"), "host2"),
-            Some(Reach::Via(_))
-        ));
+        assert!(matches!(reach(&lab.report("host1"), "host2"), Some(Reach::Via(_))));
         lab.ok("lan", &["nft", "delete", "table", "bridge", "narrow"]);
         eventually("the path is taken again", SOON * 3, || {
             let found = HOSTS.map(|host| reach(&lab.report(host), other(host)));
@@ -155,17 +141,7 @@ fn datagrams_go_back_to_where_they_came_from_though_a_host_has_two_addresses() {
     }
     let lab = Lab::bare("pairs", 2, 1);
     let second = "198.18.0.77";
-    lab.ok(
-        "host1",
-        &[
-            "ip",
-            "address",
-            "add",
-            &format!("{second}/24"),
-            "dev",
-            "eth0",
-        ],
-    );
+    lab.ok("host1", &["ip", "address", "add", &format!("{second}/24"), "dev", "eth0"]);
     // Host 2 lets answers in, and nothing else.
     let rules = "nft -f - <<E
 add table inet strict

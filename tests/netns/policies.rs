@@ -10,12 +10,8 @@ use serde_json::{Value, json};
 use super::support::{Lab, SOON, ensure, eventually, possible};
 
 /// Containers, two on each host, and their roles.
-const ROLES: [(&str, &str, &str); 4] = [
-    ("host1", "c1", "web"),
-    ("host1", "c2", "db"),
-    ("host2", "c3", "web"),
-    ("host2", "c4", "db"),
-];
+const ROLES: [(&str, &str, &str); 4] =
+    [("host1", "c1", "web"), ("host1", "c2", "db"), ("host2", "c3", "web"), ("host2", "c4", "db")];
 
 /// A lab with the containers of [`ROLES`]; what comes back beside it are their addresses, of either family.
 fn lab(name: &str) -> (Lab, Vec<Vec<String>>) {
@@ -25,10 +21,7 @@ fn lab(name: &str) -> (Lab, Vec<Vec<String>>) {
     lab.ok("host2", &["weft", "launch", ranges, "host1"]);
     let attach = |(host, container, role): &(&str, &str, &str)| {
         let (label, target) = (format!("--label=role={role}"), format!("netns:{container}"));
-        let printed = lab.ok(
-            host,
-            &["weft", "attach", "--name", container, &label, &target],
-        );
+        let printed = lab.ok(host, &["weft", "attach", "--name", container, &label, &target]);
         printed.split_whitespace().map(str::to_owned).collect()
     };
     let addresses = ROLES.iter().map(attach).collect();
@@ -63,29 +56,17 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
     output.read_exact(&mut first).unwrap();
     assert_eq!(&first, b"x\n");
     lab.pings("c1", "c4", SOON);
-    apply(
-        &lab,
-        "host1",
-        &json!({ "podSelector": { "matchLabels": { "role": "db" } } }),
-    );
-    eventually("the policy holds", SOON, || {
-        ensure(lab.ping("c1", "c4").is_err(), "it answers")
-    });
+    apply(&lab, "host1", &json!({ "podSelector": { "matchLabels": { "role": "db" } } }));
+    eventually("the policy holds", SOON, || ensure(lab.ping("c1", "c4").is_err(), "it answers"));
     let answers = super::support::finish(call, "the call").success();
     assert_eq!(1 + answers.lines().count(), 40, "{answers}");
 
     // Who denied it is told, where it was denied.
     let refused = lab.ok("host2", &["weft", "policy", "denied"]);
     assert!(refused.contains(&format!("to  {db} icmp")), "{refused}");
-    assert!(
-        refused.contains("denied by ingress of default/p"),
-        "{refused}"
-    );
+    assert!(refused.contains("denied by ingress of default/p"), "{refused}");
     let tested = lab.exec("host1", &["weft", "policy", "test", "c1", "c4:7001"]);
-    assert!(
-        tested.printed.contains("denied by ingress of default/p"),
-        "{tested:?}"
-    );
+    assert!(tested.printed.contains("denied by ingress of default/p"), "{tested:?}");
     assert_eq!(tested.code, Some(1));
 
     // Its host reaches it, and it finds names; so does one that may send nothing.
@@ -101,10 +82,7 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
     });
     lab.ping("host2", db).expect("the first ping");
     let mute = r#"{ "metadata": { "name": "mute" }, "spec": { "podSelector": { "matchLabels": { "role": "db" } }, "policyTypes": ["Egress"] } }"#;
-    lab.ok(
-        "host2",
-        &["sh", "-c", &format!("echo '{mute}' | weft policy apply -")],
-    );
+    lab.ok("host2", &["sh", "-c", &format!("echo '{mute}' | weft policy apply -")]);
     eventually("it says nothing, and finds names", SOON, || {
         let tried = lab.exec("c4", &["weft", "lab", "ping", "c1"]).printed;
         ensure(tried.contains("0/1 answers, no answer"), tried)
@@ -114,16 +92,11 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
     // A router that starts anew leaves no moment without rules; nor does whoever flushes them.
     lab.crash("host2");
     assert!(lab.ping("c1", "c4").is_err());
-    lab.ok(
-        "host2",
-        &["weft", "launch", "--ipalloc-range=10.32.0.0/16,fd57:1::/64"],
-    );
+    lab.ok("host2", &["weft", "launch", "--ipalloc-range=10.32.0.0/16,fd57:1::/64"]);
     lab.pings("c3", "c1", SOON);
     assert!(lab.ping("c3", "c4").is_err());
     lab.ok("host2", &["nft", "flush", "ruleset"]);
-    eventually("the rules are back", SOON, || {
-        ensure(lab.ping("c3", "c4").is_err(), "it answers")
-    });
+    eventually("the rules are back", SOON, || ensure(lab.ping("c3", "c4").is_err(), "it answers"));
 
     // What is no IP does not get there.
     let hearers = ["c1", "c4"].map(|place| lab.helper(place, &["frames-hear"]));
@@ -138,10 +111,7 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
     let mut pings = lab.command("c3", &["sh", "-c", &pings]);
     let pings = pings.stdout(Stdio::piped()).spawn().unwrap();
     let address = format!("{db}/16");
-    lab.ok(
-        "host2",
-        &["weft", "attach", "--label", "role=db", &address, "netns:c4"],
-    );
+    lab.ok("host2", &["weft", "attach", "--label", "role=db", &address, "netns:c4"]);
     let pinged = super::support::finish(pings, "the pings").success();
     assert!(!pinged.contains("answered"), "{pinged}");
 
@@ -159,13 +129,9 @@ fn where_rules_cannot_be_what_policies_select_stays_off_the_network() {
     let lab = Lab::bare("policy-nft", 2, 2);
     lab.ok("host1", &["weft", "launch"]);
     // No other program may change a table while its owner runs.
-    let broken =
-        "(echo 'add table bridge weft_policy { flags owner; }'; exec sleep 300) | setsid nft -i &
+    let broken = "(echo 'add table bridge weft_policy { flags owner; }'; exec sleep 300) | setsid nft -i &
         until nft list tables | grep -q weft_policy; do sleep 0.1; done";
-    lab.ok(
-        "host2",
-        &["sh", "-c", &format!("exec >/dev/null 2>&1; {broken}")],
-    );
+    lab.ok("host2", &["sh", "-c", &format!("exec >/dev/null 2>&1; {broken}")]);
     lab.ok("host2", &["weft", "launch", "host1"]);
     lab.ok("host1", &["weft", "attach", "--name", "c1", "netns:c1"]);
     let db = json!({ "podSelector": { "matchLabels": { "role": "db" } } });
@@ -175,15 +141,9 @@ fn where_rules_cannot_be_what_policies_select_stays_off_the_network() {
         let says = status.contains("policies are not in force on this host: the nftables table");
         ensure(says, status)
     });
-    let refused = lab.exec(
-        "host2",
-        &["weft", "attach", "--label", "role=db", "netns:c3"],
-    );
+    let refused = lab.exec("host2", &["weft", "attach", "--label", "role=db", "netns:c3"]);
     let why = refused.failure(1);
-    assert!(
-        why.contains("cannot attach a container until its labels are stored"),
-        "{why}"
-    );
+    assert!(why.contains("cannot attach a container until its labels are stored"), "{why}");
     assert!(why.contains("no other program may own the table"), "{why}");
     assert_eq!(lab.ok("host2", &["weft", "ps", "netns:c3"]), "");
     // All others go on.
@@ -204,12 +164,7 @@ fn rules_are_written_once_and_put_back() {
     apply(&lab, "host1", &all);
     eventually("the rules are there", SOON, is_there);
     // A rule that is written again gets a new handle.
-    let handles = || {
-        lab.ok(
-            "host1",
-            &["nft", "-a", "list", "table", "bridge", "weft_policy"],
-        )
-    };
+    let handles = || lab.ok("host1", &["nft", "-a", "list", "table", "bridge", "weft_policy"]);
     thread::sleep(Duration::from_secs(2));
     let before = handles();
     lab.ok("host1", &["nft", "add", "table", "inet", "unrelated"]);
@@ -229,17 +184,10 @@ fn labels_stay_until_an_attach_replaces_them_and_says_so() {
     lab.ok("host1", &["weft", "launch"]);
     let attach = ["weft", "attach", "netns:c1", "--label"];
     lab.ok("host1", &[&attach[..], &["role=web"]].concat());
-    apply(
-        &lab,
-        "host1",
-        &json!({ "podSelector": { "matchLabels": { "role": "web" } } }),
-    );
+    apply(&lab, "host1", &json!({ "podSelector": { "matchLabels": { "role": "web" } } }));
     let selects = |count: &str| {
         let listed = lab.ok("host1", &["weft", "policy", "list"]);
-        assert!(
-            listed.contains(&format!("selects {count} address")),
-            "{listed}"
-        );
+        assert!(listed.contains(&format!("selects {count} address")), "{listed}");
     };
     selects("1");
     let wrong = [&attach[..], &["role=db", "--name", "a..b"]].concat();
@@ -269,9 +217,7 @@ fn every_host_names_a_second_network_that_goes_round_a_policy() {
     lab.ok("host2", &["sh", "-c", plug]);
     let other = "also has 172.19.0.2/16 on side0";
     let says = |host: &str, line: &str| {
-        let printed = lab
-            .exec(host, &["sh", "-c", &format!("{line} 2>&1")])
-            .printed;
+        let printed = lab.exec(host, &["sh", "-c", &format!("{line} 2>&1")]).printed;
         (printed.contains(other), printed)
     };
     let db = r#"echo '{ "metadata": { "name": "db" }, "spec": { "podSelector": { "matchLabels": { "role": "db" } } } }' | weft policy apply -"#;

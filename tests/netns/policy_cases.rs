@@ -9,12 +9,7 @@ use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
 
 /// Puts a container on the network, with the labels of a place; its addresses of either family.
 fn attach(lab: &Lab, place: &Place) -> Vec<String> {
-    let Place {
-        name,
-        host,
-        namespace,
-        role,
-    } = place;
+    let Place { name, host, namespace, role } = place;
     let attach = format!(
         "weft attach --name {name} --label role={role} --label weft.namespace={namespace} --label weft.ports=web=7001 netns:{name}"
     );
@@ -31,12 +26,8 @@ fn reached(asking: &mut [Helper], addresses: &[Vec<String>]) -> Result<BTreeSet<
         let answers = helper.lines_until("done");
         for (to, addresses) in PLACES.iter().zip(addresses) {
             let of = |addr: &String| -> BTreeSet<String> {
-                let ports = answers
-                    .iter()
-                    .filter_map(|line| line.strip_prefix(addr)?.strip_prefix(' '));
-                ports
-                    .map(|port| format!("{} {} {port}", from.name, to.name))
-                    .collect()
+                let ports = answers.iter().filter_map(|line| line.strip_prefix(addr)?.strip_prefix(' '));
+                ports.map(|port| format!("{} {} {port}", from.name, to.name)).collect()
             };
             let [v4, v6] = [of(&addresses[0]), of(&addresses[1])];
             ensure(v4 == v6, format!("IPv4: {v4:?}, IPv6: {v6:?}"))?;

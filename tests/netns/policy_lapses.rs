@@ -14,10 +14,9 @@ fn lab(name: &str) -> Lab {
     let lab = Lab::bare(name, 2, 1);
     lab.ok("host1", &["weft", "launch", RANGE]);
     lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
-    for (host, role, addr, target) in [
-        ("host1", "role=client", CLIENT, "netns:c1"),
-        ("host2", "role=server", SERVER, "netns:c2"),
-    ] {
+    for (host, role, addr, target) in
+        [("host1", "role=client", CLIENT, "netns:c1"), ("host2", "role=server", SERVER, "netns:c2")]
+    {
         let cidr = format!("{addr}/24");
         lab.ok(host, &["weft", "attach", "--label", role, &cidr, target]);
     }
@@ -139,10 +138,7 @@ fn a_container_reaches_its_own_host_at_every_address_and_no_service_there() {
                 ip link add kube-ipvs0 type bridge; ip addr add 10.96.0.1/32 dev kube-ipvs0
                 weft launch; weft expose 10.99.0.100/24; weft attach 10.99.0.1/24 netns:c1";
     lab.ok("host1", &["sh", "-ec", host]);
-    lab.ok(
-        "c1",
-        &["sh", "-c", "ip route replace default via 10.99.0.100"],
-    );
+    lab.ok("c1", &["sh", "-c", "ip route replace default via 10.99.0.100"]);
     lab.pings("c1", "10.96.0.1", SOON);
     let all = json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"] });
     apply(&lab, "host1", &all);

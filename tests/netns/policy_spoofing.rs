@@ -51,12 +51,7 @@ fn frames(own: Identity, claimed: Identity, to: Identity, tag: &str) -> Vec<Stri
         [&[8, 6, 0, 1, 8, 0, 6, 4, 0, 2], &*sender, &target, mark].concat()
     };
     let advertisement = |mark: &[u8]| {
-        let message = [
-            &[136, 0, 0, 0, 0x20, 0, 0, 0],
-            &claimed.v6.octets()[..],
-            mark,
-        ]
-        .concat();
+        let message = [&[136, 0, 0, 0, 0x20, 0, 0, 0], &claimed.v6.octets()[..], mark].concat();
         ipv6(own.v6, 58, &message)
     };
     let mut frames = vec![
@@ -95,11 +90,7 @@ fn a_container_sends_as_itself_and_as_a_router_but_not_as_another() {
     let role = |role| json!({ "matchLabels": { "role": role } });
     let from_web = json!([{ "from": [{ "podSelector": role("web") }] }]);
     for host in ["host1", "host2"] {
-        apply(
-            &lab,
-            host,
-            &json!({ "podSelector": role("db"), "ingress": from_web }),
-        );
+        apply(&lab, host, &json!({ "podSelector": role("db"), "ingress": from_web }));
     }
     lab.pings("c1", &bystander.v4.to_string(), SOON);
 
@@ -134,19 +125,10 @@ fn a_container_sends_as_itself_and_as_a_router_but_not_as_another() {
     let other = "weft attach --network blue 10.98.0.4/24 netns:c4; weft attach --network blue 10.98.0.6/24 netns:c6";
     lab.ok("host2", &["sh", "-ec", other]);
     lab.ok("c4", &["sysctl", "-w", "net.ipv4.ip_forward=1"]);
-    lab.ok(
-        "c1",
-        &["sh", "-c", "ip route add 10.98.0.0/24 via 10.99.0.4"],
-    );
-    lab.ok(
-        "c6",
-        &["sh", "-c", "ip route add 10.99.0.0/24 via 10.98.0.4"],
-    );
+    lab.ok("c1", &["sh", "-c", "ip route add 10.98.0.0/24 via 10.99.0.4"]);
+    lab.ok("c6", &["sh", "-c", "ip route add 10.99.0.0/24 via 10.98.0.4"]);
     eventually("its addresses are guarded", SOON, || {
-        let set = lab.ok(
-            "host2",
-            &["nft", "list set bridge weft_policy registered_ip"],
-        );
+        let set = lab.ok("host2", &["nft", "list set bridge weft_policy registered_ip"]);
         ensure(set.contains("10.98.0.6"), set)
     });
     lab.pings("c1", "10.98.0.6", SOON);

@@ -13,20 +13,10 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
     lab.ok("host1", &["weft", "launch", ranges]);
     lab.ok("host2", &["weft", "launch", ranges, "host1"]);
     // A router without a range of its own is no obstacle between the others.
-    lab.ok(
-        "host3",
-        &["weft", "launch", "--ipalloc-range=", "host1", "host2"],
-    );
+    lab.ok("host3", &["weft", "launch", "--ipalloc-range=", "host1", "host2"]);
     for (host, name) in [("host1", "c1"), ("host2", "c2"), ("host3", "c3")] {
         let target = format!("netns:{name}");
-        let attach = [
-            "weft",
-            "attach",
-            "--name",
-            name,
-            "net:172.30.0.0/24",
-            &target,
-        ];
+        let attach = ["weft", "attach", "--name", name, "net:172.30.0.0/24", &target];
         let address = lab.ok(host, &attach);
         assert!(address.starts_with("172.30.0."), "{address}");
     }
@@ -111,14 +101,7 @@ fn a_host_that_cannot_reach_its_own_names_counts_itself_once() {
     let (host, _) = host.split_once('/').unwrap();
     // Its name leads to a loopback address, and nobody leads its packets back from the outer one.
     let public = "203.0.113.9";
-    let launch = [
-        "weft",
-        "launch",
-        "--host",
-        host,
-        "--advertise-address",
-        public,
-    ];
+    let launch = ["weft", "launch", "--host", host, "--advertise-address", public];
     lab.ok("host1", &[&launch[..], &["localhost", public]].concat());
     lab.ok("host1", &["weft", "attach", "--timeout", "20s", "netns:c1"]);
 }
@@ -131,10 +114,7 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     let lab = Lab::bare("mistyped", 2, 1);
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host2", &["weft", "launch", "host1"]);
-    lab.ok(
-        "host2",
-        &["ip", "route", "add", "10.66.1.0/24", "dev", "eth0"],
-    );
+    lab.ok("host2", &["ip", "route", "add", "10.66.1.0/24", "dev", "eth0"]);
     let remove = ["weft", "rmrange", "10.66.0.0/16"];
     let unknown = lab.exec("host2", &remove);
     assert!(unknown.said.contains("weft network ranges"), "{unknown:?}");
@@ -151,9 +131,7 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
     }
     lab.ok("host1", &["weft", "detach", "net:10.66.0.0/16", "netns:c1"]);
     lab.ok("host2", &remove);
-    eventually("the range is gone, and its warning", SOON, || {
-        ensure(!has_it("host1") && !has_it("host2"), "not yet")
-    });
+    eventually("the range is gone, and its warning", SOON, || ensure(!has_it("host1") && !has_it("host2"), "not yet"));
 }
 
 #[test]
@@ -165,10 +143,7 @@ fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
     let warning = "10.32.0.0/12 overlaps the host's route";
     let said = lab.exec("host1", &["weft", "launch"]).said;
     assert!(!said.contains(warning), "{said}");
-    lab.ok(
-        "host1",
-        &["ip", "addr", "add", "10.40.0.5/16", "dev", "eth0"],
-    );
+    lab.ok("host1", &["ip", "addr", "add", "10.40.0.5/16", "dev", "eth0"]);
     eventually("the status warns", SOON * 4, || {
         let shown = lab.ok("host1", &["weft", "status"]);
         ensure(shown.contains(warning), shown)

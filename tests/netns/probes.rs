@@ -75,9 +75,7 @@ fn dial(to: SocketAddr, kind: Type) -> Socket {
 /// `lasting` are the same in all rounds.
 fn follow(addresses: &[&str]) {
     let addresses = addresses.iter().map(|addr| addr.parse::<IpAddr>().unwrap());
-    let targets: Vec<SocketAddr> = addresses
-        .flat_map(|addr| PORTS.map(|port| (addr, port).into()))
-        .collect();
+    let targets: Vec<SocketAddr> = addresses.flat_map(|addr| PORTS.map(|port| (addr, port).into())).collect();
     let dial_all = |kind| -> Vec<Socket> { targets.iter().map(|to| dial(*to, kind)).collect() };
     let lasting = dial_all(Type::DGRAM);
     let mut round = 0_u32;

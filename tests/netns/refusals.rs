@@ -24,17 +24,9 @@ fn a_peer_that_does_not_belong_is_refused_and_both_ends_say_why() {
     let host2 = lab.report("host2").router.name.to_string();
     let cases: [(&str, &[&str], &str); 5] = [
         (WRONG, &[], "wrong password"),
-        (
-            "WEFT_PASSWORD=",
-            &["--no-resume"],
-            "password on one side only: this host has",
-        ),
+        ("WEFT_PASSWORD=", &["--no-resume"], "password on one side only: this host has"),
         (RIGHT, &["--cluster", "other"], "other cluster"),
-        (
-            RIGHT,
-            &["--ipalloc-range", "10.40.0.0/16"],
-            "address ranges differ",
-        ),
+        (RIGHT, &["--ipalloc-range", "10.40.0.0/16"], "address ranges differ"),
         (RIGHT, &["--name", &host2], "name clash"),
     ];
     for (password, flags, reason) in cases {
@@ -62,14 +54,9 @@ fn is_refused(lab: &Lab, password: &str, flags: &[&str], reason: &str) {
     }
     let none_up = |report: &weft_api::report::Report| {
         let connections = &report.router.connections;
-        connections
-            .iter()
-            .all(|connection| connection.state != ConnectionState::Established)
+        connections.iter().all(|connection| connection.state != ConnectionState::Established)
     };
-    assert!(
-        none_up(&lab.report("host3")),
-        "{reason}: let in all the same"
-    );
+    assert!(none_up(&lab.report("host3")), "{reason}: let in all the same");
     lab.ok("host3", &["weft", "stop"]);
 }
 
@@ -81,9 +68,7 @@ fn stays_up(lab: &Lab) {
 fn established(lab: &Lab, nickname: &str) -> Result<(), String> {
     let report = lab.report("host1");
     let found = connections(&report, nickname);
-    let is_up = found
-        .iter()
-        .any(|connection| connection.state == ConnectionState::Established);
+    let is_up = found.iter().any(|connection| connection.state == ConnectionState::Established);
     ensure(is_up, format!("{:?}", report.router.connections))
 }
 
@@ -94,10 +79,7 @@ fn a_password_is_not_to_be_seen_in_the_list_of_processes() {
     }
     let lab = Lab::bare("hidden", 1, 0);
     // The one who types it shows it while that command runs; what stays must not.
-    lab.ok(
-        "host1",
-        &["weft", "launch", "--password", "seen-by-everybody"],
-    );
+    lab.ok("host1", &["weft", "launch", "--password", "seen-by-everybody"]);
     // Some of them end meanwhile.
     let all = "cat /proc/[0-9]*/cmdline || true";
     let processes = lab.ok("host1", &["sh", "-c", all]);

@@ -17,10 +17,7 @@ type Surface = BTreeMap<String, BTreeSet<String>>;
 fn listed() -> Surface {
     let command = |line: &str| {
         let (command, flags) = line.split_once(':').unwrap();
-        (
-            command.to_owned(),
-            flags.split_whitespace().map(str::to_owned).collect(),
-        )
+        (command.to_owned(), flags.split_whitespace().map(str::to_owned).collect())
     };
     LIST.lines().map(command).collect()
 }
@@ -36,10 +33,7 @@ fn help(program: &str, command: &str, flag: Option<&str>) -> Outcome {
     // `dns-args` takes even that for an argument, and must find no router then.
     let nowhere = tempfile::tempdir().unwrap();
     let socket = nowhere.path().join("weft.sock");
-    run(Command::new(program)
-        .env_clear()
-        .env("WEFT_SOCKET", socket)
-        .args(words))
+    run(Command::new(program).env_clear().env("WEFT_SOCKET", socket).args(words))
 }
 
 /// The flags that a help text describes.
@@ -47,22 +41,16 @@ fn flags_in(help: &str) -> BTreeSet<String> {
     let (mut flags, mut last) = (BTreeSet::new(), "");
     for line in help.lines() {
         if line.starts_with("  -") || line.starts_with("      --") {
-            for flag in line
-                .split([' ', ','])
-                .filter(|word| !word.is_empty())
-                .take_while(|word| word.starts_with('-'))
+            for flag in line.split([' ', ',']).filter(|word| !word.is_empty()).take_while(|word| word.starts_with('-'))
             {
                 flags.insert(flag.to_owned());
                 last = flag;
             }
         }
-        let variable = line
-            .split([' ', '=', ']'])
-            .find(|word| word.starts_with("WEFT_"));
-        if let Some(variable) = variable.filter(|name| {
-            line.trim_start().starts_with(&format!("{name}="))
-                || line.contains(&format!("env: {name}"))
-        }) {
+        let variable = line.split([' ', '=', ']']).find(|word| word.starts_with("WEFT_"));
+        if let Some(variable) = variable
+            .filter(|name| line.trim_start().starts_with(&format!("{name}=")) || line.contains(&format!("env: {name}")))
+        {
             flags.insert(format!("{last}={variable}"));
         }
     }
@@ -72,28 +60,18 @@ fn flags_in(help: &str) -> BTreeSet<String> {
 /// Adds a command of a program and all below it. What its help hides, its shell completion has.
 fn explore(program: &str, completion: &str, command: &str, found: &mut Surface) {
     let text = help(program, command, None).success();
-    let offered = completion
-        .split_once(&case_of(command))
-        .and_then(|(_, rest)| rest.split('"').nth(1));
+    let offered = completion.split_once(&case_of(command)).and_then(|(_, rest)| rest.split('"').nth(1));
     let offered = offered.unwrap_or_default().split_whitespace();
     let flags = found.entry(command.to_owned()).or_default();
     flags.extend(flags_in(&text));
-    flags.extend(
-        offered
-            .clone()
-            .filter(|word| word.starts_with('-'))
-            .map(str::to_owned),
-    );
+    flags.extend(offered.clone().filter(|word| word.starts_with('-')).map(str::to_owned));
     let (_, listed) = text.split_once("\nCommands:\n").unwrap_or_default();
     let lines = listed.lines().take_while(|line| !line.is_empty());
     let shown = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     // The completion also offers values, which have no case of their own.
     let hidden = offered.filter(|name| completion.contains(&case_of(&format!("{command} {name}"))));
     let names: BTreeSet<&str> = shown.chain(hidden).collect();
-    for name in names
-        .into_iter()
-        .filter(|name| name.starts_with(|c: char| c.is_ascii_lowercase()) && *name != "help")
-    {
+    for name in names.into_iter().filter(|name| name.starts_with(|c: char| c.is_ascii_lowercase()) && *name != "help") {
         explore(program, completion, &format!("{command} {name}"), found);
     }
 }
@@ -110,19 +88,10 @@ fn the_list_has_all_that_the_released_programs_take() {
         let completion = run(Command::new(&program).args(["completion", "bash"])).printed;
         explore(&program, &completion, "weft", &mut found);
     }
-    found.retain(|command, flags| {
-        !listed
-            .get(command)
-            .is_some_and(|all| all.is_superset(flags))
-    });
-    let line = |(command, flags): (String, BTreeSet<String>)| {
-        format!("{command}: {}\n", Vec::from_iter(flags).join(" "))
-    };
-    assert!(
-        found.is_empty(),
-        "not listed:\n{}",
-        found.into_iter().map(line).collect::<String>()
-    );
+    found.retain(|command, flags| !listed.get(command).is_some_and(|all| all.is_superset(flags)));
+    let line =
+        |(command, flags): (String, BTreeSet<String>)| format!("{command}: {}\n", Vec::from_iter(flags).join(" "));
+    assert!(found.is_empty(), "not listed:\n{}", found.into_iter().map(line).collect::<String>());
 }
 
 #[test]
@@ -149,8 +118,7 @@ fn released_spellings_act_and_print_as_they_did() {
         return;
     }
     let lab = Lab::up("spellings", 2, 1, &[]);
-    let typed =
-        |program: &str, line: &str| lab.exec("host1", &["sh", "-c", &format!("{program} {line}")]);
+    let typed = |program: &str, line: &str| lab.exec("host1", &["sh", "-c", &format!("{program} {line}")]);
     for (line, code) in [
         ("prime", 0),
         ("connect host2", 0),
@@ -158,10 +126,7 @@ fn released_spellings_act_and_print_as_they_did() {
         ("dns-add 192.0.2.7 -h printer", 0),
         ("attach --label app=web netns:c1", 0),
         ("service add web --port 80 --label app=web", 0),
-        (
-            "gateway add out --to 198.18.0.0/24 --host host1 --for app=web",
-            0,
-        ),
+        ("gateway add out --to 198.18.0.0/24 --host host1 --for app=web", 0),
         ("set conn-limit 50", 0),
         ("log-level debug", 0),
         ("dns-lookup nobody", 4),
@@ -203,34 +168,18 @@ fn released_spellings_act_and_print_as_they_did() {
         "check",
     ];
     // Times differ from one run to the next.
-    let form = |outcome: &Outcome| {
-        (
-            outcome.code,
-            outcome.printed.replace(|c: char| c.is_ascii_digit(), ""),
-        )
-    };
+    let form = |outcome: &Outcome| (outcome.code, outcome.printed.replace(|c: char| c.is_ascii_digit(), ""));
     // The first release printed less than the last.
-    let last = released()
-        .into_iter()
-        .find(|program| help(program, "weft service", None).code == Some(0));
+    let last = released().into_iter().find(|program| help(program, "weft service", None).code == Some(0));
     for line in readers {
         eventually(line, SOON * 2, || {
             let now = typed("weft", line);
             let then = last.as_ref().map(|program| typed(program, line));
             let is_same = then.as_ref().is_none_or(|then| form(then) == form(&now));
-            ensure(
-                now.code == Some(0) && is_same,
-                format!("{now:?}, and before: {then:?}"),
-            )
+            ensure(now.code == Some(0) && is_same, format!("{now:?}, and before: {then:?}"))
         });
     }
-    for line in [
-        "dns-remove 192.0.2.7",
-        "hide",
-        "forget host2",
-        "detach netns:c1",
-        "stop",
-    ] {
+    for line in ["dns-remove 192.0.2.7", "hide", "forget host2", "detach netns:c1", "stop"] {
         typed("weft", line).success();
     }
 }

@@ -20,10 +20,7 @@ const RESOLVER: &str = "169.254.67.83/53";
 fn ask_at(lab: &Lab, place: &str, address: &str) -> Result<(), String> {
     let script = ASK.replace("ADDRESS", address);
     let outcome = lab.exec(place, &["bash", "-c", &script]);
-    ensure(
-        format!("{outcome:?}").contains(ANSWERED),
-        format!("{place}, {address}: {outcome:?}"),
-    )
+    ensure(format!("{outcome:?}").contains(ANSWERED), format!("{place}, {address}: {outcome:?}"))
 }
 
 fn ask(lab: &Lab, place: &str) -> Result<(), String> {
@@ -37,9 +34,7 @@ fn sh(lab: &Lab, place: &str, script: &str) -> String {
 /// What a container remembers of the resolver.
 fn mac(lab: &Lab, place: &str) -> String {
     let known = sh(lab, place, "ip neigh show 169.254.67.83");
-    let mut words = known
-        .split_whitespace()
-        .skip_while(|word| *word != "lladdr");
+    let mut words = known.split_whitespace().skip_while(|word| *word != "lladdr");
     words.nth(1).unwrap_or_default().to_owned()
 }
 
@@ -181,11 +176,7 @@ fn neighbours_are_served_only_where_the_host_forwards_what_they_send() {
         return;
     }
     let lab = Lab::bare("strangers", 2, 0);
-    sh(
-        &lab,
-        "host1",
-        "weft launch; weft dns-add 10.32.9.9 --name c2",
-    );
+    sh(&lab, "host1", "weft launch; weft dns-add 10.32.9.9 --name c2");
     sh(&lab, "host2", "ip route add 169.254.67.83 via 198.18.0.1");
     let forward = "/proc/sys/net/ipv4/ip_forward";
     sh(&lab, "host1", &format!("echo 1 > {forward}"));
@@ -239,9 +230,7 @@ fn an_address_that_somebody_chose_is_served_as_ever() {
     let port = [&launch[..], &["169.254.67.83:5353", "host1"]].concat();
     lab.ok("host2", &port);
     lab.ok("host2", &["weft", "attach", "--name", "c2", "netns:c2"]);
-    eventually("a neighbour is answered", SOON, || {
-        ask_at(&lab, "host2", "198.18.0.1/5353")
-    });
+    eventually("a neighbour is answered", SOON, || ask_at(&lab, "host2", "198.18.0.1/5353"));
     ask_at(&lab, "host2", "169.254.67.83/5353").unwrap();
     // Containers cannot name a port.
     ask(&lab, "c2").unwrap();
@@ -272,10 +261,7 @@ fn names_resolve_where_weave_nets_containers_ask_behind_a_firewall() {
          nft add rule inet ufw in ct state established,related accept
          nft add rule inet ufw in iif lo accept",
     );
-    lab.ok(
-        "host1",
-        &["weft", "launch", "--dns-also-listen", "172.17.0.1"],
-    );
+    lab.ok("host1", &["weft", "launch", "--dns-also-listen", "172.17.0.1"]);
     lab.ok("host1", &["weft", "attach", "--name", "c2", "netns:c1"]);
     let script = ASK.replace("ADDRESS", "172.17.0.1/53");
     let ask = ["ip", "netns", "exec", "d1", "bash", "-c", &script];

@@ -30,10 +30,7 @@ fn a_router_at_rest_takes_little_time_and_memory() {
         let is_debug = env!("CARGO_BIN_EXE_weft").ends_with("/debug/weft");
         let allowed = if is_debug { 10 } else { 1 };
         let one_percent = TICKS * WATCHED.as_secs() / 100;
-        assert!(
-            spent <= one_percent * allowed,
-            "{host}: {spent} ticks of {TICKS} a second in {WATCHED:?}"
-        );
+        assert!(spent <= one_percent * allowed, "{host}: {spent} ticks of {TICKS} a second in {WATCHED:?}");
         assert!(memory < 8 * 1024, "{host}: {memory} KiB of its own");
     }
 }
@@ -52,9 +49,7 @@ fn ticks(lab: &Lab, host: &str, pid: &str) -> u64 {
 /// optimised has much of it.
 fn own_kib(lab: &Lab, host: &str, pid: &str) -> u64 {
     let status = lab.ok(host, &["cat", &format!("/proc/{pid}/status")]);
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("RssAnon:"));
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let (kib, _) = line.unwrap().trim().split_once(' ').unwrap();
     kib.parse().unwrap()
 }

@@ -34,10 +34,7 @@ fn containers_of_a_host_keep_talking_while_its_router_is_dead_and_all_is_back_af
         lab.pings(from, to, SOON);
     }
     let took = relaunched.elapsed();
-    assert!(
-        took < BACK_WITHIN,
-        "cross-host pings returned after {took:?}"
-    );
+    assert!(took < BACK_WITHIN, "cross-host pings returned after {took:?}");
     assert_eq!(lab.ok("host2", &["weft", "ps"]), addresses);
     assert_eq!(lab.report("host2").router.targets, targets);
     eventually("host1 has the same names again", SOON, || {
@@ -81,9 +78,7 @@ fn a_launch_names_what_the_last_one_had() {
     let lab = Lab::bare("forgetful", 1, 0);
     let range = ["--ipalloc-range", "10.40.0.0/16"];
     let launch = |more: &[&str]| {
-        let said = lab
-            .exec("host1", &[&["weft", "launch"], more].concat())
-            .said;
+        let said = lab.exec("host1", &[&["weft", "launch"], more].concat()).said;
         lab.ok("host1", &["weft", "stop"]);
         said
     };
@@ -121,10 +116,7 @@ fn containers_follow_to_a_bridge_of_another_name() {
     let lab = Lab::up("renamed", 2, 1, &[]);
     lab.ok("host2", &["weft", "stop"]);
     let names = ["--bridge", "other", "--tap", "other-tap"];
-    lab.ok(
-        "host2",
-        &[&["weft", "launch"], names.as_slice(), &["host1"]].concat(),
-    );
+    lab.ok("host2", &[&["weft", "launch"], names.as_slice(), &["host1"]].concat());
     lab.pings("c1", "c2", SOON);
 }
 
@@ -181,8 +173,7 @@ fn every_process_is_called_weft_however_it_was_started() {
         "weft restart --password=the-password-of-this-lab",
         "weft stop; ln -s $(command -v weft) /run/other; /run/other launch --no-resume",
     ] {
-        let script =
-            format!("export WEFT_NO_PLUGIN=false WEFT_DOCKER_SOCKET=/run/no-docker.sock; {start}");
+        let script = format!("export WEFT_NO_PLUGIN=false WEFT_DOCKER_SOCKET=/run/no-docker.sock; {start}");
         lab.ok("host1", &["sh", "-ec", &script]);
         let processes = eventually("the plugin and the proxy run", SOON, || {
             let processes = lab.ok("host1", &["sh", "-c", list]);

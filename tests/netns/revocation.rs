@@ -34,18 +34,11 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
     assert!(nobody.failure(4).contains("no peer is called"));
     let mistyped = lab.exec("host1", &["weft", "revoke", "02:00:00:00:00:99"]);
     assert!(mistyped.failure(4).contains("nobody was shut out"));
-    let Outcome {
-        code,
-        printed,
-        said,
-    } = lab.exec("host1", &["weft", "revoke", "host4"]);
+    let Outcome { code, printed, said } = lab.exec("host1", &["weft", "revoke", "host4"]);
     assert_eq!(code, Some(0), "{said}");
     let new = printed.trim().to_owned();
     assert_eq!(new.len(), 26, "{printed}");
-    assert!(
-        said.contains("the 3 hosts that stay have the new password"),
-        "{said}"
-    );
+    assert!(said.contains("the 3 hosts that stay have the new password"), "{said}");
     // The command waits for what its own host knows.
     eventually("host2 knows that all have the new one alone", SOON, || {
         let listed = lab.ok("host2", &["weft", "password", "list"]);
@@ -61,10 +54,7 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
         if reset {
             lab.ok("host4", &["weft", "reset", "--force"]);
         }
-        lab.ok(
-            "host4",
-            &["env", OLD, "weft", "launch", "host1", "host2", "host3"],
-        );
+        lab.ok("host4", &["env", OLD, "weft", "launch", "host1", "host2", "host3"]);
         eventually("it is told why", SOON, || {
             let tried = lab.ok("host4", &["weft", "status", "connections"]);
             ensure(tried.contains("wrong password"), tried)
@@ -107,20 +97,13 @@ fn network(name: &str, hosts: u16) -> Lab {
 
 fn launch(lab: &Lab, host: &str, password: &str) {
     let init = "--ipalloc-init=consensus=2";
-    lab.ok(
-        host,
-        &["env", password, "weft", "launch", init, "host1", "host3"],
-    );
+    lab.ok(host, &["env", password, "weft", "launch", init, "host1", "host3"]);
 }
 
 fn apply(lab: &Lab, host: &str, name: &str) {
     let spec = r#"{"podSelector": {"matchLabels": {"role": "db"}}}"#;
-    let policy =
-        format!(r#"{{"kind": "NetworkPolicy", "metadata": {{"name": "{name}"}}, "spec": {spec}}}"#);
-    lab.ok(
-        host,
-        &["sh", "-c", "echo \"$0\" | weft policy apply -", &policy],
-    );
+    let policy = format!(r#"{{"kind": "NetworkPolicy", "metadata": {{"name": "{name}"}}, "spec": {spec}}}"#);
+    lab.ok(host, &["sh", "-c", "echo \"$0\" | weft policy apply -", &policy]);
 }
 
 #[track_caller]
@@ -188,10 +171,7 @@ fn hosts_that_were_down_bring_back_their_own_changes_and_none_of_the_revoked_hos
     for command in ["password add", "revoke host5"] {
         let hand_over = format!("echo $0 | weft {command} --password-file /dev/stdin");
         let said = lab.exec("host4", &["sh", "-c", &hand_over, new]).failure(1);
-        assert!(
-            said.contains("revocation") && said.contains("launch"),
-            "{said}"
-        );
+        assert!(said.contains("revocation") && said.contains("launch"), "{said}");
     }
     lab.ok("host3", &["weft", "revoke", "host5"]);
 
@@ -208,10 +188,7 @@ fn hosts_that_were_down_bring_back_their_own_changes_and_none_of_the_revoked_hos
     }
     signal_staying("STOP");
     launch(&lab, "host4", &new);
-    lab.ok(
-        "host5",
-        &["env", &new, "weft", "launch", "--no-resume", "host4"],
-    );
+    lab.ok("host5", &["env", &new, "weft", "launch", "--no-resume", "host4"]);
     apply(&lab, "host5", "later");
     has_policies(&lab, "host4", &["foreign", "later"]);
     signal_staying("CONT");
@@ -220,10 +197,7 @@ fn hosts_that_were_down_bring_back_their_own_changes_and_none_of_the_revoked_hos
     is_untouched(&lab, &all, &["db", "later", "own"]);
     for host in all {
         let shown = ipam(host);
-        assert!(
-            shown.contains(&first) && !shown.contains("10.50."),
-            "{host}: {shown}"
-        );
+        assert!(shown.contains(&first) && !shown.contains("10.50."), "{host}: {shown}");
     }
     let warnings = lab.report("host5").warnings.join("\n");
     assert!(warnings.contains("policy default/foreign"), "{warnings}");

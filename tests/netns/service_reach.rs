@@ -26,11 +26,7 @@ fn lists(lab: &Lab, host: &str, what: &str) {
 /// The address from which a host passes connections on.
 fn ingress(lab: &Lab, host: &str) -> String {
     eventually("it has an ingress address", SOON, || {
-        let found = sh(
-            lab,
-            host,
-            "ip -4 -o addr show weft | grep dynamic | grep -o '10[.0-9]*/' | tr -d '/\n'",
-        );
+        let found = sh(lab, host, "ip -4 -o addr show weft | grep dynamic | grep -o '10[.0-9]*/' | tr -d '/\n'");
         ensure(!found.is_empty(), "none").map(|()| found)
     })
 }
@@ -46,94 +42,44 @@ fn published_ports_are_the_only_way_in_and_policies_apply() {
     let add = "weft service add web --port 80:8080 --label app=web --address 10.32.7.7/12 --publish 81:80";
     assert!(sh(&lab, "host3", add).contains("published as 81:80/tcp on every host"));
     let served = |host| [format!("{backend} {}", ingress(&lab, host))];
-    for (from, to, host) in [
-        ("host4", "198.18.0.1:81", "host1"),
-        ("host4", "198.18.0.2:81", "host2"),
-        ("host2", "198.18.0.2:81", "host2"),
-    ] {
+    for (from, to, host) in
+        [("host4", "198.18.0.1:81", "host1"), ("host4", "198.18.0.2:81", "host2"), ("host2", "198.18.0.2:81", "host2")]
+    {
         come_to(&lab, "it is published", from, to, &served(host));
     }
     sh(&lab, "host4", "ip route add 10.32.0.0/12 via 198.18.0.2");
     for to in [&format!("{backend}:8080"), "10.32.7.7:80"] {
-        assert!(
-            calls(&lab, "host4", to, 1)
-                .iter()
-                .all(|said| said.contains("timed out")),
-            "{to}"
-        );
+        assert!(calls(&lab, "host4", to, 1).iter().all(|said| said.contains("timed out")), "{to}");
     }
 
     let asking = lab.helper("host4", &["steady", "connect", "198.18.0.2:81"]);
     sh(&lab, "host2", "weft restart; weft restart");
     assert_eq!(asking.end().len(), 1, "none fails over a restart");
 
-    let from = format!(
-        r#"[{{"ipBlock": {{"cidr": "{}/32"}}}}]"#,
-        ingress(&lab, "host2")
-    );
+    let from = format!(r#"[{{"ipBlock": {{"cidr": "{}/32"}}}}]"#, ingress(&lab, "host2"));
     let policy = format!(
         r#"{{"metadata": {{"name": "in"}}, "spec": {{"podSelector": {{}}, "ingress": [{{"from": {from}}}]}}}}"#
     );
-    sh(
-        &lab,
-        "host1",
-        &format!("echo '{policy}' | weft policy apply -"),
-    );
-    assert!(
-        calls(&lab, "host4", "198.18.0.1:81", 1)
-            .iter()
-            .all(|said| said.contains("timed out"))
-    );
-    come_to(
-        &lab,
-        "the policy admits one host",
-        "host4",
-        "198.18.0.2:81",
-        &served("host2"),
-    );
+    sh(&lab, "host1", &format!("echo '{policy}' | weft policy apply -"));
+    assert!(calls(&lab, "host4", "198.18.0.1:81", 1).iter().all(|said| said.contains("timed out")));
+    come_to(&lab, "the policy admits one host", "host4", "198.18.0.2:81", &served("host2"));
 
     sh(&lab, "host3", &format!("{add} --publish-host host2"));
-    come_to(
-        &lab,
-        "only one host publishes",
-        "host4",
-        "198.18.0.1:81",
-        &["refused".to_owned()],
-    );
+    come_to(&lab, "only one host publishes", "host4", "198.18.0.1:81", &["refused".to_owned()]);
     for (words, said) in [
-        (
-            "--publish 81:80",
-            "the service web publishes 81/tcp already",
-        ),
+        ("--publish 81:80", "the service web publishes 81/tcp already"),
         ("--publish 6783:80", "the routers' port"),
         ("--publish 82:8080", "must be a port of the service"),
-        (
-            "--publish 80 --publish-address 198.18.0.2",
-            "host2 has this address",
-        ),
+        ("--publish 80 --publish-address 198.18.0.2", "host2 has this address"),
     ] {
-        let refused = lab.exec(
-            "host1",
-            &[
-                "sh",
-                "-c",
-                &format!("weft service add other --port 80 --label a=b {words}"),
-            ],
-        );
-        assert!(
-            refused.code != Some(0) && refused.said.contains(said),
-            "{refused:?}"
-        );
+        let refused =
+            lab.exec("host1", &["sh", "-c", &format!("weft service add other --port 80 --label a=b {words}")]);
+        assert!(refused.code != Some(0) && refused.said.contains(said), "{refused:?}");
     }
     sh(&lab, "host3", "weft service remove web");
     eventually("nothing is left", SOON, || {
         let left = sh(&lab, "host2", "ip -4 addr show weft; nft list tables");
-        ensure(
-            !left.contains("inet 10.")
-                && !left.contains("weft_service")
-                && !left.contains("weft_gateway"),
-            left,
-        )
+        ensure(!left.contains("inet 10.") && !left.contains("weft_service") && !left.contains("weft_gateway"), left)
     });
 }
 
@@ -144,11 +90,9 @@ fn new_connections_succeed_again_soon_after_a_host_loses_its_power() {
         return;
     }
     let (lab, _world) = lab("publish-power", &[]);
-    for (host, container, label) in [
-        ("host1", "c1", "app=web"),
-        ("host2", "c2", "app=web"),
-        ("host3", "c3", "app=client"),
-    ] {
+    for (host, container, label) in
+        [("host1", "c1", "app=web"), ("host2", "c2", "app=web"), ("host3", "c3", "app=client")]
+    {
         attach(&lab, host, container, &[label]);
     }
     let _servers = ["c1", "c2"].map(|container| lab.helper(container, &["world-serve", "7000"]));
@@ -156,22 +100,12 @@ fn new_connections_succeed_again_soon_after_a_host_loses_its_power() {
         "weft service add web --port 80:7000 --label app=web --address 10.32.7.7/12 --publish 80 --publish-address {FLOATING} --publish-host host1,host2"
     );
     assert!(sh(&lab, "host3", &add).contains("on 198.18.0.77, carried by host1"));
-    sh(
-        &lab,
-        "host3",
-        "weft service add last --port 80 --address 10.32.7.8/12 --label app=last",
-    );
-    sh(
-        &lab,
-        "host1",
-        "ip netns add last; weft attach --label app=last netns:last",
-    );
+    sh(&lab, "host3", "weft service add last --port 80 --address 10.32.7.8/12 --label app=last");
+    sh(&lab, "host1", "ip netns add last; weft attach --label app=last netns:last");
     lists(&lab, "host3", "app=last  1 container");
     let clients = [("c3", "10.32.7.7"), ("host4", FLOATING)].map(|(place, to)| {
         let knocking = lab.helper(place, &["world-knock", to, "80"]);
-        let works = std::iter::repeat_with(|| knocking.line())
-            .take(50)
-            .find(|line| !line.ends_with('-'));
+        let works = std::iter::repeat_with(|| knocking.line()).take(50).find(|line| !line.ends_with('-'));
         (place, works.unwrap(), knocking)
     });
     wires(&lab, "cut", "host1");
@@ -180,31 +114,15 @@ fn new_connections_succeed_again_soon_after_a_host_loses_its_power() {
         let said = calls(&lab, "c3", "10.32.7.8:80", 1);
         ensure(said.contains("refused"), format!("{said:?}"))
     });
-    println!(
-        "connections to a service without other backends were refused after {:?}",
-        cut.elapsed()
-    );
-    assert!(
-        cut.elapsed() < Duration::from_secs(32),
-        "gossip gives the host up after 35 s"
-    );
+    println!("connections to a service without other backends were refused after {:?}", cut.elapsed());
+    assert!(cut.elapsed() < Duration::from_secs(32), "gossip gives the host up after 35 s");
     thread::sleep((MOST + Duration::from_secs(5)).saturating_sub(cut.elapsed()));
     for (place, first, knocking) in clients {
         let knocks: Vec<String> = [first].into_iter().chain(knocking.end()).collect();
-        let failed = knocks
-            .iter()
-            .filter_map(|line| line.strip_suffix(" -")?.parse().ok())
-            .map(Duration::from_millis);
+        let failed = knocks.iter().filter_map(|line| line.strip_suffix(" -")?.parse().ok()).map(Duration::from_millis);
         let (first, last) = (failed.clone().min().unwrap(), failed.max().unwrap());
-        println!(
-            "{place}: connections failed for {:?}, at most {:?} on end",
-            last - first,
-            outcome(&knocks).1
-        );
-        assert!(
-            last - first < MOST && !knocks.last().unwrap().ends_with('-'),
-            "{knocks:?}"
-        );
+        println!("{place}: connections failed for {:?}, at most {:?} on end", last - first, outcome(&knocks).1);
+        assert!(last - first < MOST && !knocks.last().unwrap().ends_with('-'), "{knocks:?}");
     }
 }
 
@@ -228,36 +146,22 @@ fn labels_make_a_service_which_goes_with_its_last_container() {
             .map(|it| it.join().unwrap())
     });
     let _servers = ["c1", "c2"].map(|container| lab.helper(container, &["service-serve"]));
-    lists(
-        &lab,
-        "host3",
-        "80:8080/tcp 53/udp  weft.service=web  2 containers  declared",
-    );
+    lists(&lab, "host3", "80:8080/tcp 53/udp  weft.service=web  2 containers  declared");
     let lookup = |host| lab.exec(host, &["weft", "dns-lookup", "web"]).printed;
     let address = eventually("all hosts agree", SOON, || {
         let all = ["host1", "host2", "host3"].map(lookup);
         ensure(all.iter().all(|one| *one == all[0]), format!("{all:?}")).map(|()| all[0].clone())
     });
-    let (web, by) = (format!("{}:80", address.trim()), |server: &str| {
-        format!("{server} {client}")
-    });
+    let (web, by) = (format!("{}:80", address.trim()), |server: &str| format!("{server} {client}"));
     come_to(&lab, "both serve", "c3", &web, &[by(&one), by(&other)]);
-    assert!(
-        lab.exec("host3", &["weft", "service", "remove", "web"])
-            .said
-            .contains("is declared by the labels")
-    );
+    assert!(lab.exec("host3", &["weft", "service", "remove", "web"]).said.contains("is declared by the labels"));
 
     // No wait: the command returns when all hosts have followed.
     sh(&lab, "host1", "weft service drain c1");
     assert_eq!(calls(&lab, "c3", &web, 30), [by(&other)].into());
     sh(&lab, "host1", "weft service undrain netns:c1");
     assert_eq!(calls(&lab, "c3", &web, 40), [by(&one), by(&other)].into());
-    assert!(
-        lab.exec("host1", &["weft", "service", "drain", "c2"])
-            .said
-            .contains("is not attached on this host")
-    );
+    assert!(lab.exec("host1", &["weft", "service", "drain", "c2"]).said.contains("is not attached on this host"));
 
     sh(&lab, "host2", "weft detach netns:c2");
     come_to(&lab, "one is left", "c3", &web, &[by(&one)]);
@@ -276,9 +180,7 @@ fn labels_make_a_service_which_goes_with_its_last_container() {
     });
     thread::sleep(Duration::from_millis(500));
     assert_eq!(staying.end(), [by(&one)]);
-    eventually("its table is gone", SOON * 2, || {
-        ensure(sh(&lab, "c3", "nft list ruleset").is_empty(), "it is there")
-    });
+    eventually("its table is gone", SOON * 2, || ensure(sh(&lab, "c3", "nft list ruleset").is_empty(), "it is there"));
 }
 
 #[test]
@@ -289,54 +191,23 @@ fn whoever_reaches_a_backend_reaches_its_service() {
     let lab = Lab::bare("service-reach", 2, 2);
     sh(&lab, "host1", "weft launch");
     sh(&lab, "host2", "weft launch host1");
-    let on = |host, words: &str| {
-        sh(&lab, host, &format!("weft attach {words}"))
-            .trim()
-            .to_owned()
-    };
+    let on = |host, words: &str| sh(&lab, host, &format!("weft attach {words}")).trim().to_owned();
     let client = on("host1", "--network blue net:10.50.0.0/16 netns:c1");
-    let blue = on(
-        "host2",
-        "--network blue --label app=db net:10.50.0.0/16 netns:c3",
-    );
-    on(
-        "host2",
-        "--network red --label app=db net:10.50.0.0/16 netns:c4",
-    );
+    let blue = on("host2", "--network blue --label app=db net:10.50.0.0/16 netns:c3");
+    on("host2", "--network red --label app=db net:10.50.0.0/16 netns:c4");
     let _servers = ["c3", "c4"].map(|container| lab.helper(container, &["service-serve"]));
-    sh(
-        &lab,
-        "host1",
-        "weft service add db --port 80:8080 --label app=db",
-    );
+    sh(&lab, "host1", "weft service add db --port 80:8080 --label app=db");
     let db = format!("{}:80", sh(&lab, "host1", "weft dns-lookup db").trim());
     let served = [format!("{blue} {client}")];
-    come_to(
-        &lab,
-        "only the backend of its own network serves",
-        "c1",
-        &db,
-        &served,
-    );
+    come_to(&lab, "only the backend of its own network serves", "c1", &db, &served);
 
     let behind = "ip -n c1 link add in0 up type veth peer name in1 netns c2; ip -n c1 addr add 172.30.0.1/24 dev in0
         ip -n c2 addr add 172.30.0.2/24 dev in1; ip -n c2 link set in1 up; ip -n c2 route add default via 172.30.0.1";
     sh(&lab, "host1", behind);
     let routes = "nft 'add table ip own; add chain ip own out { type nat hook postrouting priority 100; }; add rule ip own out iifname in0 masquerade'";
-    sh(
-        &lab,
-        "c1",
-        &format!("sysctl -w net.ipv4.ip_forward=1; {routes}"),
-    );
+    sh(&lab, "c1", &format!("sysctl -w net.ipv4.ip_forward=1; {routes}"));
     come_to(&lab, "so it does behind a container", "c2", &db, &served);
-    assert_eq!(
-        sh(
-            &lab,
-            "c1",
-            "sysctl -n net.netfilter.nf_conntrack_tcp_timeout_close_wait"
-        ),
-        "3600\n"
-    );
+    assert_eq!(sh(&lab, "c1", "sysctl -n net.netfilter.nf_conntrack_tcp_timeout_close_wait"), "3600\n");
 }
 
 #[test]
@@ -348,31 +219,13 @@ fn a_backend_that_closes_its_port_before_it_is_drained_costs_no_connection() {
     let client = attach(&lab, "host1", "c1", &[]);
     let [leaving, staying] = ["c3", "c4"].map(|c| attach(&lab, "host2", c, &["app=web"]));
     let [server, _other] = ["c3", "c4"].map(|container| lab.helper(container, &["service-serve"]));
-    sh(
-        &lab,
-        "host1",
-        "weft service add web --port 80:8080 --label app=web --address 10.32.7.7/12",
-    );
-    come_to(
-        &lab,
-        "both serve",
-        "c1",
-        "10.32.7.7:80",
-        &[format!("{leaving} {client}"), format!("{staying} {client}")],
-    );
+    sh(&lab, "host1", "weft service add web --port 80:8080 --label app=web --address 10.32.7.7/12");
+    come_to(&lab, "both serve", "c1", "10.32.7.7:80", &[format!("{leaving} {client}"), format!("{staying} {client}")]);
     server.end();
     // Each of them waits for as long as its kernel tries.
-    let connect =
-        "for n in $(seq 20); do (: </dev/tcp/10.32.7.7/80 && echo connected) 2>&1 & done; wait";
-    let clients = lab
-        .command("c1", &["bash", "-c", connect])
-        .stdout(std::process::Stdio::piped())
-        .spawn()
-        .unwrap();
+    let connect = "for n in $(seq 20); do (: </dev/tcp/10.32.7.7/80 && echo connected) 2>&1 & done; wait";
+    let clients = lab.command("c1", &["bash", "-c", connect]).stdout(std::process::Stdio::piped()).spawn().unwrap();
     thread::sleep(Duration::from_millis(500));
     sh(&lab, "host2", "weft service drain netns:c3");
-    assert_eq!(
-        String::from_utf8(clients.wait_with_output().unwrap().stdout).unwrap(),
-        "connected\n".repeat(20)
-    );
+    assert_eq!(String::from_utf8(clients.wait_with_output().unwrap().stdout).unwrap(), "connected\n".repeat(20));
 }

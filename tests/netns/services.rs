@@ -22,10 +22,7 @@ const REST: Duration = Duration::from_millis(50);
 /// tells which network namespace it is in.
 pub(crate) fn serve() {
     let any = (Ipv6Addr::UNSPECIFIED, TARGET);
-    let (listener, socket) = (
-        TcpListener::bind(any).unwrap(),
-        UdpSocket::bind(any).unwrap(),
-    );
+    let (listener, socket) = (TcpListener::bind(any).unwrap(), UdpSocket::bind(any).unwrap());
     thread::spawn(move || {
         for stream in listener.incoming() {
             let stream = stream.unwrap();
@@ -58,10 +55,7 @@ pub(super) fn connect(to: SocketAddr) -> std::io::Result<(TcpStream, String)> {
     stream.set_read_timeout(Some(AT_ONCE * 2))?;
     let mut line = [0; 100];
     let length = stream.read(&mut line)?;
-    Ok((
-        stream,
-        String::from_utf8_lossy(&line[..length]).into_owned(),
-    ))
+    Ok((stream, String::from_utf8_lossy(&line[..length]).into_owned()))
 }
 
 /// Connects to such a server so many times, and tells what came of it: `SERVER CLIENT`, `refused`, or what else.
@@ -89,9 +83,7 @@ pub(crate) fn stay(to: &str) {
     report(&said);
     let end = told_to_end();
     while !end.load(Ordering::Relaxed) {
-        let echo = stream
-            .write_all(b"?")
-            .and_then(|()| stream.read_exact(&mut [0]));
+        let echo = stream.write_all(b"?").and_then(|()| stream.read_exact(&mut [0]));
         if let Err(error) = echo {
             return report(&error.to_string());
         }
@@ -134,10 +126,7 @@ pub(crate) fn come_to(lab: &Lab, what: &str, from: &str, to: &str, expected: &[S
     let begin = Instant::now();
     eventually(what, SOON, || {
         let seen = calls(lab, from, to, 30);
-        ensure(
-            seen == expected.iter().cloned().collect(),
-            format!("{seen:?}"),
-        )
+        ensure(seen == expected.iter().cloned().collect(), format!("{seen:?}"))
     });
     println!("{what}: after {:?}", begin.elapsed());
 }
@@ -157,10 +146,7 @@ fn client_of_each(lab: &Lab, task: &[&str]) -> BTreeMap<String, Helper> {
 
 pub(crate) fn attach(lab: &Lab, host: &str, container: &str, labels: &[&str]) -> String {
     let target = format!("netns:{container}");
-    let labels: Vec<String> = labels
-        .iter()
-        .map(|label| format!("--label={label}"))
-        .collect();
+    let labels: Vec<String> = labels.iter().map(|label| format!("--label={label}")).collect();
     let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
     let words = [&["weft", "attach"], &labels[..], &[&target]].concat();
     lab.ok(host, &words).trim().to_owned()
@@ -188,13 +174,7 @@ fn connections_are_spread_over_the_containers_that_are_there() {
     let web = format!("{address}:80");
     let by = |server: &str, client: &str| format!("{server} {client}");
     let both = |client: &str| [by(&near, client), by(&far, client)];
-    come_to(
-        &lab,
-        "both serve, and see the client",
-        "c1",
-        &web,
-        &both(&client),
-    );
+    come_to(&lab, "both serve, and see the client", "c1", &web, &both(&client));
     come_to(&lab, "one of them is a client", "c2", &web, &both(&near));
     let refused = ["refused".to_owned()];
     let other_port = format!("{address}:81");
@@ -255,10 +235,7 @@ fn what_is_open_goes_on_and_what_is_broken_is_mended() {
     lab.ok("host2", &["ip", "netns", "del", "short"]);
     let begin = Instant::now();
     eventually("it is missed", SOON, || serving("1 container"));
-    println!(
-        "its end is known on the other host after {:?}",
-        begin.elapsed()
-    );
+    println!("its end is known on the other host after {:?}", begin.elapsed());
 
     // The router ends, and rules are deleted; a host is a client, too.
     lab.crash("host1");
@@ -267,33 +244,15 @@ fn what_is_open_goes_on_and_what_is_broken_is_mended() {
     come_to(&lab, "the rules are back", "c1", web, &[by(&other)]);
     let host = lab.ok("host1", &["weft", "expose"]);
     let host: IpAddr = host.trim().parse().unwrap();
-    come_to(
-        &lab,
-        "the host is a client",
-        "host1",
-        web,
-        &[format!("{other} {host}")],
-    );
+    come_to(&lab, "the host is a client", "host1", web, &[format!("{other} {host}")]);
 
     for (words, said) in [
-        (
-            &["a b", "--port=80", "--label=a=b"][..],
-            "not a valid service name",
-        ),
-        (
-            &["a", "--port=80/sctp", "--label=a=b"],
-            "not a service port",
-        ),
-        (
-            &["a", "--port=80", "--port=80:81", "--label=a=b"],
-            "given twice",
-        ),
+        (&["a b", "--port=80", "--label=a=b"][..], "not a valid service name"),
+        (&["a", "--port=80/sctp", "--label=a=b"], "not a service port"),
+        (&["a", "--port=80", "--port=80:81", "--label=a=b"], "given twice"),
         (&["a", "--port=80"], "--label"),
     ] {
         let refused = lab.exec("host1", &[&["weft", "service", "add"], words].concat());
-        assert!(
-            refused.code != Some(0) && refused.said.contains(said),
-            "{refused:?}"
-        );
+        assert!(refused.code != Some(0) && refused.said.contains(said), "{refused:?}");
     }
 }

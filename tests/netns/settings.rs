@@ -19,9 +19,7 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
     let becomes = |fast: bool| {
         eventually("the frames take the other datapath", SOON, || {
             let report = lab.report("host2");
-            let mut overlays = connections(&report, "host1")
-                .into_iter()
-                .filter_map(|link| link.overlay);
+            let mut overlays = connections(&report, "host1").into_iter().filter_map(|link| link.overlay);
             let is_so = overlays.any(|overlay| (overlay == Overlay::Fastdp) == fast);
             ensure(is_so, format!("{:?}", report.router.connections))
         });
@@ -43,11 +41,8 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
     }
     let settings = lab.ok("host2", &["weft", "settings"]);
     let settings = settings.split_whitespace().collect::<Vec<_>>().join(" ");
-    for line in [
-        "peers host1 weft set",
-        "conn-limit 7 weft set",
-        "trusted-subnets 10.1.0.0/16,198.18.0.0/24 weft set",
-    ] {
+    for line in ["peers host1 weft set", "conn-limit 7 weft set", "trusted-subnets 10.1.0.0/16,198.18.0.0/24 weft set"]
+    {
         assert!(settings.contains(line), "{settings}");
     }
     set(&["trusted-subnets"]).success();
@@ -72,17 +67,11 @@ fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
     };
     let launch = ["env", "WEFT_CONFIG=/run/weft.toml", "WEFT_DNS_TTL=7"];
     let launch = [launch.as_slice(), &["weft", "launch", "--foreground=false"]].concat();
-    lab.ok(
-        "host1",
-        &["weft", "launch", "--trusted-subnets", "198.18.0.0/24"],
-    );
+    lab.ok("host1", &["weft", "launch", "--trusted-subnets", "198.18.0.0/24"]);
 
     write("nickname = \"two\"\ncolour = \"red\"\n");
     let refused = lab.exec("host2", &launch).failure(2);
-    assert!(
-        refused.contains("/run/weft.toml: colour is not a setting (line 2)"),
-        "{refused}"
-    );
+    assert!(refused.contains("/run/weft.toml: colour is not a setting (line 2)"), "{refused}");
     write("mtu = 9\n");
     let refused = lab.exec("host2", &launch).failure(2);
     assert!(refused.contains("mtu in /run/weft.toml:1"), "{refused}");
@@ -121,10 +110,7 @@ fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
     eventually("the kernel carries frames", SOON, || {
         let report = lab.report("host2");
         let mut links = connections(&report, "host1").into_iter();
-        ensure(
-            links.any(|link| link.overlay == Some(Overlay::Fastdp)),
-            format!("{:?}", report.router.connections),
-        )
+        ensure(links.any(|link| link.overlay == Some(Overlay::Fastdp)), format!("{:?}", report.router.connections))
     });
 }
 
@@ -170,13 +156,8 @@ fn a_file_of_variables_gives_the_password_or_a_refusal_with_the_line() {
     let report = lab.report("host1");
     assert_eq!(report.router.nickname, "Käse");
     assert_eq!(report.router.targets, ["h2", "h3"]);
-    let warning =
-        "/run/variables:4: WEFT_MTUU has no effect, weft has no such variable: WEFT_MTU is";
-    assert!(
-        report.warnings.iter().any(|text| text == warning),
-        "{:?}",
-        report.warnings
-    );
+    let warning = "/run/variables:4: WEFT_MTUU has no effect, weft has no such variable: WEFT_MTU is";
+    assert!(report.warnings.iter().any(|text| text == warning), "{:?}", report.warnings);
 }
 
 #[test]
@@ -198,8 +179,5 @@ fn a_host_whose_backslash_was_dropped_keeps_its_password_and_is_warned() {
         assert_eq!(passwords(&lab), expected);
     }
     let warnings = lab.exec("host1", &["weft", "check", "--local"]).printed;
-    assert!(
-        warnings.contains("/run/variables:1: a backslash"),
-        "{warnings}"
-    );
+    assert!(warnings.contains("/run/variables:1: a backslash"), "{warnings}");
 }

@@ -20,10 +20,7 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
     let address = address.trim();
 
     let shown = lab.ok("host1", &["weft", "state", "show"]);
-    assert!(
-        shown.contains(&format!("{{ \"addr\": \"{address}\", ")),
-        "{shown}"
-    );
+    assert!(shown.contains(&format!("{{ \"addr\": \"{address}\", ")), "{shown}");
     assert!(shown.contains("(host2)\", \"stamp\": "), "{shown}");
     assert!(shown.contains("\"secret\": \"(hidden)\""), "{shown}");
     let said = edit("false", "").failure(1);
@@ -34,11 +31,7 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
     for (editor, answers, says) in [
         ("true", "", "nothing was changed"),
         ("false", "", "the state stays as it was"),
-        (
-            "sed -i s/\\\"container\\\"/container/",
-            "n\\n",
-            "key must be a string at line ",
-        ),
+        ("sed -i s/\\\"container\\\"/container/", "n\\n", "key must be a string at line "),
         (
             &format!("sed -i /\\\"{address}\\\",.*prefix/d"),
             "n\\nn\\n",
@@ -53,26 +46,14 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
     // Somebody corrects what they did wrong at first.
     let editor = "sed -i -e s/c1.weft.local./web/ -e t -e s/\\\"web\\\"/\\\"web.weft.local.\\\"/";
     let said = edit(editor, "y\\n");
-    assert!(
-        said.said.contains("\"web\" is not a fully qualified name"),
-        "{said:?}"
-    );
+    assert!(said.said.contains("\"web\" is not a fully qualified name"), "{said:?}");
     let said = said.success();
     assert_eq!(said, "");
-    assert!(
-        file().contains("\"saved\": \"57524e47"),
-        "the release before cannot read it"
-    );
-    let kept = lab.ok(
-        "host1",
-        &["sh", "-c", "cat /var/lib/weft/before-edit-*.json"],
-    );
+    assert!(file().contains("\"saved\": \"57524e47"), "the release before cannot read it");
+    let kept = lab.ok("host1", &["sh", "-c", "cat /var/lib/weft/before-edit-*.json"]);
     assert_eq!(kept, before);
 
-    lab.ok(
-        "host1",
-        &["weft", "launch", "host2", "--password", "open sesame"],
-    );
+    lab.ok("host1", &["weft", "launch", "host2", "--password", "open sesame"]);
     for host in ["host1", "host2"] {
         eventually("the other name is known", SOON, || {
             let found = lab.exec(host, &["weft", "dns-lookup", "web"]);
@@ -92,13 +73,7 @@ fn a_damaged_state_file_is_mended_as_the_message_says() {
     lab.ok("host1", &["sed", "-i", "s/\"targets\"/targets/", STATE]);
     let said = lab.exec("host1", &["weft", "launch"]).failure(1);
     assert!(said.contains("`weft debug state edit`"), "{said}");
-    let edit = [
-        "env",
-        "EDITOR=sed -i s/targets/\\\"targets\\\"/",
-        "weft",
-        "state",
-        "edit",
-    ];
+    let edit = ["env", "EDITOR=sed -i s/targets/\\\"targets\\\"/", "weft", "state", "edit"];
     lab.ok("host1", &edit);
     lab.ok("host1", &["weft", "launch"]);
     assert!(lab.ok("host1", &["weft", "ps"]).contains("netns/c1"));
@@ -124,32 +99,19 @@ fn running_containers_are_known_whatever_state_the_router_starts_from() {
     ));
     let known = || {
         let report = lab.report("host1");
-        let held = report
-            .holders()
-            .map(|h| format!("{} {}", h.container, h.cidr));
+        let held = report.holders().map(|h| format!("{} {}", h.container, h.cidr));
         let mut known: Vec<String> = held.collect();
-        known.extend(
-            report
-                .networks
-                .iter()
-                .map(|n| format!("{} {:?} {:?}", n.key, n.bridge, n.users)),
-        );
+        known.extend(report.networks.iter().map(|n| format!("{} {:?} {:?}", n.key, n.bridge, n.users)));
         known.sort();
         known
     };
     let before = known();
     let verdict = || {
-        let outcome = lab.exec(
-            "host1",
-            &["weft", "policy", "test", "10.32.0.200", "10.32.0.77:80"],
-        );
+        let outcome = lab.exec("host1", &["weft", "policy", "test", "10.32.0.200", "10.32.0.77:80"]);
         outcome.printed + &outcome.said
     };
     let restart = |change: &str| {
-        sh(&format!(
-            "weft stop; {change}; weft launch {}",
-            ranges.join(" ")
-        ));
+        sh(&format!("weft stop; {change}; weft launch {}", ranges.join(" ")));
         assert_eq!(known(), before, "{change}");
         for taken in ["10.32.0.77/24", "fd57:1::77/64"] {
             let refused = lab.exec("host1", &["weft", "attach", taken, "netns:more"]);
@@ -157,30 +119,17 @@ fn running_containers_are_known_whatever_state_the_router_starts_from() {
         }
         assert!(verdict().contains("denied"), "{change}: {}", verdict());
     };
-    for change in [
-        format!("cp /var/lib/old.json {STATE}"),
-        format!("rm {STATE}"),
-    ] {
+    for change in [format!("cp /var/lib/old.json {STATE}"), format!("rm {STATE}")] {
         restart(&change);
         assert_eq!(sh("weft dns-lookup db").lines().next(), Some("10.32.0.77"));
         assert!(lab.report("host1").unlabelled.is_empty());
     }
 
     // Without the last run's copy the kernel tells all but the labels, also at the start after that.
-    sh(&format!(
-        "weft stop; cp /var/lib/old.json {STATE}; rm /run/weft/weft.containers"
-    ));
-    sh(&format!(
-        "weft launch {}; weft policy apply /run/db.json",
-        ranges.join(" ")
-    ));
+    sh(&format!("weft stop; cp /var/lib/old.json {STATE}; rm /run/weft/weft.containers"));
+    sh(&format!("weft launch {}; weft policy apply /run/db.json", ranges.join(" ")));
     restart("true");
-    assert!(
-        lab.report("host1")
-            .warnings
-            .concat()
-            .contains("labels that are unknown")
-    );
+    assert!(lab.report("host1").warnings.concat().contains("labels that are unknown"));
     sh("weft attach --label role=web 10.32.0.77/24 netns:c2");
     assert!(verdict().contains("allowed"), "{}", verdict());
 }

@@ -24,18 +24,11 @@ pub(super) fn perform(task: &[&str]) {
         ["ping", to] => ping(to.parse().unwrap()),
         ["query", name] => repeat(Duration::from_millis(10), |number| query(name, number)),
         ["connect", to] => repeat(Duration::from_millis(20), |_| {
-            services::connect(to.parse().unwrap())
-                .map(drop)
-                .map_err(|error| error.to_string())
+            services::connect(to.parse().unwrap()).map(drop).map_err(|error| error.to_string())
         }),
         unknown => panic!("no such task: {unknown:?}"),
     };
-    report(&format!(
-        "{} {} {}",
-        tally.tried,
-        tally.failures.len(),
-        tally.longest.as_micros()
-    ));
+    report(&format!("{} {} {}", tally.tried, tally.failures.len(), tally.longest.as_micros()));
     tally.failures.iter().take(5).for_each(|why| report(why));
 }
 
@@ -75,11 +68,7 @@ fn ping(to: IpAddr) -> Tally {
                 let [0, _, _, _, a, b, c, d] = packet[20..28] else {
                     continue;
                 };
-                if let Some(sent) = open
-                    .lock()
-                    .unwrap()
-                    .remove(&u32::from_be_bytes([a, b, c, d]))
-                {
+                if let Some(sent) = open.lock().unwrap().remove(&u32::from_be_bytes([a, b, c, d])) {
                     longest = longest.max(sent.elapsed());
                 }
             }
@@ -91,32 +80,19 @@ fn ping(to: IpAddr) -> Tally {
             let checksum = !((sum & 0xffff) + (sum >> 16)) as u16;
             open.lock().unwrap().insert(number, Instant::now());
             let request = [&[8, 0], &checksum.to_be_bytes()[..], &number.to_be_bytes()].concat();
-            socket
-                .send(&request)
-                .map(drop)
-                .map_err(|error| error.to_string())
+            socket.send(&request).map(drop).map_err(|error| error.to_string())
         });
         let longest = receiver.join().unwrap();
         Tally { longest, ..sent }
     });
     let lost = open.into_inner().unwrap().into_keys();
-    tally
-        .failures
-        .extend(lost.map(|number| format!("ping {number} is lost")));
+    tally.failures.extend(lost.map(|number| format!("ping {number} is lost")));
     tally
 }
 
 /// Asks the resolver once for a name's address.
 fn query(name: &str, number: u64) -> Result<(), String> {
-    let mut question = [
-        (number as u16).to_be_bytes(),
-        [1, 0],
-        [0, 1],
-        [0; 2],
-        [0; 2],
-        [0; 2],
-    ]
-    .concat();
+    let mut question = [(number as u16).to_be_bytes(), [1, 0], [0, 1], [0; 2], [0; 2], [0; 2]].concat();
     for label in name.split('.') {
         question.push(u8::try_from(label.len()).unwrap());
         question.extend(label.bytes());
@@ -125,9 +101,7 @@ fn query(name: &str, number: u64) -> Result<(), String> {
     let (socket, mut reply) = (UdpSocket::bind("0.0.0.0:0").unwrap(), [0; 512]);
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let asked = socket.send_to(&question, "169.254.67.83:53");
-    asked
-        .and_then(|_| socket.recv(&mut reply))
-        .map_err(|error| format!("query {number}: {error}"))?;
+    asked.and_then(|_| socket.recv(&mut reply)).map_err(|error| format!("query {number}: {error}"))?;
     match (reply[3] & 0xf, reply[7]) {
         (0, 1..) => Ok(()),
         (code, answers) => Err(format!("query {number}: code {code}, {answers} answers")),

@@ -43,10 +43,7 @@ pub(crate) fn possible() -> bool {
     if geteuid().is_root() {
         return true;
     }
-    assert!(
-        env::var_os("CI").is_none(),
-        "namespace tests need root, and are never skipped where CI is set"
-    );
+    assert!(env::var_os("CI").is_none(), "namespace tests need root, and are never skipped where CI is set");
     println!("skipped: namespace tests need root");
     false
 }
@@ -106,11 +103,7 @@ pub(crate) fn finish(child: Child, what: &str) -> Outcome {
     };
     let output = output.unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Outcome {
-        code: output.status.code(),
-        printed: text(&output.stdout),
-        said: text(&output.stderr),
-    }
+    Outcome { code: output.status.code(), printed: text(&output.stdout), said: text(&output.stderr) }
 }
 
 /// Sends a signal to a process of ours; it may be gone already.
@@ -120,19 +113,12 @@ pub(crate) fn signal(pid: u32, signal: Signal) {
 
 /// Waits until `look` succeeds and gives back what it found; its last complaint is told if it does not.
 #[track_caller]
-pub(crate) fn eventually<T, E: Display>(
-    what: &str,
-    within: Duration,
-    mut look: impl FnMut() -> Result<T, E>,
-) -> T {
+pub(crate) fn eventually<T, E: Display>(what: &str, within: Duration, mut look: impl FnMut() -> Result<T, E>) -> T {
     let begin = Instant::now();
     loop {
         match look() {
             Ok(found) => return found,
-            Err(why) => assert!(
-                begin.elapsed() < within,
-                "not within {within:?}: {what}; at last: {why}"
-            ),
+            Err(why) => assert!(begin.elapsed() < within, "not within {within:?}: {what}; at last: {why}"),
         }
         // Each look starts programs, which other tests have to share the processors with.
         let pause = (begin.elapsed() / 8).min(Duration::from_secs(1));
@@ -142,11 +128,7 @@ pub(crate) fn eventually<T, E: Display>(
 
 /// A condition as `eventually` wants it.
 pub(crate) fn ensure(condition: bool, otherwise: impl Display) -> Result<(), String> {
-    if condition {
-        Ok(())
-    } else {
-        Err(otherwise.to_string())
-    }
+    if condition { Ok(()) } else { Err(otherwise.to_string()) }
 }
 
 /// A lab of one test; it goes down with this value.
@@ -160,8 +142,7 @@ impl Lab {
     #[track_caller]
     pub(crate) fn up(name: &str, hosts: u16, containers: u16, launch: &[&str]) -> Self {
         let lab = Self::named(name);
-        lab.bring_up(hosts, containers, &[&["--"], launch].concat())
-            .success();
+        lab.bring_up(hosts, containers, &[&["--"], launch].concat()).success();
         if !launch.contains(&"--no-discovery") {
             lab.settles(hosts);
         }
@@ -196,9 +177,7 @@ impl Lab {
     pub(crate) fn named(name: &str) -> Self {
         static LABS: AtomicU32 = AtomicU32::new(0);
         let number = LABS.fetch_add(1, Ordering::Relaxed);
-        Self {
-            name: format!("{name}-{}-{number}", process::id()),
-        }
+        Self { name: format!("{name}-{}-{number}", process::id()) }
     }
 
     /// Runs `weft lab up`.
@@ -275,17 +254,13 @@ impl Lab {
     /// Waits until `from` reaches `to` by IPv6.
     #[track_caller]
     pub(crate) fn pings6(&self, from: &str, to: &str, within: Duration) {
-        eventually(&format!("{from} pings {to} by IPv6"), within, || {
-            self.ping6(from, to)
-        });
+        eventually(&format!("{from} pings {to} by IPv6"), within, || self.ping6(from, to));
     }
 
     /// Waits until `from` reaches `to`.
     #[track_caller]
     pub(crate) fn pings(&self, from: &str, to: &str, within: Duration) {
-        eventually(&format!("{from} pings {to}"), within, || {
-            self.ping(from, to)
-        });
+        eventually(&format!("{from} pings {to}"), within, || self.ping(from, to));
     }
 
     /// Process number of a host's router, as the host sees it.
@@ -314,10 +289,7 @@ impl Lab {
         let pid = self.router(host);
         self.ok(host, &["sh", "-c", &format!("kill -9 {pid}")]);
         eventually("the router is gone", SOON, || {
-            let gone = self
-                .exec(host, &["test", "-e", &format!("/proc/{pid}/exe")])
-                .code
-                == Some(1);
+            let gone = self.exec(host, &["test", "-e", &format!("/proc/{pid}/exe")]).code == Some(1);
             ensure(gone, "it is still there")
         });
     }
@@ -347,9 +319,7 @@ pub(crate) fn connections<'a>(report: &'a Report, nickname: &str) -> Vec<&'a Con
 /// How a report says a peer is reached, by nickname.
 pub(crate) fn reach(report: &Report, nickname: &str) -> Option<Reach> {
     let mut peers = report.router.peers.iter();
-    peers
-        .find(|peer| peer.nickname == nickname)
-        .map(|peer| peer.reachable)
+    peers.find(|peer| peer.nickname == nickname).map(|peer| peer.reachable)
 }
 
 /// A task of ours that runs in a lab, until its standard input ends if it does not end by itself.
@@ -366,18 +336,9 @@ impl Helper {
     #[track_caller]
     fn start(lab: &Lab, place: &str, task: &[&str]) -> Self {
         let program = env::current_exe().unwrap();
-        let words = [
-            program.to_str().unwrap(),
-            "--exact",
-            "helper::helper",
-            "--nocapture",
-        ];
+        let words = [program.to_str().unwrap(), "--exact", "helper::helper", "--nocapture"];
         let mut command = lab.command(place, &words);
-        command
-            .env(TASK, task.join(" "))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.env(TASK, task.join(" ")).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let (sender, lines) = mpsc::channel();
         let output = BufReader::new(child.stdout.take().unwrap());
@@ -395,13 +356,8 @@ impl Helper {
             let _ = errors.read_to_string(&mut text);
             sender.send(text)
         });
-        let helper = Self {
-            input: child.stdin.take(),
-            child,
-            lines,
-            noise,
-            task: format!("{} in {place}", task.join(" ")),
-        };
+        let helper =
+            Self { input: child.stdin.take(), child, lines, noise, task: format!("{} in {place}", task.join(" ")) };
         helper.expect("ready");
         helper
     }
@@ -450,19 +406,12 @@ impl Helper {
             assert!(Instant::now() < deadline, "{} does not end", self.task);
             thread::sleep(Duration::from_millis(20));
         };
-        assert!(
-            status.success(),
-            "{} failed: {}",
-            self.task,
-            self.complaint()
-        );
+        assert!(status.success(), "{} failed: {}", self.task, self.complaint());
         self.lines.iter().collect()
     }
 
     fn complaint(&self) -> String {
-        self.noise
-            .recv_timeout(Duration::from_secs(1))
-            .unwrap_or_default()
+        self.noise.recv_timeout(Duration::from_secs(1)).unwrap_or_default()
     }
 }
 
@@ -490,14 +439,9 @@ pub(crate) fn metrics(lab: &Lab, host: &str) -> BTreeMap<String, u64> {
     static STALE_UNTIL: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
     let router = format!("{} {host}", lab.name());
     let until = STALE_UNTIL.lock().unwrap().get(&router).copied();
-    thread::sleep(until.map_or(Duration::ZERO, |until| {
-        until.saturating_duration_since(Instant::now())
-    }));
+    thread::sleep(until.map_or(Duration::ZERO, |until| until.saturating_duration_since(Instant::now())));
     let lines = lab.task(host, &["http-get", "127.0.0.1:6782", "/metrics"]);
-    STALE_UNTIL
-        .lock()
-        .unwrap()
-        .insert(router, Instant::now() + Duration::from_secs(1));
+    STALE_UNTIL.lock().unwrap().insert(router, Instant::now() + Duration::from_secs(1));
     let values = lines.iter().filter(|line| !line.starts_with('#'));
     let values = values.filter_map(|line| {
         let (name, value) = line.rsplit_once(' ')?;

@@ -49,10 +49,6 @@ impl Tool {
     /// How often it was called with these arguments.
     pub(crate) fn calls(&self, arguments: &str) -> usize {
         let calls = fs::read_to_string(self.folder.path().join("calls"));
-        calls
-            .unwrap()
-            .lines()
-            .filter(|call| *call == arguments)
-            .count()
+        calls.unwrap().lines().filter(|call| *call == arguments).count()
     }
 }

@@ -12,23 +12,13 @@ const NOTICED: Duration = Duration::from_secs(90);
 /// Waits until a trace from c1 ends with a step of this host that has these words, and fails or passes as expected.
 #[track_caller]
 fn ends(lab: &Lab, to: &str, passes: bool, host: &str, words: &str) {
-    eventually(
-        &format!("the trace to {to} says {words:?}"),
-        NOTICED,
-        || {
-            let traced = lab.exec("host1", &["weft", "trace", "--json", "c1", to]);
-            let steps: Vec<Value> = serde_json::from_str(&traced.printed).unwrap_or_default();
-            let last = steps.last().cloned().unwrap_or_default();
-            let is_named = last["host"] == host
-                && last["found"]
-                    .as_str()
-                    .is_some_and(|found| found.contains(words));
-            ensure(
-                is_named && traced.code == Some((!passes).into()),
-                format!("{traced:?}"),
-            )
-        },
-    );
+    eventually(&format!("the trace to {to} says {words:?}"), NOTICED, || {
+        let traced = lab.exec("host1", &["weft", "trace", "--json", "c1", to]);
+        let steps: Vec<Value> = serde_json::from_str(&traced.printed).unwrap_or_default();
+        let last = steps.last().cloned().unwrap_or_default();
+        let is_named = last["host"] == host && last["found"].as_str().is_some_and(|found| found.contains(words));
+        ensure(is_named && traced.code == Some((!passes).into()), format!("{traced:?}"))
+    });
 }
 
 #[track_caller]
@@ -40,21 +30,15 @@ fn sh(lab: &Lab, place: &str, script: &str) -> String {
 fn firewall(family: &str, hook: &str, rule: &str) -> [String; 2] {
     let chain = format!("{family} wall c {{ type filter hook {hook} priority 0; }}");
     [
-        format!(
-            "nft add table {family} wall; nft 'add chain {chain}'; nft add rule {family} wall c {rule}"
-        ),
+        format!("nft add table {family} wall; nft 'add chain {chain}'; nft add rule {family} wall c {rule}"),
         format!("nft delete table {family} wall"),
     ]
 }
 
 /// A policy that isolates all containers in one direction, and what removes it.
 fn policy(direction: &str) -> [String; 2] {
-    let manifest =
-        json!({ "metadata": { "name": "shut" }, "spec": { "policyTypes": [direction] } });
-    [
-        format!("echo '{manifest}' | weft policy apply -"),
-        "weft policy rm shut".to_owned(),
-    ]
+    let manifest = json!({ "metadata": { "name": "shut" }, "spec": { "policyTypes": [direction] } });
+    [format!("echo '{manifest}' | weft policy apply -"), "weft policy rm shut".to_owned()]
 }
 
 /// A `resolv.conf`, and what restores the right one.
@@ -72,107 +56,39 @@ fn what_blocks_a_connection_is_named_with_its_host() {
     }
     let lab = Lab::up("trace", 2, 1, &[]);
     let _server = lab.helper("c2", &["ports-serve"]);
-    let is_well = || {
-        ends(
-            &lab,
-            "c2:7001",
-            true,
-            "host2",
-            "TCP port 7001 accepts connections",
-        )
-    };
+    let is_well = || ends(&lab, "c2:7001", true, "host2", "TCP port 7001 accepts connections");
     is_well();
-    let whole = lab
-        .exec("host1", &["weft", "trace", "c1", "c2:7001"])
-        .printed;
-    assert!(
-        whole.starts_with("host1\n├ c1 has 10.") && whole.contains("├ c2 resolves to 10."),
-        "{whole}"
-    );
+    let whole = lab.exec("host1", &["weft", "trace", "c1", "c2:7001"]).printed;
+    assert!(whole.starts_with("host1\n├ c1 has 10.") && whole.contains("├ c2 resolves to 10."), "{whole}");
     let drop = "tcp dport 7001 drop";
     for (place, [fault, repair], host, words) in [
-        (
-            "c1",
-            resolv_conf("nameserver 127.0.0.1"),
-            "host1",
-            "c1 cannot resolve c2: its resolver 127.0.0.1",
-        ),
+        ("c1", resolv_conf("nameserver 127.0.0.1"), "host1", "c1 cannot resolve c2: its resolver 127.0.0.1"),
         (
             "c1",
             firewall("inet", "output", "udp dport 53 drop"),
             "host1",
             "weft's resolver 169.254.67.83 does not answer it",
         ),
-        (
-            "host2",
-            policy("Ingress"),
-            "host2",
-            "denied by ingress of default/shut",
-        ),
-        (
-            "host2",
-            policy("Egress"),
-            "host1",
-            "denied by egress of default/shut",
-        ),
-        (
-            "host2",
-            firewall("bridge", "forward", drop),
-            "host2",
-            "the firewall of the host host2 drops packets",
-        ),
-        (
-            "host1",
-            firewall("bridge", "forward", drop),
-            "host1",
-            "the firewall of the host host1 drops packets",
-        ),
-        (
-            "c2",
-            firewall("inet", "input", drop),
-            "host2",
-            "c2 receives packets to TCP port 7001, but",
-        ),
-        (
-            "c1",
-            firewall("inet", "output", drop),
-            "host1",
-            "do not leave c1",
-        ),
-        (
-            "c2",
-            firewall("arp", "input", "drop"),
-            "host2",
-            "does not answer, even on its own host",
-        ),
+        ("host2", policy("Ingress"), "host2", "denied by ingress of default/shut"),
+        ("host2", policy("Egress"), "host1", "denied by egress of default/shut"),
+        ("host2", firewall("bridge", "forward", drop), "host2", "the firewall of the host host2 drops packets"),
+        ("host1", firewall("bridge", "forward", drop), "host1", "the firewall of the host host1 drops packets"),
+        ("c2", firewall("inet", "input", drop), "host2", "c2 receives packets to TCP port 7001, but"),
+        ("c1", firewall("inet", "output", drop), "host1", "do not leave c1"),
+        ("c2", firewall("arp", "input", "drop"), "host2", "does not answer, even on its own host"),
     ] {
         sh(&lab, place, &fault);
         ends(&lab, "c2:7001", false, host, words);
         sh(&lab, place, &repair);
         is_well();
     }
-    ends(
-        &lab,
-        "c2:80",
-        false,
-        "host2",
-        "nothing listens on TCP port 80 in c2; it listens on 7001",
-    );
-    ends(
-        &lab,
-        "c2:80/udp",
-        false,
-        "host2",
-        "nothing listens on UDP port 80",
-    );
+    ends(&lab, "c2:80", false, "host2", "nothing listens on TCP port 80 in c2; it listens on 7001");
+    ends(&lab, "c2:80/udp", false, "host2", "nothing listens on UDP port 80");
     let _local = lab.helper("c2", &["tcp-serve", "127.0.0.1:8080"]);
     ends(&lab, "c2:8080", false, "host2", "only at 127.0.0.1:8080");
     sh(&lab, "host1", "weft detach netns:c1");
     let traced = lab.exec("host1", &["weft", "trace", "netns:c1", "c2"]);
-    assert!(
-        traced.printed.contains("✗ netns:c1 is not on the network"),
-        "{traced:?}"
-    );
+    assert!(traced.printed.contains("✗ netns:c1 is not on the network"), "{traced:?}");
 }
 
 #[test]
@@ -181,83 +97,33 @@ fn services_networks_and_dead_hosts_are_known_to_the_tools() {
         return;
     }
     let lab = Lab::up("trace-names", 3, 2, &[]);
-    sh(
-        &lab,
-        "host2",
-        "weft detach netns:c4; weft attach --network blue --name apart net:10.50.0.0/16 netns:c4",
-    );
-    ends(
-        &lab,
-        "apart:80",
-        false,
-        "host1",
-        "apart is in the network blue, and c1 in default",
-    );
+    sh(&lab, "host2", "weft detach netns:c4; weft attach --network blue --name apart net:10.50.0.0/16 netns:c4");
+    ends(&lab, "apart:80", false, "host1", "apart is in the network blue, and c1 in default");
     sh(&lab, "host2", "weft attach --label app=web netns:c3");
     eventually("all hosts tell their containers", NOTICED, || {
-        let listed = sh(
-            &lab,
-            "host1",
-            "weft ps --all | awk '{ print $1, $3, $4, $5 }'",
-        );
+        let listed = sh(&lab, "host1", "weft ps --all | awk '{ print $1, $3, $4, $5 }'");
         let has = |line: &&str| listed.lines().any(|one| one == *line);
-        let expected = [
-            "c1 host1 default -",
-            "c3 host2 default app=web",
-            "apart host2 blue -",
-            "c5 host3 default -",
-        ];
+        let expected = ["c1 host1 default -", "c3 host2 default app=web", "apart host2 blue -", "c5 host3 default -"];
         ensure(expected.iter().all(has), &listed)
     });
     // It is forgotten while the rest is tried.
     lab.crash("host3");
 
     let _server = lab.helper("c3", &["ports-serve"]);
-    sh(
-        &lab,
-        "host1",
-        "weft service add web --port 80:7001 --port 81:9 --label app=web",
-    );
+    sh(&lab, "host1", "weft service add web --port 80:7001 --port 81:9 --label app=web");
     ends(&lab, "web:80", true, "host1", "web accepts connections");
-    ends(
-        &lab,
-        "web:81",
-        false,
-        "host2",
-        "port 9 in c3; it listens on 7001",
-    );
-    ends(
-        &lab,
-        "web:82",
-        false,
-        "host1",
-        "the service web has no such port",
-    );
+    ends(&lab, "web:81", false, "host2", "port 9 in c3; it listens on 7001");
+    ends(&lab, "web:82", false, "host1", "the service web has no such port");
     assert!(sh(&lab, "host1", "weft policy test c1 web:80").ends_with(": allowed\n"));
     assert!(sh(&lab, "host1", "weft trace web").contains(" on host2: answers in "));
     assert!(sh(&lab, "host1", "weft service show web").contains("\nc3  10."));
     sh(&lab, "host2", "weft attach --label weft.health=no netns:c3");
-    ends(
-        &lab,
-        "web:80",
-        false,
-        "host1",
-        "the service web has no healthy backend",
-    );
+    ends(&lab, "web:80", false, "host1", "the service web has no healthy backend");
 
-    ends(
-        &lab,
-        "c5:80",
-        false,
-        "host1",
-        "c5 ran on host3, which is down",
-    );
+    ends(&lab, "c5:80", false, "host1", "c5 ran on host3, which is down");
     assert!(sh(&lab, "host1", "weft status").starts_with("weft is up: 1 of 2 peers connected"));
     assert!(sh(&lab, "host1", "weft host ls").contains("\nhost3  down "));
-    assert_eq!(
-        lab.exec("host1", &["weft", "check", "--local"]).code,
-        Some(1)
-    );
+    assert_eq!(lab.exec("host1", &["weft", "check", "--local"]).code, Some(1));
     sh(&lab, "host2", "weft host rm host3");
     eventually("it is gone everywhere", NOTICED, || {
         let listed = sh(&lab, "host1", "weft host ls; weft ps --all");
@@ -277,29 +143,18 @@ fn a_host_without_addresses_is_down_until_it_is_removed_and_a_replacement_is_spa
     let down = |host: &str, count: usize| {
         eventually(&format!("{count} hosts are down"), NOTICED, || {
             let router = lab.report(host).router;
-            ensure(
-                router.down.len() == count && router.peers.len() == 2,
-                format!("{router:?}"),
-            )
+            ensure(router.down.len() == count && router.peers.len() == 2, format!("{router:?}"))
         });
     };
     eventually("host3 is known", NOTICED, || {
         let peers = lab.report("host1").router.peers;
-        ensure(
-            peers.iter().filter(|peer| peer.version.is_some()).count() == 3,
-            "not yet",
-        )
+        ensure(peers.iter().filter(|peer| peer.version.is_some()).count() == 3, "not yet")
     });
     lab.crash("host2");
     sh(&lab, "host4", "weft launch --nickname host2 host1");
     eventually("host4 knows host3", NOTICED, || {
         let peers = lab.report("host4").router.peers;
-        ensure(
-            peers
-                .iter()
-                .any(|peer| peer.nickname == "host3" && peer.version.is_some()),
-            "not yet",
-        )
+        ensure(peers.iter().any(|peer| peer.nickname == "host3" && peer.version.is_some()), "not yet")
     });
     lab.crash("host3");
     down("host1", 2);
@@ -308,11 +163,7 @@ fn a_host_without_addresses_is_down_until_it_is_removed_and_a_replacement_is_spa
     sh(&lab, "host1", "weft host rm host3");
     down("host1", 0);
     down("host4", 0);
-    assert!(
-        lab.exec("host1", &["weft", "host", "rm", "host2"])
-            .failure(1)
-            .contains("is alive")
-    );
+    assert!(lab.exec("host1", &["weft", "host", "rm", "host2"]).failure(1).contains("is alive"));
 }
 
 #[test]
@@ -321,20 +172,9 @@ fn an_mtu_too_small_for_ipv6_is_named() {
         return;
     }
     let lab = Lab::bare("small-mtu", 1, 1);
-    let launch = [
-        "weft",
-        "launch",
-        "--mtu=1187",
-        "--ipalloc-range=10.32.0.0/12,fd57:1::/64",
-    ];
-    assert!(
-        lab.exec("host1", &launch)
-            .failure(1)
-            .contains("at least 1280")
-    );
+    let launch = ["weft", "launch", "--mtu=1187", "--ipalloc-range=10.32.0.0/12,fd57:1::/64"];
+    assert!(lab.exec("host1", &launch).failure(1).contains("at least 1280"));
     lab.ok("host1", &launch[..3]);
-    let said = lab
-        .exec("host1", &["weft", "attach", "net:fd57:1::/64", "netns:c1"])
-        .failure(1);
+    let said = lab.exec("host1", &["weft", "attach", "net:fd57:1::/64", "netns:c1"]).failure(1);
     assert!(said.contains("below 1280"), "{said}");
 }

@@ -27,21 +27,14 @@ struct Rules {
 
 impl Rules {
     fn service(&self) -> String {
-        let publish = if self.is_unpublished {
-            ""
-        } else {
-            "--publish 5353:53/udp"
-        };
+        let publish = if self.is_unpublished { "" } else { "--publish 5353:53/udp" };
         let ports = format!("--port 80:8080 --port 53:{}/udp", PORTS[self.target]);
         format!("weft service add web --address {SERVICE}/12 --label app=web {ports} {publish}")
     }
 
     fn gateway(&self) -> String {
         let hosts = ["host1,host2", "host2,host1"][self.preferred];
-        format!(
-            "weft gateway add out --for all --address {} --host {hosts}",
-            OUTER[self.outer]
-        )
+        format!("weft gateway add out --for all --address {} --host {hosts}", OUTER[self.outer])
     }
 
     /// Makes a change of one of the [`KINDS`]; returns the host and the command for it.
@@ -62,11 +55,7 @@ impl Rules {
             }
             6 => {
                 self.is_drained[which] ^= true;
-                let word = if self.is_drained[which] {
-                    "drain"
-                } else {
-                    "undrain"
-                };
+                let word = if self.is_drained[which] { "drain" } else { "undrain" };
                 return (host, format!("weft service {word} {}", BACKENDS[which]));
             }
             7 => {
@@ -92,8 +81,7 @@ impl Rules {
             .filter(|(_, is_drained)| !is_drained && !self.is_service_removed)
             .peekable();
         serving.peek().is_none() && heard == "-"
-            || serving
-                .any(|(addr, _)| heard.starts_with(&format!("{addr}:{} ", PORTS[self.target])))
+            || serving.any(|(addr, _)| heard.starts_with(&format!("{addr}:{} ", PORTS[self.target])))
     }
 
     fn allows(&self, to: &str, heard: &str) -> bool {
@@ -113,26 +101,17 @@ fn sh(lab: &Lab, host: &str, script: &str) {
 
 fn flows_follow(seed: u64, filters_bridged: bool) {
     let (lab, _world) = lab(&format!("flows-{seed}"), &[]);
-    let seen = format!(
-        "cd /proc/sys/net/bridge; echo {} >bridge-nf-call-iptables",
-        u8::from(filters_bridged)
-    );
+    let seen = format!("cd /proc/sys/net/bridge; echo {} >bridge-nf-call-iptables", u8::from(filters_bridged));
     for (n, host) in (1..).zip(["host1", "host2", "host3"]) {
         let label = if n < 3 { "--label app=web" } else { "" };
         sh(
             &lab,
             host,
-            &format!(
-                "weft attach {label} 10.32.7.{n}/12 netns:c{n}; [ ! -d /proc/sys/net/bridge ] || {{ {seen}; }}"
-            ),
+            &format!("weft attach {label} 10.32.7.{n}/12 netns:c{n}; [ ! -d /proc/sys/net/bridge ] || {{ {seen}; }}"),
         );
     }
     let mut rules = Rules::default();
-    sh(
-        &lab,
-        "host3",
-        &format!("weft expose; {}; {}", rules.service(), rules.gateway()),
-    );
+    sh(&lab, "host3", &format!("weft expose; {}; {}", rules.service(), rules.gateway()));
     let _mirrors = [("c1", BACKENDS[0]), ("c2", BACKENDS[1]), ("host4", WORLD)]
         .map(|(place, at)| lab.helper(place, &["mirror", "serve", at]));
     let _servers = ["c1", "c2"].map(|place| lab.helper(place, &["service-serve"]));
@@ -152,25 +131,16 @@ fn flows_follow(seed: u64, filters_bridged: bool) {
     let (mut random, mut kinds) = (ChaCha8Rng::seed_from_u64(seed), Vec::new());
     let mut connections: Vec<Helper> = Vec::new();
     for step in 0..=KINDS * 2 * volume() {
-        eventually(
-            &format!("at step {step}, all flows follow {rules:?}"),
-            SOON * 2,
-            || {
-                flows.iter_mut().try_for_each(|(place, to, flow)| {
-                    flow.go_on();
-                    let heard = flow.line();
-                    ensure(
-                        rules.allows(to, &heard),
-                        format!("{place} to {to}: {heard}"),
-                    )
-                })
-            },
-        );
+        eventually(&format!("at step {step}, all flows follow {rules:?}"), SOON * 2, || {
+            flows.iter_mut().try_for_each(|(place, to, flow)| {
+                flow.go_on();
+                let heard = flow.line();
+                ensure(rules.allows(to, &heard), format!("{place} to {to}: {heard}"))
+            })
+        });
         if rules.is_drained == [false; 2] && !rules.is_service_removed {
-            connections.extend(
-                ["c3", "host3"]
-                    .map(|place| lab.helper(place, &["service-stay", &format!("{SERVICE}:80")])),
-            );
+            connections
+                .extend(["c3", "host3"].map(|place| lab.helper(place, &["service-stay", &format!("{SERVICE}:80")])));
         }
         // Every kind comes once in a round, in any order.
         if kinds.is_empty() {

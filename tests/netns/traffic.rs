@@ -16,11 +16,7 @@ fn plain_lab_ends_with_a_full_matrix_of_pings_by_name() {
     assert_eq!(findings["full"], true, "{findings}");
     let cells = findings["round_trips"].as_array().unwrap();
     assert_eq!(cells.len(), 6, "{findings}");
-    assert_eq!(
-        findings["containers"].as_array().unwrap().len(),
-        3,
-        "{findings}"
-    );
+    assert_eq!(findings["containers"].as_array().unwrap().len(), 3, "{findings}");
 }
 
 #[test]
@@ -29,12 +25,7 @@ fn containers_on_two_hosts_exchange_whatever_is_sent() {
         return;
     }
     let lab = Lab::up("traffic", 2, 1, &[]);
-    for (from, to) in [
-        ("c1", "c2"),
-        ("c2", "c1"),
-        ("c1", "c2.weft.local"),
-        ("c2", "c1.weft.local"),
-    ] {
+    for (from, to) in [("c1", "c2"), ("c2", "c1"), ("c1", "c2.weft.local"), ("c2", "c1.weft.local")] {
         lab.ping(from, to).unwrap();
     }
     // Ten times what one Ethernet frame holds.
@@ -76,10 +67,7 @@ nft add rule inet lossy in udp dport 6783 numgen random mod 500 == 0 drop";
     // Longer than frames go one by one, should the path seem too lossy at first.
     eventually("a piece is rebuilt", SOON * 4, || {
         transfers(&lab, "c1", "c2", "c2", "0.0.0.0:7000");
-        ensure(
-            metrics(&lab, "host2")["weft_pieces_repaired_total"] > 0,
-            "not yet",
-        )
+        ensure(metrics(&lab, "host2")["weft_pieces_repaired_total"] > 0, "not yet")
     });
 }
 
@@ -137,10 +125,7 @@ fn several_threads_carry_all_flows_over_restarts_and_the_loss_of_the_tap() {
     carries(3);
     for threads in [1, 2] {
         lab.ok("host1", &["weft", "stop"]);
-        lab.ok(
-            "host1",
-            &["weft", "launch", "--threads", &threads.to_string()],
-        );
+        lab.ok("host1", &["weft", "launch", "--threads", &threads.to_string()]);
         carries(threads);
     }
 }
@@ -152,10 +137,7 @@ fn datagrams_of_every_length_come_as_they_were_sent() {
     }
     let lab = Lab::up("lengths", 2, 1, &[]);
     link_local(&lab, "c1");
-    for (at, to) in [
-        ("0.0.0.0:7002", "c2".to_owned()),
-        ("[::]:7002", link_local(&lab, "c2")),
-    ] {
+    for (at, to) in [("0.0.0.0:7002", "c2".to_owned()), ("[::]:7002", link_local(&lab, "c2"))] {
         let echo = lab.helper("c2", &["udp-echo", at]);
         let step = if volume() > 1 { "1" } else { "61" };
         let came = lab.task("c1", &["udp-lengths", &to, "7002", step]);
@@ -210,20 +192,12 @@ fn broadcast_and_multicast_from_one_container_reach_all_others() {
     let lab = Lab::up("groups", 3, 1, &[]);
     for (group, to) in [("-", "255.255.255.255"), ("239.1.2.3", "239.1.2.3")] {
         // A broadcast to everybody needs a route; containers have one to their subnet's.
-        let to = if group == "-" {
-            broadcast_address(&lab)
-        } else {
-            to.to_owned()
-        };
+        let to = if group == "-" { broadcast_address(&lab) } else { to.to_owned() };
         let hearers = ["c1", "c3"].map(|place| lab.helper(place, &["udp-hear", group, "7001"]));
         lab.task("c2", &["udp-say", &to, "7001", "hello"]);
         for hearer in hearers {
             assert_eq!(hearer.line(), "hello", "{group}");
-            assert_eq!(
-                hearer.end(),
-                [] as [String; 0],
-                "{group} delivered more than once"
-            );
+            assert_eq!(hearer.end(), [] as [String; 0], "{group} delivered more than once");
         }
     }
 }
@@ -245,18 +219,10 @@ fn a_route_to_the_resolver_and_to_groups_comes_with_the_interface() {
     let routes = lab.ok("c1", &["cat", "/proc/net/route"]);
     // As the kernel prints them: bytes of 224.0.0.0 and 169.254.67.83, last first.
     for destination in ["000000E0", "5343FEA9"] {
-        let there = routes
-            .lines()
-            .any(|line| line.starts_with("ethwe") && line.contains(destination));
+        let there = routes.lines().any(|line| line.starts_with("ethwe") && line.contains(destination));
         assert!(there, "no route to {destination} in\n{routes}");
     }
     let begin = std::time::Instant::now();
-    assert!(
-        lab.ping("c1", "nobody").is_err(),
-        "a name nobody has was resolved"
-    );
-    assert!(
-        begin.elapsed() < Duration::from_secs(4),
-        "the resolver did not answer"
-    );
+    assert!(lab.ping("c1", "nobody").is_err(), "a name nobody has was resolved");
+    assert!(begin.elapsed() < Duration::from_secs(4), "the resolver did not answer");
 }

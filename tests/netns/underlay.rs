@@ -20,9 +20,7 @@ fn a_host_name_is_looked_up_at_each_try_and_all_its_addresses_get_their_share() 
     // Three that nobody has, and one that is right.
     let dead = "198.18.0.77 elsewhere\n198.18.0.78 elsewhere\n198.18.0.79 elsewhere";
     set_hosts(&lab, &format!("{dead}\n198.18.0.1 elsewhere"));
-    eventually("host2 is connected", SOON * 3, || {
-        established(&lab, "host2", "host1")
-    });
+    eventually("host2 is connected", SOON * 3, || established(&lab, "host2", "host1"));
 }
 
 #[test]
@@ -31,11 +29,7 @@ fn the_underlay_may_be_of_ipv6_or_of_both_families() {
         return;
     }
     let lab = Lab::bare("six", 3, 1);
-    for (host, v6) in [
-        ("host1", "fd00:6::1/64"),
-        ("host2", "fd00:6::2/64"),
-        ("host3", "fd00:6::3/64"),
-    ] {
+    for (host, v6) in [("host1", "fd00:6::1/64"), ("host2", "fd00:6::2/64"), ("host3", "fd00:6::3/64")] {
         lab.task(host, &["add-address", "eth0", v6]);
     }
     // One has IPv6 alone, and one knows the others by IPv6 but has both.
@@ -52,9 +46,7 @@ fn the_underlay_may_be_of_ipv6_or_of_both_families() {
     }
     // host2 and host3 have found each other, over the one family both have: by what host1 sees of host3, and
     // by what it is told.
-    eventually("host2 and host3 are connected", SOON * 3, || {
-        established(&lab, "host3", "host2")
-    });
+    eventually("host2 and host3 are connected", SOON * 3, || established(&lab, "host3", "host2"));
     // Until host2 has dialled, host3, which cannot reach what host1 sees of it, may have it over host1.
     eventually("all connections of host3 are of IPv6", SOON * 3, || {
         let report = lab.report("host3");
@@ -74,27 +66,16 @@ fn an_address_that_is_advertised_is_where_others_dial() {
     lab.task("host2", &["add-address", "eth0", "10.99.0.2/24"]);
     lab.task("host3", &["add-address", "eth0", "10.99.0.3/24"]);
     lab.ok("host1", &["weft", "launch"]);
-    let launch = [
-        "weft",
-        "launch",
-        "--advertise-address",
-        "10.99.0.2",
-        "host1",
-    ];
+    let launch = ["weft", "launch", "--advertise-address", "10.99.0.2", "host1"];
     lab.ok("host2", &launch);
-    eventually("host2 is there", SOON, || {
-        established(&lab, "host1", "host2")
-    });
+    eventually("host2 is there", SOON, || established(&lab, "host1", "host2"));
     lab.ok("host3", &["weft", "launch", "host1"]);
     eventually("host3 is connected", SOON * 2, || {
         established(&lab, "host3", "host2")?;
         let report = lab.report("host3");
         let found = connections(&report, "host2");
         let near = found.iter().any(|c| c.address.starts_with("10.99.0.2:"));
-        ensure(
-            near || !found.iter().any(|c| c.outbound),
-            format!("{found:?}"),
-        )
+        ensure(near || !found.iter().any(|c| c.outbound), format!("{found:?}"))
     });
 }
 

@@ -39,16 +39,8 @@ fn the_lab_needs_no_root_where_the_system_lets_everybody_make_namespaces() {
     let outcome = lab.join().unwrap();
     let findings: serde_json::Value = serde_json::from_str(&outcome.success()).unwrap();
     assert_eq!(findings["full"], true, "{findings}");
-    assert_eq!(
-        findings["round_trips"].as_array().unwrap().len(),
-        6,
-        "{findings}"
-    );
-    assert_eq!(
-        fs::metadata(TUN).unwrap().mode(),
-        before,
-        "{TUN} has changed"
-    );
+    assert_eq!(findings["round_trips"].as_array().unwrap().len(), 6, "{findings}");
+    assert_eq!(fs::metadata(TUN).unwrap().mode(), before, "{TUN} has changed");
 }
 
 /// In a mount namespace of this thread's own.
@@ -57,14 +49,7 @@ fn open_tun_for_all(folder: &Path) {
     let none = None::<&str>;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
     mount(none, "/", none, private, none).unwrap();
-    mount(
-        Some("tmpfs"),
-        folder,
-        Some("tmpfs"),
-        MsFlags::empty(),
-        Some("mode=0755"),
-    )
-    .unwrap();
+    mount(Some("tmpfs"), folder, Some("tmpfs"), MsFlags::empty(), Some("mode=0755")).unwrap();
     let node = folder.join("tun");
     let (major, minor) = TUN_NUMBER;
     mknod(&node, SFlag::S_IFCHR, Mode::empty(), makedev(major, minor)).unwrap();

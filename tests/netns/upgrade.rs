@@ -20,10 +20,7 @@ fn the_version_names_the_commit_of_a_clone() {
         return;
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let head = Command::new("git")
-        .current_dir(root)
-        .args(["rev-parse", "--short=8", "HEAD"])
-        .output();
+    let head = Command::new("git").current_dir(root).args(["rev-parse", "--short=8", "HEAD"]).output();
     let mut expected = concat!("weft ", env!("CARGO_PKG_VERSION")).to_owned();
     match head {
         Ok(head) if head.status.success() && root.join(".git").exists() => {
@@ -76,10 +73,7 @@ fn upgrade_and_take_back(before: &str) {
                 // As CHANGELOG.md says: now and then release 0.1.0 fails to replace it.
                 lab.ok(&host, &["ip", "link", "delete", "weft-tap"]);
             }
-            lab.ok(
-                &host,
-                &["env", &threads, program, "launch", "host1", "host2"],
-            );
+            lab.ok(&host, &["env", &threads, program, "launch", "host1", "host2"]);
             eventually("all its connections are established", SOON * 2, || {
                 let shown = lab.ok(&host, &[program, "status", "connections"]);
                 let there = shown.matches("established").count();
@@ -111,9 +105,8 @@ fn objects_and_their_connections_outlast_an_upgrade() {
 
 fn upgrade_with_objects(before: String) {
     let lab = Lab::bare("upgrade-objects", 4, 1);
-    let script = |host: &str, program: &str, script: &str| {
-        lab.ok(host, &["sh", "-ec", &script.replace("weft", program)])
-    };
+    let script =
+        |host: &str, program: &str, script: &str| lab.ok(host, &["sh", "-ec", &script.replace("weft", program)]);
     let launch = "WEFT_PASSWORD=the-password-of-the-first-day weft launch host1 host2";
     let hosts = ["host1", "host2", "host3"];
     lab.ok("host4", &["ip", "addr", "add", OFFICE, "dev", "lo"]);
@@ -140,17 +133,8 @@ fn upgrade_with_objects(before: String) {
     let list = "for kind in policy service gateway password; do weft $kind list; done | sed 's/ for [^ ]*s / /'";
     let objects = eventually("all is in force", SOON, || {
         let listed = script("host1", &before, list);
-        let signs = [
-            "1 address",
-            "1 container",
-            "host3  3 containers",
-            "3 of 3",
-            "3 of 3",
-        ];
-        let lines = listed
-            .lines()
-            .zip(signs)
-            .filter(|(line, sign)| line.contains(sign));
+        let signs = ["1 address", "1 container", "host3  3 containers", "3 of 3", "3 of 3"];
+        let lines = listed.lines().zip(signs).filter(|(line, sign)| line.contains(sign));
         ensure(lines.count() == signs.len(), &listed).map(|()| listed)
     });
     let web = script("host1", &before, "weft dns-lookup web");

@@ -34,19 +34,12 @@ fn a_container_is_back_whatever_becomes_of_its_interface() {
     }
     let lab = Lab::up("inside", 2, 1, &[]);
     let second = address(&lab, "host2", "c2");
-    for harm in [
-        "ip link set ethwe down; ip link set ethwe up",
-        "ip addr flush dev ethwe",
-        "ip link del ethwe",
-    ] {
+    for harm in ["ip link set ethwe down; ip link set ethwe up", "ip addr flush dev ethwe", "ip link del ethwe"] {
         lab.ok("c1", &["sh", "-ec", harm]);
         lab.pings("c1", &second, SOON);
         eventually("names are resolved again", SOON, || {
             let way = lab.exec("c1", &["ip", "route", "get", "169.254.67.83"]);
-            ensure(
-                way.printed.contains("dev ethwe"),
-                format!("{harm}: {way:?}"),
-            )
+            ensure(way.printed.contains("dev ethwe"), format!("{harm}: {way:?}"))
         });
     }
     let shown = lab.ok("host1", &["weft", "ps"]);
@@ -65,22 +58,17 @@ fn what_somebody_else_made_is_neither_taken_nor_deleted() {
     }
     let lab = Lab::bare("foreign", 1, 1);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
-    sh(
-        "ip link add weft type bridge; ip addr add 192.0.2.1/24 dev weft; ip link set weft up
+    sh("ip link add weft type bridge; ip addr add 192.0.2.1/24 dev weft; ip link set weft up
         ip link add br0 type bridge; ip tuntap add tap0 mode tap; ip link set tap0 master br0
         ip link add vxlan0 type vxlan id 5 dstport 4789
-        mkdir /run/weft-theirs; echo '{ \"version\": 4 }' > /run/weft-theirs/state.json",
-    );
+        mkdir /run/weft-theirs; echo '{ \"version\": 4 }' > /run/weft-theirs/state.json");
     let links = || sh("ip -o link | cut -d: -f1,2; ip -o -4 addr show dev weft");
     let before = links();
     let launch = |more: &[&str]| lab.exec("host1", &[&["weft", "launch"], more].concat());
     for (more, flag) in [
         (&[][..], "--bridge"),
         (&["--bridge", "weft1", "--tap", "tap0"], "--tap"),
-        (
-            &["--bridge", "weft1", "--state-dir", "/run/weft-theirs"],
-            "state.json",
-        ),
+        (&["--bridge", "weft1", "--state-dir", "/run/weft-theirs"], "state.json"),
     ] {
         let said = launch(more).failure(1);
         assert!(said.contains(flag), "{said}");
@@ -89,9 +77,7 @@ fn what_somebody_else_made_is_neither_taken_nor_deleted() {
     let vxlan = ["--vxlan", "vxlan0", "--trusted-subnets", "198.18.0.0/15"];
     launch(&[&["--bridge", "weft1"], &vxlan[..]].concat()).success();
     sh("weft reset --force --bridge weft1 --vxlan vxlan0");
-    sh(
-        "weft reset --force; weft reset --force --bridge br0 --tap tap0 --state-dir /run/weft-theirs",
-    );
+    sh("weft reset --force; weft reset --force --bridge br0 --tap tap0 --state-dir /run/weft-theirs");
     assert_eq!(links(), before);
     sh("grep version /run/weft-theirs/state.json; rm -r /run/weft-theirs");
 }
@@ -106,15 +92,12 @@ fn another_bridge_is_on_the_network_again_after_a_reboot() {
     lab.ok("host1", &["sh", "-ec", bridge]);
     lab.ok("host1", &["weft", "attach-bridge", "docker0"]);
     lab.ok("host1", &["weft", "stop"]);
-    let reboot =
-        "rm -rf /run/weft; ip link del weftjndocker0; ip link del docker0; ip link del weft";
+    let reboot = "rm -rf /run/weft; ip link del weftjndocker0; ip link del docker0; ip link del weft";
     lab.ok("host1", &["sh", "-ec", reboot]);
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host1", &["sh", "-ec", bridge]);
     let ports = || lab.ok("host1", &["ip", "link", "show", "master", "docker0"]);
-    eventually("the bridges are joined", SOON, || {
-        ensure(ports().contains("weftjfdocker0"), ports())
-    });
+    eventually("the bridges are joined", SOON, || ensure(ports().contains("weftjfdocker0"), ports()));
     lab.ok("host1", &["weft", "attach-bridge", "--undo", "docker0"]);
     assert!(!ports().contains("weftjfdocker0"));
 }

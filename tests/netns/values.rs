@@ -15,15 +15,9 @@ fn variables_without_a_value_and_variables_written_freely_are_understood() {
         return;
     }
     let lab = Lab::bare("written", 1, 0);
-    let empty: Vec<String> = SETTINGS
-        .split_whitespace()
-        .map(|v| format!("WEFT_{v}="))
-        .collect();
+    let empty: Vec<String> = SETTINGS.split_whitespace().map(|v| format!("WEFT_{v}=")).collect();
     let empty: Vec<&str> = empty.iter().map(String::as_str).collect();
-    lab.ok(
-        "host1",
-        &[&["env"], empty.as_slice(), &["weft", "launch"]].concat(),
-    );
+    lab.ok("host1", &[&["env"], empty.as_slice(), &["weft", "launch"]].concat());
     let report = lab.report("host1");
     assert_eq!((report.router.port, report.network.mtu), (6783, 1376));
     lab.ok("host1", &["weft", "stop"]);
@@ -44,11 +38,7 @@ fn variables_without_a_value_and_variables_written_freely_are_understood() {
     assert_eq!((report.router.port, report.network.mtu), (7000, 1300));
     assert!(report.dns.is_none());
     assert!(report.router.discovery);
-    let trusted = report
-        .router
-        .trusted_subnets
-        .iter()
-        .map(ToString::to_string);
+    let trusted = report.router.trusted_subnets.iter().map(ToString::to_string);
     assert_eq!(trusted.collect::<Vec<_>>(), ["10.77.0.0/24", "fd00::/64"]);
     lab.ok("host1", &["weft", "stop"]);
 
@@ -59,10 +49,7 @@ fn variables_without_a_value_and_variables_written_freely_are_understood() {
     ] {
         let outcome = lab.exec("host1", &["env", wrong, "weft", "launch"]);
         assert!(outcome.said.contains(said), "{wrong}: {outcome:?}");
-        assert!(
-            !outcome.said.replace("'--help'", "").contains("--"),
-            "{wrong} was no flag: {outcome:?}"
-        );
+        assert!(!outcome.said.replace("'--help'", "").contains("--"), "{wrong} was no flag: {outcome:?}");
     }
 }
 
@@ -80,11 +67,7 @@ fn one_password_file_gives_one_password_whoever_saved_it() {
     let file = file.to_str().unwrap();
     let clean = format!("WEFT_PASSWORD={text}");
     lab.ok("host1", &["env", &clean, "weft", "launch"]);
-    for saved in [
-        format!("{text}\r\n").into_bytes(),
-        format!("\u{feff}{text} \n").into_bytes(),
-        wide,
-    ] {
+    for saved in [format!("{text}\r\n").into_bytes(), format!("\u{feff}{text} \n").into_bytes(), wide] {
         fs::write(file, &saved).unwrap();
         let by_variable = format!("WEFT_PASSWORD=$(cat {file}) weft launch host1");
         let by_file = format!("weft launch --password-file {file} host1");
@@ -93,10 +76,7 @@ fn one_password_file_gives_one_password_whoever_saved_it() {
             eventually(&format!("{launch} of {saved:?}"), SOON, || {
                 let report = lab.report("host2");
                 let found = connections(&report, "host1");
-                ensure(
-                    !found.is_empty(),
-                    format!("{:?}", report.router.connections),
-                )
+                ensure(!found.is_empty(), format!("{:?}", report.router.connections))
             });
             lab.ok("host2", &["weft", "stop"]);
         }
@@ -110,16 +90,8 @@ fn a_peer_is_reached_by_its_link_local_address() {
     }
     let lab = Lab::bare("zone", 2, 0);
     lab.ok("host1", &["weft", "launch"]);
-    let shown = lab.ok(
-        "host1",
-        &[
-            "ip", "-6", "-o", "addr", "show", "dev", "eth0", "scope", "link",
-        ],
-    );
-    let address = shown
-        .split_whitespace()
-        .find(|word| word.starts_with("fe80"))
-        .unwrap();
+    let shown = lab.ok("host1", &["ip", "-6", "-o", "addr", "show", "dev", "eth0", "scope", "link"]);
+    let address = shown.split_whitespace().find(|word| word.starts_with("fe80")).unwrap();
     let target = format!("[{}%eth0]", address.split('/').next().unwrap());
     lab.ok("host2", &["weft", "launch", "--no-discovery", &target]);
     // Its own link-local address is of use a second after it has it.
@@ -144,25 +116,13 @@ fn endless_and_deeply_nested_inputs_are_refused_in_little_memory() {
         ("weft admin unlock - </dev/zero", too_long),
         ("weft join - </dev/zero", too_long),
         ("weft policy apply /dev/zero", too_long),
-        (
-            "(echo [; yes 1, | head -c 15000000) | weft policy apply -",
-            "too many values",
-        ),
-        (
-            "yes - | head -n 100000 | tr '\\n' ' ' | weft policy apply -",
-            "<stdin>:1: this is nested",
-        ),
-        (
-            "(printf a=; yes [ | head -n 100000) | WEFT_CONFIG=/dev/stdin weft launch",
-            "nested too deeply",
-        ),
+        ("(echo [; yes 1, | head -c 15000000) | weft policy apply -", "too many values"),
+        ("yes - | head -n 100000 | tr '\\n' ' ' | weft policy apply -", "<stdin>:1: this is nested"),
+        ("(printf a=; yes [ | head -n 100000) | WEFT_CONFIG=/dev/stdin weft launch", "nested too deeply"),
     ] {
         let script = format!("ulimit -d 200000; {command}");
         let outcome = lab.exec("host1", &["sh", "-c", &script]);
-        assert!(
-            matches!(outcome.code, Some(1 | 2)),
-            "{command}: {outcome:?}"
-        );
+        assert!(matches!(outcome.code, Some(1 | 2)), "{command}: {outcome:?}");
         assert!(outcome.said.contains(why), "{command}: {outcome:?}");
     }
 }

@@ -28,18 +28,8 @@ pub(crate) const PLACES: [Place; 6] = [
 /// Where all listen. The first is called `web`, too.
 pub(crate) const PORTS: [(&str, u16); 3] = [("tcp", 7001), ("tcp", 7002), ("udp", 7001)];
 
-const fn place(
-    name: &'static str,
-    host: usize,
-    namespace: &'static str,
-    role: &'static str,
-) -> Place {
-    Place {
-        name,
-        host,
-        namespace,
-        role,
-    }
+const fn place(name: &'static str, host: usize, namespace: &'static str, role: &'static str) -> Place {
+    Place { name, host, namespace, role }
 }
 
 /// Somebody asks somebody else at a port.
@@ -96,42 +86,31 @@ impl Case {
             let others = PLACES.iter().filter(|to| to.name != from.name);
             others.map(move |to| (from, to))
         });
-        let questions = pairs.flat_map(|(from, to)| {
-            PORTS.map(|(protocol, port)| Question {
-                from,
-                to,
-                protocol,
-                port,
-            })
-        });
+        let questions =
+            pairs.flat_map(|(from, to)| PORTS.map(|(protocol, port)| Question { from, to, protocol, port }));
         let reached = questions.filter(|question| {
             let (isolates, allows) = (self.isolates, self.allows);
             !isolates(*question) || allows(*question)
         });
-        let words =
-            |q: Question| format!("{} {} {} {}", q.from.name, q.to.name, q.protocol, q.port);
+        let words = |q: Question| format!("{} {} {} {}", q.from.name, q.to.name, q.protocol, q.port);
         reached.map(words).collect()
     }
 }
 
 /// All cases; `addresses` are those of [`PLACES`].
 pub(crate) fn cases(addresses: &[Vec<String>]) -> Vec<Case> {
-    let ingress = incoming(addresses)
-        .into_iter()
-        .map(|(words, rules, allows)| Case {
-            words,
-            spec: json!({ "podSelector": db(), "ingress": rules }),
-            isolates: |q| q.to.is_near_db(),
-            allows,
-        });
-    let egress = outgoing(addresses)
-        .into_iter()
-        .map(|(words, rules, allows)| Case {
-            words,
-            spec: json!({ "podSelector": db(), "policyTypes": ["Egress"], "egress": rules }),
-            isolates: |q| q.from.is_near_db(),
-            allows,
-        });
+    let ingress = incoming(addresses).into_iter().map(|(words, rules, allows)| Case {
+        words,
+        spec: json!({ "podSelector": db(), "ingress": rules }),
+        isolates: |q| q.to.is_near_db(),
+        allows,
+    });
+    let egress = outgoing(addresses).into_iter().map(|(words, rules, allows)| Case {
+        words,
+        spec: json!({ "podSelector": db(), "policyTypes": ["Egress"], "egress": rules }),
+        isolates: |q| q.from.is_near_db(),
+        allows,
+    });
     ingress.chain(egress).chain(whole()).collect()
 }
 
@@ -169,11 +148,7 @@ fn alone(addresses: &[String]) -> Value {
 /// Everybody but one container.
 fn all_but(addresses: &[String]) -> Value {
     let one = |addr: &String| {
-        let (all, length) = if addr.contains(':') {
-            ("::/0", 128)
-        } else {
-            ("0.0.0.0/0", 32)
-        };
+        let (all, length) = if addr.contains(':') { ("::/0", 128) } else { ("0.0.0.0/0", 32) };
         json!({ "ipBlock": { "cidr": all, "except": [format!("{addr}/{length}")] } })
     };
     addresses.iter().map(one).collect()
@@ -235,12 +210,7 @@ fn outgoing(addresses: &[Vec<String>]) -> Vec<Rules> {
 
 /// What a policy is about, and which way.
 fn whole() -> Vec<Case> {
-    let case = |words, spec, isolates, allows| Case {
-        words,
-        spec,
-        isolates,
-        allows,
-    };
+    let case = |words, spec, isolates, allows| Case { words, spec, isolates, allows };
     let (from_web, to_web) = (json!([{ "from": [web()] }]), json!([{ "to": [web()] }]));
     vec![
         case(

@@ -52,14 +52,8 @@ pub(super) fn measure(count: u16) -> (usize, Vec<String>) {
          (at most {slowest:.2} s) and costs it {cost:.0} ms of processor time, an attach elsewhere {attach:.0} ms"
     );
     let bounds = [
-        (
-            slowest <= MAX_DRAIN,
-            format!("a drain takes {slowest:.2} s"),
-        ),
-        (
-            attach < MAX_ATTACH,
-            format!("an attach costs {attach:.0} ms"),
-        ),
+        (slowest <= MAX_DRAIN, format!("a drain takes {slowest:.2} s")),
+        (attach < MAX_ATTACH, format!("an attach costs {attach:.0} ms")),
     ];
     let broken = bounds.iter().filter(|(holds, _)| !holds);
     let broken = broken.map(|(_, what)| format!("{count} containers: {what}"));
@@ -70,8 +64,7 @@ fn fill(lab: &Lab, count: u16) {
     for host in ["host1", "host2"] {
         lab.ok(host, &["weft", "launch", "host1"]);
     }
-    let drained =
-        format!("weft service add drained --port 80 --label app=drained --address {DRAINED}/12");
+    let drained = format!("weft service add drained --port 80 --label app=drained --address {DRAINED}/12");
     lab.ok("host1", &["sh", "-ec", &drained]);
     // The backend drops all it gets, so a refusal can only come from a client's own rules.
     let closed = json!({
@@ -80,11 +73,7 @@ fn fill(lab: &Lab, count: u16) {
     });
     apply(lab, (1..=count).map(policy).chain([closed]).collect());
     for_each(lab, count, "weft service add s@ --port 80 --label app=a@");
-    for_each(
-        lab,
-        count,
-        "ip netns add n@; ip -n n@ link set lo up; weft attach --label app=a@ netns:n@",
-    );
+    for_each(lab, count, "ip netns add n@; ip -n n@ link set lo up; weft attach --label app=a@ netns:n@");
 }
 
 /// Runs a script on host1 for each number, which replaces `@`. It goes in portions, since no command may take long.
@@ -128,17 +117,13 @@ fn attach_cost(lab: &Lab) -> f64 {
 /// Drains the backend on host2; returns the seconds until all containers of host1 know, and its processor time in ms.
 fn drain(lab: &Lab, count: u16) -> (f64, f64) {
     let set_health = |health: &str| {
-        let script =
-            format!("weft attach --label app=drained --label weft.health={health} netns:c2");
+        let script = format!("weft attach --label app=drained --label weft.health={health} netns:c2");
         lab.ok("host2", &["sh", "-ec", &script]);
     };
     let wait_until = |state: &str| {
         let program = std::env::current_exe().unwrap();
         let (address, count) = (format!("{DRAINED}:80"), count.to_string());
-        lab.ok(
-            "host1",
-            &[program.to_str().unwrap(), AWAIT, state, &address, &count],
-        );
+        lab.ok("host1", &[program.to_str().unwrap(), AWAIT, state, &address, &count]);
     };
     set_health("healthy");
     wait_until("served");

@@ -177,11 +177,7 @@ fn measure_all(counts: &[u16]) -> Vec<String> {
         broken.extend(row.broken());
     }
     let mut checks = 0;
-    for (made, wrong) in [
-        names::measure(),
-        policies::measure(),
-        changes::measure(changes::FULL),
-    ] {
+    for (made, wrong) in [names::measure(), policies::measure(), changes::measure(changes::FULL)] {
         checks += made;
         broken.extend(wrong);
     }
@@ -212,15 +208,7 @@ fn measure(peers: u16) -> Row {
         }
         sleep(CHURN.saturating_sub(began.elapsed()));
     });
-    Row {
-        peers,
-        converged,
-        name,
-        newcomer,
-        rest,
-        churn,
-        memory: used.memory as f64 / 1024.0 / f64::from(peers),
-    }
+    Row { peers, converged, name, newcomer, rest, churn, memory: used.memory as f64 / 1024.0 / f64::from(peers) }
 }
 
 impl Row {

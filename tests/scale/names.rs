@@ -19,10 +19,7 @@ const MOST_ATTACH: f64 = 20.0;
 pub(super) fn measure() -> (usize, Vec<String>) {
     let lab = Lab::bare("scalenames", 1, 1);
     lab.ok("host1", &["weft", "launch"]);
-    lab.ok(
-        "host1",
-        &["weft", "dns-add", "10.99.0.1", "--name", "name0"],
-    );
+    lab.ok("host1", &["weft", "dns-add", "10.99.0.1", "--name", "name0"]);
     lab.ok("host1", &["weft", "stop"]);
     give_names(&lab);
 
@@ -46,9 +43,8 @@ pub(super) fn measure() -> (usize, Vec<String>) {
         (attach, MOST_ATTACH, "ms of the event loop for an attach"),
     ];
     let broken = bounds.iter().filter(|(found, most, _)| found > most);
-    let broken = broken.map(|(found, most, what)| {
-        format!("{NAMES} names: {found:.2} {what}, and not {most} at the most")
-    });
+    let broken =
+        broken.map(|(found, most, what)| format!("{NAMES} names: {found:.2} {what}, and not {most} at the most"));
     (bounds.len(), broken.collect())
 }
 

@@ -28,9 +28,7 @@ pub(super) fn measure() -> (usize, Vec<String>) {
     apply(&lab, (1..=COUNT).map(|n| policy(n, n - 1)).collect());
     let delay = median(|| {
         apply(&lab, vec![policy(2, 0)]);
-        eventually("the server is closed", SOON, || {
-            ensure(lab.ping("c1", &server).is_err(), "it answers")
-        });
+        eventually("the server is closed", SOON, || ensure(lab.ping("c1", &server).is_err(), "it answers"));
         sleep(SETTLE);
         let began = Instant::now();
         apply(&lab, vec![policy(2, 1)]);
@@ -43,10 +41,7 @@ pub(super) fn measure() -> (usize, Vec<String>) {
     );
     let bounds = [
         (delay <= MAX_DELAY, format!("a change takes {delay:.2} s")),
-        (
-            share >= MIN_SHARE,
-            format!("{share:.2} of the throughput is left"),
-        ),
+        (share >= MIN_SHARE, format!("{share:.2} of the throughput is left")),
     ];
     let broken = bounds.iter().filter(|(holds, _)| !holds);
     let broken = broken.map(|(_, what)| format!("{COUNT} policies: {what}"));
@@ -57,16 +52,14 @@ pub(super) fn measure() -> (usize, Vec<String>) {
 fn attach_all(lab: &Lab) -> String {
     let mut address = String::new();
     for n in [1, 2] {
-        let script =
-            format!("weft launch host1 >/dev/null; weft attach --label app=a{n} netns:c{n}");
+        let script = format!("weft launch host1 >/dev/null; weft attach --label app=a{n} netns:c{n}");
         address = lab.ok(&format!("host{n}"), &["sh", "-ec", &script]);
     }
     // In portions, since no command may take long.
     for first in (3..=COUNT).step_by(50) {
         let last = (first + 49).min(COUNT);
-        let script = format!(
-            "for n in $(seq {first} {last}); do ip netns add n$n; weft attach --label app=a$n netns:n$n; done"
-        );
+        let script =
+            format!("for n in $(seq {first} {last}); do ip netns add n$n; weft attach --label app=a$n netns:n$n; done");
         lab.ok(["host1", "host2"][first / 50 % 2], &["sh", "-ec", &script]);
     }
     address.trim().to_owned()
@@ -86,10 +79,7 @@ pub(super) fn apply(lab: &Lab, policies: Vec<Value>) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("policies.json");
     fs::write(&file, json!({ "items": policies }).to_string()).unwrap();
-    lab.ok(
-        "host1",
-        &["weft", "policy", "apply", file.to_str().unwrap()],
-    );
+    lab.ok("host1", &["weft", "policy", "apply", file.to_str().unwrap()]);
 }
 
 /// Bits a second from the first container to the second, once the hosts are at rest.
@@ -99,9 +89,7 @@ fn throughput(lab: &Lab, server: &str) -> f64 {
         lab.ok("c2", &["iperf3", "--server", "--one-off", "--daemon"]);
         let client = format!("sleep 0.3; iperf3 --json --time 4 --client {server}");
         let report: Value = serde_json::from_str(&lab.ok("c1", &["sh", "-c", &client])).unwrap();
-        report["end"]["sum_received"]["bits_per_second"]
-            .as_f64()
-            .unwrap()
+        report["end"]["sum_received"]["bits_per_second"].as_f64().unwrap()
     })
 }
 

@@ -21,57 +21,35 @@ fn no_modules_need_each_other() {
     };
     // The simulation is test code, like the modules that `modules` leaves out.
     let simulation = crate::root().join("tests/sim");
-    let roots = crates
-        .iter()
-        .filter(|path| is_root(path) && !path.starts_with(&simulation));
+    let roots = crates.iter().filter(|path| is_root(path) && !path.starts_with(&simulation));
     let mut found = Vec::new();
     for root in roots {
         let folder = root.parent().unwrap();
         let modules = modules(folder, &crates);
         let uses = uses(&modules);
-        let circles = uses
-            .keys()
-            .filter(|module| reachable(&uses, module).contains(*module));
+        let circles = uses.keys().filter(|module| reachable(&uses, module).contains(*module));
         let rooms = rooms(&uses);
-        let of_rooms = rooms
-            .keys()
-            .filter(|room| reachable(&rooms, room).contains(*room));
+        let of_rooms = rooms.keys().filter(|room| reachable(&rooms, room).contains(*room));
         let named: Vec<_> = circles.chain(of_rooms).map(|m| m.join("::")).collect();
         if !named.is_empty() {
             found.push(format!("{}: {}", folder.display(), named.join(", ")));
         }
     }
-    assert!(
-        found.is_empty(),
-        "these modules need each other:\n{}",
-        found.join("\n")
-    );
+    assert!(found.is_empty(), "these modules need each other:\n{}", found.join("\n"));
 }
 
 #[test]
 fn a_circle_is_found_by_whichever_way_it_leads() {
     let circle = |a: &str, b: &str, root: &str| {
         let of = |text: &str| text.to_owned();
-        let modules = Modules::from([
-            (Vec::new(), of(root)),
-            (vec![of("a")], of(a)),
-            (vec![of("b")], of(b)),
-        ]);
+        let modules = Modules::from([(Vec::new(), of(root)), (vec![of("a")], of(a)), (vec![of("b")], of(b))]);
         let uses = uses(&modules);
         reachable(&uses, &[of("a")]).contains(&vec![of("a")])
     };
     assert!(!circle("use crate::b::B;", "use std::fmt;", ""));
     assert!(circle("use crate::b::B;", "use crate::a::{A, C};", ""));
-    assert!(circle(
-        "use crate::{C, b::B};",
-        "fn f() { super::a::f() }",
-        ""
-    ));
-    assert!(circle(
-        "use crate::B;",
-        "use crate::a;",
-        "pub use b::{B, C};"
-    ));
+    assert!(circle("use crate::{C, b::B};", "fn f() { super::a::f() }", ""));
+    assert!(circle("use crate::B;", "use crate::a;", "pub use b::{B, C};"));
 }
 
 fn modules(folder: &Path, sources: &[PathBuf]) -> Modules {
@@ -117,12 +95,7 @@ fn rooms(uses: &Uses) -> Uses {
 }
 
 /// The module that a path leads to from another one.
-fn resolve(
-    modules: &Modules,
-    of_root: &[Vec<String>],
-    from: &[String],
-    path: &[String],
-) -> Option<Vec<String>> {
+fn resolve(modules: &Modules, of_root: &[Vec<String>], from: &[String], path: &[String]) -> Option<Vec<String>> {
     let ups = path.iter().take_while(|part| *part == "super").count();
     let whole = match path.first()?.as_str() {
         "crate" => path[1..].to_vec(),
@@ -135,9 +108,7 @@ fn resolve(
     if let Some(module) = known.find(|module| modules.contains_key(module)) {
         return Some(module);
     }
-    let passed_on = of_root
-        .iter()
-        .find(|path| path.len() > 1 && path.last() == whole.first())?;
+    let passed_on = of_root.iter().find(|path| path.len() > 1 && path.last() == whole.first())?;
     (!from.is_empty()).then(|| resolve(modules, &[], &[], passed_on))?
 }
 
@@ -145,14 +116,9 @@ fn resolve(
 fn paths(text: &str) -> Vec<Vec<String>> {
     let mut found = Vec::new();
     for statement in text.split(';') {
-        let begin = statement
-            .rfind("\nuse ")
-            .or_else(|| statement.rfind("use "));
+        let begin = statement.rfind("\nuse ").or_else(|| statement.rfind("use "));
         if let Some(begin) = begin {
-            let tree: String = statement[begin..].trim_start()[4..]
-                .replace(" as ", "::")
-                .split_whitespace()
-                .collect();
+            let tree: String = statement[begin..].trim_start()[4..].replace(" as ", "::").split_whitespace().collect();
             expand("", &tree, &mut found);
         }
     }

@@ -1,9 +1,6 @@
 //! Holds what the compiler does not: which crate may use which, and the habits of the source.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test that cannot read the project fails"
-)]
+#![expect(clippy::unwrap_used, reason = "a test that cannot read the project fails")]
 
 mod circles;
 
@@ -13,26 +10,12 @@ use std::process::Command;
 use std::{env, fs};
 
 /// The crates that take time, randomness and bytes as arguments. `weft-api` is pure without its feature `client`.
-const PURE: &[&str] = &[
-    "weft-wire",
-    "weft-trust",
-    "weft-router",
-    "weft-ipam",
-    "weft-dns",
-    "weft-gossip",
-    "weft-desired",
-    "weft-peer",
-];
+const PURE: &[&str] =
+    &["weft-wire", "weft-trust", "weft-router", "weft-ipam", "weft-dns", "weft-gossip", "weft-desired", "weft-peer"];
 /// Crates that would bring in a clock, a socket or a thread.
 const IMPURE: &[&str] = &["tokio", "socket2", "nix", "libc", "getrandom", "rand"];
 /// Words that mark unfinished work.
-const UNFINISHED: &[&str] = &[
-    "TO\u{44}O",
-    "FI\u{58}ME",
-    "XX\u{58}",
-    "unimpl\u{65}mented!",
-    "#[ign\u{6f}re",
-];
+const UNFINISHED: &[&str] = &["TO\u{44}O", "FI\u{58}ME", "XX\u{58}", "unimpl\u{65}mented!", "#[ign\u{6f}re"];
 /// What claims nothing is no check that is left out. A task of its own runs it.
 const MEASUREMENT: &str = "#[ign\u{6f}re = \"a measurement\"]";
 
@@ -42,8 +25,7 @@ fn pure_crates_use_only_pure_crates() {
     for name in PURE {
         for used in &dependencies[*name] {
             let is_ours = used.starts_with("weft-") && used != "weft-api";
-            let is_impure =
-                IMPURE.contains(&used.as_str()) || is_ours && !PURE.contains(&used.as_str());
+            let is_impure = IMPURE.contains(&used.as_str()) || is_ours && !PURE.contains(&used.as_str());
             assert!(!is_impure, "{name} is pure and uses {used}");
         }
     }
@@ -55,10 +37,7 @@ fn every_source_file_says_what_it_is() {
         .into_iter()
         .filter(|path| {
             let text = fs::read_to_string(path).unwrap();
-            !text
-                .lines()
-                .find(|line| !line.starts_with("#!"))
-                .is_some_and(|line| line.starts_with("//!"))
+            !text.lines().find(|line| !line.starts_with("#!")).is_some_and(|line| line.starts_with("//!"))
         })
         .collect();
     assert!(silent.is_empty(), "no //! line at the top of {silent:?}");
@@ -68,11 +47,7 @@ fn every_source_file_says_what_it_is() {
 fn no_crate_but_linux_may_be_unsafe() {
     for path in sources().iter().filter(|path| path.ends_with("src/lib.rs")) {
         let text = fs::read_to_string(path).unwrap();
-        assert_eq!(
-            text.contains("#![forbid(unsafe_code)]"),
-            !path.ends_with("linux/src/lib.rs"),
-            "{path:?}"
-        );
+        assert_eq!(text.contains("#![forbid(unsafe_code)]"), !path.ends_with("linux/src/lib.rs"), "{path:?}");
     }
 }
 
@@ -95,14 +70,9 @@ fn nothing_is_left_unfinished() {
 fn every_test_that_the_page_on_faults_names_is_there() {
     let page = fs::read_to_string(root().join("docs/internals/faults.md")).unwrap();
     let quoted = page.split('`').skip(1).step_by(2);
-    let named: Vec<_> = quoted
-        .filter(|word| word.contains('_') && !word.contains(' '))
-        .collect();
+    let named: Vec<_> = quoted.filter(|word| word.contains('_') && !word.contains(' ')).collect();
     assert!(named.len() > 30, "the page is not what this test reads");
-    let texts: Vec<_> = sources()
-        .into_iter()
-        .map(|path| fs::read_to_string(path).unwrap())
-        .collect();
+    let texts: Vec<_> = sources().into_iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     let is_there = |name: &&str| {
         let line = format!("fn {name}(");
         texts.iter().any(|text| text.contains(&line))
@@ -116,19 +86,11 @@ fn every_link_of_the_manual_leads_to_a_page_and_a_heading() {
     let mut broken = Vec::new();
     for page in files(".md") {
         let text = fs::read_to_string(&page).unwrap();
-        let links = text
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split(')').next());
+        let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         for link in links.filter(|link| !link.contains(':')) {
             let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let target = if path.is_empty() {
-                page.clone()
-            } else {
-                page.with_file_name(path)
-            };
-            let has_anchor =
-                || anchors(&fs::read_to_string(&target).unwrap()).any(|one| one == anchor);
+            let target = if path.is_empty() { page.clone() } else { page.with_file_name(path) };
+            let has_anchor = || anchors(&fs::read_to_string(&target).unwrap()).any(|one| one == anchor);
             if !target.exists() || !(anchor.is_empty() || has_anchor()) {
                 broken.push(format!("{}: {link}", page.display()));
             }
@@ -139,16 +101,10 @@ fn every_link_of_the_manual_leads_to_a_page_and_a_heading() {
 
 /// The anchors of a page's headings, as GitHub makes them.
 fn anchors(page: &str) -> impl Iterator<Item = String> {
-    page.lines()
-        .filter(|line| line.starts_with('#'))
-        .map(|line| {
-            let heading = line
-                .trim_start_matches('#')
-                .trim()
-                .to_lowercase()
-                .replace(' ', "-");
-            heading.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
-        })
+    page.lines().filter(|line| line.starts_with('#')).map(|line| {
+        let heading = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        heading.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
+    })
 }
 
 #[test]
@@ -182,10 +138,7 @@ fn files(suffix: &str) -> Vec<PathBuf> {
             }
         }
     }
-    assert!(
-        found.len() > 20,
-        "the sources are not where this test looks"
-    );
+    assert!(found.len() > 20, "the sources are not where this test looks");
     found
 }
 
@@ -197,20 +150,14 @@ fn normal_dependencies() -> BTreeMap<String, Vec<String>> {
         .current_dir(root())
         .output()
         .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     let packages = metadata["packages"].as_array().unwrap();
     packages
         .iter()
         .map(|package| {
             let used = package["dependencies"].as_array().unwrap().iter();
-            let used = used
-                .filter(|d| d["kind"].is_null())
-                .map(|d| d["name"].as_str().unwrap().to_owned());
+            let used = used.filter(|d| d["kind"].is_null()).map(|d| d["name"].as_str().unwrap().to_owned());
             (package["name"].as_str().unwrap().to_owned(), used.collect())
         })
         .collect()

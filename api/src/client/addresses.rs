@@ -13,9 +13,7 @@ impl Client {
     /// Allocate an address for a container, by default from the default subnet. Waits until one is available.
     pub async fn allocate(&self, container: &ContainerId, subnet: Option<Cidr>) -> Called<Cidr> {
         let path = routes::ip(container);
-        let answer: Address = self
-            .ask_peers(Method::POST, &path, &Allocate { subnet })
-            .await?;
+        let answer: Address = self.ask_peers(Method::POST, &path, &Allocate { subnet }).await?;
         Ok(answer.cidr)
     }
 
@@ -53,9 +51,7 @@ impl Client {
     /// Wait until the address ring exists.
     pub async fn prime(&self) -> Called<()> {
         let path = routes::PRIME;
-        self.call(Method::POST, path, Bytes::new(), Waits::Peers)
-            .await
-            .map(drop)
+        self.call(Method::POST, path, Bytes::new(), Waits::Peers).await.map(drop)
     }
 
     /// Ensure that addresses can be allocated from a subnet; returns the pool that contains it.

@@ -53,9 +53,7 @@ pub enum CallError {
         path: String,
     },
     /// The answer is not in the form this version expects.
-    #[error(
-        "the router's answer to {path} cannot be read ({source}): do `weft version` and the router agree?"
-    )]
+    #[error("the router's answer to {path} cannot be read ({source}): do `weft version` and the router agree?")]
     Unreadable {
         /// The path called.
         path: String,
@@ -80,21 +78,12 @@ impl CallError {
 
     /// Whether the router is down or unresponsive, so that a retry may succeed.
     pub const fn is_absence(&self) -> bool {
-        matches!(
-            self,
-            Self::NotRunning { .. } | Self::Silent { .. } | Self::Broken { .. }
-        )
+        matches!(self, Self::NotRunning { .. } | Self::Silent { .. } | Self::Broken { .. })
     }
 
     /// Whether the router does not know the call.
     pub const fn is_of_another_release(&self) -> bool {
-        matches!(
-            self,
-            Self::Refused {
-                status: UNKNOWN_STATUS,
-                ..
-            }
-        )
+        matches!(self, Self::Refused { status: UNKNOWN_STATUS, .. })
     }
 
     /// Whether the router reported a conflict.

@@ -7,8 +7,8 @@ use hyper::Method;
 use super::{Called, Client, Waits, emit, unless_older};
 use crate::bypass::Bypasses;
 use crate::policy::{
-    AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, Policies, SetLabels, TestPolicies,
-    TestedPolicies, selectable,
+    AppliedPolicies, ApplyPolicies, DeniedTraffic, FormerLabels, Policies, SetLabels, TestPolicies, TestedPolicies,
+    selectable,
 };
 use crate::{ContainerId, routes};
 
@@ -30,8 +30,7 @@ impl Client {
 
     /// Tests whether policies allow a new connection.
     pub async fn test_policies(&self, request: &TestPolicies) -> Called<TestedPolicies> {
-        self.ask(Method::POST, routes::POLICIES_TEST, Some(request))
-            .await
+        self.ask(Method::POST, routes::POLICIES_TEST, Some(request)).await
     }
 
     /// The traffic that policies recently denied on this host.
@@ -53,10 +52,7 @@ impl Client {
         operator: Option<BTreeMap<String, String>>,
     ) -> Called<FormerLabels> {
         let path = routes::labels(container);
-        let request = SetLabels {
-            engine: engine.map(selectable),
-            operator,
-        };
+        let request = SetLabels { engine: engine.map(selectable), operator };
         let body = emit(&path, Some(&request))?;
         let answer = self.call(Method::PUT, &path, body, Waits::Router).await;
         let answer = unless_older(answer)?;

@@ -10,11 +10,7 @@ use crate::{ContainerId, routes};
 
 impl Client {
     /// Records how a container was attached, so that it can be reattached the same way.
-    pub async fn keep_attachment(
-        &self,
-        container: &ContainerId,
-        attachment: &Attachment,
-    ) -> Called<()> {
+    pub async fn keep_attachment(&self, container: &ContainerId, attachment: &Attachment) -> Called<()> {
         let path = routes::attachments(container);
         unless_older(self.tell(Method::PUT, &path, Some(attachment)).await)
     }
@@ -25,18 +21,11 @@ impl Client {
     }
 
     /// Suspends a container's names until it is attached again.
-    pub async fn suspend_names(
-        &self,
-        container: &ContainerId,
-        request: &SuspendNames,
-    ) -> Called<()> {
+    pub async fn suspend_names(&self, container: &ContainerId, request: &SuspendNames) -> Called<()> {
         let path = routes::names(container);
         match self.tell(Method::DELETE, &path, Some(request)).await {
             Err(error) if error.is_of_another_release() => {
-                let all = RemoveNames {
-                    container: Some(container.clone()),
-                    ..RemoveNames::default()
-                };
+                let all = RemoveNames { container: Some(container.clone()), ..RemoveNames::default() };
                 self.remove_names(&all).await.map(drop)
             }
             answer => answer,

@@ -4,8 +4,8 @@ use hyper::Method;
 
 use super::{Called, Client, NOTHING, unless_older};
 use crate::service::{
-    Definition, HealthSet, Service, ServiceInfo, ServiceStatus, ServiceStatuses, Services,
-    ServicesWithOptions, SetHealth, WithOptions,
+    Definition, HealthSet, Service, ServiceInfo, ServiceStatus, ServiceStatuses, Services, ServicesWithOptions,
+    SetHealth, WithOptions,
 };
 use crate::{ContainerId, routes};
 

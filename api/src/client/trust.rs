@@ -19,8 +19,7 @@ impl Client {
 
     /// Makes an invitation.
     pub async fn invite(&self, request: &Invite) -> Called<Invited> {
-        self.ask(Method::POST, routes::INVITATIONS, Some(request))
-            .await
+        self.ask(Method::POST, routes::INVITATIONS, Some(request)).await
     }
 
     /// Ends an invitation.
@@ -35,8 +34,7 @@ impl Client {
 
     /// Shuts hosts out of a network with certificates.
     pub async fn revoke_hosts(&self, request: &RevokeHosts) -> Called<Kept> {
-        self.ask(Method::POST, routes::REVOCATIONS, Some(request))
-            .await
+        self.ask(Method::POST, routes::REVOCATIONS, Some(request)).await
     }
 
     /// The network key that this host has saved.
@@ -51,13 +49,11 @@ impl Client {
 
     /// Has this host forget the network key.
     pub async fn lock(&self, how: Lock) -> Called<()> {
-        self.tell(Method::DELETE, routes::NETWORK_KEY, Some(&how))
-            .await
+        self.tell(Method::DELETE, routes::NETWORK_KEY, Some(&how)).await
     }
 
     /// Has this host trust a further network key.
     pub async fn recover(&self, request: &Recover) -> Called<Recover> {
-        self.ask(Method::POST, routes::NETWORK_KEY, Some(request))
-            .await
+        self.ask(Method::POST, routes::NETWORK_KEY, Some(request)).await
     }
 }

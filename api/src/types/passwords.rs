@@ -67,9 +67,7 @@ pub struct Revoke {
 
 impl fmt::Debug for Revoke {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Revoke")
-            .field("hosts", &self.hosts)
-            .finish_non_exhaustive()
+        f.debug_struct("Revoke").field("hosts", &self.hosts).finish_non_exhaustive()
     }
 }
 

@@ -85,31 +85,18 @@ pub(super) async fn run(caller: &mut Caller, what: AdminCommand) -> Done {
         AdminCommand::Init { force } => convert(caller, force).await,
         AdminCommand::Add { host } => Ok(client.add_admin(&host).await?),
         AdminCommand::Export { remove } => {
-            caller.show(&client.export_key().await?, |exported| {
-                lines([&exported.key])
-            })?;
+            caller.show(&client.export_key().await?, |exported| lines([&exported.key]))?;
             if remove {
                 client.lock(Lock { saved: true }).await?;
-                caller
-                    .output
-                    .note("this host has forgotten the key: keep what was printed");
+                caller.output.note("this host has forgotten the key: keep what was printed");
             }
             Ok(())
         }
         AdminCommand::Unlock { file, time, keep } => {
-            let file = if file == Path::new("-") {
-                "/dev/stdin".into()
-            } else {
-                file
-            };
+            let file = if file == Path::new("-") { "/dev/stdin".into() } else { file };
             let key = read_password(&file).context("the network key cannot be read")?;
             let seconds = (!keep).then_some(time.as_secs());
-            Ok(client
-                .unlock(&NetworkKey {
-                    key: key.as_str().to_owned(),
-                    seconds,
-                })
-                .await?)
+            Ok(client.unlock(&NetworkKey { key: key.as_str().to_owned(), seconds }).await?)
         }
         AdminCommand::Lock => Ok(client.lock(Lock::default()).await?),
         AdminCommand::Recover { public_key } => {
@@ -118,11 +105,7 @@ pub(super) async fn run(caller: &mut Caller, what: AdminCommand) -> Done {
             if is_new {
                 caller.output.note("this host holds a new network key. The others accept what it signs once you have run this on each:");
             }
-            let line = trusted
-                .public_key
-                .iter()
-                .filter(|_| is_new)
-                .map(|key| format!("weft admin recover {key}"));
+            let line = trusted.public_key.iter().filter(|_| is_new).map(|key| format!("weft admin recover {key}"));
             caller.show(&trusted, |_| lines(line))
         }
     }
@@ -161,43 +144,22 @@ fn describe(trust: &Trust) -> String {
         Role::KeyHolder => "admin, holds the network key",
         Role::Unlocked => "admin, has the network key for a while",
     };
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let invitations = trust.invitations.iter().map(|it| {
-        let uses = if it.reusable {
-            "reusable"
-        } else {
-            "for one host"
-        };
-        (
-            "Invitation:",
-            format!(
-                "{}  {uses}, expires in {}",
-                it.id,
-                span(it.expires.saturating_sub(now))
-            ),
-        )
+        let uses = if it.reusable { "reusable" } else { "for one host" };
+        ("Invitation:", format!("{}  {uses}, expires in {}", it.id, span(it.expires.saturating_sub(now))))
     });
     let rows = [
         ("Network:", network.clone()),
         ("This host:", role.to_owned()),
         (
             "Converting:",
-            if trust.converting {
-                format!("waits for {}", nicknames(&trust.awaited))
-            } else {
-                String::new()
-            },
+            if trust.converting { format!("waits for {}", nicknames(&trust.awaited)) } else { String::new() },
         ),
         ("Admin hosts:", nicknames(&trust.admins)),
         ("Revoked:", nicknames(&trust.revoked)),
     ];
-    let rows = rows
-        .into_iter()
-        .chain(invitations)
-        .filter(|(_, text)| !text.is_empty());
+    let rows = rows.into_iter().chain(invitations).filter(|(_, text)| !text.is_empty());
     Table::new(&[], rows.map(|(name, text)| vec![name.to_owned(), text])).text(false)
 }
 

@@ -89,16 +89,8 @@ pub struct AttachArgs {
 }
 
 /// The options of `attach` that only a container can have.
-const OF_CONTAINERS: [&str; 8] = [
-    "network",
-    "no_multicast_route",
-    "without_dns",
-    "labels",
-    "bandwidth",
-    "timeout",
-    "rewrite_hosts",
-    "add_host",
-];
+const OF_CONTAINERS: [&str; 8] =
+    ["network", "no_multicast_route", "without_dns", "labels", "bandwidth", "timeout", "rewrite_hosts", "add_host"];
 
 /// Take a container or this host off the network
 ///
@@ -189,9 +181,7 @@ impl FromStr for AddressOrTarget {
             let address = address_spec(text).map_err(|error| error.to_string())?;
             return Ok(Self::Address(address));
         }
-        let target = text
-            .parse()
-            .map_err(|error: ParseTargetError| error.to_string())?;
+        let target = text.parse().map_err(|error: ParseTargetError| error.to_string())?;
         Ok(Self::Target(target))
     }
 }
@@ -279,20 +269,15 @@ pub(super) async fn run_detach(caller: &mut Caller, args: DetachArgs) -> Done {
     let (addresses, target) = operands(args.operands)?;
     let taken = detach(&caller.client, &target, &addresses).await?;
     for spec in &addresses {
-        let is_it =
-            |taken: &Cidr| matches!(spec, AddressSpec::Exact(c) if c.addr() == taken.addr());
+        let is_it = |taken: &Cidr| matches!(spec, AddressSpec::Exact(c) if c.addr() == taken.addr());
         if matches!(spec, AddressSpec::Exact(_)) && !taken.iter().any(is_it) {
             let spec = spec.to_string();
             let addr = spec.trim_start_matches("ip:");
-            caller
-                .output
-                .note(&format!("{target} has no address {addr}"));
+            caller.output.note(&format!("{target} has no address {addr}"));
         }
     }
     if addresses.is_empty() && taken.is_empty() {
-        caller
-            .output
-            .note(&format!("{target} is not on the network"));
+        caller.output.note(&format!("{target} is not on the network"));
     }
     show_addresses(caller, taken)
 }
@@ -300,11 +285,7 @@ pub(super) async fn run_detach(caller: &mut Caller, args: DetachArgs) -> Done {
 /// Gives the host addresses on the network.
 pub(super) async fn expose(caller: &mut Caller, args: ExposeArgs) -> Done {
     let name = args.name.as_deref();
-    let masquerade = if args.without_masquerade {
-        Masquerade::Nobody
-    } else {
-        Masquerade::Everybody
-    };
+    let masquerade = if args.without_masquerade { Masquerade::Nobody } else { Masquerade::Everybody };
     make_ranges(&caller.client, &args.addresses).await?;
     let client = caller.client.clone();
     let exposing = expose::expose(&client, &args.addresses, name, masquerade);
@@ -319,8 +300,7 @@ pub(super) async fn expose(caller: &mut Caller, args: ExposeArgs) -> Done {
 pub(super) async fn hide(caller: &mut Caller, addresses: &[AddressSpec]) -> Done {
     let taken = expose::hide(&caller.client, addresses).await?;
     if taken.is_empty() {
-        let note =
-            "the host has no such address: nothing was taken back; `weft ps` lists those it has";
+        let note = "the host has no such address: nothing was taken back; `weft ps` lists those it has";
         caller.output.note(note);
     }
     show_addresses(caller, taken)
@@ -331,9 +311,7 @@ fn of_host(operands: Vec<AddressOrTarget>) -> anyhow::Result<Vec<AddressSpec>> {
     let address = |operand| match operand {
         AddressOrTarget::Address(address) => Ok(address),
         AddressOrTarget::Target(target) => {
-            bail!(
-                "--host stands for this host, and takes no container: leave out {target}, or --host"
-            )
+            bail!("--host stands for this host, and takes no container: leave out {target}, or --host")
         }
     };
     operands.into_iter().map(address).collect()
@@ -384,22 +362,12 @@ async fn waits(caller: &mut Caller, id: Option<&ContainerId>) {
         let disk = report.warnings.iter();
         waits.extend(disk.filter(|w| w.starts_with("the state cannot")).cloned());
     }
-    let why = if waits.is_empty() {
-        "`weft network ranges` says for what".to_owned()
-    } else {
-        waits.join("; ")
-    };
-    caller.output.note(&format!(
-        "still waiting for an address: {why} (Ctrl-C gives up)"
-    ));
+    let why = if waits.is_empty() { "`weft network ranges` says for what".to_owned() } else { waits.join("; ") };
+    caller.output.note(&format!("still waiting for an address: {why} (Ctrl-C gives up)"));
 }
 
 /// Adds the address's current holder, if any, to the error.
-async fn with_holder(
-    caller: &Caller,
-    error: anyhow::Error,
-    asked: &[AddressSpec],
-) -> anyhow::Error {
+async fn with_holder(caller: &Caller, error: anyhow::Error, asked: &[AddressSpec]) -> anyhow::Error {
     if !call(&error).is_some_and(CallError::is_conflict) {
         return error;
     }
@@ -419,14 +387,9 @@ async fn asks_weft(client: &Client, container: &str) -> Option<bool> {
     let resolver = client.network().await.ok()?.dns?;
     let docker = Docker::open().await.ok()?;
     let settings = client.settings().await.ok()?.settings;
-    let also = settings
-        .iter()
-        .filter(|setting| setting.name == "dns-also-listen");
+    let also = settings.iter().filter(|setting| setting.name == "dns-also-listen");
     let also = also.flat_map(|setting| setting.value.split(','));
-    for address in also
-        .filter_map(|at| at.trim_end_matches(":53").parse().ok())
-        .chain([resolver])
-    {
+    for address in also.filter_map(|at| at.trim_end_matches(":53").parse().ok()).chain([resolver]) {
         if weft_engines::docker::resolver::is_asked_by(&docker, container, address).await? {
             return Some(true);
         }
@@ -467,9 +430,7 @@ fn elsewhere(report: &Report, cidr: Cidr) -> Option<String> {
 const SILENT_WAIT: Duration = Duration::from_secs(5);
 
 /// Splits operands into the addresses and exactly one container.
-pub(crate) fn operands(
-    operands: Vec<AddressOrTarget>,
-) -> anyhow::Result<(Vec<AddressSpec>, Target)> {
+pub(crate) fn operands(operands: Vec<AddressOrTarget>) -> anyhow::Result<(Vec<AddressSpec>, Target)> {
     let mut addresses = Vec::new();
     let mut container = None;
     for operand in operands {
@@ -478,9 +439,8 @@ pub(crate) fn operands(
             AddressOrTarget::Target(target) => name_once(&mut container, target)?,
         }
     }
-    let container = container.context(
-        "no container is named: end with a Docker name or id, pid:N, netns:NAME or netns:/PATH",
-    )?;
+    let container =
+        container.context("no container is named: end with a Docker name or id, pid:N, netns:NAME or netns:/PATH")?;
     Ok((addresses, container))
 }
 
@@ -502,10 +462,7 @@ mod tests {
         let entry = report.dns.as_ref().unwrap().entries.first().unwrap();
         let cidr = Cidr::of(entry.address, 12);
         let message = elsewhere(&report, cidr).unwrap();
-        assert!(
-            message.starts_with(entry.name.trim_end_matches('.')),
-            "{message}"
-        );
+        assert!(message.starts_with(entry.name.trim_end_matches('.')), "{message}");
         assert!(message.ends_with(" has it"), "{message}");
         assert_eq!(elsewhere(&report, "192.0.2.1/32".parse().unwrap()), None);
     }

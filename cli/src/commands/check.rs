@@ -49,9 +49,7 @@ pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> Done {
             // Let transient problems clear.
             tokio::time::sleep(RECHECK_DELAY).await;
             let before = std::mem::replace(&mut outcome, survey(caller, args).await?);
-            outcome
-                .findings
-                .retain(|finding| before.findings.iter().any(|old| finding.is_again(old)));
+            outcome.findings.retain(|finding| before.findings.iter().any(|old| finding.is_again(old)));
         }
         caller.output.show(&outcome, Outcome::text)?;
         match args.every {
@@ -115,9 +113,7 @@ impl Outcome {
     /// Analyses a survey.
     pub(super) fn new(mut survey: Survey) -> Self {
         // Hosts answer in any order; sort them so that two checks can be compared.
-        survey
-            .hosts
-            .sort_by(|a, b| (&a.nickname, a.name).cmp(&(&b.nickname, b.name)));
+        survey.hosts.sort_by(|a, b| (&a.nickname, a.name).cmp(&(&b.nickname, b.name)));
         let mut versions = BTreeMap::new();
         for host in &survey.hosts {
             *versions.entry(host.version.clone()).or_default() += 1;
@@ -137,9 +133,7 @@ impl Outcome {
         let name = flag_parsers::peer_name(host).ok();
         let mut meant: Vec<String> = known
             .chain(silent)
-            .filter(|(peer, nickname)| {
-                Some(*peer) == name || nickname.to_lowercase() == host.to_lowercase()
-            })
+            .filter(|(peer, nickname)| Some(*peer) == name || nickname.to_lowercase() == host.to_lowercase())
             .map(|(_, nickname)| nickname.clone())
             .collect();
         let is_known = !meant.is_empty();
@@ -216,12 +210,10 @@ fn silent(host: &weft_api::survey::Silent, port: u16) -> Finding {
 fn turned_away(hosts: &[Host]) -> impl Iterator<Item = Finding> {
     let mut refused = BTreeMap::<(IpAddr, &str), Vec<String>>::new();
     for host in hosts {
-        let strangers = host.connections.iter().filter(|c| {
-            c.state == ConnectionState::Failed
-                && !c.outbound
-                && c.peer.is_none()
-                && !c.info.is_empty()
-        });
+        let strangers = host
+            .connections
+            .iter()
+            .filter(|c| c.state == ConnectionState::Failed && !c.outbound && c.peer.is_none() && !c.info.is_empty());
         for stranger in strangers {
             if let Ok(from) = stranger.address.parse::<SocketAddr>() {
                 let by = refused.entry((from.ip(), &stranger.info)).or_default();
@@ -240,10 +232,7 @@ fn turned_away(hosts: &[Host]) -> impl Iterator<Item = Finding> {
 
 /// Each pair of hosts once.
 fn pairs(hosts: &[Host]) -> impl Iterator<Item = (&Host, &Host)> {
-    hosts
-        .iter()
-        .enumerate()
-        .flat_map(|(at, one)| hosts.iter().skip(at + 1).map(move |other| (one, other)))
+    hosts.iter().enumerate().flat_map(|(at, one)| hosts.iter().skip(at + 1).map(move |other| (one, other)))
 }
 
 /// The connections that one host has, or wants, with another.
@@ -271,20 +260,15 @@ fn problem_between(a: &Host, b: &Host) -> Option<String> {
     if !is_up(a, b) {
         let all = links(a, b).chain(links(b, a));
         // The connection that got furthest is the most informative.
-        let message = all
-            .filter(|c| !c.info.is_empty() && !is_meant(&c.info))
-            .min_by_key(|connection| connection.state)?;
+        let message =
+            all.filter(|c| !c.info.is_empty() && !is_meant(&c.info)).min_by_key(|connection| connection.state)?;
         return Some(with_remedy(&message.info, b.port));
     }
     let up = [established(a, b), established(b, a)];
     let up = || up.iter().flatten();
     let wanted = a.mtu.min(b.mtu);
     if let Some(mtu) = up().filter_map(|c| c.mtu).min().filter(|mtu| *mtu < wanted) {
-        let caveat = if mtu < MIN_IPV6_MTU {
-            " unless containers use IPv6"
-        } else {
-            ""
-        };
+        let caveat = if mtu < MIN_IPV6_MTU { " unless containers use IPv6" } else { "" };
         return Some(format!(
             "packets of more than {mtu} bytes are split between them, because the path carries no longer ones: \
              fix its MTU, or launch all hosts with --mtu {mtu}{caveat}"
@@ -309,21 +293,14 @@ fn with_remedy(info: &str, port: u16) -> String {
 
 /// Whether a connection is absent on purpose.
 fn is_meant(info: &str) -> bool {
-    ["not needed any more", "connection limit reached"]
-        .iter()
-        .any(|meant| info.contains(meant))
+    ["not needed any more", "connection limit reached"].iter().any(|meant| info.contains(meant))
 }
 
 /// A host's unconnected targets that lead to no known peer.
 fn lost_targets(host: &Host) -> impl Iterator<Item = Finding> {
     host.targets
         .iter()
-        .filter(|target| {
-            !target.connected
-                && !target.ourselves
-                && target.peer.is_none()
-                && !target.info.is_empty()
-        })
+        .filter(|target| !target.connected && !target.ourselves && target.peer.is_none() && !target.info.is_empty())
         .map(|target| Finding {
             hosts: vec![host.nickname.clone(), target.target.clone()],
             problem: target.info.clone(),
@@ -362,15 +339,11 @@ fn clocks(hosts: &[Host]) -> impl Iterator<Item = Finding> {
 
 fn names(hosts: &[Host]) -> Option<Finding> {
     let usual = most(hosts.iter().map(|host| host.names.as_str()))?;
-    let others: Vec<String> = hosts
-        .iter()
-        .filter(|host| host.names != usual)
-        .map(|host| host.nickname.clone())
-        .collect();
+    let others: Vec<String> =
+        hosts.iter().filter(|host| host.names != usual).map(|host| host.nickname.clone()).collect();
     (!others.is_empty()).then(|| Finding {
         hosts: others,
-        problem: "other names are known there than on the other hosts: compare `weft dns list`"
-            .to_owned(),
+        problem: "other names are known there than on the other hosts: compare `weft dns list`".to_owned(),
     })
 }
 
@@ -380,21 +353,13 @@ fn most<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
     for value in values {
         *counts.entry(value).or_default() += 1;
     }
-    counts
-        .into_iter()
-        .max_by_key(|(_, count)| *count)
-        .map(|(value, _)| value)
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(value, _)| value)
 }
 
 fn waiting(host: &Host) -> impl Iterator<Item = Finding> {
     host.pending.iter().map(|pending| Finding {
         hosts: vec![host.nickname.clone()],
-        problem: format!(
-            "{} waits for {}: {}",
-            pending.container.short(),
-            pending.wants,
-            pending.waits_for
-        ),
+        problem: format!("{} waits for {}: {}", pending.container.short(), pending.wants, pending.waits_for),
     })
 }
 
@@ -467,10 +432,7 @@ mod tests {
     }
 
     fn three() -> Survey {
-        Survey {
-            hosts: vec![host(1, &[2, 3]), host(2, &[1, 3]), host(3, &[1, 2])],
-            silent: Vec::new(),
-        }
+        Survey { hosts: vec![host(1, &[2, 3]), host(2, &[1, 3]), host(3, &[1, 2])], silent: Vec::new() }
     }
 
     #[test]
@@ -500,19 +462,11 @@ mod tests {
                 &["host1", "host2"],
                 "Open TCP port 7000",
             ),
-            (
-                |s| s.hosts[1].connections[0].mtu = Some(900),
-                &["host1", "host2"],
-                "--mtu 900",
-            ),
+            (|s| s.hosts[1].connections[0].mtu = Some(900), &["host1", "host2"], "--mtu 900"),
             (|s| s.hosts[2].mtu = 1300, &["host3"], "--mtu is 1300"),
             (|s| s.hosts[0].ahead_ms = 95_003, &["host1"], "95 s ahead"),
             (|s| s.hosts[0].ahead_ms = -7_000, &["host1"], "7 s behind"),
-            (
-                |s| s.hosts[1].names = "01".to_owned(),
-                &["host2"],
-                "weft dns list",
-            ),
+            (|s| s.hosts[1].names = "01".to_owned(), &["host2"], "weft dns list"),
             (
                 |s| {
                     for host in &mut s.hosts[1..] {
@@ -524,11 +478,7 @@ mod tests {
             ),
             (
                 |s| {
-                    s.silent.push(Silent {
-                        name: peer(9),
-                        nickname: "host9".to_owned(),
-                        why: Silence::Unreachable,
-                    });
+                    s.silent.push(Silent { name: peer(9), nickname: "host9".to_owned(), why: Silence::Unreachable });
                 },
                 &["host9"],
                 "port 7000 in? If it is permanently gone: weft rmpeer host9",
@@ -595,11 +545,7 @@ mod tests {
             ..link(9)
         });
         assert_eq!(findings(&survey), []);
-        survey.silent.push(Silent {
-            name: peer(9),
-            nickname: "host9".to_owned(),
-            why: Silence::Unreachable,
-        });
+        survey.silent.push(Silent { name: peer(9), nickname: "host9".to_owned(), why: Silence::Unreachable });
         let found = findings(&survey);
         assert_eq!(found.len(), 2, "{found:?}");
         assert_eq!(found[1].problem, "10.0.0.9 was refused: wrong password");

@@ -148,11 +148,7 @@ async fn list(caller: &mut Caller) -> Done {
     records.sort_by(|a, b| (&a.name, a.address).cmp(&(&b.name, b.address)));
     let row = |record: &Record| {
         let host = record.host.as_deref().unwrap_or("(service)");
-        vec![
-            record.name.clone(),
-            record.address.to_string(),
-            host.to_owned(),
-        ]
+        vec![record.name.clone(), record.address.to_string(), host.to_owned()]
     };
     let table = Table::new(&["NAME", "ADDRESS", "HOST"], records.iter().map(row));
     caller.list(&records, &table)
@@ -165,9 +161,7 @@ pub(super) async fn add(caller: &mut Caller, args: DnsNameArgs) -> Done {
 
 pub(super) async fn remove(caller: &mut Caller, args: DnsNameArgs) -> Done {
     if names::remove(&caller.client, &name_args(args)?).await? == 0 {
-        caller
-            .output
-            .note("there is no such name: nothing was removed");
+        caller.output.note("there is no such name: nothing was removed");
     }
     Ok(())
 }
@@ -199,20 +193,12 @@ impl DnsOptions {
     /// The options for containers on a network.
     pub(crate) fn of(network: Network) -> Self {
         // Scripts for Weave Net expect a single domain.
-        if weave_name::is_called() {
-            Self::with(network, |_| Vec::new())
-        } else {
-            Self::with(network, domains_of_host)
-        }
+        if weave_name::is_called() { Self::with(network, |_| Vec::new()) } else { Self::with(network, domains_of_host) }
     }
 
     fn with(network: Network, host_search: impl Fn(&str) -> Vec<String>) -> Self {
         let host_search = network.domain.as_deref().map(host_search);
-        Self {
-            dns: network.dns.map(IpAddr::V4),
-            search: network.domain,
-            host_search: host_search.unwrap_or_default(),
-        }
+        Self { dns: network.dns.map(IpAddr::V4), search: network.domain, host_search: host_search.unwrap_or_default() }
     }
 
     /// Without a line break, to be put in a `docker run` command; nothing at all if DNS is off.
@@ -221,19 +207,13 @@ impl DnsOptions {
             return String::new();
         };
         let all = [search].into_iter().chain(&self.host_search);
-        let searched: String = all
-            .map(|domain| format!(" --dns-search={domain}"))
-            .collect();
+        let searched: String = all.map(|domain| format!(" --dns-search={domain}")).collect();
         format!("--dns={dns}{searched}")
     }
 }
 
 pub(crate) fn name_args(args: DnsNameArgs) -> anyhow::Result<NameArgs> {
-    let mut names = NameArgs {
-        addresses: Vec::new(),
-        container: None,
-        name: args.name,
-    };
+    let mut names = NameArgs { addresses: Vec::new(), container: None, name: args.name };
     for operand in args.operands {
         match operand {
             IpOrTarget::Ip(addr) => names.addresses.push(addr),

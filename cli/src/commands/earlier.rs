@@ -4,10 +4,7 @@
 use clap::Subcommand;
 
 use super::status::StatusPart;
-use super::{
-    attach, capture, dns, env, host, network, ping, report, revoke, settings, setup, status,
-    topology, watch,
-};
+use super::{attach, capture, dns, env, host, network, ping, report, revoke, settings, setup, status, topology, watch};
 use crate::caller::{Caller, Done};
 
 /// Hidden commands. The help of each names the command that has taken its place.

@@ -59,9 +59,7 @@ pub(super) async fn run(caller: &mut Caller, &EnvArgs { restore, dns_args }: &En
 pub(super) async fn config(caller: &mut Caller) -> Done {
     let env = env(caller.client.socket(), false).await?;
     let host = env.variables.get("DOCKER_HOST").cloned().flatten();
-    caller.show(&env.variables, |_| {
-        host.map(|host| format!("-H={host}")).unwrap_or_default()
-    })
+    caller.show(&env.variables, |_| host.map(|host| format!("-H={host}")).unwrap_or_default())
 }
 
 pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> Done {
@@ -86,14 +84,8 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
     let (current, before) = (now(HOST), now(BEFORE));
     if restore {
         // The proxy's TCP port is closed without a router, so only what was saved shows that the shell leads there.
-        let ours = current
-            .clone()
-            .filter(|_| weave_name::is_called() && before.is_some());
-        return restored(
-            &ours.unwrap_or_else(|| url(&proxy)),
-            current.as_deref(),
-            before,
-        );
+        let ours = current.clone().filter(|_| weave_name::is_called() && before.is_some());
+        return restored(&ours.unwrap_or_else(|| url(&proxy)), current.as_deref(), before);
     }
     // Only a router starts a proxy, so without one there is nothing to wait for.
     let timeout = match UnixStream::connect(router).await {
@@ -107,19 +99,11 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
                 "no permission to open {proxy}: run this as root, or as a member of the group that may use Docker's own socket"
             )
         } else {
-            format!(
-                "no proxy listens on {proxy}: start the router with `weft launch`, and Docker if it is not running"
-            )
+            format!("no proxy listens on {proxy}: start the router with `weft launch`, and Docker if it is not running")
         });
     }
-    let port = current
-        .as_deref()
-        .and_then(|current| tcp_address(&proxy, current));
-    let mut env = led_to(
-        port.unwrap_or_else(|| url(&proxy)),
-        current.as_deref(),
-        before,
-    );
+    let port = current.as_deref().and_then(|current| tcp_address(&proxy, current));
+    let mut env = led_to(port.unwrap_or_else(|| url(&proxy)), current.as_deref(), before);
     match Daemon(proxy).knows_runtime().await {
         Ok(true) => {}
         Ok(false) => env.notes.push(NO_RUNTIME.to_owned()),
@@ -147,12 +131,8 @@ fn url(socket: &Path) -> String {
 
 /// For `weave` in a shell that reaches Docker over TCP: the proxy's TCP address, if it has one.
 fn tcp_address(proxy: &Path, docker_host: &str) -> Option<String> {
-    let docker = docker_host
-        .strip_prefix("tcp://")
-        .filter(|_| weave_name::is_called())?;
-    let address = ProxyFlags::in_force(proxy)?
-        .addresses()
-        .find(|at| at.starts_with("tcp://"))?;
+    let docker = docker_host.strip_prefix("tcp://").filter(|_| weave_name::is_called())?;
+    let address = ProxyFlags::in_force(proxy)?.addresses().find(|at| at.starts_with("tcp://"))?;
     let host = docker.rsplit_once(':').map_or(docker, |(host, _)| host);
     let host = weave_name::variable("PROXY_HOST").unwrap_or_else(|| host.to_owned());
     Some(address.replace("//0.0.0.0:", &format!("//{host}:")))
@@ -165,34 +145,19 @@ fn led_to(ours: String, current: Option<&str>, before: Option<String>) -> Env {
         other => other.map(str::to_owned),
     };
     let shell = match &before {
-        Some(before) => format!(
-            "export {HOST}={} {BEFORE}={}\n",
-            quoted(&ours),
-            quoted(before)
-        ),
+        Some(before) => format!("export {HOST}={} {BEFORE}={}\n", quoted(&ours), quoted(before)),
         None => format!("export {HOST}={}\n", quoted(&ours)),
     };
-    Env {
-        shell,
-        variables: BTreeMap::from([(HOST, Some(ours)), (BEFORE, before)]),
-        notes: Vec::new(),
-    }
+    Env { shell, variables: BTreeMap::from([(HOST, Some(ours)), (BEFORE, before)]), notes: Vec::new() }
 }
 
 fn restored(ours: &str, current: Option<&str>, before: Option<String>) -> anyhow::Result<Env> {
-    ensure!(
-        current == Some(ours),
-        "nothing to restore: DOCKER_HOST does not lead to weft's proxy"
-    );
+    ensure!(current == Some(ours), "nothing to restore: DOCKER_HOST does not lead to weft's proxy");
     let shell = match &before {
         Some(before) => format!("export {HOST}={}; unset {BEFORE}\n", quoted(before)),
         None => format!("unset {HOST} {BEFORE}\n"),
     };
-    Ok(Env {
-        shell,
-        variables: BTreeMap::from([(HOST, before), (BEFORE, None)]),
-        notes: Vec::new(),
-    })
+    Ok(Env { shell, variables: BTreeMap::from([(HOST, before), (BEFORE, None)]), notes: Vec::new() })
 }
 
 /// Advice for restoring a shell that points to this router's proxy, once that has stopped; none for other shells.
@@ -217,11 +182,7 @@ pub(crate) fn docker_socket(proxy: &Path) -> Result<PathBuf, DockerError> {
     choose_socket(proxy, now.as_deref(), before.as_deref())
 }
 
-fn choose_socket(
-    proxy: &Path,
-    now: Option<&str>,
-    before: Option<&str>,
-) -> Result<PathBuf, DockerError> {
+fn choose_socket(proxy: &Path, now: Option<&str>, before: Option<&str>) -> Result<PathBuf, DockerError> {
     let asked = socket(now)?;
     if asked != proxy || std::os::unix::net::UnixStream::connect(proxy).is_ok() {
         return Ok(asked);
@@ -271,13 +232,9 @@ mod tests {
 
     #[test]
     fn a_shell_gets_back_what_it_had() {
-        let back = |current, before: Option<&str>| {
-            restored(OURS, current, before.map(str::to_owned)).map(|env| env.shell)
-        };
-        assert_eq!(
-            back(Some(OURS), None).unwrap(),
-            "unset DOCKER_HOST ORIG_DOCKER_HOST\n"
-        );
+        let back =
+            |current, before: Option<&str>| restored(OURS, current, before.map(str::to_owned)).map(|env| env.shell);
+        assert_eq!(back(Some(OURS), None).unwrap(), "unset DOCKER_HOST ORIG_DOCKER_HOST\n");
         assert_eq!(
             back(Some(OURS), Some("tcp://h:2375")).unwrap(),
             "export DOCKER_HOST=tcp://h:2375; unset ORIG_DOCKER_HOST\n"
@@ -293,10 +250,7 @@ mod tests {
         let usual = Path::new(DOCKER_SOCKET);
         assert_eq!(choose_socket(&ours, None), usual);
         assert_eq!(choose_socket(&ours, Some("tcp://h:2375")), usual);
-        assert_eq!(
-            choose_socket(&ours, Some("unix:///d.sock")),
-            Path::new("/d.sock")
-        );
+        assert_eq!(choose_socket(&ours, Some("unix:///d.sock")), Path::new("/d.sock"));
         assert_eq!(choose_socket("unix:///d.sock", None), Path::new("/d.sock"));
         let _listening = std::os::unix::net::UnixListener::bind(&proxy).unwrap();
         assert_eq!(choose_socket(&ours, None), proxy);

@@ -87,8 +87,7 @@ fn users(text: &str) -> Result<Users, String> {
     if text.eq_ignore_ascii_case("all") {
         return Ok(Users::All);
     }
-    let (key, value) = label(text)
-        .map_err(|_| format!("{text:?} is neither a label, such as role=web, nor `all`"))?;
+    let (key, value) = label(text).map_err(|_| format!("{text:?} is neither a label, such as role=web, nor `all`"))?;
     Ok(Users::Label(key, value))
 }
 
@@ -111,11 +110,7 @@ pub(super) async fn run(caller: &mut Caller, what: GatewayCommand) -> Done {
             let found = all
                 .into_iter()
                 .find(|info| info.gateway.name == name)
-                .with_context(|| {
-                    format!(
-                        "there is no gateway {name}: `weft gateway list` lists the existing ones"
-                    )
-                })?;
+                .with_context(|| format!("there is no gateway {name}: `weft gateway list` lists the existing ones"))?;
             Ok(caller.output.json(&found)?)
         }
         GatewayCommand::Remove { names } => {
@@ -140,9 +135,7 @@ fn gateway(mut args: AddGatewayArgs) -> anyhow::Result<Gateway> {
     }
     let leads_everywhere = args.to.iter().any(|to| to.prefix() == 0);
     if args.users.is_empty() && leads_everywhere {
-        bail!(
-            "say which containers leave by this gateway: --label KEY=VALUE for those with a label, or --label all"
-        );
+        bail!("say which containers leave by this gateway: --label KEY=VALUE for those with a label, or --label all");
     }
     let users = args.users.into_iter().filter_map(|users| match users {
         Users::All => None,
@@ -175,9 +168,7 @@ fn row(info: &GatewayInfo) -> Vec<String> {
     let under = gateway.address.map(|address| format!(" as {address}"));
     let carrier = match &info.carrier {
         Some(carrier) => {
-            let now = SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |now| now.as_secs());
+            let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
             let since = span(now.saturating_sub(carrier.since));
             format!("carried by {} for {since}", carrier.nickname)
         }

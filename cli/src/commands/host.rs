@@ -105,9 +105,8 @@ pub(super) async fn list(caller: &mut Caller) -> Done {
 
 fn hosts(router: &Router) -> Vec<Host> {
     let targets = router.target_status.iter();
-    let strangers = targets.filter(|target| {
-        !target.ourselves && !router.hosts().any(|(id, ..)| Some(id) == target.peer)
-    });
+    let strangers =
+        targets.filter(|target| !target.ourselves && !router.hosts().any(|(id, ..)| Some(id) == target.peer));
     let strangers = strangers.map(|target| Host {
         name: target.target.clone(),
         state: "connecting",
@@ -122,9 +121,7 @@ fn hosts(router: &Router) -> Vec<Host> {
 
 fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
     let connections = router.connections.iter();
-    let best = connections
-        .filter(|connection| connection.peer == Some(id))
-        .min_by_key(|connection| connection.state);
+    let best = connections.filter(|connection| connection.peer == Some(id)).min_by_key(|connection| connection.state);
     let live = best.filter(|connection| connection.state == ConnectionState::Established);
     let (state, transport) = match reach {
         Reach::Us => ("self", None),
@@ -145,14 +142,8 @@ fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
         transport,
         rtt_us: live.and_then(|live| live.rtt_us),
         mtu: live.and_then(|live| live.mtu),
-        version: router
-            .peers
-            .iter()
-            .find(|peer| peer.name == id)
-            .and_then(|peer| peer.version.clone()),
-        note: best
-            .map(|connection| connection.info.clone())
-            .filter(|info| !info.is_empty()),
+        version: router.peers.iter().find(|peer| peer.name == id).and_then(|peer| peer.version.clone()),
+        note: best.map(|connection| connection.info.clone()).filter(|info| !info.is_empty()),
     }
 }
 
@@ -178,15 +169,7 @@ fn table(hosts: &[Host]) -> Table {
         ];
         (cells, Vec::from_iter(host.note.clone()))
     };
-    let headings = &[
-        "NAME",
-        "STATE",
-        "ADDRESS",
-        "TRANSPORT",
-        "RTT",
-        "MTU",
-        "VERSION",
-    ];
+    let headings = &["NAME", "STATE", "ADDRESS", "TRANSPORT", "RTT", "MTU", "VERSION"];
     Table::with_notes(headings, hosts.iter().map(row))
 }
 
@@ -204,9 +187,7 @@ pub(super) async fn forget(caller: &mut Caller, ForgetArgs { peers }: ForgetArgs
     for peer in &peers {
         let named = std::slice::from_ref(peer);
         if !known.iter().any(|target| is_named(target, named)) {
-            let note = format!(
-                "{peer} was not among the hosts to connect to: `weft debug connections` lists them"
-            );
+            let note = format!("{peer} was not among the hosts to connect to: `weft debug connections` lists them");
             caller.output.note(&note);
         }
     }
@@ -223,10 +204,7 @@ pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArg
     let mut taken = Vec::new();
     for peer in peers {
         match caller.client.take_over(peer).await {
-            Ok(answer) => taken.push(TakenOver {
-                peer,
-                addresses: answer.addresses,
-            }),
+            Ok(answer) => taken.push(TakenOver { peer, addresses: answer.addresses }),
             Err(error) if weave_name::is_called() && error.is_not_found() => {
                 taken.push(TakenOver { peer, addresses: 0 });
             }

@@ -13,9 +13,7 @@ use crate::service;
 use crate::values::duration;
 
 /// How the names of links begin that lead to this host's containers and machines, and not to other hosts.
-const INNER_LINKS: [&str; 10] = [
-    "lo", "docker", "br-", "weft", "weave", "cni", "podman", "veth", "virbr", "nomad",
-];
+const INNER_LINKS: [&str; 10] = ["lo", "docker", "br-", "weft", "weave", "cni", "podman", "veth", "virbr", "nomad"];
 
 /// Print the line that adds a host to the network
 ///
@@ -50,43 +48,26 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
     let request = Invite {
         seconds: args.ttl.as_secs(),
         reusable: args.reusable,
-        addresses: if args.address.is_empty() {
-            own_addresses()
-        } else {
-            args.address
-        },
+        addresses: if args.address.is_empty() { own_addresses() } else { args.address },
     };
     let invited = caller.client.invite(&request).await?;
     if is_first {
-        caller.output.note("the network now admits only invited hosts. This one holds its key: keep a copy, `weft admin export >FILE`");
+        caller.output.note(
+            "the network now admits only invited hosts. This one holds its key: keep a copy, `weft admin export >FILE`",
+        );
         start_at_boot(caller).await;
     }
-    let (hosts, time) = (
-        if args.reusable {
-            "any number of new hosts"
-        } else {
-            "one new host"
-        },
-        super::admin::span(request.seconds),
-    );
-    caller.output.note(&format!(
-        "run this as root on {hosts} within {time}; it is a secret:"
-    ));
-    caller.show(&invited, |invited| {
-        lines([format!("weft join {}", invited.token)])
-    })
+    let (hosts, time) =
+        (if args.reusable { "any number of new hosts" } else { "one new host" }, super::admin::span(request.seconds));
+    caller.output.note(&format!("run this as root on {hosts} within {time}; it is a secret:"));
+    caller.show(&invited, |invited| lines([format!("weft join {}", invited.token)]))
 }
 
 /// The hosts that join are services, so the one that they all dial has to come back too.
 async fn start_at_boot(caller: &mut Caller) {
     let settings = caller.client.settings().await;
-    let state_dir = settings
-        .iter()
-        .flat_map(|all| &all.settings)
-        .find(|setting| setting.name == "state-dir");
-    if !state_dir
-        .is_some_and(|dir| service::is_available(caller.client.socket(), Path::new(&dir.value)))
-    {
+    let state_dir = settings.iter().flat_map(|all| &all.settings).find(|setting| setting.name == "state-dir");
+    if !state_dir.is_some_and(|dir| service::is_available(caller.client.socket(), Path::new(&dir.value))) {
         return;
     }
     caller.output.note(&match service::enable() {
@@ -98,21 +79,11 @@ async fn start_at_boot(caller: &mut Caller) {
 /// The addresses at which other hosts may reach this one, those of IPv4 first.
 fn own_addresses() -> Vec<String> {
     let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let outer = links.filter(|link| {
-        !INNER_LINKS
-            .iter()
-            .any(|inner| link.interface_name.starts_with(inner))
-    });
+    let outer = links.filter(|link| !INNER_LINKS.iter().any(|inner| link.interface_name.starts_with(inner)));
     let address = |link: nix::ifaddrs::InterfaceAddress| {
         let address = link.address?;
-        let v4 = address
-            .as_sockaddr_in()
-            .map(|it| it.ip())
-            .filter(|ip| !ip.is_link_local());
-        let v6 = address
-            .as_sockaddr_in6()
-            .map(|it| it.ip())
-            .filter(|ip| !ip.is_unicast_link_local());
+        let v4 = address.as_sockaddr_in().map(|it| it.ip()).filter(|ip| !ip.is_link_local());
+        let v6 = address.as_sockaddr_in6().map(|it| it.ip()).filter(|ip| !ip.is_unicast_link_local());
         v4.map(IpAddr::from).or(v6.map(IpAddr::from))
     };
     let mut addresses: Vec<IpAddr> = outer.filter_map(address).collect();

@@ -25,12 +25,7 @@ pub(super) struct Missed {
 impl Missed {
     /// Asks the router. Without an answer nobody is named, since the command's own call says what is wrong.
     pub(super) async fn find(client: &Client) -> Self {
-        client
-            .status()
-            .await
-            .as_ref()
-            .map(Self::of)
-            .unwrap_or_default()
+        client.status().await.as_ref().map(Self::of).unwrap_or_default()
     }
 
     fn of(report: &Report) -> Self {
@@ -52,11 +47,7 @@ impl Missed {
             }
         }
         for peer in &report.router.peers {
-            if peer
-                .version
-                .as_deref()
-                .is_some_and(|version| version.starts_with("0.1."))
-            {
+            if peer.version.as_deref().is_some_and(|version| version.starts_with("0.1.")) {
                 missed.too_old.extend([host(peer.name, &peer.nickname)]);
             }
         }
@@ -66,9 +57,7 @@ impl Missed {
     /// Leaves out the hosts with these names or nicknames.
     pub(super) fn except(mut self, named: &[String]) -> Self {
         for hosts in [&mut self.down, &mut self.too_old] {
-            hosts.retain(|peer, nickname| {
-                !named.contains(nickname) && !named.contains(&peer.to_string())
-            });
+            hosts.retain(|peer, nickname| !named.contains(nickname) && !named.contains(&peer.to_string()));
         }
         self
     }
@@ -96,12 +85,12 @@ impl Missed {
     pub(super) async fn note(caller: &mut Caller, what: &str) {
         let missed = Self::find(&caller.client).await;
         if let Some(down) = are(&missed.down, "not reached") {
-            caller.output.note(&format!("{down}: a host that is down or cut off keeps its old {what} until it connects again"));
+            caller
+                .output
+                .note(&format!("{down}: a host that is down or cut off keeps its old {what} until it connects again"));
         }
         if let Some(old) = are(&missed.too_old, "too old") {
-            caller.output.note(&format!(
-                "{old}: a host with weft 0.1 ignores {what} until it is upgraded"
-            ));
+            caller.output.note(&format!("{old}: a host with weft 0.1 ignores {what} until it is upgraded"));
         }
     }
 

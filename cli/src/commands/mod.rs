@@ -3,10 +3,7 @@
 //! To add a command, write its module, name it in [`ClientCommand`] and in its `dispatch`, and give it a heading in the
 //! root package's `help`. The doc comments of arguments are the help text, so they are written for operators: a machine
 //! is a host, and the router is the process on it. `earlier` has the spellings that have left the help.
-#![allow(
-    rustdoc::broken_intra_doc_links,
-    reason = "the texts are help for people, who read [:PORT] as optional"
-)]
+#![allow(rustdoc::broken_intra_doc_links, reason = "the texts are help for people, who read [:PORT] as optional")]
 
 mod admin;
 mod attach;
@@ -70,10 +67,7 @@ pub struct GlobalArgs {
 
 /// Commands that call a running router.
 #[derive(Debug, Clone, Subcommand)]
-#[allow(
-    missing_docs,
-    reason = "a comment here would replace the help text of the command's arguments"
-)]
+#[allow(missing_docs, reason = "a comment here would replace the help text of the command's arguments")]
 pub enum ClientCommand {
     Invite(invite::InviteArgs),
     Setup(setup::SetupArgs),
@@ -174,10 +168,8 @@ impl DebugCommand {
 
 /// Runs a command, prints its result or error, and returns the exit code.
 pub fn run(command: ClientCommand, global: &GlobalArgs) -> ExitCode {
-    let mut caller = Caller {
-        client: Client::new(&global.socket).escaping(!global.json),
-        output: Output::new(global.json),
-    };
+    let mut caller =
+        Caller { client: Client::new(&global.socket).escaping(!global.json), output: Output::new(global.json) };
     let done = match weft_linux::executor::new() {
         Ok(runtime) => runtime.block_on(command.dispatch(&mut caller)),
         Err(error) => Err(anyhow::Error::from(error).context("cannot start")),

@@ -74,10 +74,7 @@ fn networks(report: &Report) -> Table {
         };
         vec![name(&network.key), or_dash(network.bridge.as_ref()), hosts]
     };
-    Table::new(
-        &["NAME", "BRIDGE", "HOSTS"],
-        report.networks.iter().map(row),
-    )
+    Table::new(&["NAME", "BRIDGE", "HOSTS"], report.networks.iter().map(row))
 }
 
 async fn ranges(caller: &mut Caller) -> Done {
@@ -86,9 +83,7 @@ async fn ranges(caller: &mut Caller) -> Done {
     let with_headings = caller.output.is_terminal();
     let host = |peer: &PeerName, _: &str| report.router.host_name(*peer);
     Ok(caller.output.show(&pools, |pools, paint| {
-        let notes = pools
-            .iter()
-            .flat_map(|pool| status::pool_notes(pool, paint, &host));
+        let notes = pools.iter().flat_map(|pool| status::pool_notes(pool, paint, &host));
         shares(&report).text(with_headings) + &lines(notes)
     })?)
 }
@@ -107,11 +102,7 @@ fn shares(report: &Report) -> Table {
         let mut rows: Vec<_> = pool.owners.iter().map(row).collect();
         if rows.is_empty() {
             let range = pool.range.to_string();
-            rows.push(
-                [&range, "-", "-", "-", &pool.status]
-                    .map(str::to_owned)
-                    .into(),
-            );
+            rows.push([&range, "-", "-", "-", &pool.status].map(str::to_owned).into());
         }
         rows
     };

@@ -96,9 +96,7 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
                 caller.output.note(summary);
             }
             let hosts = passwords.hosts + missed.down();
-            let why = summary
-                .map(|summary| format!("; {summary}"))
-                .unwrap_or_default();
+            let why = summary.map(|summary| format!("; {summary}")).unwrap_or_default();
             let line = |password: &PasswordInfo| {
                 let (id, known) = (&password.id, password.hosts);
                 let why = if known < hosts { why.as_str() } else { "" };
@@ -113,11 +111,8 @@ pub(super) async fn run(caller: &mut Caller, args: PasswordArgs) -> Done {
             caller.list(&passwords, &table)
         }
         PasswordCommand::Remove { id, force } => {
-            let consequence =
-                "a host that knows no other password is shut out until it is launched with one";
-            Missed::find(&caller.client)
-                .await
-                .confirm(caller, consequence, force)?;
+            let consequence = "a host that knows no other password is shut out until it is launched with one";
+            Missed::find(&caller.client).await.confirm(caller, consequence, force)?;
             let how = RemovePassword { force };
             Ok(caller.client.remove_password(&id, how).await?)
         }
@@ -154,8 +149,7 @@ pub fn is_of_revocation(password: &str) -> bool {
 
 pub(crate) fn fresh_password() -> anyhow::Result<String> {
     let mut bits = [0; 16];
-    getrandom::fill(&mut bits)
-        .map_err(|error| anyhow!("the system provides no random numbers: {error}"))?;
+    getrandom::fill(&mut bits).map_err(|error| anyhow!("the system provides no random numbers: {error}"))?;
     Ok(spelled(u128::from_be_bytes(bits)))
 }
 

@@ -41,11 +41,7 @@ pub struct PingArgs {
 /// Runs `weft ping`, whose lines stay as scripts know them.
 pub(super) async fn run(caller: &mut Caller, target: &str) -> Done {
     let pongs = ping(&caller.client, target).await?;
-    let line = if caller.output.is_terminal() {
-        Pong::line
-    } else {
-        Pong::line_for_scripts
-    };
+    let line = if caller.output.is_terminal() { Pong::line } else { Pong::line_for_scripts };
     caller.show(&pongs, |pongs| lines(pongs.iter().map(line)))
 }
 
@@ -89,9 +85,7 @@ impl Pong {
 
     fn line_for_scripts(&self) -> String {
         let (host, way, mtu) = (&self.host, &self.path.way, self.mtu);
-        let (Some(address), Some(answer), Some(full)) =
-            (self.address, self.answer_us, self.full_frame_us)
-        else {
+        let (Some(address), Some(answer), Some(full)) = (self.address, self.answer_us, self.full_frame_us) else {
             return format!("{host}: {way}");
         };
         let (answer, full) = (ms(answer), ms(full));
@@ -119,11 +113,7 @@ pub(super) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Po
     let report = &names.report;
     let addresses = match names.find(&[], target).await? {
         Found::Addresses(addresses) => addresses,
-        Found::Service(service) => names
-            .backends(service, None)
-            .map_err(|why| anyhow!(why))?
-            .0
-            .to_vec(),
+        Found::Service(service) => names.backends(service, None).map_err(|why| anyhow!(why))?.0.to_vec(),
         Found::Host(peer, reach) => {
             return Ok(vec![Pong {
                 address: None,
@@ -143,11 +133,7 @@ pub(super) async fn ping(client: &Client, target: &str) -> anyhow::Result<Vec<Po
 }
 
 /// Pings the containers that have an address.
-pub(super) async fn address(
-    client: &Client,
-    names: &Names,
-    address: IpAddr,
-) -> anyhow::Result<Vec<Pong>> {
+pub(super) async fn address(client: &Client, names: &Names, address: IpAddr) -> anyhow::Result<Vec<Pong>> {
     let places = client.locate(address).await?.places;
     if places.is_empty() {
         bail!(names.nobody(address));
@@ -160,11 +146,7 @@ pub(super) async fn address(
 }
 
 /// Pings one container.
-pub(super) async fn container(
-    client: &Client,
-    report: &Report,
-    place: &Place,
-) -> anyhow::Result<Pong> {
+pub(super) async fn container(client: &Client, report: &Report, place: &Place) -> anyhow::Result<Pong> {
     let (address, host, mtu) = (place.address, place.nickname.clone(), report.network.mtu);
     let path = path(report, place.peer, place.reachable)?;
     let Some(bridge) = &place.bridge else {
@@ -173,9 +155,7 @@ pub(super) async fn container(
             "{address} is in the network {network}, which this host is not in: only containers of that network reach it (`weft attach --network {network}`)"
         );
     };
-    let poller = Poller::open(bridge, place.mac, address)
-        .await
-        .context(NO_BRIDGE)?;
+    let poller = Poller::open(bridge, place.mac, address).await.context(NO_BRIDGE)?;
     let poll = async |len| poller.poll(len, ANSWER_TIMEOUT).await.context(NO_BRIDGE);
     let Some(answer) = poll(0).await? else {
         return Err(why_silent(client, place).await?);
@@ -196,11 +176,7 @@ pub(super) async fn container(
 /// Asks the host of a container that has not answered.
 async fn why_silent(client: &Client, place: &Place) -> anyhow::Result<anyhow::Error> {
     let (address, host) = (place.address, place.nickname.clone());
-    let request = Inspect {
-        container: address,
-        protocol: Protocol::Tcp,
-        connection: None,
-    };
+    let request = Inspect { container: address, protocol: Protocol::Tcp, connection: None };
     let inspected = client.inspect(&request).await;
     if inspected.as_ref().is_ok_and(|seen| !seen.answers) {
         return Ok(anyhow!(
@@ -210,24 +186,13 @@ async fn why_silent(client: &Client, place: &Place) -> anyhow::Result<anyhow::Er
     // The router may have noticed more by now.
     let report = client.status().await?;
     let known = report.router.hosts().find(|(id, ..)| *id == place.peer);
-    path(
-        &report,
-        place.peer,
-        known.map_or(Reach::Unreachable, |(.., reach)| reach),
-    )?;
+    path(&report, place.peer, known.map_or(Reach::Unreachable, |(.., reach)| reach))?;
     Ok(match inspected {
         Ok(_) => {
             let port = report.router.port;
-            LostOnTheWay {
-                address,
-                host,
-                port,
-            }
-            .into()
+            LostOnTheWay { address, host, port }.into()
         }
-        Err(error) => anyhow!(
-            "{address} on {host} does not answer, and {error}: `weft check` looks at the hosts"
-        ),
+        Err(error) => anyhow!("{address} on {host} does not answer, and {error}: `weft check` looks at the hosts"),
     })
 }
 
@@ -237,26 +202,16 @@ async fn why_silent(client: &Client, place: &Place) -> anyhow::Result<anyhow::Er
 /// There is none.
 fn path(report: &Report, peer: PeerName, reach: Reach) -> anyhow::Result<Path> {
     let router = &report.router;
-    let links = |to: PeerName| {
-        router
-            .connections
-            .iter()
-            .filter(move |c| c.peer == Some(to))
-    };
+    let links = |to: PeerName| router.connections.iter().filter(move |c| c.peer == Some(to));
     let ([mut text, mut way], next_hop) = match reach {
         Reach::Us => (["on this host"; 2].map(str::to_owned), None),
         Reach::Direct => (["direct"; 2].map(str::to_owned), Some(peer)),
         Reach::Via(via) => {
             let name = router.host_name(via);
-            (
-                [format!("via {name}"), format!("by way of {name}")],
-                Some(via),
-            )
+            ([format!("via {name}"), format!("by way of {name}")], Some(via))
         }
         Reach::Unreachable => {
-            let why = links(peer)
-                .map(|c| c.info.as_str())
-                .find(|info| !info.is_empty());
+            let why = links(peer).map(|c| c.info.as_str()).find(|info| !info.is_empty());
             let why = why.unwrap_or("is weft running on it?");
             bail!("{} is down or unreachable: {why}", router.host_name(peer));
         }
@@ -278,9 +233,7 @@ fn path(report: &Report, peer: PeerName, reach: Reach) -> anyhow::Result<Path> {
         }
     }
     // Why the path is slower than it could be, or not the direct one.
-    let flaw = links(peer)
-        .find(is_up)
-        .filter(|link| link.over_tcp || next_hop != Some(peer));
+    let flaw = links(peer).find(is_up).filter(|link| link.over_tcp || next_hop != Some(peer));
     if let Some(link) = flaw {
         let why = match link.info.as_str() {
             "" => "the direct path is slower, or loses packets",
@@ -305,9 +258,7 @@ mod tests {
                 (Reach::Us, Ok(path)) => assert_eq!(path.way, "on this host"),
                 (Reach::Direct, Ok(path)) => assert!(path.way.starts_with("direct"), "{path:?}"),
                 (Reach::Via(_), Ok(path)) => {
-                    assert!(
-                        path.text.starts_with("via host") && path.way.starts_with("by way of host")
-                    );
+                    assert!(path.text.starts_with("via host") && path.way.starts_with("by way of host"));
                 }
                 (Reach::Unreachable, Err(error)) => {
                     assert!(error.to_string().starts_with(nickname), "{error}");

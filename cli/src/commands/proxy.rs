@@ -11,12 +11,7 @@ use crate::weave::ProxyFlags;
 #[derive(Debug, Clone, Args)]
 pub struct ProxyArgs {
     /// Where dockerd is: unix:///PATH
-    #[arg(
-        long,
-        env = "WEFT_DOCKER_HOST",
-        value_name = "URL",
-        default_value = "unix:///var/run/docker.sock"
-    )]
+    #[arg(long, env = "WEFT_DOCKER_HOST", value_name = "URL", default_value = "unix:///var/run/docker.sock")]
     pub docker: String,
     /// What else it was told.
     #[command(flatten)]

@@ -51,11 +51,7 @@ pub struct PsArgs {
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &PsArgs) -> Done {
-    if args.all {
-        everywhere(caller, &args.targets).await
-    } else {
-        here(caller, &args.targets).await
-    }
+    if args.all { everywhere(caller, &args.targets).await } else { here(caller, &args.targets).await }
 }
 
 async fn everywhere(caller: &mut Caller, targets: &[Which]) -> Done {
@@ -70,28 +66,19 @@ async fn everywhere(caller: &mut Caller, targets: &[Which]) -> Done {
         }
         containers.retain(|container| wanted.iter().any(|found| is_among(container, found)));
     }
-    let untold = containers
-        .iter()
-        .filter(|one| one.labels.is_none() && !one.down);
+    let untold = containers.iter().filter(|one| one.labels.is_none() && !one.down);
     let untold: BTreeSet<&String> = untold.map(|one| &one.host).collect();
     if !untold.is_empty() {
         let hosts = joined(untold, ", ");
-        caller.output.note(&format!(
-            "some labels are not known on {hosts}; routers up to release 0.2.0 do not report them"
-        ));
+        caller
+            .output
+            .note(&format!("some labels are not known on {hosts}; routers up to release 0.2.0 do not report them"));
     }
-    caller.list(
-        &containers,
-        &Table::new(HEADINGS, containers.iter().map(row)),
-    )
+    caller.list(&containers, &Table::new(HEADINGS, containers.iter().map(row)))
 }
 
 fn is_among(container: &Container, found: &Found<'_>) -> bool {
-    let has_any = |addresses: &[IpAddr]| {
-        addresses
-            .iter()
-            .any(|addr| container.addresses.contains(addr))
-    };
+    let has_any = |addresses: &[IpAddr]| addresses.iter().any(|addr| container.addresses.contains(addr));
     match found {
         Found::Addresses(addresses) => has_any(addresses),
         Found::Service(service) => has_any(&service.info.backends),
@@ -118,21 +105,11 @@ async fn here(caller: &mut Caller, targets: &[Which]) -> Done {
     let is_table = caller.output.is_terminal() && !weave_name::is_called();
     let mut containers = Vec::new();
     if is_table || caller.output.is_json() {
-        containers = caller
-            .client
-            .containers()
-            .await
-            .unwrap_or_default()
-            .containers;
+        containers = caller.client.containers().await.unwrap_or_default().containers;
         containers.retain(|one| one.port.is_some());
     }
     let local = |listed: Listed| {
-        let has = |one: &&Container| {
-            listed
-                .addresses
-                .iter()
-                .any(|cidr| one.addresses.contains(&cidr.addr()))
-        };
+        let has = |one: &&Container| listed.addresses.iter().any(|cidr| one.addresses.contains(&cidr.addr()));
         let known = containers.iter().find(has);
         Local {
             container: weave_name::container(&listed.container),
@@ -181,9 +158,6 @@ fn row(container: &Container) -> Vec<String> {
         or_dash(Some(joined(&container.addresses, ","))),
         format!("{}{state}", container.host),
         network::name(&container.network),
-        or_dash(Some(
-            joined(labels.map(|(key, value)| format!("{key}={value}")), ",")
-                .replace(['\n', '\t'], " "),
-        )),
+        or_dash(Some(joined(labels.map(|(key, value)| format!("{key}={value}")), ",").replace(['\n', '\t'], " "))),
     ]
 }

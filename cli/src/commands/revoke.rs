@@ -59,20 +59,14 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
     let missed = Missed::find(&caller.client).await.except(&args.hosts);
     let consequence = "such a host is shut out too, until it is launched with the new password";
     missed.confirm(caller, consequence, args.force)?;
-    let request = Revoke {
-        hosts: args.hosts,
-        password,
-        force: args.force,
-    };
+    let request = Revoke { hosts: args.hosts, password, force: args.force };
     let mut interrupts = Interrupts::catch()?;
     let revoked = match interrupts.during(caller.client.revoke(&request)).await {
         Some(Ok(revoked)) => revoked,
         Some(Err(error)) if has_changed_nothing(&error) => return Err(error.into()),
         unknown => {
             caller.show(&json!({ "password": made }), |_| lines(&made))?;
-            let why = unknown
-                .and_then(Result::err)
-                .map_or_else(|| anyhow!("interrupted"), anyhow::Error::from);
+            let why = unknown.and_then(Result::err).map_or_else(|| anyhow!("interrupted"), anyhow::Error::from);
             return Err(why.context(
                 "the hosts may have the new password all the same, so keep it: `weft password list` shows whether theirs has changed",
             ));
@@ -81,17 +75,10 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
     // The hosts have it already, and this process may be killed while it waits.
     let is_json = caller.output.is_json();
     let printed = (!is_json).then(|| caller.output.text(&lines(&made)));
-    let mut outcome = Outcome {
-        id: revoked.id.clone(),
-        password: made,
-        hosts: 0,
-        addresses: 0,
-    };
+    let mut outcome = Outcome { id: revoked.id.clone(), password: made, hosts: 0, addresses: 0 };
     let finishing = finish_revocation(caller, &request.hosts, &revoked, &mut outcome);
     let finished = interrupts.during(finishing).await;
-    caller
-        .output
-        .note("put the new password where each host reads its own from, such as /etc/default/weft");
+    caller.output.note("put the new password where each host reads its own from, such as /etc/default/weft");
     printed
         .unwrap_or_else(|| caller.output.json(&outcome))
         .context("the hosts have a new password: make another one with `weft password add`")?;
@@ -101,12 +88,7 @@ pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
 }
 
 /// Waits for the hosts that stay, and takes over the addresses of those that are `gone`.
-async fn finish_revocation(
-    caller: &mut Caller,
-    gone: &[String],
-    revoked: &Revoked,
-    outcome: &mut Outcome,
-) {
+async fn finish_revocation(caller: &mut Caller, gone: &[String], revoked: &Revoked, outcome: &mut Outcome) {
     let deadline = Instant::now() + TIMEOUT;
     let followed = until_followed(&caller.client, revoked, deadline).await;
     outcome.hosts = followed.unwrap_or_default();
@@ -132,23 +114,21 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Done {
         ));
     }
     if !kept.objects.is_empty() {
-        caller.output.note(&format!(
-            "these were changed last by them, and stay; check them: {}",
-            kept.objects.join(", ")
-        ));
-    }
-    if after.admins != before.admins {
         caller
             .output
-            .note("hosts that they have admitted and that are down now need a new invitation");
+            .note(&format!("these were changed last by them, and stay; check them: {}", kept.objects.join(", ")));
+    }
+    if after.admins != before.admins {
+        caller.output.note("hosts that they have admitted and that are down now need a new invitation");
     }
     for open in after.invitations.iter().filter(|it| it.reusable) {
-        caller.output.note(&format!("whoever has the token of the invitation {0} can join again: `weft invite --cancel {0}`", open.id));
+        caller.output.note(&format!(
+            "whoever has the token of the invitation {0} can join again: `weft invite --cancel {0}`",
+            open.id
+        ));
     }
     let addresses = take_all_over(caller, &request.hosts, Instant::now() + TIMEOUT).await;
-    caller.show(&json!({ "addresses": addresses, "kept": kept }), |_| {
-        String::new()
-    })
+    caller.show(&json!({ "addresses": addresses, "kept": kept }), |_| String::new())
 }
 
 /// Takes over the addresses of revoked hosts; returns how many.
@@ -191,10 +171,7 @@ impl Interrupts {
     fn catch() -> io::Result<Self> {
         // With a handler registered, the command outlives its terminal.
         drop(signal(SignalKind::hangup())?);
-        Ok(Self {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
+        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
     /// The result of some work, unless a signal comes first.
@@ -219,11 +196,7 @@ fn has_changed_nothing(error: &CallError) -> bool {
 }
 
 /// Waits until all remaining hosts have the new password, or until `deadline`; returns how many have it.
-async fn until_followed(
-    client: &Client,
-    revoked: &Revoked,
-    deadline: Instant,
-) -> Result<usize, CallError> {
+async fn until_followed(client: &Client, revoked: &Revoked, deadline: Instant) -> Result<usize, CallError> {
     loop {
         let passwords = client.passwords().await?.passwords;
         let new = passwords.iter().find(|password| password.id == revoked.id);

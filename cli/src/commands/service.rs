@@ -5,9 +5,7 @@ use std::net::IpAddr;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
-use weft_api::service::{
-    DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
-};
+use weft_api::service::{DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions};
 use weft_engines::attach::health::set_health;
 
 use crate::caller::{Caller, Done, Missing};
@@ -100,12 +98,8 @@ fn address(text: &str) -> Result<Cidr, <Cidr as std::str::FromStr>::Err> {
 pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
     match what {
         ServiceCommand::Add(args) => {
-            let service = Service {
-                name: args.name,
-                ports: args.ports,
-                labels: labels(args.labels)?,
-                addresses: args.addresses,
-            };
+            let service =
+                Service { name: args.name, ports: args.ports, labels: labels(args.labels)?, addresses: args.addresses };
             let publish = (!args.publish.is_empty()).then_some(Publication {
                 ports: args.publish,
                 hosts: args.publish_host,
@@ -114,10 +108,7 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
             });
             let mut options = Options::default();
             options.publish_from = args.publish_from;
-            let request = WithOptions {
-                options,
-                service: Definition { service, publish },
-            };
+            let request = WithOptions { options, service: Definition { service, publish } };
             let added = caller.client.define_service_with_options(&request).await?;
             Missed::note(caller, "services").await;
             let added = [added];
@@ -140,9 +131,7 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
 async fn drain(caller: &mut Caller, container: &str, health: Option<&str>) -> Done {
     let set = set_health(&caller.client, container, health).await?;
     if set.services.is_empty() {
-        caller
-            .output
-            .note(&format!("no service selects {container}"));
+        caller.output.note(&format!("no service selects {container}"));
     }
     ensure!(
         set.behind.is_empty(),
@@ -160,11 +149,8 @@ pub(super) async fn list(caller: &mut Caller) -> Done {
 
 async fn show(caller: &mut Caller, name: &str) -> Done {
     let all = caller.client.services_with_options().await?.services;
-    let found = all
-        .into_iter()
-        .find(|one| one.service.info.service.name == name);
-    let missing =
-        format!("there is no service {name}: `weft service list` lists the existing ones");
+    let found = all.into_iter().find(|one| one.service.info.service.name == name);
+    let missing = format!("there is no service {name}: `weft service list` lists the existing ones");
     let found = found.ok_or(Missing(missing))?;
     let names = Names::read(&caller.client).await?;
     let row = |address: &IpAddr| {
@@ -172,29 +158,16 @@ async fn show(caller: &mut Caller, name: &str) -> Done {
         let [name, host] = [container.map(|it| &it.name), container.map(|it| &it.host)];
         vec![or_dash(name), address.to_string(), or_dash(host)]
     };
-    let backends = Table::new(
-        &["BACKEND", "ADDRESS", "HOST"],
-        found.service.info.backends.iter().map(row),
-    );
+    let backends = Table::new(&["BACKEND", "ADDRESS", "HOST"], found.service.info.backends.iter().map(row));
     let tables = [table(std::slice::from_ref(&found)), backends];
     let with_headings = caller.output.is_terminal();
-    caller.show(&found, |_| {
-        joined(tables.iter().map(|table| table.text(with_headings)), "\n")
-    })
+    caller.show(&found, |_| joined(tables.iter().map(|table| table.text(with_headings)), "\n"))
 }
 
 fn table(services: &[WithOptions<ServiceStatus>]) -> Table {
     let headings = &["NAME", "ADDRESS", "PORTS", "SELECTOR", "BACKENDS"];
     let rows = services.iter();
-    Table::with_notes(
-        headings,
-        rows.map(|one| {
-            (
-                row(&one.service, &one.options),
-                one.service.info.trouble.clone(),
-            )
-        }),
-    )
+    Table::with_notes(headings, rows.map(|one| (row(&one.service, &one.options), one.service.info.trouble.clone())))
 }
 
 fn row(status: &ServiceStatus, options: &Options) -> Vec<String> {
@@ -213,10 +186,7 @@ fn row(status: &ServiceStatus, options: &Options) -> Vec<String> {
             [] => String::new(),
             subnets => format!(" for {}", joined(subnets, ",")),
         };
-        format!(
-            "published as {} on {place}{clients}",
-            joined(&publish.ports, " ")
-        )
+        format!("published as {} on {place}{clients}", joined(&publish.ports, " "))
     });
     let mut row = vec![
         service.name.clone(),

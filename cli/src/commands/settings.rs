@@ -72,9 +72,7 @@ pub(super) async fn run(caller: &mut Caller, args: SettingsArgs) -> Done {
 
 pub(super) async fn set(caller: &mut Caller, args: &SetArgs) -> Done {
     let name = args.name.replace('_', "-");
-    let request = ChangeSetting {
-        value: args.values.join(","),
-    };
+    let request = ChangeSetting { value: args.values.join(",") };
     Ok(caller.client.change_setting(&name, &request).await?)
 }
 

@@ -37,25 +37,18 @@ pub enum StatusPart {
 }
 
 pub(super) async fn run(caller: &mut Caller, args: &StatusArgs) -> Done {
-    if args.check {
-        check::local(caller).await
-    } else {
-        show(caller, args.part).await
-    }
+    if args.check { check::local(caller).await } else { show(caller, args.part).await }
 }
 
 pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done {
     let report = caller.client.status().await?;
     let (router, output) = (&report.router, &mut caller.output);
     let shown = match part {
-        None if weave_name::is_called() => {
-            output.show(&report, |report, _| weave::status::overview(report))
-        }
+        None if weave_name::is_called() => output.show(&report, |report, _| weave::status::overview(report)),
         None => output.show(&report, status::overview),
-        Some(StatusPart::Connections) if weave_name::is_called() => output
-            .show(&*router.connections, |all, _| {
-                weave::status::connections(all)
-            }),
+        Some(StatusPart::Connections) if weave_name::is_called() => {
+            output.show(&*router.connections, |all, _| weave::status::connections(all))
+        }
         Some(StatusPart::Ipam) if weave_name::is_called() && report.ipam.is_some() => {
             output.show(&report.ipam, |_, _| weave::status::ipam(&report))
         }
@@ -72,9 +65,7 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done 
             let ipam = first.ok_or_else(|| off("address allocation", "--ipalloc-range \"\""))?;
             output.show(ipam, |_, paint| status::pools(&report, paint))
         }
-        Some(StatusPart::Networks) => {
-            output.show(&report.networks, |networks, _| status::networks(networks))
-        }
+        Some(StatusPart::Networks) => output.show(&report.networks, |networks, _| status::networks(networks)),
         Some(StatusPart::Hosts) => return host::list(caller).await,
         Some(StatusPart::Services) => return service::list(caller).await,
         Some(StatusPart::Policies) => return policy::list(caller).await,

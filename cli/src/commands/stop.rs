@@ -35,11 +35,7 @@ pub(super) async fn run(caller: &mut Caller) -> Done {
 pub(super) fn forget_crash(client: &Client) {
     let file = client.socket().with_file_name("weft.pid");
     let noted = std::fs::read_to_string(&file).unwrap_or_default();
-    if noted
-        .trim()
-        .parse()
-        .is_ok_and(|pid| !weft_linux::process::is_alive(pid))
-    {
+    if noted.trim().parse().is_ok_and(|pid| !weft_linux::process::is_alive(pid)) {
         let _ = std::fs::remove_file(file);
     }
 }
@@ -54,13 +50,10 @@ pub async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
             tokio::time::sleep(STOP_POLL).await;
         }
     };
-    tokio::time::timeout(STOP_TIMEOUT, gone)
-        .await
-        .ok()
-        .with_context(|| {
-            let socket = client.socket().display();
-            format!("the router on {socket} still answers after {STOP_TIMEOUT:?}: look at its log")
-        })
+    tokio::time::timeout(STOP_TIMEOUT, gone).await.ok().with_context(|| {
+        let socket = client.socket().display();
+        format!("the router on {socket} still answers after {STOP_TIMEOUT:?}: look at its log")
+    })
 }
 
 /// How long a router may take to stop: it notifies its peers and flushes its state.

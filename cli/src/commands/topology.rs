@@ -85,10 +85,7 @@ fn svg(router: &Router) -> String {
         .enumerate()
         .map(|(at, peer)| {
             let angle = at as f64 / router.peers.len() as f64 * TAU;
-            let (x, y) = (
-                middle_x + angle.sin() * radius,
-                middle_y - angle.cos() * radius,
-            );
+            let (x, y) = (middle_x + angle.sin() * radius, middle_y - angle.cos() * radius);
             (peer.name, (x, y))
         })
         .collect();
@@ -98,15 +95,8 @@ fn svg(router: &Router) -> String {
     );
     for ((a, b), established) in links(router) {
         if let (Some((x1, y1)), Some((x2, y2))) = (places.get(&a), places.get(&b)) {
-            let class = if established {
-                ""
-            } else {
-                " class=\"pending\""
-            };
-            let _ = writeln!(
-                text,
-                "<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\"{class}/>"
-            );
+            let class = if established { "" } else { " class=\"pending\"" };
+            let _ = writeln!(text, "<line x1=\"{x1:.1}\" y1=\"{y1:.1}\" x2=\"{x2:.1}\" y2=\"{y2:.1}\"{class}/>");
         }
     }
     for peer in &router.peers {
@@ -118,11 +108,7 @@ fn svg(router: &Router) -> String {
             Reach::Via(_) => " class=\"via\"",
             Reach::Unreachable => " class=\"gone\"",
         };
-        let (anchor, beside) = if *x >= middle_x - 1.0 {
-            ("start", 9.0)
-        } else {
-            ("end", -9.0)
-        };
+        let (anchor, beside) = if *x >= middle_x - 1.0 { ("start", 9.0) } else { ("end", -9.0) };
         let _ = writeln!(
             text,
             "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"5\"{class}/><text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{}</text>",

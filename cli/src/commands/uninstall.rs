@@ -28,11 +28,7 @@ const PROGRAM: &str = "/usr/local/bin/weft";
 /// Where packages have it.
 const PACKAGED: &str = "/usr/bin/weft";
 /// The service's files, if it was installed by hand.
-const SERVICE_FILES: [&str; 3] = [
-    "/etc/systemd/system/weft.service",
-    "/etc/default/weft",
-    "/etc/weft/weft.toml",
-];
+const SERVICE_FILES: [&str; 3] = ["/etc/systemd/system/weft.service", "/etc/default/weft", "/etc/weft/weft.toml"];
 
 /// Remove weft from this host
 ///
@@ -48,10 +44,7 @@ pub struct UninstallArgs {
     reset: ResetArgs,
 }
 
-pub(super) async fn run(
-    caller: &mut Caller,
-    UninstallArgs { reset: args }: &UninstallArgs,
-) -> Done {
+pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &UninstallArgs) -> Done {
     if let Err(CallError::NotRunning { .. }) = caller.client.network().await {
         reset::ensure_nothing_to_hand_over(args)?;
     }
@@ -67,11 +60,7 @@ pub(super) async fn run(
         );
     }
     let docker = docker.ok();
-    let of_podman = if is_real {
-        podman::networks()
-    } else {
-        Ok(Vec::new())
-    };
+    let of_podman = if is_real { podman::networks() } else { Ok(Vec::new()) };
     let of_podman = tolerate(caller, args.force, of_podman)?.unwrap_or_default();
     if !args.force {
         let dependents = dependents(caller, docker.as_ref(), &of_podman).await?;
@@ -99,9 +88,8 @@ pub(super) async fn run(
     }
     let notes = reset::reset(&caller.client, args).await?;
     caller.explain(&notes);
-    if let Some(dir) = Path::new(routes::DEFAULT_SOCKET)
-        .parent()
-        .filter(|dir| caller.client.socket().parent() == Some(dir))
+    if let Some(dir) =
+        Path::new(routes::DEFAULT_SOCKET).parent().filter(|dir| caller.client.socket().parent() == Some(dir))
     {
         removed(dir, fs::remove_dir_all(dir))?;
     }
@@ -113,19 +101,13 @@ pub(super) async fn run(
 }
 
 /// With `force`, a step that fails is only mentioned.
-fn tolerate<T>(
-    caller: &mut Caller,
-    force: bool,
-    done: anyhow::Result<T>,
-) -> anyhow::Result<Option<T>> {
+fn tolerate<T>(caller: &mut Caller, force: bool, done: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
     match done {
         Err(error) if force => {
             caller.output.note(&format!("{error:#}"));
             Ok(None)
         }
-        done => done
-            .map(Some)
-            .context("weft stays for now; --force goes on regardless"),
+        done => done.map(Some).context("weft stays for now; --force goes on regardless"),
     }
 }
 
@@ -138,31 +120,14 @@ async fn dependents(
     let mut groups = Vec::new();
     if let Some(docker) = docker {
         let networks = docker.containers_on(is_our_driver).await?.into_iter();
-        groups.extend(
-            networks.map(|(name, containers)| (format!("on Docker's network {name}"), containers)),
-        );
+        groups.extend(networks.map(|(name, containers)| (format!("on Docker's network {name}"), containers)));
     }
-    let users = users_of_runtime(
-        Path::new(DAEMON_JSON),
-        &Daemon::from(Path::new(DOCKER_SOCKET)),
-    )
-    .await;
+    let users = users_of_runtime(Path::new(DAEMON_JSON), &Daemon::from(Path::new(DOCKER_SOCKET))).await;
     groups.push(("made with weft's runtime".to_owned(), users));
-    groups.extend(of_podman.iter().map(|it| {
-        (
-            format!("on podman's network {}", it.name),
-            it.containers.clone(),
-        )
-    }));
-    groups.push((
-        "attached now".to_owned(),
-        Vec::from_iter(reset::attached(&caller.client).await),
-    ));
+    groups.extend(of_podman.iter().map(|it| (format!("on podman's network {}", it.name), it.containers.clone())));
+    groups.push(("attached now".to_owned(), Vec::from_iter(reset::attached(&caller.client).await)));
     groups.retain(|(_, containers)| !containers.is_empty());
-    Ok(groups
-        .iter()
-        .map(|(group, containers)| format!("{group}: {}", containers.join(", ")))
-        .collect())
+    Ok(groups.iter().map(|(group, containers)| format!("{group}: {}", containers.join(", "))).collect())
 }
 
 /// Whether there is anything to undo, where undoing would fail otherwise.
@@ -171,10 +136,7 @@ fn is_there(what: &SetupCommand, has_docker: bool) -> bool {
         SetupCommand::Docker(args) => args.config.exists(),
         SetupCommand::DockerPlugin(_) => has_docker,
         SetupCommand::Weave(args) => setup::weave::is_set_up(args),
-        SetupCommand::Cni(_)
-        | SetupCommand::Kubernetes(_)
-        | SetupCommand::Nomad(_)
-        | SetupCommand::Podman(_) => true,
+        SetupCommand::Cni(_) | SetupCommand::Kubernetes(_) | SetupCommand::Nomad(_) | SetupCommand::Podman(_) => true,
     }
 }
 
@@ -184,16 +146,10 @@ fn remove_program() -> anyhow::Result<String> {
     let _ = service::systemctl(&["disable", "--now", service::UNIT]);
     let program = env::current_exe().context("cannot tell where this program is")?;
     if program == Path::new(PACKAGED) {
-        return Ok(
-            "weft is off this host; `apt-get purge weft` or `dnf remove weft` deletes its package"
-                .to_owned(),
-        );
+        return Ok("weft is off this host; `apt-get purge weft` or `dnf remove weft` deletes its package".to_owned());
     }
     if program != Path::new(PROGRAM) {
-        return Ok(format!(
-            "weft is off this host, except for the program {}",
-            program.display()
-        ));
+        return Ok(format!("weft is off this host, except for the program {}", program.display()));
     }
     for file in SERVICE_FILES.into_iter().chain([PROGRAM]) {
         removed(Path::new(file), fs::remove_file(file))?;

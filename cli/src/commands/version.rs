@@ -24,12 +24,7 @@ pub(super) async fn run(caller: &mut Caller, args: &VersionArgs) -> Done {
         commit: Option<&'static str>,
         router: Option<String>,
     }
-    let router = caller
-        .client
-        .status()
-        .await
-        .ok()
-        .map(|report| report.version);
+    let router = caller.client.status().await.ok().map(|report| report.version);
     let weft = env!("CARGO_PKG_VERSION");
     let weave = weave_name::VERSION;
     let commit = args.commit;
@@ -46,12 +41,5 @@ pub(super) async fn run(caller: &mut Caller, args: &VersionArgs) -> Done {
         Some(router) if router != weft => format!("{own}\nrouter {router}\n"),
         Some(_) | None => format!("{own}\n"),
     };
-    caller.show(
-        &Version {
-            weft,
-            commit,
-            router,
-        },
-        |_| text,
-    )
+    caller.show(&Version { weft, commit, router }, |_| text)
 }

@@ -10,8 +10,7 @@ use std::fmt::{Display, Write};
 
 use weft_api::ContainerId;
 use weft_api::report::{
-    Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Network, Peer, Reach, Reclaim,
-    Report, Router,
+    Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Network, Peer, Reach, Reclaim, Report, Router,
 };
 use weft_engines::Target;
 use weft_engines::docker::driver::HOLDER_PREFIX;
@@ -40,10 +39,7 @@ pub fn overview(report: &Report, paint: Paint) -> String {
     if let Some(kubernetes) = &report.kubernetes {
         text.service("kubernetes");
         text.line("Server", &kubernetes.server);
-        text.line(
-            "Node",
-            format!("{}, one of {}", kubernetes.node, kubernetes.nodes),
-        );
+        text.line("Node", format!("{}, one of {}", kubernetes.node, kubernetes.nodes));
         text.line("Policies", kubernetes.policies);
     }
     if !report.warnings.is_empty() {
@@ -61,9 +57,7 @@ fn headline(report: &Report, paint: Paint) -> String {
     let reach = || report.router.hosts().map(|(.., reach)| reach);
     let others = || reach().filter(|reach| *reach != Reach::Us);
     let known = others().count();
-    let reached = others()
-        .filter(|reach| *reach != Reach::Unreachable)
-        .count();
+    let reached = others().filter(|reach| *reach != Reach::Unreachable).count();
     let containers = report.holders().map(|holder| &holder.container);
     let containers: BTreeSet<&ContainerId> = containers
         // The host itself and gateways hold addresses, too.
@@ -75,11 +69,7 @@ fn headline(report: &Report, paint: Paint) -> String {
     };
     let containers = output::count(containers.len(), "container");
     let line = format!("weft is up: {peers}, {containers}");
-    let line = if reached == known {
-        paint.good(&line)
-    } else {
-        paint.fair(&line)
-    };
+    let line = if reached == known { paint.good(&line) } else { paint.fair(&line) };
     line + "\n"
 }
 
@@ -109,10 +99,7 @@ pub fn macs(macs: &[Mac]) -> String {
         let who = named(&entry.peer, &entry.nickname);
         let age = format!("{}s", entry.age_s);
         let addresses = joined(&entry.addresses, " ");
-        let line = format!(
-            "{} {who:<37} {:<10} {age:>5} {addresses}",
-            entry.mac, entry.known
-        );
+        let line = format!("{} {who:<37} {:<10} {age:>5} {addresses}", entry.mac, entry.known);
         line.trim_end().to_owned()
     }))
 }
@@ -187,10 +174,7 @@ pub(crate) fn pool_notes(ipam: &Ipam, paint: Paint, named: Naming<'_>) -> Vec<St
     let pending = ipam.pending.iter().map(|pending| {
         let label = paint.fair("pending:");
         let who = pending.container.short();
-        format!(
-            "{label} {who} wants {}: {}",
-            pending.wants, pending.waits_for
-        )
+        format!("{label} {who} wants {}: {}", pending.wants, pending.waits_for)
     });
     let conflicts = ipam.conflicts.iter().map(|conflict| {
         let label = paint.bad("conflict:");
@@ -237,10 +221,7 @@ fn reclaim(reclaim: &Reclaim, paint: Paint, named: Naming<'_>) -> String {
     let when = match (reclaim.quorum, reclaim.left_s) {
         (true, 0) => "its addresses are being taken over".to_owned(),
         (true, left) => format!("its addresses are taken over in {}", span(left)),
-        (false, _) => {
-            "too few electors are here to take it over: `weft host remove` if it is gone for good"
-                .to_owned()
-        }
+        (false, _) => "too few electors are here to take it over: `weft host remove` if it is gone for good".to_owned(),
     };
     format!("{label} {who} silent for {silent}, {when}")
 }
@@ -319,22 +300,14 @@ pub(crate) fn resolver_lines(text: &mut Lines, dns: &Dns) {
 
 /// Formats a server, omitting the default port.
 fn server(addr: &std::net::SocketAddr) -> String {
-    if addr.port() == 53 {
-        addr.ip().to_string()
-    } else {
-        addr.to_string()
-    }
+    if addr.port() == 53 { addr.ip().to_string() } else { addr.to_string() }
 }
 
 /// `3 (2 established, 1 failed)`; zero counts are omitted.
 fn counted_connections(connections: &[Connection]) -> String {
     let count = |state| connections.iter().filter(|c| c.state == state).count();
     let counts = ConnectionState::ALL.map(|state| (count(state), state));
-    let counts: Vec<String> = counts
-        .iter()
-        .filter(|(n, _)| *n > 0)
-        .map(|(n, state)| format!("{n} {state}"))
-        .collect();
+    let counts: Vec<String> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, state)| format!("{n} {state}")).collect();
     if counts.is_empty() {
         return "0".to_owned();
     }
@@ -347,11 +320,7 @@ fn counted_peers(peers: &[Peer]) -> String {
     let established = links().filter(|link| link.established).count();
     let pending = links().count() - established;
     let counts = [(established, "established"), (pending, "pending")];
-    let counts: Vec<String> = counts
-        .iter()
-        .filter(|(n, _)| *n > 0)
-        .map(|(n, word)| format!("{n} {word}"))
-        .collect();
+    let counts: Vec<String> = counts.iter().filter(|(n, _)| *n > 0).map(|(n, word)| format!("{n} {word}")).collect();
     if counts.is_empty() {
         return peers.len().to_string();
     }
@@ -366,11 +335,7 @@ fn connection(connection: &Connection, paint: Paint) -> String {
         ConnectionState::Pending | ConnectionState::Connecting => paint.fair(&padded),
         ConnectionState::Failed | ConnectionState::Retrying => paint.bad(&padded),
     };
-    let line = format!(
-        "{arrow} {:<21} {state} {}",
-        connection.address,
-        info(connection)
-    );
+    let line = format!("{arrow} {:<21} {state} {}", connection.address, info(connection));
     line.trim_end().to_owned()
 }
 
@@ -387,15 +352,10 @@ pub(crate) fn info(connection: &Connection) -> String {
 fn live(connection: &Connection) -> String {
     let mut text = String::new();
     // Encryption and overlay are unknown until there are keys.
-    let carries =
-        connection.state == ConnectionState::Established || connection.encrypted.is_some();
+    let carries = connection.state == ConnectionState::Established || connection.encrypted.is_some();
     if let Some(overlay) = connection.overlay.filter(|_| carries) {
         let sealed = connection.encrypted.map_or("unencrypted", |_| "encrypted");
-        let overlay = if connection.over_tcp {
-            "tcp"
-        } else {
-            overlay.label()
-        };
+        let overlay = if connection.over_tcp { "tcp" } else { overlay.label() };
         text.push_str(&format!("{sealed:<11} {overlay:<6} "));
     }
     text.extend(other_end(connection));
@@ -425,9 +385,7 @@ fn ended(connection: &Connection) -> String {
         // The peer that dialled us may reconnect; we do not know its address.
         (None, false, _) => String::new(),
     };
-    let peer = other_end(connection)
-        .map(|peer| peer + " ")
-        .unwrap_or_default();
+    let peer = other_end(connection).map(|peer| peer + " ").unwrap_or_default();
     format!("{peer}{}{retry}", connection.info)
 }
 
@@ -452,11 +410,7 @@ fn head(peer: &Peer, peers: &[Peer], paint: Paint) -> String {
 fn link(link: &Link) -> String {
     let arrow = arrow(link.outbound);
     let who = named(&link.peer, &link.nickname);
-    let state = if link.established {
-        "established"
-    } else {
-        "pending"
-    };
+    let state = if link.established { "established" } else { "pending" };
     format!("{arrow} {:<21} {who:<37} {state}", link.address)
 }
 
@@ -521,9 +475,7 @@ mod tests {
 
     #[test]
     fn the_parts_of_a_busy_router() {
-        let Report {
-            router, ipam, dns, ..
-        } = busy();
+        let Report { router, ipam, dns, .. } = busy();
         assert_snapshot("status-targets.txt", &targets(&router.targets));
         let shown = connections(&router.connections, Paint::Plain);
         assert_snapshot("status-connections.txt", &shown);
@@ -553,18 +505,9 @@ mod tests {
     #[test]
     fn whoever_lost_its_address_gets_another_by_a_command() {
         for (container, remedy) in [
-            (
-                "weft:expose",
-                "weft detach --host 10.32.0.9/12; weft attach --host",
-            ),
-            (
-                "netns:/run/netns/c1",
-                "weft attach netns:c1; weft detach 10.32.0.9/12 netns:c1",
-            ),
-            (
-                "docker:5be1c07d",
-                "docker restart NAME (the container with that address)",
-            ),
+            ("weft:expose", "weft detach --host 10.32.0.9/12; weft attach --host"),
+            ("netns:/run/netns/c1", "weft attach netns:c1; weft detach 10.32.0.9/12 netns:c1"),
+            ("docker:5be1c07d", "docker restart NAME (the container with that address)"),
         ] {
             let container = ContainerId::new(container).unwrap();
             assert_eq!(new_address(&container, &"10.32.0.9/12"), remedy);

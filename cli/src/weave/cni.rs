@@ -44,30 +44,17 @@ pub fn run(name: &str) -> ExitCode {
     let mut text = String::new();
     let _ = std::io::stdin().take(MAX_CONFIG).read_to_string(&mut text);
     let config = serde_json::from_str::<Map<_, _>>(&text).map(Value::Object);
-    let version = config
-        .as_ref()
-        .ok()
-        .and_then(|it| it["cniVersion"].as_str());
-    let version = version
-        .filter(|it| !it.is_empty())
-        .unwrap_or(OLD_VERSIONS[0])
-        .to_owned();
+    let version = config.as_ref().ok().and_then(|it| it["cniVersion"].as_str());
+    let version = version.filter(|it| !it.is_empty()).unwrap_or(OLD_VERSIONS[0]).to_owned();
     let answer = match (variable("CNI_COMMAND").as_deref(), config) {
         (Some("VERSION"), _) => Ok(Some(json!({ "supportedVersions": VERSIONS }))),
         (Some(command), Ok(config)) => answer(name, command, &config, &version),
-        (Some(_), Err(error)) => Err(anyhow!(
-            "the network configuration is not a JSON object: {error}"
-        )),
-        (None, _) => Err(anyhow!(
-            "CNI_COMMAND is missing: container engines run this program"
-        )),
+        (Some(_), Err(error)) => Err(anyhow!("the network configuration is not a JSON object: {error}")),
+        (None, _) => Err(anyhow!("CNI_COMMAND is missing: container engines run this program")),
     };
     let (printed, code) = match answer {
         Ok(answer) => (answer, ExitCode::SUCCESS),
-        Err(error) => (
-            Some(json!({ "code": FAILED, "msg": with_causes(&error) })),
-            ExitCode::FAILURE,
-        ),
+        Err(error) => (Some(json!({ "code": FAILED, "msg": with_causes(&error) })), ExitCode::FAILURE),
     };
     if let Some(mut printed) = printed {
         printed["cniVersion"] = json!(version);
@@ -77,21 +64,12 @@ pub fn run(name: &str) -> ExitCode {
     code
 }
 
-fn answer(
-    name: &str,
-    command: &str,
-    config: &Value,
-    version: &str,
-) -> anyhow::Result<Option<Value>> {
+fn answer(name: &str, command: &str, config: &Value, version: &str) -> anyhow::Result<Option<Value>> {
     let socket = variable("WEFT_SOCKET").unwrap_or_else(|| routes::DEFAULT_SOCKET.to_owned());
     let client = Client::new(socket).patient();
     let container = || holder(&variable("CNI_CONTAINERID").context("CNI_CONTAINERID is missing")?);
     let result = match (name, command) {
-        (IPAM, "ADD") => Some(block_on(allocate(
-            &client,
-            &container()?,
-            &config["ipam"],
-        ))??),
+        (IPAM, "ADD") => Some(block_on(allocate(&client, &container()?, &config["ipam"]))??),
         (IPAM, "DEL") => block_on(client.free_all(&container()?))?.map(|_| None)?,
         (IPAM, _) => bail!("{IPAM} has no command {command}"),
         (_, "ADD") => {
@@ -110,12 +88,10 @@ fn answer(
 }
 
 async fn allocate(client: &Client, holder: &ContainerId, ipam: &Value) -> anyhow::Result<Value> {
-    let subnet: Option<Cidr> =
-        serde_json::from_value(ipam["subnet"].clone()).context("ipam.subnet")?;
+    let subnet: Option<Cidr> = serde_json::from_value(ipam["subnet"].clone()).context("ipam.subnet")?;
     let asked = timeout(ADDRESS_TIMEOUT, client.allocate(holder, subnet)).await;
     let cidr = asked.context("no address is free: see `weft network ranges`")??;
-    let mut ip =
-        json!({ "version": if cidr.addr().is_ipv4() { "4" } else { "6" }, "address": cidr });
+    let mut ip = json!({ "version": if cidr.addr().is_ipv4() { "4" } else { "6" }, "address": cidr });
     if let Some(gateway) = ipam["gateway"].as_str() {
         ip["gateway"] = json!(gateway);
     }
@@ -125,36 +101,18 @@ async fn allocate(client: &Client, holder: &ContainerId, ipam: &Value) -> anyhow
 /// Refuses what Weave Net refused, and what weft cannot do for one network alone.
 fn check(config: &Value) -> anyhow::Result<()> {
     for key in ["isGateway", "ipMasq"] {
-        ensure!(
-            config[key] != true,
-            "{NET} does not support `{key}`: leave it out"
-        );
+        ensure!(config[key] != true, "{NET} does not support `{key}`: leave it out");
     }
     let bridge = config["bridge"].as_str().unwrap_or(NAME);
-    ensure!(
-        bridge == NAME,
-        "containers go on the router's bridge, not on {bridge}: leave `bridge` out"
-    );
+    ensure!(bridge == NAME, "containers go on the router's bridge, not on {bridge}: leave `bridge` out");
     Ok(())
 }
 
 /// The configuration for weft's plugin that has the same effect.
 fn translated(config: &Value, version: &str) -> Value {
-    let version = if OLD_VERSIONS.contains(&version) {
-        VERSIONS[2]
-    } else {
-        version
-    };
+    let version = if OLD_VERSIONS.contains(&version) { VERSIONS[2] } else { version };
     let mut ours = json!({ "cniVersion": version, "type": weft_engines::cni::NAME, "hairpinMode": true, "ipam": {} });
-    for key in [
-        "name",
-        "mtu",
-        "hairpinMode",
-        "dns",
-        "prevResult",
-        "args",
-        "cni.dev/valid-attachments",
-    ] {
+    for key in ["name", "mtu", "hairpinMode", "dns", "prevResult", "args", "cni.dev/valid-attachments"] {
         if let Some(value) = config.get(key) {
             ours[key] = value.clone();
         }
@@ -189,25 +147,18 @@ fn translated(config: &Value, version: &str) -> Value {
 /// Runs weft's plugin; returns its result, if it has one.
 fn delegate(config: &Value) -> anyhow::Result<Option<Value>> {
     let mut plugin = Command::new("/proc/self/exe");
-    plugin
-        .arg0(weft_engines::cni::NAME)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped());
+    plugin.arg0(weft_engines::cni::NAME).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut plugin = plugin.spawn().context("cannot run weft's plugin")?;
     if let Some(mut input) = plugin.stdin.take() {
         input.write_all(config.to_string().as_bytes())?;
     }
     let ended = plugin.wait_with_output()?;
-    let printed = serde_json::from_slice::<Map<_, _>>(&ended.stdout)
-        .map(Value::Object)
-        .ok();
+    let printed = serde_json::from_slice::<Map<_, _>>(&ended.stdout).map(Value::Object).ok();
     if ended.status.success() {
         return Ok(printed);
     }
     let error = printed.unwrap_or_default();
-    let parts = ["msg", "details"]
-        .into_iter()
-        .filter_map(|key| error[key].as_str());
+    let parts = ["msg", "details"].into_iter().filter_map(|key| error[key].as_str());
     bail!("{}", Vec::from_iter(parts).join(": "))
 }
 
@@ -216,8 +167,7 @@ fn in_old_form(result: &Value) -> Value {
     let list = |key: &str| result[key].as_array().into_iter().flatten();
     let mut old = json!({ "dns": result.get("dns").cloned().unwrap_or_else(|| json!({})) });
     for (key, is_ipv6) in [("ip4", false), ("ip6", true)] {
-        let is_of_family =
-            |text: &Value| text.as_str().is_some_and(|it| it.contains(':') == is_ipv6);
+        let is_of_family = |text: &Value| text.as_str().is_some_and(|it| it.contains(':') == is_ipv6);
         if let Some(ip) = list("ips").find(|ip| is_of_family(&ip["address"])) {
             let routes = Vec::from_iter(list("routes").filter(|route| is_of_family(&route["dst"])));
             old[key] = json!({ "ip": ip["address"], "routes": routes });
@@ -235,28 +185,17 @@ mod tests {
 
     #[test]
     fn routes_lead_where_weave_net_had_them_lead() {
-        let of = |ipam: Value| {
-            translated(
-                &json!({ "name": "weave", "hairpinMode": true, "ipam": ipam }),
-                "0.2.0",
-            )
-        };
+        let of = |ipam: Value| translated(&json!({ "name": "weave", "hairpinMode": true, "ipam": ipam }), "0.2.0");
         let expected = json!({
             "cniVersion": "0.3.0", "name": "weave", "type": "weft-cni", "hairpinMode": true,
             "isDefaultGateway": true, "ipMasq": true, "ipam": { "routes": [] },
         });
         assert_eq!(of(json!({ "type": IPAM })), expected);
         let default = json!([{ "dst": "0.0.0.0/0", "gw": "10.32.0.1" }]);
-        assert_eq!(
-            of(json!({ "gateway": "10.32.0.1" }))["ipam"]["routes"],
-            default
-        );
+        assert_eq!(of(json!({ "gateway": "10.32.0.1" }))["ipam"]["routes"], default);
         let named = of(json!({ "routes": [{ "dst": "10.9.0.0/16", "gw": "10.32.0.9" }] }));
         assert_eq!(
-            (
-                &named["isDefaultGateway"],
-                &named["ipam"]["routes"][0]["gw"]
-            ),
+            (&named["isDefaultGateway"], &named["ipam"]["routes"][0]["gw"]),
             (&Value::Null, &json!("10.32.0.9"))
         );
     }

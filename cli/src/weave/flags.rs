@@ -115,20 +115,16 @@ impl ProxyFlags {
     /// Those of the proxy that runs on this socket; none if none runs.
     pub fn in_force(socket: &Path) -> Option<Self> {
         let command = Self::augment_args(Command::new("proxy").no_binary_name(true));
-        let matches = command
-            .try_get_matches_from(place::arguments(socket)?)
-            .ok()?;
+        let matches = command.try_get_matches_from(place::arguments(socket)?).ok()?;
         Self::from_arg_matches(&matches).ok()
     }
 
     /// The addresses of `-H`, as `DOCKER_HOST` takes them.
     pub fn addresses(&self) -> impl Iterator<Item = String> {
-        self.docker_host
-            .iter()
-            .filter_map(|at| match at.parse().ok()? {
-                Endpoint::Tcp(address) => Some(format!("tcp://{address}")),
-                Endpoint::Unix(path) => Some(format!("unix://{}", path.display())),
-            })
+        self.docker_host.iter().filter_map(|at| match at.parse().ok()? {
+            Endpoint::Tcp(address) => Some(format!("tcp://{address}")),
+            Endpoint::Unix(path) => Some(format!("unix://{}", path.display())),
+        })
     }
 
     /// These flags as command-line arguments.
@@ -205,11 +201,7 @@ pub struct PartFlags {
 impl LaunchFlags {
     /// Notes on what happens instead of what the flags ask for.
     pub fn notes(&self) -> Vec<String> {
-        let open = self
-            .proxy_flags
-            .docker_host
-            .iter()
-            .filter(|at| !at.starts_with("unix://") && !at.starts_with('/'));
+        let open = self.proxy_flags.docker_host.iter().filter(|at| !at.starts_with("unix://") && !at.starts_with('/'));
         let notes = [
             (
                 open.count() > 0 && !self.proxy_flags.tlsverify,
@@ -223,14 +215,8 @@ impl LaunchFlags {
                 self.token.is_some() || self.peer_discovery_url.is_some(),
                 "--token and --peer-discovery-url are not used: peers are found from any one that is named",
             ),
-            (
-                self.awsvpc,
-                "--awsvpc is not used: frames go from host to host, for which no routes are needed",
-            ),
-            (
-                self.db_prefix.is_some(),
-                "--db-prefix is not used: what survives a restart is in --state-dir",
-            ),
+            (self.awsvpc, "--awsvpc is not used: frames go from host to host, for which no routes are needed"),
+            (self.db_prefix.is_some(), "--db-prefix is not used: what survives a restart is in --state-dir"),
             (
                 self.no_masq_local,
                 "--no-masq-local is not used: `weft attach --host --without-masquerade` keeps the addresses of containers",
@@ -240,11 +226,7 @@ impl LaunchFlags {
                 "--plugin-v2 is not used: `weft setup docker-plugin` makes the plugin that a swarm takes",
             ),
         ];
-        notes
-            .into_iter()
-            .filter(|(asked, _)| *asked)
-            .map(|(_, note)| note.to_owned())
-            .collect()
+        notes.into_iter().filter(|(asked, _)| *asked).map(|(_, note)| note.to_owned()).collect()
     }
 }
 

@@ -19,10 +19,7 @@ const BEGINNING: u64 = 64 << 10;
 pub(crate) fn installed() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).filter_map(|dir| fs::canonicalize(dir).ok());
-    let mut found: Vec<_> = folders
-        .map(|dir| dir.join(NAME))
-        .filter(|it| is_script(it))
-        .collect();
+    let mut found: Vec<_> = folders.map(|dir| dir.join(NAME)).filter(|it| is_script(it)).collect();
     found.sort();
     found.dedup();
     found.extend(plugins(&plugin_folder()).filter(|it| it.exists() && !is_ours(it)));
@@ -36,9 +33,7 @@ pub(crate) fn plugin_folder() -> PathBuf {
 
 /// The paths of the CNI plugins in a folder.
 pub(crate) fn plugins(folder: &Path) -> impl Iterator<Item = PathBuf> {
-    [cni::NET, cni::IPAM]
-        .map(|name| folder.join(name))
-        .into_iter()
+    [cni::NET, cni::IPAM].map(|name| folder.join(name)).into_iter()
 }
 
 /// Whether a file is Weave Net's script.
@@ -97,10 +92,7 @@ mod tests {
     #[test]
     fn a_program_is_kept_while_a_link_has_its_place() {
         let folder = tempfile::tempdir().unwrap();
-        let (path, script) = (
-            folder.path().join(NAME),
-            "#!/bin/sh\nEXEC_IMAGE=weaveworks/weaveexec\n",
-        );
+        let (path, script) = (folder.path().join(NAME), "#!/bin/sh\nEXEC_IMAGE=weaveworks/weaveexec\n");
         fs::write(&path, "#!/bin/sh\n").unwrap();
         assert!(!is_script(&path));
         fs::write(&path, script).unwrap();

@@ -22,12 +22,7 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 pub fn proxy_addresses() -> Option<Vec<String>> {
     let socket = socket_beside(Path::new(routes::DEFAULT_SOCKET));
     let flags = ProxyFlags::in_force(&socket)?;
-    Some(
-        flags
-            .addresses()
-            .chain([format!("unix://{}", socket.display())])
-            .collect(),
-    )
+    Some(flags.addresses().chain([format!("unix://{}", socket.display())]).collect())
 }
 
 /// The text about a connection, with Weave Net's name for the path through the router.
@@ -39,15 +34,9 @@ pub(super) fn as_sleeve(text: &str) -> String {
 pub fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
     let mut owned = BTreeMap::<_, Vec<_>>::new();
     for held in report.holders() {
-        owned
-            .entry(holder(held.container.as_str()))
-            .or_default()
-            .push(held.cidr);
+        owned.entry(holder(held.container.as_str())).or_default().push(held.cidr);
     }
-    owned
-        .into_iter()
-        .map(|(id, cidrs)| (id.to_owned(), cidrs))
-        .collect()
+    owned.into_iter().map(|(id, cidrs)| (id.to_owned(), cidrs)).collect()
 }
 
 /// The id by which Weave Net knew a holder.
@@ -80,18 +69,9 @@ pub fn report(report: &Report) -> Value {
 }
 
 fn router(router: &Router, bridge: &str) -> Value {
-    let unicast = router
-        .unicast_routes
-        .iter()
-        .map(|route| json!({ "Dest": route.destination, "Via": route.via }));
-    let broadcast = router
-        .flood_routes
-        .iter()
-        .map(|route| json!({ "Source": route.origin, "Via": route.via }));
-    let macs = router
-        .macs
-        .iter()
-        .map(|at| json!({ "Mac": at.mac, "Name": at.peer, "NickName": at.nickname }));
+    let unicast = router.unicast_routes.iter().map(|route| json!({ "Dest": route.destination, "Via": route.via }));
+    let broadcast = router.flood_routes.iter().map(|route| json!({ "Source": route.origin, "Via": route.via }));
+    let macs = router.macs.iter().map(|at| json!({ "Mac": at.mac, "Name": at.peer, "NickName": at.nickname }));
     json!({
         "Protocol": "weave",
         "ProtocolMinVersion": 1,

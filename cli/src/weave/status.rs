@@ -16,10 +16,7 @@ pub fn overview(report: &Report) -> String {
     let router = &report.router;
     let mut text = Lines::default();
     text.blank();
-    text.line(
-        "Version",
-        format!("{VERSION} (version check update disabled)"),
-    );
+    text.line("Version", format!("{VERSION} (version check update disabled)"));
     text.service("router");
     text.line("Protocol", "weave 1..2");
     text.line("Name", format!("{}({})", router.name, router.nickname));
@@ -49,19 +46,10 @@ pub fn overview(report: &Report) -> String {
 
 /// One connection a line.
 pub fn connections(connections: &[Connection]) -> String {
-    lines(
-        status::connections(connections, Paint::Plain)
-            .lines()
-            .map(as_sleeve),
-    )
+    lines(status::connections(connections, Paint::Plain).lines().map(as_sleeve))
 }
 
 /// Each owner's share of the default range, and nothing else: scripts add these lines up.
 pub fn ipam(report: &Report) -> String {
-    lines(
-        report
-            .ipam
-            .iter()
-            .flat_map(|ipam| status::owners(ipam, Paint::Plain)),
-    )
+    lines(report.ipam.iter().flat_map(|ipam| status::owners(ipam, Paint::Plain)))
 }

@@ -31,10 +31,7 @@ impl DockerHost {
             return Self::Local;
         }
         let (host, port) = host_and_port(rest);
-        let found = block_on(look_up(host, port))
-            .ok()
-            .and_then(Result::ok)
-            .unwrap_or_default();
+        let found = block_on(look_up(host, port)).ok().and_then(Result::ok).unwrap_or_default();
         if found.is_empty() || !found.iter().copied().all(is_own) {
             Self::Remote
         } else if scheme == "tcp" {
@@ -48,18 +45,14 @@ impl DockerHost {
 /// The first of these addresses that is a loopback address at which something listens.
 pub(crate) fn listening_on_loopback(addresses: &[SocketAddr]) -> Option<IpAddr> {
     let mut loopback = addresses.iter().filter(|at| at.ip().is_loopback());
-    loopback
-        .find(|at| TcpStream::connect_timeout(at, CONNECT_TIMEOUT).is_ok())
-        .map(SocketAddr::ip)
+    loopback.find(|at| TcpStream::connect_timeout(at, CONNECT_TIMEOUT).is_ok()).map(SocketAddr::ip)
 }
 
 /// Splits `[USER@]HOST[:PORT][/PATH]`.
 fn host_and_port(text: &str) -> (&str, u16) {
     let text = text.split_once('/').map_or(text, |(before, _)| before);
     let text = text.rsplit_once('@').map_or(text, |(_, after)| after);
-    let split = text
-        .rsplit_once(':')
-        .and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let split = text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     let (host, port) = split.unwrap_or((text, DOCKER_PORT));
     match host.trim_matches(['[', ']']) {
         "" | "0.0.0.0" => ("127.0.0.1", port),

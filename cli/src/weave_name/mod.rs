@@ -41,11 +41,8 @@ const VARIABLES: [(&str, &str); 9] = [
     ("WEAVE_CNI_PLUGIN_DIR", "WEFT_CNI_BIN_DIR"),
 ];
 /// The defaults that scripts implicitly rely on.
-const DEFAULTS: [(&str, &str); 3] = [
-    ("WEFT_HTTP_ADDR", "127.0.0.1:6784"),
-    ("WEFT_BRIDGE", "weave"),
-    ("WEFT_DNS_DOMAIN", "weave.local."),
-];
+const DEFAULTS: [(&str, &str); 3] =
+    [("WEFT_HTTP_ADDR", "127.0.0.1:6784"), ("WEFT_BRIDGE", "weave"), ("WEFT_DNS_DOMAIN", "weave.local.")];
 /// The proxy's port when Docker is reached over TCP.
 const PROXY_PORT: u16 = 12375;
 /// First words that act on no host, or on this one whatever `DOCKER_HOST` says.
@@ -63,10 +60,7 @@ const REMOVED: [&str; 9] = [
     "stop-plugin",
 ];
 /// Holders that are not containers, with their names in weft and in Weave Net.
-const HOLDERS: [(&str, &str); 2] = [
-    ("weft:expose", "weave:expose"),
-    ("weft:extern", "weave:extern"),
-];
+const HOLDERS: [(&str, &str); 2] = [("weft:expose", "weave:expose"), ("weft:extern", "weave:extern")];
 /// Weave Net's names for the Docker plugin; the first is also the name of its network.
 const DRIVERS: [&str; 2] = [NAME, "weavemesh"];
 
@@ -100,10 +94,7 @@ impl Surroundings {
     ///
     /// # Errors
     /// The variable names a Docker that weft cannot use; the text says what to do.
-    pub fn of(
-        words: &[OsString],
-        variable: impl Fn(&str) -> Option<OsString>,
-    ) -> Result<Self, String> {
+    pub fn of(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
         let mut found = Self::follow_docker_host(words, &variable)?;
         if first_command(words) != Some("launch") {
             return Ok(found);
@@ -115,9 +106,7 @@ impl Surroundings {
             ));
         }
         if !has_flag(words, "-H") {
-            found
-                .listener
-                .get_or_insert_with(|| format!("unix://{PROXY_SOCKET}"));
+            found.listener.get_or_insert_with(|| format!("unix://{PROXY_SOCKET}"));
         }
         if !has_flag(words, "--dns-listen-address") {
             found.resolver = block_on(docker_bridge_address()).ok().flatten();
@@ -127,10 +116,7 @@ impl Surroundings {
 
     /// Unasked, the proxy gets a port only at a loopback address at which Docker is served without TLS already, where it
     /// gives nobody anything new.
-    fn follow_docker_host(
-        words: &[OsString],
-        variable: impl Fn(&str) -> Option<OsString>,
-    ) -> Result<Self, String> {
+    fn follow_docker_host(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
         let given = |name: &str| variable(name).filter(|value| !value.is_empty());
         let (Some(value), Some(first)) = (given("DOCKER_HOST"), words.first()) else {
             return Ok(Self::default());
@@ -138,9 +124,7 @@ impl Surroundings {
         let (value, command) = (value.to_string_lossy(), first_command(words));
         let mut found = Self::default();
         if let Some(path) = value.strip_prefix("unix://") {
-            let is_proxy = [PROXY_SOCKET, "/weft/docker.sock"]
-                .iter()
-                .any(|proxy| path.ends_with(proxy));
+            let is_proxy = [PROXY_SOCKET, "/weft/docker.sock"].iter().any(|proxy| path.ends_with(proxy));
             found.docker_socket = (!is_proxy).then(|| path.to_owned());
             return Ok(found);
         }
@@ -152,13 +136,10 @@ impl Surroundings {
                     "DOCKER_HOST={value} is not this machine, and weft acts only where it runs: run the command on that machine, or use `weave --local` if this one is meant"
                 ));
             }
-            DockerHost::LocalPort(addresses)
-                if command == Some("launch") && !has_flag(words, "-H") =>
-            {
+            DockerHost::LocalPort(addresses) if command == Some("launch") && !has_flag(words, "-H") => {
                 let has_tls = given("DOCKER_TLS_VERIFY").is_some() || given("DOCKER_TLS").is_some();
                 let open = listening_on_loopback(&addresses).filter(|_| !has_tls);
-                found.listener =
-                    open.map(|ip| format!("tcp://{}", SocketAddr::new(ip, PROXY_PORT)));
+                found.listener = open.map(|ip| format!("tcp://{}", SocketAddr::new(ip, PROXY_PORT)));
                 found.note = open.is_none().then_some(
                     "the proxy has no TCP port: for one, give -H tcp://IP:12375, with --tlsverify, --tlscacert, --tlscert and --tlskey",
                 );
@@ -180,10 +161,7 @@ impl Surroundings {
             command.env_remove("DOCKER_HOST");
         }
         let resolver = self.resolver.map(|ip| ip.to_string());
-        for (name, value) in [
-            ("WEFT_DOCKER_SOCKET", &self.docker_socket),
-            ("WEFT_DNS_ALSO_LISTEN", &resolver),
-        ] {
+        for (name, value) in [("WEFT_DOCKER_SOCKET", &self.docker_socket), ("WEFT_DNS_ALSO_LISTEN", &resolver)] {
             if let Some(value) = value.as_ref().filter(|_| variable(name).is_none()) {
                 command.env(name, value);
             }
@@ -196,18 +174,11 @@ impl Surroundings {
 pub(crate) async fn docker_bridge_address() -> Option<IpAddr> {
     let bridge = variable("DOCKER_BRIDGE").unwrap_or_else(|| "docker0".to_owned());
     let addresses = Netlink::new().ok()?.list_addresses(&bridge).await.ok()?;
-    addresses
-        .into_iter()
-        .map(|(addr, _)| addr)
-        .find(IpAddr::is_ipv4)
+    addresses.into_iter().map(|(addr, _)| addr).find(IpAddr::is_ipv4)
 }
 
 /// Translates the words and variables of `weave WORDS`.
-fn command(
-    program: &OsStr,
-    words: &[OsString],
-    variable: impl Fn(&str) -> Option<OsString>,
-) -> Command {
+fn command(program: &OsStr, words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Command {
     let given = |name: &str| variable(name).filter(|value| !value.is_empty());
     // In Weave Net, `--local` runs the command without starting a container, as weft always does.
     let words = match words.split_first() {
@@ -224,12 +195,8 @@ fn command(
     });
     let mut command = Command::new(program);
     command.args(ours).env(CALLED, "1");
-    let defaults = DEFAULTS
-        .into_iter()
-        .map(|(name, value)| (name, OsString::from(value)));
-    let named = VARIABLES
-        .into_iter()
-        .filter_map(|(theirs, ours)| Some((ours, given(theirs)?)));
+    let defaults = DEFAULTS.into_iter().map(|(name, value)| (name, OsString::from(value)));
+    let named = VARIABLES.into_iter().filter_map(|(theirs, ours)| Some((ours, given(theirs)?)));
     // Weave Net's variables come after the defaults, and so override them.
     for (name, value) in defaults.chain(named) {
         if given(name).is_none() {
@@ -244,9 +211,7 @@ fn first_command(words: &[OsString]) -> Option<&str> {
 }
 
 fn has_flag(words: &[OsString], beginning: &str) -> bool {
-    words
-        .iter()
-        .any(|word| word.as_encoded_bytes().starts_with(beginning.as_bytes()))
+    words.iter().any(|word| word.as_encoded_bytes().starts_with(beginning.as_bytes()))
 }
 
 /// A variable of this process, unless it is empty.
@@ -288,10 +253,7 @@ pub fn call(command: &mut Command) {
 
 /// Translates a Weave Net holder name to weft's.
 pub fn holder(theirs: &str) -> &str {
-    HOLDERS
-        .iter()
-        .find(|(_, known)| theirs == *known)
-        .map_or(theirs, |(ours, _)| ours)
+    HOLDERS.iter().find(|(_, known)| theirs == *known).map_or(theirs, |(ours, _)| ours)
 }
 
 /// The name of the Docker network that is created automatically.
@@ -317,18 +279,14 @@ mod tests {
             "WEFT_BRIDGE" => Some("".into()),
             _ => None,
         };
-        assert!(
-            removed(&["--local".into(), "run".into()]).is_some_and(|why| why.contains("weave env"))
-        );
+        assert!(removed(&["--local".into(), "run".into()]).is_some_and(|why| why.contains("weave env")));
         let words = ["--local", "ps", "weave:expose"].map(OsString::from);
         assert_eq!(removed(&words), None);
         let command = command("weft".as_ref(), &words, environment);
         let args: Vec<&OsStr> = command.get_args().collect();
         assert_eq!(args, ["ps", "weft:expose"]);
-        let set: Vec<_> = command
-            .get_envs()
-            .filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?)))
-            .collect();
+        let set: Vec<_> =
+            command.get_envs().filter_map(|(name, value)| Some((name.to_str()?, value?.to_str()?))).collect();
         let expected = [
             ("WEFT_BRIDGE", "weave"),
             (CALLED, "1"),
@@ -357,18 +315,11 @@ mod tests {
             })
             .map(|port| port.listener.unwrap_or_default())
         };
-        assert_eq!(
-            follow("launch", &open, "").unwrap(),
-            "tcp://127.0.0.1:12375"
-        );
+        assert_eq!(follow("launch", &open, "").unwrap(), "tcp://127.0.0.1:12375");
         assert_eq!(follow("launch", &open, "1").unwrap(), "");
         assert_eq!(follow("launch -H unix:///a", &open, "").unwrap(), "");
         assert_eq!(follow("launch", "unix:///run/docker.sock", "").unwrap(), "");
-        for host in [
-            "tcp://203.0.113.7:2376",
-            "203.0.113.7",
-            "ssh://root@203.0.113.7",
-        ] {
+        for host in ["tcp://203.0.113.7:2376", "203.0.113.7", "ssh://root@203.0.113.7"] {
             for line in ["launch", "reset --force", "stop"] {
                 let why = follow(line, host, "").unwrap_err();
                 assert!(why.contains("is not this machine"), "{why}");

@@ -20,13 +20,9 @@ pub fn commit(_: TokenStream) -> TokenStream {
     }
     let commit = git(root, &["rev-parse", "--short=8", "HEAD"]);
     // Cargo compiles the caller again when an included file changes or disappears.
-    let includes: String = head_files(root)
-        .iter()
-        .map(|file| format!("const _: &[u8] = include_bytes!({file:?});"))
-        .collect();
-    format!("{{ {includes} {commit:?} }}")
-        .parse()
-        .unwrap_or_default()
+    let includes: String =
+        head_files(root).iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});")).collect();
+    format!("{{ {includes} {commit:?} }}").parse().unwrap_or_default()
 }
 
 /// The files of which at least one changes when `HEAD` comes to mean another commit.
@@ -43,11 +39,7 @@ fn head_files(root: &Path) -> Vec<PathBuf> {
 
 /// What git prints, if it succeeds.
 fn git(root: &Path, arguments: &[&str]) -> Option<String> {
-    let output = Command::new("git")
-        .current_dir(root)
-        .args(arguments)
-        .output()
-        .ok()?;
+    let output = Command::new("git").current_dir(root).args(arguments).output().ok()?;
     if !output.status.success() {
         return None;
     }

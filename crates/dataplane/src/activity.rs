@@ -100,19 +100,14 @@ impl Activity {
 
     /// The totals so far.
     pub fn traffic(&self) -> Traffic {
-        let (arrivals, read) = (&self.arrivals.0, |total: &AtomicU64| {
-            total.load(Ordering::Relaxed)
-        });
+        let (arrivals, read) = (&self.arrivals.0, |total: &AtomicU64| total.load(Ordering::Relaxed));
         let (expected, received_packets) = (read(&arrivals.expected), read(&arrivals.packets));
         let missing = expected.saturating_sub(received_packets);
         Traffic {
             sent_bytes: read(&self.sent_bytes.0),
             received_bytes: read(&arrivals.bytes),
             received_packets,
-            lost_packets: arrivals
-                .lost
-                .fetch_max(missing, Ordering::Relaxed)
-                .max(missing),
+            lost_packets: arrivals.lost.fetch_max(missing, Ordering::Relaxed).max(missing),
         }
     }
 
@@ -137,9 +132,7 @@ impl Activity {
     /// The usage since the last call; `None` if there was none to speak of.
     pub fn take(&self) -> Option<Usage> {
         let fewer = |left: u8| Some(left.saturating_sub(1));
-        let _ = self
-            .lossy
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer);
+        let _ = self.lossy.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer);
         let received = self.received.swap(false, Ordering::Relaxed);
         let (now, sent) = (self.traffic(), self.sent.swap(false, Ordering::Relaxed));
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
@@ -149,8 +142,7 @@ impl Activity {
         let usage = Usage {
             // A host that only replies falls silent together with the path.
             is_unanswered: (sent || had_sent) && !received,
-            is_lossy: lost.saturating_mul(SUSPICIOUS)
-                > now.received_packets - before.received_packets,
+            is_lossy: lost.saturating_mul(SUSPICIOUS) > now.received_packets - before.received_packets,
             is_busy: bytes(now) - bytes(before) >= BUSY,
             lanes: Lanes(self.lanes.swap(0, Ordering::Relaxed)),
         };
@@ -205,26 +197,12 @@ mod tests {
         activity.note_received(100, 1);
         assert_eq!(activity.take(), None, "nobody waits for an answer");
         activity.note_sent();
-        let unanswered = Usage {
-            is_unanswered: true,
-            ..Usage::default()
-        };
-        assert_eq!(
-            [(); 3].map(|()| activity.take()),
-            [Some(unanswered), Some(unanswered), None]
-        );
+        let unanswered = Usage { is_unanswered: true, ..Usage::default() };
+        assert_eq!([(); 3].map(|()| activity.take()), [Some(unanswered), Some(unanswered), None]);
         activity.note_sent();
         activity.note_lane(Lane::new(2));
         activity.note_received(100_000, 2);
         let (is_lossy, is_busy, lanes) = (true, true, Lanes(4));
-        assert_eq!(
-            activity.take(),
-            Some(Usage {
-                is_unanswered: false,
-                is_lossy,
-                is_busy,
-                lanes
-            })
-        );
+        assert_eq!(activity.take(), Some(Usage { is_unanswered: false, is_lossy, is_busy, lanes }));
     }
 }

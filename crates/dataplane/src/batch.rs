@@ -72,13 +72,7 @@ impl Batch {
         }
     }
 
-    fn push_pieces(
-        &mut self,
-        shared: &Shared,
-        egress: &Arc<Egress>,
-        len: usize,
-        write: impl FnOnce(&mut [u8]),
-    ) {
+    fn push_pieces(&mut self, shared: &Shared, egress: &Arc<Egress>, len: usize, write: impl FnOnce(&mut [u8])) {
         let room = egress.limit.saturating_sub(OVERHEAD + FRAGMENT_LEN);
         let mut buffer = std::mem::take(&mut self.whole);
         match (Split::new(len, room), buffer.get_mut(..len)) {
@@ -102,13 +96,7 @@ impl Batch {
     }
 
     /// Seals one message of `len` bytes, which `write` writes.
-    fn put(
-        &mut self,
-        shared: &Shared,
-        egress: &Arc<Egress>,
-        len: usize,
-        write: impl FnOnce(&mut [u8]),
-    ) {
+    fn put(&mut self, shared: &Shared, egress: &Arc<Egress>, len: usize, write: impl FnOnce(&mut [u8])) {
         self.put_datagram(shared, egress, len + OVERHEAD, |datagram| {
             if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + len) {
                 write(message);
@@ -179,32 +167,15 @@ impl Batch {
         mut segmenter: Segmenter<'_>,
     ) {
         header.unfinished = segmenter.leave_unfinished();
-        segmenter.fit(
-            egress
-                .limit
-                .saturating_sub(OVERHEAD + UNICAST_LEN + TUNNEL_OVERHEAD),
-        );
+        segmenter.fit(egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN + TUNNEL_OVERHEAD));
         while let Some(len) = segmenter.next_len() {
-            let write =
-                |room: &mut [u8]| sealer.seal(&header, room, |frame| segmenter.write_next(frame));
-            self.push(
-                shared,
-                egress,
-                &header.emit_tunnelled(),
-                len + TUNNEL_OVERHEAD,
-                write,
-            );
+            let write = |room: &mut [u8]| sealer.seal(&header, room, |frame| segmenter.write_next(frame));
+            self.push(shared, egress, &header.emit_tunnelled(), len + TUNNEL_OVERHEAD, write);
         }
     }
 
     /// Seals the packet at the start of `buffer` and sends it in pieces, adding parity on a lossy path.
-    pub(super) fn push_packet(
-        &mut self,
-        shared: &Shared,
-        egress: &Arc<Egress>,
-        buffer: &mut [u8],
-        cut: Cut,
-    ) {
+    pub(super) fn push_packet(&mut self, shared: &Shared, egress: &Arc<Egress>, buffer: &mut [u8], cut: Cut) {
         self.flush(shared);
         let packet = buffer.get_mut(..cut.packet_len()).unwrap_or_default();
         if let Err(reason) = egress.session.seal(packet) {
@@ -287,9 +258,7 @@ pub(super) mod tests {
     fn what_a_full_socket_does_not_take_is_counted_and_waits_for_nobody() {
         in_namespace(|| {
             let socket = bind_udp("10.9.0.1:0".parse().unwrap()).unwrap();
-            socket2::SockRef::from(&socket)
-                .set_send_buffer_size(0)
-                .unwrap();
+            socket2::SockRef::from(&socket).set_send_buffer_size(0).unwrap();
             let (shared, _reports) = shared(socket);
             let egress = Arc::new(egress("10.9.0.2:6783"));
             let mut batch = Batch::new();
@@ -304,9 +273,7 @@ pub(super) mod tests {
             assert!(took < Duration::from_secs(1), "it took {took:?}");
             let sent = shared.counters.datagrams_sent.load(Ordering::Relaxed);
             let mut drops = shared.counters.drops();
-            let (_, dropped) = drops
-                .find(|(reason, _)| *reason == DropReason::SendFailed)
-                .unwrap();
+            let (_, dropped) = drops.find(|(reason, _)| *reason == DropReason::SendFailed).unwrap();
             assert_eq!((sent, dropped), (20, 180));
         });
     }
@@ -321,10 +288,7 @@ pub(super) mod tests {
             let packet = &mut buffer[..cut.packet_len()];
             egress("10.9.0.2:6783").session.seal(packet).unwrap();
             let len = cut.apply(&mut buffer).unwrap().datagrams().len();
-            assert!(
-                (MAX_TRAIN_BYTES - mtu - 1000..=MAX_TRAIN_BYTES).contains(&len),
-                "{len} at {mtu}"
-            );
+            assert!((MAX_TRAIN_BYTES - mtu - 1000..=MAX_TRAIN_BYTES).contains(&len), "{len} at {mtu}");
         }
     }
 
@@ -352,10 +316,7 @@ pub(super) mod tests {
             return;
         }
         run_in(&NetNs::create().unwrap(), || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .unwrap();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let netlink = Netlink::new().unwrap();
                 netlink.add_veth("u0", "u1").await.unwrap();
@@ -375,8 +336,7 @@ pub(super) mod tests {
         let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let (reports, reported) = mpsc::channel(10);
         let tap = Tap::attach("weft-tap").unwrap();
-        let shared =
-            Shared::new(tap.into(), vec![socket], first, Default::default(), reports).unwrap();
+        let shared = Shared::new(tap.into(), vec![socket], first, Default::default(), reports).unwrap();
         (shared, reported)
     }
 
@@ -384,11 +344,7 @@ pub(super) mod tests {
         Egress {
             conn: ConnId(1),
             peer: PeerName::from_bytes([2, 0, 0, 0, 0, 2]),
-            session: Arc::new(SendSession::new(
-                Suite::Aes256Gcm,
-                &[7; 32],
-                ReceiverIndex(1),
-            )),
+            session: Arc::new(SendSession::new(Suite::Aes256Gcm, &[7; 32], ReceiverIndex(1))),
             carrier: Carrier::Udp(Lane::MAIN, remote.parse().unwrap()),
             lanes: Vec::new(),
             limit: 1472,

@@ -89,11 +89,8 @@ pub(super) fn run_further(shared: &Shared) {
     let mut failed: BTreeMap<Network, bool> = BTreeMap::new();
     while !shared.phase.is_halted() {
         let networks = forwarding.load().taps.clone();
-        let there: Vec<(Network, &Tap)> = networks
-            .iter()
-            .filter(|(of, _)| !failed.contains_key(of))
-            .map(|(of, tap)| (*of, &**tap))
-            .collect();
+        let there: Vec<(Network, &Tap)> =
+            networks.iter().filter(|(of, _)| !failed.contains_key(of)).map(|(of, tap)| (*of, &**tap)).collect();
         let until = (!failed.is_empty()).then(|| Instant::now() + REATTACH_DELAY);
         match this.serve(&there, until, &mut buffer, &mut forwarding) {
             // Others may have come under the same name.
@@ -103,10 +100,7 @@ pub(super) fn run_further(shared: &Shared) {
                 failed.insert(network, is_gone(&error));
             }
             Ended::Over => failed.retain(|network, gone| {
-                networks
-                    .get(network)
-                    .filter(|_| *gone)
-                    .is_some_and(|tap| !this.attach_again((*network, tap)))
+                networks.get(network).filter(|_| *gone).is_some_and(|tap| !this.attach_again((*network, tap)))
             }),
         }
     }
@@ -123,11 +117,7 @@ fn lend(shared: &Shared, queue: usize) {
 
 /// Raises the priority of this thread, or restores it.
 fn set_raised(first: bool) {
-    let done = if first {
-        priority::raise()
-    } else {
-        priority::restore()
-    };
+    let done = if first { priority::raise() } else { priority::restore() };
     if let Err(error) = done {
         tracing::debug!(%error, "the capture thread runs at normal priority");
     }
@@ -243,19 +233,12 @@ impl<'a> Loop<'a> {
 
     /// Sends all that waits for more frames from this TAP.
     fn flush(&mut self, forwarding: &Forwarding, from: (Network, &Tap)) {
-        self.resegmenter
-            .flush(|header, padded| self.sender.send(forwarding, from, header, padded));
+        self.resegmenter.flush(|header, padded| self.sender.send(forwarding, from, header, padded));
         self.sender.flush();
     }
 
     /// Forwards a frame of which `len` bytes were read, header included.
-    fn capture(
-        &mut self,
-        forwarding: &Forwarding,
-        from: (Network, &Tap),
-        buffer: &mut FrameBuffer,
-        len: usize,
-    ) {
+    fn capture(&mut self, forwarding: &Forwarding, from: (Network, &Tap), buffer: &mut FrameBuffer, len: usize) {
         let Some((header, padded)) = buffer.frame(len, &self.shared.counters) else {
             return;
         };
@@ -264,8 +247,6 @@ impl<'a> Loop<'a> {
             let frames = Segmenter::new(header, frame).map_or(1, |segments| segments.frames());
             return self.shared.counters.drop(DropReason::Congestion, frames);
         }
-        self.resegmenter.push(header, padded, |header, padded| {
-            self.sender.send(forwarding, from, header, padded)
-        });
+        self.resegmenter.push(header, padded, |header, padded| self.sender.send(forwarding, from, header, padded));
     }
 }

@@ -33,13 +33,7 @@ pub struct UdpSockets {
 
 impl Shared {
     /// Sends consecutive datagrams of `size` bytes without waiting, and counts them. What finds no room is dropped.
-    pub(super) fn transmit(
-        &self,
-        carrier: &Carrier,
-        train: &[u8],
-        size: usize,
-        is_urgent: bool,
-    ) -> Sent {
+    pub(super) fn transmit(&self, carrier: &Carrier, train: &[u8], size: usize, is_urgent: bool) -> Sent {
         let count = train.len().div_ceil(size.max(1));
         let sent = match carrier {
             Carrier::Udp(lane, to) => match self.lanes.get(usize::from(lane.number())) {
@@ -51,15 +45,8 @@ impl Shared {
                 if written == Written::InPart {
                     self.streams_waker.wake();
                 }
-                let datagrams = if written == Written::Dropped {
-                    0
-                } else {
-                    count
-                };
-                Sent {
-                    datagrams,
-                    ..Sent::default()
-                }
+                let datagrams = if written == Written::Dropped { 0 } else { count };
+                Sent { datagrams, ..Sent::default() }
             }
         };
         add(&self.counters.datagrams_sent, sent.datagrams);
@@ -81,12 +68,7 @@ impl Shared {
     }
 
     /// Seals a datagram laid out as header, message, tag, and sends it.
-    pub(super) fn seal_and_send(
-        &self,
-        session: &SendSession,
-        carrier: &Carrier,
-        datagram: &mut [u8],
-    ) -> Sent {
+    pub(super) fn seal_and_send(&self, session: &SendSession, carrier: &Carrier, datagram: &mut [u8]) -> Sent {
         match session.seal(datagram) {
             Ok(()) => self.transmit(carrier, datagram, datagram.len(), true),
             Err(reason) => {

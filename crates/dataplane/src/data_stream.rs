@@ -80,10 +80,7 @@ impl DataStream {
 
     /// What a successor needs beside the socket, once the loops have ended.
     pub fn take_leftovers(&self) -> Leftovers {
-        Leftovers {
-            unsent: std::mem::take(&mut lock(&self.unsent)),
-            unread: std::mem::take(&mut lock(&self.unread)),
-        }
+        Leftovers { unsent: std::mem::take(&mut lock(&self.unsent)), unread: std::mem::take(&mut lock(&self.unread)) }
     }
 
     /// Ends the connection, though snapshots may still refer to it.
@@ -119,11 +116,7 @@ impl DataStream {
         unsent.extend_from_slice(header.get(written..).unwrap_or_default());
         let written = written.saturating_sub(RECORD_HEADER_LEN);
         unsent.extend_from_slice(train.get(written..).unwrap_or_default());
-        if unsent.is_empty() {
-            Written::Whole
-        } else {
-            Written::InPart
-        }
+        if unsent.is_empty() { Written::Whole } else { Written::InPart }
     }
 
     /// Writes as much of what waits as the kernel takes.
@@ -145,15 +138,10 @@ impl DataStream {
     ///
     /// # Errors
     /// The connection has ended.
-    pub(super) fn receive<'a>(
-        &self,
-        buffer: &'a mut Vec<u8>,
-    ) -> io::Result<Vec<(usize, &'a mut [u8])>> {
+    pub(super) fn receive<'a>(&self, buffer: &'a mut Vec<u8>) -> io::Result<Vec<(usize, &'a mut [u8])>> {
         let mut unread = lock(&self.unread);
         buffer.resize(READ, 0);
-        let (begun, room) = buffer
-            .split_at_mut_checked(unread.len())
-            .ok_or(io::ErrorKind::InvalidData)?;
+        let (begun, room) = buffer.split_at_mut_checked(unread.len()).ok_or(io::ErrorKind::InvalidData)?;
         let len = match (&self.socket).read(room) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(len) => len,
@@ -200,10 +188,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let stream = |socket, left| DataStream::new(ConnId(2), ConnId(1), socket, left).unwrap();
-        let successor =
-            |old: DataStream| stream(old.socket.try_clone().unwrap(), old.take_leftovers());
-        let [mut near, mut far] =
-            [near, listener.accept().unwrap().0].map(|one| stream(one, Leftovers::default()));
+        let successor = |old: DataStream| stream(old.socket.try_clone().unwrap(), old.take_leftovers());
+        let [mut near, mut far] = [near, listener.accept().unwrap().0].map(|one| stream(one, Leftovers::default()));
         let mut sent = Vec::new();
         for (number, len) in (1..).map(|n: usize| (n as u8, 60_000 - n)) {
             if near.send(&vec![number; len], 1000, false) == Written::Dropped {
@@ -217,12 +203,7 @@ mod tests {
         let (mut received, mut buffer) = (Vec::new(), Vec::new());
         let deadline = Instant::now() + Duration::from_secs(30);
         while received.len() < sent.len() {
-            assert!(
-                Instant::now() < deadline,
-                "{} of {}",
-                received.len(),
-                sent.len()
-            );
+            assert!(Instant::now() < deadline, "{} of {}", received.len(), sent.len());
             (near, far) = (successor(near), successor(far));
             near.flush();
             let records = far.receive(&mut buffer).unwrap().into_iter();

@@ -7,9 +7,7 @@ use std::time::Instant;
 use weft_linux::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::macs::table::Location;
-use weft_router::frames::offload::{
-    Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header,
-};
+use weft_router::frames::offload::{Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header};
 use weft_router::frames::switch::{self, Flooded, Received};
 use weft_wire::message::{FloodHeader, Message, UnicastHeader};
 use weft_wire::{Frame, Network, PeerName};
@@ -59,11 +57,7 @@ impl<'a> Delivery<'a> {
     /// have waited too long.
     pub(super) fn end_receive(&mut self, at_once: bool, forwarding: &Forwarding) {
         self.relay.flush(self.shared);
-        self.receives = if self.is_waiting() {
-            self.receives + 1
-        } else {
-            0
-        };
+        self.receives = if self.is_waiting() { self.receives + 1 } else { 0 };
         if at_once || self.receives >= MAX_RECEIVES {
             self.flush(forwarding);
         }
@@ -116,12 +110,7 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    fn unicast(
-        &mut self,
-        header: UnicastHeader,
-        bytes: &[u8],
-        forwarding: &Forwarding,
-    ) -> Result<(), DropReason> {
+    fn unicast(&mut self, header: UnicastHeader, bytes: &[u8], forwarding: &Forwarding) -> Result<(), DropReason> {
         let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
         match switch::decide_unicast(&header, &frame, &forwarding.view()) {
             Received::Drop(reason) => Err(reason),
@@ -131,9 +120,7 @@ impl<'a> Delivery<'a> {
                 } else {
                     None
                 };
-                let UnicastHeader {
-                    network, source, ..
-                } = header;
+                let UnicastHeader { network, source, .. } = header;
                 self.deliver(&frame, unfinished, network, source, forwarding)
             }
             Received::Relay => {
@@ -144,12 +131,7 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    fn tunnelled(
-        &mut self,
-        header: UnicastHeader,
-        sealed: &[u8],
-        forwarding: &Forwarding,
-    ) -> Result<(), DropReason> {
+    fn tunnelled(&mut self, header: UnicastHeader, sealed: &[u8], forwarding: &Forwarding) -> Result<(), DropReason> {
         match switch::decide_route(&header, forwarding.us) {
             Received::Drop(reason) => Err(reason),
             Received::Relay => {
@@ -159,9 +141,7 @@ impl<'a> Delivery<'a> {
             }
             Received::Deliver => {
                 let mut buffer = std::mem::take(&mut self.opened);
-                let room = buffer
-                    .get_mut(..sealed.len())
-                    .ok_or(DropReason::MalformedFrame);
+                let room = buffer.get_mut(..sealed.len()).ok_or(DropReason::MalformedFrame);
                 let done = room.and_then(|room| {
                     room.copy_from_slice(sealed);
                     self.unicast(header, forwarding.tunnels.open(&header, room)?, forwarding)
@@ -190,17 +170,12 @@ impl<'a> Delivery<'a> {
                 self.arrive(&frame, header.network, header.source, forwarding)?;
                 // Frames that came before it are delivered before it.
                 self.flush(forwarding);
-                Ok(Some(Coalesced {
-                    header: vnet,
-                    frame: bytes,
-                    frames: segmenter.frames(),
-                }))
+                Ok(Some(Coalesced { header: vnet, frame: bytes, frames: segmenter.frames() }))
             }
             Received::Relay => {
                 let (egress, header) = onward(header, forwarding)?;
                 add(&self.shared.counters.frames_relayed, segmenter.frames());
-                self.relay
-                    .push_frames(self.shared, egress.for_frame(bytes), header, segmenter);
+                self.relay.push_frames(self.shared, egress.for_frame(bytes), header, segmenter);
                 Ok(None)
             }
         }
@@ -216,11 +191,7 @@ impl<'a> Delivery<'a> {
         let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
         let (view, now) = (forwarding.view(), Instant::now());
         let decision = {
-            let mut duplicates = self
-                .shared
-                .duplicates
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
+            let mut duplicates = self.shared.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
             switch::decide_flood(&header, &frame, &view, &mut duplicates, now)
         };
         match decision {
@@ -231,22 +202,9 @@ impl<'a> Delivery<'a> {
         self.deliver(&frame, None, header.network, header.origin, forwarding)
     }
 
-    fn pass_on(
-        &mut self,
-        header: FloodHeader,
-        frame: &[u8],
-        from: PeerName,
-        forwarding: &Forwarding,
-    ) {
-        let onward = FloodHeader {
-            hops: header.hops.saturating_sub(1),
-            ..header
-        };
-        for egress in forwarding
-            .flood_to(header.origin)
-            .iter()
-            .filter(|e| e.peer != from)
-        {
+    fn pass_on(&mut self, header: FloodHeader, frame: &[u8], from: PeerName, forwarding: &Forwarding) {
+        let onward = FloodHeader { hops: header.hops.saturating_sub(1), ..header };
+        for egress in forwarding.flood_to(header.origin).iter().filter(|e| e.peer != from) {
             self.pass(egress, &onward.emit(), frame);
         }
     }
@@ -254,8 +212,7 @@ impl<'a> Delivery<'a> {
     fn pass(&mut self, egress: &Arc<Egress>, header: &[u8], frame: &[u8]) {
         add(&self.shared.counters.frames_relayed, 1);
         let write = |room: &mut [u8]| room.copy_from_slice(frame);
-        self.relay
-            .push(self.shared, egress, header, frame.len(), write);
+        self.relay.push(self.shared, egress, header, frame.len(), write);
     }
 
     fn deliver(
@@ -272,9 +229,8 @@ impl<'a> Delivery<'a> {
             self.flush(forwarding);
             self.network = network;
         }
-        self.coalescer.push(frame.bytes(), unfinished, |coalesced| {
-            self.injector.inject(network, coalesced, forwarding)
-        });
+        self.coalescer
+            .push(frame.bytes(), unfinished, |coalesced| self.injector.inject(network, coalesced, forwarding));
         Ok(())
     }
 
@@ -297,8 +253,7 @@ impl<'a> Delivery<'a> {
 
     /// Delivers the frames waiting to be coalesced.
     pub(super) fn flush(&mut self, forwarding: &Forwarding) {
-        self.coalescer
-            .flush(|frame| self.injector.inject(self.network, frame, forwarding));
+        self.coalescer.flush(|frame| self.injector.inject(self.network, frame, forwarding));
     }
 
     /// Delivers the super-frames that are held.
@@ -308,16 +263,10 @@ impl<'a> Delivery<'a> {
 }
 
 /// The next hop of a message that is relayed, and its header from here on.
-fn onward(
-    header: UnicastHeader,
-    forwarding: &Forwarding,
-) -> Result<(&Arc<Egress>, UnicastHeader), DropReason> {
+fn onward(header: UnicastHeader, forwarding: &Forwarding) -> Result<(&Arc<Egress>, UnicastHeader), DropReason> {
     let route = forwarding.peer_routes.get(&header.destination);
     let hops = header.hops.saturating_sub(1);
-    Ok((
-        &route.ok_or(DropReason::NoRoute)?.egress,
-        UnicastHeader { hops, ..header },
-    ))
+    Ok((&route.ok_or(DropReason::NoRoute)?.egress, UnicastHeader { hops, ..header }))
 }
 
 #[cfg(test)]
@@ -331,16 +280,9 @@ mod tests {
     fn a_frame_does_not_wait_as_long_as_others_keep_coming() {
         in_namespace(|| {
             let (shared, _reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());
-            let [source, destination] =
-                [2, 1].map(|last| PeerName::from_bytes([2, 0, 0, 0, 0, last]));
+            let [source, destination] = [2, 1].map(|last| PeerName::from_bytes([2, 0, 0, 0, 0, last]));
             let forwarding = Forwarding::empty(destination, Ipv4Addr::LOCALHOST);
-            let header = UnicastHeader {
-                hops: 1,
-                unfinished: true,
-                network: Network::DEFAULT,
-                source,
-                destination,
-            };
+            let header = UnicastHeader { hops: 1, unfinished: true, network: Network::DEFAULT, source, destination };
             // TCP over IPv6, with eight bytes of data.
             let mut frame = [0; 14 + 40 + 20 + 8];
             frame[..14].copy_from_slice(&[2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 9, 0x86, 0xdd]);

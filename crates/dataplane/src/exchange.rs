@@ -33,23 +33,12 @@ pub(super) struct Exchange<'a> {
 
 impl<'a> Exchange<'a> {
     pub(super) fn new(shared: &'a Shared, loan: &'a Loan) -> Self {
-        Self {
-            shared,
-            loan,
-            buffer: FrameBuffer::new(),
-            sender: Sender::new(shared),
-            singles: 0,
-            backlog: 0,
-        }
+        Self { shared, loan, buffer: FrameBuffer::new(), sender: Sender::new(shared), singles: 0, backlog: 0 }
     }
 
     /// Notes whether a receive returned one short datagram.
     pub(super) fn note_received(&mut self, is_single: bool) {
-        if is_single {
-            self.singles = self.singles.saturating_add(1)
-        } else {
-            self.end()
-        }
+        if is_single { self.singles = self.singles.saturating_add(1) } else { self.end() }
     }
 
     /// During an exchange, asks for a queue or forwards its next frame.
@@ -137,13 +126,7 @@ mod tests {
 
     /// Takes these steps with a borrowed queue. Returns the frames forwarded, and whether the queue is still borrowed.
     fn run(shared: &Shared, far: &Tap, steps: &[Step]) -> (u64, bool) {
-        while shared
-            .tap
-            .queue()
-            .recv_now(&mut [0; 2048])
-            .unwrap()
-            .is_some()
-        {}
+        while shared.tap.queue().recv_now(&mut [0; 2048]).unwrap().is_some() {}
         let loan = &shared.loans[0];
         let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
         let mut exchange = Exchange::new(shared, loan);

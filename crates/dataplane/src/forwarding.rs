@@ -129,12 +129,7 @@ impl Forwarding {
 
     /// The data needed to decide where a frame goes.
     pub fn view(&self) -> View<'_> {
-        View {
-            us: self.us,
-            macs: &self.macs,
-            dns: self.dns,
-            conflicts: &self.conflicts,
-        }
+        View { us: self.us, macs: &self.macs, dns: self.dns, conflicts: &self.conflicts }
     }
 
     /// The proxy reply, if any, to a request that would otherwise be flooded.

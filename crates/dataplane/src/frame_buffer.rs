@@ -24,11 +24,7 @@ impl FrameBuffer {
     }
 
     /// The header and the padded frame after a read of `len` bytes. A read without a whole header counts as a drop.
-    pub(super) fn frame(
-        &mut self,
-        len: usize,
-        counters: &Counters,
-    ) -> Option<(VnetHeader, &mut [u8])> {
+    pub(super) fn frame(&mut self, len: usize, counters: &Counters) -> Option<(VnetHeader, &mut [u8])> {
         let read = self.room().get(..len).and_then(<[u8]>::first_chunk);
         let header = read.map(VnetHeader::parse);
         let frame = header.zip(self.0.get_mut(..START + len + TAILROOM));

@@ -29,17 +29,11 @@ pub struct Receiver {
 
 impl Receiver {
     /// Joins and opens all datagrams of a packet, one of which has this header.
-    fn open<'m>(
-        &mut self,
-        header: PieceHeader,
-        datagrams: &'m mut [u8],
-    ) -> Result<&'m [u8], DropReason> {
-        let sealed =
-            pieces::join(datagrams, header.piece.size.into()).ok_or(DropReason::MalformedPacket)?;
+    fn open<'m>(&mut self, header: PieceHeader, datagrams: &'m mut [u8]) -> Result<&'m [u8], DropReason> {
+        let sealed = pieces::join(datagrams, header.piece.size.into()).ok_or(DropReason::MalformedPacket)?;
         let (len, before) = (sealed.len(), self.session.expected());
         let message = self.session.open_sealed(header.packet(), sealed)?;
-        self.activity
-            .note_received(len, self.session.expected() - before);
+        self.activity.note_received(len, self.session.expected() - before);
         Ok(message)
     }
 }
@@ -66,9 +60,7 @@ pub(super) enum Piece {
 impl Piece {
     /// What a datagram is; `None` if it is no piece.
     pub(super) fn parse(datagram: &[u8]) -> Option<Self> {
-        PieceHeader::parse(datagram)
-            .map(Self::Data)
-            .or_else(|| ParityHeader::parse(datagram).map(Self::Parity))
+        PieceHeader::parse(datagram).map(Self::Data).or_else(|| ParityHeader::parse(datagram).map(Self::Parity))
     }
 
     /// The header of one of the packet's pieces.
@@ -89,22 +81,12 @@ pub(super) struct Lost {
 
 impl Incoming {
     pub(super) fn new(receiver: Receiver) -> Self {
-        Self {
-            receiver,
-            packets: None,
-            messages: None,
-            forged: 0,
-            reports: LossReports::default(),
-        }
+        Self { receiver, packets: None, messages: None, forged: 0, reports: LossReports::default() }
     }
 
     /// Opens a packet in place whose pieces have all come together and in order, as they do unless the path takes them
     /// apart. `first` is the header of the first.
-    pub(super) fn open<'m>(
-        &mut self,
-        first: PieceHeader,
-        datagrams: &'m mut [u8],
-    ) -> Result<&'m [u8], DropReason> {
+    pub(super) fn open<'m>(&mut self, first: PieceHeader, datagrams: &'m mut [u8]) -> Result<&'m [u8], DropReason> {
         self.receiver.session.check(first.packet())?;
         if let Some(packets) = &mut self.packets {
             packets.give_up_overtaken();
@@ -116,22 +98,13 @@ impl Incoming {
     }
 
     /// Takes one datagram of a packet; returns the packet's message once it is whole.
-    pub(super) fn push(
-        &mut self,
-        piece: Piece,
-        bytes: &[u8],
-        now: Instant,
-    ) -> Result<Option<&[u8]>, DropReason> {
-        let packets = self
-            .packets
-            .get_or_insert_with(|| Reassembly::new(now).into());
+    pub(super) fn push(&mut self, piece: Piece, bytes: &[u8], now: Instant) -> Result<Option<&[u8]>, DropReason> {
+        let packets = self.packets.get_or_insert_with(|| Reassembly::new(now).into());
         packets.give_up_overtaken();
         let whole = match piece {
             Piece::Data(header) => {
                 self.receiver.session.check(header.packet())?;
-                packets
-                    .push(header.piece, bytes, now)
-                    .map_err(|_| DropReason::MalformedPacket)?
+                packets.push(header.piece, bytes, now).map_err(|_| DropReason::MalformedPacket)?
             }
             // Most come after their packet was complete, which is no replay.
             Piece::Parity(ParityHeader { first, last_len }) => {
@@ -143,10 +116,7 @@ impl Incoming {
             return Ok(None);
         };
         self.reports.note_packet();
-        self.receiver
-            .open(piece.header(), datagrams)
-            .map(Some)
-            .inspect_err(|_| self.forged += 1)
+        self.receiver.open(piece.header(), datagrams).map(Some).inspect_err(|_| self.forged += 1)
     }
 
     /// Takes an opened fragment; returns its message once it is whole.
@@ -156,12 +126,8 @@ impl Incoming {
         fragment: &[u8],
         now: Instant,
     ) -> Result<Option<&mut [u8]>, DropReason> {
-        let messages = self
-            .messages
-            .get_or_insert_with(|| Reassembly::new(now).into());
-        messages
-            .push(header, fragment, now)
-            .map_err(|_| DropReason::MalformedPacket)
+        let messages = self.messages.get_or_insert_with(|| Reassembly::new(now).into());
+        messages.push(header, fragment, now).map_err(|_| DropReason::MalformedPacket)
     }
 
     /// Discards incomplete packets and messages that have timed out, and buffers that are not in use.
@@ -246,10 +212,6 @@ mod tests {
             let (mut all, first) = packet(&session);
             incoming.open(first, &mut all).unwrap();
         }
-        assert!(
-            incoming
-                .take_lost(now)
-                .is_some_and(|lost| lost.count == 1 && lost.report_loss)
-        );
+        assert!(incoming.take_lost(now).is_some_and(|lost| lost.count == 1 && lost.report_loss));
     }
 }

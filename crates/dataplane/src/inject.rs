@@ -35,9 +35,7 @@ impl<'a> Injector<'a> {
     /// Writes a frame or super-frame.
     pub(super) fn inject(&self, network: Network, frame: Coalesced<'_>, forwarding: &Forwarding) {
         let sent = match self.shared.tap_of(network, forwarding) {
-            Some(tap) => tap
-                .send(&frame.header.emit(), frame.frame)
-                .map_err(|_| DropReason::TapFull),
+            Some(tap) => tap.send(&frame.header.emit(), frame.frame).map_err(|_| DropReason::TapFull),
             // The host left the network meanwhile.
             None => Err(DropReason::UnknownNetwork),
         };
@@ -69,10 +67,7 @@ impl<'a> Injector<'a> {
         let Some(slot) = held.0.iter_mut().find(is_for_it) else {
             return self.inject(network, frame, forwarding);
         };
-        if slot
-            .as_mut()
-            .is_some_and(|(_, packet)| packet.append(&next))
-        {
+        if slot.as_mut().is_some_and(|(_, packet)| packet.append(&next)) {
             return;
         }
         if let Some((_, packet)) = slot.replace((network, next)) {
@@ -91,11 +86,7 @@ impl<'a> Injector<'a> {
         let tap = self.shared.tap_of(network, forwarding);
         let is_written = tap.is_some_and(|tap| self.write_joined(tap, packet));
         for part in packet.parts() {
-            if is_written {
-                self.count(*part)
-            } else {
-                self.inject(network, *part, forwarding)
-            }
+            if is_written { self.count(*part) } else { self.inject(network, *part, forwarding) }
         }
     }
 
@@ -165,11 +156,7 @@ pub(super) mod tests {
         let frames: Vec<_> = frames.iter().copied().map(super_frame).collect();
         let mut held = Held::default();
         for frame in &frames {
-            let frame = Coalesced {
-                header: super_frame_header(frame, PAYLOAD / 2).unwrap(),
-                frame,
-                frames: 2,
-            };
+            let frame = Coalesced { header: super_frame_header(frame, PAYLOAD / 2).unwrap(), frame, frames: 2 };
             injector.hold(&mut held, Network::DEFAULT, frame, &forwarding);
         }
         injector.release(&mut held, &forwarding);
@@ -192,11 +179,7 @@ pub(super) mod tests {
         while let Some(len) = far.queue().recv_now(&mut buffer).unwrap() {
             let frame = &buffer[HEADER_LEN..len];
             if frame.starts_with(&MAC) {
-                let numbers: String = frame[HEADERS..]
-                    .iter()
-                    .step_by(PAYLOAD.into())
-                    .map(u8::to_string)
-                    .collect();
+                let numbers: String = frame[HEADERS..].iter().step_by(PAYLOAD.into()).map(u8::to_string).collect();
                 packets.push(format!("{}:{numbers}", frame[14 + 20 + 1]));
             }
         }

@@ -257,27 +257,15 @@ impl DataPlane {
     ///
     /// # Errors
     /// A thread cannot be started, or there are no descriptors left.
-    pub fn new(
-        tap: Arc<Tap>,
-        sockets: UdpSockets,
-        first: Forwarding,
-    ) -> io::Result<(Self, mpsc::Receiver<Report>)> {
+    pub fn new(tap: Arc<Tap>, sockets: UdpSockets, first: Forwarding) -> io::Result<(Self, mpsc::Receiver<Report>)> {
         let (reports, reported) = mpsc::channel(MAX_REPORTS);
         let mut threads = Threads::default();
-        let shared = Arc::new(Shared::new(
-            tap,
-            sockets.lanes,
-            first,
-            threads.phase(),
-            reports,
-        )?);
+        let shared = Arc::new(Shared::new(tap, sockets.lanes, first, threads.phase(), reports)?);
         for (queue, socket) in sockets.receiving.into_iter().enumerate() {
             socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
             let (capture, receive) = (shared.clone(), shared.clone());
             threads.spawn("weft-capture", move || capture::run(&capture, queue))?;
-            threads.spawn("weft-receive", move || {
-                receive::run(&receive, &socket, queue)
-            })?;
+            threads.spawn("weft-receive", move || receive::run(&receive, &socket, queue))?;
         }
         let networks = shared.clone();
         threads.spawn("weft-networks", move || capture::run_further(&networks))?;
@@ -296,10 +284,7 @@ impl DataPlane {
     /// Ends the loops, once each has forwarded what it has read. Further frames wait in the kernel for a successor.
     pub fn halt(&mut self) -> Numbers {
         self.threads.halt();
-        Numbers {
-            flood: self.shared.floods.next(),
-            split: self.shared.splits.load(Ordering::Relaxed),
-        }
+        Numbers { flood: self.shared.floods.next(), split: self.shared.splits.load(Ordering::Relaxed) }
     }
 
     /// The default network's TAP.
@@ -341,9 +326,7 @@ impl DataPlane {
 
     /// Stops accepting datagrams with this receiver index, or that of another lane of its key.
     pub fn retire(&self, index: ReceiverIndex) {
-        self.shared
-            .receivers
-            .remove(|other, _| other.on(Lane::MAIN) == index.on(Lane::MAIN));
+        self.shared.receivers.remove(|other, _| other.on(Lane::MAIN) == index.on(Lane::MAIN));
     }
 
     /// Stops accepting datagrams on this connection.
@@ -369,10 +352,7 @@ impl DataPlane {
             message.copy_from_slice(&probe.emit());
         }
         let carrier = Carrier::Udp(probe.lane, to);
-        self.shared
-            .seal_and_send(session, &carrier, &mut datagram)
-            .too_long
-            == 0
+        self.shared.seal_and_send(session, &carrier, &mut datagram).too_long == 0
     }
 
     /// The traffic counters.
@@ -410,11 +390,7 @@ impl Shared {
 
     /// The TAP of a network, if this host is in it.
     fn tap_of<'a>(&'a self, network: Network, forwarding: &'a Forwarding) -> Option<&'a Tap> {
-        if network == Network::DEFAULT {
-            Some(&self.tap)
-        } else {
-            forwarding.taps.get(&network).map(|tap| &**tap)
-        }
+        if network == Network::DEFAULT { Some(&self.tap) } else { forwarding.taps.get(&network).map(|tap| &**tap) }
     }
 
     /// Reports to the control side, unless the queue is full.
@@ -426,10 +402,7 @@ impl Shared {
     /// reports.
     fn report_mac(&self, sighting: Sighting) {
         let has_room = self.reports.capacity() > self.reports.max_capacity() / 2;
-        if has_room
-            && self.news.insert(sighting)
-            && self.reports.try_send(Report::Seen(sighting)).is_err()
-        {
+        if has_room && self.news.insert(sighting) && self.reports.try_send(Report::Seen(sighting)).is_err() {
             self.news.remove(&sighting);
         }
     }

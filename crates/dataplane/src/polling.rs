@@ -71,11 +71,7 @@ impl Polling {
         self.note_traffic(forwarded, begin);
         if self.polls(begin) {
             // The receiver of the last frame may be waiting for this processor. In bulk traffic more is usually there.
-            let mut now = if self.bulk {
-                begin
-            } else {
-                self.yield_now(begin)
-            };
+            let mut now = if self.bulk { begin } else { self.yield_now(begin) };
             let end = now + WINDOW;
             while now < end {
                 if receive(false)? {
@@ -138,11 +134,7 @@ mod tests {
     /// After a wait that was longer than the window, as is a round trip between sleeping threads.
     fn after_short_wait() -> (Polling, Instant) {
         let now = Instant::now();
-        let polling = Polling {
-            possible: true,
-            last_wait: 2 * WINDOW,
-            ..Polling::new(now)
-        };
+        let polling = Polling { possible: true, last_wait: 2 * WINDOW, ..Polling::new(now) };
         (polling, now)
     }
 

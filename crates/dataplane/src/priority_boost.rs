@@ -41,11 +41,7 @@ impl PriorityBoost {
         let each = self.long / self.waits.max(1);
         (self.frames, self.long, self.waits) = (0, 0, 0);
         self.rest = self.rest.saturating_sub(1);
-        let boosted = if self.boosted {
-            each >= KEEPS_UP
-        } else {
-            each >= BEHIND && self.rest == 0
-        };
+        let boosted = if self.boosted { each >= KEEPS_UP } else { each >= BEHIND && self.rest == 0 };
         if boosted == self.boosted {
             return None;
         }
@@ -64,9 +60,7 @@ mod tests {
     /// What one window of bursts like this comes to.
     fn window(boost: &mut PriorityBoost, frames: u32, long: u32, no_more: bool) -> Option<bool> {
         let bursts = WINDOW / frames;
-        let changes: Vec<_> = (0..bursts)
-            .map(|_| boost.note(frames, long, no_more))
-            .collect();
+        let changes: Vec<_> = (0..bursts).map(|_| boost.note(frames, long, no_more)).collect();
         let (last, before) = changes.split_last().unwrap();
         assert!(before.iter().all(Option::is_none), "{changes:?}");
         *last

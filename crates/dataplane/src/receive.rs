@@ -87,11 +87,7 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
             inbox.receive(socket, block)?;
             Ok(inbox.trains().len() > 0)
         };
-        let received = if waits {
-            polling.wait(|| shared.counters.bytes(), receive)
-        } else {
-            receive(false)
-        };
+        let received = if waits { polling.wait(|| shared.counters.bytes(), receive) } else { receive(false) };
         let receivers = receivers.load();
         // The read timed out, the socket is empty, or we got an ICMP error for something we sent. The socket remains
         // usable.
@@ -125,14 +121,8 @@ pub(super) fn run_streams(shared: &Shared) {
     let (mut this, mut buffer) = (None, Vec::new());
     while !shared.phase.is_halted() {
         let streams = shared.forwarding.load().streams.clone();
-        let open: Vec<_> = streams
-            .values()
-            .filter(|stream| !stream.is_closed())
-            .collect();
-        let mut wait = Wait::new(
-            open.iter().map(|stream| stream.as_fd()),
-            &shared.streams_waker,
-        );
+        let open: Vec<_> = streams.values().filter(|stream| !stream.is_closed()).collect();
+        let mut wait = Wait::new(open.iter().map(|stream| stream.as_fd()), &shared.streams_waker);
         wait.or_writable(open.iter().map(|stream| stream.has_unsent()));
         wait.wait(None);
         for (_, stream) in wait.ready().zip(&open).filter(|(ready, _)| *ready) {
@@ -140,10 +130,7 @@ pub(super) fn run_streams(shared: &Shared) {
             let this = this.get_or_insert_with(|| Loop::new(shared));
             if let Err(error) = this.stream(stream, &mut buffer, &mut forwarding) {
                 stream.close();
-                shared.report(Report::Closed {
-                    stream: stream.id,
-                    error,
-                });
+                shared.report(Report::Closed { stream: stream.id, error });
             }
         }
     }
@@ -157,11 +144,7 @@ fn is_one_short<'a>(mut trains: impl ExactSizeIterator<Item = (Train, &'a mut [u
 
 impl<'a> Loop<'a> {
     fn new(shared: &'a Shared) -> Self {
-        Self {
-            shared,
-            expires: Instant::now(),
-            delivery: Delivery::new(shared),
-        }
+        Self { shared, expires: Instant::now(), delivery: Delivery::new(shared) }
     }
 
     /// Reads a data stream once, and delivers what came.
@@ -171,11 +154,7 @@ impl<'a> Loop<'a> {
         buffer: &mut Vec<u8>,
         forwarding: &mut Snapshot<'_>,
     ) -> io::Result<()> {
-        let (mut receivers, mut held, now) = (
-            self.shared.receivers.follow(),
-            Held::default(),
-            Instant::now(),
-        );
+        let (mut receivers, mut held, now) = (self.shared.receivers.follow(), Held::default(), Instant::now());
         for (size, datagrams) in stream.receive(buffer)? {
             let train = (Arrival::Tcp(stream), size, datagrams);
             self.train(train, receivers.load().lookup(), &mut held, forwarding, now);
@@ -206,8 +185,7 @@ impl<'a> Loop<'a> {
                 note_loss(self.shared, incoming, forwarding, now);
                 let (message, peer) = (parse(opened?)?, incoming.receiver.peer);
                 accepts(forwarding, peer)?;
-                self.delivery
-                    .message_or_hold(message, peer, held, forwarding)
+                self.delivery.message_or_hold(message, peer, held, forwarding)
             });
             return done.unwrap_or_else(count_drop);
         }
@@ -243,10 +221,8 @@ impl<'a> Loop<'a> {
         receiver.activity.note_received(len, ahead);
         let (conn, peer) = (receiver.conn, receiver.peer);
         match parse(message)? {
-            message @ (Message::Unicast(..)
-            | Message::Tunnelled(..)
-            | Message::Flood(..)
-            | Message::SuperFrame(..)) => {
+            message
+            @ (Message::Unicast(..) | Message::Tunnelled(..) | Message::Flood(..) | Message::SuperFrame(..)) => {
                 accepts(forwarding, peer)?;
                 self.delivery.message(message, peer, forwarding)
             }
@@ -277,11 +253,7 @@ impl<'a> Loop<'a> {
                 if let Some(answer) = heartbeat.answer() {
                     self.answer(conn, Some(arrival), &answer.emit(), forwarding);
                 }
-                self.shared.report(Report::Heartbeat {
-                    conn: path,
-                    from,
-                    heartbeat,
-                });
+                self.shared.report(Report::Heartbeat { conn: path, from, heartbeat });
                 Ok(())
             }
             Message::Probe(probe) => {
@@ -289,10 +261,7 @@ impl<'a> Loop<'a> {
                 let back = Some(arrival).filter(|_| probe.lane == Lane::MAIN);
                 match probe.answer() {
                     Some(answer) => self.answer(conn, back, &answer.emit(), forwarding),
-                    None => self.shared.report(Report::Probed {
-                        conn,
-                        answer: probe,
-                    }),
+                    None => self.shared.report(Report::Probed { conn, answer: probe }),
                 }
                 Ok(())
             }
@@ -321,20 +290,10 @@ impl<'a> Loop<'a> {
 
     /// Replies the way that the request came, or else the way that frames take. The peer may have our key before we have its
     /// key; it then retries.
-    fn answer(
-        &self,
-        conn: ConnId,
-        arrival: Option<Arrival<'_>>,
-        answer: &[u8],
-        forwarding: &Forwarding,
-    ) {
+    fn answer(&self, conn: ConnId, arrival: Option<Arrival<'_>>, answer: &[u8], forwarding: &Forwarding) {
         if let Some(egress) = forwarding.sessions.get(&conn) {
             let back = arrival.map(Arrival::back);
-            self.shared.send_short(
-                &egress.session,
-                back.as_ref().unwrap_or(&egress.carrier),
-                answer,
-            );
+            self.shared.send_short(&egress.session, back.as_ref().unwrap_or(&egress.carrier), answer);
         }
     }
 
@@ -370,9 +329,5 @@ fn note_loss(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, 
 
 /// Frames are accepted only on established connections: until then the rings may differ.
 fn accepts(forwarding: &Forwarding, peer: PeerName) -> Result<(), DropReason> {
-    if forwarding.neighbours.contains_key(&peer) {
-        Ok(())
-    } else {
-        Err(DropReason::NotReady)
-    }
+    if forwarding.neighbours.contains_key(&peer) { Ok(()) } else { Err(DropReason::NotReady) }
 }

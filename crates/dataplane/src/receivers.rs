@@ -41,9 +41,8 @@ impl Receivers {
     /// Maps the sessions that no thread is using.
     pub(super) fn map<T>(&self, map: impl Fn(ReceiverIndex, &Receiver) -> T) -> Vec<T> {
         let table = self.0.load();
-        let idle = table.0.iter().filter_map(|(index, (_, incoming))| {
-            Some(map(*index, &incoming.try_lock().ok()?.receiver))
-        });
+        let idle =
+            table.0.iter().filter_map(|(index, (_, incoming))| Some(map(*index, &incoming.try_lock().ok()?.receiver)));
         idle.collect()
     }
 
@@ -63,17 +62,12 @@ impl Receivers {
 
 impl Table {
     pub(super) fn lookup(&self) -> Lookup<'_> {
-        Lookup {
-            table: self,
-            last: None,
-        }
+        Lookup { table: self, last: None }
     }
 
     /// The sessions that no other thread is using.
     pub(super) fn idle(&self) -> impl Iterator<Item = MutexGuard<'_, Incoming>> {
-        self.0
-            .values()
-            .filter_map(|(_, incoming)| incoming.try_lock().ok())
+        self.0.values().filter_map(|(_, incoming)| incoming.try_lock().ok())
     }
 }
 

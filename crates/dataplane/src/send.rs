@@ -32,11 +32,7 @@ pub(super) struct Sender<'a> {
 
 impl<'a> Sender<'a> {
     pub(super) fn new(shared: &'a Shared) -> Self {
-        Self {
-            shared,
-            batch: Batch::new(),
-            flooded: untouched_buffer(BUFFER),
-        }
+        Self { shared, batch: Batch::new(), flooded: untouched_buffer(BUFFER) }
     }
 
     /// Forwards a padded frame from a network's TAP.
@@ -49,8 +45,7 @@ impl<'a> Sender<'a> {
     ) {
         let counters = &self.shared.counters;
         let bytes = unpadded(padded);
-        let (Ok(frame), Ok(segmenter)) = (Frame::new_checked(bytes), Segmenter::new(vnet, bytes))
-        else {
+        let (Ok(frame), Ok(segmenter)) = (Frame::new_checked(bytes), Segmenter::new(vnet, bytes)) else {
             return counters.drop(DropReason::MalformedFrame, 1);
         };
         add(&counters.frames_captured, segmenter.frames());
@@ -62,13 +57,8 @@ impl<'a> Sender<'a> {
         match switch::decide_captured(&frame, network, &forwarding.view()) {
             Captured::Drop(reason) => counters.drop(reason, segmenter.frames()),
             Captured::Forward(destination) => {
-                let header = UnicastHeader {
-                    hops: HOP_LIMIT,
-                    unfinished: false,
-                    network,
-                    source: forwarding.us,
-                    destination,
-                };
+                let header =
+                    UnicastHeader { hops: HOP_LIMIT, unfinished: false, network, source: forwarding.us, destination };
                 let Some(path_to) = forwarding.peer_routes.get(&destination) else {
                     return counters.drop(DropReason::NoRoute, segmenter.frames());
                 };
@@ -79,13 +69,7 @@ impl<'a> Sender<'a> {
                     match forwarding.tunnels.sealer(destination) {
                         Ok(None) => {}
                         Ok(Some(sealer)) => {
-                            return self.batch.push_tunnelled(
-                                self.shared,
-                                &path_to.egress,
-                                &sealer,
-                                header,
-                                segmenter,
-                            );
+                            return self.batch.push_tunnelled(self.shared, &path_to.egress, &sealer, header, segmenter);
                         }
                         Err(reason) => return counters.drop(reason, segmenter.frames()),
                     }
@@ -99,9 +83,7 @@ impl<'a> Sender<'a> {
                             self.batch.push_packet(self.shared, egress, padded, cut);
                         }
                     }
-                    None => self
-                        .batch
-                        .push_frames(self.shared, egress, header, segmenter),
+                    None => self.batch.push_frames(self.shared, egress, header, segmenter),
                 }
             }
             Captured::Flood => match forwarding.answer(&frame, network) {
@@ -131,12 +113,8 @@ impl<'a> Sender<'a> {
                 return self.shared.counters.drop(DropReason::MalformedFrame, 1);
             };
             segmenter.write_next(frame);
-            let header = FloodHeader {
-                hops: HOP_LIMIT,
-                network,
-                origin: forwarding.us,
-                number: self.shared.floods.next(),
-            };
+            let header =
+                FloodHeader { hops: HOP_LIMIT, network, origin: forwarding.us, number: self.shared.floods.next() };
             let header = header.emit();
             for egress in forwarding.flood_to(forwarding.us) {
                 let write = |room: &mut [u8]| room.copy_from_slice(frame);

@@ -64,15 +64,8 @@ mod tests {
     /// Reads 250 frames of flows that take turns, and returns the numbers of those that are dropped.
     fn dropped(kind: Option<Kind>, flows: usize, empty_after: usize) -> Vec<usize> {
         let header = VnetHeader {
-            checksum: Some(Partial {
-                start: 34,
-                offset: 16,
-            }),
-            segments: kind.map(|kind| Segments {
-                kind,
-                headers: 54,
-                size: 1000,
-            }),
+            checksum: Some(Partial { start: 34, offset: 16 }),
+            segments: kind.map(|kind| Segments { kind, headers: 54, size: 1000 }),
         };
         let (mut queue, mut frame) = (StandingQueue::default(), vec![0; LEN]);
         let read = |number: &usize| {

@@ -19,10 +19,7 @@ use super::{DataPlane, Forwarding, Numbers, Taps, UdpSockets};
 const FRAMES: u64 = 500;
 
 fn sockets(socket: UdpSocket) -> UdpSockets {
-    UdpSockets {
-        lanes: vec![socket.try_clone().unwrap()],
-        receiving: vec![socket],
-    }
+    UdpSockets { lanes: vec![socket.try_clone().unwrap()], receiving: vec![socket] }
 }
 
 /// As on kernels that cannot read a TAP without waiting: there the loops once rested after each frame.
@@ -49,11 +46,7 @@ fn frames_are_captured_at_once_the_older_way_too() {
             let mut frame = vec![0xff; 60];
             frame[6..14].copy_from_slice(&[2, 0, 0, 0, 0, 5, 0x88, 0xb5]);
             while captured() < before + FRAMES {
-                assert!(
-                    Instant::now() < deadline,
-                    "{} of {FRAMES}",
-                    captured() - before
-                );
+                assert!(Instant::now() < deadline, "{} of {FRAMES}", captured() - before);
                 sender.send(&[0; HEADER_LEN], &frame).unwrap();
                 // One by one: what comes together was taken together always.
                 thread::sleep(Duration::from_micros(100));
@@ -70,9 +63,7 @@ fn two_flows_that_fill_the_queue_lose_one_super_frame() {
         let [tap, sender] = ["weft-tap", "sender"].map(|name| Tap::attach(name).unwrap());
         bridge(&netlink, "weft", ["weft-tap", "sender"]).await;
         // TCP over IPv6, with a thousand bytes in each segment.
-        let mut frame = vec![
-            2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 5, 0x86, 0xdd, 0x60, 0, 0, 0,
-        ];
+        let mut frame = vec![2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 5, 0x86, 0xdd, 0x60, 0, 0, 0];
         frame.extend((20 + 1000 * SEGMENTS as u16).to_be_bytes());
         frame.extend([6, 64].iter().chain(&[0xfd; 32]));
         frame.extend([0, 0, 0, 80, 0, 0, 0, 0, 0, 0, 0, 1, 0x50, 0x10, 1, 0]);
@@ -96,20 +87,13 @@ fn two_flows_that_fill_the_queue_lose_one_super_frame() {
             thread::sleep(Duration::from_millis(1));
         }
         let drops: Vec<_> = data.counters().drops().collect();
-        assert!(
-            drops.contains(&(DropReason::Congestion, SEGMENTS)),
-            "{drops:?}"
-        );
+        assert!(drops.contains(&(DropReason::Congestion, SEGMENTS)), "{drops:?}");
     });
 }
 
 /// Creates a bridge with the router's TAP and one to send from.
 async fn bridge(netlink: &Netlink, name: &str, [tap, sender]: [&str; 2]) {
-    let config = BridgeConfig {
-        name: name.to_owned(),
-        mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 9]),
-        mtu: 1376,
-    };
+    let config = BridgeConfig { name: name.to_owned(), mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 9]), mtu: 1376 };
     ensure_bridge(netlink, &config).await.unwrap();
     enslave_tap(netlink, tap, name).await.unwrap();
     netlink.set_master(sender, name).await.unwrap();
@@ -123,9 +107,7 @@ const TASK: &str = "WEFT_TEST_LOOP";
 fn a_loop_that_fails_ends_the_process() {
     if std::env::var_os(TASK).is_some() {
         let mut threads = super::Threads::default();
-        threads
-            .spawn("weft-capture", || panic!("on purpose"))
-            .unwrap();
+        threads.spawn("weft-capture", || panic!("on purpose")).unwrap();
         threads.start();
         thread::sleep(Duration::from_secs(60));
         return;
@@ -143,10 +125,7 @@ fn in_namespace(test: impl AsyncFnOnce(Netlink) + Send) {
         return;
     }
     run_in(&NetNs::create().unwrap(), || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async { test(Netlink::new().unwrap()).await });
     })
     .unwrap();

@@ -63,30 +63,22 @@ impl Threads {
     }
 
     /// Spawns a thread that runs from [`Self::start`] on.
-    pub(super) fn spawn(
-        &mut self,
-        name: &'static str,
-        run: impl FnOnce() + Send + 'static,
-    ) -> io::Result<()> {
+    pub(super) fn spawn(&mut self, name: &'static str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let ((_open, ended), phase) = (mpsc::channel(), self.phase());
-        let thread = thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(move || {
-                let running = Running { name, phase, _open };
-                while !running.phase.is_started.load(Ordering::Acquire) {
-                    thread::park();
-                }
-                run();
-            })?;
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
+            let running = Running { name, phase, _open };
+            while !running.phase.is_started.load(Ordering::Acquire) {
+                thread::park();
+            }
+            run();
+        })?;
         self.all.push((thread, ended));
         Ok(())
     }
 
     pub(super) fn start(&self) {
         self.phase.is_started.store(true, Ordering::Release);
-        self.all
-            .iter()
-            .for_each(|(thread, _)| thread.thread().unpark());
+        self.all.iter().for_each(|(thread, _)| thread.thread().unpark());
     }
 
     /// Waits until all threads have ended. One that hangs is left behind: it can do no harm without its keys.

@@ -7,11 +7,7 @@ use std::sync::Arc;
 pub(crate) fn changed<T>(old: &[Arc<T>], new: &[Arc<T>]) -> Vec<Arc<T>> {
     let addresses = |items: &[Arc<T>]| items.iter().map(Arc::as_ptr).collect::<HashSet<_>>();
     let (in_old, in_new) = (addresses(old), addresses(new));
-    let removed = old
-        .iter()
-        .filter(|item| !in_new.contains(&Arc::as_ptr(item)));
-    let added = new
-        .iter()
-        .filter(|item| !in_old.contains(&Arc::as_ptr(item)));
+    let removed = old.iter().filter(|item| !in_new.contains(&Arc::as_ptr(item)));
+    let added = new.iter().filter(|item| !in_old.contains(&Arc::as_ptr(item)));
     removed.chain(added).cloned().collect()
 }

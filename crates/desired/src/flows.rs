@@ -58,13 +58,8 @@ pub struct ServiceFlows<'a> {
 impl<'a> ServiceFlows<'a> {
     /// A judge for these rules.
     pub fn new(rules: &'a ServiceRules) -> Self {
-        let addresses = |service: &'a Arc<Service>| {
-            service
-                .spec()
-                .addresses
-                .iter()
-                .map(move |own| (own.addr(), service))
-        };
+        let addresses =
+            |service: &'a Arc<Service>| service.spec().addresses.iter().map(move |own| (own.addr(), service));
         Self {
             rules,
             // The first by name has an address that several share.
@@ -77,37 +72,24 @@ impl<'a> ServiceFlows<'a> {
     pub fn is_stale(&mut self, flow: &Flow) -> bool {
         flow.stage == Stage::Movable
             && match self.by_address.get(&flow.asked.ip()).copied() {
-                Some(service) => !self.leads_to_backend(
-                    flow,
-                    service,
-                    port(flow, service.spec().ports.iter().copied()),
-                ),
+                Some(service) => {
+                    !self.leads_to_backend(flow, service, port(flow, service.spec().ports.iter().copied()))
+                }
                 None => self.is_balanced(flow),
             }
     }
 
     /// Whether a flow was translated from one address of the network to another, as services do, also those that are gone.
     pub fn is_balanced(&self, flow: &Flow) -> bool {
-        let is_inside = |at: SocketAddr| {
-            self.rules
-                .ranges
-                .iter()
-                .any(|range| range.contains(at.ip()))
-        };
+        let is_inside = |at: SocketAddr| self.rules.ranges.iter().any(|range| range.contains(at.ip()));
         flow.asked != flow.server && is_inside(flow.asked) && is_inside(flow.server)
     }
 
-    fn leads_to_backend(
-        &mut self,
-        flow: &Flow,
-        service: &'a Arc<Service>,
-        port: Option<Port>,
-    ) -> bool {
+    fn leads_to_backend(&mut self, flow: &Flow, service: &'a Arc<Service>, port: Option<Port>) -> bool {
         let ServiceRules { reached, lost, .. } = self.rules;
         let backends = self.backends.entry(&service.spec().name);
         let backends = backends.or_insert_with(|| balance(service, reached, lost).backends);
-        port.is_some_and(|port| port.target == flow.server.port())
-            && backends.binary_search(&flow.server.ip()).is_ok()
+        port.is_some_and(|port| port.target == flow.server.port()) && backends.binary_search(&flow.server.ip()).is_ok()
     }
 }
 
@@ -138,11 +120,7 @@ pub struct HostFlows {
 impl HostFlows {
     /// Whether the host translates by anything that may change under a flow: a service, a gateway or a port.
     pub fn can_go_stale(&self) -> bool {
-        let publishes = self
-            .services
-            .host
-            .iter()
-            .any(|host| !host.services.is_empty());
+        let publishes = self.services.host.iter().any(|host| !host.services.is_empty());
         publishes
             || !self.services.services.is_empty()
             || !self.gateways.is_empty()
@@ -152,39 +130,22 @@ impl HostFlows {
     /// Tells the stale flows of a host that has these addresses.
     pub fn judge<'a>(&'a self, own: &'a BTreeSet<IpAddr>) -> impl FnMut(&Flow) -> bool + 'a {
         let mut services = ServiceFlows::new(&self.services);
-        let published: Vec<_> = self
-            .services
-            .host
-            .iter()
-            .flat_map(|host| host.ways_in())
-            .collect();
-        let users: Vec<BTreeSet<IpAddr>> = self
-            .gateways
-            .iter()
-            .map(|(gateway, _)| gateway.users(&self.containers).collect())
-            .collect();
+        let published: Vec<_> = self.services.host.iter().flat_map(|host| host.ways_in()).collect();
+        let users: Vec<BTreeSet<IpAddr>> =
+            self.gateways.iter().map(|(gateway, _)| gateway.users(&self.containers).collect()).collect();
         move |flow| {
             let (asked, is_translated) = (flow.asked.ip(), flow.seen_as != flow.client);
             if flow.stage != Stage::Movable {
                 // It was bridged to the last carrier. As it is, it cannot leave.
-                return !is_translated
-                    && self
-                        .gateway(flow, &users, own)
-                        .is_some_and(|(_, is_here)| *is_here);
+                return !is_translated && self.gateway(flow, &users, own).is_some_and(|(_, is_here)| *is_here);
             }
             let way_in = published.iter().find_map(|(service, at, ingress)| {
-                let is_at = at.map_or(!asked.is_loopback() && !ingress.contains(asked), |at| {
-                    at == asked
-                });
+                let is_at = at.map_or(!asked.is_loopback() && !ingress.contains(asked), |at| at == asked);
                 let is_at = is_at
                     && own.contains(&asked)
                     && asked.is_ipv4() == ingress.addr().is_ipv4()
                     && service.admits(flow.client);
-                Some((
-                    *service,
-                    port(flow, service.published_ports()).filter(|_| is_at)?,
-                    ingress.addr(),
-                ))
+                Some((*service, port(flow, service.published_ports()).filter(|_| is_at)?, ingress.addr()))
             });
             match way_in {
                 Some((service, port, ingress)) => {
@@ -195,15 +156,10 @@ impl HostFlows {
                 None if services.is_stale(flow) => true,
                 // It came by a port that is no longer published.
                 None if self.is_inside(flow.server.ip()) => {
-                    let is_ingress = published
-                        .iter()
-                        .any(|(.., ingress)| ingress.addr() == flow.seen_as);
+                    let is_ingress = published.iter().any(|(.., ingress)| ingress.addr() == flow.seen_as);
                     is_translated && (is_ingress || !own.contains(&flow.seen_as))
                 }
-                None => {
-                    self.leaves(flow, own)
-                        && !self.is_right_source(flow, self.gateway(flow, &users, own), own)
-                }
+                None => self.leaves(flow, own) && !self.is_right_source(flow, self.gateway(flow, &users, own), own),
             }
         }
     }
@@ -211,8 +167,7 @@ impl HostFlows {
     /// The host port that a flow to an address of the host has asked for.
     fn host_port(&self, flow: &Flow) -> Option<&HostPort> {
         self.ports.iter().flatten().find(|port| {
-            (port.protocol_number(), port.port) == (flow.protocol, flow.asked.port())
-                && port.is_at(flow.asked.ip())
+            (port.protocol_number(), port.port) == (flow.protocol, flow.asked.port()) && port.is_at(flow.asked.ip())
         })
     }
 
@@ -220,34 +175,16 @@ impl HostFlows {
     fn has_wrong_target(&self, flow: &Flow) -> bool {
         match self.host_port(flow) {
             Some(port) => flow.server != SocketAddr::new(port.target.addr(), port.target_port),
-            None => {
-                self.ports.is_some()
-                    && flow.asked != flow.server
-                    && self.is_inside(flow.server.ip())
-            }
+            None => self.ports.is_some() && flow.asked != flow.server && self.is_inside(flow.server.ip()),
         }
     }
 
-    fn is_right_source(
-        &self,
-        flow: &Flow,
-        gateway: Option<&(Arc<Gateway>, bool)>,
-        own: &BTreeSet<IpAddr>,
-    ) -> bool {
-        let is_floating = self
-            .gateways
-            .iter()
-            .any(|(gateway, _)| gateway.spec().address == Some(flow.seen_as));
+    fn is_right_source(&self, flow: &Flow, gateway: Option<&(Arc<Gateway>, bool)>, own: &BTreeSet<IpAddr>) -> bool {
+        let is_floating = self.gateways.iter().any(|(gateway, _)| gateway.spec().address == Some(flow.seen_as));
         let is_masqueraded = own.contains(&flow.seen_as) && !is_floating;
-        let exposed = self
-            .exposed
-            .iter()
-            .find(|(cidr, _)| cidr.contains(flow.client));
+        let exposed = self.exposed.iter().find(|(cidr, _)| cidr.contains(flow.client));
         match (gateway, exposed) {
-            (Some((gateway, true)), _) => gateway
-                .spec()
-                .address
-                .map_or(is_masqueraded, |addr| addr == flow.seen_as),
+            (Some((gateway, true)), _) => gateway.spec().address.map_or(is_masqueraded, |addr| addr == flow.seen_as),
             (Some((_, false)), _) | (None, None) => flow.seen_as == flow.client,
             (None, Some((_, true))) => is_masqueraded,
             // Its operator's rules decide.
@@ -262,15 +199,9 @@ impl HostFlows {
         users: &[BTreeSet<IpAddr>],
         own: &BTreeSet<IpAddr>,
     ) -> Option<&(Arc<Gateway>, bool)> {
-        let used = self
-            .gateways
-            .iter()
-            .zip(users)
-            .rev()
-            .filter(|(_, users)| users.contains(&flow.client));
+        let used = self.gateways.iter().zip(users).rev().filter(|(_, users)| users.contains(&flow.client));
         let routes = used.flat_map(|(one, _)| one.0.spec().to.iter().map(move |to| (to, one)));
-        let routes =
-            routes.filter(|(to, _)| to.contains(flow.server.ip()) && self.leaves(flow, own));
+        let routes = routes.filter(|(to, _)| to.contains(flow.server.ip()) && self.leaves(flow, own));
         routes.max_by_key(|(to, _)| to.prefix()).map(|(_, one)| one)
     }
 
@@ -281,24 +212,14 @@ impl HostFlows {
             IpAddr::V4(addr) => addr.is_link_local() || addr.is_broadcast(),
             IpAddr::V6(addr) => addr.is_unicast_link_local(),
         };
-        let stays =
-            self.is_inside(server) || own.contains(&server) || server.is_multicast() || is_on_link;
+        let stays = self.is_inside(server) || own.contains(&server) || server.is_multicast() || is_on_link;
         self.is_inside(flow.client) && !own.contains(&flow.client) && !stays
     }
 
     fn is_inside(&self, addr: IpAddr) -> bool {
-        let inner = self
-            .gateways
-            .iter()
-            .filter_map(|(gateway, _)| gateway.inner());
+        let inner = self.gateways.iter().filter_map(|(gateway, _)| gateway.inner());
         let exposed = self.exposed.iter().map(|(cidr, _)| *cidr);
-        let mut subnets = self
-            .services
-            .ranges
-            .iter()
-            .copied()
-            .chain(inner)
-            .chain(exposed);
+        let mut subnets = self.services.ranges.iter().copied().chain(inner).chain(exposed);
         subnets.any(|subnet| subnet.contains(addr))
     }
 }
@@ -326,9 +247,7 @@ mod tests {
 
     #[test]
     fn flows_follow_the_ports_of_the_host() {
-        let own = ["192.0.2.1", "10.32.0.6"]
-            .map(|addr| addr.parse().unwrap())
-            .into();
+        let own = ["192.0.2.1", "10.32.0.6"].map(|addr| addr.parse().unwrap()).into();
         let port = HostPort {
             protocol: Protocol::Udp,
             addr: None,
@@ -337,41 +256,14 @@ mod tests {
             target_port: 53,
         };
         for (text, ports, is_stale) in [
-            (
-                "192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9",
-                Some(vec![port]),
-                false,
-            ),
-            (
-                "10.32.0.21 10.32.0.6:5353 10.32.0.20:53 10.32.0.6",
-                Some(vec![port]),
-                false,
-            ),
-            (
-                "192.0.2.9 192.0.2.1:5353 10.32.0.21:53 192.0.2.9",
-                Some(vec![port]),
-                true,
-            ),
-            (
-                "192.0.2.9 192.0.2.1:5353 192.0.2.1:5353 192.0.2.9",
-                Some(vec![port]),
-                true,
-            ),
-            (
-                "192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9",
-                Some(Vec::new()),
-                true,
-            ),
-            (
-                "192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9",
-                None,
-                false,
-            ),
+            ("192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9", Some(vec![port]), false),
+            ("10.32.0.21 10.32.0.6:5353 10.32.0.20:53 10.32.0.6", Some(vec![port]), false),
+            ("192.0.2.9 192.0.2.1:5353 10.32.0.21:53 192.0.2.9", Some(vec![port]), true),
+            ("192.0.2.9 192.0.2.1:5353 192.0.2.1:5353 192.0.2.9", Some(vec![port]), true),
+            ("192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9", Some(Vec::new()), true),
+            ("192.0.2.9 192.0.2.1:5353 10.32.0.20:53 192.0.2.9", None, false),
         ] {
-            let host = HostFlows {
-                ports,
-                ..host(false)
-            };
+            let host = HostFlows { ports, ..host(false) };
             assert_eq!(host.judge(&own)(&flow(text)), is_stale, "{text}");
         }
     }
@@ -382,9 +274,7 @@ mod tests {
             "ports": [{ "protocol": "udp", "port": 53, "target": 5353 }],
             "publish": { "ports": [{ "protocol": "udp", "port": 54, "target": 53 }] },
         });
-        let services = vec![Arc::new(
-            Service::new(serde_json::from_value(service).unwrap()).unwrap(),
-        )];
+        let services = vec![Arc::new(Service::new(serde_json::from_value(service).unwrap()).unwrap())];
         let gateway = json!({ "name": "out", "to": ["0.0.0.0/0"], "inner": "10.32.0.8/12", "address": "192.0.2.7" });
         let containers = vec![Arc::new(Container {
             labels: Some(Labels::from([("app".to_owned(), "dns".to_owned())])),
@@ -394,19 +284,13 @@ mod tests {
         let ingress = vec!["10.32.0.7/12".parse().unwrap()];
         HostFlows {
             services: ServiceRules {
-                host: Some(Publishing {
-                    services: services.clone(),
-                    ingress,
-                }),
+                host: Some(Publishing { services: services.clone(), ingress }),
                 services,
                 reached: containers.clone(),
                 ranges: vec!["10.32.0.0/12".parse().unwrap()],
                 ..ServiceRules::default()
             },
-            gateways: vec![(
-                Arc::new(Gateway::new(serde_json::from_value(gateway).unwrap()).unwrap()),
-                carries,
-            )],
+            gateways: vec![(Arc::new(Gateway::new(serde_json::from_value(gateway).unwrap()).unwrap()), carries)],
             containers,
             exposed: vec![("10.32.0.6/12".parse().unwrap(), true)],
             ports: None,
@@ -415,119 +299,29 @@ mod tests {
 
     #[test]
     fn a_flow_is_stale_if_a_new_one_would_be_translated_otherwise() {
-        let own = ["192.0.2.1", "192.0.2.7", "10.32.0.6", "10.32.0.7"]
-            .map(|addr| addr.parse().unwrap())
-            .into();
+        let own = ["192.0.2.1", "192.0.2.7", "10.32.0.6", "10.32.0.7"].map(|addr| addr.parse().unwrap()).into();
         for (carries, text, is_stale, why) in [
-            (
-                true,
-                "10.32.0.6 10.32.0.9:53 10.32.0.1:5353 10.32.0.6",
-                false,
-                "a backend",
-            ),
-            (
-                true,
-                "10.32.0.6 10.32.0.9:53 10.32.0.2:5353 10.32.0.6",
-                true,
-                "a backend that is gone",
-            ),
-            (
-                true,
-                "10.32.0.6 10.32.0.9:53 10.32.0.1:53 10.32.0.6",
-                true,
-                "the old target port",
-            ),
-            (
-                true,
-                "10.32.0.6 10.32.0.9:53 10.32.0.9:53 10.32.0.6",
-                true,
-                "older than the service",
-            ),
-            (
-                true,
-                "10.32.0.6 10.32.0.5:53 10.32.0.1:53 10.32.0.6",
-                true,
-                "a service that is gone",
-            ),
-            (
-                true,
-                "192.0.2.9 192.0.2.1:54 10.32.0.1:5353 10.32.0.7",
-                false,
-                "published",
-            ),
-            (
-                true,
-                "192.0.2.9 192.0.2.1:54 192.0.2.1:54 192.0.2.9",
-                true,
-                "older than its publication",
-            ),
-            (
-                true,
-                "192.0.2.9 192.0.2.1:55 10.32.0.1:5353 10.32.0.7",
-                true,
-                "no longer published",
-            ),
-            (
-                true,
-                "192.0.2.9 192.0.2.1:55 10.32.0.1:5353 192.0.2.9",
-                false,
-                "another program's port",
-            ),
-            (
-                true,
-                "10.32.0.1 203.0.113.1:9 203.0.113.1:9 192.0.2.7",
-                false,
-                "by the gateway",
-            ),
-            (
-                true,
-                "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1",
-                true,
-                "bridged to the last carrier",
-            ),
-            (
-                false,
-                "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1",
-                false,
-                "bridged to the carrier",
-            ),
-            (
-                false,
-                "10.32.0.1 203.0.113.1:9 203.0.113.1:9 192.0.2.1",
-                true,
-                "older than the gateway",
-            ),
-            (
-                true,
-                "10.32.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.1",
-                false,
-                "masqueraded",
-            ),
-            (
-                true,
-                "10.32.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.7",
-                true,
-                "no longer a user",
-            ),
-            (
-                true,
-                "172.17.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.5",
-                false,
-                "not of this network",
-            ),
+            (true, "10.32.0.6 10.32.0.9:53 10.32.0.1:5353 10.32.0.6", false, "a backend"),
+            (true, "10.32.0.6 10.32.0.9:53 10.32.0.2:5353 10.32.0.6", true, "a backend that is gone"),
+            (true, "10.32.0.6 10.32.0.9:53 10.32.0.1:53 10.32.0.6", true, "the old target port"),
+            (true, "10.32.0.6 10.32.0.9:53 10.32.0.9:53 10.32.0.6", true, "older than the service"),
+            (true, "10.32.0.6 10.32.0.5:53 10.32.0.1:53 10.32.0.6", true, "a service that is gone"),
+            (true, "192.0.2.9 192.0.2.1:54 10.32.0.1:5353 10.32.0.7", false, "published"),
+            (true, "192.0.2.9 192.0.2.1:54 192.0.2.1:54 192.0.2.9", true, "older than its publication"),
+            (true, "192.0.2.9 192.0.2.1:55 10.32.0.1:5353 10.32.0.7", true, "no longer published"),
+            (true, "192.0.2.9 192.0.2.1:55 10.32.0.1:5353 192.0.2.9", false, "another program's port"),
+            (true, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 192.0.2.7", false, "by the gateway"),
+            (true, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1", true, "bridged to the last carrier"),
+            (false, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 10.32.0.1", false, "bridged to the carrier"),
+            (false, "10.32.0.1 203.0.113.1:9 203.0.113.1:9 192.0.2.1", true, "older than the gateway"),
+            (true, "10.32.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.1", false, "masqueraded"),
+            (true, "10.32.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.7", true, "no longer a user"),
+            (true, "172.17.0.2 203.0.113.1:9 203.0.113.1:9 192.0.2.5", false, "not of this network"),
         ] {
             let (host, flow) = (host(carries), flow(text));
             assert_eq!(host.judge(&own)(&flow), is_stale, "{why}");
-            let open = Flow {
-                protocol: TCP,
-                stage: Stage::Open,
-                ..flow
-            };
-            assert_eq!(
-                host.judge(&own)(&open),
-                why == "bridged to the last carrier",
-                "{why}"
-            );
+            let open = Flow { protocol: TCP, stage: Stage::Open, ..flow };
+            assert_eq!(host.judge(&own)(&open), why == "bridged to the last carrier", "{why}");
         }
     }
 }

@@ -26,10 +26,7 @@ use std::sync::Arc;
 
 pub use flows::HostFlows;
 pub use gateway::GatewayRules;
-pub use parts::{
-    ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links,
-    Placement,
-};
+pub use parts::{ContainerPort, Containers, FastDatapath, GatewayInstance, HostFilter, LinkNames, Links, Placement};
 pub use policy::PolicyRules;
 pub use report::{Applied, GatewayStatus, OtherLink, Ports, Report, Subject, Tracker, Trouble};
 pub use service::ServiceRules;
@@ -172,10 +169,7 @@ impl<T> Versioned<T> {
 
 impl<T> Clone for Versioned<T> {
     fn clone(&self) -> Self {
-        Self {
-            version: self.version,
-            value: self.value.clone(),
-        }
+        Self { version: self.version, value: self.value.clone() }
     }
 }
 

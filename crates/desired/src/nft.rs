@@ -101,12 +101,7 @@ pub struct Table {
 impl Table {
     /// An empty table without an owner.
     pub fn new(id: TableId) -> Self {
-        Self {
-            id,
-            is_owned: false,
-            chains: BTreeMap::new(),
-            sets: BTreeMap::new(),
-        }
+        Self { id, is_owned: false, chains: BTreeMap::new(), sets: BTreeMap::new() }
     }
 
     /// Adds a chain, or replaces the one of this name.
@@ -132,10 +127,7 @@ pub struct Chain {
 impl Chain {
     /// A chain that other chains lead to.
     pub fn new(rules: impl IntoIterator<Item = Rule>) -> Self {
-        Self {
-            base: None,
-            rules: rules.into_iter().collect(),
-        }
+        Self { base: None, rules: rules.into_iter().collect() }
     }
 
     /// A base chain that filters.
@@ -154,11 +146,7 @@ impl Chain {
     }
 
     fn hooked(mut self, kind: ChainType, hook: Hook, priority: i32) -> Self {
-        self.base = Some(Base {
-            kind,
-            hook,
-            priority,
-        });
+        self.base = Some(Base { kind, hook, priority });
         self
     }
 }

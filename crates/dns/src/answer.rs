@@ -119,9 +119,7 @@ pub fn failure(query: &[u8]) -> Option<Vec<u8>> {
     match Query::parse(query) {
         Ok(query) => Some(Reply::new(&query, Code::ServFail, PLAIN_UDP).finish()),
         Err(QueryError::NotAQuery) => None,
-        Err(QueryError::Operation(header) | QueryError::Malformed(header)) => {
-            Some(Reply::bare(header, Code::ServFail))
-        }
+        Err(QueryError::Operation(header) | QueryError::Malformed(header)) => Some(Reply::bare(header, Code::ServFail)),
     }
 }
 
@@ -151,11 +149,7 @@ enum Place {
 }
 
 /// None if an upstream server is to be asked.
-fn find(
-    query: &Query<'_>,
-    view: &View<'_>,
-    is_elsewhere: impl Fn(IpAddr) -> bool,
-) -> Option<Finding> {
+fn find(query: &Query<'_>, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> bool) -> Option<Finding> {
     let kind = query.kind;
     if matches!(kind, kind::AXFR | kind::IXFR) {
         // We do not serve zone transfers, and one from upstream would span several replies.
@@ -182,10 +176,7 @@ fn find(
                 _ => Finding::NoName,
             }
         }
-        Place::Localhost => of_type(
-            kind,
-            vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
-        ),
+        Place::Localhost => of_type(kind, vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]),
         Place::Reverse(names) if kind == kind::PTR => Finding::Names(names),
         Place::Reverse(_) if kind == kind::ANY => Finding::Any,
         Place::Reverse(_) => Finding::NoData,
@@ -210,11 +201,7 @@ fn place(asked: Labels<'_>, kind: u16, view: &View<'_>) -> Option<Place> {
 }
 
 fn name_asked(asked: Labels<'_>, domain: &Domain) -> Option<Name> {
-    let mut labels = asked.iter().map(|label| {
-        std::str::from_utf8(label)
-            .ok()
-            .filter(|text| !text.contains('.'))
-    });
+    let mut labels = asked.iter().map(|label| std::str::from_utf8(label).ok().filter(|text| !text.contains('.')));
     let text = labels.try_fold(String::new(), |text, label| Some(text + label? + "."))?;
     Name::new(&text, domain).ok()
 }
@@ -234,20 +221,10 @@ fn of_type(kind: u16, mut found: Vec<IpAddr>) -> Finding {
         return Finding::Any;
     }
     found.retain(|addr| Data::Address(*addr).kind() == kind);
-    if found.is_empty() {
-        Finding::NoData
-    } else {
-        Finding::Addresses(found)
-    }
+    if found.is_empty() { Finding::NoData } else { Finding::Addresses(found) }
 }
 
-fn reply(
-    query: &Query<'_>,
-    finding: Finding,
-    view: &View<'_>,
-    limit: u16,
-    rng: &mut impl Rng,
-) -> Answer {
+fn reply(query: &Query<'_>, finding: Finding, view: &View<'_>, limit: u16, rng: &mut impl Rng) -> Answer {
     let (code, verdict) = match &finding {
         Finding::Addresses(_) | Finding::Names(_) | Finding::Authority | Finding::Any => {
             (Code::NoError, Verdict::Found)
@@ -269,9 +246,7 @@ fn reply(
         }
         // Keep the order stable: many clients treat the first name as the canonical one.
         Finding::Names(found) => {
-            found
-                .iter()
-                .all(|name| add(Data::Ptr(name.wire().labels())));
+            found.iter().all(|name| add(Data::Ptr(name.wire().labels())));
         }
         Finding::Authority => {
             add(Data::Soa(domain));
@@ -294,10 +269,7 @@ fn reply(
 }
 
 fn rejection(header: Header, code: Code) -> Answer {
-    Answer::Reply {
-        bytes: Reply::bare(header, code),
-        verdict: Verdict::Refused,
-    }
+    Answer::Reply { bytes: Reply::bare(header, code), verdict: Verdict::Refused }
 }
 
 /// Shuffles the values uniformly.
@@ -332,21 +304,10 @@ mod tests {
         let reply = asked("wEb.WEFT.local.", RecordType::A);
         assert_eq!(reply.queries()[0].name().to_string(), "wEb.WEFT.local.");
         assert!(reply.authoritative() && reply.recursion_available() && !reply.truncated());
-        assert_eq!(
-            (reply.id(), reply.message_type(), reply.recursion_desired()),
-            (7, MessageType::Response, true)
-        );
+        assert_eq!((reply.id(), reply.message_type(), reply.recursion_desired()), (7, MessageType::Response, true));
         assert_eq!(addresses_in(&reply), set(["10.32.0.1", "10.32.0.2"]));
-        assert!(
-            reply
-                .answers()
-                .iter()
-                .all(|r| r.ttl() == 1 && r.name().to_string() == "wEb.WEFT.local.")
-        );
-        assert_eq!(
-            addresses_in(&asked("web.weft.local.", RecordType::AAAA)),
-            set(["fd00::1"])
-        );
+        assert!(reply.answers().iter().all(|r| r.ttl() == 1 && r.name().to_string() == "wEb.WEFT.local."));
+        assert_eq!(addresses_in(&asked("web.weft.local.", RecordType::AAAA)), set(["fd00::1"]));
     }
 
     #[test]
@@ -355,23 +316,13 @@ mod tests {
         assert_eq!(addresses_in(&reply), set(["10.32.0.1", "10.32.0.2"]));
         assert_eq!(reply.answers()[0].name().to_string(), "WEB.");
         let unknown = asked("nobody.", RecordType::A);
-        assert_eq!(
-            unknown.response_code(),
-            ResponseCode::NXDomain,
-            "and is not sent upstream"
-        );
+        assert_eq!(unknown.response_code(), ResponseCode::NXDomain, "and is not sent upstream");
     }
 
     #[test]
     fn only_the_addresses_of_a_bare_label_are_ours_since_it_may_be_a_top_level_domain() {
         for name in ["com.", "web."] {
-            for kind in [
-                RecordType::NS,
-                RecordType::DS,
-                RecordType::DNSKEY,
-                RecordType::SOA,
-                RecordType::TXT,
-            ] {
+            for kind in [RecordType::NS, RecordType::DS, RecordType::DNSKEY, RecordType::SOA, RecordType::TXT] {
                 let query = bytes(&question(name, kind));
                 assert_eq!(run(&query, Transport::Udp, 0), Answer::Forward, "{name}");
             }
@@ -384,16 +335,10 @@ mod tests {
     #[test]
     fn localhost_and_all_below_it_is_the_loopback_address() {
         for name in ["localhost.", "LocalHost.", "db.localhost."] {
-            assert_eq!(
-                addresses_in(&asked(name, RecordType::A)),
-                set(["127.0.0.1"])
-            );
+            assert_eq!(addresses_in(&asked(name, RecordType::A)), set(["127.0.0.1"]));
             assert_eq!(addresses_in(&asked(name, RecordType::AAAA)), set(["::1"]));
             let other = asked(name, RecordType::NS);
-            assert_eq!(
-                (other.response_code(), other.answers().len()),
-                (ResponseCode::NoError, 0)
-            );
+            assert_eq!((other.response_code(), other.answers().len()), (ResponseCode::NoError, 0));
         }
         let ours = asked("localhost.weft.local.", RecordType::A);
         assert_eq!(ours.response_code(), ResponseCode::NXDomain);
@@ -407,11 +352,7 @@ mod tests {
             ("localhost.", RecordType::MX, "."),
             ("x.web.weft.local.", RecordType::A, "weft.local."),
             ("weft.local.", RecordType::A, "weft.local."),
-            (
-                "1.0.32.10.in-addr.arpa.",
-                RecordType::A,
-                "0.32.10.in-addr.arpa.",
-            ),
+            ("1.0.32.10.in-addr.arpa.", RecordType::A, "0.32.10.in-addr.arpa."),
         ] {
             let reply = asked(name, kind);
             assert_eq!(reply.name_servers()[0].name().to_string(), zone, "{name}");
@@ -426,26 +367,16 @@ mod tests {
             table.add_own(name, "c", [10, 32, 0, last].into()).unwrap();
         }
         let ask = |client: Client, text: &str| {
-            let view = View {
-                table: &table,
-                domain: &domain(),
-                ttl: 1,
-                client: Some(&client),
-            };
+            let view = View { table: &table, domain: &domain(), ttl: 1, client: Some(&client) };
             let query = bytes(&question(text, RecordType::A));
             let mut rng = ChaCha20Rng::seed_from_u64(1);
             match answer(&query, Transport::Udp, &view, |_| false, &mut rng) {
-                Answer::Reply { bytes, verdict } => {
-                    Some((verdict, addresses_in(&Message::from_vec(&bytes).unwrap())))
-                }
+                Answer::Reply { bytes, verdict } => Some((verdict, addresses_in(&Message::from_vec(&bytes).unwrap()))),
                 Answer::Forward | Answer::Wait | Answer::Ignore => None,
             }
         };
         let db = || std::sync::Arc::new(BTreeSet::from([name("db")]));
-        let of = |project: &str, names| Client::Member {
-            project: project.to_owned(),
-            names,
-        };
+        let of = |project: &str, names| Client::Member { project: project.to_owned(), names };
         let prod = Some((Verdict::Found, set(["10.32.0.1"])));
         assert_eq!(ask(of("prod", db()), "db."), prod);
         assert_eq!(ask(of("prod", Default::default()), "db."), prod);
@@ -471,10 +402,7 @@ mod tests {
         };
         let web = ["10.32.0.1", "10.32.0.2", "fd00::1"];
         assert_eq!(near("web.", RecordType::A, &web[..1]), set(["10.32.0.2"]));
-        assert_eq!(
-            near("web.", RecordType::A, &web),
-            set(["10.32.0.1", "10.32.0.2"])
-        );
+        assert_eq!(near("web.", RecordType::A, &web), set(["10.32.0.1", "10.32.0.2"]));
         assert_eq!(
             near("web.", RecordType::AAAA, &web[1..]),
             set([]),
@@ -493,33 +421,18 @@ mod tests {
             ("1.0.32.10.in-addr.arpa.", RecordType::A),
         ] {
             let reply = asked(name, kind);
-            assert_eq!(
-                (reply.response_code(), reply.answers().len()),
-                (ResponseCode::NoError, 0),
-                "{name}"
-            );
-            assert_eq!(
-                reply.name_servers()[0].record_type(),
-                RecordType::SOA,
-                "{name}"
-            );
+            assert_eq!((reply.response_code(), reply.answers().len()), (ResponseCode::NoError, 0), "{name}");
+            assert_eq!(reply.name_servers()[0].record_type(), RecordType::SOA, "{name}");
             assert!(reply.authoritative(), "{name}");
         }
     }
 
     #[test]
     fn an_unknown_name_of_the_domain_is_denied_with_how_long_that_holds() {
-        for name in [
-            "nobody.weft.local.",
-            "x.web.weft.local.",
-            "*.weft.local.",
-            "example.com.weft.local.",
-        ] {
+        for name in ["nobody.weft.local.", "x.web.weft.local.", "*.weft.local.", "example.com.weft.local."] {
             let reply = asked(name, RecordType::A);
             assert_eq!(reply.response_code(), ResponseCode::NXDomain, "{name}");
-            let RData::SOA(soa) = reply.name_servers()[0].data() else {
-                panic!("{reply:?}")
-            };
+            let RData::SOA(soa) = reply.name_servers()[0].data() else { panic!("{reply:?}") };
             assert_eq!((soa.minimum(), reply.name_servers()[0].ttl()), (1, 1));
             assert_eq!(reply.name_servers()[0].name().to_string(), "weft.local.");
         }
@@ -535,21 +448,10 @@ mod tests {
     #[test]
     fn the_reverse_of_a_known_address_gives_its_names() {
         let reply = asked("1.0.32.10.IN-ADDR.arpa.", RecordType::PTR);
-        let names: Vec<String> = reply
-            .answers()
-            .iter()
-            .map(|r| r.data().to_string())
-            .collect();
-        assert_eq!(
-            names,
-            ["web.weft.local.", "db.weft.local."],
-            "the one that it got first, first"
-        );
+        let names: Vec<String> = reply.answers().iter().map(|r| r.data().to_string()).collect();
+        assert_eq!(names, ["web.weft.local.", "db.weft.local."], "the one that it got first, first");
         let six = format!("1.{}0.0.d.f.ip6.arpa.", "0.".repeat(27));
-        assert_eq!(
-            asked(&six, RecordType::PTR).answers()[0].data().to_string(),
-            "web.weft.local."
-        );
+        assert_eq!(asked(&six, RecordType::PTR).answers()[0].data().to_string(), "web.weft.local.");
     }
 
     #[test]
@@ -574,10 +476,7 @@ mod tests {
         let reply = asked("web.weft.local.", RecordType::ANY);
         assert_eq!(reply.answers().len(), 1);
         assert_eq!(reply.answers()[0].record_type(), RecordType::HINFO);
-        assert_eq!(
-            asked("nobody.weft.local.", RecordType::ANY).response_code(),
-            ResponseCode::NXDomain
-        );
+        assert_eq!(asked("nobody.weft.local.", RecordType::ANY).response_code(), ResponseCode::NXDomain);
     }
 
     #[test]
@@ -588,21 +487,12 @@ mod tests {
 
     #[test]
     fn zone_transfers_and_other_classes_are_refused() {
-        assert_eq!(
-            asked("weft.local.", RecordType::AXFR).response_code(),
-            ResponseCode::Refused
-        );
-        assert_eq!(
-            asked("example.com.", RecordType::IXFR).response_code(),
-            ResponseCode::Refused
-        );
+        assert_eq!(asked("weft.local.", RecordType::AXFR).response_code(), ResponseCode::Refused);
+        assert_eq!(asked("example.com.", RecordType::IXFR).response_code(), ResponseCode::Refused);
         let mut chaos = question("web.weft.local.", RecordType::TXT);
         chaos.queries_mut()[0].set_query_class(DNSClass::CH);
         let reply = answered(&bytes(&chaos), Transport::Udp);
-        assert_eq!(
-            (reply.response_code(), reply.authoritative()),
-            (ResponseCode::Refused, false)
-        );
+        assert_eq!((reply.response_code(), reply.authoritative()), (ResponseCode::Refused, false));
     }
 
     #[test]
@@ -613,28 +503,17 @@ mod tests {
         none.queries_mut().clear();
         for message in [two, none] {
             let reply = answered(&bytes(&message), Transport::Udp);
-            assert_eq!(
-                (reply.response_code(), reply.id()),
-                (ResponseCode::FormErr, 7)
-            );
+            assert_eq!((reply.response_code(), reply.id()), (ResponseCode::FormErr, 7));
         }
     }
 
     #[test]
     fn other_operations_are_not_implemented() {
-        for code in [
-            OpCode::Status,
-            OpCode::Notify,
-            OpCode::Update,
-            OpCode::Unknown(9),
-        ] {
+        for code in [OpCode::Status, OpCode::Notify, OpCode::Update, OpCode::Unknown(9)] {
             let mut message = question("web.weft.local.", RecordType::A);
             message.set_op_code(code);
             let reply = answered(&bytes(&message), Transport::Udp);
-            assert_eq!(
-                (reply.response_code(), reply.op_code()),
-                (ResponseCode::NotImp, code)
-            );
+            assert_eq!((reply.response_code(), reply.op_code()), (ResponseCode::NotImp, code));
         }
     }
 
@@ -651,26 +530,16 @@ mod tests {
 
     #[test]
     fn a_client_that_speaks_edns_is_answered_in_kind() {
-        assert!(
-            asked("web.weft.local.", RecordType::A)
-                .extensions()
-                .is_none()
-        );
+        assert!(asked("web.weft.local.", RecordType::A).extensions().is_none());
         let mut query = question("web.weft.local.", RecordType::A);
         query.set_edns(edns(4096));
         let reply = answered(&bytes(&query), Transport::Udp);
         let ours = reply.extensions().clone().unwrap();
-        assert_eq!(
-            (ours.version(), ours.max_payload(), ours.flags().dnssec_ok),
-            (0, 1232, true)
-        );
+        assert_eq!((ours.version(), ours.max_payload(), ours.flags().dnssec_ok), (0, 1232, true));
         query.extensions_mut().as_mut().unwrap().set_version(1);
         let reply = answered(&bytes(&query), Transport::Udp);
         assert_eq!(
-            (
-                u16::from(reply.response_code()),
-                reply.extensions().clone().unwrap().version()
-            ),
+            (u16::from(reply.response_code()), reply.extensions().clone().unwrap().version()),
             (16, 0),
             "BADVERS"
         );
@@ -681,36 +550,19 @@ mod tests {
         let query = bytes(&question("three.weft.local.", RecordType::A));
         let mut orders: BTreeMap<Vec<String>, u32> = BTreeMap::new();
         for seed in 0..600 {
-            let Answer::Reply { bytes, .. } = run(&query, Transport::Udp, seed) else {
-                panic!("no reply")
-            };
+            let Answer::Reply { bytes, .. } = run(&query, Transport::Udp, seed) else { panic!("no reply") };
             let reply = Message::from_vec(&bytes).unwrap();
-            *orders
-                .entry(
-                    reply
-                        .answers()
-                        .iter()
-                        .map(|r| r.data().to_string())
-                        .collect(),
-                )
-                .or_default() += 1;
+            *orders.entry(reply.answers().iter().map(|r| r.data().to_string()).collect()).or_default() += 1;
         }
         assert_eq!(orders.len(), 6);
-        assert!(
-            orders.values().all(|count| (60..140).contains(count)),
-            "{orders:?}"
-        );
+        assert!(orders.values().all(|count| (60..140).contains(count)), "{orders:?}");
     }
 
     #[test]
     fn fifty_addresses_are_cut_over_udp_and_whole_over_tcp() {
         let query = bytes(&question("fifty.weft.local.", RecordType::A));
         let over_udp = reply_to(&query, Transport::Udp);
-        assert!(
-            over_udp.len() <= 512 && over_udp.len() > 512 - 16,
-            "{}",
-            over_udp.len()
-        );
+        assert!(over_udp.len() <= 512 && over_udp.len() > 512 - 16, "{}", over_udp.len());
         let cut = Message::from_vec(&over_udp).unwrap();
         assert!(cut.truncated());
         assert_eq!(cut.answers().len(), (512 - 12 - 22) / 16);
@@ -719,44 +571,23 @@ mod tests {
         let mut large = question("fifty.weft.local.", RecordType::A);
         large.set_edns(edns(1232));
         let whole = answered(&bytes(&large), Transport::Udp);
-        assert_eq!(
-            (
-                whole.truncated(),
-                whole.answers().len(),
-                whole.extensions().is_some()
-            ),
-            (false, 50, true)
-        );
+        assert_eq!((whole.truncated(), whole.answers().len(), whole.extensions().is_some()), (false, 50, true));
     }
 
     #[test]
     fn what_does_not_even_fit_tcp_is_cut_and_says_so() {
         let mut table = NameTable::new(peer());
         for n in 0..5000_u32 {
-            table
-                .add_own(name("many"), "c", IpAddr::V4((0x0a00_0000 + n).into()))
-                .unwrap();
+            table.add_own(name("many"), "c", IpAddr::V4((0x0a00_0000 + n).into())).unwrap();
         }
-        let view = View {
-            table: &table,
-            domain: &domain(),
-            ttl: 1,
-            client: None,
-        };
+        let view = View { table: &table, domain: &domain(), ttl: 1, client: None };
         let query = bytes(&question("many.weft.local.", RecordType::A));
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         for (transport, limit) in [(Transport::Tcp, 65_535), (Transport::Udp, 512)] {
-            let Answer::Reply { bytes, .. } = answer(&query, transport, &view, |_| false, &mut rng)
-            else {
-                panic!()
-            };
+            let Answer::Reply { bytes, .. } = answer(&query, transport, &view, |_| false, &mut rng) else { panic!() };
             let reply = Message::from_vec(&bytes).unwrap();
             assert!(reply.truncated() && addresses_in(&reply).len() == reply.answers().len());
-            assert!(
-                (limit - 40..=limit).contains(&bytes.len()),
-                "{}",
-                bytes.len()
-            );
+            assert!((limit - 40..=limit).contains(&bytes.len()), "{}", bytes.len());
         }
     }
 
@@ -765,22 +596,13 @@ mod tests {
         let domain: Domain = format!("{0}.{0}.{0}", "d".repeat(60)).parse().unwrap();
         let mut table = NameTable::new(peer());
         let longest = Name::new(&"n".repeat(63), &domain).unwrap();
-        table
-            .add_own(longest.clone(), "c", "10.32.0.1".parse().unwrap())
-            .unwrap();
-        let view = View {
-            table: &table,
-            domain: &domain,
-            ttl: 1,
-            client: None,
-        };
+        table.add_own(longest.clone(), "c", "10.32.0.1".parse().unwrap()).unwrap();
+        let view = View { table: &table, domain: &domain, ttl: 1, client: None };
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         for (kind, answers) in [(RecordType::A, 1), (RecordType::AAAA, 0)] {
             let mut query = question(&longest.as_str().to_uppercase(), kind);
             query.set_edns(edns(512));
-            let Answer::Reply { bytes, .. } =
-                answer(&bytes(&query), Transport::Udp, &view, |_| false, &mut rng)
-            else {
+            let Answer::Reply { bytes, .. } = answer(&bytes(&query), Transport::Udp, &view, |_| false, &mut rng) else {
                 panic!()
             };
             let reply = Message::from_vec(&bytes).unwrap();
@@ -805,10 +627,7 @@ mod tests {
     fn a_failure_repeats_the_question() {
         let query = bytes(&question("example.com.", RecordType::A));
         let reply = Message::from_vec(&failure(&query).unwrap()).unwrap();
-        assert_eq!(
-            (reply.response_code(), reply.id()),
-            (ResponseCode::ServFail, 7)
-        );
+        assert_eq!((reply.response_code(), reply.id()), (ResponseCode::ServFail, 7));
         assert_eq!(reply.queries()[0].name().to_string(), "example.com.");
         assert!(reply.recursion_available() && !reply.authoritative());
     }
@@ -841,11 +660,7 @@ mod tests {
     }
 
     fn proper(query: &[u8], over_tcp: bool, seed: u64) -> Result<(), TestCaseError> {
-        let transport = if over_tcp {
-            Transport::Tcp
-        } else {
-            Transport::Udp
-        };
+        let transport = if over_tcp { Transport::Tcp } else { Transport::Udp };
         let failed = failure(query);
         match run(query, transport, seed) {
             Answer::Reply { bytes, .. } => {
@@ -883,18 +698,9 @@ mod tests {
         run_near(query, transport, seed, |_| false)
     }
 
-    fn run_near(
-        query: &[u8],
-        transport: Transport,
-        seed: u64,
-        is_elsewhere: impl Fn(IpAddr) -> bool,
-    ) -> Answer {
+    fn run_near(query: &[u8], transport: Transport, seed: u64, is_elsewhere: impl Fn(IpAddr) -> bool) -> Answer {
         let mut table = NameTable::new(peer());
-        let mut add = |text: &str, addr: &str| {
-            table
-                .add_own(name(text), "c", addr.parse().unwrap())
-                .unwrap()
-        };
+        let mut add = |text: &str, addr: &str| table.add_own(name(text), "c", addr.parse().unwrap()).unwrap();
         for (text, addr) in [
             ("web", "10.32.0.1"),
             ("web", "fd00::1"),
@@ -910,26 +716,10 @@ mod tests {
             add("fifty", &format!("10.32.2.{n}"));
         }
         let origin = PeerName::from_bytes([9; 6]);
-        let theirs = Record {
-            name: name("web"),
-            container: "d".into(),
-            origin,
-            addr: "10.32.0.2".parse().unwrap(),
-        };
+        let theirs = Record { name: name("web"), container: "d".into(), origin, addr: "10.32.0.2".parse().unwrap() };
         table.set(theirs).unwrap();
-        let view = View {
-            table: &table,
-            domain: &domain(),
-            ttl: 1,
-            client: None,
-        };
-        answer(
-            query,
-            transport,
-            &view,
-            is_elsewhere,
-            &mut ChaCha20Rng::seed_from_u64(seed),
-        )
+        let view = View { table: &table, domain: &domain(), ttl: 1, client: None };
+        answer(query, transport, &view, is_elsewhere, &mut ChaCha20Rng::seed_from_u64(seed))
     }
 
     fn question(name: &str, kind: RecordType) -> Message {
@@ -955,11 +745,7 @@ mod tests {
     }
 
     fn addresses_in(reply: &Message) -> BTreeSet<String> {
-        reply
-            .answers()
-            .iter()
-            .map(|record| record.data().to_string())
-            .collect()
+        reply.answers().iter().map(|record| record.data().to_string()).collect()
     }
 
     fn set<const N: usize>(texts: [&str; N]) -> BTreeSet<String> {

@@ -34,8 +34,7 @@ impl<'a> Labels<'a> {
 
     /// The labels from left to right; the root has none.
     pub(crate) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
-        self.ancestors()
-            .filter_map(|name| Some(name.split_first()?.0))
+        self.ancestors().filter_map(|name| Some(name.split_first()?.0))
     }
 
     /// The name without its first label; the root is its own parent.
@@ -139,10 +138,7 @@ mod tests {
 
     #[test]
     fn only_a_whole_address_is_reversed() {
-        assert_eq!(
-            reversed("1.0.32.10.IN-ADDR.arpa."),
-            "10.32.0.1".parse().ok()
-        );
+        assert_eq!(reversed("1.0.32.10.IN-ADDR.arpa."), "10.32.0.1".parse().ok());
         for text in [
             "0.32.10.in-addr.arpa.",
             "5.1.0.32.10.in-addr.arpa.",

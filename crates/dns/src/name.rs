@@ -55,16 +55,10 @@ impl FromStr for Domain {
 
     /// Parses one or more dot-separated labels, ignoring case and a trailing dot.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = |why| ParseDomainError {
-            text: shown(text),
-            why,
-        };
+        let wrong = |why| ParseDomainError { text: shown(text), why };
         let full = format!("{}.", undotted(text));
         check(&full).map_err(wrong)?;
-        Ok(Self {
-            wire: LabelsBuf::from_checked(&full),
-            text: full.into(),
-        })
+        Ok(Self { wire: LabelsBuf::from_checked(&full), text: full.into() })
     }
 }
 
@@ -87,27 +81,15 @@ impl Name {
         }
         let full = if !lower.contains('.') {
             format!("{lower}.{domain}")
-        } else if lower
-            .strip_suffix(&parent)
-            .is_some_and(|head| head.ends_with('.'))
-        {
+        } else if lower.strip_suffix(&parent).is_some_and(|head| head.ends_with('.')) {
             format!("{lower}.")
         } else {
-            return Err(NameError::Outside {
-                text: shown(text),
-                domain: domain.clone(),
-            });
+            return Err(NameError::Outside { text: shown(text), domain: domain.clone() });
         };
         check(&full)
             .and_then(|()| check_depth(&full, domain))
-            .map_err(|why| NameError::Invalid {
-                text: shown(text),
-                why,
-            })?;
-        Ok(Self {
-            text: full.into(),
-            domain: domain.as_str().len(),
-        })
+            .map_err(|why| NameError::Invalid { text: shown(text), why })?;
+        Ok(Self { text: full.into(), domain: domain.as_str().len() })
     }
 
     /// As text, with the trailing dot.
@@ -126,24 +108,15 @@ impl Name {
         let (head, domain) = self.text.split_at_checked(at)?;
         let text = format!("{head}{label}.{domain}");
         check(&text).ok()?;
-        Some(Self {
-            text: text.into(),
-            domain: self.domain,
-        })
+        Some(Self { text: text.into(), domain: self.domain })
     }
 
     /// The ancestors of this name inside the domain: for `a.b.c.weft.local.` these are `b.c.weft.local.` and
     /// `c.weft.local.`.
     pub(crate) fn parents(&self) -> impl Iterator<Item = Self> {
-        let rests = self
-            .text
-            .match_indices('.')
-            .filter_map(|(dot, _)| self.text.get(dot + 1..));
+        let rests = self.text.match_indices('.').filter_map(|(dot, _)| self.text.get(dot + 1..));
         let inside = rests.take_while(|rest| rest.len() > self.domain);
-        inside.map(|rest| Self {
-            text: rest.into(),
-            domain: self.domain,
-        })
+        inside.map(|rest| Self { text: rest.into(), domain: self.domain })
     }
 }
 
@@ -163,9 +136,7 @@ impl fmt::Debug for Name {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NameError {
     /// A dotted name that does not end in the domain.
-    #[error(
-        "{text:?} is not in the domain {domain}: give a bare name or one that ends in .{domain}"
-    )]
+    #[error("{text:?} is not in the domain {domain}: give a bare name or one that ends in .{domain}")]
     Outside {
         /// What was given.
         text: String,
@@ -224,20 +195,12 @@ fn check(full: &str) -> Result<(), Flaw> {
             return Err(Flaw::LabelTooLong);
         }
     }
-    if full.len() > MAX_TEXT {
-        Err(Flaw::NameTooLong)
-    } else {
-        Ok(())
-    }
+    if full.len() > MAX_TEXT { Err(Flaw::NameTooLong) } else { Ok(()) }
 }
 
 fn check_depth(full: &str, domain: &Domain) -> Result<(), Flaw> {
     let dots = |text: &str| text.matches('.').count();
-    if dots(full) > dots(domain.as_str()) + MAX_DEPTH {
-        Err(Flaw::Depth)
-    } else {
-        Ok(())
-    }
+    if dots(full) > dots(domain.as_str()) + MAX_DEPTH { Err(Flaw::Depth) } else { Ok(()) }
 }
 
 fn undotted(text: &str) -> String {
@@ -285,18 +248,11 @@ mod tests {
     #[test]
     fn bare_and_full_names_are_the_same_name() {
         for text in ["web", "WEB", "web.", "web.weft.local", "Web.Weft.Local."] {
-            assert_eq!(
-                Name::new(text, &weft()).unwrap().as_str(),
-                "web.weft.local.",
-                "{text}"
-            );
+            assert_eq!(Name::new(text, &weft()).unwrap().as_str(), "web.weft.local.", "{text}");
         }
         let deep = Name::new("a.sub.weft.local", &weft()).unwrap();
         assert_eq!(deep.to_string(), "a.sub.weft.local.");
-        assert_eq!(
-            Name::new("my_db-", &weft()).unwrap().as_str(),
-            "my_db-.weft.local."
-        );
+        assert_eq!(Name::new("my_db-", &weft()).unwrap().as_str(), "my_db-.weft.local.");
     }
 
     #[test]
@@ -332,10 +288,7 @@ mod tests {
             let name = Name::new(text, &weft()).unwrap();
             name.parents().map(|n| n.to_string()).collect::<Vec<_>>()
         };
-        assert_eq!(
-            parents("a.b.c.weft.local"),
-            ["b.c.weft.local.", "c.weft.local."]
-        );
+        assert_eq!(parents("a.b.c.weft.local"), ["b.c.weft.local.", "c.weft.local."]);
         assert!(parents("web").is_empty());
     }
 }

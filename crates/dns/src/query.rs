@@ -55,8 +55,7 @@ pub(crate) enum QueryError {
 impl<'a> Query<'a> {
     /// Parses a query. Bytes after the last record are ignored.
     pub(crate) fn parse(mut bytes: &'a [u8]) -> Result<Self, QueryError> {
-        let [id, flags, questions, records @ ..] =
-            words::<6>(&mut bytes).ok_or(QueryError::NotAQuery)?;
+        let [id, flags, questions, records @ ..] = words::<6>(&mut bytes).ok_or(QueryError::NotAQuery)?;
         let header = Header { id, flags };
         if flags & flag::RESPONSE != 0 {
             return Err(QueryError::NotAQuery);
@@ -86,22 +85,13 @@ impl<'a> Query<'a> {
             step_over_name(&mut rest)?;
             let [kind, class, ttl_high, ttl_low, length] = words(&mut rest)?;
             rest = rest.get(usize::from(length)..)?;
-            let as_opt = Edns {
-                version: ttl_high.to_be_bytes()[1],
-                max_payload: class,
-                dnssec_ok: ttl_low & DNSSEC_OK != 0,
-            };
+            let as_opt =
+                Edns { version: ttl_high.to_be_bytes()[1], max_payload: class, dnssec_ok: ttl_low & DNSSEC_OK != 0 };
             if kind == kind::OPT && edns.replace(as_opt).is_some() {
                 return None;
             }
         }
-        Some(Self {
-            header,
-            name,
-            kind,
-            class,
-            edns,
-        })
+        Some(Self { header, name, kind, class, edns })
     }
 }
 
@@ -180,10 +170,8 @@ mod tests {
     use super::*;
 
     /// A query for the addresses of `a.`, id 1, with one more record: OPT, 1232 bytes, DO set.
-    const QUERY: &[u8] = &[
-        0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1, 1, b'a', 0, 0, 1, 0, 1, 0, 0, 41, 4, 208, 0, 0, 0x80,
-        0, 0, 0,
-    ];
+    const QUERY: &[u8] =
+        &[0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1, 1, b'a', 0, 0, 1, 0, 1, 0, 0, 41, 4, 208, 0, 0, 0x80, 0, 0, 0];
 
     #[test]
     fn a_query_is_read_with_its_edns() {
@@ -191,10 +179,7 @@ mod tests {
         assert_eq!(query.header.id, 1);
         assert_eq!(query.name.as_bytes(), b"\x01a\0");
         let edns = query.edns.unwrap();
-        assert_eq!(
-            (edns.version, edns.max_payload, edns.dnssec_ok),
-            (0, 1232, true)
-        );
+        assert_eq!((edns.version, edns.max_payload, edns.dnssec_ok), (0, 1232, true));
     }
 
     #[test]
@@ -212,10 +197,7 @@ mod tests {
     fn a_second_opt_record_is_malformed() {
         let mut twice = [QUERY, &QUERY[19..]].concat();
         twice[11] = 2;
-        assert!(matches!(
-            Query::parse(&twice),
-            Err(QueryError::Malformed(_))
-        ));
+        assert!(matches!(Query::parse(&twice), Err(QueryError::Malformed(_))));
     }
 
     #[test]
@@ -229,25 +211,16 @@ mod tests {
     fn responses_and_other_operations_are_told_apart() {
         let with = |flags: u8| Query::parse(&[&[0, 1, flags], &QUERY[3..]].concat()).map(drop);
         assert!(matches!(with(0x80), Err(QueryError::NotAQuery)));
-        assert!(
-            matches!(with(0x28), Err(QueryError::Operation(_))),
-            "an update"
-        );
+        assert!(matches!(with(0x28), Err(QueryError::Operation(_))), "an update");
     }
 
     #[test]
     fn a_header_that_promises_much_costs_nothing() {
         let mut promise = [255_u8; 12];
         promise[2] = 0;
-        assert!(matches!(
-            Query::parse(&promise),
-            Err(QueryError::Malformed(_))
-        ));
+        assert!(matches!(Query::parse(&promise), Err(QueryError::Malformed(_))));
         promise[4..6].copy_from_slice(&[0, 1]);
-        assert!(matches!(
-            Query::parse(&promise),
-            Err(QueryError::Malformed(_))
-        ));
+        assert!(matches!(Query::parse(&promise), Err(QueryError::Malformed(_))));
     }
 
     #[test]
@@ -273,10 +246,7 @@ mod tests {
     fn labels_of_no_known_kind_are_malformed() {
         let mut invalid = QUERY.to_vec();
         invalid[19] = 0x40;
-        assert!(matches!(
-            Query::parse(&invalid),
-            Err(QueryError::Malformed(_))
-        ));
+        assert!(matches!(Query::parse(&invalid), Err(QueryError::Malformed(_))));
     }
 
     proptest! {

@@ -17,9 +17,7 @@ pub(crate) struct Shards<K, V> {
 
 impl<K: Ord + Hash + Clone, V: Default + Clone> Shards<K, V> {
     pub(crate) fn new() -> Self {
-        Self {
-            parts: (0..PARTS).map(|_| Arc::default()).collect(),
-        }
+        Self { parts: (0..PARTS).map(|_| Arc::default()).collect() }
     }
 
     pub(crate) fn find(&self, key: &K) -> Option<&V> {
@@ -89,8 +87,7 @@ mod tests {
 
     fn same(map: &Shards<u16, u32>, model: &BTreeMap<u16, u32>) -> Result<(), TestCaseError> {
         prop_assert!((0..600).all(|key| map.find(&key) == model.get(&key)));
-        let (mut here, mut there): (Vec<_>, Vec<_>) =
-            (map.values().collect(), model.values().collect());
+        let (mut here, mut there): (Vec<_>, Vec<_>) = (map.values().collect(), model.values().collect());
         here.sort();
         there.sort();
         prop_assert_eq!(here, there);

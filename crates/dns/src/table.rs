@@ -41,9 +41,7 @@ pub struct Filter {
 
 impl Filter {
     fn matches(&self, record: &Record) -> bool {
-        self.container
-            .as_ref()
-            .is_none_or(|container| *container == record.container)
+        self.container.as_ref().is_none_or(|container| *container == record.container)
             && self.name.as_ref().is_none_or(|name| *name == record.name)
             && self.addr.is_none_or(|addr| addr == record.addr)
     }
@@ -137,18 +135,8 @@ impl NameTable {
 
     /// Adds a local record. Returns it if it is new, so that it can be published. It is primary unless
     /// its address has a primary local record.
-    pub fn add_own(
-        &mut self,
-        name: Name,
-        container: &str,
-        addr: IpAddr,
-    ) -> Result<Option<Record>, AddError> {
-        let record = Record {
-            name,
-            container: container.to_owned(),
-            origin: self.us,
-            addr,
-        };
+    pub fn add_own(&mut self, name: Name, container: &str, addr: IpAddr) -> Result<Option<Record>, AddError> {
+        let record = Record { name, container: container.to_owned(), origin: self.us, addr };
         let mut primary = self.primary.find(&addr).into_iter().flatten();
         let is_first = !primary.any(|other| other.origin == self.us);
         match self.insert(record.clone()) {
@@ -157,10 +145,7 @@ impl NameTable {
                 self.set_primary(&record, is_first);
                 Ok(Some(record))
             }
-            Err(Full) => Err(AddError::TooMany {
-                name: record.name,
-                limit: Self::MAX_PER_ORIGIN,
-            }),
+            Err(Full) => Err(AddError::TooMany { name: record.name, limit: Self::MAX_PER_ORIGIN }),
         }
     }
 
@@ -204,21 +189,12 @@ impl NameTable {
         if origin == self.us {
             return Err(SetError::Ours { name });
         }
-        self.insert(record).map_err(|Full| SetError::TooMany {
-            name,
-            origin,
-            limit: Self::MAX_PER_ORIGIN,
-        })
+        self.insert(record).map_err(|Full| SetError::TooMany { name, origin, limit: Self::MAX_PER_ORIGIN })
     }
 
     /// Drops what another peer withdrew; `false` if it was not known. Our own names stay.
     pub fn unset(&mut self, origin: PeerName, name: &Name, container: &str, addr: IpAddr) -> bool {
-        let record = Record {
-            name: name.clone(),
-            container: container.to_owned(),
-            origin,
-            addr,
-        };
+        let record = Record { name: name.clone(), container: container.to_owned(), origin, addr };
         origin != self.us && self.remove(&record)
     }
 
@@ -257,8 +233,7 @@ impl NameTable {
 
     /// Our own records, by name.
     pub fn own(&self) -> impl Iterator<Item = &Record> {
-        self.records_where(|record| record.origin == self.us)
-            .into_iter()
+        self.records_where(|record| record.origin == self.us).into_iter()
     }
 
     /// All addresses of a name, each once, in ascending order; none if nobody has that name.
@@ -277,11 +252,7 @@ impl NameTable {
     /// All names of an address, each once: primary ones, then the others in order; none if no container has a name for it.
     pub fn reverse(&self, addr: IpAddr) -> Vec<Name> {
         let records = [&self.primary, &self.addresses].map(|by_address| by_address.find(&addr));
-        let names = records
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|record| &record.name);
+        let names = records.into_iter().flatten().flatten().map(|record| &record.name);
         let names = self.fixed.reverse(addr).into_iter().chain(names);
         let mut seen = BTreeSet::new();
         names.filter(|name| seen.insert(*name)).cloned().collect()
@@ -377,33 +348,18 @@ impl NameTable {
         let mut under: BTreeMap<Name, usize> = BTreeMap::new();
         for record in self.records() {
             *counts.entry(record.origin).or_default() += 1;
-            record
-                .name
-                .parents()
-                .for_each(|parent| *under.entry(parent).or_default() += 1);
+            record.name.parents().for_each(|parent| *under.entry(parent).or_default() += 1);
         }
         assert_eq!(counts, self.counts);
         assert!(self.names.values().all(Entry::is_used));
-        assert!(
-            self.names
-                .values()
-                .all(|entry| entry.records.is_sorted_by(|a, b| a < b))
-        );
+        assert!(self.names.values().all(|entry| entry.records.is_sorted_by(|a, b| a < b)));
         let all_under: usize = self.names.values().map(|entry| entry.under).sum();
         assert_eq!(all_under, under.values().sum());
         for (parent, count) in under {
-            assert_eq!(
-                self.names.find(&parent).map(|entry| entry.under),
-                Some(count)
-            );
+            assert_eq!(self.names.find(&parent).map(|entry| entry.under), Some(count));
         }
         assert!(self.addresses.values().all(|records| !records.is_empty()));
-        let mut by_address: Vec<&Record> = self
-            .addresses
-            .values()
-            .flatten()
-            .map(|record| &**record)
-            .collect();
+        let mut by_address: Vec<&Record> = self.addresses.values().flatten().map(|record| &**record).collect();
         by_address.sort_unstable();
         assert!(by_address.into_iter().eq(self.records()));
     }
@@ -437,9 +393,7 @@ fn take(records: &mut Records, record: &Record) {
 /// FNV-1a over name, address and origin, which all peers compute alike.
 fn hash(record: &Record) -> u64 {
     let text = format!("{} {} {}", record.name, record.addr, record.origin);
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    })
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 #[cfg(test)]
@@ -459,15 +413,10 @@ mod tests {
         assert_eq!(table.reverse(addr(1)), expected);
         let mut restored = NameTable::new(table.us);
         for record in table.own_primary_first() {
-            restored
-                .add_own(record.name.clone(), "c1", record.addr)
-                .unwrap();
+            restored.add_own(record.name.clone(), "c1", record.addr).unwrap();
         }
         assert_eq!(restored.reverse(addr(1)), expected);
-        table.remove_own(&Filter {
-            name: Some(name("db")),
-            ..Filter::default()
-        });
+        table.remove_own(&Filter { name: Some(name("db")), ..Filter::default() });
         assert_eq!(table.reverse(addr(1)), ["app", "store"].map(name));
     }
 
@@ -498,34 +447,15 @@ mod tests {
     #[test]
     fn own_records_are_removed_by_any_mix_of_container_name_and_address() {
         let mut table = NameTable::new(peer(1));
-        for (text, container, last) in [
-            ("web", "c1", 1),
-            ("web", "c2", 2),
-            ("db", "c1", 1),
-            ("db", "c1", 3),
-        ] {
+        for (text, container, last) in [("web", "c1", 1), ("web", "c2", 2), ("db", "c1", 1), ("db", "c1", 3)] {
             table.add_own(name(text), container, addr(last)).unwrap();
         }
         table.set(record("web", "c1", 2, 1)).unwrap();
-        let both = Filter {
-            container: Some("c1".into()),
-            addr: Some(addr(1)),
-            name: None,
-        };
+        let both = Filter { container: Some("c1".into()), addr: Some(addr(1)), name: None };
         let removed = table.remove_own(&both);
-        assert_eq!(
-            removed,
-            [record("db", "c1", 1, 1), record("web", "c1", 1, 1)]
-        );
-        assert_eq!(
-            table.lookup(&name("web")),
-            [addr(1), addr(2)],
-            "the other peer's record stays"
-        );
-        let named = Filter {
-            name: Some(name("DB.weft.local")),
-            ..Filter::default()
-        };
+        assert_eq!(removed, [record("db", "c1", 1, 1), record("web", "c1", 1, 1)]);
+        assert_eq!(table.lookup(&name("web")), [addr(1), addr(2)], "the other peer's record stays");
+        let named = Filter { name: Some(name("DB.weft.local")), ..Filter::default() };
         assert_eq!(table.remove_own(&named), [record("db", "c1", 1, 3)]);
         assert_eq!(table.remove_own(&Filter::default()).len(), 1);
         assert_eq!(table.own().count(), 0);
@@ -554,14 +484,8 @@ mod tests {
         assert_eq!(table.drop_origin(peer(2)), 0);
         assert_eq!(table.drop_origin(peer(1)), 0);
         assert!(!table.unset(peer(1), &name("web"), "c1", addr(1)));
-        assert_eq!(
-            table.set(record("x", "c1", 1, 9)),
-            Err(SetError::Ours { name: name("x") })
-        );
-        assert_eq!(
-            table.records().cloned().collect::<Vec<_>>(),
-            [record("web", "c1", 1, 1)]
-        );
+        assert_eq!(table.set(record("x", "c1", 1, 9)), Err(SetError::Ours { name: name("x") }));
+        assert_eq!(table.records().cloned().collect::<Vec<_>>(), [record("web", "c1", 1, 1)]);
     }
 
     #[test]
@@ -571,15 +495,8 @@ mod tests {
             table.set(record(&format!("n{n}"), "c", 2, 1)).unwrap();
         }
         let over = table.set(record("over", "c", 2, 1)).unwrap_err();
-        assert!(
-            matches!(over, SetError::TooMany { limit: 16_384, .. }),
-            "{over}"
-        );
-        assert_eq!(
-            table.set(record("n7", "c", 2, 1)),
-            Ok(false),
-            "what is known is no news"
-        );
+        assert!(matches!(over, SetError::TooMany { limit: 16_384, .. }), "{over}");
+        assert_eq!(table.set(record("n7", "c", 2, 1)), Ok(false), "what is known is no news");
         assert_eq!(table.set(record("over", "c", 3, 1)), Ok(true));
         assert!(table.add_own(name("mine"), "c", addr(1)).unwrap().is_some());
     }
@@ -665,12 +582,7 @@ mod tests {
     }
 
     fn record(text: &str, container: &str, origin: u8, last: u8) -> Record {
-        Record {
-            name: name(text),
-            container: container.into(),
-            origin: peer(origin),
-            addr: addr(last),
-        }
+        Record { name: name(text), container: container.into(), origin: peer(origin), addr: addr(last) }
     }
 
     fn name(text: &str) -> Name {

@@ -8,17 +8,8 @@ use weft_api::types::{AddName, RemoveNames};
 use weft_api::{CallError, Cidr, Client, ContainerId};
 
 /// Registers a name for one address of a container.
-pub(crate) async fn add_name(
-    client: &Client,
-    id: &ContainerId,
-    name: &str,
-    addr: IpAddr,
-) -> Result<(), CallError> {
-    let record = AddName {
-        name: name.to_owned(),
-        container: id.clone(),
-        addr,
-    };
+pub(crate) async fn add_name(client: &Client, id: &ContainerId, name: &str, addr: IpAddr) -> Result<(), CallError> {
+    let record = AddName { name: name.to_owned(), container: id.clone(), addr };
     client.add_name(&record).await
 }
 
@@ -29,12 +20,8 @@ pub(crate) async fn remove_names(
     name: Option<&str>,
     addr: Option<IpAddr>,
 ) -> Result<u64, CallError> {
-    let filter = RemoveNames {
-        name: name.map(str::to_owned),
-        container: Some(id.clone()),
-        addr,
-        ..RemoveNames::default()
-    };
+    let filter =
+        RemoveNames { name: name.map(str::to_owned), container: Some(id.clone()), addr, ..RemoveNames::default() };
     client.remove_names(&filter).await
 }
 
@@ -56,19 +43,12 @@ pub(crate) fn unless_refused(done: Result<(), CallError>) -> Result<(), CallErro
 
 /// The router's hint in parentheses, to follow an error's text; empty if there is none.
 pub(crate) fn hint(error: &CallError) -> String {
-    error
-        .hint()
-        .map(|hint| format!(" ({hint})"))
-        .unwrap_or_default()
+    error.hint().map(|hint| format!(" ({hint})")).unwrap_or_default()
 }
 
 /// All names registered on this host. Containers of other hosts may have the same ids.
 pub(crate) fn own_names(report: &Report) -> impl Iterator<Item = &Name> {
-    report
-        .dns
-        .iter()
-        .flat_map(|dns| &dns.entries)
-        .filter(|name| name.origin == report.router.name)
+    report.dns.iter().flat_map(|dns| &dns.entries).filter(|name| name.origin == report.router.name)
 }
 
 /// The addresses that each container holds.

@@ -73,8 +73,7 @@ pub fn networks() -> anyhow::Result<Vec<Network>> {
     for line in podman(&["network", "ls", "--format", "{{.Name}} {{.Driver}}"])?.lines() {
         if let Some((name, driver @ (DRIVER | cni::NAME))) = line.split_once(' ') {
             let filter = format!("network={name}");
-            let containers =
-                podman(&["ps", "--all", "--filter", &filter, "--format", "{{.Names}}"])?;
+            let containers = podman(&["ps", "--all", "--filter", &filter, "--format", "{{.Names}}"])?;
             found.push(Network {
                 name: name.to_owned(),
                 containers: containers.lines().map(str::to_owned).collect(),
@@ -104,20 +103,11 @@ impl Network {
 
 /// What podman prints; nothing if it is not installed.
 fn podman(words: &[&str]) -> anyhow::Result<String> {
-    let output = match Command::new("podman")
-        .args(words)
-        .stdin(Stdio::null())
-        .output()
-    {
+    let output = match Command::new("podman").args(words).stdin(Stdio::null()).output() {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(String::new()),
         output => output?,
     };
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "`podman {}` fails: {}",
-        words.join(" "),
-        said.trim()
-    );
+    ensure!(output.status.success(), "`podman {}` fails: {}", words.join(" "), said.trim());
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -37,10 +37,7 @@ impl Account {
     ///
     /// # Errors
     /// A variable is missing or invalid.
-    pub fn new(
-        files: &Path,
-        variable: impl Fn(&str) -> Option<String>,
-    ) -> Result<Self, AccountError> {
+    pub fn new(files: &Path, variable: impl Fn(&str) -> Option<String>) -> Result<Self, AccountError> {
         let read = |name| {
             let value = variable(name).filter(|value| !value.trim().is_empty());
             value.ok_or(AccountError::Missing(name))

@@ -8,9 +8,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
-use hyper::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT,
-};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
@@ -79,22 +77,14 @@ impl Client {
     /// # Errors
     /// The server is not reached, or refuses.
     pub async fn patch(&self, path: &str, fields: &serde_json::Value) -> Result<(), ApiError> {
-        let request =
-            Request::patch(path).header(CONTENT_TYPE, "application/strategic-merge-patch+json");
-        self.connect()
-            .await?
-            .send(request, fields.to_string().into())
-            .await
-            .map(drop)
+        let request = Request::patch(path).header(CONTENT_TYPE, "application/strategic-merge-patch+json");
+        self.connect().await?.send(request, fields.to_string().into()).await.map(drop)
     }
 
     /// Opens a connection.
     pub(crate) async fn connect(&self) -> Result<Connection, ApiError> {
         let (account, server) = (&self.0, self.server());
-        let unreachable = |why: String| ApiError::Unreachable {
-            server: server.clone(),
-            why,
-        };
+        let unreachable = |why: String| ApiError::Unreachable { server: server.clone(), why };
         let authority = account.files.join("ca.crt");
         let config = trusting(&authority).map_err(|error| ApiError::file(&authority, error))?;
         let name = ServerName::try_from(account.host.clone());
@@ -104,12 +94,7 @@ impl Client {
             stream.set_nodelay(true)?;
             let socket = SockRef::from(&stream);
             let [idle, interval] = PROBES;
-            socket.set_tcp_keepalive(
-                &TcpKeepalive::new()
-                    .with_time(idle)
-                    .with_interval(interval)
-                    .with_retries(2),
-            )?;
+            socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(idle).with_interval(interval).with_retries(2))?;
             socket.set_tcp_user_timeout(Some(DEAD))?;
             TlsConnector::from(config).connect(name, stream).await
         };
@@ -119,25 +104,19 @@ impl Client {
             why if why.contains("UnsupportedSignatureAlgorithm") => ApiError::Algorithm,
             why => unreachable(why),
         })?;
-        let (sender, driver) = http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| unreachable(error.to_string()))?;
+        let (sender, driver) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| unreachable(error.to_string()))?;
         let driver = tokio::spawn(async move {
             // The caller waiting for a response gets the error.
             let _ = driver.await;
         });
-        Ok(Connection {
-            client: self.clone(),
-            sender,
-            driver,
-        })
+        Ok(Connection { client: self.clone(), sender, driver })
     }
 
     /// The token that authenticates us to the server.
     fn token(&self) -> Result<HeaderValue, ApiError> {
         let file = self.0.files.join("token");
-        let token = files::read(&file, files::MAX_SETTINGS)
-            .map_err(|error| ApiError::file(&file, error))?;
+        let token = files::read(&file, files::MAX_SETTINGS).map_err(|error| ApiError::file(&file, error))?;
         let header = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat());
         let mut header = header.map_err(|_| ApiError::file(&file, "it holds no token"))?;
         header.set_sensitive(true);
@@ -165,11 +144,7 @@ impl Connection {
         self.send(Request::get(path), Bytes::new()).await
     }
 
-    async fn send(
-        &mut self,
-        request: hyper::http::request::Builder,
-        body: Bytes,
-    ) -> Result<Incoming, ApiError> {
+    async fn send(&mut self, request: hyper::http::request::Builder, body: Bytes) -> Result<Incoming, ApiError> {
         let broken = |error: hyper::Error| ApiError::Broken(cause(&error));
         let request = request
             .header(HOST, self.client.server())
@@ -183,17 +158,12 @@ impl Connection {
             self.sender.send_request(request).await
         };
         let answer = timeout(ANSWER, asking).await;
-        let answer = answer
-            .map_err(|_| ApiError::Silent(ANSWER))?
-            .map_err(broken)?;
+        let answer = answer.map_err(|_| ApiError::Silent(ANSWER))?.map_err(broken)?;
         let status = answer.status();
         if status == StatusCode::OK {
             return Ok(answer.into_body());
         }
-        let pause = answer
-            .headers()
-            .get(RETRY_AFTER)
-            .and_then(|seconds| seconds.to_str().ok()?.parse().ok());
+        let pause = answer.headers().get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok()?.parse().ok());
         if let (StatusCode::TOO_MANY_REQUESTS, Some(seconds)) = (status, pause) {
             return Err(ApiError::Busy(MAX_PAUSE.min(Duration::from_secs(seconds))));
         }
@@ -201,11 +171,7 @@ impl Connection {
         let body = timeout(ANSWER, body).await.ok().and_then(Result::ok);
         let told = body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
         let Status { message, .. } = told.unwrap_or_default();
-        let message = if message.is_empty() {
-            status.to_string()
-        } else {
-            message
-        };
+        let message = if message.is_empty() { status.to_string() } else { message };
         let status = status.as_u16();
         Err(ApiError::Refused { status, message })
     }
@@ -246,8 +212,7 @@ fn trusting(file: &Path) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error 
     }
     #[expect(deprecated, reason = "as above")]
     let provider = Arc::new(default_provider());
-    let config =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let config = config.with_root_certificates(roots).with_no_client_auth();
     Ok(Arc::new(config))
 }

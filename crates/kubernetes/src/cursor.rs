@@ -89,11 +89,7 @@ impl Cursor {
     /// Nothing is known yet.
     pub(crate) fn new(filter: &str) -> Self {
         let separator = if filter.is_empty() { "" } else { "&" };
-        Self {
-            filter: format!("{filter}{separator}"),
-            version: String::new(),
-            next: Next::List(Which::Any),
-        }
+        Self { filter: format!("{filter}{separator}"), version: String::new(), next: Next::List(Which::Any) }
     }
 
     /// The next request. It asks the server to end a watch after `timeout`.
@@ -101,9 +97,7 @@ impl Cursor {
         let (filter, version) = (&self.filter, &self.version);
         match self.next {
             Next::List(Which::Any) => Question::List(format!("{filter}resourceVersion=0")),
-            Next::List(Which::NotBefore) => {
-                Question::List(format!("{filter}resourceVersion={version}"))
-            }
+            Next::List(Which::NotBefore) => Question::List(format!("{filter}resourceVersion={version}")),
             Next::List(Which::Latest) => Question::List(format!("{filter}limit={PAGE}")),
             Next::Watch => Question::Watch(format!(
                 "{filter}watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={version}",
@@ -164,11 +158,7 @@ impl Cursor {
             // An event that was not understood would be missing from then on.
             ApiError::Unreadable(_) | ApiError::TooLong(_) => 500,
             // The server may be back with a restored backup, and stays silent on a watch from a version that it has not reached.
-            ApiError::Unreachable { .. } | ApiError::Broken(_) | ApiError::Silent(_)
-                if self.next == Next::Watch =>
-            {
-                410
-            }
+            ApiError::Unreachable { .. } | ApiError::Broken(_) | ApiError::Silent(_) if self.next == Next::Watch => 410,
             ApiError::File { .. }
             | ApiError::Algorithm
             | ApiError::Busy(_)
@@ -211,11 +201,7 @@ mod tests {
         cursor.listed(&page.metadata);
     }
 
-    fn heard(
-        cursor: &mut Cursor,
-        kind: &str,
-        object: Value,
-    ) -> Result<Option<Update<Namespace>>, ApiError> {
+    fn heard(cursor: &mut Cursor, kind: &str, object: Value) -> Result<Option<Update<Namespace>>, ApiError> {
         let event = json!({ "type": kind, "object": object });
         cursor.heard(event.to_string().as_bytes())
     }
@@ -224,32 +210,19 @@ mod tests {
     fn a_watch_goes_on_where_it_ended_unless_its_connection_was_lost() {
         let mut cursor = Cursor::new("fieldSelector=a%3Db");
         assert_eq!(query(&cursor), "list fieldSelector=a%3Db&resourceVersion=0");
-        assert_eq!(
-            cursor.next_page("x"),
-            "fieldSelector=a%3Db&limit=500&continue=x"
-        );
+        assert_eq!(cursor.next_page("x"), "fieldSelector=a%3Db&limit=500&continue=x");
         listed(&mut cursor, "5");
-        assert_eq!(
-            query(&cursor),
-            "watch fieldSelector=a%3Db&resourceVersion=5"
-        );
+        assert_eq!(query(&cursor), "watch fieldSelector=a%3Db&resourceVersion=5");
 
-        let object =
-            |version: &str| json!({ "metadata": { "name": "shop", "resourceVersion": version } });
+        let object = |version: &str| json!({ "metadata": { "name": "shop", "resourceVersion": version } });
         let update = heard(&mut cursor, "ADDED", object("6")).unwrap();
         assert!(matches!(update, Some(Update::Set(shop)) if shop.metadata.name == "shop"));
         let update = heard(&mut cursor, "DELETED", object("7")).unwrap();
         assert!(matches!(update, Some(Update::Gone(_))));
         let update = heard(&mut cursor, "BOOKMARK", object("9")).unwrap();
         assert!(update.is_none());
-        assert_eq!(
-            query(&cursor),
-            "watch fieldSelector=a%3Db&resourceVersion=9"
-        );
-        for error in [
-            ApiError::Broken(String::new()),
-            ApiError::Silent(WATCH_TIMEOUT),
-        ] {
+        assert_eq!(query(&cursor), "watch fieldSelector=a%3Db&resourceVersion=9");
+        for error in [ApiError::Broken(String::new()), ApiError::Silent(WATCH_TIMEOUT)] {
             cursor.failed(&error);
         }
         assert_eq!(query(&cursor), "list fieldSelector=a%3Db&resourceVersion=9");
@@ -259,18 +232,11 @@ mod tests {
     fn all_is_listed_again_where_the_version_is_not_there_any_more() {
         let mut cursor = Cursor::new("");
         listed(&mut cursor, "5");
-        let refused = |status| ApiError::Refused {
-            status,
-            message: String::new(),
-        };
+        let refused = |status| ApiError::Refused { status, message: String::new() };
         cursor.failed(&refused(403));
         assert_eq!(query(&cursor), "watch resourceVersion=5");
 
-        let gone = heard(
-            &mut cursor,
-            "ERROR",
-            json!({ "code": 410, "message": "too old" }),
-        );
+        let gone = heard(&mut cursor, "ERROR", json!({ "code": 410, "message": "too old" }));
         let gone = gone.unwrap_err();
         assert!(matches!(gone, ApiError::Refused { status: 410, .. }));
         cursor.failed(&gone);

@@ -23,9 +23,7 @@ pub enum ApiError {
     )]
     Algorithm,
     /// There is no connection.
-    #[error(
-        "{server} cannot be reached: {why}; is the API server up, and does kube-proxy run on this node?"
-    )]
+    #[error("{server} cannot be reached: {why}; is the API server up, and does kube-proxy run on this node?")]
     Unreachable {
         /// The server, with its port.
         server: String,

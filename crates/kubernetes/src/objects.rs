@@ -93,8 +93,7 @@ impl Node {
     /// Whether it has the condition `NetworkUnavailable`, which keeps pods away.
     pub fn is_network_unavailable(&self) -> bool {
         let mut conditions = self.status.conditions.iter();
-        conditions
-            .any(|condition| condition.kind == "NetworkUnavailable" && condition.status == "True")
+        conditions.any(|condition| condition.kind == "NetworkUnavailable" && condition.status == "True")
     }
 
     /// Whether weft can run there: not on Windows, nor on a virtual kubelet.
@@ -103,22 +102,14 @@ impl Node {
         label("kubernetes.io/os").is_none_or(|os| os == "linux")
             && label("type") != Some("virtual-kubelet")
             && label("eks.amazonaws.com/compute-type") != Some("fargate")
-            && self
-                .spec
-                .taints
-                .iter()
-                .all(|taint| taint.key != "virtual-kubelet.io/provider")
+            && self.spec.taints.iter().all(|taint| taint.key != "virtual-kubelet.io/provider")
     }
 
     /// The address at which other nodes reach it: as for Kubernetes' own components, its first internal one, or else its
     /// first external one.
     pub fn address(&self) -> Option<IpAddr> {
         ["InternalIP", "ExternalIP"].into_iter().find_map(|kind| {
-            let mut of_kind = self
-                .status
-                .addresses
-                .iter()
-                .filter(|address| address.kind == kind);
+            let mut of_kind = self.status.addresses.iter().filter(|address| address.kind == kind);
             of_kind.find_map(|address| address.address.parse().ok())
         })
     }
@@ -171,11 +162,7 @@ impl Pod {
 
     /// The ports that have names.
     pub fn named_ports(&self) -> impl Iterator<Item = &Port> {
-        let containers = self
-            .spec
-            .containers
-            .iter()
-            .chain(&self.spec.init_containers);
+        let containers = self.spec.containers.iter().chain(&self.spec.init_containers);
         let ports = containers.flat_map(|container| &container.ports);
         ports.filter(|port| !port.name.is_empty())
     }
@@ -191,10 +178,7 @@ impl Pod {
             annotations,
             ..Metadata::default()
         };
-        Self {
-            metadata,
-            spec: PodSpec::default(),
-        }
+        Self { metadata, spec: PodSpec::default() }
     }
 
     /// Whether this is the pod that the kubelet knows by this uid.
@@ -274,10 +258,7 @@ mod tests {
             at("InternalIP", "10.0.0.1"),
         ]);
         assert_eq!(node(both).address(), "fd00::1".parse().ok());
-        assert_eq!(
-            node(json!([at("ExternalIP", "192.0.2.1")])).address(),
-            "192.0.2.1".parse().ok()
-        );
+        assert_eq!(node(json!([at("ExternalIP", "192.0.2.1")])).address(), "192.0.2.1".parse().ok());
         assert_eq!(node(json!([])).address(), None);
         assert_eq!(serde_json::from_str::<Node>("{}").unwrap().address(), None);
     }
@@ -290,20 +271,10 @@ mod tests {
                 json!({ "metadata": { "labels": { "kubernetes.io/os": "linux" } }, "spec": { "taints": [{ "key": "a" }] } }),
                 true,
             ),
-            (
-                json!({ "metadata": { "labels": { "kubernetes.io/os": "windows" } } }),
-                false,
-            ),
-            (
-                json!({ "spec": { "taints": [{ "key": "virtual-kubelet.io/provider" }] } }),
-                false,
-            ),
+            (json!({ "metadata": { "labels": { "kubernetes.io/os": "windows" } } }), false),
+            (json!({ "spec": { "taints": [{ "key": "virtual-kubelet.io/provider" }] } }), false),
         ] {
-            assert_eq!(
-                Node::deserialize(&node).unwrap().can_run_weft(),
-                can,
-                "{node}"
-            );
+            assert_eq!(Node::deserialize(&node).unwrap().can_run_weft(), can, "{node}");
         }
     }
 
@@ -317,17 +288,8 @@ mod tests {
             },
         });
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        let ports = pod.named_ports().map(|port| {
-            (
-                port.name.as_str(),
-                port.container_port,
-                port.protocol.as_str(),
-            )
-        });
-        assert_eq!(
-            ports.collect::<Vec<_>>(),
-            [("web", 8080, "TCP"), ("dns", 53, "UDP")]
-        );
+        let ports = pod.named_ports().map(|port| (port.name.as_str(), port.container_port, port.protocol.as_str()));
+        assert_eq!(ports.collect::<Vec<_>>(), [("web", 8080, "TCP"), ("dns", 53, "UDP")]);
         assert!(pod.is("1") && pod.is("2") && !pod.is("3"));
     }
 }

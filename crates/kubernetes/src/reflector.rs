@@ -29,30 +29,16 @@ pub struct Times {
 
 impl Times {
     /// A server that hangs is noticed within two minutes; one that is gone, by the kernel, within 20 s.
-    pub const DEFAULT: Self = Self {
-        watch: Duration::from_secs(100),
-        slack: Duration::from_secs(15),
-    };
+    pub const DEFAULT: Self = Self { watch: Duration::from_secs(100), slack: Duration::from_secs(15) };
     /// A watch that has lasted this long has begun successfully.
     const BEGUN: Duration = Duration::from_secs(1);
 }
 
 /// Sends an update for every change to objects of a kind, until the receiver is dropped. `filter` is a URL query
 /// fragment that selects objects, or empty.
-pub async fn reflect<T: Object>(
-    client: Client,
-    filter: String,
-    times: Times,
-    updates: mpsc::Sender<Update<T>>,
-) {
-    let mut reflector = Reflector {
-        client,
-        cursor: Cursor::new(&filter),
-        times,
-        updates,
-        connection: None,
-        is_live: false,
-    };
+pub async fn reflect<T: Object>(client: Client, filter: String, times: Times, updates: mpsc::Sender<Update<T>>) {
+    let mut reflector =
+        Reflector { client, cursor: Cursor::new(&filter), times, updates, connection: None, is_live: false };
     let mut backoff = Backoff::default();
     while !reflector.updates.is_closed() {
         let Err(error) = reflector.turn().await else {
@@ -64,11 +50,7 @@ pub async fn reflect<T: Object>(
         if is_first {
             backoff = Backoff::default();
         }
-        let asked = if let ApiError::Busy(pause) = error {
-            pause
-        } else {
-            Duration::ZERO
-        };
+        let asked = if let ApiError::Busy(pause) = error { pause } else { Duration::ZERO };
         // Report a timeout at once: the server has already been silent for a long time.
         if !is_first || matches!(error, ApiError::Silent(_) | ApiError::Busy(_)) {
             let _ = reflector.updates.send(Update::Fault(error)).await;
@@ -111,11 +93,7 @@ impl<T: Object> Reflector<T> {
         Ok(())
     }
 
-    async fn list(
-        &mut self,
-        connection: &mut Connection,
-        mut query: String,
-    ) -> Result<(), ApiError> {
+    async fn list(&mut self, connection: &mut Connection, mut query: String) -> Result<(), ApiError> {
         let (mut all, mut room) = (Vec::new(), MAX_ANSWER);
         loop {
             let answer = connection.ask(&format!("{}?{query}", T::PATH)).await?;

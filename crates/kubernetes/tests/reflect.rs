@@ -34,24 +34,13 @@ fn begin(address: &str) -> Bed {
     let at: SocketAddr = listener.local_addr().unwrap();
     drop(listener);
     api_server::serve(folder.path(), at);
-    let account = Account {
-        host: address.to_owned(),
-        port: at.port(),
-        files: folder.path().to_owned(),
-    };
+    let account = Account { host: address.to_owned(), port: at.port(), files: folder.path().to_owned() };
     let client = Client::new(account);
     let (sender, updates) = mpsc::channel(16);
     let filter = "fieldSelector=spec.nodeName%3Dn1".to_owned();
-    let times = Times {
-        watch: Duration::from_secs(3),
-        slack: Duration::from_secs(1),
-    };
+    let times = Times { watch: Duration::from_secs(3), slack: Duration::from_secs(1) };
     tokio::spawn(reflect(client.clone(), filter, times, sender));
-    Bed {
-        folder,
-        updates,
-        client,
-    }
+    Bed { folder, updates, client }
 }
 
 fn pod(folder: &Path, name: &str, node: &str) {
@@ -63,10 +52,7 @@ impl Bed {
     async fn next(&mut self) -> String {
         let name = |pod: &Pod| pod.metadata().name.clone();
         match timeout(SOON, self.updates.recv()).await.unwrap().unwrap() {
-            Update::All(pods) => format!(
-                "all {}",
-                pods.iter().map(name).collect::<Vec<_>>().join(" ")
-            ),
+            Update::All(pods) => format!("all {}", pods.iter().map(name).collect::<Vec<_>>().join(" ")),
             Update::Set(pod) => format!("set {}", name(&pod)),
             Update::Gone(pod) => format!("gone {}", name(&pod)),
             Update::Live => "live".to_owned(),
@@ -110,20 +96,10 @@ async fn news_come_over_either_family_and_a_pod_can_be_asked_for() {
         assert_eq!(bed.news().await, "set b");
         api_objects::remove(&folder, "pods", "shop.a");
         assert_eq!(bed.news().await, "gone a");
-        let found: Value = bed
-            .client
-            .get("/api/v1/namespaces/shop/pods/b")
-            .await
-            .unwrap();
+        let found: Value = bed.client.get("/api/v1/namespaces/shop/pods/b").await.unwrap();
         assert_eq!(found["metadata"]["uid"], "uid-b");
-        let none = bed
-            .client
-            .get::<Value>("/api/v1/namespaces/shop/pods/a")
-            .await;
-        assert!(
-            matches!(none, Err(ApiError::Refused { status: 404, .. })),
-            "{none:?}"
-        );
+        let none = bed.client.get::<Value>("/api/v1/namespaces/shop/pods/a").await;
+        assert!(matches!(none, Err(ApiError::Refused { status: 404, .. })), "{none:?}");
     }
 }
 
@@ -133,10 +109,7 @@ async fn what_is_refused_is_a_fault_until_it_is_not_and_nothing_is_missed() {
     bed.until("live").await;
     bed.write("fault", "403");
     let fault = bed.until("fault").await;
-    assert!(
-        fault.contains("you may not; give the service account"),
-        "{fault}"
-    );
+    assert!(fault.contains("you may not; give the service account"), "{fault}");
     pod(bed.folder.path(), "shop.b", "n1");
     bed.write("fault", "");
     // The watch was cut, so all is listed.

@@ -24,12 +24,7 @@ impl Netlink {
     ///
     /// # Errors
     /// If there is no such link, or the prefix is longer than the address.
-    pub async fn add_address(
-        &self,
-        name: &str,
-        addr: IpAddr,
-        prefix: u8,
-    ) -> Result<(), NetlinkError> {
+    pub async fn add_address(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         let has = self.addresses_of(index).await?;
         let has = has.iter().filter_map(cidr_of);
@@ -60,8 +55,7 @@ impl Netlink {
         let mut times = CacheInfo::default();
         times.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         let times = AddressAttribute::CacheInfo(times);
-        self.put_address((index, name), (addr, prefix), Some(times))
-            .await
+        self.put_address((index, name), (addr, prefix), Some(times)).await
     }
 
     async fn put_address(
@@ -84,12 +78,7 @@ impl Netlink {
 
     /// Adds a permanent neighbour entry. It needs no address resolution and does not count towards the limit of the
     /// kernel's neighbour table, which all network namespaces share (`net.ipv4.neigh.default.gc_thresh3`).
-    pub async fn add_neighbour(
-        &self,
-        name: &str,
-        addr: IpAddr,
-        mac: MacAddr,
-    ) -> Result<(), NetlinkError> {
+    pub async fn add_neighbour(&self, name: &str, addr: IpAddr, mac: MacAddr) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         let mut entry = self.handle().neighbours().add(index, addr).replace();
         let lladdr = NeighbourAttribute::LinkLayerAddress(mac.to_bytes().to_vec());
@@ -100,32 +89,21 @@ impl Netlink {
     }
 
     /// Removes an address from a link. Succeeds if it is already absent.
-    pub async fn del_address(
-        &self,
-        name: &str,
-        addr: IpAddr,
-        prefix: u8,
-    ) -> Result<(), NetlinkError> {
+    pub async fn del_address(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         let mut all = self.addresses_of(index).await?.into_iter();
         let Some(message) = all.find(|message| cidr_of(message) == Some((addr, prefix))) else {
             return Ok(());
         };
         let deleted = self.handle().address().del(message).execute().await;
-        deleted.to_unless(Errno::EADDRNOTAVAIL, || {
-            format!("delete the address {addr}/{prefix} from {name}")
-        })
+        deleted.to_unless(Errno::EADDRNOTAVAIL, || format!("delete the address {addr}/{prefix} from {name}"))
     }
 
     /// The addresses of a link with their prefixes, without those IPv6 gives itself (`fe80::/10`).
     pub async fn list_addresses(&self, name: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
         let index = self.link_index(name).await?;
         let messages = self.addresses_of(index).await?;
-        Ok(messages
-            .iter()
-            .filter_map(cidr_of)
-            .filter(is_given)
-            .collect())
+        Ok(messages.iter().filter_map(cidr_of).filter(is_given).collect())
     }
 
     /// The same, excluding temporary addresses such as a gateway's.
@@ -167,8 +145,7 @@ impl Netlink {
         let messages = messages.await.to(|| "list addresses".to_owned())?;
         let address = |message: &AddressMessage| {
             let (addr, prefix) = cidr_of(message)?;
-            let times =
-                attribute!(message.attributes, AddressAttribute::CacheInfo(times) => *times);
+            let times = attribute!(message.attributes, AddressAttribute::CacheInfo(times) => *times);
             let valid = times.map_or(u32::MAX, |times| times.ifa_valid);
             let flags = attribute!(message.attributes, AddressAttribute::Flags(flags) => *flags);
             Some(HostAddress {
@@ -204,10 +181,7 @@ impl Netlink {
 
     pub(crate) async fn replace_route(&self, route: Route) -> Result<(), NetlinkError> {
         let request = self.handle().route().add(route.message()).replace();
-        request
-            .execute()
-            .await
-            .to(|| format!("add the route {route}"))
+        request.execute().await.to(|| format!("add the route {route}"))
     }
 
     /// Routes a subnet through any of several links.
@@ -220,12 +194,7 @@ impl Netlink {
         let Some((&index, others)) = through.split_first() else {
             return Ok(());
         };
-        let route = Route {
-            subnet,
-            gateway: None,
-            index,
-            table,
-        };
+        let route = Route { subnet, gateway: None, index, table };
         let mut message = route.message();
         if !others.is_empty() {
             let hop = |index: &u32| RouteNextHopBuilder::new_ipv4().interface(*index).build();
@@ -235,28 +204,17 @@ impl Netlink {
             message.attributes.push(hops);
         }
         let request = self.handle().route().add(message).replace();
-        request
-            .execute()
-            .await
-            .to(|| format!("add the route {route}"))
+        request.execute().await.to(|| format!("add the route {route}"))
     }
 
     /// Adds a route unless there is one to that subnet already, through whatever link.
     pub(crate) async fn add_missing_route(&self, route: Route) -> Result<(), NetlinkError> {
         let request = self.handle().route().add(route.message());
-        request
-            .execute()
-            .await
-            .to_unless(Errno::EEXIST, || format!("add the route {route}"))
+        request.execute().await.to_unless(Errno::EEXIST, || format!("add the route {route}"))
     }
 
     /// Adds the route to an address's subnet that the kernel makes with the address, if it is missing; says whether it was.
-    pub(crate) async fn add_subnet_route(
-        &self,
-        name: &str,
-        addr: IpAddr,
-        prefix: u8,
-    ) -> Result<bool, NetlinkError> {
+    pub(crate) async fn add_subnet_route(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<bool, NetlinkError> {
         let route = Route::new((addr, prefix), None, self.link_index(name).await?);
         let mut message = route.message();
         message.header.protocol = RouteProtocol::Kernel;
@@ -272,10 +230,7 @@ impl Netlink {
     }
 
     /// All routes of a family, of every table.
-    pub(crate) async fn all_routes(
-        &self,
-        is_ipv4: bool,
-    ) -> Result<Vec<RouteMessage>, NetlinkError> {
+    pub(crate) async fn all_routes(&self, is_ipv4: bool) -> Result<Vec<RouteMessage>, NetlinkError> {
         let wanted = match is_ipv4 {
             true => RouteMessageBuilder::<Ipv4Addr>::new().build(),
             false => RouteMessageBuilder::<Ipv6Addr>::new().build(),
@@ -292,10 +247,7 @@ impl Netlink {
     }
 
     /// All routing rules of a family, in the order they are asked in.
-    pub(crate) async fn routing_rules(
-        &self,
-        is_ipv4: bool,
-    ) -> Result<Vec<RuleMessage>, NetlinkError> {
+    pub(crate) async fn routing_rules(&self, is_ipv4: bool) -> Result<Vec<RuleMessage>, NetlinkError> {
         let family = match is_ipv4 {
             true => IpVersion::V4,
             false => IpVersion::V6,
@@ -317,9 +269,7 @@ impl Netlink {
 }
 
 /// A kernel without `CONFIG_IP_MULTIPLE_TABLES` has no rules.
-fn or_none(
-    rules: Result<Vec<RuleMessage>, NetlinkError>,
-) -> Result<Vec<RuleMessage>, NetlinkError> {
+fn or_none(rules: Result<Vec<RuleMessage>, NetlinkError>) -> Result<Vec<RuleMessage>, NetlinkError> {
     let unknown = [Errno::EOPNOTSUPP, Errno::EAFNOSUPPORT].map(Some);
     match rules {
         Err(error) if unknown.contains(&error.errno()) => Ok(Vec::new()),
@@ -356,12 +306,7 @@ pub(crate) const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 impl Route {
     /// A route in the main table.
     pub(crate) fn new(subnet: (IpAddr, u8), gateway: Option<IpAddr>, index: u32) -> Self {
-        Self {
-            subnet,
-            gateway,
-            index,
-            table: MAIN,
-        }
+        Self { subnet, gateway, index, table: MAIN }
     }
 
     pub(crate) fn message(&self) -> RouteMessage {
@@ -457,17 +402,11 @@ mod tests {
             for (addr, prefix) in [first, second, third, first, third] {
                 netlink.add_address("weft", addr, prefix).await.unwrap();
             }
-            assert_eq!(
-                netlink.list_addresses("weft").await.unwrap(),
-                [first, second, third]
-            );
+            assert_eq!(netlink.list_addresses("weft").await.unwrap(), [first, second, third]);
             // The second is in the subnet of the first, and would go with it by default.
             netlink.del_address("weft", first.0, first.1).await.unwrap();
             netlink.del_address("weft", first.0, first.1).await.unwrap();
-            assert_eq!(
-                netlink.list_addresses("weft").await.unwrap(),
-                [second, third]
-            );
+            assert_eq!(netlink.list_addresses("weft").await.unwrap(), [second, third]);
         });
     }
 
@@ -481,14 +420,8 @@ mod tests {
             netlink.add_route(subnet, None, "weft").await.unwrap();
             let routes = netlink.list_routes(254).await.unwrap();
             assert_eq!(routes.len(), 1);
-            assert_eq!(
-                destination_of(&routes[0]),
-                (IpAddr::from([10, 40, 0, 0]), 16)
-            );
-            assert_eq!(
-                link_of(&routes[0]),
-                Some(netlink.link_index("weft").await.unwrap())
-            );
+            assert_eq!(destination_of(&routes[0]), (IpAddr::from([10, 40, 0, 0]), 16));
+            assert_eq!(link_of(&routes[0]), Some(netlink.link_index("weft").await.unwrap()));
             netlink.del_route(routes[0].clone()).await.unwrap();
             assert!(netlink.list_routes(254).await.unwrap().is_empty());
         });
@@ -511,16 +444,8 @@ mod tests {
             netlink.set_up("weft").await.unwrap();
             let subnet = ("10.40.0.0".parse().unwrap(), 16);
             let gateway = "192.0.2.1".parse().unwrap();
-            let error = netlink
-                .add_route(subnet, Some(gateway), "weft")
-                .await
-                .unwrap_err();
-            assert!(
-                error
-                    .to_string()
-                    .starts_with("cannot add the route to 10.40.0.0/16: "),
-                "{error}"
-            );
+            let error = netlink.add_route(subnet, Some(gateway), "weft").await.unwrap_err();
+            assert!(error.to_string().starts_with("cannot add the route to 10.40.0.0/16: "), "{error}");
         });
     }
 }

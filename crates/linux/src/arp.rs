@@ -54,10 +54,7 @@ mod tests {
             netlink.set_no_own_addresses("weft-tap").await.unwrap();
             let addresses = [[10, 32, 0, 1], [10, 32, 0, 2], [10, 99, 0, 1]];
             for addr in addresses {
-                netlink
-                    .add_address("weft-tap", addr.into(), 16)
-                    .await
-                    .unwrap();
+                netlink.add_address("weft-tap", addr.into(), 16).await.unwrap();
             }
             netlink.set_up("weft-tap").await.unwrap();
             let mac = mac_of(&netlink.link("weft-tap").await.unwrap()).unwrap();

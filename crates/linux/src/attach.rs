@@ -38,8 +38,7 @@ use crate::addresses::Route;
 use crate::datagrams::frames_per_train;
 use crate::fdb::fdb_keep;
 use crate::links::{
-    checked, group_of, is_kind, mac_of, master_of, mtu_of, name_of, peer_namespace_of, peer_of,
-    wait_until_forwarding,
+    checked, group_of, is_kind, mac_of, master_of, mtu_of, name_of, peer_namespace_of, peer_of, wait_until_forwarding,
 };
 use crate::netlink::NetlinkResultExt;
 use crate::netns::{EnterError, NetNs, with_netlink};
@@ -116,11 +115,7 @@ pub async fn attach(ns: &NetNs, spec: &AttachSpec) -> Result<Attached, AttachErr
             return Err(EnterError::BrokeOff.into());
         }
         let ends = Ends { host, there, own };
-        let attempt = Attempt {
-            ends,
-            container,
-            spec,
-        };
+        let attempt = Attempt { ends, container, spec };
         attempt.run().await
     });
     let done = done.await;
@@ -152,11 +147,8 @@ pub async fn detach(
         }
         let has = there.list_addresses(&ifname).await?;
         // An address is on a link once, whatever prefix it was given with at first.
-        let goes = |(has, _): &(IpAddr, u8)| {
-            wanted
-                .as_ref()
-                .is_none_or(|wanted| wanted.iter().any(|(addr, _)| addr == has))
-        };
+        let goes =
+            |(has, _): &(IpAddr, u8)| wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|(addr, _)| addr == has));
         let (removed, stay): (Vec<_>, Vec<_>) = has.into_iter().partition(goes);
         if stay.is_empty() {
             there.del_link(&ifname).await?;
@@ -189,9 +181,7 @@ pub async fn inspect(ns: &NetNs, ifname_prefix: &str) -> Result<Vec<InterfaceVie
                 addresses: addresses.map(|(_, cidr)| *cidr).collect(),
             })
         };
-        let ours = links
-            .iter()
-            .filter(|link| name_of(link).starts_with(&prefix));
+        let ours = links.iter().filter(|link| name_of(link).starts_with(&prefix));
         let mut views: Vec<InterfaceView> = ours.filter_map(view).collect();
         views.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(views)
@@ -227,9 +217,7 @@ impl Ends {
             return Ok(None);
         }
         let links = self.host.all_links().await?;
-        Ok(links
-            .into_iter()
-            .find(|far| Some(far.header.index) == peer_of(link)))
+        Ok(links.into_iter().find(|far| Some(far.header.index) == peer_of(link)))
     }
 }
 
@@ -283,10 +271,7 @@ impl Attempt {
     /// weft's bridge.
     async fn adopt(&self, link: &LinkMessage, bridge: u32) -> Result<String, AttachError> {
         let (bridge_name, ifname) = (&self.spec.bridge, &self.spec.ifname);
-        let foreign = || AttachError::Foreign {
-            ifname: ifname.clone(),
-            bridge: bridge_name.clone(),
-        };
+        let foreign = || AttachError::Foreign { ifname: ifname.clone(), bridge: bridge_name.clone() };
         let far = self.ends.host_end(link).await?.ok_or_else(foreign)?;
         let host_ifname = name_of(&far).to_owned();
         let host = &self.ends.host;
@@ -387,14 +372,10 @@ impl Attempt {
             there.add_missing_route(multicast).await?;
         }
         if let Some(dns) = self.spec.dns {
-            there
-                .add_missing_route(route((dns.into(), 32), None))
-                .await?;
+            there.add_missing_route(route((dns.into(), 32), None)).await?;
         }
         for (subnet, gateway) in &self.spec.routes {
-            there
-                .add_missing_route(route(*subnet, Some(*gateway)))
-                .await?;
+            there.add_missing_route(route(*subnet, Some(*gateway))).await?;
         }
         Ok(())
     }
@@ -413,10 +394,7 @@ fn switch_ipv6_on(ifname: &str) -> Result<(), AttachError> {
         return Err(AttachError::MtuForIpv6(ifname.to_owned()));
     }
     let disabled = conf.join("disable_ipv6");
-    let failed = |source| AttachError::Ipv6 {
-        ifname: ifname.to_owned(),
-        source,
-    };
+    let failed = |source| AttachError::Ipv6 { ifname: ifname.to_owned(), source };
     if fs::read_to_string(&disabled).map_err(failed)?.trim() != "0" {
         fs::write(&disabled, "0").map_err(failed)?;
     }

@@ -2,9 +2,7 @@
 //!
 //! Excess traffic is queued rather than dropped, so that TCP can adapt its rate.
 
-use rtnetlink::packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_ECHO, NLM_F_REPLACE, Nla, NlasIterator,
-};
+use rtnetlink::packet_core::{DefaultNla, NLM_F_ACK, NLM_F_CREATE, NLM_F_ECHO, NLM_F_REPLACE, Nla, NlasIterator};
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
 
@@ -25,8 +23,7 @@ impl Netlink {
         ];
         let message = RouteNetlinkMessage::NewQueueDiscipline(message);
         let request = self.request(message, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE);
-        let action =
-            || format!("limit the rate of {name} (is the kernel module sch_tbf available?)");
+        let action = || format!("limit the rate of {name} (is the kernel module sch_tbf available?)");
         request.await.to(action).map(drop)
     }
 
@@ -35,9 +32,7 @@ impl Netlink {
         let message = RouteNetlinkMessage::GetQueueDiscipline(self.root_queue(name).await?);
         // Without `NLM_F_ECHO` the reply goes to every listener except us.
         match self.request(message, NLM_F_ACK | NLM_F_ECHO).await {
-            Ok(Some(RouteNetlinkMessage::NewQueueDiscipline(found))) => {
-                Ok(rate_of(&found).map(|bytes| bytes * 8))
-            }
+            Ok(Some(RouteNetlinkMessage::NewQueueDiscipline(found))) => Ok(rate_of(&found).map(|bytes| bytes * 8)),
             // The kernel reports nothing about a link without a queue of its own.
             Ok(_) | Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
             Err(error) => Err(error).to(|| format!("ask for the rate of {name}")),
@@ -82,13 +77,8 @@ fn options(rate: u64) -> Vec<DefaultNla> {
     let burst = most((rate / 50).max(128 << 10));
     let queue = most(u64::from(burst) + rate / 20);
     // `tc_ratespec`: all but the rate is left at Ethernet's.
-    let parameters = [
-        &[0, ETHERNET, 0, 0, 0, 0, 0, 0][..],
-        &most(rate).to_ne_bytes(),
-        &[0; 12],
-        &queue.to_ne_bytes(),
-        &[0; 8],
-    ];
+    let parameters =
+        [&[0, ETHERNET, 0, 0, 0, 0, 0, 0][..], &most(rate).to_ne_bytes(), &[0; 12], &queue.to_ne_bytes(), &[0; 8]];
     vec![
         DefaultNla::new(PARAMETERS, parameters.concat()),
         DefaultNla::new(RATE64, rate.to_ne_bytes().to_vec()),
@@ -116,14 +106,9 @@ mod tests {
             for (bits, shown) in [(8_000_000, "8Mbit"), (100_000_000_000, "100Gbit")] {
                 netlink.limit("one", bits).await.unwrap();
                 assert_eq!(netlink.rate("one").await.unwrap(), Some(bits));
-                let listed = Command::new("tc")
-                    .args(["qdisc", "show", "dev", "one"])
-                    .output();
+                let listed = Command::new("tc").args(["qdisc", "show", "dev", "one"]).output();
                 let listed = String::from_utf8(listed.unwrap().stdout).unwrap();
-                assert!(
-                    listed.contains("tbf") && listed.contains(&format!("rate {shown}")),
-                    "{listed}"
-                );
+                assert!(listed.contains("tbf") && listed.contains(&format!("rate {shown}")), "{listed}");
             }
             assert_eq!(netlink.rate("other").await.unwrap(), None);
             assert!(netlink.limit("none", 1).await.is_err());

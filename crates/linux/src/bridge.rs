@@ -21,8 +21,7 @@ use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 
 use rtnetlink::packet_route::link::{
-    BridgePortState, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, LinkFlags,
-    LinkInfo, LinkMessage,
+    BridgePortState, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder};
 use thiserror::Error;
@@ -30,10 +29,7 @@ use tracing::debug;
 use weft_wire::MacAddr;
 
 use crate::forward::routers;
-use crate::links::{
-    has_no_own_addresses, has_port_option, info_of, is_kind, mac_of, master_of, mtu_of,
-    port_options,
-};
+use crate::links::{has_no_own_addresses, has_port_option, info_of, is_kind, mac_of, master_of, mtu_of, port_options};
 use crate::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError, link_local};
 
@@ -55,9 +51,7 @@ pub enum BridgeError {
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
     /// Something else has the name.
-    #[error(
-        "there is a link {0} that is not a bridge: remove it, or choose another name with --bridge"
-    )]
+    #[error("there is a link {0} that is not a bridge: remove it, or choose another name with --bridge")]
     NotABridge(String),
     /// Another program's bridge has this name.
     #[error(
@@ -169,18 +163,10 @@ pub(crate) fn is_port(link: &LinkMessage, bridge: u32, learns: bool) -> bool {
 
 /// Sets the MTU so that it stays. A bridge whose MTU was never *changed* follows its ports', so one
 /// that happens to have the right one is given another first.
-async fn pin_mtu(
-    netlink: &Netlink,
-    link: &LinkMessage,
-    config: &BridgeConfig,
-) -> Result<(), NetlinkError> {
+async fn pin_mtu(netlink: &Netlink, link: &LinkMessage, config: &BridgeConfig) -> Result<(), NetlinkError> {
     if mtu_of(link) == Some(config.mtu) {
         // Prefer a larger MTU: below 1280 a link loses its IPv6 addresses.
-        let other = if config.mtu < MAX_MTU {
-            config.mtu + 1
-        } else {
-            config.mtu - 1
-        };
+        let other = if config.mtu < MAX_MTU { config.mtu + 1 } else { config.mtu - 1 };
         netlink.set_mtu(&config.name, other).await?;
     }
     netlink.set_mtu(&config.name, config.mtu).await
@@ -196,11 +182,7 @@ pub async fn enslave_tap(netlink: &Netlink, tap: &str, bridge: &str) -> Result<(
 }
 
 /// Configures a bridge port for the router: no learning, isolated. It receives flooded frames if `flooded` is set.
-pub(crate) async fn set_router_port(
-    netlink: &Netlink,
-    name: &str,
-    flooded: bool,
-) -> Result<(), NetlinkError> {
+pub(crate) async fn set_router_port(netlink: &Netlink, name: &str, flooded: bool) -> Result<(), NetlinkError> {
     set_port(netlink, name, false, flooded).await
 }
 
@@ -209,12 +191,7 @@ pub(crate) async fn set_container_port(netlink: &Netlink, name: &str) -> Result<
     set_port(netlink, name, true, true).await
 }
 
-async fn set_port(
-    netlink: &Netlink,
-    name: &str,
-    learns: bool,
-    flooded: bool,
-) -> Result<(), NetlinkError> {
+async fn set_port(netlink: &Netlink, name: &str, learns: bool, flooded: bool) -> Result<(), NetlinkError> {
     let port = LinkBridgePort::new(netlink.link_index(name).await?)
         .learning(learns)
         .isolated(!learns)
@@ -240,19 +217,11 @@ pub(crate) async fn open_port(netlink: &Netlink, name: &str) -> Result<(), Netli
 ///
 /// # Errors
 /// As [`Netlink::add_address`].
-pub async fn add_address(
-    netlink: &Netlink,
-    bridge: &str,
-    addr: IpAddr,
-    prefix: u8,
-) -> Result<(), NetlinkError> {
+pub async fn add_address(netlink: &Netlink, bridge: &str, addr: IpAddr, prefix: u8) -> Result<(), NetlinkError> {
     if addr.is_ipv4() {
         netlink.add_address(bridge, addr, prefix).await?;
         // Only the first address of a subnet brings the route, and that of a gateway brings none.
-        return netlink
-            .add_subnet_route(bridge, addr, prefix)
-            .await
-            .map(drop);
+        return netlink.add_subnet_route(bridge, addr, prefix).await.map(drop);
     }
     allow_ipv6(bridge);
     netlink.add_address(bridge, addr, prefix).await?;
@@ -271,11 +240,7 @@ pub(crate) fn allow_ipv6(bridge: &str) {
 }
 
 /// Removes an address from a bridge, whatever its prefix. Succeeds if it is already absent.
-pub async fn remove_address(
-    netlink: &Netlink,
-    name: &str,
-    addr: IpAddr,
-) -> Result<(), NetlinkError> {
+pub async fn remove_address(netlink: &Netlink, name: &str, addr: IpAddr) -> Result<(), NetlinkError> {
     for (has, prefix) in netlink.list_addresses(name).await? {
         if has == addr {
             netlink.del_address(name, addr, prefix).await?;
@@ -304,8 +269,8 @@ const MAX_MTU: u32 = 65_535;
 #[cfg(test)]
 mod tests {
     use rtnetlink::packet_route::link::{
-        AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridge, InfoBridgePort, InfoData,
-        InfoPortData, LinkAttribute, LinkFlags, LinkInfo,
+        AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridge, InfoBridgePort, InfoData, InfoPortData, LinkAttribute,
+        LinkFlags, LinkInfo,
     };
 
     use super::*;
@@ -317,11 +282,7 @@ mod tests {
     const MAC: MacAddr = MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]);
 
     fn config(mtu: u32) -> BridgeConfig {
-        BridgeConfig {
-            name: "weft".to_owned(),
-            mac: MAC,
-            mtu,
-        }
+        BridgeConfig { name: "weft".to_owned(), mac: MAC, mtu }
     }
 
     async fn assert_recipe(netlink: &Netlink, mtu: u32) {
@@ -329,8 +290,7 @@ mod tests {
         assert_eq!(mac_of(&link), Some(MAC));
         assert_eq!(mtu_of(&link), Some(mtu));
         assert!(link.header.flags.contains(LinkFlags::Up));
-        let options =
-            attribute!(info_of(&link), LinkInfo::Data(InfoData::Bridge(options)) => options);
+        let options = attribute!(info_of(&link), LinkInfo::Data(InfoData::Bridge(options)) => options);
         let options = options.unwrap();
         assert!(options.contains(&InfoBridge::MulticastSnooping(false)));
         assert!(options.contains(&InfoBridge::StpState(BridgeStpState::Disabled)));
@@ -340,8 +300,7 @@ mod tests {
     }
 
     fn address_mode(link: &LinkMessage) -> Option<In6AddrGenMode> {
-        let families =
-            attribute!(link.attributes, LinkAttribute::AfSpecUnspec(families) => families)?;
+        let families = attribute!(link.attributes, LinkAttribute::AfSpecUnspec(families) => families)?;
         let inet6 = attribute!(families, AfSpecUnspec::Inet6(inet6) => inet6)?;
         attribute!(inet6, AfSpecInet6::AddrGenMode(mode) => *mode)
     }
@@ -368,9 +327,7 @@ mod tests {
     #[test]
     fn a_bridge_of_somebody_else_is_brought_to_the_same_state() {
         testing::in_namespace(async |netlink, _| {
-            let other = LinkMessageBuilder::<LinkBridge>::new("weft")
-                .stp_state(BridgeStpState::KernelStp)
-                .build();
+            let other = LinkMessageBuilder::<LinkBridge>::new("weft").stp_state(BridgeStpState::KernelStp).build();
             netlink.handle().link().add(other).execute().await.unwrap();
             netlink.set_up("weft").await.unwrap();
             ensure_bridge(&netlink, &config(9000)).await.unwrap();
@@ -434,7 +391,8 @@ mod tests {
     }
 
     fn port_options(link: &LinkMessage) -> &[InfoBridgePort] {
-        let data = attribute!(info_of(link), LinkInfo::PortData(InfoPortData::BridgePort(options)) => options.as_slice());
+        let data =
+            attribute!(info_of(link), LinkInfo::PortData(InfoPortData::BridgePort(options)) => options.as_slice());
         data.unwrap()
     }
 }

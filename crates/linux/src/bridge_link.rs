@@ -95,10 +95,7 @@ fn write(list: &Path, bridges: &BTreeSet<String>) -> Result<(), JointError> {
     let lines: String = bridges.iter().map(|bridge| format!("{bridge}\n")).collect();
     // Keep the symlink next to the router's socket intact.
     let file = fs::read_link(list).unwrap_or_else(|_| list.to_owned());
-    replace(&file, lines.as_bytes()).map_err(|source| JointError::List {
-        list: list.to_owned(),
-        source,
-    })
+    replace(&file, lines.as_bytes()).map_err(|source| JointError::List { list: list.to_owned(), source })
 }
 
 /// Replaces a file atomically, even on a full disk or a power cut.
@@ -112,11 +109,7 @@ fn replace(file: &Path, text: &[u8]) -> io::Result<()> {
 ///
 /// # Errors
 /// See [`JointError`].
-pub async fn join(
-    links: &Netlink,
-    list: &Path,
-    (ours, other): (&str, &str),
-) -> Result<(), JointError> {
+pub async fn join(links: &Netlink, list: &Path, (ours, other): (&str, &str)) -> Result<(), JointError> {
     if !is_kind(&links.link(other).await?, &InfoKind::Bridge) {
         return Err(JointError::NotABridge(other.to_owned()));
     }
@@ -202,10 +195,7 @@ mod tests {
             let ports = |bridge| links.list_ports(bridge);
             assert!(ports("weft").await.unwrap().contains("weftjn3456789ab"));
             assert_eq!(ports("br-0123456789ab").await.unwrap().len(), 1);
-            assert_eq!(
-                listed(&list),
-                BTreeSet::from(["br-0123456789ab".to_owned()])
-            );
+            assert_eq!(listed(&list), BTreeSet::from(["br-0123456789ab".to_owned()]));
             assert!(part(&links, &list, "br-0123456789ab").await.unwrap());
             assert!(!part(&links, &list, "br-0123456789ab").await.unwrap());
             for (other, said) in [("none", "no link"), ("lo", "not a bridge"), ("weft", "own")] {

@@ -2,9 +2,7 @@
 
 use std::{fs, io};
 
-use rustix::thread::{
-    CapabilitySet, capabilities, remove_capability_from_bounding_set, set_capabilities,
-};
+use rustix::thread::{CapabilitySet, capabilities, remove_capability_from_bounding_set, set_capabilities};
 
 /// What the router, its Docker plugin and its proxy use. `dist/weft.service` has the same list.
 const NEEDED: CapabilitySet = CapabilitySet::empty()
@@ -33,11 +31,7 @@ pub fn keep_only_needed() -> io::Result<()> {
             remove_capability_from_bounding_set(capability)?;
         }
     }
-    for set in [
-        &mut sets.effective,
-        &mut sets.permitted,
-        &mut sets.inheritable,
-    ] {
+    for set in [&mut sets.effective, &mut sets.permitted, &mut sets.inheritable] {
         *set &= NEEDED;
     }
     Ok(set_capabilities(None, sets)?)
@@ -57,8 +51,7 @@ pub(crate) fn holds(capability: u32) -> bool {
 fn effective(status: &str) -> u64 {
     let mut lines = status.lines();
     let hex = lines.find_map(|line| line.strip_prefix("CapEff:"));
-    hex.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
-        .unwrap_or(0)
+    hex.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
 }
 
 /// `CAP_NET_ADMIN` in linux/capability.h.

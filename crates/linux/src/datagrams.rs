@@ -79,20 +79,14 @@ pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, way: UdpPath) -
         if let Ok(size) = u16::try_from(size) {
             match send_message(socket, train, Some(size), way) {
                 Ok(()) => {
-                    return Sent {
-                        datagrams: count,
-                        ..Sent::default()
-                    };
+                    return Sent { datagrams: count, ..Sent::default() };
                 }
                 Err(error) if no_room(&error) => return Sent::default(),
                 Err(_) => {}
             }
         }
     }
-    let mut sent = Sent {
-        singly: count > 1,
-        ..Sent::default()
-    };
+    let mut sent = Sent { singly: count > 1, ..Sent::default() };
     for datagram in train.chunks(size.max(1)) {
         match send_from(socket, datagram, way) {
             Ok(()) => sent.datagrams += 1,
@@ -107,26 +101,16 @@ pub fn send_train(socket: &UdpSocket, train: &[u8], size: usize, way: UdpPath) -
 fn send_from(socket: &UdpSocket, datagram: &[u8], way: UdpPath) -> io::Result<()> {
     match send_message(socket, datagram, None, way) {
         // The kernel returns this error for a source address that is not local.
-        Err(error) if way.from.is_some() && is_invalid(&error) => {
-            send_now(socket, datagram, way.to).map(drop)
-        }
+        Err(error) if way.from.is_some() && is_invalid(&error) => send_now(socket, datagram, way.to).map(drop),
         sent => sent,
     }
 }
 
 /// Sends bytes in one call, as datagrams of this `size` if there is one.
-fn send_message(
-    socket: &UdpSocket,
-    bytes: &[u8],
-    size: Option<u16>,
-    way: UdpPath,
-) -> io::Result<()> {
+fn send_message(socket: &UdpSocket, bytes: &[u8], size: Option<u16>, way: UdpPath) -> io::Result<()> {
     let to = SockAddr::from(way.to);
     let mut control = ControlMessages::default();
-    let mut part = libc::iovec {
-        iov_base: bytes.as_ptr().cast_mut().cast(),
-        iov_len: bytes.len(),
-    };
+    let mut part = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
     // SAFETY: all zeroes is a valid, empty message.
     let mut message: libc::msghdr = unsafe { MaybeUninit::zeroed().assume_init() };
     message.msg_name = to.as_ptr().cast_mut().cast();
@@ -140,20 +124,13 @@ fn send_message(
         (Some(IpAddr::V4(from)), IpAddr::V4(_)) => {
             let info = libc::in_pktinfo {
                 ipi_ifindex: 0,
-                ipi_spec_dst: libc::in_addr {
-                    s_addr: u32::from(from).to_be(),
-                },
+                ipi_spec_dst: libc::in_addr { s_addr: u32::from(from).to_be() },
                 ipi_addr: libc::in_addr { s_addr: 0 },
             };
             control.push(libc::SOL_IP, libc::IP_PKTINFO, info);
         }
         (Some(IpAddr::V6(from)), IpAddr::V6(_)) => {
-            let info = libc::in6_pktinfo {
-                ipi6_addr: libc::in6_addr {
-                    s6_addr: from.octets(),
-                },
-                ipi6_ifindex: 0,
-            };
+            let info = libc::in6_pktinfo { ipi6_addr: libc::in6_addr { s6_addr: from.octets() }, ipi6_ifindex: 0 };
             control.push(libc::SOL_IPV6, libc::IPV6_PKTINFO, info);
         }
         _ => {}
@@ -201,9 +178,7 @@ impl ControlMessages {
 
 /// Whether the kernel rejected the message's parameters.
 fn is_invalid(error: &io::Error) -> bool {
-    [libc::EINVAL, libc::EADDRNOTAVAIL, libc::ENETUNREACH]
-        .map(Some)
-        .contains(&error.raw_os_error())
+    [libc::EINVAL, libc::EADDRNOTAVAIL, libc::ENETUNREACH].map(Some).contains(&error.raw_os_error())
 }
 
 /// Whether the socket buffer is full; sending one by one would fail too.
@@ -225,9 +200,7 @@ mod tests {
 
     fn pair(any: &str) -> (UdpSocket, UdpSocket, SocketAddr) {
         let [one, other] = [any, any].map(|any| bind_udp(any.parse().unwrap()).unwrap());
-        other
-            .set_read_timeout(Some(Duration::from_secs(5)))
-            .unwrap();
+        other.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         let to = other.local_addr().unwrap();
         (one, other, to)
     }
@@ -257,24 +230,13 @@ mod tests {
     fn a_train_arrives_as_the_datagrams_it_is_made_of() {
         for any in ["127.0.0.1:0", "[::1]:0"] {
             let (one, other, to) = pair(any);
-            for (count, size, last) in [
-                (1, 900, 0),
-                (2, 1400, 1),
-                (40, 1439, 1439),
-                (MAX_TRAIN, 90, 7),
-            ] {
+            for (count, size, last) in [(1, 900, 0), (2, 1400, 1), (40, 1439, 1439), (MAX_TRAIN, 90, 7)] {
                 let mut train: Vec<u8> = (0..count * size).map(|n| (n / 3) as u8).collect();
                 train.extend(vec![9; last]);
                 train.truncate(MAX_TRAIN * size);
                 let expected: Vec<_> = train.chunks(size).map(<[u8]>::to_vec).collect();
                 let sent = send_train(&one, &train, size, to.into());
-                assert_eq!(
-                    sent,
-                    Sent {
-                        datagrams: expected.len(),
-                        ..Sent::default()
-                    }
-                );
+                assert_eq!(sent, Sent { datagrams: expected.len(), ..Sent::default() });
                 assert_eq!(receive(&other, expected.len()), expected);
             }
         }
@@ -305,14 +267,7 @@ mod tests {
             let (one, other, to) = pair("127.0.0.1:0");
             let train: Vec<u8> = (0..9 * 1439 + 700).map(|n| (n / 7) as u8).collect();
             let sent = send_train(&one, &train, 1439, to.into());
-            assert_eq!(
-                sent,
-                Sent {
-                    datagrams: 1,
-                    singly: true,
-                    too_long: 9
-                }
-            );
+            assert_eq!(sent, Sent { datagrams: 1, singly: true, too_long: 9 });
             assert_eq!(receive(&other, 1), [&train[9 * 1439..]]);
         });
     }
@@ -324,21 +279,13 @@ mod tests {
             any.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
             let port = any.local_addr().unwrap().port();
             let one = bind_udp("127.0.0.1:0".parse().unwrap()).unwrap();
-            let sent = send_train(
-                &one,
-                &[7; 500],
-                100,
-                SocketAddr::from(([127, 0, 0, 1], port)).into(),
-            );
+            let sent = send_train(&one, &[7; 500], 100, SocketAddr::from(([127, 0, 0, 1], port)).into());
             assert_eq!(sent.datagrams, 5);
             let train = first(&any).unwrap();
             assert_eq!(train.from, one.local_addr().unwrap());
             // And back, to an IPv4 address on a socket for both families.
             one.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-            assert_eq!(
-                send_train(&any, &[8; 500], 100, train.from.into()).datagrams,
-                5
-            );
+            assert_eq!(send_train(&any, &[8; 500], 100, train.from.into()).datagrams, 5);
             assert_eq!(receive(&one, 5), vec![vec![8; 100]; 5]);
         });
     }
@@ -353,11 +300,8 @@ mod tests {
             let v6 = bind_udp("[::1]:0".parse().unwrap()).unwrap();
             let port = any.local_addr().unwrap().port();
             for (asker, asked) in [(&v4, "127.0.0.9".parse().unwrap()), (&v6, second)] {
-                any.set_read_timeout(Some(Duration::from_millis(100)))
-                    .unwrap();
-                asker
-                    .set_read_timeout(Some(Duration::from_secs(5)))
-                    .unwrap();
+                any.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+                asker.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
                 // The kernel takes a moment until it hears at a new address.
                 let ask = |_| {
                     send_now(asker, b"who is there", (asked, port).into()).unwrap();
@@ -365,10 +309,7 @@ mod tests {
                 };
                 let came = (0..50).find_map(ask).unwrap();
                 assert_eq!(came.to, Some(asked));
-                let way = UdpPath {
-                    to: came.from,
-                    from: came.to,
-                };
+                let way = UdpPath { to: came.from, from: came.to };
                 assert_eq!(send_train(&any, &[7; 500], 100, way).datagrams, 5);
                 send_from(&any, &[7; 100], way).unwrap();
                 let (mut inbox, mut len) = (Inbox::default(), 0);
@@ -384,10 +325,7 @@ mod tests {
                     IpAddr::V4(_) => "192.0.2.7".parse().unwrap(),
                     IpAddr::V6(_) => "fd57::7".parse().unwrap(),
                 };
-                let way = UdpPath {
-                    from: Some(gone),
-                    ..way
-                };
+                let way = UdpPath { from: Some(gone), ..way };
                 assert_eq!(send_train(&any, &[7; 500], 100, way).datagrams, 5);
                 assert_eq!(receive(asker, 5), vec![vec![7; 100]; 5]);
             }

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::libc;
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, getsockopt, recvmsg, sendmsg, setsockopt,
-    sockopt,
+    ControlMessage, ControlMessageOwned, MsgFlags, getsockopt, recvmsg, sendmsg, setsockopt, sockopt,
 };
 use nix::unistd::geteuid;
 
@@ -28,13 +27,7 @@ pub fn send(socket: &UnixStream, descriptors: &[BorrowedFd<'_>]) -> io::Result<(
     for batch in descriptors.chunks(BATCH) {
         let raw: Vec<RawFd> = batch.iter().map(AsRawFd::as_raw_fd).collect();
         let (byte, rights) = ([IoSlice::new(&[0])], [ControlMessage::ScmRights(&raw)]);
-        sendmsg::<()>(
-            socket.as_raw_fd(),
-            &byte,
-            &rights,
-            MsgFlags::MSG_NOSIGNAL,
-            None,
-        )?;
+        sendmsg::<()>(socket.as_raw_fd(), &byte, &rights, MsgFlags::MSG_NOSIGNAL, None)?;
     }
     Ok(())
 }
@@ -51,16 +44,10 @@ pub fn receive(socket: &UnixStream, count: usize) -> io::Result<Vec<OwnedFd>> {
         let flags = MsgFlags::MSG_CMSG_CLOEXEC;
         let message = recvmsg::<()>(socket.as_raw_fd(), &mut byte, Some(&mut room), flags)?;
         // The kernel cuts the list short only for lack of descriptors.
-        for part in message
-            .cmsgs()
-            .map_err(|_| io::Error::from_raw_os_error(libc::EMFILE))?
-        {
+        for part in message.cmsgs().map_err(|_| io::Error::from_raw_os_error(libc::EMFILE))? {
             if let ControlMessageOwned::ScmRights(raw) = part {
                 // SAFETY: the kernel has just opened these for us, so nothing else owns them.
-                received.extend(
-                    raw.into_iter()
-                        .map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }),
-                );
+                received.extend(raw.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
             }
         }
         if received.len() == before {

@@ -12,9 +12,7 @@
 use std::collections::BTreeMap;
 
 use nix::errno::Errno;
-use rtnetlink::packet_route::neighbour::{
-    NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
-};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use weft_wire::MacAddr;
 
@@ -52,13 +50,7 @@ async fn put(
     state: NeighbourState,
 ) -> Result<(), NetlinkError> {
     let index = netlink.link_index(port).await?;
-    let request = netlink
-        .handle()
-        .neighbours()
-        .add_bridge(index, &mac.to_bytes())
-        .flags(flags)
-        .state(state)
-        .replace();
+    let request = netlink.handle().neighbours().add_bridge(index, &mac.to_bytes()).flags(flags).state(state).replace();
     let added = request.execute().await;
     added.to(|| format!("add a bridge entry for {mac} at {port}"))
 }
@@ -68,9 +60,7 @@ pub async fn fdb_del(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), 
     let index = netlink.link_index(port).await?;
     let entry = entry(index, mac, NeighbourFlags::Controller);
     let deleted = netlink.handle().neighbours().del(entry).execute().await;
-    deleted.to_unless(Errno::ENOENT, || {
-        format!("delete the bridge entry for {mac} at {port}")
-    })
+    deleted.to_unless(Errno::ENOENT, || format!("delete the bridge entry for {mac} at {port}"))
 }
 
 /// The MACs of all entries at a port that the bridge did not learn by itself: what we, or a router before us,
@@ -78,9 +68,7 @@ pub async fn fdb_del(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), 
 pub async fn fdb_dump_extern(netlink: &Netlink, port: &str) -> Result<Vec<MacAddr>, NetlinkError> {
     let index = netlink.link_index(port).await?;
     let entries = all(netlink, || "list the bridges' entries".to_owned()).await?;
-    let ours = entries
-        .iter()
-        .filter(|entry| entry.header.ifindex == index && is_told(entry));
+    let ours = entries.iter().filter(|entry| entry.header.ifindex == index && is_told(entry));
     let mut macs: Vec<MacAddr> = ours.filter_map(mac_of).collect();
     macs.sort_unstable();
     Ok(macs)
@@ -101,11 +89,7 @@ pub enum Known {
 ///
 /// # Errors
 /// If there is no such bridge, or the kernel does not support the lookup ([`has_no_find`]).
-pub async fn fdb_find(
-    netlink: &Netlink,
-    bridge: &str,
-    mac: MacAddr,
-) -> Result<Option<Known>, NetlinkError> {
+pub async fn fdb_find(netlink: &Netlink, bridge: &str, mac: MacAddr) -> Result<Option<Known>, NetlinkError> {
     let index = netlink.link_index(bridge).await?;
     let entry = entry(index, mac, NeighbourFlags::Own);
     let request = netlink.request(RouteNetlinkMessage::GetNeighbour(entry), 0);
@@ -132,10 +116,7 @@ pub fn has_no_find(error: &NetlinkError) -> bool {
 
 /// Dumps the MACs a bridge has learned, with their port indexes. This can be slow; it is the fallback for kernels that
 /// do not support [`fdb_find`].
-pub async fn fdb_dump_learned(
-    netlink: &Netlink,
-    bridge: &str,
-) -> Result<BTreeMap<MacAddr, u32>, NetlinkError> {
+pub async fn fdb_dump_learned(netlink: &Netlink, bridge: &str) -> Result<BTreeMap<MacAddr, u32>, NetlinkError> {
     let bridge = netlink.link_index(bridge).await?;
     let entries = all(netlink, || "list the bridges' entries".to_owned()).await?;
     let learned = entries.iter().filter(|entry| {
@@ -197,11 +178,7 @@ mod tests {
 
     async fn bridge_with_tap(netlink: &Netlink) -> Tap {
         let mac = MacAddr::from_bytes([0x7a, 0, 0, 0, 0, 9]);
-        let config = BridgeConfig {
-            name: "weft".to_owned(),
-            mac,
-            mtu: 1376,
-        };
+        let config = BridgeConfig { name: "weft".to_owned(), mac, mtu: 1376 };
         ensure_bridge(netlink, &config).await.unwrap();
         let tap = Tap::attach("weft-tap").unwrap();
         enslave_tap(netlink, "weft-tap", "weft").await.unwrap();
@@ -215,10 +192,7 @@ mod tests {
             for mac in [FAR, NEAR, FAR] {
                 fdb_replace(&netlink, mac, "weft-tap").await.unwrap();
             }
-            assert_eq!(
-                fdb_dump_extern(&netlink, "weft-tap").await.unwrap(),
-                [NEAR, FAR]
-            );
+            assert_eq!(fdb_dump_extern(&netlink, "weft-tap").await.unwrap(), [NEAR, FAR]);
             fdb_del(&netlink, NEAR, "weft-tap").await.unwrap();
             fdb_del(&netlink, NEAR, "weft-tap").await.unwrap();
             assert_eq!(fdb_dump_extern(&netlink, "weft-tap").await.unwrap(), [FAR]);
@@ -279,10 +253,7 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("a", "b").await.unwrap();
             let error = fdb_replace(&netlink, FAR, "a").await.unwrap_err();
-            assert!(
-                error.to_string().contains("cannot add a bridge entry"),
-                "{error}"
-            );
+            assert!(error.to_string().contains("cannot add a bridge entry"), "{error}");
         });
     }
 }

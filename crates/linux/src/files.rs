@@ -23,10 +23,7 @@ pub fn read(path: impl AsRef<Path>, limit: u64) -> io::Result<Vec<u8>> {
 pub fn read_from(input: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if input.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
-        let why = format!(
-            "it is longer than {} MiB: check that it is the right file",
-            limit >> 20
-        );
+        let why = format!("it is longer than {} MiB: check that it is the right file", limit >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
     }
     Ok(bytes)
@@ -41,18 +38,12 @@ pub fn remove_if_present(path: &Path) -> io::Result<()> {
 }
 
 /// Replaces a file atomically by way of `fresh`: readers find the old one or the new one, also after a power cut.
-pub fn replace(
-    path: &Path,
-    fresh: &Path,
-    fill: impl FnOnce(&mut File) -> io::Result<()>,
-) -> io::Result<()> {
+pub fn replace(path: &Path, fresh: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     let mut file = File::create(fresh)?;
     let written = fill(&mut file).and_then(|()| file.sync_all());
     // A program cannot be run while it is open for writing.
     drop(file);
-    written
-        .and_then(|()| fs::rename(fresh, path))
-        .inspect_err(|_| drop(fs::remove_file(fresh)))
+    written.and_then(|()| fs::rename(fresh, path)).inspect_err(|_| drop(fs::remove_file(fresh)))
 }
 
 /// Gives a file this content and mode, or leaves it as it was, as on a full disk.
@@ -61,11 +52,7 @@ pub fn write(path: &Path, mode: u32, mut content: impl Read) -> io::Result<()> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let fresh = path.with_extension(format!("{}.weft-new", now.as_nanos()));
     // Nobody else may open it before it has its mode.
-    File::options()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&fresh)?;
+    File::options().write(true).create_new(true).mode(0o600).open(&fresh)?;
     replace(path, &fresh, |file| {
         file.set_permissions(Permissions::from_mode(mode))?;
         io::copy(&mut content, file).map(drop)

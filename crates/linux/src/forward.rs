@@ -66,13 +66,7 @@ enum Pass {
 }
 
 impl Pass {
-    const ALL: [Self; 5] = [
-        Self::Across,
-        Self::From,
-        Self::To,
-        Self::Replies,
-        Self::Translated,
-    ];
+    const ALL: [Self; 5] = [Self::Across, Self::From, Self::To, Self::Replies, Self::Translated];
     /// The rules that an exposed host needs.
     const ROUTED: [Self; 3] = [Self::From, Self::Replies, Self::Translated];
 }
@@ -127,10 +121,7 @@ pub fn remove(bridge: &str) {
 
 /// Removes those of them that only an exposed host needs.
 pub(crate) fn remove_exposed(bridge: &str) {
-    remove_passes(
-        bridge,
-        &[Pass::From, Pass::To, Pass::Replies, Pass::Translated],
-    );
+    remove_passes(bridge, &[Pass::From, Pass::To, Pass::Replies, Pass::Translated]);
 }
 
 fn remove_passes(bridge: &str, passes: &[Pass]) {
@@ -190,18 +181,11 @@ fn printed(tool: &str, output: &Output) -> Result<String, ForwardError> {
 /// The first line of a tool's error output; the rest is rarely useful.
 fn first_line(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
-    text.lines()
-        .next()
-        .unwrap_or("nothing said")
-        .trim()
-        .to_owned()
+    text.lines().next().unwrap_or("nothing said").trim().to_owned()
 }
 
 fn refused(tool: &str, said: &impl ToString) -> ForwardError {
-    ForwardError::Refused {
-        tool: tool.to_owned(),
-        said: said.to_string(),
-    }
+    ForwardError::Refused { tool: tool.to_owned(), said: said.to_string() }
 }
 
 /// The comment on our rules.

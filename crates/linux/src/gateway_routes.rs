@@ -45,10 +45,7 @@ pub enum RoutesError {
 /// # Errors
 /// [`RoutesError`]; some may be there then.
 pub async fn set(ns: &NetNs, routes: Routes) -> Result<(), RoutesError> {
-    with_netlink(ns, async move |_, there| {
-        replace(&there, &routes).await.map(drop)
-    })
-    .await?
+    with_netlink(ns, async move |_, there| replace(&there, &routes).await.map(drop)).await?
 }
 
 /// As [`set`], in the namespace of a socket. Returns whether the container needs the table of [`replies`].
@@ -78,8 +75,7 @@ async fn set_family(
         Err(_) if !is_ipv4 => Vec::new(),
         routes => routes?,
     };
-    let (before, own): (Vec<_>, Vec<_>) =
-        all.into_iter().partition(|route| table_of(route) == TABLE);
+    let (before, own): (Vec<_>, Vec<_>) = all.into_iter().partition(|route| table_of(route) == TABLE);
     let addresses = there.addresses_by_link().await?;
     let mut links = BTreeSet::new();
     for (subnet, via) in routes {
@@ -87,12 +83,7 @@ async fn set_family(
         let link = addresses.iter().find(reaches);
         let (index, _) = link.ok_or(RoutesError::Unreachable(*via))?;
         links.insert(*index);
-        let route = Route {
-            subnet: *subnet,
-            gateway: Some(*via),
-            index: *index,
-            table: TABLE,
-        };
+        let route = Route { subnet: *subnet, gateway: Some(*via), index: *index, table: TABLE };
         there.replace_route(route).await?;
     }
     let stays = |route: &RouteMessage| routes.iter().any(|(to, _)| *to == destination_of(route));
@@ -102,36 +93,17 @@ async fn set_family(
     if routes.is_empty() {
         return Ok(Vec::new());
     }
-    let rule = |priority, table| Rule {
-        priority,
-        is_ipv4,
-        table,
-        ..Rule::default()
-    };
-    let others = addresses.iter().filter(|(index, (addr, _))| {
-        !links.contains(index) && !addr.is_loopback() && addr.is_ipv4() == is_ipv4
-    });
-    let mut rules: Vec<Rule> = others
-        .map(|(_, (addr, _))| Rule {
-            from: Some(*addr),
-            ..rule(PRIORITY, MAIN)
-        })
-        .collect();
-    if own.iter().any(|route| {
-        destination_of(route).1 == 0 && link_of(route).is_some_and(|link| links.contains(&link))
-    }) {
-        rules.push(Rule {
-            mark: Some(replies::MARK),
-            ..rule(PRIORITY, MAIN)
-        });
+    let rule = |priority, table| Rule { priority, is_ipv4, table, ..Rule::default() };
+    let others = addresses
+        .iter()
+        .filter(|(index, (addr, _))| !links.contains(index) && !addr.is_loopback() && addr.is_ipv4() == is_ipv4);
+    let mut rules: Vec<Rule> =
+        others.map(|(_, (addr, _))| Rule { from: Some(*addr), ..rule(PRIORITY, MAIN) }).collect();
+    if own.iter().any(|route| destination_of(route).1 == 0 && link_of(route).is_some_and(|link| links.contains(&link)))
+    {
+        rules.push(Rule { mark: Some(replies::MARK), ..rule(PRIORITY, MAIN) });
     }
-    rules.extend([
-        Rule {
-            skips_default: true,
-            ..rule(PRIORITY + 1, MAIN)
-        },
-        rule(PRIORITY + 2, TABLE),
-    ]);
+    rules.extend([Rule { skips_default: true, ..rule(PRIORITY + 1, MAIN) }, rule(PRIORITY + 2, TABLE)]);
     Ok(rules)
 }
 
@@ -148,9 +120,7 @@ mod tests {
     fn a_containers_own_routes_stay_and_count_for_its_own_addresses() {
         testing::in_namespace(async |netlink, _| {
             let ip = |words: &str| {
-                let done = std::process::Command::new("ip")
-                    .args(words.split(' '))
-                    .output();
+                let done = std::process::Command::new("ip").args(words.split(' ')).output();
                 let done = done.unwrap();
                 assert!(done.status.success(), "{words}: {done:?}");
                 String::from_utf8(done.stdout).unwrap()

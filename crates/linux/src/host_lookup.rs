@@ -30,19 +30,13 @@ pub async fn look_up(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
 
 /// None if it cannot be asked.
 fn by_getent(host: &str) -> Option<Vec<IpAddr>> {
-    let answer = Command::new("getent")
-        .args(["ahosts", host])
-        .output()
-        .ok()?;
+    let answer = Command::new("getent").args(["ahosts", host]).output().ok()?;
     if !answer.status.success() {
         return (answer.status.code() == Some(UNKNOWN)).then(Vec::new);
     }
     let text = String::from_utf8_lossy(&answer.stdout);
     // One line for each kind of socket.
-    let mut found: Vec<IpAddr> = text
-        .lines()
-        .filter_map(|line| line.split_whitespace().next()?.parse().ok())
-        .collect();
+    let mut found: Vec<IpAddr> = text.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect();
     found.dedup();
     Some(found)
 }

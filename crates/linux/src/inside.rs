@@ -42,9 +42,7 @@ pub(crate) fn own_listeners(protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
         // The kernel lists the TCP sockets that listen before all others.
         let lines = BufReader::new(file).lines().map_while(Result::ok).skip(1);
         let sockets = lines.take(MAX_SOCKETS);
-        io::Result::Ok(Vec::from_iter(
-            sockets.filter_map(|line| listener(&line, protocol)),
-        ))
+        io::Result::Ok(Vec::from_iter(sockets.filter_map(|line| listener(&line, protocol))))
     };
     // A kernel without IPv6 has no such table.
     Ok([table("")?, table("6").unwrap_or_default()].concat())
@@ -79,12 +77,9 @@ impl Root {
     /// That of a process in this network namespace; a pod's `pause`, which resolves no names, comes last.
     pub fn of(ns: &NetNs) -> Option<Self> {
         let inode = ns.inode().ok()?;
-        let is_inside = |pid: &u32| {
-            fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|ns| ns.ino() == inode)
-        };
-        let is_pause = |pid: &u32| {
-            fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "pause")
-        };
+        let is_inside = |pid: &u32| fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|ns| ns.ino() == inode);
+        let is_pause =
+            |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "pause");
         let pid = pids().filter(is_inside).min_by_key(is_pause)?;
         File::open(format!("/proc/{pid}/root")).ok().map(Self)
     }

@@ -22,19 +22,10 @@ const SIGNAL: Signal = Signal::SIGURG;
 pub fn interrupt<T>(thread: &JoinHandle<T>) -> io::Result<()> {
     extern "C" fn nothing(_: libc::c_int) {}
     // Without `SA_RESTART`.
-    let action = SigAction::new(
-        SigHandler::Handler(nothing),
-        SaFlags::empty(),
-        SigSet::empty(),
-    );
+    let action = SigAction::new(SigHandler::Handler(nothing), SaFlags::empty(), SigSet::empty());
     // SAFETY: the handler does nothing, and weft has no other use for the signal.
     unsafe { sigaction(SIGNAL, &action) }?;
     // SAFETY: the thread has not been joined, since its handle is borrowed. If it has ended, the call does nothing.
-    unsafe {
-        libc::pthread_kill(
-            thread.as_pthread_t() as libc::pthread_t,
-            SIGNAL as libc::c_int,
-        )
-    };
+    unsafe { libc::pthread_kill(thread.as_pthread_t() as libc::pthread_t, SIGNAL as libc::c_int) };
     Ok(())
 }

@@ -43,16 +43,12 @@ pub(crate) fn wanted(bridge: &LinkMessage, addresses: &[HostAddress]) -> Option<
 
 /// The link-local addresses made from any MAC, since the bridge's changes with the peer's name. Others are the user's.
 fn present(bridge: &LinkMessage, addresses: &[HostAddress]) -> Vec<Ipv6Addr> {
-    let is_ours = |addr: &Ipv6Addr| {
-        addr.is_unicast_link_local() && matches!(addr.octets(), [.., 0xff, 0xfe, _, _, _])
-    };
+    let is_ours = |addr: &Ipv6Addr| addr.is_unicast_link_local() && matches!(addr.octets(), [.., 0xff, 0xfe, _, _, _]);
     ipv6_of(bridge, addresses).filter(is_ours).collect()
 }
 
 fn ipv6_of(bridge: &LinkMessage, addresses: &[HostAddress]) -> impl Iterator<Item = Ipv6Addr> {
-    let own = addresses
-        .iter()
-        .filter(|has| has.index == bridge.header.index);
+    let own = addresses.iter().filter(|has| has.index == bridge.header.index);
     own.filter_map(|has| match has.addr {
         IpAddr::V4(_) => None,
         IpAddr::V6(addr) => Some(addr),
@@ -62,22 +58,5 @@ fn ipv6_of(bridge: &LinkMessage, addresses: &[HostAddress]) -> impl Iterator<Ite
 /// The address with the modified EUI-64 identifier of a MAC (RFC 4291, appendix A).
 fn of_mac(mac: MacAddr) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.to_bytes();
-    Ipv6Addr::from([
-        0xfe,
-        0x80,
-        0,
-        0,
-        0,
-        0,
-        0,
-        0,
-        a ^ 2,
-        b,
-        c,
-        0xff,
-        0xfe,
-        d,
-        e,
-        f,
-    ])
+    Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f])
 }

@@ -9,8 +9,8 @@ use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{
-    AfSpecInet, AfSpecInet6, AfSpecUnspec, BridgePortState, In6AddrGenMode, InetDevConf,
-    InfoBridgePort, InfoKind, InfoPortData, LinkAttribute, LinkExtentMask, LinkInfo, LinkMessage,
+    AfSpecInet, AfSpecInet6, AfSpecUnspec, BridgePortState, In6AddrGenMode, InetDevConf, InfoBridgePort, InfoKind,
+    InfoPortData, LinkAttribute, LinkExtentMask, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::nsid::{NsidAttribute, NsidMessage};
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth};
@@ -26,19 +26,13 @@ impl Netlink {
     /// # Errors
     /// If there is a link of this name, or bridges cannot be made.
     pub async fn add_bridge(&self, name: &str) -> Result<(), NetlinkError> {
-        let bridge = LinkMessageBuilder::<LinkBridge>::new(checked(name)?)
-            .mcast_snooping(false)
-            .build();
+        let bridge = LinkMessageBuilder::<LinkBridge>::new(checked(name)?).mcast_snooping(false).build();
         let added = self.handle().link().add(bridge).execute().await;
         added.to(|| format!("add the bridge {name}"))
     }
 
     /// Recreates a deleted bridge, with its former index if that is still free.
-    pub(crate) async fn add_bridge_again(
-        &self,
-        name: &str,
-        index: Option<u32>,
-    ) -> Result<(), NetlinkError> {
+    pub(crate) async fn add_bridge_again(&self, name: &str, index: Option<u32>) -> Result<(), NetlinkError> {
         if let Some(index) = index {
             let bridge = LinkMessageBuilder::<LinkBridge>::new(checked(name)?).index(index);
             let added = self.handle().link().add(bridge.build()).execute().await;
@@ -75,32 +69,26 @@ impl Netlink {
     pub async fn set_ns(&self, name: &str, ns: &NetNs) -> Result<(), NetlinkError> {
         let fd = ns.as_fd().as_raw_fd();
         let change = change(name)?.setns_by_fd(fd);
-        self.apply(change, || {
-            format!("move the link {name} to another network namespace")
-        })
-        .await
+        self.apply(change, || format!("move the link {name} to another network namespace")).await
     }
 
     /// Brings a link up.
     pub async fn set_up(&self, name: &str) -> Result<(), NetlinkError> {
         let change = change(name)?.up();
-        self.apply(change, || format!("bring the link {name} up"))
-            .await
+        self.apply(change, || format!("bring the link {name} up")).await
     }
 
     /// Takes a link down.
     pub(crate) async fn set_down(&self, name: &str) -> Result<(), NetlinkError> {
         let change = change(name)?.down();
-        self.apply(change, || format!("take the link {name} down"))
-            .await
+        self.apply(change, || format!("take the link {name} down")).await
     }
 
     /// Records a container end's bridge in its link group, so that it can be reconnected.
     pub(crate) async fn set_group(&self, name: &str, group: u32) -> Result<(), NetlinkError> {
         let group = LinkAttribute::Group(group);
         let change = change(name)?.append_extra_attribute(group);
-        self.apply(change, || format!("set the group of the link {name}"))
-            .await
+        self.apply(change, || format!("set the group of the link {name}")).await
     }
 
     /// Assigns containers' host ends to bridges, by name. The driver then moves them.
@@ -121,10 +109,7 @@ impl Netlink {
     pub async fn set_master(&self, name: &str, bridge: &str) -> Result<(), NetlinkError> {
         let bridge_index = self.link_index(bridge).await?;
         let change = change(name)?.controller(bridge_index);
-        self.apply(change, || {
-            format!("make the link {name} a port of {bridge}")
-        })
-        .await
+        self.apply(change, || format!("make the link {name} a port of {bridge}")).await
     }
 
     /// The names of all ports of a bridge.
@@ -160,8 +145,7 @@ impl Netlink {
     /// If there is no such link, or it cannot have this one.
     pub async fn set_mac(&self, name: &str, mac: MacAddr) -> Result<(), NetlinkError> {
         let changed = change(name)?.address(mac.to_bytes().to_vec());
-        self.apply(changed, || format!("set the MAC of {name}"))
-            .await
+        self.apply(changed, || format!("set the MAC of {name}")).await
     }
 
     /// Sets the longest frame, in bytes without the Ethernet header, that a link sends.
@@ -170,8 +154,7 @@ impl Netlink {
     /// If there is no such link, or it cannot have this MTU.
     pub async fn set_mtu(&self, name: &str, mtu: u32) -> Result<(), NetlinkError> {
         let change = change(name)?.mtu(mtu);
-        self.apply(change, || format!("set the MTU of {name} to {mtu}"))
-            .await
+        self.apply(change, || format!("set the MTU of {name} to {mtu}")).await
     }
 
     /// Writes a note at a link, of at most 255 bytes; the kernel keeps it and does nothing with it.
@@ -181,8 +164,7 @@ impl Netlink {
     pub async fn set_note(&self, name: &str, note: &str) -> Result<(), NetlinkError> {
         let attribute = LinkAttribute::IfAlias(note.to_owned());
         let change = change(name)?.append_extra_attribute(attribute);
-        self.apply(change, || format!("write a note at the link {name}"))
-            .await
+        self.apply(change, || format!("write a note at the link {name}")).await
     }
 
     /// Enables hairpin mode on a port: a backend that connects to its own service may receive its own request.
@@ -221,17 +203,14 @@ impl Netlink {
 
     /// The names of all links whose notes begin like this.
     pub async fn list_noted(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
-        let is_noted =
-            |link: &LinkMessage| note_at(link).is_some_and(|note| note.starts_with(prefix));
+        let is_noted = |link: &LinkMessage| note_at(link).is_some_and(|note| note.starts_with(prefix));
         self.names_of(is_noted).await
     }
 
     /// The notes at all links whose names begin like this.
     pub async fn list_notes(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
         let links = self.all_links().await?;
-        let links = links
-            .iter()
-            .filter(|link| name_of(link).starts_with(prefix));
+        let links = links.iter().filter(|link| name_of(link).starts_with(prefix));
         Ok(links.filter_map(note_at).map(str::to_owned).collect())
     }
 
@@ -252,10 +231,7 @@ impl Netlink {
     pub(crate) async fn keep_secondary_addresses(&self, name: &str) -> Result<(), NetlinkError> {
         let mut conf = InetDevConf::default();
         conf.promote_secondaries = 1;
-        self.set_ipv4(name, conf, || {
-            format!("make the addresses of {name} independent")
-        })
-        .await
+        self.set_ipv4(name, conf, || format!("make the addresses of {name} independent")).await
     }
 
     /// Applies the non-zero IPv4 settings in `conf` to a link.
@@ -365,14 +341,8 @@ pub(crate) fn change(name: &str) -> Result<LinkMessageBuilder<LinkUnspec>, Netli
 /// A name as the kernel would take it (`dev_valid_name`, and room for its final zero).
 pub(crate) fn checked(name: &str) -> Result<&str, NetlinkError> {
     let length = (1..=MAX_NAME).contains(&name.len());
-    let bytes = name
-        .bytes()
-        .all(|b| !b.is_ascii_whitespace() && !matches!(b, b'/' | b':' | 0));
-    if length && bytes && name != "." && name != ".." {
-        Ok(name)
-    } else {
-        Err(NetlinkError::BadName(name.to_owned()))
-    }
+    let bytes = name.bytes().all(|b| !b.is_ascii_whitespace() && !matches!(b, b'/' | b':' | 0));
+    if length && bytes && name != "." && name != ".." { Ok(name) } else { Err(NetlinkError::BadName(name.to_owned())) }
 }
 
 pub(crate) fn note_at(link: &LinkMessage) -> Option<&str> {
@@ -449,9 +419,7 @@ pub(crate) async fn wait_until_forwarding(netlink: &Netlink, port: &str) {
     let forwarding = InfoBridgePort::State(BridgePortState::Forwarding);
     for _ in 0..125 {
         match netlink.link(port).await {
-            Ok(link) if !has_port_option(&link, &forwarding) => {
-                tokio::time::sleep(Duration::from_millis(2)).await
-            }
+            Ok(link) if !has_port_option(&link, &forwarding) => tokio::time::sleep(Duration::from_millis(2)).await,
             Ok(_) | Err(_) => return,
         }
     }
@@ -478,10 +446,7 @@ mod tests {
     #[test]
     fn names_no_link_can_have_are_refused_before_the_kernel_is_asked() {
         for name in ["", ".", "..", "a b", "a/b", "a:b", "sixteen-bytes-is"] {
-            assert!(
-                matches!(checked(name), Err(NetlinkError::BadName(_))),
-                "{name:?}"
-            );
+            assert!(matches!(checked(name), Err(NetlinkError::BadName(_))), "{name:?}");
         }
         assert_eq!(checked("fifteen-bytes-o").ok(), Some("fifteen-bytes-o"));
     }
@@ -495,15 +460,9 @@ mod tests {
             netlink.set_mtu("a", 1280).await.unwrap();
             netlink.rename("b", "c").await.unwrap();
             netlink.set_up("c").await.unwrap();
-            assert_eq!(
-                netlink.list_links("").await.unwrap(),
-                ["a", "c", "lan", "lo"]
-            );
+            assert_eq!(netlink.list_links("").await.unwrap(), ["a", "c", "lan", "lo"]);
             let port = netlink.link("a").await.unwrap();
-            assert_eq!(
-                master_of(&port),
-                Some(netlink.link_index("lan").await.unwrap())
-            );
+            assert_eq!(master_of(&port), Some(netlink.link_index("lan").await.unwrap()));
             assert_eq!(mtu_of(&port), Some(1280));
             assert_eq!(peer_of(&port), Some(netlink.link_index("c").await.unwrap()));
             assert!(is_kind(&port, &InfoKind::Veth));
@@ -525,8 +484,7 @@ mod tests {
             assert!(id.is_some());
             assert_eq!(netlink.namespace_id(&other).await.unwrap(), id);
             assert!(!netlink.exists("b").await.unwrap());
-            let there =
-                crate::netns::with_netlink(&other, async |_, there| there.exists("b").await);
+            let there = crate::netns::with_netlink(&other, async |_, there| there.exists("b").await);
             assert!(there.await.unwrap().unwrap());
         });
     }

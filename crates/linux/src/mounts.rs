@@ -30,8 +30,7 @@ pub struct MountError {
 /// what it unmounts.
 pub fn cut_off() -> Result<(), MountError> {
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
-    mount(None::<&str>, "/", None::<&str>, flags, None::<&str>)
-        .map_err(mount_error("the private root", Path::new("/")))
+    mount(None::<&str>, "/", None::<&str>, flags, None::<&str>).map_err(mount_error("the private root", Path::new("/")))
 }
 
 /// Mounts `/proc` anew, so that it shows the process numbers of our pid namespace.
@@ -52,26 +51,15 @@ pub fn mount_tmpfs(target: &Path) -> Result<(), MountError> {
 }
 
 /// Mounts a new file system of a kind, `nosuid` and `nodev` in addition to `flags`.
-fn mount_new(
-    kind: &str,
-    target: &Path,
-    flags: MsFlags,
-    options: Option<&str>,
-) -> Result<(), MountError> {
+fn mount_new(kind: &str, target: &Path, flags: MsFlags, options: Option<&str>) -> Result<(), MountError> {
     let flags = flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     mount(Some(kind), target, Some(kind), flags, options).map_err(mount_error(kind, target))
 }
 
 /// Makes a file or directory, with what is mounted below it, appear at `target` too.
 pub fn bind_mount(source: &Path, target: &Path) -> Result<(), MountError> {
-    mount(
-        Some(source),
-        target,
-        None::<&str>,
-        MsFlags::MS_BIND | MsFlags::MS_REC,
-        None::<&str>,
-    )
-    .map_err(mount_error(&source.display().to_string(), target))
+    mount(Some(source), target, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)
+        .map_err(mount_error(&source.display().to_string(), target))
 }
 
 /// Makes a mount and all those below it read-only, for this mount namespace alone.
@@ -107,24 +95,13 @@ const KEPT: [(FsFlags, MsFlags); 6] = [
 
 /// A path as mountinfo writes it, with white space and backslashes in octal.
 fn unescaped(path: &str) -> String {
-    let escapes = [
-        ("\\040", " "),
-        ("\\011", "\t"),
-        ("\\012", "\n"),
-        ("\\134", "\\"),
-    ];
-    escapes.iter().fold(path.to_owned(), |path, (octal, text)| {
-        path.replace(octal, text)
-    })
+    let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+    escapes.iter().fold(path.to_owned(), |path, (octal, text)| path.replace(octal, text))
 }
 
 fn mount_error<E: Into<io::Error>>(what: &str, target: &Path) -> impl FnOnce(E) -> MountError {
     let (what, target) = (what.to_owned(), target.to_owned());
-    move |error| MountError {
-        what,
-        target,
-        source: error.into(),
-    }
+    move |error| MountError { what, target, source: error.into() }
 }
 
 /// A file or directory held by itself, not by its path: it can be bind-mounted elsewhere after
@@ -136,19 +113,12 @@ impl Held {
     /// Holds what is at the path.
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = (OFlag::O_PATH | OFlag::O_CLOEXEC).bits();
-        File::options()
-            .read(true)
-            .custom_flags(flags)
-            .open(path)
-            .map(Self)
+        File::options().read(true).custom_flags(flags).open(path).map(Self)
     }
 
     /// Makes it appear at `target`.
     pub fn bind_mount(&self, target: &Path) -> Result<(), MountError> {
-        bind_mount(
-            Path::new(&format!("/proc/self/fd/{}", self.0.as_raw_fd())),
-            target,
-        )
+        bind_mount(Path::new(&format!("/proc/self/fd/{}", self.0.as_raw_fd())), target)
     }
 
     /// Makes it appear at `target`, where nothing can be written to it or removed from it.
@@ -166,10 +136,7 @@ mod tests {
     fn what_a_system_may_forbid_comes_with_the_remedy() {
         let mount = |errno| mount_error("proc", Path::new("/proc"))(errno).to_string();
         assert!(mount(Errno::EACCES).contains("kernel.apparmor_restrict_unprivileged_userns=0"));
-        assert_eq!(
-            mount(Errno::EBUSY),
-            "cannot mount proc on /proc: Device or resource busy (os error 16)"
-        );
+        assert_eq!(mount(Errno::EBUSY), "cannot mount proc on /proc: Device or resource busy (os error 16)");
     }
 
     #[test]

@@ -141,13 +141,7 @@ impl<T> NetlinkResultExt<T> for Result<T, rtnetlink::Error> {
 /// The first of a message's attributes that is of a kind, or what of it is asked for.
 macro_rules! attribute {
     ($attributes:expr, $pattern:pat => $value:expr) => {
-        $attributes.iter().find_map(|attribute| {
-            if let $pattern = attribute {
-                Some($value)
-            } else {
-                None
-            }
-        })
+        $attributes.iter().find_map(|attribute| if let $pattern = attribute { Some($value) } else { None })
     };
 }
 pub(crate) use attribute;
@@ -156,9 +150,7 @@ fn errno(error: &rtnetlink::Error) -> Option<Errno> {
     let rtnetlink::Error::NetlinkError(message) = error else {
         return None;
     };
-    message
-        .code
-        .map(|code| Errno::from_raw(code.get().wrapping_neg()))
+    message.code.map(|code| Errno::from_raw(code.get().wrapping_neg()))
 }
 
 fn remedy(errno: Errno) -> &'static str {
@@ -182,10 +174,7 @@ mod tests {
 
     #[test]
     fn a_refusal_names_the_action_and_the_remedy() {
-        let error = NetlinkError::Refused {
-            action: "add the link weft".to_owned(),
-            errno: Errno::EPERM,
-        };
+        let error = NetlinkError::Refused { action: "add the link weft".to_owned(), errno: Errno::EPERM };
         let text = error.to_string();
         assert!(text.starts_with("cannot add the link weft: Operation not permitted; "));
         assert!(text.contains("CAP_NET_ADMIN"), "{text}");
@@ -217,10 +206,7 @@ mod tests {
                 runtime.block_on(async { Netlink::new().unwrap().exists("weft").await.unwrap() })
             });
             assert!(ours.join().unwrap());
-            assert!(!testing::outside(async |outside| outside
-                .exists("weft")
-                .await
-                .unwrap()));
+            assert!(!testing::outside(async |outside| outside.exists("weft").await.unwrap()));
         });
     }
 }

@@ -267,10 +267,7 @@ mod tests {
             let other = NetNs::create().unwrap();
             let seen = with_netlink(&other, async |here, there| {
                 there.add_bridge("there").await.unwrap();
-                (
-                    here.list_links("").await.unwrap(),
-                    there.list_links("").await.unwrap(),
-                )
+                (here.list_links("").await.unwrap(), there.list_links("").await.unwrap())
             });
             let (here, there) = seen.await.unwrap();
             assert_eq!(here, ["here", "lo"]);

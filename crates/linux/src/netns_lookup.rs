@@ -57,9 +57,7 @@ pub(crate) async fn locate(
     let (late, early): (Vec<_>, Vec<_>) = named.partition(|path| taken.contains(path.as_path()));
     // `/proc` is read only if the names are not enough.
     let newest = std::iter::once_with(|| pids().collect::<Vec<_>>().into_iter().rev());
-    let of_process = newest
-        .flatten()
-        .map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
+    let of_process = newest.flatten().map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
     let mut paths = early.into_iter().chain(of_process).chain(late);
     let (mut seen, mut found) = (BTreeSet::new(), BTreeMap::new());
     while !ids.is_empty() {

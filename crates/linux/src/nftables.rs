@@ -31,9 +31,7 @@ pub use writer::{Batches, Synced, TableWriter, validate};
 
 /// Whether the kernel has nftables, and lets this process use it.
 pub fn is_available() -> bool {
-    Socket::open()
-        .and_then(|socket| listing::generation(&socket))
-        .is_ok()
+    Socket::open().and_then(|socket| listing::generation(&socket)).is_ok()
 }
 
 /// Whether a table is there; false if that cannot be told.

@@ -9,9 +9,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 
 use futures_util::FutureExt;
 use nix::errno::Errno;
-use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
-};
+use nix::sys::socket::{AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket};
 use tokio::io::unix::AsyncFd;
 
 /// A socket that receives change notifications for this network namespace. The default, for kernels that refuse one,

@@ -21,18 +21,13 @@ pub async fn overlapping_routes(
     bridge: &str,
 ) -> Result<Vec<String>, NetlinkError> {
     let joined = netlink.list_links(bridge_link::NEAR).await?;
-    let is_ours =
-        |through: &str| through == bridge || joined.contains(&bridge_link::ends(through)[0]);
+    let is_ours = |through: &str| through == bridge || joined.contains(&bridge_link::ends(through)[0]);
     let found = overlapping(netlink, pool, is_ours).await?;
     Ok(found.iter().map(ToString::to_string).collect())
 }
 
 /// The routes that lead to an address, but those through `bridge` and default ones.
-pub async fn routes_to(
-    netlink: &Netlink,
-    addr: IpAddr,
-    bridge: &str,
-) -> Result<Vec<RouteOfOthers>, NetlinkError> {
+pub async fn routes_to(netlink: &Netlink, addr: IpAddr, bridge: &str) -> Result<Vec<RouteOfOthers>, NetlinkError> {
     overlapping(netlink, (addr, ONE_ADDRESS), |through| through == bridge).await
 }
 
@@ -115,10 +110,7 @@ fn is_for_all(rule: &RuleMessage) -> bool {
     let is_special = |part: &RuleAttribute| {
         matches!(
             part,
-            RuleAttribute::FwMark(_)
-                | RuleAttribute::Source(_)
-                | RuleAttribute::Iifname(_)
-                | RuleAttribute::Oifname(_)
+            RuleAttribute::FwMark(_) | RuleAttribute::Source(_) | RuleAttribute::Iifname(_) | RuleAttribute::Oifname(_)
         )
     };
     let is_inverted = rule.header.flags.contains(RuleFlags::Invert);
@@ -127,8 +119,7 @@ fn is_for_all(rule: &RuleMessage) -> bool {
 
 /// Whether a route has a gateway.
 fn has_gateway(route: &RouteMessage) -> bool {
-    let is_gateway =
-        |part: &RouteAttribute| matches!(part, RouteAttribute::Gateway(_) | RouteAttribute::Via(_));
+    let is_gateway = |part: &RouteAttribute| matches!(part, RouteAttribute::Gateway(_) | RouteAttribute::Via(_));
     let hops = attribute!(route.attributes, RouteAttribute::MultiPath(hops) => hops);
     let hops = hops.into_iter().flatten();
     let parts = hops.flat_map(|hop| &hop.attributes);
@@ -157,30 +148,15 @@ mod tests {
             netlink.set_up("weft").await.unwrap();
             netlink.add_bridge("eth0").await.unwrap();
             netlink.set_up("eth0").await.unwrap();
-            for range in [
-                "0.0.0.0/0",
-                "0.0.0.0/1",
-                "10.40.0.0/16",
-                "10.0.0.0/8",
-                "10.48.0.0/16",
-                "192.168.0.0/16",
-            ] {
+            for range in ["0.0.0.0/0", "0.0.0.0/1", "10.40.0.0/16", "10.0.0.0/8", "10.48.0.0/16", "192.168.0.0/16"] {
                 netlink.add_route(pool(range), None, "eth0").await.unwrap();
             }
-            netlink
-                .add_route(pool("10.33.0.0/16"), None, "weft")
-                .await
-                .unwrap();
+            netlink.add_route(pool("10.33.0.0/16"), None, "weft").await.unwrap();
             let range = pool("10.32.0.0/12");
             let found = overlapping_routes(&netlink, range, "weft").await.unwrap();
-            assert_eq!(
-                found,
-                ["10.0.0.0/8 through eth0", "10.40.0.0/16 through eth0"]
-            );
+            assert_eq!(found, ["10.0.0.0/8 through eth0", "10.40.0.0/16 through eth0"]);
             assert!(
-                overlapping_routes(&netlink, pool("10.64.0.1/16"), "weft")
-                    .await
-                    .unwrap()
+                overlapping_routes(&netlink, pool("10.64.0.1/16"), "weft").await.unwrap()
                     == ["10.0.0.0/8 through eth0"]
             );
         });
@@ -214,9 +190,7 @@ mod tests {
             netlink.add_bridge("tail0").await.unwrap();
             netlink.set_up("tail0").await.unwrap();
             let run = |line: &str| {
-                let done = std::process::Command::new("sh")
-                    .args(["-ec", line])
-                    .status();
+                let done = std::process::Command::new("sh").args(["-ec", line]).status();
                 assert!(done.unwrap().success(), "{line}");
             };
             for (table, rule) in [
@@ -231,10 +205,7 @@ mod tests {
                 ));
             }
             let found = overlapping_routes(&netlink, pool("10.48.0.0/12"), "weft").await;
-            assert_eq!(
-                found.unwrap(),
-                ["10.52.0.0/16 through tail0", "10.53.0.0/16 through tail0"]
-            );
+            assert_eq!(found.unwrap(), ["10.52.0.0/16 through tail0", "10.53.0.0/16 through tail0"]);
         });
     }
 }

@@ -41,11 +41,7 @@ pub async fn remove(netlink: &Netlink, name: &str) -> Result<bool, NetlinkError>
 ///
 /// # Errors
 /// [`BridgeError::Foreign`] and [`BridgeError::ForeignTap`].
-pub async fn refuse_foreign(
-    netlink: &Netlink,
-    config: &BridgeConfig,
-    tap: &str,
-) -> Result<(), BridgeError> {
+pub async fn refuse_foreign(netlink: &Netlink, config: &BridgeConfig, tap: &str) -> Result<(), BridgeError> {
     let links = netlink.all_links().await?;
     let addresses = netlink.addresses_by_link().await?;
     let is_idle = |link: &LinkMessage| {
@@ -107,11 +103,7 @@ mod tests {
     use crate::testing;
 
     fn config() -> BridgeConfig {
-        BridgeConfig {
-            name: "weft".to_owned(),
-            mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]),
-            mtu: 1376,
-        }
+        BridgeConfig { name: "weft".to_owned(), mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]), mtu: 1376 }
     }
 
     fn sh(line: &str) {

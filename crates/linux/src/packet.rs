@@ -93,12 +93,7 @@ impl PacketReceiver {
         let receiver = Self::listen(index, libc::ETH_P_ALL as u16, filter)?;
         let socket = receiver.0.get_ref();
         // A kernel without this option never ignores them.
-        let _ = set_option(
-            socket.as_fd(),
-            libc::SOL_PACKET,
-            libc::PACKET_IGNORE_OUTGOING,
-            0,
-        );
+        let _ = set_option(socket.as_fd(), libc::SOL_PACKET, libc::PACKET_IGNORE_OUTGOING, 0);
         Ok(receiver)
     }
 
@@ -108,12 +103,7 @@ impl PacketReceiver {
         socket.set_recv_buffer_size(RECEIVE_BUFFER)?;
         socket.attach_filter(filter)?;
         // So that the kernel makes no copies of what goes out by the link; the filters leave it out anyway.
-        let _ = set_option(
-            socket.as_fd(),
-            libc::SOL_PACKET,
-            libc::PACKET_IGNORE_OUTGOING,
-            1,
-        );
+        let _ = set_option(socket.as_fd(), libc::SOL_PACKET, libc::PACKET_IGNORE_OUTGOING, 1);
         socket.bind(&link_address(index, ethertype)?)?;
         // SAFETY: an owned descriptor is open, and the same one, until it is dropped.
         let registered = unsafe { AsyncFd::register_with_interest(OwnedFd::from(socket), COMES) };
@@ -203,28 +193,18 @@ fn segment_filter(from: SocketAddr, to: SocketAddr, outgoing: bool) -> Vec<SockF
     // In both families the ports follow the addresses.
     let ports = [from.port(), to.port()].map(u16::to_be_bytes).concat();
     let ends = [octets(from), octets(to), ports].concat();
-    let words = ends
-        .chunks(4)
-        .zip((source_at..).step_by(4))
-        .map(|(word, at)| {
-            let value = word.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
-            (libc::BPF_W, at, value)
-        });
+    let words = ends.chunks(4).zip((source_at..).step_by(4)).map(|(word, at)| {
+        let value = word.iter().fold(0, |sum, byte| sum << 8 | u32::from(*byte));
+        (libc::BPF_W, at, value)
+    });
     let protocol = (libc::BPF_B, protocol_at, libc::IPPROTO_TCP as u32);
     let skip = || instruction(libc::BPF_RET | libc::BPF_K, 0);
     let mut filter = vec![
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, PACKET_TYPE),
-        either(
-            libc::PACKET_OUTGOING as u32,
-            outgoing.into(),
-            (!outgoing).into(),
-        ),
+        either(libc::PACKET_OUTGOING as u32, outgoing.into(), (!outgoing).into()),
         skip(),
     ];
-    for (size, at, value) in [(libc::BPF_H, 12, ethertype), protocol]
-        .into_iter()
-        .chain(words)
-    {
+    for (size, at, value) in [(libc::BPF_H, 12, ethertype), protocol].into_iter().chain(words) {
         let load = instruction(libc::BPF_LD | size | libc::BPF_ABS, at);
         filter.extend([load, either(value, 1, 0), skip()]);
     }
@@ -275,10 +255,7 @@ mod tests {
             let sender = PacketSender::new().unwrap();
             let mut frame = [0xff; 100];
             let own = [2, 0, 0, 0, 0, 7];
-            netlink
-                .set_mac("b", MacAddr::from_bytes(own))
-                .await
-                .unwrap();
+            netlink.set_mac("b", MacAddr::from_bytes(own)).await.unwrap();
             for (to, ethertype) in [([0xff; 6], 0x88b5_u16), (own, 0x88b6), (own, 0x88b5)] {
                 frame[..6].copy_from_slice(&to);
                 frame[12..14].copy_from_slice(&ethertype.to_be_bytes());

@@ -66,9 +66,7 @@ impl Poller {
     async fn answer(&self) {
         let mut buf = [0; 2048];
         while let Ok(len) = self.receiver.next(&mut buf).await {
-            let frame = buf
-                .get(..len)
-                .and_then(|bytes| Frame::new_checked(bytes).ok());
+            let frame = buf.get(..len).and_then(|bytes| Frame::new_checked(bytes).ok());
             if frame.is_some_and(|frame| unicast_poll::is_reply(&frame, self.address)) {
                 return;
             }

@@ -32,12 +32,8 @@ impl NotedPorts {
     pub async fn list(links: &Netlink, note: &str) -> Result<Self, NetlinkError> {
         let all = links.all_links().await?;
         let noted = all.iter().filter(|link| note_at(link) == Some(note));
-        let ports = noted.filter_map(|link| {
-            Some(Port {
-                index: link.header.index,
-                namespace: peer_namespace_of(link)?,
-            })
-        });
+        let ports =
+            noted.filter_map(|link| Some(Port { index: link.header.index, namespace: peer_namespace_of(link)? }));
         Ok(Self(ports.collect()))
     }
 
@@ -50,11 +46,7 @@ impl NotedPorts {
     ///
     /// # Errors
     /// If the kernel refuses.
-    pub async fn remove_stale(
-        self,
-        links: &Netlink,
-        present: Option<&NetNs>,
-    ) -> Result<(), NetlinkError> {
+    pub async fn remove_stale(self, links: &Netlink, present: Option<&NetNs>) -> Result<(), NetlinkError> {
         let present = match present {
             Some(ns) => links.namespace_id(ns).await?,
             None => None,
@@ -75,11 +67,7 @@ impl NotedPorts {
 ///
 /// # Errors
 /// If the kernel does not list the links.
-pub async fn refit(
-    links: &Netlink,
-    ports: &BTreeSet<String>,
-    mtu: u32,
-) -> Result<(), NetlinkError> {
+pub async fn refit(links: &Netlink, ports: &BTreeSet<String>, mtu: u32) -> Result<(), NetlinkError> {
     let all = links.all_links().await?;
     for (ports, location) in netns_lookup::behind(links, ports).await? {
         let Some(ns) = location.open() else { continue };

@@ -83,12 +83,7 @@ mod tests {
     fn nice() -> i64 {
         let stat = fs::read_to_string("/proc/thread-self/stat").unwrap();
         let (_, behind_name) = stat.rsplit_once(')').unwrap();
-        behind_name
-            .split_whitespace()
-            .nth(16)
-            .unwrap()
-            .parse()
-            .unwrap()
+        behind_name.split_whitespace().nth(16).unwrap().parse().unwrap()
     }
 
     #[test]
@@ -98,15 +93,9 @@ mod tests {
         }
         let before = nice();
         let changed = thread::spawn(|| {
-            [raise_highest, raise, raise_control, restore]
-                .map(|change| change().map(|()| nice()).unwrap())
+            [raise_highest, raise, raise_control, restore].map(|change| change().map(|()| nice()).unwrap())
         });
-        let expected = [
-            HIGHEST.into(),
-            SECOND_HIGHEST.into(),
-            CONTROL.into(),
-            before,
-        ];
+        let expected = [HIGHEST.into(), SECOND_HIGHEST.into(), CONTROL.into(), before];
         assert_eq!(changed.join().unwrap(), expected);
         assert_eq!(nice(), before);
     }

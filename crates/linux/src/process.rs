@@ -29,18 +29,8 @@ pub fn signal_number(text: &str) -> Option<i32> {
     const RTMIN: i32 = 34;
     let text = text.to_ascii_uppercase();
     let name = text.strip_prefix("SIG").unwrap_or(&text);
-    let named = || {
-        format!("SIG{name}")
-            .parse::<nix::sys::signal::Signal>()
-            .ok()
-            .map(|signal| signal as i32)
-    };
-    let realtime = || {
-        name.strip_prefix("RTMIN+")?
-            .parse::<u8>()
-            .ok()
-            .map(|offset| RTMIN + i32::from(offset))
-    };
+    let named = || format!("SIG{name}").parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32);
+    let realtime = || name.strip_prefix("RTMIN+")?.parse::<u8>().ok().map(|offset| RTMIN + i32::from(offset));
     name.parse().ok().or_else(named).or_else(realtime)
 }
 
@@ -58,10 +48,7 @@ pub fn set_name(name: &std::ffi::CStr) -> std::io::Result<()> {
 /// There is none, or it is another user's.
 pub fn kill(pid: u32) -> std::io::Result<()> {
     let pid = nix::unistd::Pid::from_raw(i32::try_from(pid).map_err(std::io::Error::other)?);
-    Ok(nix::sys::signal::kill(
-        pid,
-        nix::sys::signal::Signal::SIGKILL,
-    )?)
+    Ok(nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL)?)
 }
 
 /// Lets this process open as many files as its hard limit allows. Engines and shells set a soft one of 1,024.

@@ -51,10 +51,8 @@ pub async fn dns_address(
     for subnet in pools {
         netlink.replace_routes(*subnet, &through, DNS_TABLE).await?;
     }
-    let (ours, others): (Vec<_>, Vec<_>) = dns_rules(netlink)
-        .await?
-        .into_iter()
-        .partition(|rule| source_of(rule) == Some((addr.into(), 32)));
+    let (ours, others): (Vec<_>, Vec<_>) =
+        dns_rules(netlink).await?.into_iter().partition(|rule| source_of(rule) == Some((addr.into(), 32)));
     for rule in others.into_iter().chain(ours.iter().skip(1).cloned()) {
         netlink.del_rule(rule).await?;
     }
@@ -86,18 +84,11 @@ pub async fn is_in_place(
     }
     let mut rules = dns_rules(netlink).await?.into_iter();
     let routes = netlink.list_routes(DNS_TABLE).await?;
-    Ok(
-        rules.any(|rule| source_of(&rule) == Some((addr.into(), 32)))
-            && routes.len() == pools.len(),
-    )
+    Ok(rules.any(|rule| source_of(&rule) == Some((addr.into(), 32))) && routes.len() == pools.len())
 }
 
 /// Removes all host-side configuration for a resolver. Succeeds if there is none.
-pub async fn remove_dns_address(
-    netlink: &Netlink,
-    bridge: &str,
-    addr: Ipv4Addr,
-) -> Result<(), NetlinkError> {
+pub async fn remove_dns_address(netlink: &Netlink, bridge: &str, addr: Ipv4Addr) -> Result<(), NetlinkError> {
     for table in [UNTRACKED, REDIRECTED] {
         if let Err(error) = nftables::delete_table(table) {
             debug!(%error, "no rules for the resolver are removed");
@@ -107,11 +98,7 @@ pub async fn remove_dns_address(
 }
 
 /// Takes back what [`dns_address`] did on these bridges, for this address and for the one before it.
-pub async fn clear(
-    netlink: &Netlink,
-    bridges: &[&str],
-    addr: Ipv4Addr,
-) -> Result<(), NetlinkError> {
+pub async fn clear(netlink: &Netlink, bridges: &[&str], addr: Ipv4Addr) -> Result<(), NetlinkError> {
     let mut addresses = BTreeSet::from([(addr.into(), 32)]);
     for rule in dns_rules(netlink).await? {
         addresses.extend(source_of(&rule));
@@ -135,9 +122,7 @@ async fn dns_rules(netlink: &Netlink) -> Result<Vec<RuleMessage>, NetlinkError> 
     let mut rules = netlink.routing_rules(true).await?;
     rules.retain(|rule| {
         rule.attributes.contains(&RuleAttribute::Table(DNS_TABLE))
-            && rule
-                .attributes
-                .contains(&RuleAttribute::Priority(DNS_PRIORITY))
+            && rule.attributes.contains(&RuleAttribute::Priority(DNS_PRIORITY))
     });
     Ok(rules)
 }
@@ -152,10 +137,7 @@ async fn add_rule(netlink: &Netlink, addr: Ipv4Addr) -> Result<(), NetlinkError>
         .table_id(DNS_TABLE)
         .priority(DNS_PRIORITY)
         .action(RuleAction::ToTable);
-    request
-        .execute()
-        .await
-        .to(|| format!("add the routing rule for {addr}"))
+    request.execute().await.to(|| format!("add the routing rule for {addr}"))
 }
 
 fn source_of(rule: &RuleMessage) -> Option<(IpAddr, u8)> {
@@ -179,11 +161,7 @@ mod tests {
     const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
 
     fn config(mtu: u32) -> BridgeConfig {
-        BridgeConfig {
-            name: "weft".to_owned(),
-            mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]),
-            mtu,
-        }
+        BridgeConfig { name: "weft".to_owned(), mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]), mtu }
     }
 
     fn pool(text: &str) -> (IpAddr, u8) {
@@ -196,21 +174,13 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
             for range in ["10.32.0.0/12", "10.32.0.0/12", "10.99.1.7/16"] {
-                dns_address(&netlink, &["weft"], DNS, &[pool(range)])
-                    .await
-                    .unwrap();
-                assert_eq!(
-                    netlink.list_addresses("weft").await.unwrap(),
-                    [(DNS.into(), 32)]
-                );
+                dns_address(&netlink, &["weft"], DNS, &[pool(range)]).await.unwrap();
+                assert_eq!(netlink.list_addresses("weft").await.unwrap(), [(DNS.into(), 32)]);
                 assert_eq!(dns_rules(&netlink).await.unwrap().len(), 1);
                 assert_eq!(netlink.list_routes(DNS_TABLE).await.unwrap().len(), 1);
             }
             let routes = netlink.list_routes(DNS_TABLE).await.unwrap();
-            assert_eq!(
-                destination_of(&routes[0]),
-                (IpAddr::from([10, 99, 0, 0]), 16)
-            );
+            assert_eq!(destination_of(&routes[0]), (IpAddr::from([10, 99, 0, 0]), 16));
             for _ in 0..2 {
                 remove_dns_address(&netlink, "weft", DNS).await.unwrap();
                 assert_eq!(netlink.list_addresses("weft").await.unwrap(), []);
@@ -240,18 +210,11 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
             let range = &[pool("10.32.0.0/12")];
-            dns_address(&netlink, &["weft"], Ipv4Addr::new(169, 254, 1, 1), range)
-                .await
-                .unwrap();
+            dns_address(&netlink, &["weft"], Ipv4Addr::new(169, 254, 1, 1), range).await.unwrap();
             dns_address(&netlink, &["weft"], DNS, range).await.unwrap();
             let rules = dns_rules(&netlink).await.unwrap();
-            assert_eq!(
-                rules.iter().filter_map(source_of).collect::<Vec<_>>(),
-                [(DNS.into(), 32)]
-            );
-            let error = dns_address(&netlink, &["weft"], DNS, &[pool("fd00::/64")])
-                .await
-                .unwrap_err();
+            assert_eq!(rules.iter().filter_map(source_of).collect::<Vec<_>>(), [(DNS.into(), 32)]);
+            let error = dns_address(&netlink, &["weft"], DNS, &[pool("fd00::/64")]).await.unwrap_err();
             assert!(matches!(error, BridgeError::PoolFamily { .. }));
         });
     }

@@ -46,10 +46,7 @@ pub(crate) async fn replace(
     for rule in missing {
         let mut request = netlink.handle().rule().add();
         *request.message_mut() = rule.message();
-        request
-            .execute()
-            .await
-            .to_unless(Errno::EEXIST, || "add a routing rule".to_owned())?;
+        request.execute().await.to_unless(Errno::EEXIST, || "add a routing rule".to_owned())?;
     }
     Ok(())
 }
@@ -64,8 +61,7 @@ impl Rule {
             to: attribute!(all, RuleAttribute::Destination(addr) => Cidr::of(*addr, message.header.dst_len)),
             iif: attribute!(all, RuleAttribute::Iifname(name) => name.clone()),
             mark: attribute!(all, RuleAttribute::FwMark(mark) => *mark),
-            mark_mask: attribute!(all, RuleAttribute::FwMask(mask) => *mask)
-                .filter(|mask| *mask != u32::MAX),
+            mark_mask: attribute!(all, RuleAttribute::FwMask(mask) => *mask).filter(|mask| *mask != u32::MAX),
             table: attribute!(all, RuleAttribute::Table(table) => *table).unwrap_or(0),
             skips_default: all.contains(&RuleAttribute::SuppressPrefixLen(0)),
         }
@@ -73,11 +69,7 @@ impl Rule {
 
     fn message(self) -> RuleMessage {
         let mut message = RuleMessage::default();
-        let (family, whole) = if self.is_ipv4 {
-            (AddressFamily::Inet, 32)
-        } else {
-            (AddressFamily::Inet6, 128)
-        };
+        let (family, whole) = if self.is_ipv4 { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
         message.header.family = family;
         message.header.action = RuleAction::ToTable;
         message.header.src_len = self.from.map_or(0, |_| whole);
@@ -90,8 +82,7 @@ impl Rule {
             self.iif.map(RuleAttribute::Iifname),
             self.mark.map(RuleAttribute::FwMark),
             self.mark_mask.map(RuleAttribute::FwMask),
-            self.skips_default
-                .then_some(RuleAttribute::SuppressPrefixLen(0)),
+            self.skips_default.then_some(RuleAttribute::SuppressPrefixLen(0)),
         ];
         message.attributes.extend(attributes.into_iter().flatten());
         message

@@ -178,14 +178,10 @@ impl NamespacesOf {
     pub fn open(pid: u32) -> Result<Self, SandboxError> {
         let open = |kind: Namespace| {
             let path = format!("/proc/{pid}/ns/{}", kind.file());
-            let file =
-                File::open(path).map_err(|source| SandboxError::Join { kind, pid, source })?;
+            let file = File::open(path).map_err(|source| SandboxError::Join { kind, pid, source })?;
             Ok((kind, OwnedFd::from(file)))
         };
-        let files = Namespace::ALL
-            .into_iter()
-            .map(open)
-            .collect::<Result<_, SandboxError>>()?;
+        let files = Namespace::ALL.into_iter().map(open).collect::<Result<_, SandboxError>>()?;
         Ok(Self { pid, files })
     }
 
@@ -196,15 +192,11 @@ impl NamespacesOf {
     /// [`SandboxError::Join`] if one of them cannot be joined.
     pub fn join(&self) -> Result<(), SandboxError> {
         let ours = |kind: Namespace| fs::metadata(format!("/proc/self/ns/{}", kind.file()));
-        let wrong = |kind, source| SandboxError::Join {
-            kind,
-            pid: self.pid,
-            source,
-        };
+        let wrong = |kind, source| SandboxError::Join { kind, pid: self.pid, source };
         let mut to_join = Vec::new();
         for (kind, file) in &self.files {
-            let theirs = fs::metadata(format!("/proc/self/fd/{}", file.as_raw_fd()))
-                .map_err(|source| wrong(*kind, source))?;
+            let theirs =
+                fs::metadata(format!("/proc/self/fd/{}", file.as_raw_fd())).map_err(|source| wrong(*kind, source))?;
             let ours = ours(*kind).map_err(|source| wrong(*kind, source))?;
             if (ours.dev(), ours.ino()) != (theirs.dev(), theirs.ino()) {
                 to_join.push((*kind, file));
@@ -219,10 +211,7 @@ impl NamespacesOf {
 
 /// Names this host.
 pub fn set_hostname(name: &str) -> Result<(), SandboxError> {
-    sethostname(name).map_err(|errno| SandboxError::Hostname {
-        name: name.to_owned(),
-        source: errno.into(),
-    })
+    sethostname(name).map_err(|errno| SandboxError::Hostname { name: name.to_owned(), source: errno.into() })
 }
 
 /// Leaves the terminal and its signals.
@@ -246,11 +235,7 @@ pub fn kill_now(pid: u32) -> io::Result<()> {
 
 fn to_pid(pid: u32) -> io::Result<Pid> {
     // 0 and the negative numbers name groups of processes.
-    i32::try_from(pid)
-        .ok()
-        .filter(|pid| *pid > 0)
-        .map(Pid::from_raw)
-        .ok_or_else(|| io::Error::from(Errno::ESRCH))
+    i32::try_from(pid).ok().filter(|pid| *pid > 0).map(Pid::from_raw).ok_or_else(|| io::Error::from(Errno::ESRCH))
 }
 
 /// Acts as PID 1: reaps children and orphans forever.
@@ -261,9 +246,7 @@ pub fn reap_for_ever() -> io::Result<Infallible> {
     // Block signals before the first check, or a child that exits between check and wait would be missed.
     let signals = Signals::hold()?;
     loop {
-        while let Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) =
-            waitpid(None, Some(WaitPidFlag::WNOHANG))
-        {}
+        while let Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) = waitpid(None, Some(WaitPidFlag::WNOHANG)) {}
         signals.next()?;
     }
 }
@@ -287,13 +270,8 @@ pub struct Signals(SigSet);
 impl Signals {
     /// Blocks the signals in this thread.
     pub fn hold() -> io::Result<Self> {
-        let set = SigSet::from_iter([
-            Signal::SIGCHLD,
-            Signal::SIGINT,
-            Signal::SIGQUIT,
-            Signal::SIGTERM,
-            Signal::SIGHUP,
-        ]);
+        let set =
+            SigSet::from_iter([Signal::SIGCHLD, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGHUP]);
         set.thread_block()?;
         Ok(Self(set))
     }
@@ -356,11 +334,7 @@ mod tests {
         };
         std::thread::spawn(move || {
             let _signals = Signals::hold().unwrap();
-            assert!(
-                mask(true).ends_with("\t0000000000000000\n"),
-                "{}",
-                mask(true)
-            );
+            assert!(mask(true).ends_with("\t0000000000000000\n"), "{}", mask(true));
             assert_ne!(mask(false), mask(true), "nothing is held back");
         })
         .join()
@@ -369,16 +343,8 @@ mod tests {
 
     #[test]
     fn what_a_system_may_forbid_comes_with_the_remedy() {
-        assert!(
-            unshare_error(Errno::EPERM)
-                .to_string()
-                .contains("kernel.unprivileged_userns_clone=1")
-        );
-        assert!(
-            unshare_error(Errno::ENOSPC)
-                .to_string()
-                .contains("user.max_user_namespaces")
-        );
+        assert!(unshare_error(Errno::EPERM).to_string().contains("kernel.unprivileged_userns_clone=1"));
+        assert!(unshare_error(Errno::ENOSPC).to_string().contains("user.max_user_namespaces"));
     }
 
     #[test]
@@ -390,20 +356,12 @@ mod tests {
 
     #[test]
     fn namespaces_of_ourselves_are_joined_by_doing_nothing() {
-        NamespacesOf::open(std::process::id())
-            .unwrap()
-            .join()
-            .unwrap();
+        NamespacesOf::open(std::process::id()).unwrap().join().unwrap();
     }
 
     #[test]
     fn a_missing_process_has_no_namespaces_to_join() {
         let error = NamespacesOf::open(u32::MAX).unwrap_err();
-        assert!(
-            error
-                .to_string()
-                .contains("namespace of process 4294967295"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("namespace of process 4294967295"), "{error}");
     }
 }

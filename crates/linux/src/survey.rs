@@ -38,13 +38,9 @@ pub async fn survey(
 ) -> Result<Vec<FoundInterface>, NetlinkError> {
     let links = netlink.all_links().await?;
     let bridge_of = |end: &LinkMessage| {
-        let master = links
-            .iter()
-            .find(|link| Some(link.header.index) == master_of(end));
+        let master = links.iter().find(|link| Some(link.header.index) == master_of(end));
         // The group outlives the bridge; the ends of Docker's networks get it only after a moment.
-        let by_group = bridges
-            .iter()
-            .find(|bridge| group_of(bridge) == group_at(end));
+        let by_group = bridges.iter().find(|bridge| group_of(bridge) == group_at(end));
         by_group.or_else(|| bridges.get(name_of(master?)))
     };
     let mut found = BTreeMap::new();
@@ -74,8 +70,5 @@ pub async fn survey(
             }
         }
     }
-    Ok(found
-        .into_values()
-        .map(|(interface, _)| interface)
-        .collect())
+    Ok(found.into_values().map(|(interface, _)| interface).collect())
 }

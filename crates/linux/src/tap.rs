@@ -70,9 +70,7 @@ pub enum TapError {
         source: io::Error,
     },
     /// There is a link of this name that is no TAP device.
-    #[error(
-        "there is a link {0} that is not a TAP device: remove it, or choose another name with --tap"
-    )]
+    #[error("there is a link {0} that is not a TAP device: remove it, or choose another name with --tap")]
     NotATap(String),
     /// It failed otherwise.
     #[error("cannot attach to the TAP device {name}: {source}")]
@@ -104,9 +102,7 @@ impl Tap {
 
     /// The device behind the [`Tap::descriptors`] of another process; `None` if it is gone. No frame is read.
     pub fn inherit(descriptors: Vec<OwnedFd>) -> Option<Self> {
-        let queues = descriptors
-            .into_iter()
-            .map(|fd| Queue::inherited(fd.into()).ok());
+        let queues = descriptors.into_iter().map(|fd| Queue::inherited(fd.into()).ok());
         let mut queues: Vec<Queue> = queues.collect::<Option<_>>()?;
         let detached = (queues.len() > 1).then(|| queues.pop()).flatten();
         let first = &queues.first()?.file;

@@ -16,10 +16,7 @@ use crate::netns::{NetNs, run_in};
 pub(crate) fn privileged() -> bool {
     let privileged = holds(SYS_ADMIN) && crate::has_net_admin();
     if !privileged {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "this test needs root, and CI runs all tests"
-        );
+        assert!(std::env::var_os("CI").is_none(), "this test needs root, and CI runs all tests");
         // Not by the macro: what that says is shown only of tests that fail.
         let _ = writeln!(std::io::stderr(), "skipped: needs root");
     }
@@ -37,8 +34,7 @@ pub(crate) fn in_namespace(test: impl AsyncFnOnce(Netlink, NetNs) + Send) {
 }
 
 /// Boxed, so that what runs it is compiled once instead of for each test.
-type Test<'a> =
-    Box<dyn FnOnce(Netlink, NetNs) -> Pin<Box<dyn Future<Output = ()> + 'a>> + Send + 'a>;
+type Test<'a> = Box<dyn FnOnce(Netlink, NetNs) -> Pin<Box<dyn Future<Output = ()> + 'a>> + Send + 'a>;
 
 fn run_boxed(test: Test<'_>) {
     if !privileged() {
@@ -58,8 +54,5 @@ fn run_boxed(test: Test<'_>) {
 /// Runs something in a namespace with nothing in it.
 pub(crate) fn outside<T: Send>(f: impl AsyncFnOnce(Netlink) -> T + Send) -> T {
     let ns = NetNs::create().unwrap();
-    run_in(&ns, || {
-        runtime().block_on(async { f(Netlink::new().unwrap()).await })
-    })
-    .unwrap()
+    run_in(&ns, || runtime().block_on(async { f(Netlink::new().unwrap()).await })).unwrap()
 }

@@ -76,20 +76,10 @@ fn unbound(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM.cloexec(), None)?;
     if addr.is_ipv6() {
         socket.set_only_v6(!addr.ip().is_unspecified())?;
-        set_option(
-            socket.as_fd(),
-            libc::SOL_IPV6,
-            libc::IPV6_MTU_DISCOVER,
-            libc::IPV6_PMTUDISC_PROBE,
-        )?;
+        set_option(socket.as_fd(), libc::SOL_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_PROBE)?;
     }
     // On an IPv6 socket this is for the IPv4 datagrams it sends.
-    set_option(
-        socket.as_fd(),
-        libc::SOL_IP,
-        libc::IP_MTU_DISCOVER,
-        libc::IP_PMTUDISC_PROBE,
-    )?;
+    set_option(socket.as_fd(), libc::SOL_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
     // Without the right to force it, the system's limit is what we get.
     if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVES).is_err() {
         socket.set_recv_buffer_size(RECEIVES)?;
@@ -132,24 +122,11 @@ pub fn canonical(addr: SocketAddr) -> SocketAddr {
 }
 
 /// Sets an option whose value is an integer.
-pub(crate) fn set_option(
-    socket: BorrowedFd<'_>,
-    level: i32,
-    option: i32,
-    value: i32,
-) -> io::Result<()> {
+pub(crate) fn set_option(socket: BorrowedFd<'_>, level: i32, option: i32, value: i32) -> io::Result<()> {
     let len = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the descriptor is open, and pointer and length are those of an integer that outlives
     // the call, which only reads it.
-    let done = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            (&raw const value).cast(),
-            len,
-        )
-    };
+    let done = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), len) };
     Errno::result(done)?;
     Ok(())
 }
@@ -176,15 +153,11 @@ mod tests {
         testing::in_namespace(async |_, _| {
             for any in ["0.0.0.0:0", "[::]:0"] {
                 let socket = bind_udp(addr(any)).unwrap();
-                socket
-                    .set_read_timeout(Some(Duration::from_secs(5)))
-                    .unwrap();
+                socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
                 let port = socket.local_addr().unwrap().port();
                 for (from, to) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1")] {
                     let other = bind_udp(addr(from)).unwrap();
-                    other
-                        .set_read_timeout(Some(Duration::from_secs(5)))
-                        .unwrap();
+                    other.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
                     let to = SocketAddr::new(to.parse().unwrap(), port);
                     send_now(&other, b"there", to).unwrap();
                     let mut buf = [0; 16];
@@ -269,15 +242,8 @@ mod tests {
             let mut value = -1_i32;
             let mut len = size_of_val(&value) as libc::socklen_t;
             // SAFETY: the descriptor is open, and the pointers are to integers that outlive the call.
-            let done = unsafe {
-                libc::getsockopt(
-                    socket.as_raw_fd(),
-                    level,
-                    option,
-                    (&raw mut value).cast(),
-                    &raw mut len,
-                )
-            };
+            let done =
+                unsafe { libc::getsockopt(socket.as_raw_fd(), level, option, (&raw mut value).cast(), &raw mut len) };
             assert_eq!((done, value), (0, libc::IP_PMTUDISC_PROBE), "{any}");
         }
     }
@@ -289,29 +255,14 @@ mod tests {
         }
         let socket = bind_udp(addr("127.0.0.1:0")).unwrap();
         // The kernel doubles what is asked for, for its own needs.
-        assert_eq!(
-            SockRef::from(&socket).recv_buffer_size().unwrap(),
-            2 * RECEIVES
-        );
-        assert_eq!(
-            SockRef::from(&socket).send_buffer_size().unwrap(),
-            2 * SENDS
-        );
+        assert_eq!(SockRef::from(&socket).recv_buffer_size().unwrap(), 2 * RECEIVES);
+        assert_eq!(SockRef::from(&socket).send_buffer_size().unwrap(), 2 * SENDS);
     }
 
     #[test]
     fn addresses_are_told_in_their_own_family() {
-        assert_eq!(
-            canonical(addr("[::ffff:192.0.2.1]:6783")),
-            addr("192.0.2.1:6783")
-        );
-        assert_eq!(
-            canonical(addr("[2001:db8::1]:6783")),
-            addr("[2001:db8::1]:6783")
-        );
-        assert_eq!(
-            canonical(addr("[fe80::1%3]:6783")),
-            addr("[fe80::1%3]:6783")
-        );
+        assert_eq!(canonical(addr("[::ffff:192.0.2.1]:6783")), addr("192.0.2.1:6783"));
+        assert_eq!(canonical(addr("[2001:db8::1]:6783")), addr("[2001:db8::1]:6783"));
+        assert_eq!(canonical(addr("[fe80::1%3]:6783")), addr("[fe80::1%3]:6783"));
     }
 }

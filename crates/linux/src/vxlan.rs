@@ -18,9 +18,7 @@
 use std::net::Ipv4Addr;
 
 use nix::errno::Errno;
-use rtnetlink::packet_route::link::{
-    InfoData, InfoKind, InfoVxlan, LinkFlags, LinkInfo, LinkMessage, VxlanDf,
-};
+use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVxlan, LinkFlags, LinkInfo, LinkMessage, VxlanDf};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -52,9 +50,7 @@ pub enum VxlanError {
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
     /// Something else has the name.
-    #[error(
-        "there is a link {0} that is not a VXLAN: remove it, or choose another name with --vxlan"
-    )]
+    #[error("there is a link {0} that is not a VXLAN: remove it, or choose another name with --vxlan")]
     NotAVxlan(String),
     /// Somebody else uses a VXLAN of this name.
     #[error(
@@ -75,11 +71,7 @@ pub enum VxlanError {
 
 /// Creates the device as a port of the bridge, or reconfigures an existing one, and returns its link index. The
 /// guard must already be in place.
-pub async fn ensure_vxlan(
-    netlink: &Netlink,
-    config: &VxlanConfig,
-    bridge: &str,
-) -> Result<u32, VxlanError> {
+pub async fn ensure_vxlan(netlink: &Netlink, config: &VxlanConfig, bridge: &str) -> Result<u32, VxlanError> {
     let name = &config.name;
     match netlink.find_link(name).await? {
         None => make(netlink, config).await?,
@@ -106,9 +98,7 @@ pub async fn ensure_vxlan(
     let port = config.port;
     let mut others = at_port(netlink, port).await?.into_iter();
     Err(match others.find(|other| other != name) {
-        Some(link) if error.errno() == Some(Errno::EADDRINUSE) => {
-            VxlanError::PortHeld { link, port }
-        }
+        Some(link) if error.errno() == Some(Errno::EADDRINUSE) => VxlanError::PortHeld { link, port },
         Some(_) | None => error.into(),
     })
 }
@@ -131,22 +121,15 @@ pub async fn is_there(netlink: &Netlink, config: &VxlanConfig) -> Result<bool, N
 }
 
 /// The index of the link with this name, if it is there and up.
-pub(crate) async fn index_if_up(
-    netlink: &Netlink,
-    name: &str,
-) -> Result<Option<u32>, NetlinkError> {
+pub(crate) async fn index_if_up(netlink: &Netlink, name: &str) -> Result<Option<u32>, NetlinkError> {
     let header = netlink.find_link(name).await?.map(|link| link.header);
-    Ok(header
-        .filter(|it| it.flags.contains(LinkFlags::Up))
-        .map(|it| it.index))
+    Ok(header.filter(|it| it.flags.contains(LinkFlags::Up)).map(|it| it.index))
 }
 
 /// Removes weft's VXLAN device. Succeeds if there is none, and leaves any other link of this name alone.
 pub async fn remove(netlink: &Netlink, name: &str) -> Result<(), NetlinkError> {
     match netlink.find_link(name).await? {
-        Some(link) if is_kind(&link, &InfoKind::Vxlan) && is_marked(&link) => {
-            netlink.del_link(name).await
-        }
+        Some(link) if is_kind(&link, &InfoKind::Vxlan) && is_marked(&link) => netlink.del_link(name).await,
         Some(_) | None => Ok(()),
     }
 }
@@ -185,15 +168,11 @@ pub async fn forget(netlink: &Netlink, name: &str, mac: MacAddr) -> Result<(), N
 }
 
 /// What the device sends where, in order.
-pub async fn entries(
-    netlink: &Netlink,
-    name: &str,
-) -> Result<Vec<(MacAddr, Ipv4Addr)>, NetlinkError> {
+pub async fn entries(netlink: &Netlink, name: &str) -> Result<Vec<(MacAddr, Ipv4Addr)>, NetlinkError> {
     let index = netlink.link_index(name).await?;
     let all = fdb::all(netlink, || format!("list what {name} sends where")).await?;
-    let own = all.iter().filter(|entry| {
-        entry.header.ifindex == index && entry.header.flags.contains(NeighbourFlags::Own)
-    });
+    let own =
+        all.iter().filter(|entry| entry.header.ifindex == index && entry.header.flags.contains(NeighbourFlags::Own));
     let mut found: Vec<_> = own.filter_map(destination_of).collect();
     found.sort_unstable();
     Ok(found)
@@ -245,9 +224,7 @@ fn is_as(link: &LinkMessage, config: &VxlanConfig) -> bool {
     let knows_df = |found: &[InfoVxlan]| found.iter().any(|part| matches!(part, InfoVxlan::Df(_)));
     found.is_some_and(|found| {
         let mut parts = parts(config).into_iter();
-        parts.all(|part| {
-            found.contains(&part) || matches!(part, InfoVxlan::Df(_)) && !knows_df(found)
-        })
+        parts.all(|part| found.contains(&part) || matches!(part, InfoVxlan::Df(_)) && !knows_df(found))
     })
 }
 
@@ -271,19 +248,12 @@ mod tests {
     const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 
     fn config(port: u16) -> VxlanConfig {
-        VxlanConfig {
-            name: "weft-vx".to_owned(),
-            network: Network::DEFAULT,
-            port,
-        }
+        VxlanConfig { name: "weft-vx".to_owned(), network: Network::DEFAULT, port }
     }
 
     async fn bridge(netlink: &Netlink) -> u32 {
-        let config = BridgeConfig {
-            name: "weft".to_owned(),
-            mac: MacAddr::from_bytes([0x7a, 0, 0, 0, 0, 9]),
-            mtu: 1376,
-        };
+        let config =
+            BridgeConfig { name: "weft".to_owned(), mac: MacAddr::from_bytes([0x7a, 0, 0, 0, 0, 9]), mtu: 1376 };
         ensure_bridge(netlink, &config).await.unwrap()
     }
 
@@ -292,9 +262,7 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             let bridge = bridge(&netlink).await;
             let first = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
-            send_to(&netlink, "weft-vx", MAC, (HOST, 6784))
-                .await
-                .unwrap();
+            send_to(&netlink, "weft-vx", MAC, (HOST, 6784)).await.unwrap();
             let second = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
             assert_eq!(first, second);
             assert_eq!(entries(&netlink, "weft-vx").await.unwrap(), [(MAC, HOST)]);
@@ -336,9 +304,7 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
             netlink.add_veth("weft-vx", "b").await.unwrap();
-            let error = ensure_vxlan(&netlink, &config(6784), "weft")
-                .await
-                .unwrap_err();
+            let error = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap_err();
             assert!(error.to_string().contains("--vxlan"), "{error}");
             remove(&netlink, "weft-vx").await.unwrap();
             assert!(netlink.exists("weft-vx").await.unwrap());
@@ -366,12 +332,8 @@ mod tests {
             bridge(&netlink).await;
             ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
             let other = Ipv4Addr::new(192, 0, 2, 3);
-            send_to(&netlink, "weft-vx", MAC, (HOST, 6784))
-                .await
-                .unwrap();
-            send_to(&netlink, "weft-vx", MAC, (other, 7000))
-                .await
-                .unwrap();
+            send_to(&netlink, "weft-vx", MAC, (HOST, 6784)).await.unwrap();
+            send_to(&netlink, "weft-vx", MAC, (other, 7000)).await.unwrap();
             fdb_replace(&netlink, MAC, "weft-vx").await.unwrap();
             assert_eq!(entries(&netlink, "weft-vx").await.unwrap(), [(MAC, other)]);
             assert_eq!(fdb_dump_extern(&netlink, "weft-vx").await.unwrap(), [MAC]);

@@ -53,21 +53,12 @@ impl<'a> Wait<'a> {
     pub fn new(readable: impl Iterator<Item = BorrowedFd<'a>>, waker: &'a Waker) -> Self {
         let polled = [waker.far.as_fd()].into_iter().chain(readable);
         let polled = polled.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-        Self {
-            waker,
-            polled: polled.collect(),
-        }
+        Self { waker, polled: polled.collect() }
     }
 
     /// Also waits for those to be writable that are marked here, in order.
     pub fn or_writable(&mut self, marks: impl Iterator<Item = bool>) {
-        for (polled, _) in self
-            .polled
-            .iter_mut()
-            .skip(1)
-            .zip(marks)
-            .filter(|(_, mark)| *mark)
-        {
+        for (polled, _) in self.polled.iter_mut().skip(1).zip(marks).filter(|(_, mark)| *mark) {
             polled.set_events(PollFlags::POLLIN | PollFlags::POLLOUT);
         }
     }
@@ -124,14 +115,10 @@ mod tests {
     #[test]
     fn only_the_tap_with_a_frame_is_ready_and_one_that_is_gone_says_so() {
         testing::in_namespace(async |netlink, _| {
-            let config = BridgeConfig {
-                name: "weft".to_owned(),
-                mac: MacAddr::from_bytes([0x7a, 0, 0, 0, 0, 9]),
-                mtu: 1376,
-            };
+            let config =
+                BridgeConfig { name: "weft".to_owned(), mac: MacAddr::from_bytes([0x7a, 0, 0, 0, 0, 9]), mtu: 1376 };
             ensure_bridge(&netlink, &config).await.unwrap();
-            let [quiet, port, container] =
-                ["quiet", "weft-tap", "container"].map(|name| Tap::attach(name).unwrap());
+            let [quiet, port, container] = ["quiet", "weft-tap", "container"].map(|name| Tap::attach(name).unwrap());
             enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();
             netlink.set_no_own_addresses("container").await.unwrap();
             netlink.set_master("container", "weft").await.unwrap();
@@ -142,10 +129,7 @@ mod tests {
             let frame = [frame, vec![0x88, 0xb5], vec![0; 46]].concat();
             container.send(&[0; HEADER_LEN], &frame).unwrap();
             let waker = Waker::new().unwrap();
-            let mut taps = Wait::new(
-                [&quiet, &port].map(|tap| tap.queue().as_fd()).into_iter(),
-                &waker,
-            );
+            let mut taps = Wait::new([&quiet, &port].map(|tap| tap.queue().as_fd()).into_iter(), &waker);
             assert!(!taps.wait(None));
             assert_eq!(taps.ready().collect::<Vec<_>>(), [false, true]);
 

@@ -24,9 +24,7 @@ use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
 use crate::state::UserState;
 use crate::survey::Topic;
-use crate::{
-    Answer, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, services,
-};
+use crate::{Answer, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, services};
 
 pub(crate) type Outcome<T> = Result<Pending<T>, Failure>;
 
@@ -56,9 +54,7 @@ impl Peer {
 
     /// Has all hosts publish these labels of their containers, for a few seconds.
     pub fn ask_for_labels(&mut self, keys: BTreeSet<&str>, now: Now) {
-        self.containers
-            .wanted
-            .ask(keys, &mut self.mesh, now.instant);
+        self.containers.wanted.ask(keys, &mut self.mesh, now.instant);
         self.derived.stale.selectors = true;
     }
 
@@ -86,11 +82,7 @@ impl Peer {
         if !edit.is_empty() {
             return Ok(self.stage(edit, now).with(()));
         }
-        let enforce = if T::KIND == Kind::Policy {
-            Enforce::SharedPolicies
-        } else {
-            Enforce::No
-        };
+        let enforce = if T::KIND == Kind::Policy { Enforce::SharedPolicies } else { Enforce::No };
         Ok(self.reply(Save::No, enforce).with(()))
     }
 
@@ -98,44 +90,34 @@ impl Peer {
     pub fn remove(&mut self, kind: Kind, id: &str, now: Now) -> Outcome<()> {
         let edit = self.objects.remove(kind, id, now).map_err(|missing| {
             if kind == Kind::Service && self.service(id).is_some() {
-                return Failure::bad(format!(
-                    "the service {id} is declared by the labels of its containers"
-                ))
-                .hint("it goes with the last of them");
+                return Failure::bad(format!("the service {id} is declared by the labels of its containers"))
+                    .hint("it goes with the last of them");
             }
             let canonical = Policy::canonical_id(id).filter(|_| kind == Kind::Policy);
             let mut of_cluster = self.cluster.policies().iter().map(|one| &one.policy.id);
-            of_cluster
-                .find(|id| Some(id.to_string()) == canonical)
-                .map_or(missing, |id| {
-                    let kind = if id.is_of_cluster() {
-                        "clusternetworkpolicy".to_owned()
-                    } else {
-                        format!("networkpolicy -n {}", id.namespace())
-                    };
-                    Failure::bad(format!("{id} is a policy of the Kubernetes API server")).hint(
-                        format!("remove it there: `kubectl delete {kind} {}`", id.name()),
-                    )
-                })
+            of_cluster.find(|id| Some(id.to_string()) == canonical).map_or(missing, |id| {
+                let kind = if id.is_of_cluster() {
+                    "clusternetworkpolicy".to_owned()
+                } else {
+                    format!("networkpolicy -n {}", id.namespace())
+                };
+                Failure::bad(format!("{id} is a policy of the Kubernetes API server"))
+                    .hint(format!("remove it there: `kubectl delete {kind} {}`", id.name()))
+            })
         })?;
         Ok(self.stage(edit, now).with(()))
     }
 
     /// Adds another password that peers may connect with.
-    pub fn add_password(
-        &mut self,
-        psk: Psk,
-        origin: Origin,
-        now: Now,
-    ) -> Outcome<api::AddedPassword> {
+    pub fn add_password(&mut self, psk: Psk, origin: Origin, now: Now) -> Outcome<api::AddedPassword> {
         self.ensure_no_certificates()?;
         if !self.config.mesh.password {
-            return Err(Failure::bad("this network has no password")
-                .hint("stop weft on all hosts, and launch them with one"));
+            return Err(
+                Failure::bad("this network has no password").hint("stop weft on all hosts, and launch them with one")
+            );
         }
         let id = psk.id().to_string();
-        let ticket = match PasswordEdit::add(&self.objects.passwords, psk, origin, &self.mesh, now)?
-        {
+        let ticket = match PasswordEdit::add(&self.objects.passwords, psk, origin, &self.mesh, now)? {
             Some(edit) => self.stage(Edit::Password(edit), now),
             None => self.reply(Save::No, Enforce::No),
         };
@@ -150,19 +132,11 @@ impl Peer {
     }
 
     /// Revokes hosts by name or nickname, and switches all others to this password. That does not wait for the disk.
-    pub fn revoke(
-        &mut self,
-        hosts: &[String],
-        psk: &Psk,
-        force: bool,
-        now: Now,
-    ) -> Outcome<api::Revoked> {
+    pub fn revoke(&mut self, hosts: &[String], psk: &Psk, force: bool, now: Now) -> Outcome<api::Revoked> {
         self.ensure_no_certificates()?;
         if !self.config.mesh.password {
-            return Err(Failure::bad(
-                "this network has no password: whoever reaches a host can join it",
-            )
-            .hint("stop weft on all hosts, and launch those that are to stay with one"));
+            return Err(Failure::bad("this network has no password: whoever reaches a host can join it")
+                .hint("stop weft on all hosts, and launch those that are to stay with one"));
         }
         // A password that the revoked host has added must be known, or it would stay valid.
         self.mesh.flush_gossip(now.instant);
@@ -177,10 +151,8 @@ impl Peer {
         if self.objects.staged_trust().is_none() {
             return Ok(());
         }
-        Err(
-            Failure::bad("this network has certificates, and no password admits a host")
-                .hint("`weft invite` adds a host, and `weft host revoke HOST` shuts one out"),
-        )
+        Err(Failure::bad("this network has certificates, and no password admits a host")
+            .hint("`weft invite` adds a host, and `weft host revoke HOST` shuts one out"))
     }
 
     pub(crate) fn stage(&mut self, edit: Edit, now: Now) -> Ticket {
@@ -194,21 +166,11 @@ impl Peer {
 /// Addresses. A request for one may wait without end; its caller can cancel it.
 impl Peer {
     /// Gives a container an address, which the reply carries.
-    pub fn allocate(
-        &mut self,
-        container: ContainerId,
-        subnet: Option<Cidr>,
-        now: Now,
-    ) -> Outcome<()> {
+    pub fn allocate(&mut self, container: ContainerId, subnet: Option<Cidr>, now: Now) -> Outcome<()> {
         self.cluster.ensure_nodes_known(&self.mesh)?;
-        let (subnet, holder) = (
-            subnet.map(convert::subnet).transpose()?,
-            convert::container(&container),
-        );
+        let (subnet, holder) = (subnet.map(convert::subnet).transpose()?, convert::container(&container));
         let ticket = self.await_allocator(Some((container, None)), now);
-        self.mesh
-            .ipam
-            .allocate(RequestId(ticket.0), holder, subnet, now.instant);
+        self.mesh.ipam.allocate(RequestId(ticket.0), holder, subnet, now.instant);
         Ok(ticket.with(()))
     }
 
@@ -218,25 +180,14 @@ impl Peer {
         self.ensure_assignable(cidr.addr())?;
         let holder = convert::container(&container);
         let ticket = self.await_allocator(Some((container, Some(cidr))), now);
-        self.mesh.ipam.claim(
-            RequestId(ticket.0),
-            holder,
-            cidr.addr().into(),
-            cidr.prefix(),
-            now.instant,
-        );
+        self.mesh.ipam.claim(RequestId(ticket.0), holder, cidr.addr().into(), cidr.prefix(), now.instant);
         Ok(ticket.with(()))
     }
 
     /// Refuses an address that identifies no single host, or is the resolver's on every host.
     fn ensure_assignable(&self, addr: IpAddr) -> Result<(), Failure> {
         let is_broadcast = matches!(addr, IpAddr::V4(addr) if addr.is_broadcast());
-        let what = if self
-            .config
-            .dns
-            .as_ref()
-            .is_some_and(|dns| *dns.listen.ip() == addr)
-        {
+        let what = if self.config.dns.as_ref().is_some_and(|dns| *dns.listen.ip() == addr) {
             "the address of the resolver"
         } else if addr.is_loopback() {
             "a loopback address"
@@ -245,9 +196,7 @@ impl Peer {
         } else {
             return Ok(());
         };
-        Err(Failure::taken(format!(
-            "{addr} is {what}: leave it out, and the container gets a free one"
-        )))
+        Err(Failure::taken(format!("{addr} is {what}: leave it out, and the container gets a free one")))
     }
 
     /// Has the first ring made.
@@ -261,40 +210,23 @@ impl Peer {
     /// Adds the pool that a subnet needs.
     pub fn add_pool(&mut self, subnet: Cidr, now: Now) -> Outcome<api::Pool> {
         self.set_uptime(now);
-        let pool = self
-            .mesh
-            .ipam
-            .add(convert::subnet(subnet)?, now.instant)
-            .map_err(convert::pool_error)?;
-        Ok(self.reply_when_saved(api::Pool {
-            pool: convert::api_cidr(&pool),
-        }))
+        let pool = self.mesh.ipam.add(convert::subnet(subnet)?, now.instant).map_err(convert::pool_error)?;
+        Ok(self.reply_when_saved(api::Pool { pool: convert::api_cidr(&pool) }))
     }
 
     /// Removes a pool on all hosts.
     pub fn remove_pool(&mut self, pool: Cidr, now: Now) -> Outcome<()> {
         let pool = convert::subnet(pool)?;
         let ticket = self.await_allocator(None, now);
-        self.mesh
-            .ipam
-            .remove(RequestId(ticket.0), pool, now.instant);
+        self.mesh.ipam.remove(RequestId(ticket.0), pool, now.instant);
         Ok(ticket.with(()))
     }
 
-    fn await_allocator(
-        &mut self,
-        request: Option<(ContainerId, Option<Cidr>)>,
-        now: Now,
-    ) -> Ticket {
+    fn await_allocator(&mut self, request: Option<(ContainerId, Option<Cidr>)>, now: Now) -> Ticket {
         self.set_uptime(now);
         let request = request.map(|(container, claimed)| {
-            self.containers
-                .begin_attaching(container.as_str(), now.instant);
-            AddressRequest {
-                held: self.given_addresses(&container),
-                container,
-                claimed,
-            }
+            self.containers.begin_attaching(container.as_str(), now.instant);
+            AddressRequest { held: self.given_addresses(&container), container, claimed }
         });
         let ticket = self.outbox.ticket();
         self.allocations.insert(ticket, request);
@@ -303,17 +235,11 @@ impl Peer {
 
     /// The addresses that a container holds, unless it is still waiting to hear of one.
     fn given_addresses(&self, container: &ContainerId) -> Vec<IpAddr> {
-        if self
-            .outbox
-            .waiting_containers()
-            .any(|other| other == container)
-        {
+        if self.outbox.waiting_containers().any(|other| other == container) {
             return Vec::new();
         }
         let held = self.mesh.ipam.lookup(&convert::container(container));
-        held.into_iter()
-            .map(|(addr, prefix)| convert::cidr(addr, prefix).addr())
-            .collect()
+        held.into_iter().map(|(addr, prefix)| convert::cidr(addr, prefix).addr()).collect()
     }
 
     /// Frees one address of a container.
@@ -321,16 +247,9 @@ impl Peer {
         self.set_uptime(now);
         let id = container.as_str();
         // An address outside all pools is registered, but not held.
-        self.containers
-            .interfaces
-            .remove_address(id, addr, &mut self.mesh, now.instant);
-        let freed = self
-            .mesh
-            .ipam
-            .free(&convert::container(container), addr.into(), now.instant);
-        self.containers
-            .restarts
-            .retain(|other, held| other != id || held != addr);
+        self.containers.interfaces.remove_address(id, addr, &mut self.mesh, now.instant);
+        let freed = self.mesh.ipam.free(&convert::container(container), addr.into(), now.instant);
+        self.containers.restarts.retain(|other, held| other != id || held != addr);
         self.forget_if_bare(id, now);
         freed.map_err(Failure::missing)?;
         Ok(self.reply_after_release(()))
@@ -345,15 +264,8 @@ impl Peer {
 
     pub(crate) fn release(&mut self, container: &ContainerId, now: Now) -> api::Addresses {
         let id = container.as_str();
-        self.containers
-            .interfaces
-            .retain(&mut self.mesh, now.instant, |interface| {
-                interface.container != id
-            });
-        let freed = self
-            .mesh
-            .ipam
-            .free_all(&convert::container(container), now.instant);
+        self.containers.interfaces.retain(&mut self.mesh, now.instant, |interface| interface.container != id);
+        let freed = self.mesh.ipam.free_all(&convert::container(container), now.instant);
         self.containers.restarts.retain(|other, _| other != id);
         self.forget_if_bare(id, now);
         convert::addresses(freed)
@@ -366,12 +278,8 @@ impl Peer {
             return;
         }
         self.containers.forget_labels(container);
-        let used: Vec<NetworkKey> = self
-            .networks
-            .users()
-            .filter(|(_, user, _)| *user == container)
-            .map(|(key, ..)| key.clone())
-            .collect();
+        let used: Vec<NetworkKey> =
+            self.networks.users().filter(|(_, user, _)| *user == container).map(|(key, ..)| key.clone()).collect();
         for key in used {
             self.leave(&key, container, now);
         }
@@ -389,15 +297,13 @@ impl Peer {
     pub fn remove_peer(&mut self, peer: &str, now: Now) -> Outcome<api::TakenOver> {
         let name = self.mesh.find_dead_peer(peer)?;
         if name == self.mesh.name() {
-            return Err(Failure::bad("this is the peer itself")
-                .hint("to give its own addresses up, use `weft reset`"));
+            return Err(Failure::bad("this is the peer itself").hint("to give its own addresses up, use `weft reset`"));
         }
         if self.mesh.reachable().contains(&name) {
-            let error = format!(
-                "{peer} is alive: taking its addresses over would give them to two containers"
+            let error = format!("{peer} is alive: taking its addresses over would give them to two containers");
+            return Err(
+                Failure::taken(error).hint("stop it first, and run this only if it never comes back with its data")
             );
-            return Err(Failure::taken(error)
-                .hint("stop it first, and run this only if it never comes back with its data"));
         }
         self.set_uptime(now);
         let addresses = convert::countable(self.mesh.ipam.take_over(name, now.instant));
@@ -419,24 +325,11 @@ impl Peer {
         // Even an interface that is known already needs a list of ports that is newer than this.
         self.kernel.desired.containers.touch();
         let version = self.kernel.desired.containers.version();
-        self.containers.bind(
-            interface,
-            version,
-            self.networks.numbers(),
-            &mut self.mesh,
-            now.instant,
-        )?;
-        let own = Filter {
-            container: Some(container.to_string()),
-            ..Filter::default()
-        };
+        self.containers.bind(interface, version, self.networks.numbers(), &mut self.mesh, now.instant)?;
+        let own = Filter { container: Some(container.to_string()), ..Filter::default() };
         for name in self.containers.restarts.take_names(&own) {
             if let Err(failure) = self.name(&container, &name.name, name.addr, now) {
-                warn!(
-                    container = container.short(),
-                    why = failure.error,
-                    "cannot restore a container's name"
-                );
+                warn!(container = container.short(), why = failure.error, "cannot restore a container's name");
             }
         }
         Ok(())
@@ -446,117 +339,66 @@ impl Peer {
     pub fn unbind(&mut self, container: &ContainerId, now: Now) -> Outcome<()> {
         self.containers
             .interfaces
-            .retain(&mut self.mesh, now.instant, |interface| {
-                interface.container != container.as_str()
-            });
+            .retain(&mut self.mesh, now.instant, |interface| interface.container != container.as_str());
         Ok(self.reply_after_release(()))
     }
 
     /// Sets a container's labels. The reply waits until the policies that may select it are in force.
-    pub fn set_labels(
-        &mut self,
-        container: &ContainerId,
-        labels: SetLabels,
-        now: Now,
-    ) -> Outcome<FormerLabels> {
+    pub fn set_labels(&mut self, container: &ContainerId, labels: SetLabels, now: Now) -> Outcome<FormerLabels> {
         let former = self.relabel(container, labels, now);
         let labels = self.containers.labels(container.as_str());
         let namespaces = self.cluster.namespaces();
         let selects = |policy: &Policy| {
-            policy.isolates()
-                && labels
-                    .as_ref()
-                    .is_none_or(|labels| policy.selects(labels, &namespaces))
+            policy.isolates() && labels.as_ref().is_none_or(|labels| policy.selects(labels, &namespaces))
         };
         let of_cluster = self.cluster.policies().iter().map(|one| one.policy.clone());
-        let is_selected = self
-            .objects
-            .all::<Policy>()
-            .chain(of_cluster)
-            .any(|policy| selects(&policy));
-        Ok(self
-            .reply(
-                Save::Required,
-                if is_selected {
-                    Enforce::Policies
-                } else {
-                    Enforce::No
-                },
-            )
-            .with(former))
+        let is_selected = self.objects.all::<Policy>().chain(of_cluster).any(|policy| selects(&policy));
+        Ok(self.reply(Save::Required, if is_selected { Enforce::Policies } else { Enforce::No }).with(former))
     }
 
     /// Overrides what its engine says of a local container's health; returns its addresses.
     pub fn set_health(&mut self, request: &SetHealth, now: Now) -> Outcome<Vec<IpAddr>> {
         let addresses_of = |text: &String| match text.parse() {
             Ok(addr) => vec![addr],
-            Err(_) => self
-                .parse_name(text)
-                .map(|name| self.mesh.names().lookup(&name))
-                .unwrap_or_default(),
+            Err(_) => self.parse_name(text).map(|name| self.mesh.names().lookup(&name)).unwrap_or_default(),
         };
         let named: Vec<IpAddr> = request.container.iter().flat_map(addresses_of).collect();
-        let interfaces = self
-            .containers
-            .interfaces
-            .iter()
-            .filter(|one| one.addresses.iter().any(|addr| named.contains(addr)));
-        let found: Vec<_> = interfaces
-            .map(|one| (one.container.clone(), one.addresses.clone()))
-            .collect();
+        let interfaces =
+            self.containers.interfaces.iter().filter(|one| one.addresses.iter().any(|addr| named.contains(addr)));
+        let found: Vec<_> = interfaces.map(|one| (one.container.clone(), one.addresses.clone())).collect();
         if found.is_empty() {
-            let error = format!(
-                "{} is not attached on this host",
-                request.container.join(" ")
+            let error = format!("{} is not attached on this host", request.container.join(" "));
+            return Err(
+                Failure::missing(error).hint("run this on the container's host; `weft ps` lists those of this one")
             );
-            return Err(Failure::missing(error)
-                .hint("run this on the container's host; `weft ps` lists those of this one"));
         }
         for (container, _) in &found {
-            self.containers
-                .set_health(container, request.health.as_ref(), now.instant);
+            self.containers.set_health(container, request.health.as_ref(), now.instant);
         }
-        Ok(self.reply(Save::Attempted, Enforce::No).with(
-            found
-                .into_iter()
-                .flat_map(|(_, addresses)| addresses)
-                .collect(),
-        ))
+        Ok(self
+            .reply(Save::Attempted, Enforce::No)
+            .with(found.into_iter().flat_map(|(_, addresses)| addresses).collect()))
     }
 
     /// Sets a container's labels for a caller that does not wait.
-    pub fn relabel(
-        &mut self,
-        container: &ContainerId,
-        labels: SetLabels,
-        now: Now,
-    ) -> FormerLabels {
+    pub fn relabel(&mut self, container: &ContainerId, labels: SetLabels, now: Now) -> FormerLabels {
         self.containers.set_labels(container, labels, now.instant)
     }
 
     /// Remembers how a container was attached. It runs already, so nobody waits for the disk.
     pub fn record_attachment(&mut self, container: &ContainerId, attachment: Attachment) {
-        self.containers
-            .restarts
-            .record(container.as_str(), attachment);
+        self.containers.restarts.record(container.as_str(), attachment);
         self.derived.stale.state = true;
     }
 
     /// Suspends a container's names until it has an interface again, except those `of_engine`, which it gets anyway.
-    pub fn suspend_names(
-        &mut self,
-        container: &ContainerId,
-        of_engine: &[String],
-        now: Now,
-    ) -> Outcome<()> {
+    pub fn suspend_names(&mut self, container: &ContainerId, of_engine: &[String], now: Now) -> Outcome<()> {
         self.suspend(container.as_str(), of_engine, now);
         Ok(self.reply_after_release(()))
     }
 
     pub(crate) fn suspend(&mut self, container: &str, of_engine: &[String], now: Now) {
-        self.containers
-            .restarts
-            .suspend(container, of_engine, self.mesh.names());
+        self.containers.restarts.suspend(container, of_engine, self.mesh.names());
         self.mesh.remove_names_of(container, now.instant);
         self.derived.stale.state = true;
     }
@@ -567,28 +409,15 @@ impl Peer {
         Ok(self.reply_when_saved(()))
     }
 
-    fn name(
-        &mut self,
-        container: &ContainerId,
-        text: &str,
-        addr: IpAddr,
-        now: Now,
-    ) -> Result<(), Failure> {
+    fn name(&mut self, container: &ContainerId, text: &str, addr: IpAddr, now: Now) -> Result<(), Failure> {
         // The runtime's hook lets the container start anyway, and then nobody sees the hook's output.
-        let name = self
-            .parse_name(text)
-            .inspect_err(|failure| self.warnings.log_refused_name(container, text, failure))?;
-        self.mesh
-            .add_name(name, container.as_str(), addr, now.instant)
-            .map_err(Failure::unavailable)
+        let name =
+            self.parse_name(text).inspect_err(|failure| self.warnings.log_refused_name(container, text, failure))?;
+        self.mesh.add_name(name, container.as_str(), addr, now.instant).map_err(Failure::unavailable)
     }
 
     /// Removes the matching names of local containers.
-    pub fn remove_names(
-        &mut self,
-        which: api::RemoveNames,
-        now: Now,
-    ) -> Outcome<api::RemovedNames> {
+    pub fn remove_names(&mut self, which: api::RemoveNames, now: Now) -> Outcome<api::RemovedNames> {
         self.domain()?;
         let filter = Filter {
             name: which.name.map(|name| self.parse_name(&name)).transpose()?,
@@ -599,9 +428,7 @@ impl Peer {
         if !which.suspended {
             removed += self.mesh.remove_names(&filter, now.instant);
         }
-        Ok(self.reply_after_release(api::RemovedNames {
-            removed: removed as u64,
-        }))
+        Ok(self.reply_after_release(api::RemovedNames { removed: removed as u64 }))
     }
 
     pub(crate) fn parse_name(&self, text: &str) -> Result<Name, Failure> {
@@ -617,25 +444,12 @@ impl Peer {
     }
 
     /// Adds a local user to a network. The reply waits until the network's links are up.
-    pub fn join_network(
-        &mut self,
-        key: &NetworkKey,
-        user: &ContainerId,
-        how: &api::JoinNetwork,
-    ) -> Outcome<()> {
+    pub fn join_network(&mut self, key: &NetworkKey, user: &ContainerId, how: &api::JoinNetwork) -> Outcome<()> {
         self.outbox.disk.ensure_writable()?;
         let ticket = self.outbox.ticket();
-        if self.networks.join(
-            key,
-            user.to_string(),
-            UserState {
-                multicast: how.multicast,
-            },
-            ticket,
-        )? {
+        if self.networks.join(key, user.to_string(), UserState { multicast: how.multicast }, ticket)? {
             self.derived.stale.state = true;
-            self.outbox
-                .hold(ticket, Answer::Done, Save::Required, Enforce::No);
+            self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
         }
         Ok(ticket.with(()))
     }
@@ -648,11 +462,7 @@ impl Peer {
 
     fn leave(&mut self, key: &NetworkKey, user: &str, now: Now) {
         if self.networks.leave(key, user, &mut self.mesh, now.instant) {
-            self.containers
-                .interfaces
-                .retain(&mut self.mesh, now.instant, |interface| {
-                    interface.network != *key
-                });
+            self.containers.interfaces.retain(&mut self.mesh, now.instant, |interface| interface.network != *key);
         }
     }
 }
@@ -683,17 +493,13 @@ impl Peer {
 
     /// Dials these targets from now on.
     pub fn connect(&mut self, request: &api::Connect, now: Now) -> Outcome<()> {
-        self.mesh
-            .router
-            .connect(&targets(&request.targets)?, request.replace, now.instant);
+        self.mesh.router.connect(&targets(&request.targets)?, request.replace, now.instant);
         Ok(self.reply_when_saved(()))
     }
 
     /// Dials these targets no more.
     pub fn forget(&mut self, request: &api::Forget, now: Now) -> Outcome<()> {
-        self.mesh
-            .router
-            .forget(&targets(&request.targets)?, now.instant);
+        self.mesh.router.forget(&targets(&request.targets)?, now.instant);
         Ok(self.reply_when_saved(()))
     }
 
@@ -711,19 +517,14 @@ impl Peer {
     pub fn inspect(&mut self, request: Inspect, now: Now) -> Outcome<()> {
         let places = self.locate(request.container).places;
         let place = places.iter().find(|place| place.peer != self.mesh.name());
-        let place = place.ok_or_else(|| {
-            Failure::missing(format!(
-                "no container has the address {}",
-                request.container
-            ))
-        })?;
+        let place =
+            place.ok_or_else(|| Failure::missing(format!("no container has the address {}", request.container)))?;
         Ok(self.ask([place.peer].into(), Some(Topic::Inspection(request)), now))
     }
 
     fn ask(&mut self, hosts: BTreeSet<PeerName>, topic: Option<Topic>, now: Now) -> Pending<()> {
         let (ticket, own) = (self.outbox.ticket(), self.describe(now));
-        self.surveys
-            .begin((ticket, own), (hosts, topic), &mut self.mesh, now);
+        self.surveys.begin((ticket, own), (hosts, topic), &mut self.mesh, now);
         ticket.with(())
     }
 
@@ -767,11 +568,7 @@ impl Peer {
                 self.kernel.desired.policies.touch()
             }
             Enforce::Exposure if has_failed(Part::Filter) => self.kernel.desired.filter.touch(),
-            Enforce::No
-            | Enforce::Policies
-            | Enforce::SharedPolicies
-            | Enforce::Exposure
-            | Enforce::Removal => {}
+            Enforce::No | Enforce::Policies | Enforce::SharedPolicies | Enforce::Exposure | Enforce::Removal => {}
         }
         self.derived.stale.state |= save != Save::No;
         let ticket = self.outbox.ticket();
@@ -781,8 +578,5 @@ impl Peer {
 }
 
 fn targets(texts: &[String]) -> Result<Vec<Target>, Failure> {
-    texts
-        .iter()
-        .map(|text| text.parse().map_err(Failure::bad))
-        .collect()
+    texts.iter().map(|text| text.parse().map_err(Failure::bad)).collect()
 }

@@ -153,52 +153,24 @@ impl Config {
 
     /// The settings that all hosts share. Those of a feature that is switched off here are left out.
     pub(crate) fn network_settings(&self, is_new: bool) -> NetworkSettings {
-        let IpamConfig {
-            pools,
-            default_subnets,
-            ..
-        } = &self.ipam;
+        let IpamConfig { pools, default_subnets, .. } = &self.ipam;
         let ranges: Vec<_> = pools.iter().map(Cidr::to_string).collect();
-        let subnet = default_subnets
-            .iter()
-            .find(|subnet| !pools.contains(subnet));
+        let subnet = default_subnets.iter().find(|subnet| !pools.contains(subnet));
         let values = [
             (NetworkSettings::MTU, Some(self.mesh.mtu.to_string())),
-            (
-                NetworkSettings::RANGES,
-                pools.first().map(|_| ranges.join(",")),
-            ),
-            (
-                NetworkSettings::SUBNET,
-                pools
-                    .first()
-                    .map(|_| subnet.map(Cidr::to_string).unwrap_or_default()),
-            ),
-            (
-                NetworkSettings::DOMAIN,
-                self.dns.as_ref().map(|dns| dns.domain.to_string()),
-            ),
+            (NetworkSettings::RANGES, pools.first().map(|_| ranges.join(","))),
+            (NetworkSettings::SUBNET, pools.first().map(|_| subnet.map(Cidr::to_string).unwrap_or_default())),
+            (NetworkSettings::DOMAIN, self.dns.as_ref().map(|dns| dns.domain.to_string())),
         ];
-        let values = values
-            .into_iter()
-            .filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        let values = values.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         let values: std::collections::BTreeMap<_, _> = values.collect();
-        let adoptable = self
-            .untold
-            .iter()
-            .filter(|name| is_new && values.contains_key(*name));
-        NetworkSettings {
-            adoptable: adoptable.cloned().collect(),
-            values,
-        }
+        let adoptable = self.untold.iter().filter(|name| is_new && values.contains_key(*name));
+        NetworkSettings { adoptable: adoptable.cloned().collect(), values }
     }
 
     /// What this peer first publishes about itself.
     pub(crate) fn peer_info(&self, subject: Subject, started: u64) -> PeerInfo {
-        let range = |pool: Cidr| DefaultRange {
-            first: pool.first().into(),
-            prefix: pool.prefix(),
-        };
+        let range = |pool: Cidr| DefaultRange { first: pool.first().into(), prefix: pool.prefix() };
         PeerInfo {
             nickname: self.nickname.clone(),
             uid: self.uid,
@@ -209,19 +181,11 @@ impl Config {
             started,
             node: None,
             subject: self.mesh.password.then(|| Box::new(subject)),
-            ranges: Cidr::first_of_each_family(&self.ipam.pools)
-                .into_iter()
-                .map(range)
-                .collect(),
+            ranges: Cidr::first_of_each_family(&self.ipam.pools).into_iter().map(range).collect(),
         }
     }
 
-    pub(crate) fn router(
-        &self,
-        identity: Identity,
-        psks: Vec<Psk>,
-        started: u64,
-    ) -> weft_router::Config {
+    pub(crate) fn router(&self, identity: Identity, psks: Vec<Psk>, started: u64) -> weft_router::Config {
         weft_router::Config {
             identity,
             name: self.name,

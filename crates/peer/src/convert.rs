@@ -10,12 +10,9 @@ use std::time::Instant;
 use weft_api::report as out;
 use weft_api::{Cidr as ApiCidr, ContainerId as ApiContainer};
 use weft_ipam::{
-    AddPoolError, Addr, AddressRequest, Allocator, Cidr, ContainerId, PendingRequest,
-    RemovePoolError, RequestError,
+    AddPoolError, Addr, AddressRequest, Allocator, Cidr, ContainerId, PendingRequest, RemovePoolError, RequestError,
 };
-use weft_router::{
-    ConnectionState, ConnectionStatus, DatapathStatus, Target, TargetState, TargetStatus,
-};
+use weft_router::{ConnectionState, ConnectionStatus, DatapathStatus, Target, TargetState, TargetStatus};
 use weft_wire::PeerName;
 use weft_wire::control::Suite;
 
@@ -43,10 +40,7 @@ pub(crate) fn cidr(addr: Addr, prefix: u8) -> ApiCidr {
 
 /// Converts a container's addresses for the API.
 pub(crate) fn addresses(found: Vec<(Addr, u8)>) -> weft_api::types::Addresses {
-    let cidrs = found
-        .into_iter()
-        .map(|(addr, prefix)| cidr(addr, prefix))
-        .collect();
+    let cidrs = found.into_iter().map(|(addr, prefix)| cidr(addr, prefix)).collect();
     weft_api::types::Addresses { cidrs }
 }
 
@@ -94,18 +88,11 @@ impl Reasons {
 const ONE_SIDE: &str = "password on one side only";
 
 /// The status of a target, derived from its dials and the current connections.
-pub(crate) fn target(
-    status: TargetStatus,
-    reasons: &Reasons,
-    connections: &[out::Connection],
-) -> out::TargetStatus {
-    let to_it =
-        |connection: &&out::Connection| connection.peer.is_some() && connection.peer == status.peer;
+pub(crate) fn target(status: TargetStatus, reasons: &Reasons, connections: &[out::Connection]) -> out::TargetStatus {
+    let to_it = |connection: &&out::Connection| connection.peer.is_some() && connection.peer == status.peer;
     let established = connections.iter().filter(to_it);
     let connected = status.state == TargetState::Connected
-        && established
-            .clone()
-            .any(|c| c.state == out::ConnectionState::Established);
+        && established.clone().any(|c| c.state == out::ConnectionState::Established);
     let mut pending = established.map(|connection| connection.info.clone());
     let info = match (status.state, &status.last_error) {
         (TargetState::Connected, _) if connected => String::new(),
@@ -124,31 +111,17 @@ pub(crate) fn target(
 }
 
 /// One line of `status connections`.
-pub(crate) fn connection(
-    status: ConnectionStatus,
-    reasons: &Reasons,
-    now: Instant,
-) -> out::Connection {
+pub(crate) fn connection(status: ConnectionStatus, reasons: &Reasons, now: Instant) -> out::Connection {
     let address = status.address();
-    let (peer, nickname) = status
-        .peer
-        .map(|(name, nick)| (name, nick.to_string()))
-        .unzip();
-    let live = matches!(
-        status.state,
-        ConnectionState::Established | ConnectionState::Pending
-    );
+    let (peer, nickname) = status.peer.map(|(name, nick)| (name, nick.to_string())).unzip();
+    let live = matches!(status.state, ConnectionState::Established | ConnectionState::Pending);
     let by_kernel = status.datapath_status == DatapathStatus::Kernel;
     let suite = status.suite.filter(|_| !by_kernel);
     let info = match status.datapath_status {
-        DatapathStatus::Sealed(Some(why))
-            if status.state == ConnectionState::Established && status.info.is_empty() =>
-        {
+        DatapathStatus::Sealed(Some(why)) if status.state == ConnectionState::Established && status.info.is_empty() => {
             format!("no fastdp: {why}")
         }
-        DatapathStatus::Kernel | DatapathStatus::Sealed(_) => {
-            reasons.explain(status.target.as_ref(), &status.info)
-        }
+        DatapathStatus::Kernel | DatapathStatus::Sealed(_) => reasons.explain(status.target.as_ref(), &status.info),
     };
     out::Connection {
         outbound: status.outbound,
@@ -162,25 +135,17 @@ pub(crate) fn connection(
         },
         peer,
         nickname,
-        overlay: live.then_some(if by_kernel {
-            out::Overlay::Fastdp
-        } else {
-            out::Overlay::Udp
-        }),
+        overlay: live.then_some(if by_kernel { out::Overlay::Fastdp } else { out::Overlay::Udp }),
         over_tcp: status.is_over_tcp && !by_kernel,
         encrypted: suite.map(|suite| match suite {
             Suite::ChaCha20Poly1305 => out::Suite::ChaCha20Poly1305,
             Suite::Aes256Gcm | Suite::Aegis256 | Suite::Aegis256X2 => out::Suite::Aes256Gcm,
         }),
         cipher: suite.map(|suite| suite.label().to_owned()),
-        rtt_us: status
-            .rtt
-            .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
+        rtt_us: status.rtt.map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
         mtu: status.mtu,
         info,
-        retry_in_s: status
-            .retry_at
-            .map(|at| at.saturating_duration_since(now).as_secs()),
+        retry_in_s: status.retry_at.map(|at| at.saturating_duration_since(now).as_secs()),
     }
 }
 
@@ -210,10 +175,7 @@ pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> 
         reachable: owner.reachable,
     });
     let holders = ipam.holders().filter_map(|(container, addr, prefix)| {
-        Some(out::Holder {
-            container: ApiContainer::new(container.as_str()).ok()?,
-            cidr: cidr(addr, prefix),
-        })
+        Some(out::Holder { container: ApiContainer::new(container.as_str()).ok()?, cidr: cidr(addr, prefix) })
     });
     let conflicts = status.conflicts.iter().filter_map(|conflict| {
         Some(out::Conflict {
@@ -241,14 +203,8 @@ pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> 
 /// A pending request; `prime` has no owner and is not listed.
 fn pending(request: &PendingRequest) -> Option<out::Pending> {
     let (container, wants) = match &request.request {
-        AddressRequest::Allocate { container, subnet } => {
-            (container, format!("an address of {subnet}"))
-        }
-        AddressRequest::Claim {
-            container,
-            addr,
-            prefix,
-        } => (container, format!("{addr}/{prefix}")),
+        AddressRequest::Allocate { container, subnet } => (container, format!("an address of {subnet}")),
+        AddressRequest::Claim { container, addr, prefix } => (container, format!("{addr}/{prefix}")),
         AddressRequest::Prime => return None,
     };
     Some(out::Pending {
@@ -278,12 +234,8 @@ fn out_of_pool(subnet: Cidr, pool: Cidr) -> Failure {
         IpAddr::V6(first) => IpAddr::from(Ipv6Addr::from_bits(first.to_bits() | 7)),
     };
     let prefix = subnet.prefix();
-    Failure::bad(format!(
-        "{subnet} is not in {pool}, the range addresses are given out of"
-    ))
-    .hint(format!(
-        "name one address ({one}/{prefix}), or launch with --ipalloc-range {subnet} as well"
-    ))
+    Failure::bad(format!("{subnet} is not in {pool}, the range addresses are given out of"))
+        .hint(format!("name one address ({one}/{prefix}), or launch with --ipalloc-range {subnet} as well"))
 }
 
 /// Converts an allocation error for the API.
@@ -291,16 +243,14 @@ pub(crate) fn request_error(error: RequestError) -> Failure {
     match &error {
         RequestError::NoPool => no_ipam(),
         RequestError::OutOfPool { subnet, pool } => out_of_pool(*subnet, *pool),
-        RequestError::TooSmall { .. }
-        | RequestError::Prefix { .. }
-        | RequestError::NotAHost { .. } => Failure::bad(error),
+        RequestError::TooSmall { .. } | RequestError::Prefix { .. } | RequestError::NotAHost { .. } => {
+            Failure::bad(error)
+        }
         RequestError::Shared { .. }
         | RequestError::Held { .. }
         | RequestError::InUse { .. }
         | RequestError::RingFull { .. } => Failure::taken(error),
-        RequestError::TooMany | RequestError::Freed { .. } | RequestError::HandedOver => {
-            Failure::unavailable(error)
-        }
+        RequestError::TooMany | RequestError::Freed { .. } | RequestError::HandedOver => Failure::unavailable(error),
         RequestError::Remove(RemovePoolError::Unknown { .. }) => Failure::missing(error),
         RequestError::Remove(_) => Failure::taken(error),
     }
@@ -315,31 +265,16 @@ mod tests {
     #[test]
     fn a_reason_comes_with_what_to_look_at() {
         let explain = |password, target: &str, why: &str| {
-            let reasons = Reasons {
-                port: 7000,
-                password,
-            };
+            let reasons = Reasons { port: 7000, password };
             reasons.explain(Some(&target.parse().unwrap()), why)
         };
         let one_side = RefusalReason::PasswordOnOneSide.words();
         let refused = "Connection refused (os error 111)";
         for (password, why, end) in [
             (true, one_side, "this host has one and the other has none"),
-            (
-                false,
-                one_side,
-                "this host has none and the other has one, or wants a line from `weft invite`",
-            ),
-            (
-                true,
-                "no answer from 192.0.2.1:6783 within 5s",
-                "is TCP port 6783 open?",
-            ),
-            (
-                true,
-                "no answer from h1 port 6783 within 5 s",
-                "is TCP port 6783 open?",
-            ),
+            (false, one_side, "this host has none and the other has one, or wants a line from `weft invite`"),
+            (true, "no answer from 192.0.2.1:6783 within 5s", "is TCP port 6783 open?"),
+            (true, "no answer from h1 port 6783 within 5 s", "is TCP port 6783 open?"),
             (true, refused, "than ours, 7000: then name it as HOST:PORT"),
         ] {
             let said = explain(password, "h1", why);
@@ -352,10 +287,7 @@ mod tests {
     fn a_subnet_outside_the_range_is_refused_with_both_ways_out() {
         let [subnet, pool] = ["10.50.0.0/16", "10.32.0.0/12"].map(|text| text.parse().unwrap());
         let failure = request_error(RequestError::OutOfPool { subnet, pool });
-        assert_eq!(
-            failure.error,
-            "10.50.0.0/16 is not in 10.32.0.0/12, the range addresses are given out of"
-        );
+        assert_eq!(failure.error, "10.50.0.0/16 is not in 10.32.0.0/12, the range addresses are given out of");
         assert_eq!(
             failure.hint.unwrap(),
             "name one address (10.50.0.7/16), or launch with --ipalloc-range 10.50.0.0/16 as well"

@@ -65,15 +65,8 @@ impl Datapaths {
     }
 
     /// The router has chosen or confirmed a peer's datapath; returns the MACs to place again.
-    pub(crate) fn choose(
-        &mut self,
-        peer: PeerName,
-        datapath: Datapath,
-        why: &str,
-        mesh: &Mesh,
-    ) -> Vec<Key> {
-        const SEALED: &str =
-            "frames are encrypted by the router, not forwarded by the kernel (fastdp)";
+    pub(crate) fn choose(&mut self, peer: PeerName, datapath: Datapath, why: &str, mesh: &Mesh) -> Vec<Key> {
+        const SEALED: &str = "frames are encrypted by the router, not forwarded by the kernel (fastdp)";
         self.decided.insert(peer);
         match datapath {
             Datapath::Kernel { addr, port } => {
@@ -89,25 +82,15 @@ impl Datapaths {
             Datapath::Router if why.is_empty() => {}
             Datapath::Router => info!(%peer, why, "{SEALED}"),
         }
-        let known = mesh
-            .macs()
-            .table()
-            .iter()
-            .filter(|entry| entry.location == Location::Peer(peer));
+        let known = mesh.macs().table().iter().filter(|entry| entry.location == Location::Peer(peer));
         let placed = self.placed.iter().filter(|(_, owner)| **owner == peer);
-        known
-            .map(|entry| (entry.network, entry.mac))
-            .chain(placed.map(|(mac, _)| (Network::DEFAULT, *mac)))
-            .collect()
+        known.map(|entry| (entry.network, entry.mac)).chain(placed.map(|(mac, _)| (Network::DEFAULT, *mac))).collect()
     }
 
     /// Where a MAC belongs; `None` if it stays where it is.
     pub(crate) fn place(&mut self, (network, mac): Key, mesh: &Mesh) -> Option<Placement> {
         let table = mesh.macs().table();
-        let (location, is_pinned) = (
-            table.lookup(network, mac),
-            table.is_registered(network, mac),
-        );
+        let (location, is_pinned) = (table.lookup(network, mac), table.is_registered(network, mac));
         if network == Network::DEFAULT {
             let peer = location.and_then(Location::peer);
             if let Some((peer, to)) = peer.and_then(|peer| Some((peer, *self.kernel.get(&peer)?))) {
@@ -115,19 +98,15 @@ impl Datapaths {
                 return Some(Placement::Vxlan { to, is_pinned });
             }
             // A router that is dead says nothing of its MACs.
-            let is_held = |owner: &PeerName| {
-                self.kernel.contains_key(owner) && !mesh.router().connected().contains(owner)
-            };
+            let is_held =
+                |owner: &PeerName| self.kernel.contains_key(owner) && !mesh.router().connected().contains(owner);
             if location.is_none() && self.placed.get(&mac).is_some_and(is_held) {
                 return None;
             }
             self.placed.remove(&mac);
         }
         Some(match location {
-            Some(Location::Peer(peer)) => Placement::Router {
-                is_pinned,
-                may_adopt: !self.decided.contains(&peer),
-            },
+            Some(Location::Peer(peer)) => Placement::Router { is_pinned, may_adopt: !self.decided.contains(&peer) },
             Some(Location::Local) | None => Placement::Learned,
         })
     }

@@ -19,8 +19,8 @@ use tracing::info;
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Host, Interface};
 use weft_desired::{
-    ContainerPort, Containers, Exposed, FastDatapath, GatewayInstance, GatewayRules, HostFilter,
-    HostFlows, HostPort, Links, Part, PolicyRules, ServiceRules, Subject,
+    ContainerPort, Containers, Exposed, FastDatapath, GatewayInstance, GatewayRules, HostFilter, HostFlows, HostPort,
+    Links, Part, PolicyRules, ServiceRules, Subject,
 };
 use weft_dns::{Client, FixedNames};
 use weft_gossip::Kind;
@@ -87,10 +87,7 @@ impl Derived {
         Self {
             carried: Vec::new(),
             has_older_containers,
-            stale: Stale {
-                fast_datapath: true,
-                ..Stale::default()
-            },
+            stale: Stale { fast_datapath: true, ..Stale::default() },
             selectors: Selectors::default(),
             service_names: Arc::default(),
             host_addresses: BTreeSet::new(),
@@ -164,11 +161,7 @@ impl Peer {
             (stale.services, stale.rules) = (true, true);
         }
         if stale.selectors {
-            self.upkeep.reservations.follow(
-                self.objects.addresses().collect(),
-                &mut self.mesh.ipam,
-                at,
-            );
+            self.upkeep.reservations.follow(self.objects.addresses().collect(), &mut self.mesh.ipam, at);
         }
         if stale.selectors || stale.services {
             stale.selectors |= self.review_services(at);
@@ -176,13 +169,7 @@ impl Peer {
         if stale.selectors {
             have_names_changed |= self.derive_selectors();
         }
-        self.containers.publish(
-            rebuilt,
-            &self.derived.selectors,
-            stale.selectors,
-            &mut self.mesh,
-            at,
-        );
+        self.containers.publish(rebuilt, &self.derived.selectors, stale.selectors, &mut self.mesh, at);
         if stale.selectors || stale.gateways {
             stale.links |= self.review_gateways(now);
         }
@@ -219,12 +206,9 @@ impl Peer {
         if stale.state || stale.selectors {
             self.derive_state();
         }
-        self.effects
-            .extend(stale.forwarding.then_some(Effect::Forwarding));
-        self.effects
-            .extend(have_names_changed.then_some(Effect::Names));
-        self.effects
-            .extend(self.kernel.take_change().then_some(Effect::Reconcile));
+        self.effects.extend(stale.forwarding.then_some(Effect::Forwarding));
+        self.effects.extend(have_names_changed.then_some(Effect::Names));
+        self.effects.extend(self.kernel.take_change().then_some(Effect::Reconcile));
     }
 
     /// Returns whether the names of services have changed.
@@ -248,19 +232,10 @@ impl Peer {
 
     /// Registers interfaces under their networks' new numbers, and places the MACs that those numbers have.
     fn follow_networks(&mut self, now: Now) {
-        self.containers
-            .interfaces
-            .renumber(self.networks.numbers(), &mut self.mesh, now.instant);
-        let numbers: BTreeMap<_, _> = self
-            .networks
-            .up()
-            .map(|(key, number, _)| (key.clone(), number))
-            .collect();
+        self.containers.interfaces.renumber(self.networks.numbers(), &mut self.mesh, now.instant);
+        let numbers: BTreeMap<_, _> = self.networks.up().map(|(key, number, _)| (key.clone(), number)).collect();
         let before = std::mem::replace(&mut self.derived.numbers, numbers.clone());
-        for (key, number) in numbers
-            .into_iter()
-            .filter(|(key, number)| before.get(key) != Some(number))
-        {
+        for (key, number) in numbers.into_iter().filter(|(key, number)| before.get(key) != Some(number)) {
             if before.contains_key(&key) {
                 info!(network = %key, %number, "the number of a network has changed, because of a collision with another one");
             }
@@ -279,19 +254,10 @@ impl Peer {
     /// Returns whether other gateways need rules here than before, or are active.
     fn review_gateways(&mut self, now: Now) -> bool {
         let (all, was_candidate) = (&self.derived.carried, self.gateways.is_candidate());
-        self.gateways.review(
-            all,
-            &self.kernel,
-            self.config.keeps(Rule::Ranks),
-            &mut self.mesh,
-            now,
-        );
-        let instances = self
-            .gateways
-            .instances(all, || self.containers.all(), now.instant);
+        self.gateways.review(all, &self.kernel, self.config.keeps(Rule::Ranks), &mut self.mesh, now);
+        let instances = self.gateways.instances(all, || self.containers.all(), now.instant);
         let desired = &mut self.kernel.desired;
-        let active =
-            |all: &[GatewayInstance]| all.iter().map(|one| one.is_active).collect::<Vec<_>>();
+        let active = |all: &[GatewayInstance]| all.iter().map(|one| one.is_active).collect::<Vec<_>>();
         let has_moved = active(&instances) != active(&desired.gateways);
         desired.gateways.set(instances);
         has_moved
@@ -301,32 +267,18 @@ impl Peer {
 
     fn derive_links(&mut self, now: Now) {
         let is_gateway = self.gateways.is_candidate();
-        self.exposure
-            .register(is_gateway, &mut self.mesh, now.instant);
-        let ranges: Vec<_> = self
-            .mesh
-            .ipam
-            .iter()
-            .map(|pool| convert::api_cidr(&pool.pool()))
-            .collect();
+        self.exposure.register(is_gateway, &mut self.mesh, now.instant);
+        let ranges: Vec<_> = self.mesh.ipam.iter().map(|pool| convert::api_cidr(&pool.pool())).collect();
         let ports = self.containers.host_ports(&self.exposure.cidrs());
         if !ports.is_empty() || self.derived.host_ports.is_some() {
             self.derived.host_ports = Some(ports.clone());
         }
         let desired = &mut self.kernel.desired;
-        desired.links.set(Links {
-            exposed: self.exposure.cidrs(),
-            networks: self.networks.desired(),
-        });
+        desired.links.set(Links { exposed: self.exposure.cidrs(), networks: self.networks.desired() });
         desired.filter.set(HostFilter {
-            bridges: self
-                .networks
-                .up()
-                .map(|(.., bridge)| bridge.to_owned())
-                .collect(),
+            bridges: self.networks.up().map(|(.., bridge)| bridge.to_owned()).collect(),
             has_ipv6: ranges.iter().any(|range| range.addr().is_ipv6()),
-            needs_bridge_netfilter: self.cluster.is_node()
-                && self.containers.local().next().is_some(),
+            needs_bridge_netfilter: self.cluster.is_node() && self.containers.local().next().is_some(),
             exposed: (is_gateway || self.exposure.is_exposed()).then(|| Exposed {
                 bridge: self.config.bridge.clone(),
                 control_port: self.config.mesh.port,
@@ -340,15 +292,9 @@ impl Peer {
 
     /// Whether something that the rules rest on has changed with the forwarding state.
     fn have_routes_or_addresses_changed(&self) -> bool {
-        let Derived {
-            selectors,
-            registered,
-            reached,
-            ..
-        } = &self.derived;
+        let Derived { selectors, registered, reached, .. } = &self.derived;
         let has_services = !selectors.services.is_empty();
-        (has_services || !selectors.policies.is_empty())
-            && !registered.is_same(&self.mesh.macs().bindings().view())
+        (has_services || !selectors.policies.is_empty()) && !registered.is_same(&self.mesh.macs().bindings().view())
             || has_services && !self.mesh.router.routes().unicast.keys().eq(reached)
     }
 
@@ -356,10 +302,7 @@ impl Peer {
         self.derived.registered = self.mesh.macs().bindings().view();
         self.derived.reached = self.mesh.router.routes().unicast.keys().copied().collect();
         let (policies, gateway_rules) = (self.policy_rules(), self.gateway_rules());
-        let (had_services, had_gateways) = (
-            self.note_lost_hosts(now),
-            self.objects.ever_had(Kind::Gateway),
-        );
+        let (had_services, had_gateways) = (self.note_lost_hosts(now), self.objects.ever_had(Kind::Gateway));
         let services = self.service_rules();
         let (of_host, ports) = (self.host_service_rules(&services), self.container_ports());
         if had_gateways || self.objects.ever_had(Kind::Service) || self.exposure.is_exposed() {
@@ -368,15 +311,10 @@ impl Peer {
         }
         let desired = &mut self.kernel.desired;
         desired.policies.set(policies);
-        desired.containers.set(Containers {
-            ports,
-            services: had_services.then_some(services),
-        });
+        desired.containers.set(Containers { ports, services: had_services.then_some(services) });
         if had_services {
             desired.services.set(of_host);
-            desired
-                .listeners
-                .set(self.services.published_at_own_addresses());
+            desired.listeners.set(self.services.published_at_own_addresses());
         }
         if had_gateways || self.objects.ever_had(Kind::Service) {
             desired.gateway_rules.set(gateway_rules);
@@ -390,18 +328,9 @@ impl Peer {
         HostFlows {
             services,
             ports: self.derived.host_ports.clone(),
-            gateways: gateways
-                .iter()
-                .map(|one| (one.clone(), self.gateways.is_active(one)))
-                .collect(),
-            containers: if gateways.is_empty() {
-                Vec::new()
-            } else {
-                self.containers.all()
-            },
-            exposed: exposed
-                .map(|cidr| (cidr, masqueraded.iter().any(|it| it.cidr == cidr)))
-                .collect(),
+            gateways: gateways.iter().map(|one| (one.clone(), self.gateways.is_active(one))).collect(),
+            containers: if gateways.is_empty() { Vec::new() } else { self.containers.all() },
+            exposed: exposed.map(|cidr| (cidr, masqueraded.iter().any(|it| it.cidr == cidr))).collect(),
         }
     }
 
@@ -409,22 +338,15 @@ impl Peer {
         let is_complete = self.derived.has_caught_up || self.derived.grace.is_none();
         let policies = self.derived.selectors.policies.clone();
         if policies.is_empty() {
-            return PolicyRules {
-                is_complete,
-                ..PolicyRules::default()
-            };
+            return PolicyRules { is_complete, ..PolicyRules::default() };
         }
-        let interfaces = self
-            .containers
-            .interfaces
-            .iter()
-            .map(|interface| Interface {
-                container: interface.container.clone(),
-                port: interface.port.clone(),
-                mac: interface.mac,
-                addresses: interface.addresses.clone(),
-                is_up: interface.is_up(),
-            });
+        let interfaces = self.containers.interfaces.iter().map(|interface| Interface {
+            container: interface.container.clone(),
+            port: interface.port.clone(),
+            mac: interface.mac,
+            addresses: interface.addresses.clone(),
+            is_up: interface.is_up(),
+        });
         let (known_addresses, known_macs) = self.derived.registered.iter().unzip();
         PolicyRules {
             policies,
@@ -444,19 +366,9 @@ impl Peer {
     pub(crate) fn own_addresses(&self) -> BTreeSet<IpAddr> {
         let mut addresses = self.derived.host_addresses.clone();
         addresses.extend(self.exposure.cidrs().iter().map(|cidr| cidr.addr()));
-        addresses.extend(
-            self.config
-                .dns
-                .as_ref()
-                .map(|dns| IpAddr::from(*dns.listen.ip())),
-        );
-        addresses.extend(
-            self.kernel
-                .desired
-                .gateways
-                .iter()
-                .filter_map(|instance| Some(instance.gateway.inner()?.addr())),
-        );
+        addresses.extend(self.config.dns.as_ref().map(|dns| IpAddr::from(*dns.listen.ip())));
+        addresses
+            .extend(self.kernel.desired.gateways.iter().filter_map(|instance| Some(instance.gateway.inner()?.addr())));
         addresses
     }
 
@@ -477,25 +389,14 @@ impl Peer {
     }
 
     fn container_ports(&self) -> BTreeMap<String, ContainerPort> {
-        let (all, has_routes) = (
-            &self.derived.selectors.gateways,
-            self.objects.ever_had(Kind::Gateway),
-        );
+        let (all, has_routes) = (&self.derived.selectors.gateways, self.objects.ever_had(Kind::Gateway));
         let ports = self.containers.interfaces.iter().map(|interface| {
             let routes = (has_routes && interface.is_on_default_network()).then(|| {
-                gateways::routes(
-                    all,
-                    self.containers.labels(&interface.container).as_ref(),
-                    &interface.addresses,
-                )
+                gateways::routes(all, self.containers.labels(&interface.container).as_ref(), &interface.addresses)
             });
             (
                 interface.port.clone(),
-                ContainerPort {
-                    network: interface.key.map(|(network, _)| network),
-                    mac: interface.mac,
-                    routes,
-                },
+                ContainerPort { network: interface.key.map(|(network, _)| network), mac: interface.mac, routes },
             )
         });
         ports.collect()
@@ -506,8 +407,7 @@ impl Peer {
         let present = self.kernel.desired.policies.version();
         self.derived.held.retain(|peer, version| {
             *version = version.or(begin.then_some(present));
-            let is_enforced =
-                version.is_some_and(|version| self.kernel.has_applied(Part::Policies, version));
+            let is_enforced = version.is_some_and(|version| self.kernel.has_applied(Part::Policies, version));
             if is_enforced {
                 self.mesh.handle_enforced(*peer, now);
             }
@@ -517,21 +417,17 @@ impl Peer {
 
     pub(crate) fn derive_fast_datapath(&mut self, now: Now) {
         let port = self.config.fast_datapath();
-        self.kernel.desired.fast_datapath.set(FastDatapath {
-            is_enabled: port.is_ok(),
-            admitted: self.datapaths.admitted(),
-        });
+        self.kernel
+            .desired
+            .fast_datapath
+            .set(FastDatapath { is_enabled: port.is_ok(), admitted: self.datapaths.admitted() });
         let support = match self.kernel.trouble(Part::FastDatapath, &Subject::Host) {
             // The kernel does not know which addresses a container must not speak from.
-            _ if !self.conflicts().is_empty() => {
-                Err("a container was cut off, see `weft network ranges` there")
-            }
+            _ if !self.conflicts().is_empty() => Err("a container was cut off, see `weft network ranges` there"),
             Some(why) => port.and(Err(why)),
             None => port,
         };
-        self.mesh
-            .router
-            .set_fast_datapath(support.map_err(str::to_owned), now.instant);
+        self.mesh.router.set_fast_datapath(support.map_err(str::to_owned), now.instant);
     }
 
     fn derive_clients(&mut self, now: Instant) {
@@ -549,13 +445,7 @@ impl Peer {
         let mut sections = Sections {
             generation: self.mesh.generation(),
             stopped_cleanly: self.upkeep.is_stopping,
-            targets: self
-                .mesh
-                .router
-                .targets()
-                .iter()
-                .map(|status| status.target.to_string())
-                .collect(),
+            targets: self.mesh.router.targets().iter().map(|status| status.target.to_string()).collect(),
             ..Sections::default()
         };
         let history = self.objects.save(&mut sections);
@@ -564,10 +454,7 @@ impl Peer {
         self.exposure.save(&mut sections);
         self.cluster.save(&mut sections);
         if !self.config.keeps(Rule::Tombstones) {
-            sections
-                .objects
-                .values_mut()
-                .for_each(|all| all.retain(|_, saved| saved.manifest.is_some()));
+            sections.objects.values_mut().for_each(|all| all.retain(|_, saved| saved.manifest.is_some()));
         }
         self.outbox.disk.set(sections, history);
     }
@@ -578,10 +465,8 @@ impl Peer {
             self.objects.handle_submitted();
             self.effects.push_back(Effect::Save(Box::new(changes)));
         }
-        self.effects
-            .extend(std::iter::from_fn(|| self.outbox.poll_message()).map(Effect::Release));
-        self.effects
-            .extend(std::iter::from_fn(|| self.surveys.poll_reply(now)));
+        self.effects.extend(std::iter::from_fn(|| self.outbox.poll_message()).map(Effect::Release));
+        self.effects.extend(std::iter::from_fn(|| self.surveys.poll_reply(now)));
         for (ticket, result) in self.outbox.poll_replies(&self.kernel, now) {
             if self.exposure.finish(ticket, result.is_err()) {
                 (self.derived.stale.links, self.derived.stale.state) = (true, true);

@@ -23,8 +23,8 @@ use crate::objects::{Committed, password};
 use crate::outbox::{Enforce, Save};
 use crate::revocation::Membership;
 use crate::{
-    AddressMessage, Answer, Asker, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig,
-    Now, Peer, REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, time,
+    AddressMessage, Answer, Asker, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
+    REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, time,
 };
 
 impl Peer {
@@ -43,9 +43,7 @@ impl Peer {
             Input::Dialed(conn, Err(why)) => router.handle_dial_failed(conn, why, at),
             Input::Bytes(conn, bytes) => router.handle_bytes(conn, &bytes, at),
             Input::Closed(conn, why) => router.handle_closed(conn, why, at),
-            Input::Heartbeat(conn, from, heartbeat) => {
-                router.handle_heartbeat(conn, from, heartbeat, at)
-            }
+            Input::Heartbeat(conn, from, heartbeat) => router.handle_heartbeat(conn, from, heartbeat, at),
             Input::Probed(conn, answer) => router.handle_probed(conn, answer, at),
             Input::TooLong(conn, size) => router.handle_too_long(conn, size, at),
             Input::RekeyDue(conn) => router.handle_rekey_due(conn, at),
@@ -60,17 +58,13 @@ impl Peer {
             Input::Sighting(key, location) => self.mesh.handle_sighting(key, location, at),
             Input::Saved(result) => {
                 self.outbox.disk.handle_saved(result, now);
-                let committed = self
-                    .objects
-                    .handle_saved(&self.outbox.disk.ensure_writable());
+                let committed = self.objects.handle_saved(&self.outbox.disk.ensure_writable());
                 self.on_committed(committed, now);
             }
             Input::Kernel(report) => self.on_kernel(report, now),
             Input::Ended(ended) => self.on_ended(ended, now),
             Input::Cluster(view) => {
-                let has_changed =
-                    self.cluster
-                        .set_view(*view, &self.config.mesh.targets, &mut self.mesh, at);
+                let has_changed = self.cluster.set_view(*view, &self.config.mesh.targets, &mut self.mesh, at);
                 self.derived.stale.selectors |= has_changed;
             }
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
@@ -121,8 +115,7 @@ impl Peer {
 
     pub(crate) fn review_neighbours(&mut self, now: Instant) {
         if neighbours::review(&mut self.upkeep.neighbours, &mut self.mesh, now) {
-            self.effects
-                .push_back(Effect::SaveNeighbours(self.upkeep.neighbours.clone()));
+            self.effects.push_back(Effect::SaveNeighbours(self.upkeep.neighbours.clone()));
         }
     }
 
@@ -149,24 +142,12 @@ impl Peer {
         (self.derived.stale.services, self.derived.stale.state) = (true, true);
 
         // The exit of a container that was attached by process or namespace is never reported.
-        let bound: BTreeSet<&str> = self
-            .containers
-            .interfaces
-            .iter()
-            .map(|one| one.container.as_str())
-            .collect();
+        let bound: BTreeSet<&str> = self.containers.interfaces.iter().map(|one| one.container.as_str()).collect();
         let holders = mesh.ipam.holders().map(|(id, ..)| id.as_str());
         let named = mesh.names().own().map(|record| record.container.as_str());
-        let unbound: BTreeSet<&str> = holders
-            .chain(named)
-            .filter(|id| !bound.contains(id))
-            .collect();
-        self.effects.push_back(Effect::FindEnded(
-            unbound
-                .into_iter()
-                .filter_map(|id| ContainerId::new(id).ok())
-                .collect(),
-        ));
+        let unbound: BTreeSet<&str> = holders.chain(named).filter(|id| !bound.contains(id)).collect();
+        self.effects
+            .push_back(Effect::FindEnded(unbound.into_iter().filter_map(|id| ContainerId::new(id).ok()).collect()));
     }
 
     fn release_ended_attachments(&mut self, now: Now) {
@@ -204,13 +185,8 @@ impl Peer {
         for (ticket, result) in committed {
             match result {
                 _ if self.answer_applicant(ticket, &result, now) => {}
-                Ok(Some(Kind::Policy)) => {
-                    self.outbox
-                        .hold(ticket, Answer::Done, Save::No, Enforce::SharedPolicies)
-                }
-                Ok(_) => self
-                    .outbox
-                    .hold(ticket, Answer::Done, Save::No, Enforce::No),
+                Ok(Some(Kind::Policy)) => self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::SharedPolicies),
+                Ok(_) => self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::No),
                 Err(failure) => self.effects.push_back(Effect::Reply(ticket, Err(failure))),
             }
         }
@@ -225,28 +201,21 @@ impl Peer {
                 self.kernel.handle_applied(applied);
             }
             Report::Network(key, links) => {
-                let tickets =
-                    self.networks
-                        .handle_links(&key, links.clone().ok(), &mut self.mesh, at);
+                let tickets = self.networks.handle_links(&key, links.clone().ok(), &mut self.mesh, at);
                 match links {
-                    Ok(_) => tickets.into_iter().for_each(|ticket| {
-                        self.outbox
-                            .hold(ticket, Answer::Done, Save::Required, Enforce::No)
-                    }),
+                    Ok(_) => tickets
+                        .into_iter()
+                        .for_each(|ticket| self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No)),
                     Err(why) if tickets.is_empty() => self.warnings.add(why),
                     Err(why) => {
-                        let refuse =
-                            |ticket| Effect::Reply(ticket, Err(Failure::unavailable(&why)));
+                        let refuse = |ticket| Effect::Reply(ticket, Err(Failure::unavailable(&why)));
                         self.effects.extend(tickets.into_iter().map(refuse));
                     }
                 }
             }
             Report::Addresses(addresses) => self.set_addresses(addresses),
             Report::Ports(ports) => {
-                stale.forwarding |=
-                    self.containers
-                        .interfaces
-                        .handle_ports(ports, &mut self.mesh, at);
+                stale.forwarding |= self.containers.interfaces.handle_ports(ports, &mut self.mesh, at);
                 self.release_ended_attachments(now);
             }
             Report::Tracking(tracker, percent) => {
@@ -267,17 +236,9 @@ impl Peer {
     }
 
     pub(crate) fn set_addresses(&mut self, addresses: Vec<Cidr>) {
-        self.mesh.set_subnets(
-            addresses
-                .iter()
-                .filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix()))
-                .collect(),
-        );
-        self.derived.host_addresses = addresses
-            .iter()
-            .map(|cidr| cidr.addr())
-            .filter(|addr| !addr.is_loopback())
-            .collect();
+        self.mesh.set_subnets(addresses.iter().filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix())).collect());
+        self.derived.host_addresses =
+            addresses.iter().map(|cidr| cidr.addr()).filter(|addr| !addr.is_loopback()).collect();
         self.derived.stale.rules = true;
     }
 
@@ -286,8 +247,7 @@ impl Peer {
         match setting {
             Setting::Advertised => {
                 config.advertised.clone_from(&new.advertised);
-                self.mesh
-                    .update_info(|info| info.addresses = new.advertised, at);
+                self.mesh.update_info(|info| info.addresses = new.advertised, at);
             }
             Setting::ConnLimit => {
                 config.conn_limit = new.conn_limit;
@@ -295,18 +255,12 @@ impl Peer {
             }
             Setting::Targets => {
                 let mut removed = std::mem::replace(&mut config.targets, new.targets.clone());
-                let added: Vec<_> = new
-                    .targets
-                    .iter()
-                    .filter(|target| !removed.contains(target))
-                    .cloned()
-                    .collect();
+                let added: Vec<_> = new.targets.iter().filter(|target| !removed.contains(target)).cloned().collect();
                 removed.retain(|target| !new.targets.contains(target));
                 self.mesh.change_targets(&added, &removed, at);
             }
             Setting::Trusted => {
-                (config.trusted, config.trusted_subnets) =
-                    (new.trusted, new.trusted_subnets.clone());
+                (config.trusted, config.trusted_subnets) = (new.trusted, new.trusted_subnets.clone());
                 self.derive_fast_datapath(now);
                 self.mesh.router.set_trusted(new.trusted_subnets, at);
             }
@@ -321,8 +275,7 @@ impl Peer {
         let before = self.upkeep.host_name.replace(name.clone());
         if before.is_some_and(|before| before != name && before == self.mesh.info().nickname) {
             info!(nickname = %name, "the host name has changed");
-            self.mesh
-                .update_info(|info| info.nickname = name, now.instant);
+            self.mesh.update_info(|info| info.nickname = name, now.instant);
         }
     }
 
@@ -372,13 +325,8 @@ impl Peer {
 
     /// Tells the bridge where a MAC is, if this host has its network.
     pub(crate) fn place(&mut self, key @ (number, mac): Key) {
-        if let Some((network, placement)) = self
-            .networks
-            .key(number)
-            .zip(self.datapaths.place(key, &self.mesh))
-        {
-            self.effects
-                .push_back(Effect::Place(network.clone(), mac, placement));
+        if let Some((network, placement)) = self.networks.key(number).zip(self.datapaths.place(key, &self.mesh)) {
+            self.effects.push_back(Effect::Place(network.clone(), mac, placement));
         }
     }
 
@@ -412,9 +360,7 @@ impl Peer {
                 self.gateways.set_remote(peer, gateway, Some(entry));
                 stale.gateways = true;
             }
-            Entry::WantedLabels(keys) => {
-                stale.selectors |= self.containers.wanted.set(peer, Some(keys))
-            }
+            Entry::WantedLabels(keys) => stale.selectors |= self.containers.wanted.set(peer, Some(keys)),
             // The mesh handles these itself.
             Entry::Password(..)
             | Entry::RelayKeys(_)
@@ -449,10 +395,7 @@ impl Peer {
         }
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the other events are the host's alone"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other events are the host's alone")]
     fn on_router(&mut self, event: RouterEvent, now: Now) {
         match event {
             RouterEvent::Connected { peer, hello, .. } => {
@@ -477,20 +420,12 @@ impl Peer {
                 self.outbox.drop_messages(|to| to == peer);
                 self.rejoining.forget(peer);
             }
-            RouterEvent::Refused {
-                remote,
-                reason,
-                text,
-                ..
-            } if is_routine(reason) || reason == RefusalReason::OwnAddress => {
+            RouterEvent::Refused { remote, reason, text, .. }
+                if is_routine(reason) || reason == RefusalReason::OwnAddress =>
+            {
                 debug!(%remote, "refused: {text}");
             }
-            RouterEvent::Refused {
-                remote,
-                reason,
-                text,
-                by_peer,
-            } => {
+            RouterEvent::Refused { remote, reason, text, by_peer } => {
                 warn!(%remote, reason = reason.label(), by_peer, "refused: {text}");
             }
             RouterEvent::Carrier { peer, stream, .. } => {
@@ -514,9 +449,9 @@ impl Peer {
         match event {
             FastDatapathEvent::Admit(host) => self.datapaths.admit(peer, Some(host)),
             FastDatapathEvent::Revoke => self.datapaths.admit(peer, None),
-            FastDatapathEvent::Probe { addr, port, frame } => self
-                .effects
-                .push_back(Effect::ProbeVxlan(peer, (addr, port), frame)),
+            FastDatapathEvent::Probe { addr, port, frame } => {
+                self.effects.push_back(Effect::ProbeVxlan(peer, (addr, port), frame))
+            }
             FastDatapathEvent::Use { datapath, why } => {
                 for key in self.datapaths.choose(peer, datapath, &why, &self.mesh) {
                     self.place(key);
@@ -574,11 +509,7 @@ impl Peer {
             IpamEvent::Send { to, bytes } => self.outbox.hold_message(AddressMessage { to, bytes }),
             IpamEvent::Answer { id, result } => self.on_allocation(Ticket(id.0), result),
             // The status says how to give it a new address.
-            IpamEvent::Conflict {
-                container,
-                addr,
-                holder,
-            } => {
+            IpamEvent::Conflict { container, addr, holder } => {
                 error!(%container, %addr, %holder, "address conflict: two rings met, and {holder} holds {addr} in the one that stays");
                 stale.fast_datapath = true;
             }
@@ -597,16 +528,12 @@ impl Peer {
             Ok(Allocation::Address { addr, prefix }) => Some(convert::cidr(addr, prefix)),
             Ok(_) => None,
             Err(error) => {
-                return self
-                    .effects
-                    .push_back(Effect::Reply(ticket, Err(convert::request_error(error))));
+                return self.effects.push_back(Effect::Reply(ticket, Err(convert::request_error(error))));
             }
         };
         let given = request.and_then(|request| Some((request.claimed.or(allocated)?, request)));
         let Some((cidr, request)) = given else {
-            return self
-                .outbox
-                .hold(ticket, Answer::Done, Save::Required, Enforce::No);
+            return self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
         };
         // Only a container's new address is worth waiting for until the disk has room.
         let save = if is_holder(request.container.as_str()) || request.held.contains(&cidr.addr()) {
@@ -614,15 +541,11 @@ impl Peer {
         } else {
             Save::Address(request.container)
         };
-        self.outbox
-            .hold(ticket, Answer::Address(cidr), save, Enforce::No);
+        self.outbox.hold(ticket, Answer::Address(cidr), save, Enforce::No);
     }
 }
 
 /// Whether a connection ends because both peers dialled and one connection stays, or because there are too many to have all.
 fn is_routine(reason: RefusalReason) -> bool {
-    matches!(
-        reason,
-        RefusalReason::Unneeded | RefusalReason::Limit | RefusalReason::Duplicate
-    )
+    matches!(reason, RefusalReason::Unneeded | RefusalReason::Limit | RefusalReason::Duplicate)
 }

@@ -35,17 +35,11 @@ struct Options {
 impl Exposure {
     pub(crate) fn new(state: &Sections) -> Self {
         let restore = |saved: &ExposedState| {
-            let options = Options {
-                cidr: saved.cidr.parse().ok()?,
-                masquerade: saved.masquerade,
-                gateway: saved.gateway,
-            };
+            let options =
+                Options { cidr: saved.cidr.parse().ok()?, masquerade: saved.masquerade, gateway: saved.gateway };
             Some((options.cidr.addr(), options))
         };
-        Self {
-            addresses: state.exposed.iter().filter_map(restore).collect(),
-            ..Self::default()
-        }
+        Self { addresses: state.exposed.iter().filter_map(restore).collect(), ..Self::default() }
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
@@ -93,38 +87,23 @@ impl Exposure {
     }
 
     pub(crate) fn cidrs(&self) -> BTreeSet<Cidr> {
-        self.addresses
-            .values()
-            .map(|options| options.cidr)
-            .collect()
+        self.addresses.values().map(|options| options.cidr).collect()
     }
 
     /// The addresses that containers use as their gateway.
     pub(crate) fn gateways(&self) -> impl Iterator<Item = Cidr> {
-        self.addresses
-            .values()
-            .filter(|options| options.gateway)
-            .map(|options| options.cidr)
+        self.addresses.values().filter(|options| options.gateway).map(|options| options.cidr)
     }
 
     pub(crate) fn masqueraded(&self) -> Vec<Masqueraded> {
         let masqueraded = self.addresses.values().filter(|options| options.masquerade);
-        masqueraded
-            .map(|options| Masqueraded {
-                cidr: options.cidr,
-                is_gateway: options.gateway,
-            })
-            .collect()
+        masqueraded.map(|options| Masqueraded { cidr: options.cidr, is_gateway: options.gateway }).collect()
     }
 
     /// Registers the bridge as the host's interface while the host is exposed or may carry a gateway. Requests for a
     /// gateway's address are answered by the host that has it, since a registration would lag when it moves.
     pub(crate) fn register(&mut self, is_gateway: bool, mesh: &mut Mesh, now: Instant) {
-        let addresses = self
-            .addresses
-            .keys()
-            .copied()
-            .take(api::Bind::MAX_ADDRESSES);
+        let addresses = self.addresses.keys().copied().take(api::Bind::MAX_ADDRESSES);
         let wanted = (is_gateway || self.is_exposed()).then(|| addresses.collect::<Vec<_>>());
         if wanted == self.registered {
             return;

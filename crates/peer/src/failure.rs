@@ -26,11 +26,7 @@ pub enum FailureKind {
 
 impl Failure {
     fn new(kind: FailureKind, error: impl ToString) -> Self {
-        Self {
-            kind,
-            error: error.to_string(),
-            hint: None,
-        }
+        Self { kind, error: error.to_string(), hint: None }
     }
 
     /// See [`FailureKind::Bad`].

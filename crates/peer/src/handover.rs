@@ -49,11 +49,7 @@ impl Handover {
     /// # Errors
     /// [`StartError::OtherPeer`].
     pub fn ensure_of(&self, name: PeerName) -> Result<(), StartError> {
-        if name == self.name {
-            Ok(())
-        } else {
-            Err(StartError::OtherPeer(self.name))
-        }
+        if name == self.name { Ok(()) } else { Err(StartError::OtherPeer(self.name)) }
     }
 
     /// The connections whose TCP streams go to the successor too.

@@ -21,9 +21,7 @@ const SINCE: (u64, u64) = (0, 2);
 
 /// Whether a release knows these messages.
 pub(crate) fn is_understood_by(version: &str) -> bool {
-    let mut parts = version
-        .split(['.', '-'])
-        .map(|part| part.parse::<u64>().ok());
+    let mut parts = version.split(['.', '-']).map(|part| part.parse::<u64>().ok());
     let release = parts.next().flatten().zip(parts.next().flatten());
     release.is_some_and(|release| release >= SINCE)
 }

@@ -166,10 +166,7 @@ pub struct Pending<T> {
 
 impl Ticket {
     pub(crate) fn with<T>(self, value: T) -> Pending<T> {
-        Pending {
-            ticket: self,
-            value,
-        }
+        Pending { ticket: self, value }
     }
 }
 

@@ -22,18 +22,13 @@ impl Kernel {
 
     /// Whether the desired state has changed since the last call.
     pub(crate) fn take_change(&mut self) -> bool {
-        let versions = Part::ALL
-            .iter()
-            .map(|part| self.desired.version(*part))
-            .sum();
+        let versions = Part::ALL.iter().map(|part| self.desired.version(*part)).sum();
         std::mem::replace(&mut self.announced, versions) != versions
     }
 
     /// Whether this version of a part, or a later one, is in force or has failed.
     pub(crate) fn has_applied(&self, part: Part, version: u64) -> bool {
-        self.applied
-            .get(&part)
-            .is_some_and(|applied| applied.version >= version)
+        self.applied.get(&part).is_some_and(|applied| applied.version >= version)
     }
 
     /// Whether the present version of a part is in force or has failed.
@@ -43,29 +38,20 @@ impl Kernel {
 
     /// All that is not as desired in a part.
     pub(crate) fn troubles(&self, part: Part) -> &[Trouble] {
-        self.applied
-            .get(&part)
-            .map_or(&[], |applied| &applied.trouble)
+        self.applied.get(&part).map_or(&[], |applied| &applied.trouble)
     }
 
     /// The policies, services or gateways that have trouble of their own in a part, each by its name with the cause.
     pub(crate) fn object_troubles(&self, part: Part) -> impl Iterator<Item = (&str, &str)> {
-        self.troubles(part)
-            .iter()
-            .filter_map(|trouble| match &trouble.subject {
-                Subject::Object(name) => Some((name.as_str(), trouble.why.as_str())),
-                Subject::Host | Subject::Exposed | Subject::Routes(_) | Subject::Services(_) => {
-                    None
-                }
-            })
+        self.troubles(part).iter().filter_map(|trouble| match &trouble.subject {
+            Subject::Object(name) => Some((name.as_str(), trouble.why.as_str())),
+            Subject::Host | Subject::Exposed | Subject::Routes(_) | Subject::Services(_) => None,
+        })
     }
 
     /// Why something in a part is not as desired, if so.
     pub(crate) fn trouble(&self, part: Part, subject: &Subject) -> Option<&str> {
-        let trouble = self
-            .troubles(part)
-            .iter()
-            .find(|trouble| trouble.subject == *subject)?;
+        let trouble = self.troubles(part).iter().find(|trouble| trouble.subject == *subject)?;
         Some(&trouble.why)
     }
 }

@@ -77,17 +77,8 @@ pub(crate) struct Cluster {
 impl ClusterView {
     /// All nodes but this one.
     fn targets(&self) -> BTreeSet<Target> {
-        let addresses = self
-            .nodes
-            .iter()
-            .filter(|(name, _)| **name != self.node)
-            .filter_map(|(_, address)| *address);
-        addresses
-            .map(|address| Target {
-                host: address.to_string(),
-                port: None,
-            })
-            .collect()
+        let addresses = self.nodes.iter().filter(|(name, _)| **name != self.node).filter_map(|(_, address)| *address);
+        addresses.map(|address| Target { host: address.to_string(), port: None }).collect()
     }
 
     /// The name of a node of this cluster, given as peers publish it.
@@ -99,55 +90,27 @@ impl ClusterView {
 
 impl Cluster {
     pub(crate) fn new(state: &Sections) -> Self {
-        let nodes = state
-            .kubernetes_nodes
-            .iter()
-            .filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
-        Self {
-            view: None,
-            nodes: nodes.collect(),
-            departed: BTreeMap::new(),
-        }
+        let nodes = state.kubernetes_nodes.iter().filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
+        Self { view: None, nodes: nodes.collect(), departed: BTreeMap::new() }
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
-        state.kubernetes_nodes = self
-            .nodes
-            .iter()
-            .map(|(peer, node)| (peer.to_string(), node.clone()))
-            .collect();
+        state.kubernetes_nodes = self.nodes.iter().map(|(peer, node)| (peer.to_string(), node.clone())).collect();
     }
 
     /// Connects to new nodes and forgets removed ones, unless they are `given` targets. Returns whether policies or
     /// namespaces have changed.
-    pub(crate) fn set_view(
-        &mut self,
-        view: ClusterView,
-        given: &[Target],
-        mesh: &mut Mesh,
-        now: Instant,
-    ) -> bool {
+    pub(crate) fn set_view(&mut self, view: ClusterView, given: &[Target], mesh: &mut Mesh, now: Instant) -> bool {
         let before = self.view.take().unwrap_or_default();
         if before.nodes != view.nodes {
             let (old, new) = (before.targets(), view.targets());
             let added: Vec<Target> = new.difference(&old).cloned().collect();
-            let gone: Vec<Target> = old
-                .difference(&new)
-                .filter(|target| !given.contains(target))
-                .cloned()
-                .collect();
+            let gone: Vec<Target> = old.difference(&new).filter(|target| !given.contains(target)).cloned().collect();
             mesh.change_targets(&added, &gone, now);
         }
-        let node = view
-            .id
-            .as_ref()
-            .filter(|_| view.nodes.contains_key(&view.node))
-            .map(|id| format!("{id}/{}", view.node));
-        if node
-            .as_ref()
-            .is_some_and(|node| node.len() <= PeerInfo::MAX_NODE)
-            && node != mesh.info().node
-        {
+        let node =
+            view.id.as_ref().filter(|_| view.nodes.contains_key(&view.node)).map(|id| format!("{id}/{}", view.node));
+        if node.as_ref().is_some_and(|node| node.len() <= PeerInfo::MAX_NODE) && node != mesh.info().node {
             mesh.update_info(|info| info.node = node, now);
         }
         let has_changed = before.policies != view.policies || before.namespaces != view.namespaces;
@@ -162,17 +125,12 @@ impl Cluster {
 
     /// Whether this node has nobody to reach. It is no fault to be the last one, or the first.
     pub(crate) fn is_only_node(&self) -> bool {
-        self.view
-            .as_ref()
-            .is_some_and(|view| !view.has_ready_others)
+        self.view.as_ref().is_some_and(|view| !view.has_ready_others)
     }
 
     /// Whether newer policies may be about to arrive.
     pub(crate) fn is_behind(&self) -> bool {
-        self.view
-            .iter()
-            .flat_map(|view| view.current.values())
-            .any(|is_current| !is_current)
+        self.view.iter().flat_map(|view| view.current.values()).any(|is_current| !is_current)
     }
 
     pub(crate) fn policies(&self) -> &[ClusterPolicy] {
@@ -180,10 +138,7 @@ impl Cluster {
     }
 
     pub(crate) fn namespaces(&self) -> Arc<Namespaces> {
-        self.view
-            .as_ref()
-            .map(|view| view.namespaces.clone())
-            .unwrap_or_default()
+        self.view.as_ref().map(|view| view.namespaces.clone()).unwrap_or_default()
     }
 
     /// Refuses to allocate too early. A peer unaware of other nodes would create its own ring, and when two rings meet,
@@ -194,10 +149,7 @@ impl Cluster {
             Some(view) if view.nodes.get(&view.node) == Some(&None) => {
                 "this one has no InternalIP or ExternalIP there yet"
             }
-            Some(ClusterView {
-                nodes_unknown: Some(why),
-                ..
-            }) => why,
+            Some(ClusterView { nodes_unknown: Some(why), .. }) => why,
             Some(_) | None => return Ok(()),
         };
         if mesh.ipam().iter().any(|pool| pool.status().ring.is_some()) {
@@ -213,35 +165,17 @@ impl Cluster {
             return;
         };
         // A list that lacks this node cannot be trusted.
-        let Some(own) = view
-            .node_name(mesh.info().node.as_ref())
-            .filter(|own| view.nodes.contains_key(*own))
-        else {
+        let Some(own) = view.node_name(mesh.info().node.as_ref()).filter(|own| view.nodes.contains_key(*own)) else {
             return;
         };
         let (us, mut reachable) = (mesh.name(), mesh.reachable());
-        for (peer, info) in mesh
-            .links()
-            .info()
-            .iter()
-            .filter(|(peer, _)| reachable.contains(peer))
-        {
-            self.nodes.extend(
-                view.node_name(info.node.as_ref())
-                    .map(|node| (*peer, node.to_owned())),
-            );
+        for (peer, info) in mesh.links().info().iter().filter(|(peer, _)| reachable.contains(peer)) {
+            self.nodes.extend(view.node_name(info.node.as_ref()).map(|node| (*peer, node.to_owned())));
         }
         self.nodes.insert(us, own.to_owned());
         reachable.insert(us);
-        let gone = departed(
-            &self.nodes,
-            |node| view.nodes.contains_key(node),
-            &reachable,
-        );
-        let before_us = self
-            .nodes
-            .range(..us)
-            .filter(|(peer, _)| reachable.contains(peer));
+        let gone = departed(&self.nodes, |node| view.nodes.contains_key(node), &reachable);
+        let before_us = self.nodes.range(..us).filter(|(peer, _)| reachable.contains(peer));
         let delay = TAKEOVER_DELAY + before_us.take(MAX_TURNS).map(|_| TAKEOVER_STAGGER).sum();
         self.departed.retain(|peer, _| gone.contains(peer));
         for peer in gone {
@@ -261,26 +195,16 @@ impl Cluster {
             let (kinds, seconds) = (kinds.join(", "), now.since(*since).as_secs());
             format!("the Kubernetes API server {server} sent no news of {kinds} for {seconds} s: {why}; the last known state stays in force")
         });
-        let unknown = (view.are_nodes_current && !view.nodes.contains_key(node)).then(|| {
-            format!(
-                "the Kubernetes cluster has no node {node}: name this one with --kubernetes-node"
-            )
+        let unknown = (view.are_nodes_current && !view.nodes.contains_key(node))
+            .then(|| format!("the Kubernetes cluster has no node {node}: name this one with --kubernetes-node"));
+        let unread = view.policies.iter().filter_map(|ClusterPolicy { policy, fault, .. }| {
+            let effect = if policy.id.is_of_cluster() {
+                "such a rule accepts nothing, or denies everything"
+            } else {
+                "it allows nothing"
+            };
+            Some(format!("the network policy {} is not understood, so {effect}: {}", policy.id, fault.as_ref()?))
         });
-        let unread = view
-            .policies
-            .iter()
-            .filter_map(|ClusterPolicy { policy, fault, .. }| {
-                let effect = if policy.id.is_of_cluster() {
-                    "such a rule accepts nothing, or denies everything"
-                } else {
-                    "it allows nothing"
-                };
-                Some(format!(
-                    "the network policy {} is not understood, so {effect}: {}",
-                    policy.id,
-                    fault.as_ref()?
-                ))
-            });
         faults.chain(unknown).chain(unread).collect()
     }
 
@@ -306,9 +230,7 @@ fn departed(
     let here = places.iter().filter(|(peer, _)| reachable.contains(peer));
     let replaced: BTreeSet<&str> = here.map(|(_, node)| node.as_str()).collect();
     let away = places.iter().filter(|(peer, _)| !reachable.contains(peer));
-    away.filter(|(_, node)| !is_node(node) || replaced.contains(node.as_str()))
-        .map(|(peer, _)| *peer)
-        .collect()
+    away.filter(|(_, node)| !is_node(node) || replaced.contains(node.as_str())).map(|(peer, _)| *peer).collect()
 }
 
 #[cfg(test)]
@@ -318,14 +240,7 @@ mod tests {
     #[test]
     fn a_node_that_is_down_keeps_its_peer() {
         let peer = |number| PeerName::from_bytes([2, 0, 0, 0, 0, number]);
-        let places = [
-            (1, "n1"),
-            (2, "n2"),
-            (3, "n3"),
-            (4, "n4"),
-            (5, "n4"),
-            (6, "n6"),
-        ];
+        let places = [(1, "n1"), (2, "n2"), (3, "n3"), (4, "n4"), (5, "n4"), (6, "n6")];
         let places = places.map(|(number, node)| (peer(number), node.to_owned()));
         let is_node = |node: &str| node != "n3" && node != "n6";
         // 2 is down, 3 was removed, 4 was installed anew as 5, and 6 was removed but runs.

@@ -58,8 +58,7 @@ pub use self::datapaths::DatapathChanges;
 pub use self::failure::{Failure, FailureKind};
 pub use self::handover::Handover;
 pub use self::io::{
-    AddressMessage, Answer, Asker, Details, Effect, Ended, Followed, Input, Pending, Setting, Site,
-    Ticket,
+    AddressMessage, Answer, Asker, Details, Effect, Ended, Followed, Input, Pending, Setting, Site, Ticket,
 };
 pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
@@ -68,8 +67,7 @@ pub use self::objects::addresses::holder;
 pub use self::objects::password::Origin;
 use self::services::Services;
 pub use self::status::{
-    Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState,
-    ServiceView,
+    Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView,
 };
 pub use self::time::{Now, run_number};
 pub use self::trust::joining::{Joined, Joining};
@@ -130,9 +128,7 @@ pub enum StartError {
     #[error(transparent)]
     Gossip(#[from] weft_gossip::StartError),
     /// The router that it was to replace is another peer.
-    #[error(
-        "the running router is the peer {0}, and this one would be another: give the same --name and --state-dir"
-    )]
+    #[error("the running router is the peer {0}, and this one would be another: give the same --name and --state-dir")]
     OtherPeer(PeerName),
     /// Its certificate is for another name or key.
     #[error(
@@ -198,8 +194,7 @@ impl Peer {
         if let Some(handover) = &handover {
             handover.ensure_of(config.name)?;
             // No start that follows a crash takes this number, so it need not be on the disk before it is used.
-            (config.uid, config.generation) =
-                (PeerUid(handover.uid), handover.generation.saturating_add(1));
+            (config.uid, config.generation) = (PeerUid(handover.uid), handover.generation.saturating_add(1));
             // The predecessor has kept the list of interfaces up to date.
             start.ports = None;
         }
@@ -210,19 +205,11 @@ impl Peer {
             }
             start.password = None;
         }
-        let Start {
-            state, password, ..
-        } = &start;
+        let Start { state, password, .. } = &start;
         let (sections, at) = (&state.sections, now.instant);
-        let passwords = Passwords::at_start(
-            sections.passwords.clone(),
-            state.history.passwords.clone(),
-            password.as_ref(),
-        );
-        let psks = sections
-            .trust
-            .as_ref()
-            .map_or_else(|| passwords.keys(), trust::psks);
+        let passwords =
+            Passwords::at_start(sections.passwords.clone(), state.history.passwords.clone(), password.as_ref());
+        let psks = sections.trust.as_ref().map_or_else(|| passwords.keys(), trust::psks);
         let mut mesh = start_mesh(&config, &start, handover.as_mut(), psks, now)?;
         password::publish(&passwords, &mut mesh, at);
         let mut warnings = Warnings::default();
@@ -248,11 +235,7 @@ impl Peer {
                 next_maintenance: at,
                 uptime_set: at,
                 reservations: Reservations::default(),
-                neighbours: if config.mesh.resume {
-                    state.neighbours.clone()
-                } else {
-                    Neighbours::new()
-                },
+                neighbours: if config.mesh.resume { state.neighbours.clone() } else { Neighbours::new() },
                 ended: BTreeSet::new(),
                 host_name: None,
                 terminations: 0,
@@ -263,12 +246,7 @@ impl Peer {
             warnings,
             derived: Derived::new(!sections.bindings.is_empty(), at),
             kernel: Kernel::default(),
-            outbox: Outbox::new(Disk::new(
-                state,
-                start.disk_failure.clone(),
-                config.keeps(Rule::SaveFirst),
-                now,
-            )),
+            outbox: Outbox::new(Disk::new(state, start.disk_failure.clone(), config.keeps(Rule::SaveFirst), now)),
             effects: VecDeque::new(),
             mesh,
             config,
@@ -290,16 +268,12 @@ impl Peer {
     /// Brings the parts to where the predecessor's were, before anything is derived from them.
     fn resume(&mut self, handover: Handover, now: Now) {
         self.gateways = Gateways::resume(handover.gateways, now.instant);
-        self.containers
-            .interfaces
-            .expect(&handover.expected_ports, now.instant);
+        self.containers.interfaces.expect(&handover.expected_ports, now.instant);
         self.handle_mesh_events(now);
         self.mesh.router.finish_resuming(now.instant);
         self.handle_mesh_events(now);
         let connected = self.mesh.router.connected().into_iter();
-        self.rejoining.neighbours = connected
-            .filter(|peer| handover.standings.contains(peer))
-            .collect();
+        self.rejoining.neighbours = connected.filter(|peer| handover.standings.contains(peer)).collect();
         if handover.is_up_to_date {
             self.derived.inherit(self.cluster.is_behind());
         }
@@ -341,10 +315,7 @@ impl Peer {
     pub fn poll_timeout(&self, now: Now) -> (Instant, &'static str) {
         let timers = [
             (self.mesh.has_events().then_some(now.instant), "more gossip"),
-            (
-                self.needs_reviews().then_some(self.upkeep.next_review),
-                "review",
-            ),
+            (self.needs_reviews().then_some(self.upkeep.next_review), "review"),
             (self.derived.poll_timeout(), "startup grace"),
             (self.services.poll_timeout(), "lost backends"),
             (self.outbox.poll_timeout(now), "outbox"),
@@ -354,9 +325,7 @@ impl Peer {
             (self.containers.wanted.poll_timeout(), "dry run"),
         ];
         let timers = timers.into_iter().filter_map(|(at, why)| Some((at?, why)));
-        timers
-            .chain(self.mesh.poll_timeout())
-            .fold((self.upkeep.next_maintenance, "maintenance"), Ord::min)
+        timers.chain(self.mesh.poll_timeout()).fold((self.upkeep.next_maintenance, "maintenance"), Ord::min)
     }
 
     /// The settings that this host has to start again with, if it has found that its network has others.
@@ -367,12 +336,9 @@ impl Peer {
     /// Whether that may be about to happen: a target is being dialled for the first time, and none has answered.
     pub fn awaits_settings(&self) -> bool {
         let router = &self.mesh.router;
-        let is_open = |target: &weft_router::TargetStatus| {
-            target.state == TargetState::Dialling && target.last_error.is_none()
-        };
-        !router.settings().adoptable.is_empty()
-            && router.connected().is_empty()
-            && router.targets().iter().any(is_open)
+        let is_open =
+            |target: &weft_router::TargetStatus| target.state == TargetState::Dialling && target.last_error.is_none();
+        !router.settings().adoptable.is_empty() && router.connected().is_empty() && router.targets().iter().any(is_open)
     }
 
     /// The mesh, for the simulation's member that breaks the rules.
@@ -397,28 +363,14 @@ fn start_mesh(
 ) -> Result<Mesh, StartError> {
     let (state, [router_seed, ipam_seed]) = (&start.state, start.seeds);
     let mut targets = config.mesh.targets.clone();
-    for target in state
-        .sections
-        .targets
-        .iter()
-        .filter_map(|text| text.parse().ok())
-    {
+    for target in state.sections.targets.iter().filter_map(|text| text.parse().ok()) {
         if config.mesh.resume && !targets.contains(&target) {
             targets.push(target);
         }
     }
-    let started = handover
-        .as_ref()
-        .map_or(time::started(config.generation), |handover| {
-            handover.started
-        });
-    let mut router = Router::new(
-        config.router(start.identity.clone(), psks, started),
-        router_seed,
-        now.instant,
-    );
-    let is_new =
-        state.sections.bindings.is_empty() && state.pools.iter().all(|pool| pool.ring.is_none());
+    let started = handover.as_ref().map_or(time::started(config.generation), |handover| handover.started);
+    let mut router = Router::new(config.router(start.identity.clone(), psks, started), router_seed, now.instant);
+    let is_new = state.sections.bindings.is_empty() && state.pools.iter().all(|pool| pool.ring.is_none());
     *router.settings_mut() = config.network_settings(is_new);
     let learned = handover.and_then(|handover| {
         let is_same_network = router.resume(handover.router.clone(), now.instant);
@@ -441,10 +393,7 @@ fn start_mesh(
     let domain = config.dns.as_ref().map(|dns| dns.domain.clone());
     let mut names = NameTable::new(config.name);
     for saved in &state.names {
-        if let Some(name) = domain
-            .as_ref()
-            .and_then(|domain| Name::new(&saved.name, domain).ok())
-        {
+        if let Some(name) = domain.as_ref().and_then(|domain| Name::new(&saved.name, domain).ok()) {
             // As many were there before.
             let _ = names.add_own(name, &saved.container, saved.addr);
         }

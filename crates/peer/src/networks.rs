@@ -53,12 +53,7 @@ enum LinkState {
 
 impl Networks {
     /// Restores the networks of the last run, which count as up until the kernel says otherwise.
-    pub(crate) fn new(
-        state: &Sections,
-        default_bridge: String,
-        mesh: &mut Mesh,
-        now: Instant,
-    ) -> Self {
+    pub(crate) fn new(state: &Sections, default_bridge: String, mesh: &mut Mesh, now: Instant) -> Self {
         let (us, mut numbers, mut local) = (mesh.name(), Numbers::default(), BTreeMap::new());
         for (key, saved) in &state.networks {
             let Ok(key) = key.parse::<NetworkKey>() else {
@@ -69,31 +64,14 @@ impl Networks {
                 links = LinkState::Up;
                 mesh.publish(Entry::Network(key.clone()), now);
             }
-            local.insert(
-                key,
-                Local {
-                    saved: saved.clone(),
-                    links,
-                },
-            );
+            local.insert(key, Local { saved: saved.clone(), links });
         }
-        Self {
-            us,
-            default_bridge,
-            numbers,
-            local,
-            has_changed: true,
-        }
+        Self { us, default_bridge, numbers, local, has_changed: true }
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
-        let used = self
-            .local
-            .iter()
-            .filter(|(_, local)| !local.saved.users.is_empty());
-        state.networks = used
-            .map(|(key, local)| (key.to_string(), local.saved.clone()))
-            .collect();
+        let used = self.local.iter().filter(|(_, local)| !local.saved.users.is_empty());
+        state.networks = used.map(|(key, local)| (key.to_string(), local.saved.clone())).collect();
     }
 
     /// Who has which network, and under which number.
@@ -116,18 +94,14 @@ impl Networks {
     ) -> Result<bool, Failure> {
         let is_up = self.bridge(key).is_some();
         if !is_up {
-            self.numbers
-                .add(self.us, key)
-                .map_err(Failure::unavailable)?;
+            self.numbers.add(self.us, key).map_err(Failure::unavailable)?;
             self.has_changed = true;
         }
         let local = self.local.entry(key.clone()).or_default();
         match &mut local.links {
             _ if is_up => drop(local.saved.users.insert(user, how)),
             LinkState::Requested(waiting) => waiting.push((ticket, user, how)),
-            LinkState::Down | LinkState::Up => {
-                local.links = LinkState::Requested(vec![(ticket, user, how)])
-            }
+            LinkState::Down | LinkState::Up => local.links = LinkState::Requested(vec![(ticket, user, how)]),
         }
         Ok(is_up)
     }
@@ -140,11 +114,7 @@ impl Networks {
         mesh: &mut Mesh,
         now: Instant,
     ) -> Vec<Ticket> {
-        let Some(local) = self
-            .local
-            .get_mut(key)
-            .filter(|local| !matches!(local.links, LinkState::Down))
-        else {
+        let Some(local) = self.local.get_mut(key).filter(|local| !matches!(local.links, LinkState::Down)) else {
             return Vec::new();
         };
         let waiting = match std::mem::take(&mut local.links) {
@@ -162,29 +132,18 @@ impl Networks {
         }
         local.links = LinkState::Up;
         local.saved.links = Some(Links { bridge, tap });
-        local
-            .saved
-            .users
-            .extend(waiting.into_iter().map(|(_, user, how)| (user, how)));
+        local.saved.users.extend(waiting.into_iter().map(|(_, user, how)| (user, how)));
         mesh.publish(Entry::Network(key.clone()), now);
         tickets
     }
 
     /// Removes a local user from a network; returns whether that was the last one, so that the network is gone.
-    pub(crate) fn leave(
-        &mut self,
-        key: &NetworkKey,
-        user: &str,
-        mesh: &mut Mesh,
-        now: Instant,
-    ) -> bool {
+    pub(crate) fn leave(&mut self, key: &NetworkKey, user: &str, mesh: &mut Mesh, now: Instant) -> bool {
         let Some(local) = self.local.get_mut(key) else {
             return false;
         };
         let was_last = local.saved.users.remove(user).is_some() && local.saved.users.is_empty();
-        let is_gone = was_last
-            && *key != NetworkKey::Default
-            && !matches!(local.links, LinkState::Requested(_));
+        let is_gone = was_last && *key != NetworkKey::Default && !matches!(local.links, LinkState::Requested(_));
         if is_gone {
             info!(network = %key, "this host has left a network that no container here uses any more");
             self.take_down(key, mesh, now);
@@ -193,8 +152,7 @@ impl Networks {
     }
 
     fn take_down(&mut self, key: &NetworkKey, mesh: &mut Mesh, now: Instant) {
-        self.local
-            .retain(|other, local| other != key || !local.saved.users.is_empty());
+        self.local.retain(|other, local| other != key || !local.saved.users.is_empty());
         self.numbers.remove(self.us, key);
         self.has_changed = true;
         mesh.withdraw(&Topic::Network(key.clone()), now);
@@ -223,10 +181,7 @@ impl Networks {
         if *key == NetworkKey::Default {
             return Some(&self.default_bridge);
         }
-        let local = self
-            .local
-            .get(key)
-            .filter(|local| matches!(local.links, LinkState::Up))?;
+        let local = self.local.get(key).filter(|local| matches!(local.links, LinkState::Up))?;
         Some(&local.saved.links.as_ref()?.bridge)
     }
 
@@ -239,9 +194,7 @@ impl Networks {
 
     /// The network of this host that has a number.
     pub(crate) fn key(&self, number: Network) -> Option<&NetworkKey> {
-        self.up()
-            .find(|(_, other, _)| *other == number)
-            .map(|(key, ..)| key)
+        self.up().find(|(_, other, _)| *other == number).map(|(key, ..)| key)
     }
 
     /// The networks whose links should exist, each with the names that these may have.
@@ -249,35 +202,16 @@ impl Networks {
         let names = |(key, local): (&NetworkKey, &Local)| {
             let candidates = match &local.saved.links {
                 Some(links) => vec![links.clone()],
-                None => choices(key)
-                    .take(MAX_TRIES)
-                    .map(|number| link_names(&self.default_bridge, number))
-                    .collect(),
+                None => choices(key).take(MAX_TRIES).map(|number| link_names(&self.default_bridge, number)).collect(),
             };
-            (
-                key.clone(),
-                candidates
-                    .into_iter()
-                    .map(|Links { bridge, tap }| LinkNames { bridge, tap })
-                    .collect(),
-            )
+            (key.clone(), candidates.into_iter().map(|Links { bridge, tap }| LinkNames { bridge, tap }).collect())
         };
-        self.local
-            .iter()
-            .filter(|(_, local)| !matches!(local.links, LinkState::Down))
-            .map(names)
-            .collect()
+        self.local.iter().filter(|(_, local)| !matches!(local.links, LinkState::Down)).map(names).collect()
     }
 
     /// All local users, each with its network and what it asked for.
     pub(crate) fn users(&self) -> impl Iterator<Item = (&NetworkKey, &String, UserState)> {
-        self.local.iter().flat_map(|(key, local)| {
-            local
-                .saved
-                .users
-                .iter()
-                .map(move |(user, how)| (key, user, *how))
-        })
+        self.local.iter().flat_map(|(key, local)| local.saved.users.iter().map(move |(user, how)| (key, user, *how)))
     }
 
     /// All networks that this host or another has.
@@ -286,26 +220,15 @@ impl Networks {
             key: key.clone(),
             number: self.numbers.number(key).unwrap_or_default().into(),
             bridge: self.bridge(key).map(str::to_owned),
-            users: self
-                .local
-                .get(key)
-                .into_iter()
-                .flat_map(|local| local.saved.users.keys().cloned())
-                .collect(),
+            users: self.local.get(key).into_iter().flat_map(|local| local.saved.users.keys().cloned()).collect(),
             peers: self.numbers.users(key).collect(),
         };
-        std::iter::once(&NetworkKey::Default)
-            .chain(self.numbers.keys())
-            .map(network)
-            .collect()
+        std::iter::once(&NetworkKey::Default).chain(self.numbers.keys()).map(network).collect()
     }
 }
 
 fn link_names(default_bridge: &str, number: Network) -> Links {
-    let prefix = (0..=MAX_PREFIX)
-        .rev()
-        .find_map(|end| default_bridge.get(..end))
-        .unwrap_or_default();
+    let prefix = (0..=MAX_PREFIX).rev().find_map(|end| default_bridge.get(..end)).unwrap_or_default();
     let [a, b, c] = number.to_bytes();
     Links::of_bridge(format!("{prefix}-{a:02x}{b:02x}{c:02x}"))
 }
@@ -316,11 +239,8 @@ mod tests {
 
     #[test]
     fn the_names_fit_whatever_the_bridge_is_called() {
-        for (bridge, made) in [
-            ("weft", "weft-3fa2c1"),
-            ("a-long-bridge", "a-long--3fa2c1"),
-            ("größer", "größe-3fa2c1"),
-        ] {
+        for (bridge, made) in [("weft", "weft-3fa2c1"), ("a-long-bridge", "a-long--3fa2c1"), ("größer", "größe-3fa2c1")]
+        {
             let links = link_names(bridge, Network::from_bytes([0x3f, 0xa2, 0xc1]));
             assert_eq!((&*links.bridge, links.tap), (made, format!("{made}t")));
             assert!(links.bridge.len() < 15);

@@ -51,19 +51,12 @@ impl Services {
     /// The services that this host publishes without a floating address.
     pub(crate) fn published_at_own_addresses(&self) -> Vec<Arc<Service>> {
         let published = self.published.iter();
-        published
-            .filter(|service| floating(service).is_none())
-            .cloned()
-            .collect()
+        published.filter(|service| floating(service).is_none()).cloned().collect()
     }
 
     /// Gives up the hosts that have been waited for long enough; returns whether there are any.
     pub(crate) fn expire(&mut self, now: Instant) -> bool {
-        self.lost
-            .values_mut()
-            .filter_map(|until| until.take_if(|until| *until <= now))
-            .count()
-            > 0
+        self.lost.values_mut().filter_map(|until| until.take_if(|until| *until <= now)).count() > 0
     }
 }
 
@@ -78,17 +71,13 @@ struct ForServices<'a> {
 
 impl Allocator for ForServices<'_> {
     fn subnet_of(&self, addr: IpAddr) -> Option<Cidr> {
-        let mut held = self
-            .ipam
-            .holders()
-            .map(|(_, held, prefix)| convert::cidr(held, prefix));
+        let mut held = self.ipam.holders().map(|(_, held, prefix)| convert::cidr(held, prefix));
         held.find(|held| held.addr() == addr).map(Cidr::subnet)
     }
 
     fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr> {
         let holder = self.may_allocate.then(|| holder(Kind::Service, service))?;
-        self.reservations
-            .obtain(holder, subnet, self.ipam, self.outbox, self.now)
+        self.reservations.obtain(holder, subnet, self.ipam, self.outbox, self.now)
     }
 }
 
@@ -97,8 +86,7 @@ impl Peer {
     pub(crate) fn review_services(&mut self, now: Instant) -> bool {
         let (name, nickname) = (self.mesh.name(), self.mesh.info().nickname.to_string());
         let mut allocator = ForServices {
-            may_allocate: self.derived.is_up_to_date()
-                && self.cluster.ensure_nodes_known(&self.mesh).is_ok(),
+            may_allocate: self.derived.is_up_to_date() && self.cluster.ensure_nodes_known(&self.mesh).is_ok(),
             reservations: &mut self.upkeep.reservations,
             ipam: &mut self.mesh.ipam,
             outbox: &mut self.outbox,
@@ -106,42 +94,25 @@ impl Peer {
         };
         let added = |name: &str| self.objects.get::<Service>(name).is_some();
         let have_changed = self.containers.review_declared(added, &mut allocator, now);
-        let is_ours = |service: &Arc<Service>| {
-            service
-                .publication()
-                .is_some_and(|it| rank(&it.hosts, name, &nickname).is_some())
-        };
+        let is_ours =
+            |service: &Arc<Service>| service.publication().is_some_and(|it| rank(&it.hosts, name, &nickname).is_some());
         let published: Vec<_> = self.objects.all().filter(is_ours).collect();
         let subnets = published.iter().flat_map(|service| {
             let floating = service.publication().and_then(|it| it.address);
-            let is_needed =
-                move |own: &&Cidr| floating.is_none_or(|at| at.is_ipv4() == own.addr().is_ipv4());
-            service
-                .spec()
-                .addresses
-                .iter()
-                .filter(is_needed)
-                .map(|own| own.subnet())
+            let is_needed = move |own: &&Cidr| floating.is_none_or(|at| at.is_ipv4() == own.addr().is_ipv4());
+            service.spec().addresses.iter().filter(is_needed).map(|own| own.subnet())
         });
         allocator.may_allocate = true;
         let subnets: BTreeSet<Cidr> = subnets.collect();
-        let ingress: Vec<_> = subnets
-            .into_iter()
-            .filter_map(|subnet| allocator.obtain(INGRESS, subnet))
-            .collect();
-        let has_moved =
-            (&published, &ingress) != (&self.services.published, &self.services.ingress);
+        let ingress: Vec<_> = subnets.into_iter().filter_map(|subnet| allocator.obtain(INGRESS, subnet)).collect();
+        let has_moved = (&published, &ingress) != (&self.services.published, &self.services.ingress);
         (self.services.published, self.services.ingress) = (published, ingress);
         have_changed || has_moved
     }
 
     /// All services, in the order of their names.
     pub(crate) fn all_services(&self) -> Vec<Arc<Service>> {
-        let mut all: Vec<_> = self
-            .objects
-            .all()
-            .chain(self.containers.declared.services.iter().cloned())
-            .collect();
+        let mut all: Vec<_> = self.objects.all().chain(self.containers.declared.services.iter().cloned()).collect();
         all.sort_by(|a, b| a.spec().name.cmp(&b.spec().name));
         all
     }
@@ -149,54 +120,28 @@ impl Peer {
     /// The addresses that services have beside those of objects, each with its holder.
     pub(crate) fn service_addresses(&self) -> Vec<(String, Cidr)> {
         let ingress = self.services.ingress.iter().map(|cidr| (INGRESS, *cidr));
-        let declared = self
-            .containers
-            .declared
-            .addresses()
-            .map(|(name, cidr)| (name.as_str(), cidr));
-        ingress
-            .chain(declared)
-            .map(|(name, cidr)| (holder(Kind::Service, name), cidr))
-            .collect()
+        let declared = self.containers.declared.addresses().map(|(name, cidr)| (name.as_str(), cidr));
+        ingress.chain(declared).map(|(name, cidr)| (holder(Kind::Service, name), cidr)).collect()
     }
 
     /// The halves of gateways that services are published by, for which this host is a candidate.
     pub(crate) fn ways_in(&self) -> impl Iterator<Item = Arc<Gateway>> {
-        let Services {
-            published, ingress, ..
-        } = &self.services;
+        let Services { published, ingress, .. } = &self.services;
         let floating = published.iter().filter_map(|service| floating(service));
         let has_ingress = |gateway: &Gateway| {
-            gateway
-                .addresses()
-                .all(|at| ingress.iter().any(|it| it.addr().is_ipv4() == at.is_ipv4()))
+            gateway.addresses().all(|at| ingress.iter().any(|it| it.addr().is_ipv4() == at.is_ipv4()))
         };
-        ingress
-            .iter()
-            .copied()
-            .map(Gateway::ingress)
-            .chain(floating.filter(has_ingress))
-            .map(Arc::new)
+        ingress.iter().copied().map(Gateway::ingress).chain(floating.filter(has_ingress)).map(Arc::new)
     }
 
     /// Notes which hosts with containers are out of reach; returns whether containers have tables of services to keep.
     pub(crate) fn note_lost_hosts(&mut self, now: Instant) -> bool {
         let are_there = !self.derived.selectors.services.is_empty();
         let hosts = self.containers.remote().map(|(peer, _)| peer);
-        let lost =
-            hosts.filter(|peer| are_there && !self.mesh.router.routes().unicast.contains_key(peer));
+        let lost = hosts.filter(|peer| are_there && !self.mesh.router.routes().unicast.contains_key(peer));
         let before = std::mem::take(&mut self.services.lost);
-        self.services.lost = lost
-            .map(|peer| {
-                (
-                    peer,
-                    before
-                        .get(&peer)
-                        .copied()
-                        .unwrap_or(Some(now + LOST_TIMEOUT)),
-                )
-            })
-            .collect();
+        self.services.lost =
+            lost.map(|peer| (peer, before.get(&peer).copied().unwrap_or(Some(now + LOST_TIMEOUT)))).collect();
         // What is declared leaves no tombstone, so the host and any container that is older than this run may have a table.
         self.services.ever_had |= are_there
             || self.objects.ever_had(Kind::Service)
@@ -215,10 +160,7 @@ impl Peer {
         };
         if !rules.services.is_empty() {
             let registered = self.mesh.macs().bindings().view();
-            rules.elsewhere = registered
-                .networks()
-                .filter(|(_, network)| *network != Network::DEFAULT)
-                .collect();
+            rules.elsewhere = registered.networks().filter(|(_, network)| *network != Network::DEFAULT).collect();
             rules.reached.extend(self.containers.local().cloned());
             for (peer, container) in self.containers.remote() {
                 match self.services.lost.get(&peer) {
@@ -236,48 +178,29 @@ impl Peer {
         let works = |cidr: &&Cidr| self.gateways.is_active(&Gateway::ingress(**cidr));
         let publishing = Publishing {
             services: self.services.published.clone(),
-            ingress: self
-                .services
-                .ingress
-                .iter()
-                .filter(works)
-                .copied()
-                .collect(),
+            ingress: self.services.ingress.iter().filter(works).copied().collect(),
         };
         let mut rules = if self.exposure.is_exposed() || !publishing.services.is_empty() {
             all.on(&[Network::DEFAULT].into())
         } else {
-            ServiceRules {
-                ranges: all.ranges.clone(),
-                is_complete: all.is_complete,
-                ..ServiceRules::default()
-            }
+            ServiceRules { ranges: all.ranges.clone(), is_complete: all.is_complete, ..ServiceRules::default() }
         };
         rules.services.retain(|_| self.exposure.is_exposed());
-        ServiceRules {
-            host: Some(publishing),
-            ..rules
-        }
+        ServiceRules { host: Some(publishing), ..rules }
     }
 
     /// What is wrong with one service, as far as this host can tell.
     pub(crate) fn trouble_of_service(&self, service: &Service) -> Vec<String> {
         let mut trouble = self.publication_trouble(service);
         let subject = Subject::Object(service.spec().name.clone());
-        for (part, clients) in [
-            (Part::Containers, "this host's containers"),
-            (Part::Services, "this host and its published ports"),
-        ] {
+        for (part, clients) in
+            [(Part::Containers, "this host's containers"), (Part::Services, "this host and its published ports")]
+        {
             if let Some(why) = self.kernel.trouble(part, &subject) {
                 trouble.push(format!("it is closed for {clients}: {why}"));
             }
         }
-        trouble.extend(
-            self.taken_ports()
-                .remove(&service.spec().name)
-                .into_iter()
-                .flatten(),
-        );
+        trouble.extend(self.taken_ports().remove(&service.spec().name).into_iter().flatten());
         trouble
     }
 
@@ -286,10 +209,7 @@ impl Peer {
         let nickname = &self.mesh.info().nickname;
         let mut warnings = BTreeMap::<_, Vec<_>>::new();
         for (service, why) in self.kernel.object_troubles(Part::Listeners) {
-            warnings
-                .entry(service.to_owned())
-                .or_default()
-                .push(format!("on {nickname}, {why}"));
+            warnings.entry(service.to_owned()).or_default().push(format!("on {nickname}, {why}"));
         }
         warnings
     }
@@ -301,32 +221,14 @@ impl Peer {
             let of_address = self.gateways.trouble(&floating, &self.mesh).into_iter();
             trouble.extend(of_address.map(|why| format!("its floating address: {why}")));
         } else if let Some(publication) = service.publication() {
-            trouble.extend(crate::gateways::missing_hosts(
-                &publication.hosts,
-                &self.mesh,
-            ));
+            trouble.extend(crate::gateways::missing_hosts(&publication.hosts, &self.mesh));
         }
         if self.services.published.iter().any(|it| **it == *service) {
-            let is_its = |cidr: &&Cidr| {
-                service
-                    .spec()
-                    .addresses
-                    .iter()
-                    .any(|own| own.subnet() == cidr.subnet())
-            };
-            let ingress = self
-                .services
-                .ingress
-                .iter()
-                .filter(is_its)
-                .map(|cidr| Gateway::ingress(*cidr));
+            let is_its = |cidr: &&Cidr| service.spec().addresses.iter().any(|own| own.subnet() == cidr.subnet());
+            let ingress = self.services.ingress.iter().filter(is_its).map(|cidr| Gateway::ingress(*cidr));
             // One family will do.
-            let why = ingress
-                .map(|ingress| self.gateways.own_trouble(&ingress))
-                .min();
-            let why = why.unwrap_or(Some(
-                "it waits for an address in the network, see `weft network ranges`",
-            ));
+            let why = ingress.map(|ingress| self.gateways.own_trouble(&ingress)).min();
+            let why = why.unwrap_or(Some("it waits for an address in the network, see `weft network ranges`"));
             trouble.extend(why.map(|why| format!("this host does not publish it: {why}")));
         }
         trouble
@@ -342,15 +244,9 @@ impl Peer {
     pub fn followed(&self) -> Followed {
         let rules = self.kernel.desired.containers.services.iter();
         let is_out = |one: &&Arc<Container>| {
-            one.labels
-                .as_ref()
-                .and_then(|it| it.get(HEALTH_LABEL))
-                .is_some_and(|it| it != HEALTHY)
+            one.labels.as_ref().and_then(|it| it.get(HEALTH_LABEL)).is_some_and(|it| it != HEALTHY)
         };
-        let out = rules
-            .flat_map(|rules| &rules.reached)
-            .filter(is_out)
-            .flat_map(|one| &one.addresses);
+        let out = rules.flat_map(|rules| &rules.reached).filter(is_out).flat_map(|one| &one.addresses);
         Followed {
             is_current: [Part::Containers, Part::Services, Part::Listeners]
                 .into_iter()

@@ -266,11 +266,7 @@ pub struct Displaced {
 
 impl From<&weft_dns::Record> for NameState {
     fn from(record: &weft_dns::Record) -> Self {
-        Self {
-            name: record.name.to_string(),
-            container: record.container.clone(),
-            addr: record.addr,
-        }
+        Self { name: record.name.to_string(), container: record.container.clone(), addr: record.addr }
     }
 }
 

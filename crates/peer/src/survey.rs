@@ -65,23 +65,14 @@ struct Open {
 impl Surveys {
     /// This host's description, unless it is too old.
     pub(crate) fn description(&self, now: Now) -> Option<Host> {
-        let (_, host) = self
-            .description
-            .as_ref()
-            .filter(|(at, _)| now.since(*at) < CACHE_LIFETIME)?;
-        Some(Host {
-            time_ms: millis(now.unix),
-            ..host.clone()
-        })
+        let (_, host) = self.description.as_ref().filter(|(at, _)| now.since(*at) < CACHE_LIFETIME)?;
+        Some(Host { time_ms: millis(now.unix), ..host.clone() })
     }
 
     /// Caches a new description, and returns it.
     pub(crate) fn set_description(&mut self, host: Host, now: Now) -> Host {
         self.description = Some((now.instant, host.clone()));
-        Host {
-            time_ms: millis(now.unix),
-            ..host
-        }
+        Host { time_ms: millis(now.unix), ..host }
     }
 
     /// Asks those of these hosts that are reachable.
@@ -110,25 +101,10 @@ impl Surveys {
                     Err(_) => Silence::Unreachable,
                 },
             };
-            silent.push(Silent {
-                name,
-                nickname,
-                why,
-            });
+            silent.push(Silent { name, nickname, why });
         }
-        let survey = Survey {
-            hosts: vec![own],
-            silent,
-        };
-        self.open.insert(
-            ticket,
-            Open {
-                details: BTreeMap::new(),
-                begun: now.instant,
-                awaited,
-                survey,
-            },
-        );
+        let survey = Survey { hosts: vec![own], silent };
+        self.open.insert(ticket, Open { details: BTreeMap::new(), begun: now.instant, awaited, survey });
     }
 
     /// Whether a peer gets an answer to one more question.
@@ -148,9 +124,7 @@ impl Surveys {
             return;
         };
         match serde_json::from_slice(text) {
-            Ok(Description { host, details })
-                if host.name == from && open.awaited.remove(&from).is_some() =>
-            {
+            Ok(Description { host, details }) if host.name == from && open.awaited.remove(&from).is_some() => {
                 open.details.insert(from, details);
                 // Assume that the answer was written half a round trip ago.
                 let written = millis(now.unix.saturating_sub(now.since(open.begun) / 2));
@@ -167,30 +141,16 @@ impl Surveys {
     /// The reply to a survey that is complete or has timed out.
     pub(crate) fn poll_reply(&mut self, now: Now) -> Option<Effect> {
         let is_crowded = self.open.len() > MAX_OPEN;
-        let is_done = |open: &Open| {
-            is_crowded || open.awaited.is_empty() || now.since(open.begun) >= ANSWER_TIMEOUT
-        };
+        let is_done = |open: &Open| is_crowded || open.awaited.is_empty() || now.since(open.begun) >= ANSWER_TIMEOUT;
         let ticket = *self.open.iter().find(|(_, open)| is_done(open))?.0;
-        let Open {
-            awaited,
-            mut survey,
-            details,
-            ..
-        } = self.open.remove(&ticket)?;
-        let silent = awaited.into_iter().map(|(name, nickname)| Silent {
-            name,
-            nickname,
-            why: Silence::NoAnswer,
-        });
+        let Open { awaited, mut survey, details, .. } = self.open.remove(&ticket)?;
+        let silent = awaited.into_iter().map(|(name, nickname)| Silent { name, nickname, why: Silence::NoAnswer });
         survey.silent.extend(silent);
         Some(Effect::Reply(ticket, Ok(Answer::Survey(survey, details))))
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.open
-            .values()
-            .map(|open| open.begun + ANSWER_TIMEOUT)
-            .min()
+        self.open.values().map(|open| open.begun + ANSWER_TIMEOUT).min()
     }
 }
 
@@ -202,48 +162,24 @@ impl Peer {
         }
         match serde_json::from_slice(text) {
             Ok(Topic::Inspection(request)) => match self.site(request.container) {
-                Some(site) => self
-                    .effects
-                    .push_back(Effect::Inspect(asker, site, request)),
+                Some(site) => self.effects.push_back(Effect::Inspect(asker, site, request)),
                 None => self.on_inspected(asker, None, now),
             },
             Ok(Topic::Containers) => {
                 let containers = Some(self.containers_for_peers());
-                self.answer(
-                    asker,
-                    Details {
-                        containers,
-                        ..Details::default()
-                    },
-                    now,
-                );
+                self.answer(asker, Details { containers, ..Details::default() }, now);
             }
             // No topic, or that of a later release.
             Err(_) => {
                 let followed = Some(self.followed());
-                self.answer(
-                    asker,
-                    Details {
-                        followed,
-                        taken_ports: self.taken_ports(),
-                        ..Details::default()
-                    },
-                    now,
-                );
+                self.answer(asker, Details { followed, taken_ports: self.taken_ports(), ..Details::default() }, now);
             }
         }
     }
 
     /// Tells a peer what was seen of a container.
     pub(crate) fn on_inspected(&mut self, asker: Asker, inspection: Option<Inspection>, now: Now) {
-        self.answer(
-            asker,
-            Details {
-                inspection,
-                ..Details::default()
-            },
-            now,
-        );
+        self.answer(asker, Details { inspection, ..Details::default() }, now);
     }
 
     fn answer(&mut self, Asker { peer, number }: Asker, details: Details, now: Now) {

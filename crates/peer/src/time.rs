@@ -30,16 +30,9 @@ impl Now {
 
     /// An arbitrary moment.
     #[cfg(test)]
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "an Instant cannot be made any other way"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "an Instant cannot be made any other way")]
     pub(crate) fn for_test() -> Self {
-        Self {
-            instant: Instant::now(),
-            unix: Duration::from_secs(WRITTEN),
-            uptime: Duration::ZERO,
-        }
+        Self { instant: Instant::now(), unix: Duration::from_secs(WRITTEN), uptime: Duration::ZERO }
     }
 }
 
@@ -47,11 +40,7 @@ impl std::ops::Add<Duration> for Now {
     type Output = Self;
 
     fn add(self, time: Duration) -> Self {
-        Self {
-            instant: self.instant + time,
-            unix: self.unix + time,
-            uptime: self.uptime + time,
-        }
+        Self { instant: self.instant + time, unix: self.unix + time, uptime: self.uptime + time }
     }
 }
 

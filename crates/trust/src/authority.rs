@@ -37,9 +37,7 @@ pub enum Rank {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Distrust {
     /// It leads to an unknown network key.
-    #[error(
-        "it is of another network, or of a key that `weft admin recover` has not named on all hosts"
-    )]
+    #[error("it is of another network, or of a key that `weft admin recover` has not named on all hosts")]
     OtherNetwork,
     /// It is not what was signed.
     #[error("its signature is wrong")]
@@ -65,12 +63,7 @@ impl Authority {
     ///
     /// # Errors
     /// [`Distrust`].
-    pub fn check_signature(
-        &self,
-        signed: &AdminSignature,
-        digest: &Digest,
-        verify: Verify,
-    ) -> Result<Rank, Distrust> {
+    pub fn check_signature(&self, signed: &AdminSignature, digest: &Digest, verify: Verify) -> Result<Rank, Distrust> {
         let (key, rank) = match &signed.signer {
             Signer::NetworkKey(key) if self.network_keys.contains(key) => (key, Rank::NetworkKey),
             Signer::NetworkKey(_) => return Err(Distrust::OtherNetwork),
@@ -83,11 +76,7 @@ impl Authority {
             }
             Signer::Host(host) => return Err(Distrust::NoRight(host.subject.name)),
         };
-        if verify(key, digest, &signed.signature) {
-            Ok(rank)
-        } else {
-            Err(Distrust::Forged)
-        }
+        if verify(key, digest, &signed.signature) { Ok(rank) } else { Err(Distrust::Forged) }
     }
 
     /// Checks that a certificate's host belongs to the network.
@@ -106,17 +95,13 @@ impl Authority {
     /// The certificate that counts for a host that shows this one.
     pub fn current<'a>(&'a self, shown: &'a Certificate) -> &'a Certificate {
         let reissued = self.reissued.get(&shown.subject.name);
-        reissued
-            .filter(|it| it.subject == shown.subject)
-            .unwrap_or(shown)
+        reissued.filter(|it| it.subject == shown.subject).unwrap_or(shown)
     }
 
     /// The hosts whose certificates make them admins.
     pub fn admins(&self) -> impl Iterator<Item = PeerName> {
         let admins = self.reissued.values().filter(|it| it.role == Role::Admin);
-        admins
-            .map(|it| it.subject.name)
-            .filter(|name| !self.revoked.contains(name))
+        admins.map(|it| it.subject.name).filter(|name| !self.revoked.contains(name))
     }
 
     /// All hosts that are shut out.
@@ -129,16 +114,11 @@ impl Authority {
     }
 
     fn check_chain(&self, certificate: &Certificate, verify: Verify) -> Result<(), Distrust> {
-        let Certificate {
-            subject,
-            role,
-            signature,
-        } = certificate;
+        let Certificate { subject, role, signature } = certificate;
         if let (Role::Admin, Some(host)) = (role, signature.signer.host()) {
             return Err(Distrust::NoRight(host));
         }
-        self.check_signature(signature, &certificate::digest(subject, *role), verify)
-            .map(drop)
+        self.check_signature(signature, &certificate::digest(subject, *role), verify).map(drop)
     }
 }
 
@@ -169,21 +149,14 @@ mod tests {
     }
 
     fn subject(n: u8) -> Subject {
-        Subject {
-            name: PeerName::from_bytes([n; 6]),
-            static_key: [n; 32],
-            signing_key: key(n).public(),
-        }
+        Subject { name: PeerName::from_bytes([n; 6]), static_key: [n; 32], signing_key: key(n).public() }
     }
 
     /// The network key is number 0, and host 1 is an admin.
     fn network() -> (Authority, Admin, Admin) {
         let root = Admin::network_key(key(0));
         let admin = Admin::host(key(1), root.certify(subject(1), Role::Admin));
-        let authority = Authority {
-            network_keys: [key(0).public()].into(),
-            ..Authority::default()
-        };
+        let authority = Authority { network_keys: [key(0).public()].into(), ..Authority::default() };
         (authority, root, admin)
     }
 
@@ -207,31 +180,18 @@ mod tests {
     fn what_a_revoked_admin_signed_counts_only_where_it_is_reissued() {
         let (mut authority, root, admin) = network();
         let [kept, dropped] = [2, 3].map(|n| admin.certify(subject(n), Role::Member));
-        let impostor = admin.certify(
-            Subject {
-                name: subject(2).name,
-                ..subject(4)
-            },
-            Role::Member,
-        );
+        let impostor = admin.certify(Subject { name: subject(2).name, ..subject(4) }, Role::Member);
         authority.revoked.insert(subject(1).name);
-        authority
-            .reissued
-            .insert(subject(2).name, root.certify(subject(2), Role::Member));
+        authority.reissued.insert(subject(2).name, root.certify(subject(2), Role::Member));
         let void = Err(Distrust::SignerRevoked(subject(1).name));
-        assert_eq!(
-            [kept, dropped, impostor].map(|it| authority.check(&it, verify)),
-            [Ok(()), void, void]
-        );
+        assert_eq!([kept, dropped, impostor].map(|it| authority.check(&it, verify)), [Ok(()), void, void]);
     }
 
     #[test]
     fn an_admin_host_revokes_members_but_no_admins() {
         let (mut authority, root, _) = network();
         let [promoted, plain] = [2, 3].map(|n| root.certify(subject(n), Role::Member));
-        authority
-            .reissued
-            .insert(subject(2).name, root.certify(subject(2), Role::Admin));
+        authority.reissued.insert(subject(2).name, root.certify(subject(2), Role::Admin));
         authority.revoked_members = [subject(2).name, subject(3).name].into();
         assert_eq!(authority.check(&promoted, verify), Ok(()));
         assert_eq!(authority.check(&plain, verify), Err(Distrust::Revoked));

@@ -90,19 +90,12 @@ impl Admin {
 
     /// Signs a digest.
     pub fn sign(&self, digest: &Digest) -> AdminSignature {
-        AdminSignature {
-            signer: self.signer.clone(),
-            signature: self.key.sign(digest),
-        }
+        AdminSignature { signer: self.signer.clone(), signature: self.key.sign(digest) }
     }
 
     /// Makes a certificate.
     pub fn certify(&self, subject: Subject, role: Role) -> Certificate {
-        Certificate {
-            subject,
-            role,
-            signature: self.sign(&digest(&subject, role)),
-        }
+        Certificate { subject, role, signature: self.sign(&digest(&subject, role)) }
     }
 }
 
@@ -132,16 +125,11 @@ pub(crate) fn digest(subject: &Subject, role: Role) -> Digest {
 
 impl Binary for Subject {
     fn write(&self, w: &mut Writer) {
-        self.signing_key
-            .write(w.peer(self.name).raw(&self.static_key));
+        self.signing_key.write(w.peer(self.name).raw(&self.static_key));
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self {
-            name: r.peer("name")?,
-            static_key: r.array("static key")?,
-            signing_key: PublicKey::read(r)?,
-        })
+        Ok(Self { name: r.peer("name")?, static_key: r.array("static key")?, signing_key: PublicKey::read(r)? })
     }
 }
 
@@ -150,11 +138,7 @@ impl Certificate {
     fn read_below(r: &mut Reader<'_>, may_be_of_host: bool) -> Result<Self, Malformed> {
         Ok(Self {
             subject: Subject::read(r)?,
-            role: if r.bool("role")? {
-                Role::Admin
-            } else {
-                Role::Member
-            },
+            role: if r.bool("role")? { Role::Admin } else { Role::Member },
             signature: AdminSignature::read_below(r, may_be_of_host)?,
         })
     }

@@ -107,10 +107,7 @@ pub struct SigningKey(Arc<Ed25519KeyPair>);
 impl SigningKey {
     /// The key that goes with a secret. The secret may also serve another purpose.
     pub fn derive(secret: &[u8; 32]) -> Self {
-        let seed: Zeroizing<Digest> = Hasher::new(Purpose::SigningKey)
-            .bytes(secret)
-            .finish()
-            .into();
+        let seed: Zeroizing<Digest> = Hasher::new(Purpose::SigningKey).bytes(secret).finish().into();
         #[expect(clippy::expect_used, reason = "any 32 bytes are a seed")]
         let pair = Ed25519KeyPair::from_seed_unchecked(&*seed).expect("a seed of the right length");
         Self(Arc::new(pair))
@@ -141,11 +138,7 @@ impl Fingerprint {
     /// That of the network with these keys.
     pub fn of(keys: &BTreeSet<PublicKey>) -> Self {
         let hasher = Hasher::new(Purpose::Network);
-        Self(
-            keys.iter()
-                .fold(hasher, |hasher, key| hasher.bytes(key.0))
-                .finish(),
-        )
+        Self(keys.iter().fold(hasher, |hasher, key| hasher.bytes(key.0)).finish())
     }
 
     /// Enough of it to tell networks apart by accident.

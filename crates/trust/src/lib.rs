@@ -19,8 +19,6 @@ mod token;
 
 pub use authority::{Authority, Distrust, Member, Rank};
 pub use certificate::{Admin, AdminSignature, Certificate, Role, Signer, Subject};
-pub use key::{
-    Digest, Fingerprint, Hasher, PublicKey, Purpose, Signature, SigningKey, Verify, assume, verify,
-};
+pub use key::{Digest, Fingerprint, Hasher, PublicKey, Purpose, Signature, SigningKey, Verify, assume, verify};
 pub use text::Binary;
 pub use token::{InvitationId, Token, TokenError};

@@ -40,9 +40,7 @@ pub(crate) fn encode(bytes: &[u8]) -> String {
 
 pub(crate) fn decode(text: &str) -> Result<Vec<u8>, Malformed> {
     let what = "key or certificate";
-    BASE64URL_NOPAD
-        .decode(text.as_bytes())
-        .map_err(|_| Malformed::NotText { what })
+    BASE64URL_NOPAD.decode(text.as_bytes()).map_err(|_| Malformed::NotText { what })
 }
 
 /// Implements `Display`, `FromStr` and serde for [`Binary`] types.

@@ -43,14 +43,10 @@ pub struct InvitationId(pub [u8; 4]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TokenError {
     /// It does not begin like one.
-    #[error(
-        "this is no invitation, which begins with {PREFIX}: run `weft invite` on an admin host"
-    )]
+    #[error("this is no invitation, which begins with {PREFIX}: run `weft invite` on an admin host")]
     NoToken,
     /// Its checksum is wrong.
-    #[error(
-        "the invitation was altered or cut short: copy the whole line that `weft invite` printed"
-    )]
+    #[error("the invitation was altered or cut short: copy the whole line that `weft invite` printed")]
     Altered,
 }
 
@@ -62,10 +58,7 @@ impl Token {
 
     /// The pre-shared key of the handshake.
     pub fn psk(&self) -> Zeroizing<[u8; 32]> {
-        Hasher::new(Purpose::Invitation)
-            .bytes(self.secret.as_slice())
-            .finish()
-            .into()
+        Hasher::new(Purpose::Invitation).bytes(self.secret.as_slice()).finish().into()
     }
 
     /// The invitation's name.
@@ -76,9 +69,7 @@ impl Token {
     /// The text to paste. There is no `Display`, so that it does not end up in a log.
     pub fn reveal(&self) -> String {
         let mut w = Writer::new();
-        w.raw(&self.network.0)
-            .raw(self.secret.as_slice())
-            .u64(self.expires);
+        w.raw(&self.network.0).raw(self.secret.as_slice()).u64(self.expires);
         w.raw(self.addresses.join(",").as_bytes());
         let fields = Zeroizing::new(w.into_bytes());
         let bytes = Zeroizing::new([fields.as_slice(), &checksum(&fields)].concat());
@@ -87,9 +78,7 @@ impl Token {
 
     fn read(text: &str) -> Result<Self, Malformed> {
         let (bytes, what) = (Zeroizing::new(decode(text)?), "token");
-        let whole = bytes
-            .split_last_chunk()
-            .filter(|(fields, sum)| checksum(fields) == **sum);
+        let whole = bytes.split_last_chunk().filter(|(fields, sum)| checksum(fields) == **sum);
         let mut r = Reader::new(whole.ok_or(Malformed::Truncated { what })?.0);
         Ok(Self {
             network: Fingerprint(r.array(what)?),
@@ -151,11 +140,7 @@ mod tests {
     fn a_token_is_read_however_it_was_pasted() {
         let text = token().reveal();
         let (head, tail) = text.split_at(60);
-        for pasted in [
-            text.clone(),
-            format!("weft join {text}\r\n"),
-            format!("'{head}\n  {tail}'"),
-        ] {
+        for pasted in [text.clone(), format!("weft join {text}\r\n"), format!("'{head}\n  {tail}'")] {
             assert_eq!(pasted.parse(), Ok(token()));
         }
         assert_eq!("host1".parse::<Token>(), Err(TokenError::NoToken));

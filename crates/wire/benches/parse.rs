@@ -1,9 +1,6 @@
 //! What reading costs that is done for every datagram: the clear header, the message inside, the frame in
 //! that. `cargo xtask bench` runs it.
-#![allow(
-    clippy::unwrap_used,
-    reason = "a bench that cannot set itself up has nothing to measure"
-)]
+#![allow(clippy::unwrap_used, reason = "a bench that cannot set itself up has nothing to measure")]
 
 use divan::{Bencher, black_box};
 use weft_wire::message::{HOP_LIMIT, Message, UnicastHeader};
@@ -16,10 +13,7 @@ fn main() {
 
 #[divan::bench]
 fn packet_header(bencher: Bencher<'_, '_>) {
-    let header = Header {
-        receiver: ReceiverIndex(3),
-        counter: Counter(5),
-    };
+    let header = Header { receiver: ReceiverIndex(3), counter: Counter(5) };
     let datagram = [&header.emit()[..], &[0; TAG_LEN]].concat();
     bencher.bench_local(|| Header::parse(black_box(&datagram)).unwrap());
 }

@@ -62,10 +62,7 @@ impl fmt::Display for PrefixFault {
         if *prefix > longest {
             return write!(f, "prefix length {prefix} of {addr} is above {longest}");
         }
-        write!(
-            f,
-            "{addr}/{prefix} would contain all IPv4 addresses (::ffff:0:0/96)"
-        )
+        write!(f, "{addr}/{prefix} would contain all IPv4 addresses (::ffff:0:0/96)")
     }
 }
 
@@ -84,9 +81,7 @@ pub enum Unfit {
     #[error("an IPv6 range has a prefix of {} bits at least", Cidr::MIN_PREFIX)]
     TooLarge,
     /// ::/8.
-    #[error(
-        "addresses in ::/8 are reserved for special use (RFC 4291): choose a range in fd00::/8"
-    )]
+    #[error("addresses in ::/8 are reserved for special use (RFC 4291): choose a range in fd00::/8")]
     Special,
     /// fe80::/10.
     #[error("addresses in fe80::/10 are link-local (RFC 4291): choose a range in fd00::/8")]
@@ -109,11 +104,7 @@ impl Cidr {
     pub fn new(first: Addr, prefix: u8) -> Result<Self, CidrError> {
         let addr = first;
         let subnet = Self::containing(addr, prefix).ok_or(CidrError::Prefix { addr, prefix })?;
-        if subnet.first == first {
-            Ok(subnet)
-        } else {
-            Err(CidrError::HostBits { addr, prefix })
-        }
+        if subnet.first == first { Ok(subnet) } else { Err(CidrError::HostBits { addr, prefix }) }
     }
 
     /// The subnet of this prefix length that contains an address. `None` if the prefix is longer than the
@@ -128,10 +119,7 @@ impl Cidr {
     /// Like [`Self::containing`], but also for an IPv6 subnet such as `::/0`, which then leaves out the IPv4
     /// addresses. That suits a filter, but not a pool, whose addresses must be consecutive.
     pub fn around(ip: IpAddr, prefix: u8) -> Option<Self> {
-        (prefix <= Addr::from(ip).width()).then(|| Self {
-            first: masked(ip.to_canonical(), prefix).into(),
-            prefix,
-        })
+        (prefix <= Addr::from(ip).width()).then(|| Self { first: masked(ip.to_canonical(), prefix).into(), prefix })
     }
 
     /// The first address, which names the subnet.
@@ -228,9 +216,7 @@ impl FromStr for Cidr {
             let prefix = prefix.parse().ok().filter(|_| digits)?;
             Some((addr.parse().ok()?, prefix))
         };
-        let (addr, prefix) = parts().ok_or_else(|| CidrError::NotCidr {
-            text: text.to_owned(),
-        })?;
+        let (addr, prefix) = parts().ok_or_else(|| CidrError::NotCidr { text: text.to_owned() })?;
         Self::new(addr, prefix)
     }
 }
@@ -247,14 +233,7 @@ mod tests {
 
     #[test]
     fn a_subnet_is_read_and_printed() {
-        for text in [
-            "10.32.0.0/12",
-            "0.0.0.0/0",
-            "255.255.255.255/32",
-            "fd57:1::/64",
-            "8000::/1",
-            "::1/128",
-        ] {
+        for text in ["10.32.0.0/12", "0.0.0.0/0", "255.255.255.255/32", "fd57:1::/64", "8000::/1", "::1/128"] {
             assert_eq!(cidr(text).to_string(), text);
         }
         assert_eq!(cidr("fd57:1::/64").size(), 1 << 64);
@@ -264,20 +243,8 @@ mod tests {
 
     #[test]
     fn what_is_no_subnet_is_refused_in_words() {
-        for text in [
-            "",
-            "10.0.0.0",
-            "10.0.0.0/",
-            "/8",
-            "10.0.0.0/+8",
-            "10.0.0/8",
-            "fd57::1::/64",
-            "fd57:1::",
-        ] {
-            assert!(
-                matches!(text.parse::<Cidr>(), Err(CidrError::NotCidr { .. })),
-                "{text}"
-            );
+        for text in ["", "10.0.0.0", "10.0.0.0/", "/8", "10.0.0.0/+8", "10.0.0/8", "fd57::1::/64", "fd57:1::"] {
+            assert!(matches!(text.parse::<Cidr>(), Err(CidrError::NotCidr { .. })), "{text}");
         }
         assert_eq!(
             "10.32.0.1/12".parse::<Cidr>().unwrap_err().to_string(),
@@ -286,14 +253,8 @@ mod tests {
         for (text, why) in [
             ("10.0.0.0/33", "prefix length 33 of 10.0.0.0 is above 32"),
             ("fd57::/129", "prefix length 129 of fd57:: is above 128"),
-            (
-                "::/0",
-                "::/0 would contain all IPv4 addresses (::ffff:0:0/96)",
-            ),
-            (
-                "::/80",
-                "::/80 would contain all IPv4 addresses (::ffff:0:0/96)",
-            ),
+            ("::/0", "::/0 would contain all IPv4 addresses (::ffff:0:0/96)"),
+            ("::/80", "::/80 would contain all IPv4 addresses (::ffff:0:0/96)"),
         ] {
             let error = text.parse::<Cidr>().unwrap_err().to_string();
             assert_eq!(error, format!("invalid subnet - {why}"));
@@ -364,15 +325,7 @@ mod tests {
 
     #[test]
     fn what_is_no_subnet_is_refused() {
-        for text in [
-            "",
-            "10.0.0.0",
-            "10.0.0.0/33",
-            "x/8",
-            "fd00::/129",
-            "10.0.0.0/-1",
-            "10.0.0.1/8",
-        ] {
+        for text in ["", "10.0.0.0", "10.0.0.0/33", "x/8", "fd00::/129", "10.0.0.0/-1", "10.0.0.1/8"] {
             assert!(text.parse::<Cidr>().is_err(), "{text}");
         }
     }

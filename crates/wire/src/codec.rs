@@ -20,20 +20,14 @@ impl<'a> Reader<'a> {
 
     /// Takes exactly `n` bytes.
     pub fn take(&mut self, n: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
-        let (head, rest) = self
-            .rest
-            .split_at_checked(n)
-            .ok_or(Malformed::Truncated { what })?;
+        let (head, rest) = self.rest.split_at_checked(n).ok_or(Malformed::Truncated { what })?;
         self.rest = rest;
         Ok(head)
     }
 
     /// Takes a fixed-size array.
     pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {
-        let (head, rest) = self
-            .rest
-            .split_first_chunk::<N>()
-            .ok_or(Malformed::Truncated { what })?;
+        let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(Malformed::Truncated { what })?;
         self.rest = rest;
         Ok(*head)
     }
@@ -168,8 +162,7 @@ impl Writer {
     /// Appends bytes with a 16-bit length prefix.
     pub fn bytes16(&mut self, bytes: &[u8]) -> &mut Self {
         let len = u16::try_from(bytes.len()).unwrap_or(u16::MAX);
-        self.u16(len)
-            .raw(bytes.get(..len.into()).unwrap_or_default())
+        self.u16(len).raw(bytes.get(..len.into()).unwrap_or_default())
     }
 
     /// Appends text with a 16-bit length prefix, truncated at a character boundary if it is too long.
@@ -219,19 +212,9 @@ mod tests {
     #[test]
     fn a_length_above_the_bytes_or_the_limit_is_refused() {
         let mut short = Reader::new(&[0, 9, 1]);
-        assert_eq!(
-            short.bytes16(100, "x"),
-            Err(Malformed::Truncated { what: "x" })
-        );
+        assert_eq!(short.bytes16(100, "x"), Err(Malformed::Truncated { what: "x" }));
         let mut long = Reader::new(&[0, 3, 1, 2, 3]);
-        assert_eq!(
-            long.bytes16(2, "y"),
-            Err(Malformed::TooLong {
-                what: "y",
-                value: 3,
-                limit: 2
-            })
-        );
+        assert_eq!(long.bytes16(2, "y"), Err(Malformed::TooLong { what: "y", value: 3, limit: 2 }));
     }
 
     #[test]

@@ -59,9 +59,7 @@ impl Preamble {
     pub fn emit(self) -> Vec<u8> {
         let mut w = Writer::new();
         w.raw(&MAGIC).u8(self.oldest).u8(self.newest);
-        w.bool(self.password)
-            .bool(self.is_applicant)
-            .raw(&self.cluster);
+        w.bool(self.password).bool(self.is_applicant).raw(&self.cluster);
         w.into_bytes()
     }
 
@@ -81,13 +79,7 @@ impl Preamble {
         let password = r.bool("password flag")?;
         let is_applicant = r.u8("flags")? & 1 == 1;
         let cluster = r.array("cluster tag")?;
-        Ok(Self {
-            oldest,
-            newest,
-            password,
-            is_applicant,
-            cluster,
-        })
+        Ok(Self { oldest, newest, password, is_applicant, cluster })
     }
 }
 
@@ -354,10 +346,7 @@ impl Control {
                 w.u8(HEARTBEAT);
             }
             Self::Key(key) => {
-                w.u8(KEY)
-                    .u32(key.receiver.0)
-                    .u8(key.suite.code())
-                    .raw(&key.key);
+                w.u8(KEY).u32(key.receiver.0).u8(key.suite.code()).raw(&key.key);
             }
             Self::Ready(ready) => {
                 w.u8(READY).bool(*ready);
@@ -441,10 +430,7 @@ impl Introduction {
             settings.push((text()?, text()?));
             Malformed::check_len("list of settings", settings.len(), MAX_SETTINGS)?;
         }
-        Ok(Self {
-            certificate,
-            settings,
-        })
+        Ok(Self { certificate, settings })
     }
 }
 
@@ -474,9 +460,7 @@ impl Hello {
             pools: {
                 let count = r.u16("pool count")?;
                 Malformed::check_len("pool list", count.into(), MAX_POOLS.into())?;
-                (0..count)
-                    .map(|_| r.text(64, "pool").map(str::to_owned))
-                    .collect::<Result<_, _>>()?
+                (0..count).map(|_| r.text(64, "pool").map(str::to_owned)).collect::<Result<_, _>>()?
             },
             version: r.text(MAX_TEXT, "version")?.to_owned(),
         })
@@ -508,11 +492,7 @@ mod tests {
     #[test]
     fn every_message_is_read_back() {
         let name = PeerName::from_bytes([1; 6]);
-        let key = SessionKey {
-            receiver: ReceiverIndex(9),
-            suite: Suite::ChaCha20Poly1305,
-            key: [3; 32],
-        };
+        let key = SessionKey { receiver: ReceiverIndex(9), suite: Suite::ChaCha20Poly1305, key: [3; 32] };
         let refusals = RefusalReason::ALL.map(|reason| {
             let text = format!("because of {}", reason.label());
             Control::Refusal(Refusal { reason, text })
@@ -523,16 +503,8 @@ mod tests {
             Control::Key(key),
             Control::Ready(true),
             Control::Gossip(vec![1, 2, 3]),
-            Control::Routed(Routed {
-                source: name,
-                destination: name,
-                hops: 16,
-                body: vec![4],
-            }),
-            Control::FastDatapath(FastDatapathMessage::Open {
-                port: 6784,
-                key: [5; 32],
-            }),
+            Control::Routed(Routed { source: name, destination: name, hops: 16, body: vec![4] }),
+            Control::FastDatapath(FastDatapathMessage::Open { port: 6784, key: [5; 32] }),
             Control::FastDatapath(FastDatapathMessage::Closed("no nft".to_owned())),
             Control::FastDatapath(FastDatapathMessage::ProbeAck(u64::MAX)),
         ]
@@ -574,11 +546,7 @@ mod tests {
 
     #[test]
     fn keys_do_not_show_in_debug_output() {
-        let key = SessionKey {
-            receiver: ReceiverIndex(9),
-            suite: Suite::Aes256Gcm,
-            key: [0xab; 32],
-        };
+        let key = SessionKey { receiver: ReceiverIndex(9), suite: Suite::Aes256Gcm, key: [0xab; 32] };
         assert!(!format!("{key:?}").contains("171"));
     }
 

@@ -63,15 +63,10 @@ impl FastDatapathMessage {
     /// A field is cut short, too long or unknown.
     pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
         match r.u8("fast datapath message")? {
-            OPEN => Ok(Self::Open {
-                port: r.u16("VXLAN port")?,
-                key: r.array("probe key")?,
-            }),
+            OPEN => Ok(Self::Open { port: r.u16("VXLAN port")?, key: r.array("probe key")? }),
             CLOSED => {
                 let why = r.text(MAX_TEXT, "fast datapath refusal")?;
-                Ok(Self::Closed(
-                    why.chars().filter(|c| !c.is_control()).collect(),
-                ))
+                Ok(Self::Closed(why.chars().filter(|c| !c.is_control()).collect()))
             }
             PROBE_ACK => Ok(Self::ProbeAck(r.u64("probe number")?)),
             value => Err(Malformed::unknown("fast datapath message", value)),
@@ -82,10 +77,7 @@ impl FastDatapathMessage {
 impl fmt::Debug for FastDatapathMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Open { port, .. } => f
-                .debug_struct("Open")
-                .field("port", port)
-                .finish_non_exhaustive(),
+            Self::Open { port, .. } => f.debug_struct("Open").field("port", port).finish_non_exhaustive(),
             Self::Closed(why) => f.debug_tuple("Closed").field(why).finish(),
             Self::ProbeAck(number) => f.debug_tuple("ProbeAck").field(number).finish(),
         }
@@ -112,10 +104,7 @@ impl VxlanProbe {
     /// The bytes that the tag authenticates.
     pub fn signed(self) -> Vec<u8> {
         let mut w = Writer::new();
-        w.raw(&MAGIC)
-            .peer(self.sender)
-            .u64(self.number)
-            .u16(self.len);
+        w.raw(&MAGIC).peer(self.sender).u64(self.number).u16(self.len);
         w.into_bytes()
     }
 
@@ -157,11 +146,7 @@ mod tests {
 
     use super::*;
 
-    const SAMPLE: VxlanProbe = VxlanProbe {
-        sender: PeerName::from_bytes([2, 0, 0, 0, 0, 1]),
-        number: 7,
-        len: 1390,
-    };
+    const SAMPLE: VxlanProbe = VxlanProbe { sender: PeerName::from_bytes([2, 0, 0, 0, 0, 1]), number: 7, len: 1390 };
     const RECEIVER: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
     #[test]
@@ -184,10 +169,7 @@ mod tests {
 
     #[test]
     fn keys_do_not_show_and_long_words_are_cut() {
-        let open = FastDatapathMessage::Open {
-            port: 6784,
-            key: [0xab; 32],
-        };
+        let open = FastDatapathMessage::Open { port: 6784, key: [0xab; 32] };
         assert!(!format!("{open:?}").contains("171"));
         let mut w = Writer::new();
         FastDatapathMessage::Closed("é".repeat(400)).write(&mut w);

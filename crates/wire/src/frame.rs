@@ -8,9 +8,7 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use etherparse::{
-    ArpPacketSlice, EtherType, Ethernet2HeaderSlice, IpNumber, Ipv4HeaderSlice, Ipv6HeaderSlice,
-};
+use etherparse::{ArpPacketSlice, EtherType, Ethernet2HeaderSlice, IpNumber, Ipv4HeaderSlice, Ipv6HeaderSlice};
 
 use crate::{MacAddr, Malformed};
 
@@ -129,10 +127,7 @@ impl<'a> Frame<'a> {
         let (_, packet) = self.packet().filter(|(kind, _)| *kind == EtherType::ARP)?;
         let arp = ArpPacketSlice::from_slice(packet).ok()?;
         let ipv4 = |bytes: &[u8]| <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from);
-        Some(Arp {
-            sender: ipv4(arp.sender_protocol_addr())?,
-            target: ipv4(arp.target_protocol_addr())?,
-        })
+        Some(Arp { sender: ipv4(arp.sender_protocol_addr())?, target: ipv4(arp.target_protocol_addr())? })
     }
 }
 
@@ -140,18 +135,14 @@ impl<'a> Frame<'a> {
 /// one it comes from.
 fn advertised(header: &Ipv6HeaderSlice<'_>, packet: &[u8]) -> Option<Ipv6Addr> {
     let message = packet.get(IPV6_HEADER..)?;
-    let is_advertisement =
-        header.next_header() == IpNumber::IPV6_ICMP && message.first() == Some(&ADVERTISEMENT);
+    let is_advertisement = header.next_header() == IpNumber::IPV6_ICMP && message.first() == Some(&ADVERTISEMENT);
     let target = message.get(ICMPV6_HEADER..)?.first_chunk::<16>()?;
     is_advertisement.then_some(Ipv6Addr::from(*target))
 }
 
 /// The ethertypes of VLAN tags, current and legacy.
-const TAGS: [EtherType; 3] = [
-    EtherType::VLAN_TAGGED_FRAME,
-    EtherType::PROVIDER_BRIDGING,
-    EtherType::VLAN_DOUBLE_TAGGED_FRAME,
-];
+const TAGS: [EtherType; 3] =
+    [EtherType::VLAN_TAGGED_FRAME, EtherType::PROVIDER_BRIDGING, EtherType::VLAN_DOUBLE_TAGGED_FRAME];
 pub(crate) const IPV6_HEADER: usize = 40;
 const ICMPV6_HEADER: usize = 8;
 /// The type of a neighbour advertisement.
@@ -198,26 +189,13 @@ mod tests {
         packet.extend([10, 32, 0, 1, 10, 32, 0, 2]);
         let plain = Frame::new_checked(&arp).unwrap().arp();
         assert_eq!(plain.unwrap().sender, Ipv4Addr::new(169, 254, 67, 83));
-        for tags in [
-            &[0x81, 0x00][..],
-            &[0x88, 0xa8, 0x81, 0x00],
-            &[0x81, 0x00, 0x81, 0x00, 0x81, 0x00],
-        ] {
-            let tags: Vec<u8> = tags
-                .chunks(2)
-                .flat_map(|kind| [kind[0], kind[1], 0, 0])
-                .collect();
+        for tags in [&[0x81, 0x00][..], &[0x88, 0xa8, 0x81, 0x00], &[0x81, 0x00, 0x81, 0x00, 0x81, 0x00]] {
+            let tags: Vec<u8> = tags.chunks(2).flat_map(|kind| [kind[0], kind[1], 0, 0]).collect();
             for bytes in [&arp, &packet] {
                 let tagged = [&bytes[..12], &tags, &bytes[12..]].concat();
-                let (tagged, plain) = (
-                    Frame::new_checked(&tagged).unwrap(),
-                    Frame::new_checked(bytes).unwrap(),
-                );
+                let (tagged, plain) = (Frame::new_checked(&tagged).unwrap(), Frame::new_checked(bytes).unwrap());
                 assert_eq!(tagged.arp(), plain.arp(), "{tags:?}");
-                assert!(
-                    tagged.sender().is_some() && tagged.sender() == plain.sender(),
-                    "{tags:?}"
-                );
+                assert!(tagged.sender().is_some() && tagged.sender() == plain.sender(), "{tags:?}");
             }
             // Tags and nothing more.
             let cut = [&arp[..12], &tags[..2]].concat();

@@ -43,9 +43,7 @@ impl Serialize for Bytes {
 impl<'de> Deserialize<'de> for Bytes {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let bytes = unhex(&Zeroizing::new(String::deserialize(from)?));
-        bytes
-            .map(Self::from)
-            .ok_or_else(|| Error::custom("not hex"))
+        bytes.map(Self::from).ok_or_else(|| Error::custom("not hex"))
     }
 }
 

@@ -91,13 +91,7 @@ mod tests {
 
     #[test]
     fn other_text_is_refused() {
-        for text in [
-            "",
-            "3a:01",
-            "3a:01:02:03:04:05:06",
-            "3a:1:02:03:04:05",
-            "+a:01:02:03:04:05",
-        ] {
+        for text in ["", "3a:01", "3a:01:02:03:04:05:06", "3a:1:02:03:04:05", "+a:01:02:03:04:05"] {
             assert!(text.parse::<MacAddr>().is_err(), "{text}");
         }
     }

@@ -205,20 +205,14 @@ impl Probe {
 
     /// The reply to send; `None` if this is itself a reply.
     pub fn answer(self) -> Option<Self> {
-        (!self.reply).then_some(Self {
-            reply: true,
-            ..self
-        })
+        (!self.reply).then_some(Self { reply: true, ..self })
     }
 }
 
 impl Heartbeat {
     /// The reply to send; `None` if this is itself a reply.
     pub fn answer(self) -> Option<Self> {
-        (!self.reply).then_some(Self {
-            reply: true,
-            ..self
-        })
+        (!self.reply).then_some(Self { reply: true, ..self })
     }
 
     /// The message's bytes.
@@ -260,10 +254,7 @@ impl<'a> Message<'a> {
                 Ok(Self::Flood(header, r.rest()))
             }
             HEARTBEAT => {
-                let heartbeat = Heartbeat {
-                    reply: r.bool("heartbeat flags")?,
-                    stamp: r.u64("heartbeat stamp")?,
-                };
+                let heartbeat = Heartbeat { reply: r.bool("heartbeat flags")?, stamp: r.u64("heartbeat stamp")? };
                 r.finish("heartbeat")?;
                 Ok(Self::Heartbeat(heartbeat))
             }
@@ -409,12 +400,7 @@ mod tests {
 
     #[test]
     fn a_probe_carries_nothing_but_zeroes_and_its_answer_nothing_at_all() {
-        let question = Probe {
-            reply: false,
-            lane: Lane::MAIN,
-            size: 60,
-            number: 1,
-        };
+        let question = Probe { reply: false, lane: Lane::MAIN, size: 60, number: 1 };
         let mut bytes = question.emit().to_vec();
         bytes.resize(60 - OVERHEAD, 0);
         assert!(Message::parse(&bytes).is_ok());

@@ -62,11 +62,7 @@ impl NetworkKey {
     /// # Errors
     /// It is neither.
     pub fn typed(text: &str) -> Result<Self, NetworkKeyError> {
-        if text == DEFAULT || text.contains(':') {
-            text.parse()
-        } else {
-            Self::named(text)
-        }
+        if text == DEFAULT || text.contains(':') { text.parse() } else { Self::named(text) }
     }
 
     /// The network known by this subnet.
@@ -135,16 +131,9 @@ impl FromStr for NetworkKey {
             Some(("subnet", subnet)) => {
                 let wrong = || NetworkKeyError::Subnet(subnet.to_owned());
                 let (first, prefix) = subnet.split_once('/').ok_or_else(wrong)?;
-                let key = Self::of_subnet(
-                    first.parse().map_err(|_| wrong())?,
-                    prefix.parse().map_err(|_| wrong())?,
-                )?;
+                let key = Self::of_subnet(first.parse().map_err(|_| wrong())?, prefix.parse().map_err(|_| wrong())?)?;
                 // Addresses and numbers have other spellings too.
-                if key.to_string() == text {
-                    Ok(key)
-                } else {
-                    Err(wrong())
-                }
+                if key.to_string() == text { Ok(key) } else { Err(wrong()) }
             }
             Some(_) => Err(other()),
         }

@@ -59,9 +59,7 @@ const PIECE: u8 = 4;
 const PARITY: u8 = 5;
 
 /// Names a session at its receiver, who chose it at random.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct ReceiverIndex(pub u32);
 
 impl ReceiverIndex {
@@ -96,9 +94,7 @@ impl Header {
     pub fn emit(self) -> [u8; HEADER_LEN] {
         let [r0, r1, r2, r3] = self.receiver.0.to_be_bytes();
         let [c0, c1, c2, c3, c4, c5, c6, c7] = self.counter.0.to_be_bytes();
-        [
-            VERSION, SEALED, 0, 0, r0, r1, r2, r3, c0, c1, c2, c3, c4, c5, c6, c7,
-        ]
+        [VERSION, SEALED, 0, 0, r0, r1, r2, r3, c0, c1, c2, c3, c4, c5, c6, c7]
     }
 
     /// Splits a datagram into its header and what is sealed.
@@ -107,9 +103,7 @@ impl Header {
     /// The datagram is too short to hold a header and a tag, or is of another version or kind.
     pub fn parse(datagram: &[u8]) -> Result<Self, Malformed> {
         let what = "packet header";
-        let (head, sealed) = datagram
-            .split_first_chunk::<HEADER_LEN>()
-            .ok_or(Malformed::Truncated { what })?;
+        let (head, sealed) = datagram.split_first_chunk::<HEADER_LEN>().ok_or(Malformed::Truncated { what })?;
         let [version, kind, z0, z1, numbers @ ..] = *head;
         let [r0, r1, r2, r3, counter @ ..] = numbers;
         if sealed.len() < TAG_LEN {
@@ -142,18 +136,11 @@ pub struct PieceHeader {
 impl PieceHeader {
     /// The header's bytes.
     pub fn emit(self) -> [u8; HEADER_LEN] {
-        let FragmentHeader {
-            index,
-            count,
-            size,
-            number,
-        } = self.piece;
+        let FragmentHeader { index, count, size, number } = self.piece;
         let [r0, r1, r2, r3] = self.receiver.0.to_be_bytes();
         let [s0, s1] = size.to_be_bytes();
         let [n0, n1, n2, n3] = number.to_be_bytes();
-        [
-            VERSION, PIECE, index, count, r0, r1, r2, r3, s0, s1, 0, 0, n0, n1, n2, n3,
-        ]
+        [VERSION, PIECE, index, count, r0, r1, r2, r3, s0, s1, 0, 0, n0, n1, n2, n3]
     }
 
     /// The header of a datagram; `None` if it is no piece, or not as long as it says.
@@ -170,12 +157,8 @@ impl PieceHeader {
     fn fields(head: &[u8; HEADER_LEN], len: usize) -> Option<(Self, u16)> {
         let [_, _, index, count, numbers @ ..] = *head;
         let [r0, r1, r2, r3, s0, s1, z0, z1, number @ ..] = numbers;
-        let piece = FragmentHeader {
-            index,
-            count,
-            size: u16::from_be_bytes([s0, s1]),
-            number: u32::from_be_bytes(number),
-        };
+        let piece =
+            FragmentHeader { index, count, size: u16::from_be_bytes([s0, s1]), number: u32::from_be_bytes(number) };
         let receiver = ReceiverIndex(u32::from_be_bytes([r0, r1, r2, r3]));
         let is_one = count >= 2 && index < count && piece.fits(len);
         is_one.then_some((Self { receiver, piece }, u16::from_be_bytes([z0, z1])))
@@ -183,10 +166,7 @@ impl PieceHeader {
 
     /// The header of the whole packet.
     pub fn packet(self) -> Header {
-        Header {
-            receiver: self.receiver,
-            counter: Counter(self.piece.number.into()),
-        }
+        Header { receiver: self.receiver, counter: Counter(self.piece.number.into()) }
     }
 }
 
@@ -269,10 +249,7 @@ mod tests {
 
     #[test]
     fn short_and_foreign_datagrams_are_refused() {
-        let header = Header {
-            receiver: ReceiverIndex(1),
-            counter: Counter(2),
-        };
+        let header = Header { receiver: ReceiverIndex(1), counter: Counter(2) };
         let mut datagram = header.emit().to_vec();
         datagram.extend([0; TAG_LEN - 1]);
         assert!(Header::parse(&datagram).is_err());

@@ -70,8 +70,7 @@ impl FromStr for PeerName {
             }
             part.split(':')
                 .map(|g| {
-                    let hex =
-                        (1..=2).contains(&g.len()) && g.bytes().all(|c| c.is_ascii_hexdigit());
+                    let hex = (1..=2).contains(&g.len()) && g.bytes().all(|c| c.is_ascii_hexdigit());
                     hex.then(|| u8::from_str_radix(g, 16).ok()).flatten()
                 })
                 .collect()
@@ -80,10 +79,7 @@ impl FromStr for PeerName {
             None => groups(text).ok_or_else(wrong)?,
             Some((head, tail)) => {
                 let (mut head, tail) = groups(head).zip(groups(tail)).ok_or_else(wrong)?;
-                let missing = 6_usize
-                    .checked_sub(head.len() + tail.len())
-                    .filter(|n| *n > 0)
-                    .ok_or_else(wrong)?;
+                let missing = 6_usize.checked_sub(head.len() + tail.len()).filter(|n| *n > 0).ok_or_else(wrong)?;
                 head.extend(std::iter::repeat_n(0, missing));
                 head.extend(tail);
                 head
@@ -146,17 +142,7 @@ mod tests {
         assert_eq!("00:00:00:00:00:01".parse(), Ok(one));
         assert_eq!("::1(host (1))".parse(), Ok(one));
         assert_eq!("1::".parse(), Ok(PeerName::from_bytes([1, 0, 0, 0, 0, 0])));
-        for text in [
-            "",
-            ":",
-            ":::",
-            "1:2:3:4:5:6::",
-            "1:2:3:4:5",
-            "g::1",
-            "1::2::3",
-            "host1",
-            "::1(host1",
-        ] {
+        for text in ["", ":", ":::", "1:2:3:4:5:6::", "1:2:3:4:5", "g::1", "1::2::3", "host1", "::1(host1"] {
             assert!(text.parse::<PeerName>().is_err(), "{text}");
         }
     }

@@ -65,14 +65,7 @@ impl Relayed {
             END => Part::End,
             value => return Err(Malformed::unknown("part of a relayed connection", value)),
         };
-        Ok(Self {
-            source,
-            destination,
-            hops,
-            stream,
-            by_dialler,
-            part,
-        })
+        Ok(Self { source, destination, hops, stream, by_dialler, part })
     }
 }
 

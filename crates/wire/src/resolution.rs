@@ -13,8 +13,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use etherparse::icmpv6::NeighborAdvertisementHeader;
 use etherparse::{
-    ArpEthIpv4Packet, ArpHardwareId, ArpOperation, ArpPacket, ArpPacketSlice, EtherType,
-    Icmpv6Slice, Icmpv6Type, IpNumber, Ipv6HeaderSlice, PacketBuilder,
+    ArpEthIpv4Packet, ArpHardwareId, ArpOperation, ArpPacket, ArpPacketSlice, EtherType, Icmpv6Slice, Icmpv6Type,
+    IpNumber, Ipv6HeaderSlice, PacketBuilder,
 };
 
 use crate::frame::{ETHERNET_HEADER, IPV6_HEADER};
@@ -68,10 +68,7 @@ impl Question {
     /// For IPv6 the reply does not override the requester's cache, as is proper for a proxy (RFC
     /// 4861 §7.2.8): a different reply from the owner takes precedence.
     pub fn answer(&self, owner: MacAddr) -> Answer {
-        let mut answer = Answer {
-            bytes: [0; MAX_ANSWER],
-            len: 0,
-        };
+        let mut answer = Answer { bytes: [0; MAX_ANSWER], len: 0 };
         let frame = PacketBuilder::ethernet2(owner.to_bytes(), self.asker.to_bytes());
         // What does not fit is left out, and the answer stays empty; all of it fits, see MAX_ANSWER.
         let written = match self.addresses {
@@ -126,9 +123,8 @@ pub fn announcement(owner: MacAddr, addr: IpAddr) -> Vec<u8> {
                 target_mac: [0; 6],
                 target_ipv4: addr.octets(),
             };
-            let _ = PacketBuilder::ethernet2(mac, MacAddr::BROADCAST.to_bytes())
-                .arp(arp.into())
-                .write_to_slice(&mut frame);
+            let _ =
+                PacketBuilder::ethernet2(mac, MacAddr::BROADCAST.to_bytes()).arp(arp.into()).write_to_slice(&mut frame);
             frame
         }
         IpAddr::V6(addr) => {
@@ -152,8 +148,7 @@ fn parse_arp(frame: &Frame<'_>) -> Option<Addresses> {
     let ipv4 = |bytes: &[u8]| <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from);
     let asker = ipv4(arp.sender_protocol_addr())?;
     let target = ipv4(arp.target_protocol_addr())?;
-    (plain && !asker.is_unspecified() && asker != target)
-        .then_some(Addresses::Ipv4 { asker, target })
+    (plain && !asker.is_unspecified() && asker != target).then_some(Addresses::Ipv4 { asker, target })
 }
 
 /// Checks all that RFC 4861 §7.1.1 asks for, and that there is no option but the asker's own address.
@@ -162,10 +157,7 @@ fn parse_solicitation(frame: &Frame<'_>) -> Option<Addresses> {
     let header = Ipv6HeaderSlice::from_slice(packet).ok()?;
     let len = usize::from(header.payload_length());
     let (source, destination) = (header.source(), header.destination());
-    if header.next_header() != IpNumber::IPV6_ICMP
-        || header.hop_limit() != ON_LINK
-        || len != SOLICITATION
-    {
+    if header.next_header() != IpNumber::IPV6_ICMP || header.hop_limit() != ON_LINK || len != SOLICITATION {
         return None;
     }
     let icmp = Icmpv6Slice::from_slice(packet.get(IPV6_HEADER..IPV6_HEADER + len)?).ok()?;
@@ -220,16 +212,10 @@ const SOLICITATION: usize = 8 + 16 + 8;
 pub(crate) const ON_LINK: u8 = 255;
 pub(crate) const SOURCE_LINK_LAYER: u8 = 1;
 const TARGET_LINK_LAYER: u8 = 2;
-const SPEAKS_FOR_ANOTHER: NeighborAdvertisementHeader = NeighborAdvertisementHeader {
-    router: false,
-    solicited: true,
-    r#override: false,
-};
-const SPEAKS_FOR_ITSELF: NeighborAdvertisementHeader = NeighborAdvertisementHeader {
-    router: false,
-    solicited: false,
-    r#override: true,
-};
+const SPEAKS_FOR_ANOTHER: NeighborAdvertisementHeader =
+    NeighborAdvertisementHeader { router: false, solicited: true, r#override: false };
+const SPEAKS_FOR_ITSELF: NeighborAdvertisementHeader =
+    NeighborAdvertisementHeader { router: false, solicited: false, r#override: true };
 /// Every host on the link (RFC 4291 §2.7.1).
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// The shortest Ethernet frame, without its checksum.

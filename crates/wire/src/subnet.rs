@@ -34,10 +34,7 @@ mod tests {
         assert_eq!(masked_v4(addr, 32), addr);
         assert_eq!(masked_v4(addr, 200), addr);
         let addr: Ipv6Addr = "fd00:1:2:3::7".parse().unwrap();
-        assert_eq!(
-            masked_v6(addr, 64),
-            "fd00:1:2:3::".parse::<Ipv6Addr>().unwrap()
-        );
+        assert_eq!(masked_v6(addr, 64), "fd00:1:2:3::".parse::<Ipv6Addr>().unwrap());
         assert_eq!(masked_v6(addr, 128), addr);
     }
 }

@@ -8,8 +8,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use etherparse::{
-    ArpHardwareId, ArpOperation, ArpPacket, ArpPacketSlice, EtherType, Icmpv6Slice, Icmpv6Type,
-    IpNumber, Ipv6HeaderSlice, PacketBuilder,
+    ArpHardwareId, ArpOperation, ArpPacket, ArpPacketSlice, EtherType, Icmpv6Slice, Icmpv6Type, IpNumber,
+    Ipv6HeaderSlice, PacketBuilder,
 };
 
 use crate::frame::{ETHERNET_HEADER, IPV6_HEADER};
@@ -27,11 +27,7 @@ pub const fn ethertype(addr: IpAddr) -> u16 {
 /// The frame by which `asker` asks `owner` whether it has an address; `len` bytes or more.
 pub fn poll(asker: MacAddr, owner: MacAddr, addr: IpAddr, len: usize) -> Vec<u8> {
     let builder = PacketBuilder::ethernet2(asker.to_bytes(), owner.to_bytes());
-    let least = if addr.is_ipv6() {
-        MIN_SOLICITATION
-    } else {
-        MIN_FRAME
-    };
+    let least = if addr.is_ipv6() { MIN_SOLICITATION } else { MIN_FRAME };
     let mut frame = vec![0; len.max(least)];
     // Both packets fit their headers and the frame, so writing them cannot fail.
     let _ = match addr {

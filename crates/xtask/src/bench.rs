@@ -54,9 +54,7 @@ impl Bench {
     fn names(&self, filter: &str) -> Result<Vec<String>, String> {
         let output = self.run(&[], &["--list", filter])?;
         let printed = String::from_utf8_lossy(&output.stdout);
-        let names = printed
-            .lines()
-            .filter_map(|line| line.strip_suffix(": benchmark"));
+        let names = printed.lines().filter_map(|line| line.strip_suffix(": benchmark"));
         Ok(names.map(str::to_owned).collect())
     }
 

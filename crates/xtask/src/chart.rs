@@ -28,41 +28,24 @@ pub(crate) fn write_manifest() -> Result<(), String> {
 
 /// Checks the chart, with and without its optional parts, and that the manifest follows it.
 pub(crate) fn lint() -> Result<(), String> {
-    let others = "metrics.serviceMonitor.enabled=true,resetOnRemoval=false,privileged=true,image.pullSecrets={a},env.A=1";
+    let others =
+        "metrics.serviceMonitor.enabled=true,resetOnRemoval=false,privileged=true,image.pullSecrets={a},env.A=1";
     for values in ["metrics.enabled=false", others] {
         Step::new("the Helm chart", helm()?)
-            .args([
-                "lint",
-                "--strict",
-                "--kube-version=1.34",
-                "--set",
-                values,
-                CHART,
-            ])
+            .args(["lint", "--strict", "--kube-version=1.34", "--set", values, CHART])
             .run()?;
     }
     if fs::read_to_string(project().join(MANIFEST)).ok() != Some(manifest()?) {
-        return Err(format!(
-            "{MANIFEST} differs from the chart: run `cargo xtask manifest`"
-        ));
+        return Err(format!("{MANIFEST} differs from the chart: run `cargo xtask manifest`"));
     }
     Ok(())
 }
 
 fn manifest() -> Result<String, String> {
     let mut template = Command::new(helm()?);
-    template.args([
-        "template",
-        "weft",
-        "--namespace=kube-system",
-        "--kube-version=1.34",
-    ]);
+    template.args(["template", "weft", "--namespace=kube-system", "--kube-version=1.34"]);
     template.arg("--set=password.create=false,image.tag=latest");
     let text = finish(template.arg(project().join(CHART)))?;
-    let lines = text
-        .lines()
-        .filter(|line| !line.is_empty() && !line.starts_with("# Source:"));
-    Ok(lines
-        .skip(1)
-        .fold(HEAD.to_owned(), |all, line| all + line + "\n"))
+    let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with("# Source:"));
+    Ok(lines.skip(1).fold(HEAD.to_owned(), |all, line| all + line + "\n"))
 }

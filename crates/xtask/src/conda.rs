@@ -13,9 +13,7 @@ pub(crate) fn programs(name: &str, packages: &[&str]) -> Result<PathBuf, String>
     let done = root.join("complete");
     if !std::fs::read_to_string(&done).is_ok_and(|has| has == wanted) {
         if !has("micromamba") {
-            return Err(format!(
-                "{wanted} come from conda-forge: install micromamba"
-            ));
+            return Err(format!("{wanted} come from conda-forge: install micromamba"));
         }
         let mut create = Command::new("micromamba");
         create.args(["create", "-qy", "-c", "conda-forge", "-p"]);

@@ -24,19 +24,14 @@ pub(crate) fn cache(name: &str) -> Result<PathBuf, String> {
 /// The mirror this machine gets its own packages from.
 pub(crate) fn mirror() -> Result<String, String> {
     let mut files = vec![PathBuf::from("/etc/apt/sources.list")];
-    let more = fs::read_dir("/etc/apt/sources.list.d")
-        .into_iter()
-        .flatten();
+    let more = fs::read_dir("/etc/apt/sources.list.d").into_iter().flatten();
     files.extend(more.flatten().map(|entry| entry.path()));
     files
         .iter()
         .filter_map(|file| fs::read_to_string(file).ok())
         .flat_map(|text| addresses(&text))
         .find(|address| address.trim_end_matches('/').ends_with("/debian"))
-        .ok_or_else(|| {
-            "no mirror of Debian is named in /etc/apt: packages of other releases cannot be had"
-                .to_owned()
-        })
+        .ok_or_else(|| "no mirror of Debian is named in /etc/apt: packages of other releases cannot be had".to_owned())
 }
 
 /// The addresses in a list of package sources, of the old format or the new one.
@@ -60,18 +55,8 @@ pub(crate) fn unpack_whole(suite: &str, packages: &[&str], root: &Path) -> Resul
 }
 
 /// The same for any architecture.
-pub(crate) fn unpack_whole_for(
-    architecture: &str,
-    suite: &str,
-    packages: &[&str],
-    root: &Path,
-) -> Result<(), String> {
-    fetch(
-        suite,
-        &[&WHOLE, packages].concat(),
-        Some(architecture),
-        root,
-    )
+pub(crate) fn unpack_whole_for(architecture: &str, suite: &str, packages: &[&str], root: &Path) -> Result<(), String> {
+    fetch(suite, &[&WHOLE, packages].concat(), Some(architecture), root)
 }
 
 const WHOLE: [&str; 3] = ["install", "--download-only", "--no-install-recommends"];
@@ -110,20 +95,14 @@ fn fetch(suite: &str, get: &[&str], architecture: Option<&str>, root: &Path) -> 
             apt.args(["-o", option]);
         }
         if let Some(architecture) = architecture {
-            apt.args(
-                ["APT::Architecture", "APT::Architectures"]
-                    .map(|key| format!("-o{key}={architecture}")),
-            );
+            apt.args(["APT::Architecture", "APT::Architectures"].map(|key| format!("-o{key}={architecture}")));
         }
         apt.args(words);
         apt
     };
     finish(&mut apt(&["update"]))?;
     finish(&mut apt(get))?;
-    let archives = fs::read_dir(state.join("packages"))
-        .map_err(|e| e.to_string())?
-        .flatten()
-        .map(|entry| entry.path());
+    let archives = fs::read_dir(state.join("packages")).map_err(|e| e.to_string())?.flatten().map(|entry| entry.path());
     for archive in archives.filter(|path| path.extension().is_some_and(|end| end == "deb")) {
         let mut unpack = Command::new("dpkg-deb");
         finish(unpack.arg("-x").arg(archive).arg(root))?;
@@ -135,8 +114,7 @@ fn fetch(suite: &str, get: &[&str], architecture: Option<&str>, root: &Path) -> 
 /// Has a program below this folder take the libraries there: this machine's may be older than it needs.
 pub(crate) fn take_own_libraries(root: &Path, program: &str) -> Result<(), String> {
     install_packages(&[("patchelf", "patchelf")])?;
-    let loader =
-        ["usr/lib64", "lib64"].map(|folder| root.join(folder).join("ld-linux-x86-64.so.2"));
+    let loader = ["usr/lib64", "lib64"].map(|folder| root.join(folder).join("ld-linux-x86-64.so.2"));
     let Some(loader) = loader.iter().find(|loader| loader.exists()) else {
         return Err(format!("there is no loader below {}", root.display()));
     };
@@ -152,9 +130,7 @@ pub(crate) fn take_own_libraries(root: &Path, program: &str) -> Result<(), Strin
 
 /// Runs a command that prints only what went wrong.
 pub(crate) fn finish(command: &mut Command) -> Result<String, String> {
-    let output = command
-        .output()
-        .map_err(|e| format!("{}: {e}", command.get_program().to_string_lossy()))?;
+    let output = command.output().map_err(|e| format!("{}: {e}", command.get_program().to_string_lossy()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

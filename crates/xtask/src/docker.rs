@@ -42,10 +42,7 @@ pub(crate) fn docker_release(release: &str) -> Result<PathBuf, String> {
     if printed.contains(&is) {
         Ok(root)
     } else {
-        Err(format!(
-            "Debian's {suite} has another release now: {}",
-            printed.trim()
-        ))
+        Err(format!("Debian's {suite} has another release now: {}", printed.trim()))
     }
 }
 
@@ -55,24 +52,19 @@ const DOCKER_RELEASES: &[(&str, &str)] = &[("20", "bookworm"), ("26", "trixie"),
 /// A measurement on one of their hosts, with an optimised program.
 pub(crate) fn bench() -> Result<(), String> {
     needs_docker()?;
-    let args =
-        "test --workspace --release --locked --test docker -- --ignored --nocapture overhead";
+    let args = "test --workspace --release --locked --test docker -- --ignored --nocapture overhead";
     cargo("docker run", args).run()
 }
 
 /// Installs what hosts with Docker need.
 pub(crate) fn needs_docker() -> Result<(), String> {
     if !is_root() {
-        return Err(
-            "the hosts of this test are namespaces with Docker in them: run it as root".into(),
-        );
+        return Err("the hosts of this test are namespaces with Docker in them: run it as root".into());
     }
     install_packages(DOCKER_NEEDS)?;
     match DOCKER_NEEDS.iter().find(|(program, _)| !has(program)) {
         None => Ok(()),
-        Some((program, package)) => Err(format!(
-            "there is no {program} (Debian's {package}): install it"
-        )),
+        Some((program, package)) => Err(format!("there is no {program} (Debian's {package}): install it")),
     }
 }
 

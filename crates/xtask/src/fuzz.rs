@@ -16,8 +16,7 @@ pub(crate) fn fuzz(seconds: &str) -> Result<(), String> {
     let folder = project().join("tests/fuzz");
     // For a platform that is named, build scripts are built without these.
     let host = Platform::host()?.target();
-    let args =
-        format!("build --release --locked --target {host} --manifest-path tests/fuzz/Cargo.toml");
+    let args = format!("build --release --locked --target {host} --manifest-path tests/fuzz/Cargo.toml");
     let build = cargo("build of the fuzzer", &args);
     build.env("RUSTFLAGS", COUNTED.join(" ")).run()?;
     let program = folder.join("target").join(host).join("release/weft-fuzz");

@@ -28,10 +28,7 @@ pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
                 &[]
             }
             _ => {
-                return Err(format!(
-                    "`{}` is not understood: `cargo xtask` lists the options",
-                    args.join(" ")
-                ));
+                return Err(format!("`{}` is not understood: `cargo xtask` lists the options", args.join(" ")));
             }
         };
     }
@@ -40,10 +37,7 @@ pub(crate) fn test(mut args: &[&str]) -> Result<(), String> {
     let test = "test --workspace --locked --test kubernetes";
     cargo("build", test).args(["--no-run"]).run()?;
     let program = match is_quick {
-        true => Program {
-            platform,
-            file: built("debug/weft")?,
-        },
+        true => Program { platform, file: built("debug/weft")? },
         false => platform.program()?,
     };
     image::write_router(&program, &folder.join("weft.tar"))?;
@@ -68,38 +62,20 @@ fn programs() -> Result<PathBuf, String> {
     let folder = debian::cache("cluster")?;
     let kubernetes = conda::programs(
         "kubernetes",
-        &[
-            "kubernetes-server=1.34",
-            "kubernetes-node=1.34",
-            "kubernetes-client=1.34",
-            "etcd",
-        ],
+        &["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "etcd"],
     )?;
-    debian::unpack(
-        "bookworm",
-        &["containernetworking-plugins"],
-        &folder.join("plugins"),
-    )?;
+    debian::unpack("bookworm", &["containernetworking-plugins"], &folder.join("plugins"))?;
     // It comes with containerd 2.
     let containerd = docker_release("28")?.join("usr/bin");
-    let own = [
-        "etcd",
-        "kube-apiserver",
-        "kube-controller-manager",
-        "kube-scheduler",
-        "kube-proxy",
-        "kubelet",
-        "kubectl",
-    ];
+    let own =
+        ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kube-proxy", "kubelet", "kubectl"];
     let programs = own.map(|name| kubernetes.join(name)).into_iter();
-    let programs = programs
-        .chain(["containerd", "containerd-shim-runc-v2", "ctr"].map(|name| containerd.join(name)));
+    let programs = programs.chain(["containerd", "containerd-shim-runc-v2", "ctr"].map(|name| containerd.join(name)));
     let bin = folder.join("bin");
     let _ = fs::remove_dir_all(&bin);
     fs::create_dir(&bin).map_err(failed_at(&bin))?;
     for program in programs.chain([chart::helm()?]) {
-        symlink(&program, bin.join(program.file_name().unwrap_or_default()))
-            .map_err(failed_at(&bin))?;
+        symlink(&program, bin.join(program.file_name().unwrap_or_default())).map_err(failed_at(&bin))?;
     }
     Ok(folder)
 }

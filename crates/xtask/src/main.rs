@@ -120,9 +120,7 @@ fn main() -> ExitCode {
         ["dist"] => program().map(drop),
         ["deb"] => program().and_then(|it| package::deb(&it)).map(drop),
         ["rpm"] => program().and_then(|it| package::rpm(&it)).map(drop),
-        ["image"] => program()
-            .and_then(|it| release::image::router(&it))
-            .map(drop),
+        ["image"] => program().and_then(|it| release::image::router(&it)).map(drop),
         ["bench"] => bench::time(""),
         ["bench", "--instructions"] => bench::count(""),
         ["bench", "--instructions", name] => bench::count(name),
@@ -154,9 +152,7 @@ fn program() -> Result<release::Program, String> {
 
 /// Three hosts on this machine, with a program that `cargo xtask test` need not build again.
 fn lab() -> Result<(), String> {
-    Step::new("lab", suite::program()?)
-        .args(["lab"])
-        .run_untimed()
+    Step::new("lab", suite::program()?).args(["lab"]).run_untimed()
 }
 
 /// The tests of `tests/page.rs`.
@@ -173,11 +169,7 @@ fn sim(more: &[&str]) -> Result<(), String> {
 /// Builds the simulator. Naming any test gives its dependencies the features that they have in `cargo xtask test`, so
 /// that none is compiled twice.
 fn build_sim() -> Result<PathBuf, String> {
-    cargo(
-        "build of sim",
-        "build --workspace --locked --bin sim --test tidy",
-    )
-    .run()?;
+    cargo("build of sim", "build --workspace --locked --bin sim --test tidy").run()?;
     built("debug/sim")
 }
 
@@ -233,11 +225,7 @@ fn needs_namespaces() -> Result<(), String> {
     if !is_root() {
         return Err("its hosts are network namespaces: run it as root".into());
     }
-    install_packages(&[
-        ("nft", "nftables"),
-        ("ip", "iproute2"),
-        ("strace", "strace"),
-    ])
+    install_packages(&[("nft", "nftables"), ("ip", "iproute2"), ("strace", "strace")])
 }
 
 fn lint() -> Result<(), String> {
@@ -249,10 +237,7 @@ fn lint() -> Result<(), String> {
     // A workspace of its own.
     let fuzzer = "--manifest-path tests/fuzz/Cargo.toml";
     cargo("format of the fuzzer", &format!("fmt {fuzzer} --check")).run()?;
-    clippy(
-        "clippy of the fuzzer",
-        &format!("{fuzzer} --no-default-features"),
-    )?;
+    clippy("clippy of the fuzzer", &format!("{fuzzer} --no-default-features"))?;
     lint_scripts()?;
     verify_unit()?;
     chart::lint()?;
@@ -271,21 +256,11 @@ const PYTHON: [&str; 3] = ["tests/bench", "tests/docker", "tests/edge"];
 
 /// Shell and Python scripts.
 fn lint_scripts() -> Result<(), String> {
-    install_packages(&[
-        ("shellcheck", "shellcheck"),
-        ("pyflakes3", "pyflakes3"),
-        ("/usr/bin/mypy", "mypy"),
-    ])?;
-    let shell =
-        "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
+    install_packages(&[("shellcheck", "shellcheck"), ("pyflakes3", "pyflakes3"), ("/usr/bin/mypy", "mypy")])?;
+    let shell = "shellcheck --severity=warning .ci/run dist/debian/p* tests/*/*.sh tests/docker/*/*.sh";
     Step::new("shell scripts", "sh").args(["-c", shell]).run()?;
-    Step::new("Python scripts", "pyflakes3")
-        .args(PYTHON)
-        .run()?;
-    Step::new("their types", "/usr/bin/mypy")
-        .args(["--strict", "--cache-dir=target/mypy"])
-        .args(PYTHON)
-        .run()
+    Step::new("Python scripts", "pyflakes3").args(PYTHON).run()?;
+    Step::new("their types", "/usr/bin/mypy").args(["--strict", "--cache-dir=target/mypy"]).args(PYTHON).run()
 }
 
 /// Checks the program, its tests and these tasks with Debian 13's compiler. Dependencies do not always declare that they need a newer one.
@@ -294,10 +269,7 @@ fn msrv() -> Result<(), String> {
     let root = debian::cache("rustc-trixie")?;
     debian::unpack_whole("trixie", &["rustc"], &root)?;
     debian::take_own_libraries(&root, RUSTC)?;
-    let check = cargo(
-        "msrv",
-        "check --workspace --all-targets --keep-going --locked",
-    );
+    let check = cargo("msrv", "check --workspace --all-targets --keep-going --locked");
     let check = check.args(["--target-dir", "target/msrv"]);
     check.env("RUSTC", root.join(RUSTC)).run()
 }
@@ -306,8 +278,8 @@ fn msrv() -> Result<(), String> {
 /// another that is there has to do.
 fn verify_unit() -> Result<(), String> {
     install_packages(&[("systemd-analyze", "systemd")])?;
-    let unit = fs::read_to_string(project().join("dist/weft.service"))
-        .map_err(|e| format!("dist/weft.service: {e}"))?;
+    let unit =
+        fs::read_to_string(project().join("dist/weft.service")).map_err(|e| format!("dist/weft.service: {e}"))?;
     let copy = project().join("target/unit/weft.service");
     write_file(&copy, unit.replace("=/usr/local/bin/weft ", "=/bin/true "))?;
     let analyze = Step::new("the unit for systemd", "systemd-analyze");
@@ -326,9 +298,7 @@ fn failed_at(path: &Path) -> impl FnOnce(io::Error) -> String {
 
 /// Writes a file, and creates the folders above it.
 fn write_file(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), String> {
-    fs::create_dir_all(path.parent().unwrap_or(path))
-        .and_then(|()| fs::write(path, contents))
-        .map_err(failed_at(path))
+    fs::create_dir_all(path.parent().unwrap_or(path)).and_then(|()| fs::write(path, contents)).map_err(failed_at(path))
 }
 
 /// Waits for the lock on a file, and holds it until the result is dropped.
@@ -348,9 +318,7 @@ fn in_parallel<T: Send, R: Send>(
         let running: Vec<_> = items.into_iter().map(spawn).collect();
         running.into_iter().map(|one| one.join()).collect()
     });
-    done.into_iter()
-        .map(|one| one.map_err(|_| "a thread ended".to_owned())?)
-        .collect()
+    done.into_iter().map(|one| one.map_err(|_| "a thread ended".to_owned())?).collect()
 }
 
 /// A program to be started as from a shell. What cargo tells this program of its own package would have some crates
@@ -372,21 +340,14 @@ fn is_of_package(name: &str) -> bool {
 
 /// A command as it would be typed.
 fn words(command: &Command) -> String {
-    let words: Vec<_> = [command.get_program()]
-        .into_iter()
-        .chain(command.get_args())
-        .map(|word| word.to_string_lossy())
-        .collect();
+    let words: Vec<_> =
+        [command.get_program()].into_iter().chain(command.get_args()).map(|word| word.to_string_lossy()).collect();
     words.join(" ")
 }
 
 /// Installs the Debian packages of the programs that are missing; as root only.
 fn install_packages(needed: &[(&str, &'static str)]) -> Result<(), String> {
-    let missing: Vec<_> = needed
-        .iter()
-        .filter(|(program, _)| !has(program))
-        .map(|(_, package)| *package)
-        .collect();
+    let missing: Vec<_> = needed.iter().filter(|(program, _)| !has(program)).map(|(_, package)| *package).collect();
     if missing.is_empty() {
         return Ok(());
     }
@@ -404,9 +365,7 @@ fn install_packages(needed: &[(&str, &'static str)]) -> Result<(), String> {
 
 fn has(program: &str) -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path)
-        .chain(["/usr/sbin".into(), "/sbin".into()])
-        .any(|folder| folder.join(program).exists())
+    env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]).any(|folder| folder.join(program).exists())
 }
 
 fn is_root() -> bool {

@@ -13,7 +13,5 @@ pub(crate) fn programs() -> Option<PathBuf> {
         debian::unpack("bookworm", &["prometheus"], &root)?;
         Ok::<_, String>(root.join("usr/bin"))
     };
-    programs()
-        .inspect_err(|why| println!("xtask: there is no Prometheus: {why}"))
-        .ok()
+    programs().inspect_err(|why| println!("xtask: there is no Prometheus: {why}")).ok()
 }

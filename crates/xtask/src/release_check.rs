@@ -30,10 +30,8 @@ pub(crate) fn check() -> Result<(), String> {
         return Err("its hosts are namespaces and emulated machines: run it as root".into());
     }
     let this = env::current_exe().map_err(|e| format!("where this program is: {e}"))?;
-    let failures: Vec<String> = TASKS
-        .iter()
-        .filter_map(|task| Step::new(task, &this).args(task.split(' ')).run().err())
-        .collect();
+    let failures: Vec<String> =
+        TASKS.iter().filter_map(|task| Step::new(task, &this).args(task.split(' ')).run().err()).collect();
     if !failures.is_empty() {
         return Err(failures.join("; "));
     }

@@ -97,10 +97,7 @@ impl Step {
             .ok_or_else(|| format!("{} does not say what it checked", self.name))
     }
 
-    fn run_with(
-        &mut self,
-        run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>,
-    ) -> Result<(), String> {
+    fn run_with(&mut self, run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>) -> Result<(), String> {
         println!("== {}: {}", self.name, words(&self.command));
         let done = run(&mut self.command);
         self.judge(done)
@@ -110,10 +107,7 @@ impl Step {
         match done {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("{} failed ({status})", self.name)),
-            Err(e) => Err(format!(
-                "{}: {e}",
-                self.command.get_program().to_string_lossy()
-            )),
+            Err(e) => Err(format!("{}: {e}", self.command.get_program().to_string_lossy())),
         }
     }
 }

@@ -31,10 +31,8 @@ const UNDER_LOAD: &[&str] = &[
 ];
 
 /// Those of them that repeat a shorter test many times, or at a much larger size.
-const LONG: &[&str] = &[
-    "handover::each_router_is_replaced_twenty_times",
-    "policy_model::the_largest_policy_of_kubernetes",
-];
+const LONG: &[&str] =
+    &["handover::each_router_is_replaced_twenty_times", "policy_model::the_largest_policy_of_kubernetes"];
 
 /// Cargo's arguments to build what `cargo test` would run, and to say where that is.
 const BUILD: &str = "test --workspace --locked --no-run --message-format json-render-diagnostics";
@@ -77,9 +75,7 @@ pub(crate) fn run(length: Length) -> Result<(), String> {
         (build.output(), join(prometheus))
     });
     let (built, prometheus) = (built?, prometheus?);
-    let longest = programs(&built)
-        .next()
-        .ok_or(format!("cargo did not build {LONGEST}"))?;
+    let longest = programs(&built).next().ok_or(format!("cargo did not build {LONGEST}"))?;
     let failures = run_all(&longest, length, prometheus.as_deref())?;
     match failures.is_empty() {
         true => Ok(()),
@@ -102,11 +98,7 @@ pub(crate) fn netns_program() -> Result<String, String> {
 }
 
 /// Runs the longest program, builds and runs the others, and returns which have failed.
-fn run_all(
-    longest: &Program<'_>,
-    length: Length,
-    prometheus: Option<&Path>,
-) -> Result<Vec<String>, String> {
+fn run_all(longest: &Program<'_>, length: Length, prometheus: Option<&Path>) -> Result<Vec<String>, String> {
     let mut quiet = waiting(longest, WAITING_TESTS).args(skip(UNDER_LOAD));
     if let Some(programs) = prometheus {
         quiet = quiet.env("WEFT_TEST_PROMETHEUS", programs);
@@ -120,8 +112,7 @@ fn run_all(
         let build = lowest_priority("build the other tests", "cargo");
         let built = build.args(BUILD.split(' ')).args(["--quiet"]).output()?;
         let others = programs(&built).filter(|program| program.name != LONGEST);
-        let (computing, shorter): (Vec<_>, Vec<_>) =
-            others.partition(|program| COMPUTING.contains(&program.name));
+        let (computing, shorter): (Vec<_>, Vec<_>) = others.partition(|program| COMPUTING.contains(&program.name));
         if computing.len() != COMPUTING.len() {
             return Err(format!("cargo did not build all of {COMPUTING:?}"));
         }
@@ -199,11 +190,7 @@ mod tests {
             )
         };
         let messages = [message(false), message(true), "{}".to_owned()].join("\n");
-        let expected = Program {
-            name: "weft",
-            path: "/p/x",
-            folder: Path::new("/p"),
-        };
+        let expected = Program { name: "weft", path: "/p/x", folder: Path::new("/p") };
         assert_eq!(programs(&messages).collect::<Vec<_>>(), [expected]);
     }
 }

@@ -42,29 +42,20 @@ struct Lab {
 
 impl Lab {
     fn up(threads: &str) -> Result<Self, String> {
-        let lab = Self {
-            program: built("release/weft")?,
-        };
+        let lab = Self { program: built("release/weft")? };
         lab.run("up", &["--hosts=5", "--", "--threads", threads])?;
         Ok(lab)
     }
 
     fn run(&self, verb: &str, words: &[&str]) -> Result<String, String> {
         let name = format!("--name=threads-{}", std::process::id());
-        finish(
-            Command::new(&self.program)
-                .args(["lab", verb, &name])
-                .args(words),
-        )
+        finish(Command::new(&self.program).args(["lab", verb, &name]).args(words))
     }
 
     /// Gbit/s of one stream between the first container and each of the others, together.
     fn throughput(&self, options: &[&str]) -> Result<f64, String> {
         let rates = in_parallel(OTHERS, |other| {
-            self.run(
-                "exec",
-                &[other, "--", "sh", "-c", "iperf3 -s -1 -D; sleep 0.5"],
-            )?;
+            self.run("exec", &[other, "--", "sh", "-c", "iperf3 -s -1 -D; sleep 0.5"])?;
             let client = ["c1", "--", "iperf3", "-f", "m", "-O1", "-t3", "-c", other];
             iperf::received(&self.run("exec", &[&client, options].concat())?)
         })?;

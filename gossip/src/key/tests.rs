@@ -81,10 +81,7 @@ fn missing_and_wrong_fields_are_named() {
     let key = "link/00:00:00:00:00:01";
     let parse = |value| Entry::parse(key, value);
     assert_eq!(parse(""), Err(ParseEntryError::Missing("established")));
-    assert_eq!(
-        parse("established=2"),
-        Err(ParseEntryError::Field("established"))
-    );
+    assert_eq!(parse("established=2"), Err(ParseEntryError::Field("established")));
     let value = "established=1 outbound=0 address=nowhere";
     assert_eq!(parse(value), Err(ParseEntryError::Field("address")));
 }
@@ -105,12 +102,7 @@ fn a_peer_need_not_tell_its_default_ranges() {
 
 #[test]
 fn entries_others_could_not_read_are_not_encoded() {
-    let name = |fqdn: String| Entry::Name {
-        fqdn,
-        container: "c".into(),
-        addr: [10, 32, 0, 1].into(),
-        primary: false,
-    };
+    let name = |fqdn: String| Entry::Name { fqdn, container: "c".into(), addr: [10, 32, 0, 1].into(), primary: false };
     let long = name("x".repeat(MAX_KEY)).encode();
     assert!(matches!(long, Err(EncodeEntryError::KeyTooLong(_))));
     let ring = Entry::Ring("10.32.0.0/12".into(), "ABC".into()).encode();
@@ -125,17 +117,11 @@ fn entries_others_could_not_read_are_not_encoded() {
     info.version = String::new();
     info.addresses = vec![([10, 0, 0, 1], 6783).into(); PeerInfo::MAX_ADDRESSES + 1];
     assert!(Entry::Peer(info).encode().is_err());
-    let binding = Binding {
-        registered: true,
-        addresses: vec![[10, 32, 0, 1].into(); Binding::MAX_ADDRESSES + 1],
-    };
+    let binding = Binding { registered: true, addresses: vec![[10, 32, 0, 1].into(); Binding::MAX_ADDRESSES + 1] };
     let mac = MacAddr::from_bytes([2, 0, 0, 0, 0, 1]);
     let many = Entry::Mac(Network::DEFAULT, mac, binding.clone());
     assert!(many.encode().is_err());
-    let none = Binding {
-        addresses: Vec::new(),
-        ..binding
-    };
+    let none = Binding { addresses: Vec::new(), ..binding };
     let group = Entry::Mac(Network::DEFAULT, MacAddr::BROADCAST, none);
     assert!(group.encode().is_err());
 }
@@ -188,45 +174,29 @@ prop_compose! {
 }
 
 fn entry() -> impl Strategy<Value = Entry> {
-    let link = (
-        any::<(bool, bool, bool, Option<u16>)>(),
-        address(),
-        proptest::option::of(address()),
-    )
-        .prop_map(
-            |((established, outbound, relayed, cost), address, datagrams)| Link {
-                established,
-                outbound,
-                address,
-                datagrams,
-                relayed,
-                cost,
-            },
-        );
+    let link = (any::<(bool, bool, bool, Option<u16>)>(), address(), proptest::option::of(address())).prop_map(
+        |((established, outbound, relayed, cost), address, datagrams)| Link {
+            established,
+            outbound,
+            address,
+            datagrams,
+            relayed,
+            cost,
+        },
+    );
     prop_oneof![
         peer_info().prop_map(Entry::Peer),
         (peer(), link).prop_map(|(peer, link)| Entry::Link(peer, link)),
         ("\\PC{0,40}", "[0-9a-f]{1,32}").prop_map(|(pool, digest)| Entry::Ring(pool, digest)),
-        ("\\PC{0,60}", "\\PC{0,40}", any::<IpAddr>()).prop_map(|(fqdn, container, addr)| {
-            Entry::Name {
-                fqdn,
-                container,
-                addr,
-                primary: addr.is_ipv4(),
-            }
-        }),
+        ("\\PC{0,60}", "\\PC{0,40}", any::<IpAddr>())
+            .prop_map(|(fqdn, container, addr)| { Entry::Name { fqdn, container, addr, primary: addr.is_ipv4() } }),
         mac_entry(),
         "(name|swarm):[a-z0-9._-]{1,64}|subnet:10\\.[1-9]\\.0\\.0/16"
             .prop_map(|key| Entry::Network(key.parse().unwrap())),
-        (
-            "[0-9a-f]{8}",
-            proptest::option::of("[0-9a-f]{64}"),
-            any::<u64>()
-        )
-            .prop_map(|(id, key, since)| {
-                let key = key.and_then(|key| SecretKey::parse(&key));
-                Entry::Password(id, PasswordEntry { key, since })
-            }),
+        ("[0-9a-f]{8}", proptest::option::of("[0-9a-f]{64}"), any::<u64>()).prop_map(|(id, key, since)| {
+            let key = key.and_then(|key| SecretKey::parse(&key));
+            Entry::Password(id, PasswordEntry { key, since })
+        }),
         (
             proptest::sample::select(&Kind::ALL[..]),
             "\\PC{1,40}",
@@ -237,37 +207,17 @@ fn entry() -> impl Strategy<Value = Entry> {
             .prop_map(|(kind, id, manifest, since, after)| Entry::Shared(
                 kind,
                 id,
-                Revision {
-                    since,
-                    manifest: manifest.map(Into::into),
-                    after,
-                    signature: None
-                }
+                Revision { since, manifest: manifest.map(Into::into), after, signature: None }
             )),
         proptest::collection::btree_set("\\PC{1,9}", 0..4)
             .prop_map(|keys| Entry::WantedLabels(crate::WantedLabels(keys))),
-        (
-            "\\PC{1,40}",
-            btree_map("[^=]{0,9}", "\\PC{0,9}", 0..4),
-            vec(any::<IpAddr>(), 0..5)
-        )
-            .prop_map(|(id, labels, addresses)| {
-                Entry::Container(id, ContainerEntry { labels, addresses })
-            }),
-        (
-            "\\PC{1,40}",
-            any::<[bool; 2]>(),
-            any::<u64>(),
-            proptest::option::of("\\PC{0,40}")
-        )
-            .prop_map(|(gateway, [ready, carries], since, trouble)| {
-                let carrier = CarrierEntry {
-                    ready,
-                    carries,
-                    since,
-                    trouble,
-                };
+        ("\\PC{1,40}", btree_map("[^=]{0,9}", "\\PC{0,9}", 0..4), vec(any::<IpAddr>(), 0..5))
+            .prop_map(|(id, labels, addresses)| { Entry::Container(id, ContainerEntry { labels, addresses }) }),
+        ("\\PC{1,40}", any::<[bool; 2]>(), any::<u64>(), proptest::option::of("\\PC{0,40}")).prop_map(
+            |(gateway, [ready, carries], since, trouble)| {
+                let carrier = CarrierEntry { ready, carries, since, trouble };
                 Entry::Carrier(gateway, carrier)
-            }),
+            }
+        ),
     ]
 }

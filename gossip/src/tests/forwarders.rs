@@ -65,10 +65,7 @@ fn three_tell_what_is_new_of_somebody_farther_away_too() {
         }
     }
     let messages = tell_once(&mut switch);
-    assert!(
-        messages < 1 + 7 + 7,
-        "{messages}: not all tell the last one"
-    );
+    assert!(messages < 1 + 7 + 7, "{messages}: not all tell the last one");
 }
 
 /// Who has a connection with somebody tells it first, so that it need not wait for a hop more.

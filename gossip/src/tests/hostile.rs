@@ -10,27 +10,17 @@ use crate::store::{MAX_HELD, MAX_KEYS, MAX_RUNS};
 use crate::{Change, Entry};
 
 pub(super) fn run(n: u16, generation: u64) -> Run {
-    Run {
-        name: name(n),
-        generation,
-    }
+    Run { name: name(n), generation }
 }
 
 pub(super) fn known(version: u64) -> Known {
-    Known {
-        version,
-        collected: 0,
-    }
+    Known { version, collected: 0 }
 }
 
 fn delta(run: Run, since: u64, sets: &[(&str, Option<&str>, u64)]) -> Vec<u8> {
     let last = sets.last().map_or(since, |(_, _, version)| *version);
     let mut delta = Delta::default();
-    let sets = sets.iter().map(|(key, value, version)| Set {
-        key,
-        value: *value,
-        version: *version,
-    });
+    let sets = sets.iter().map(|(key, value, version)| Set { key, value: *value, version: *version });
     assert!(delta.add(run, known(last), since, sets).is_some());
     delta.into_bytes()
 }
@@ -81,10 +71,7 @@ fn nobody_writes_our_keys_or_makes_us_take_them_back() {
     let forged = [
         delta(ours, 0, &[("peer", None, 1_000)]),
         delta(run(1, 99), 0, &[("peer", Some("x"), 1)]),
-        digest(
-            u64::MAX,
-            &[(ours, known(u64::MAX), true), (run(1, 7), known(3), true)],
-        ),
+        digest(u64::MAX, &[(ours, known(u64::MAX), true), (run(1, 7), known(3), true)]),
         pull(&[(ours, known(u64::MAX)), (run(77, 1), known(0))]),
     ];
     let mut switch = attacked(&forged);
@@ -153,16 +140,9 @@ fn entries_we_cannot_read_are_passed_over_and_counted() {
     assert_eq!(shown.len(), 2);
     assert_eq!(switch.peer(1).gossip.counters().ignored, 2);
     switch.take_changes(1);
-    switch.forge(
-        2,
-        1,
-        &delta(them, 4, &[(key.as_str(), Some("nonsense"), 5)]),
-    );
+    switch.forge(2, 1, &delta(them, 4, &[(key.as_str(), Some("nonsense"), 5)]));
     switch.run_secs(1);
-    let gone = Change::Withdrawn {
-        peer: name(3),
-        entry: link(name(2), true),
-    };
+    let gone = Change::Withdrawn { peer: name(3), entry: link(name(2), true) };
     assert_eq!(switch.take_changes(1)[0], gone);
 }
 
@@ -193,9 +173,7 @@ fn what_is_said_in_endless_entries_fills_no_memory() {
         let keys: Vec<_> = (1..=3).map(|key| format!("junk/{n}/{key}")).collect();
         let version = |at: usize| n * 3 + at as u64 + 1;
         let sets = keys.iter().enumerate();
-        let sets: Vec<_> = sets
-            .map(|(at, key)| (key.as_str(), Some(value.as_str()), version(at)))
-            .collect();
+        let sets: Vec<_> = sets.map(|(at, key)| (key.as_str(), Some(value.as_str()), version(at))).collect();
         switch.forge(2, 1, &delta(run(3, 1), n * 3, &sets));
     }
     assert!(switch.peer(1).gossip.counters().refused > 50);

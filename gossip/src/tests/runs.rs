@@ -14,8 +14,7 @@ fn another_run_with_our_name_is_told_of_while_it_lives() {
     let mut clone = Gossip::new(name(1), 0, entries, now).unwrap();
     let duplicates = |clone: &mut Gossip| {
         let events = std::iter::from_fn(|| clone.poll_event()).collect::<Vec<_>>();
-        let is_duplicate =
-            |e: &&Event| matches!(e, Event::Change(Change::Duplicate { generation: 1, .. }));
+        let is_duplicate = |e: &&Event| matches!(e, Event::Change(Change::Duplicate { generation: 1, .. }));
         events.iter().filter(is_duplicate).count()
     };
     let told = |switch: &mut Switch, clone: &mut Gossip| {
@@ -72,9 +71,7 @@ fn a_run_that_left_and_has_a_greater_number_than_ours_is_told_of_once() {
     switch.connect(1, 2);
     switch.run_secs(20);
     let changes = switch.take_changes(1);
-    let outrun = changes
-        .iter()
-        .filter(|c| matches!(c, Change::Outrun { .. }));
+    let outrun = changes.iter().filter(|c| matches!(c, Change::Outrun { .. }));
     let outrun: Vec<_> = outrun.collect();
     assert_eq!(outrun, [&Change::Outrun { generation: 5 }]);
     assert!(!switch.knows(2, 1, &record("c1", 1)));
@@ -103,12 +100,7 @@ fn a_run_whose_number_no_clock_has_given_hides_nobody() {
     switch.forge(3, 2, &lie);
     switch.forge(2, 1, &lie);
     switch.run_secs(20);
-    assert!(
-        !switch
-            .take_changes(1)
-            .iter()
-            .any(|c| matches!(c, Change::Duplicate { .. }))
-    );
+    assert!(!switch.take_changes(1).iter().any(|c| matches!(c, Change::Duplicate { .. })));
     assert!(switch.knows(2, 1, &record("c1", 1)));
     switch.kill(1);
     switch.start(1, 6, vec![record("new", 9)]);

@@ -11,32 +11,19 @@ use crate::message::{Delta, Set};
 
 fn member(n: u8, revoked: &[u16]) -> Arc<Member> {
     let [root, key] = [0, n].map(|n| SigningKey::derive(&[n; 32]));
-    let subject = Subject {
-        name: name(n.into()),
-        static_key: [n; 32],
-        signing_key: key.public(),
-    };
+    let subject = Subject { name: name(n.into()), static_key: [n; 32], signing_key: key.public() };
     let authority = Authority {
         network_keys: [root.public()].into(),
         revoked: revoked.iter().copied().map(name).collect(),
         ..Authority::default()
     };
     let certificate = Admin::network_key(root).certify(subject, Role::Member);
-    Arc::new(Member {
-        key,
-        certificate,
-        authority,
-        is_enforced: true,
-        verify,
-    })
+    Arc::new(Member { key, certificate, authority, is_enforced: true, verify })
 }
 
 fn certify(switch: &mut Switch, n: u8, revoked: &[u16]) {
     let now = switch.now;
-    switch
-        .peer(n.into())
-        .gossip
-        .set_member(member(n, revoked), now);
+    switch.peer(n.into()).gossip.set_member(member(n, revoked), now);
 }
 
 /// Peers 1 to `count` in a line.
@@ -49,21 +36,12 @@ fn line(count: u8) -> Switch {
 }
 
 /// What peer 2 has of peer 1 beyond a version, as it would pass that on, after a change.
-fn tampered(
-    switch: &mut Switch,
-    since: u64,
-    change: impl FnOnce(&mut Vec<Set<'_>>, &mut u64),
-) -> Vec<u8> {
+fn tampered(switch: &mut Switch, since: u64, change: impl FnOnce(&mut Vec<Set<'_>>, &mut u64)) -> Vec<u8> {
     let state = switch.peer(2).gossip.store.get(run(1, 1)).unwrap();
-    let (mut sets, mut version) = (
-        Vec::from_iter(state.writes_since(known(since)).1),
-        state.known().version,
-    );
+    let (mut sets, mut version) = (Vec::from_iter(state.writes_since(known(since)).1), state.known().version);
     change(&mut sets, &mut version);
     let mut delta = Delta::default();
-    delta
-        .add(run(1, 1), known(version), since, sets.into_iter())
-        .unwrap();
+    delta.add(run(1, 1), known(version), since, sets.into_iter()).unwrap();
     delta.into_bytes()
 }
 

@@ -58,14 +58,7 @@ pub(super) fn record(fqdn: &str, n: u8) -> Entry {
 
 pub(super) fn link(to: PeerName, established: bool) -> Entry {
     let address = ([192, 0, 2, 7], 6783).into();
-    let link = Link {
-        established,
-        outbound: true,
-        address,
-        datagrams: None,
-        relayed: false,
-        cost: Some(0),
-    };
+    let link = Link { established, outbound: true, address, datagrams: None, relayed: false, cost: Some(0) };
     Entry::Link(to, link)
 }
 
@@ -266,10 +259,7 @@ impl Switch {
 
     /// Messages and bytes carried since this was last asked.
     pub(super) fn take_traffic(&mut self) -> (usize, usize) {
-        (
-            std::mem::take(&mut self.carried),
-            std::mem::take(&mut self.bytes),
-        )
+        (std::mem::take(&mut self.carried), std::mem::take(&mut self.bytes))
     }
 
     fn tell_neighbours(&mut self, of: PeerName) {
@@ -286,15 +276,9 @@ impl Switch {
     fn step(&mut self, end: Instant) -> bool {
         let due = |peer: &Peer| peer.gossip.poll_timeout().map(|(at, _)| at);
         let timers = self.peers.iter();
-        let timer = timers
-            .filter_map(|(name, peer)| Some((due(peer)?, *name)))
-            .min();
+        let timer = timers.filter_map(|(name, peer)| Some((due(peer)?, *name))).min();
         let arrival = self.wire.keys().next().copied();
-        let next = timer
-            .map(|(at, _)| at)
-            .into_iter()
-            .chain(arrival.map(|(at, _)| at))
-            .min();
+        let next = timer.map(|(at, _)| at).into_iter().chain(arrival.map(|(at, _)| at)).min();
         let Some(next) = next.filter(|next| *next <= end) else {
             self.now = end;
             return false;
@@ -305,11 +289,7 @@ impl Switch {
             let (from, to, bytes) = self.wire.remove(&key).unwrap();
             self.arrive(from, to, &bytes);
         } else if let Some((_, name)) = timer {
-            self.peers
-                .get_mut(&name)
-                .unwrap()
-                .gossip
-                .handle_timeout(now);
+            self.peers.get_mut(&name).unwrap().gossip.handle_timeout(now);
             self.work(name);
         }
         true
@@ -324,10 +304,7 @@ impl Switch {
         }
         self.carried += 1;
         self.bytes += bytes.len();
-        self.dice = self
-            .dice
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
+        self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         let is_lost = |loss| (self.dice >> 33) % loss == 0;
         if self.loss > 0 && is_lost(self.loss) {
             return;
@@ -348,8 +325,7 @@ impl Switch {
                 Event::Send { to, bytes } => {
                     assert!(bytes.len() <= crate::message::MAX_MESSAGE);
                     self.made += 1;
-                    self.wire
-                        .insert((self.now + LATENCY, self.made), (of, to, bytes));
+                    self.wire.insert((self.now + LATENCY, self.made), (of, to, bytes));
                 }
                 Event::Change(change) => peer.table.take(change),
                 Event::CaughtUp { peer: with } => {

@@ -34,30 +34,18 @@ impl View {
 
     /// Whether other peers forward the changes of `of` to `to`, so that we need not. `near` are the
     /// [`View::linked_peers_of`] `of`.
-    pub(crate) fn is_forwarded_by_others(
-        &self,
-        of: PeerName,
-        near: &[PeerName],
-        to: PeerName,
-    ) -> bool {
+    pub(crate) fn is_forwarded_by_others(&self, of: PeerName, near: &[PeerName], to: PeerName) -> bool {
         let Some(peer) = self.peers.get(&to).filter(|peer| peer.counts()) else {
             return false;
         };
         if of == self.us {
             return false;
         }
-        let (ours, we_are_near) = (
-            forwarder_rank(of, to, self.us),
-            self.neighbours.contains(&of),
-        );
+        let (ours, we_are_near) = (forwarder_rank(of, to, self.us), self.neighbours.contains(&of));
         let is_before = |other| {
             let ranks_before = forwarder_rank(of, to, other) < ours;
             let is_near = || near.binary_search(&other).is_ok();
-            if we_are_near {
-                ranks_before && is_near()
-            } else {
-                ranks_before || is_near()
-            }
+            if we_are_near { ranks_before && is_near() } else { ranks_before || is_near() }
         };
         let others = peer.links.keys().copied().filter(|other| *other != self.us);
         let mut before = others.filter(|other| is_before(*other) && self.are_linked(*other, to));

@@ -31,12 +31,7 @@ impl View {
     }
 
     /// Returns the changes that show what the predecessor showed.
-    pub(crate) fn resume(
-        &mut self,
-        peers: &[HandedPeer],
-        store: &Store,
-        now: Instant,
-    ) -> Vec<Change> {
+    pub(crate) fn resume(&mut self, peers: &[HandedPeer], store: &Store, now: Instant) -> Vec<Change> {
         let mut told = ViewChanges::default();
         for handed in peers {
             self.read(handed.name, store, now, &mut told.forgotten);

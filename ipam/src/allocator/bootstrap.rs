@@ -97,13 +97,7 @@ impl Allocator {
         }
     }
 
-    pub(crate) fn handle_accept(
-        &mut self,
-        from: PeerName,
-        ballot: Ballot,
-        decree: &Decree,
-        now: Instant,
-    ) {
+    pub(crate) fn handle_accept(&mut self, from: PeerName, ballot: Ballot, decree: &Decree, now: Instant) {
         if self.may_vote(from, now) {
             let reply = self.election.handle_accept(ballot, decree);
             self.dirty();
@@ -136,16 +130,10 @@ impl Allocator {
     }
 
     fn elect(&mut self, live: &BTreeSet<PeerName>, now: Instant) {
-        let participants = Participants {
-            us: self.config.us,
-            reachable: live,
-            quorum: self.quorum(),
-        };
+        let participants = Participants { us: self.config.us, reachable: live, quorum: self.quorum() };
         let mut out = Outbox::new();
         let before = self.election.acceptor.clone();
-        let chosen = self
-            .election
-            .step(participants, &mut self.rng, &mut out, now);
+        let chosen = self.election.step(participants, &mut self.rng, &mut out, now);
         if self.election.acceptor != before {
             self.dirty();
         }

@@ -21,12 +21,7 @@ impl Allocator {
     ///
     /// # Errors
     /// The merged ring would be larger than a ring may be.
-    pub(crate) fn dispatch(
-        &mut self,
-        from: PeerName,
-        message: Message,
-        now: Instant,
-    ) -> Result<(), Malformed> {
+    pub(crate) fn dispatch(&mut self, from: PeerName, message: Message, now: Instant) -> Result<(), Malformed> {
         match message {
             Message::Sync { nonce, digest } => {
                 if !self.handle_retiring(from, nonce, now) {
@@ -63,9 +58,7 @@ impl Allocator {
             Message::Start => self.handle_start(from),
             Message::Prepare { ballot } => self.handle_prepare(from, ballot, now),
             Message::Promise { ballot, accepted } => {
-                self.election
-                    .proposer
-                    .handle_promise(from, ballot, accepted);
+                self.election.proposer.handle_promise(from, ballot, accepted);
             }
             Message::Accept { ballot, decree } => self.handle_accept(from, ballot, &decree, now),
             Message::Accepted { ballot } => self.handle_accepted(from, ballot, now),
@@ -75,9 +68,7 @@ impl Allocator {
             Message::Abstain => {
                 self.election.abstained.insert(from);
             }
-            Message::Elector { ring, message } => {
-                self.handle_elector_message(from, ring, message, now)
-            }
+            Message::Elector { ring, message } => self.handle_elector_message(from, ring, message, now),
         }
         Ok(())
     }
@@ -99,13 +90,7 @@ impl Allocator {
         }
     }
 
-    fn handle_ring(
-        &mut self,
-        from: PeerName,
-        nonce: u32,
-        theirs: Option<Ring>,
-        now: Instant,
-    ) -> Result<(), Malformed> {
+    fn handle_ring(&mut self, from: PeerName, nonce: u32, theirs: Option<Ring>, now: Instant) -> Result<(), Malformed> {
         match (self.ring.clone(), theirs) {
             (None, None) => self.sync.handle_answer(from, nonce),
             (None, Some(theirs)) => {
@@ -216,11 +201,7 @@ impl Allocator {
                 deliver_ring = true; // it does not know the owner
             } else if self.space.holder(*addr).is_some()
                 || self.rival(*addr, from, now).is_some()
-                || self
-                    .space
-                    .quarantines
-                    .reserved_for_other(*addr, from)
-                    .is_some()
+                || self.space.quarantines.reserved_for_other(*addr, from).is_some()
             {
                 keep(*addr, Denial::InUse);
             } else if !usable.iter().any(|span| span.contains(*addr)) {
@@ -245,14 +226,7 @@ impl Allocator {
 
     /// The owner did not grant addresses that we claimed. Containers that hold them lose them, unless the owner
     /// only lacks a lease.
-    fn handle_taken(
-        &mut self,
-        from: PeerName,
-        id: RingId,
-        addrs: &[Addr],
-        why: Denial,
-        now: Instant,
-    ) {
+    fn handle_taken(&mut self, from: PeerName, id: RingId, addrs: &[Addr], why: Denial, now: Instant) {
         if !self.has_ring(id) {
             return;
         }

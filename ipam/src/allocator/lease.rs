@@ -73,33 +73,16 @@ pub struct HandedLease {
 
 impl Elector {
     fn new(now: Instant) -> Self {
-        Self {
-            again: now,
-            sent: now,
-            asked: None,
-            acked: None,
-            refused: false,
-            wait: MIN_RENEW_INTERVAL,
-        }
+        Self { again: now, sent: now, asked: None, acked: None, refused: false, wait: MIN_RENEW_INTERVAL }
     }
 }
 
 impl Lease {
     /// Counts what a predecessor was acknowledged.
     pub(crate) fn resume(&mut self, handed: &HandedLease, now: Instant) {
-        let owned = handed
-            .owned
-            .iter()
-            .map(|(first, last)| Span::between(*first, *last));
-        let elector = self
-            .electors
-            .entry(handed.elector)
-            .or_insert(Elector::new(now));
-        elector.acked = Some(Asked {
-            nonce: 0,
-            at: handed.at,
-            owned: owned.collect(),
-        });
+        let owned = handed.owned.iter().map(|(first, last)| Span::between(*first, *last));
+        let elector = self.electors.entry(handed.elector).or_insert(Elector::new(now));
+        elector.acked = Some(Asked { nonce: 0, at: handed.at, owned: owned.collect() });
     }
 
     pub(crate) fn hand_over(&self, pool: Cidr) -> impl Iterator<Item = HandedLease> {
@@ -142,11 +125,8 @@ impl Allocator {
         if others == 0 || !self.config.rules.is_enforced(Rule::Lease) {
             return own;
         }
-        let acked: Vec<&[Span]> = electors
-            .iter()
-            .filter_map(|peer| self.fresh(*peer, uptime))
-            .map(|asked| &*asked.owned)
-            .collect();
+        let acked: Vec<&[Span]> =
+            electors.iter().filter_map(|peer| self.fresh(*peer, uptime)).map(|asked| &*asked.owned).collect();
         if !self.config.rules.is_enforced(Rule::Knowledge) && acked.len() >= others {
             return own;
         }
@@ -155,17 +135,13 @@ impl Allocator {
 
     /// First and last address of each part of our ranges that we may use, for simulations.
     pub fn usable_ranges(&self, now: Instant) -> Vec<(Addr, Addr)> {
-        self.usable(now)
-            .into_iter()
-            .filter_map(Span::ends)
-            .collect()
+        self.usable(now).into_iter().filter_map(Span::ends).collect()
     }
 
     /// Whether we are an elector and acknowledge ourselves. Like any other peer, we have to wait for the
     /// outcome of a decision that we voted for and that changes the electors.
     pub(crate) fn counts_itself(&self, electors: &BTreeSet<PeerName>) -> bool {
-        let knows =
-            self.takeover.electors_stay(electors) || !self.config.rules.is_enforced(Rule::Outcome);
+        let knows = self.takeover.electors_stay(electors) || !self.config.rules.is_enforced(Rule::Outcome);
         electors.contains(&self.config.us) && knows
     }
 
@@ -213,10 +189,7 @@ impl Allocator {
         let digest = ring.digest_of_part(us);
         let needs_lease = !owned.is_empty() || electors.contains(&us);
         let pace = self.pace(ring);
-        let others: BTreeSet<_> = electors
-            .into_iter()
-            .filter(|e| needs_lease && *e != us)
-            .collect();
+        let others: BTreeSet<_> = electors.into_iter().filter(|e| needs_lease && *e != us).collect();
         self.lease.electors.retain(|peer, _| others.contains(peer));
         if others.is_empty() {
             return;
@@ -227,13 +200,8 @@ impl Allocator {
             let Some(nonce) = self.next_question(elector, &owned, urgent, pace, now) else {
                 continue;
             };
-            let renewal = RenewLease {
-                nonce,
-                digest,
-                urgent,
-                willing: !matches!(self.config.init, Init::Observer),
-                mark,
-            };
+            let renewal =
+                RenewLease { nonce, digest, urgent, willing: !matches!(self.config.init, Init::Observer), mark };
             let (ring, message) = (id, ElectorMessage::RenewLease { renewal });
             self.send(elector, &Message::Elector { ring, message });
         }
@@ -250,11 +218,7 @@ impl Allocator {
     ) -> Option<u32> {
         let at = self.clock.uptime(now);
         let live = self.is_live(elector);
-        let state = self
-            .lease
-            .electors
-            .entry(elector)
-            .or_insert(Elector::new(now));
+        let state = self.lease.electors.entry(elector).or_insert(Elector::new(now));
         if state.again > now || !live {
             return None;
         }
@@ -278,9 +242,7 @@ impl Allocator {
     /// A hash of the addresses in use here; 0 only if there are none.
     fn mark(&self) -> u64 {
         let addrs = self.used();
-        let hash = addrs
-            .iter()
-            .fold(Fnv::new(), |hash, addr| hash.write_addr(*addr));
+        let hash = addrs.iter().fold(Fnv::new(), |hash, addr| hash.write_addr(*addr));
         if addrs.is_empty() {
             0
         } else {
@@ -348,12 +310,7 @@ impl Allocator {
 
     /// When [`Self::ask_electors`] has something to do again.
     pub(crate) fn lease_deadline(&self) -> Option<Instant> {
-        self.lease
-            .electors
-            .iter()
-            .filter(|(peer, _)| self.is_live(**peer))
-            .map(|(_, state)| state.again)
-            .min()
+        self.lease.electors.iter().filter(|(peer, _)| self.is_live(**peer)).map(|(_, state)| state.again).min()
     }
 }
 
@@ -362,14 +319,8 @@ fn without(own: Vec<Span>, others: &[Span]) -> Vec<Span> {
     others.iter().fold(own, |own, other| {
         own.into_iter()
             .flat_map(|span| {
-                let before = Span {
-                    end: span.end.min(other.start.max(span.start)),
-                    ..span
-                };
-                let after = Span {
-                    start: span.start.max(other.end.min(span.end)),
-                    ..span
-                };
+                let before = Span { end: span.end.min(other.start.max(span.start)), ..span };
+                let after = Span { start: span.start.max(other.end.min(span.end)), ..span };
                 [before, after]
             })
             .filter(|span| !span.is_empty())
@@ -380,12 +331,7 @@ fn without(own: Vec<Span>, others: &[Span]) -> Vec<Span> {
 /// The parts of `own` that are in at least so many of the lists.
 fn in_at_least(count: usize, lists: &[&[Span]], own: &[Span]) -> Vec<Span> {
     let ends = |span: &Span| [span.start, span.end];
-    let points: BTreeSet<Position> = lists
-        .iter()
-        .flat_map(|list| list.iter())
-        .chain(own)
-        .flat_map(ends)
-        .collect();
+    let points: BTreeSet<Position> = lists.iter().flat_map(|list| list.iter()).chain(own).flat_map(ends).collect();
     let mut parts = Vec::new();
     for (start, end) in points.iter().zip(points.iter().skip(1)) {
         let (start, end) = (*start, *end);

@@ -86,8 +86,7 @@ impl Settling {
 
     fn forget_settled(&mut self) {
         let known = |digest: Digest| self.known.contains(&digest);
-        self.awaited
-            .retain(|_, settled| settled.is_none_or(|settled| !known(settled)));
+        self.awaited.retain(|_, settled| settled.is_none_or(|settled| !known(settled)));
     }
 }
 
@@ -119,11 +118,7 @@ impl Allocator {
         if merged.electorate().decisions() <= ring.electorate().decisions() {
             return;
         }
-        let losers: Vec<_> = merged
-            .losers(ring)
-            .into_iter()
-            .filter(|peer| self.is_live(*peer))
-            .collect();
+        let losers: Vec<_> = merged.losers(ring).into_iter().filter(|peer| self.is_live(*peer)).collect();
         if !losers.is_empty() {
             self.settling.ask_again = Some(now);
         }
@@ -158,13 +153,12 @@ impl Allocator {
 
     /// The addresses held here that another peer owns, and that owner.
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = (&ContainerId, Addr, PeerName)> {
-        self.space
-            .iter()
-            .filter(|(_, _, holding)| holding.hold == Hold::Unsettled)
-            .filter_map(|(container, addr, _)| {
+        self.space.iter().filter(|(_, _, holding)| holding.hold == Hold::Unsettled).filter_map(
+            |(container, addr, _)| {
                 let owner = self.ring.as_ref()?.owner_of(addr)?;
                 Some((container, addr, owner))
-            })
+            },
+        )
     }
 
     /// Whether we wait for addresses to settle, here or at awaited peers.
@@ -181,12 +175,11 @@ impl Allocator {
         };
         let near = |peer: PeerName| peer == self.config.us || self.is_near(peer, now);
         let held = ring.claims().iter().filter(|(_, claim)| claim.held);
-        held.filter(|((_, claimant), _)| near(*claimant))
-            .any(|((addr, claimant), _)| {
-                let owner = ring.owner_of(*addr).filter(|owner| owner != claimant);
-                let others = ring.claimants(*addr).filter(|other| other != claimant);
-                owner.into_iter().chain(others).any(near)
-            })
+        held.filter(|((_, claimant), _)| near(*claimant)).any(|((addr, claimant), _)| {
+            let owner = ring.owner_of(*addr).filter(|owner| owner != claimant);
+            let others = ring.claimants(*addr).filter(|other| other != claimant);
+            owner.into_iter().chain(others).any(near)
+        })
     }
 
     /// A claimant within reach that comes before `asker`.
@@ -219,8 +212,7 @@ impl Allocator {
 
     fn settling_own(&self, now: Instant) -> bool {
         let grace = self.is_assumed_reachable(now);
-        self.unsettled()
-            .any(|(_, addr, owner)| grace || self.is_live(owner) || !self.is_ours_for_now(addr))
+        self.unsettled().any(|(_, addr, owner)| grace || self.is_live(owner) || !self.is_ours_for_now(addr))
     }
 
     /// Whether our claim is in the ring, and no other one within reach.
@@ -236,11 +228,7 @@ impl Allocator {
     /// none for settled or lost ones. An address is lost to a claimant within reach with a smaller name.
     fn reconcile_claims(&mut self, now: Instant) {
         let us = self.config.us;
-        let own = |ring: &Ring| {
-            ring.claims()
-                .iter()
-                .any(|((_, peer), claim)| *peer == us && claim.held)
-        };
+        let own = |ring: &Ring| ring.claims().iter().any(|((_, peer), claim)| *peer == us && claim.held);
         // Most often there is nothing to do, and a ring is costly to copy.
         if self.unsettled().next().is_none() && !self.ring.as_ref().is_some_and(own) {
             return;
@@ -250,10 +238,7 @@ impl Allocator {
         };
         let resolution = self.resolve(&mut ring);
         let ours = ring.claims().keys().filter(|(_, peer)| *peer == us);
-        let stale: Vec<_> = ours
-            .map(|(addr, _)| *addr)
-            .filter(|addr| !resolution.kept.contains(addr))
-            .collect();
+        let stale: Vec<_> = ours.map(|(addr, _)| *addr).filter(|addr| !resolution.kept.contains(addr)).collect();
         for addr in stale {
             ring.withdraw(addr, us);
         }
@@ -274,9 +259,7 @@ impl Allocator {
         let us = self.config.us;
         let mut resolution = Resolution::default();
         for (container, addr, owner) in self.unsettled() {
-            let smaller = ring
-                .claimants(addr)
-                .find(|peer| *peer < us && self.is_live(*peer));
+            let smaller = ring.claimants(addr).find(|peer| *peer < us && self.is_live(*peer));
             let claimed = ring.is_claimed_by(addr, us);
             if let Some(holder) = smaller.filter(|_| claimed) {
                 resolution.lost.push((container.clone(), addr, holder));
@@ -295,14 +278,9 @@ impl Allocator {
 
     /// A container must give its address up.
     pub(crate) fn lose(&mut self, container: ContainerId, addr: Addr, holder: PeerName) {
-        self.space
-            .set_hold(&container, addr, Hold::Conflict(holder));
+        self.space.set_hold(&container, addr, Hold::Conflict(holder));
         self.dirty();
-        self.effect(Event::Conflict {
-            container,
-            addr,
-            holder,
-        });
+        self.effect(Event::Conflict { container, addr, holder });
     }
 
     /// There may be peers within reach that we do not know of yet.
@@ -313,13 +291,7 @@ impl Allocator {
     /// A peer switched to this ring, or heard that we were taken over, and waits for us. If we do not have the
     /// ring yet, we ask for it like for any that was announced, so that many peers that switch at once do not
     /// all send it to each other.
-    pub(crate) fn handle_adopted(
-        &mut self,
-        from: PeerName,
-        id: RingId,
-        digest: Digest,
-        now: Instant,
-    ) {
+    pub(crate) fn handle_adopted(&mut self, from: PeerName, id: RingId, digest: Digest, now: Instant) {
         let knows = digest == self.digest || self.settling.known.contains(&digest);
         if self.has_ring(id) && knows {
             self.settling.askers.insert(from);
@@ -330,13 +302,7 @@ impl Allocator {
 
     /// An awaited peer has settled its addresses. Its claims must be in our ring before a barrier here can
     /// open.
-    pub(crate) fn handle_settled(
-        &mut self,
-        from: PeerName,
-        id: RingId,
-        digest: Digest,
-        now: Instant,
-    ) {
+    pub(crate) fn handle_settled(&mut self, from: PeerName, id: RingId, digest: Digest, now: Instant) {
         if !self.has_ring(id) {
             return;
         }
@@ -363,13 +329,7 @@ impl Allocator {
         };
         self.reconcile_claims(now);
         if self.settling.ask_again.is_some_and(|at| at <= now) {
-            let awaited: Vec<_> = self
-                .settling
-                .awaited
-                .keys()
-                .copied()
-                .filter(|peer| self.is_live(*peer))
-                .collect();
+            let awaited: Vec<_> = self.settling.awaited.keys().copied().filter(|peer| self.is_live(*peer)).collect();
             self.settling.ask_again = (!awaited.is_empty()).then_some(now + REPLY_TIMEOUT);
             for peer in awaited {
                 let (ring, digest) = (id, self.digest);
@@ -386,11 +346,7 @@ impl Allocator {
 
     /// When [`Self::settle`] has something to do again.
     pub(crate) fn settle_deadline(&self) -> Option<Instant> {
-        self.settling
-            .grace
-            .into_iter()
-            .chain(self.settling.ask_again)
-            .min()
+        self.settling.grace.into_iter().chain(self.settling.ask_again).min()
     }
 
     /// Asks other peers for what requests and unsettled addresses lack.
@@ -437,10 +393,7 @@ impl Allocator {
     }
 
     fn shortages(&self, now: Instant) -> BTreeSet<Shortage> {
-        let mut shortages: BTreeSet<_> = self
-            .unsettled()
-            .map(|(_, addr, _)| Shortage::Exact(addr))
-            .collect();
+        let mut shortages: BTreeSet<_> = self.unsettled().map(|(_, addr, _)| Shortage::Exact(addr)).collect();
         if self.settling(now) || self.pending.is_empty() {
             return shortages;
         }
@@ -448,8 +401,7 @@ impl Allocator {
         for pending in &self.pending {
             match &pending.request {
                 // Without a lease, more space is of no use.
-                AddressRequest::Allocate { subnet, .. }
-                    if no_lease && self.owns_free(*subnet, now) => {}
+                AddressRequest::Allocate { subnet, .. } if no_lease && self.owns_free(*subnet, now) => {}
                 AddressRequest::Allocate { subnet, .. } => {
                     shortages.insert(Shortage::Space(*subnet));
                 }

@@ -106,12 +106,8 @@ impl Allocator {
             return;
         }
         if self.is_needed() {
-            self.retiring = Retiring {
-                allowed: true,
-                crowded: self.retiring.crowded,
-                was_needed: true,
-                ..Retiring::default()
-            };
+            self.retiring =
+                Retiring { allowed: true, crowded: self.retiring.crowded, was_needed: true, ..Retiring::default() };
             return;
         }
         self.retiring.since.get_or_insert(now);
@@ -147,9 +143,7 @@ impl Allocator {
     /// When [`Self::retire`] has something to do again.
     pub(crate) fn retire_deadline(&self) -> Option<Instant> {
         let retiring = &self.retiring;
-        let since = retiring
-            .since
-            .filter(|_| retiring.allowed && retiring.gone.is_none())?;
+        let since = retiring.since.filter(|_| retiring.allowed && retiring.gone.is_none())?;
         if let Some((_, until)) = &retiring.asked {
             return Some(*until);
         }
@@ -167,11 +161,7 @@ impl Allocator {
     pub(crate) fn handle_retiring(&mut self, from: PeerName, nonce: u32, now: Instant) -> bool {
         let may_go = match nonce {
             ASK => {
-                let wait = if self.retiring.was_needed {
-                    UNUSED - REFUSED_RETRY_DELAY
-                } else {
-                    UNUSED_SHORT
-                };
+                let wait = if self.retiring.was_needed { UNUSED - REFUSED_RETRY_DELAY } else { UNUSED_SHORT };
                 self.retiring
                     .since
                     .filter(|_| !self.is_needed())
@@ -219,13 +209,7 @@ impl Allocator {
 /// Whether a message says that its sender needs a pool that others removed.
 pub(crate) fn is_objection(bytes: &[u8], pool: Cidr) -> bool {
     let message = Message::parse(bytes, pool);
-    matches!(
-        message,
-        Ok(Message::Ring {
-            nonce: FAREWELL,
-            ..
-        })
-    )
+    matches!(message, Ok(Message::Ring { nonce: FAREWELL, .. }))
 }
 
 /// The answer to a message about a pool that we do not have. `None` if that takes an allocator; `Some(None)` if

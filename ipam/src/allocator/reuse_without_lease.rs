@@ -48,10 +48,7 @@ impl Returning {
 
     /// An address of a subnet that is not in `avoid`.
     pub(crate) fn pick(&self, subnet: Cidr, avoid: &BTreeSet<Addr>) -> Option<Addr> {
-        self.addrs
-            .iter()
-            .copied()
-            .find(|addr| Span::hosts(subnet).contains(*addr) && !avoid.contains(addr))
+        self.addrs.iter().copied().find(|addr| Span::hosts(subnet).contains(*addr) && !avoid.contains(addr))
     }
 
     pub(crate) fn take(&mut self, addr: Addr) {
@@ -65,12 +62,7 @@ impl Returning {
 
 impl Allocator {
     /// Frees an address of a container; returns whether the container held it.
-    pub(crate) fn release_address(
-        &mut self,
-        container: &ContainerId,
-        addr: Addr,
-        now: Instant,
-    ) -> bool {
+    pub(crate) fn release_address(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> bool {
         let holding = self.space.get(container, addr);
         if !self.space.free(container, addr) {
             return false;
@@ -89,11 +81,7 @@ impl Allocator {
             return;
         }
         let us = self.config.us;
-        let usable = if self.returning.is_restarting(now) {
-            Vec::new()
-        } else {
-            self.usable(now)
-        };
+        let usable = if self.returning.is_restarting(now) { Vec::new() } else { self.usable(now) };
         let ring = self.ring.as_ref();
         self.returning.addrs.retain(|addr| {
             let ours = ring.is_some_and(|ring| ring.owner_of(*addr) == Some(us));
@@ -136,12 +124,7 @@ mod tests {
         fn start(disk: Option<Saved>) -> Self {
             let now = Instant::now();
             let allocator = Allocator::new(config(), disk.clone(), [1; 32], now).unwrap();
-            Self {
-                allocator,
-                now,
-                requests: 0,
-                disk,
-            }
+            Self { allocator, now, requests: 0, disk }
         }
 
         fn answer(&mut self) -> Option<Answer> {
@@ -222,11 +205,7 @@ mod tests {
         let (mut host, [a, b]) = power_cut();
         assert_eq!(host.allocate("a"), Some(a), "it holds it still");
         assert!(host.claim("b", b));
-        assert_eq!(
-            host.allocate("new"),
-            None,
-            "what was free waits for the electors"
-        );
+        assert_eq!(host.allocate("new"), None, "what was free waits for the electors");
         host.free("a", a);
         host.free("b", b);
         assert!(!host.claim("b again", Addr::from_bits(b.to_bits() + 1)));
@@ -263,10 +242,6 @@ mod tests {
             host.allocator.take_over(peer(n), host.now);
         }
         assert_eq!(host.allocator.in_use(), BTreeSet::from([b]));
-        assert_ne!(
-            host.allocate("new"),
-            Some(a),
-            "what was freed goes last again"
-        );
+        assert_ne!(host.allocate("new"), Some(a), "what was freed goes last again");
     }
 }

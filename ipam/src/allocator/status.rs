@@ -93,14 +93,11 @@ impl fmt::Display for State {
             Self::Ready => f.write_str("ready"),
             Self::Waiting => f.write_str("waiting for IP(s) to become available"),
             Self::Settling { addresses } => {
-                write!(
-                    f,
-                    "settling {addresses} address(es) after a change of the ring"
-                )
+                write!(f, "settling {addresses} address(es) after a change of the ring")
             }
-            Self::Unreachable => f.write_str(
-                "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead",
-            ),
+            Self::Unreachable => {
+                f.write_str("all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead")
+            }
         }
     }
 }
@@ -210,10 +207,9 @@ impl Allocator {
             return match &self.config.init {
                 _ if !self.needs_ring() => State::Idle,
                 Init::Observer => State::Priming,
-                Init::Consensus(_) | Init::Seed(_) => State::AwaitingConsensus {
-                    quorum: self.quorum(),
-                    known: 1 + self.live().len(),
-                },
+                Init::Consensus(_) | Init::Seed(_) => {
+                    State::AwaitingConsensus { quorum: self.quorum(), known: 1 + self.live().len() }
+                }
             };
         };
         let us = self.config.us;
@@ -313,18 +309,12 @@ impl Allocator {
 
     /// Containers that lost their address to another peer.
     pub fn conflicts(&self) -> Vec<Conflict> {
-        let conflicts =
-            self.space
-                .iter()
-                .filter_map(|(container, addr, holding)| match holding.hold {
-                    Hold::Settled | Hold::Unsettled => None,
-                    Hold::Conflict(holder) => Some(Conflict {
-                        container: container.clone(),
-                        addr,
-                        prefix: holding.prefix,
-                        holder,
-                    }),
-                });
+        let conflicts = self.space.iter().filter_map(|(container, addr, holding)| match holding.hold {
+            Hold::Settled | Hold::Unsettled => None,
+            Hold::Conflict(holder) => {
+                Some(Conflict { container: container.clone(), addr, prefix: holding.prefix, holder })
+            }
+        });
         conflicts.collect()
     }
 
@@ -348,17 +338,12 @@ impl Allocator {
             // There is a ring already.
             AddressRequest::Prime => WaitsFor::Settling,
             // There is a request for space unless addresses are settling.
-            AddressRequest::Allocate { subnet, .. } => {
-                match self.space_requests.get(Shortage::Space(*subnet)) {
-                    None => WaitsFor::Settling,
-                    Some(request) => self.waits_for_space(ring, *subnet, request),
-                }
-            }
+            AddressRequest::Allocate { subnet, .. } => match self.space_requests.get(Shortage::Space(*subnet)) {
+                None => WaitsFor::Settling,
+                Some(request) => self.waits_for_space(ring, *subnet, request),
+            },
             AddressRequest::Claim { addr, .. } => {
-                match (
-                    self.space_requests.get(Shortage::Exact(*addr)),
-                    ring.owner_of(*addr),
-                ) {
+                match (self.space_requests.get(Shortage::Exact(*addr)), ring.owner_of(*addr)) {
                     (Some(request), Some(owner)) if owner != self.config.us => WaitsFor::Owner {
                         addr: *addr,
                         owner,
@@ -378,16 +363,9 @@ impl Allocator {
         let words = electors.iter().filter(|peer| self.has_renewed(**peer, now));
         let known = words.count() + usize::from(self.counts_itself(&electors));
         let lacking = blocking(electors.len()).saturating_sub(known);
-        let others = electors
-            .iter()
-            .copied()
-            .filter(|peer| *peer != us && !self.has_renewed(*peer, now));
+        let others = electors.iter().copied().filter(|peer| *peer != us && !self.has_renewed(*peer, now));
         let (from, unreachable) = others.partition(|peer| self.is_live(*peer));
-        WaitsFor::Electors {
-            lacking: lacking.max(1),
-            from,
-            unreachable,
-        }
+        WaitsFor::Electors { lacking: lacking.max(1), from, unreachable }
     }
 
     fn waits_for_bootstrap(&self) -> WaitsFor {
@@ -401,17 +379,12 @@ impl Allocator {
         WaitsFor::Bootstrap {
             quorum: self.quorum(),
             known: 1 + voters.clone().count(),
-            from: voters
-                .filter(|peer| !agreed.contains(*peer))
-                .copied()
-                .collect(),
+            from: voters.filter(|peer| !agreed.contains(*peer)).copied().collect(),
         }
     }
 
     fn waits_for_space(&self, ring: &Ring, subnet: Cidr, request: &SpaceRequest) -> WaitsFor {
-        let overlaps = ring
-            .ranges()
-            .filter(|(span, _)| span.overlaps(Span::hosts(subnet)));
+        let overlaps = ring.ranges().filter(|(span, _)| span.overlaps(Span::hosts(subnet)));
         let owners: BTreeSet<_> = overlaps.map(|(_, entry)| entry.owner).collect();
         let others = owners.into_iter().filter(|peer| *peer != self.config.us);
         let (live, unreachable): (Vec<_>, Vec<_>) = others.partition(|peer| self.is_live(*peer));
@@ -482,18 +455,11 @@ pub enum WaitsFor {
 impl fmt::Display for WaitsFor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Bootstrap {
-                quorum,
-                known,
-                from,
-            } => {
+            Self::Bootstrap { quorum, known, from } => {
                 write!(f, "waiting for {quorum} peers to divide the pool")?;
                 if known < quorum {
                     let lacking = quorum - known;
-                    write!(
-                        f,
-                        ": {lacking} more must be within reach, see 'weft host list'"
-                    )?;
+                    write!(f, ": {lacking} more must be within reach, see 'weft host list'")?;
                 }
                 if !from.is_empty() {
                     write!(f, "; not agreed so far: {}", listed(from))?;
@@ -507,13 +473,7 @@ impl fmt::Display for WaitsFor {
                 write!(f, "waiting for the pool to be divided, which was asked of {}", listed(from))
             }
             Self::Settling => f.write_str("waiting for addresses to settle after two rings met"),
-            Self::Space {
-                subnet,
-                from,
-                unreachable,
-                ring_full,
-                no_lease,
-            } => {
+            Self::Space { subnet, from, unreachable, ring_full, no_lease } => {
                 write!(f, "waiting for {subnet} space from {}", listed(from))?;
                 if !unreachable.is_empty() {
                     write!(f, "; unreachable: {}", listed(unreachable))?;
@@ -526,15 +486,8 @@ impl fmt::Display for WaitsFor {
                 }
                 Ok(())
             }
-            Self::Electors {
-                lacking,
-                from,
-                unreachable,
-            } => {
-                write!(
-                    f,
-                    "waiting for {lacking} more of the electors to acknowledge what this peer owns"
-                )?;
+            Self::Electors { lacking, from, unreachable } => {
+                write!(f, "waiting for {lacking} more of the electors to acknowledge what this peer owns")?;
                 if !from.is_empty() {
                     write!(f, ": asked {}", listed(from))?;
                 }
@@ -543,12 +496,7 @@ impl fmt::Display for WaitsFor {
                 }
                 Ok(())
             }
-            Self::Owner {
-                addr,
-                owner,
-                reachable,
-                no_lease,
-            } => {
+            Self::Owner { addr, owner, reachable, no_lease } => {
                 let lack = match (reachable, no_lease) {
                     (false, _) => ", unreachable",
                     (true, true) => ", which waits for the electors itself",
@@ -581,10 +529,7 @@ mod tests {
 
     const POOL: &str = "10.32.0.0/24";
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "an Instant can only be had from the clock"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "an Instant can only be had from the clock")]
     fn waiting(init: Init, targets: usize, reach: &[usize]) -> Allocator {
         let now = std::time::Instant::now();
         let config = config(0, POOL.parse().unwrap(), init, targets);

@@ -49,13 +49,7 @@ pub(crate) struct TakeoverConsensus {
 
 impl TakeoverConsensus {
     pub(crate) fn new(votes: Votes) -> Self {
-        Self {
-            proposer: Proposer::new(&votes.acceptor),
-            votes,
-            used: BTreeSet::new(),
-            due: None,
-            looked: None,
-        }
+        Self { proposer: Proposer::new(&votes.acceptor), votes, used: BTreeSet::new(), due: None, looked: None }
     }
 
     pub(crate) const fn votes(&self) -> &Votes {
@@ -68,20 +62,13 @@ impl TakeoverConsensus {
         if self.votes.about == about {
             return false;
         }
-        let votes = Votes {
-            about,
-            ..Votes::default()
-        };
+        let votes = Votes { about, ..Votes::default() };
         *self = Self::new(votes);
         true
     }
 
     pub(crate) fn accepted(&self) -> Option<&Decision> {
-        self.votes
-            .acceptor
-            .accepted
-            .as_ref()
-            .map(|(_, decision)| decision)
+        self.votes.acceptor.accepted.as_ref().map(|(_, decision)| decision)
     }
 
     /// Whether the decision that we accepted, if any, keeps these electors.
@@ -104,19 +91,14 @@ impl Allocator {
             return;
         }
         self.takeover.looked = Some(now);
-        let next = self
-            .ring
-            .as_ref()
-            .and_then(|ring| self.next_silence(ring, now));
+        let next = self.ring.as_ref().and_then(|ring| self.next_silence(ring, now));
         let Some(decision) = self.next_decision(now) else {
             self.takeover.proposer.stop();
             self.takeover.due = next;
             return;
         };
         let turns = u32::try_from(self.turn()).unwrap_or(u32::MAX);
-        self.takeover
-            .proposer
-            .begin_at(now + PROPOSER_DELAY.saturating_mul(turns));
+        self.takeover.proposer.begin_at(now + PROPOSER_DELAY.saturating_mul(turns));
         if self.takeover.proposer.is_due(now) {
             self.prepare_decision(now);
         }
@@ -144,16 +126,10 @@ impl Allocator {
         })
     }
 
-    fn proposal(
-        &self,
-        ring: &Ring,
-        electors: &BTreeSet<PeerName>,
-        now: Instant,
-    ) -> Option<Decision> {
+    fn proposal(&self, ring: &Ring, electors: &BTreeSet<PeerName>, now: Instant) -> Option<Decision> {
         let new_owner = self.config.us;
         let waits = self.config.rules.is_enforced(Rule::TakeoverAge);
-        let silent =
-            |peer: &PeerName| !waits || self.silence(*peer, now) >= self.config.times.takeover;
+        let silent = |peer: &PeerName| !waits || self.silence(*peer, now) >= self.config.times.takeover;
         let missing = self.missing(ring).into_iter();
         let taken: BTreeSet<_> = missing.filter(silent).take(MAX_TAKEN).collect();
         let room = ring.epochs().len() < MAX_EPOCHS / 2;
@@ -165,33 +141,19 @@ impl Allocator {
                 taken,
             });
         }
-        let more = self
-            .candidate(ring, now)
-            .filter(|_| electors.len() < MAX_ELECTORS)?;
+        let more = self.candidate(ring, now).filter(|_| electors.len() < MAX_ELECTORS)?;
         let mut electors = electors.clone();
         electors.insert(more);
-        Some(Decision {
-            taken: BTreeSet::new(),
-            new_owner,
-            electors,
-            spans: Vec::new(),
-        })
+        Some(Decision { taken: BTreeSet::new(), new_owner, electors, spans: Vec::new() })
     }
 
     pub(crate) fn electors_here(&self, electors: &BTreeSet<PeerName>) -> usize {
         let us = self.config.us;
-        electors
-            .iter()
-            .filter(|e| **e == us || self.is_live(**e))
-            .count()
+        electors.iter().filter(|e| **e == us || self.is_live(**e)).count()
     }
 
     pub(crate) fn votes_needed(&self, electors: &BTreeSet<PeerName>) -> usize {
-        if self.config.rules.is_enforced(Rule::ElectorQuorum) {
-            majority(electors.len())
-        } else {
-            1
-        }
+        if self.config.rules.is_enforced(Rule::ElectorQuorum) { majority(electors.len()) } else { 1 }
     }
 
     /// How many electors within reach have a smaller name than ours.
@@ -207,19 +169,13 @@ impl Allocator {
     fn prepare_decision(&mut self, now: Instant) {
         let takeover = &mut self.takeover;
         let acceptor = &mut takeover.votes.acceptor;
-        let ballot = takeover
-            .proposer
-            .prepare(self.config.us, acceptor, &mut self.rng, now);
+        let ballot = takeover.proposer.prepare(self.config.us, acceptor, &mut self.rng, now);
         let Some(ballot) = ballot else {
             return;
         };
         self.dirty();
         let digest = self.digest;
-        self.send_to_electors(|number| ElectorMessage::Prepare {
-            number,
-            ballot,
-            digest,
-        });
+        self.send_to_electors(|number| ElectorMessage::Prepare { number, ballot, digest });
     }
 
     /// Proposes a decision once enough electors have promised: ours, or one that may have been chosen already.
@@ -245,11 +201,7 @@ impl Allocator {
         self.takeover.used = self.used_by(&decision.taken);
         let accepted = BTreeSet::from([self.config.us]);
         self.takeover.proposer.propose(decision.clone(), accepted);
-        self.send_to_electors(|number| ElectorMessage::Accept {
-            number,
-            ballot,
-            decision: decision.clone(),
-        });
+        self.send_to_electors(|number| ElectorMessage::Accept { number, ballot, decision: decision.clone() });
         self.enact_if_agreed(now);
     }
 
@@ -269,61 +221,30 @@ impl Allocator {
     }
 
     /// Handles a message to or from an elector.
-    pub(crate) fn handle_elector_message(
-        &mut self,
-        from: PeerName,
-        id: RingId,
-        message: ElectorMessage,
-        now: Instant,
-    ) {
+    pub(crate) fn handle_elector_message(&mut self, from: PeerName, id: RingId, message: ElectorMessage, now: Instant) {
         match message {
             ElectorMessage::RenewLease { renewal } => self.handle_renewal(from, id, renewal, now),
-            ElectorMessage::Acked {
-                nonce,
-                wants_addresses,
-            } if self.has_ring(id) => self.handle_acked(from, nonce, wants_addresses),
-            ElectorMessage::Refused { nonce } if self.has_ring(id) => {
-                self.handle_refused(from, nonce)
+            ElectorMessage::Acked { nonce, wants_addresses } if self.has_ring(id) => {
+                self.handle_acked(from, nonce, wants_addresses)
             }
+            ElectorMessage::Refused { nonce } if self.has_ring(id) => self.handle_refused(from, nonce),
             ElectorMessage::Used { mark, addrs } => self.handle_used(from, id, mark, addrs),
-            ElectorMessage::Prepare {
-                number,
-                ballot,
-                digest,
-            } => self.handle_ballot(from, id, number, ballot, digest),
-            ElectorMessage::Accept {
-                number,
-                ballot,
-                decision,
-            } => {
+            ElectorMessage::Prepare { number, ballot, digest } => self.handle_ballot(from, id, number, ballot, digest),
+            ElectorMessage::Accept { number, ballot, decision } => {
                 if self.in_step(from, id, number) {
                     self.handle_vote(from, ballot, &decision, now);
                 }
             }
-            ElectorMessage::Promise {
-                number,
-                ballot,
-                accepted,
-            } if self.is_about(id, number) => {
-                self.takeover
-                    .proposer
-                    .handle_promise(from, ballot, accepted);
+            ElectorMessage::Promise { number, ballot, accepted } if self.is_about(id, number) => {
+                self.takeover.proposer.handle_promise(from, ballot, accepted);
             }
-            ElectorMessage::Accepted {
-                number,
-                ballot,
-                used,
-            } if self.is_about(id, number) => {
+            ElectorMessage::Accepted { number, ballot, used } if self.is_about(id, number) => {
                 if self.takeover.proposer.handle_accepted(from, ballot) {
                     self.takeover.used.extend(used);
                     self.enact_if_agreed(now);
                 }
             }
-            ElectorMessage::Outbid {
-                number,
-                ballot,
-                promised,
-            } if self.is_about(id, number) => {
+            ElectorMessage::Outbid { number, ballot, promised } if self.is_about(id, number) => {
                 self.takeover.proposer.handle_outbid(ballot, promised);
             }
             ElectorMessage::Acked { .. }
@@ -345,8 +266,7 @@ impl Allocator {
         };
         let electors = ring.electorate().electors();
         let needed = self.votes_needed(&electors);
-        let enough =
-            |accepted: &BTreeSet<PeerName>| accepted.intersection(&electors).count() >= needed;
+        let enough = |accepted: &BTreeSet<PeerName>| accepted.intersection(&electors).count() >= needed;
         let Some(decision) = self.takeover.proposer.chosen(enough).cloned() else {
             return;
         };
@@ -355,13 +275,7 @@ impl Allocator {
         let new_epoch = self.config.rules.is_enforced(Rule::Epoch);
         let mut ring = ring.clone();
         let spans = decision.ranges();
-        ring.enact(
-            number,
-            &decision.electors,
-            &spans,
-            decision.new_owner,
-            new_epoch,
-        );
+        ring.enact(number, &decision.electors, &spans, decision.new_owner, new_epoch);
         if decision.new_owner == self.config.us {
             let until = self.clock.uptime(now) + self.config.times.quarantine;
             self.space.quarantines.add(decision.taken, used, until);
@@ -401,10 +315,7 @@ impl Allocator {
         if wrong && self.opposing(decision, now) < age {
             return false;
         }
-        decision
-            .taken
-            .iter()
-            .all(|peer| self.silence(*peer, now) >= age)
+        decision.taken.iter().all(|peer| self.silence(*peer, now) >= age)
     }
 
     /// How long we have withheld our vote, because a peer to be taken over came back during the vote or had granted one
@@ -414,10 +325,7 @@ impl Allocator {
         let uptime = self.clock.uptime(now);
         let opposed = &mut self.renewals.opposed;
         opposed.take_if(|opposed| opposed.decision != *decision);
-        let opposed = opposed.get_or_insert_with(|| Opposed {
-            decision: decision.clone(),
-            since: uptime,
-        });
+        let opposed = opposed.get_or_insert_with(|| Opposed { decision: decision.clone(), since: uptime });
         uptime.saturating_sub(opposed.since)
     }
 
@@ -444,14 +352,7 @@ impl Allocator {
         self.send(from, &Message::Sync { nonce, digest });
     }
 
-    fn handle_ballot(
-        &mut self,
-        from: PeerName,
-        id: RingId,
-        number: u32,
-        ballot: Ballot,
-        digest: Digest,
-    ) {
+    fn handle_ballot(&mut self, from: PeerName, id: RingId, number: u32, ballot: Ballot, digest: Digest) {
         if !self.in_step(from, id, number) {
             return;
         }
@@ -461,16 +362,8 @@ impl Allocator {
         }
         self.takeover.proposer.note(ballot);
         let message = match self.takeover.votes.acceptor.promise(ballot) {
-            Ok(accepted) => ElectorMessage::Promise {
-                number,
-                ballot,
-                accepted,
-            },
-            Err(promised) => ElectorMessage::Outbid {
-                number,
-                ballot,
-                promised,
-            },
+            Ok(accepted) => ElectorMessage::Promise { number, ballot, accepted },
+            Err(promised) => ElectorMessage::Outbid { number, ballot, promised },
         };
         self.dirty();
         self.send(from, &Message::Elector { ring: id, message });
@@ -483,19 +376,11 @@ impl Allocator {
         self.takeover.proposer.note(ballot);
         if self.vote(ballot, decision, now) {
             let used = self.used_by(&decision.taken).into_iter();
-            let message = ElectorMessage::Accepted {
-                number,
-                ballot,
-                used: used.take(MAX_ADDRS).collect(),
-            };
+            let message = ElectorMessage::Accepted { number, ballot, used: used.take(MAX_ADDRS).collect() };
             self.send(from, &Message::Elector { ring, message });
         } else if let Some(promised) = self.takeover.votes.acceptor.promised {
             if promised > ballot {
-                let message = ElectorMessage::Outbid {
-                    number,
-                    ballot,
-                    promised,
-                };
+                let message = ElectorMessage::Outbid { number, ballot, promised };
                 self.send(from, &Message::Elector { ring, message });
             }
         }
@@ -512,16 +397,8 @@ fn ranges_of(ring: &Ring, peers: &BTreeSet<PeerName>) -> Vec<(Addr, Addr)> {
 
 /// Whether enough electors may have accepted a decision: all but those that promised without having accepted
 /// it, and those that it takes over, which never accept it. Removed electors count too.
-fn may_be_chosen(
-    decision: &Decision,
-    promises: &Promises<Decision>,
-    ring: &Ring,
-    needed: usize,
-) -> bool {
+fn may_be_chosen(decision: &Decision, promises: &Promises<Decision>, ring: &Ring, needed: usize) -> bool {
     let free = |peer: &PeerName| promises.get(peer).is_some_and(Option::is_none);
     let electors = ring.electorate().named().iter();
-    electors
-        .filter(|peer| !free(peer) && !decision.taken.contains(peer))
-        .count()
-        >= needed
+    electors.filter(|peer| !free(peer) && !decision.taken.contains(peer)).count() >= needed
 }

@@ -25,35 +25,15 @@ pub(crate) enum ElectorMessage {
     /// The addresses in use here, and their mark.
     Used { mark: u64, addrs: Vec<Addr> },
     /// Promise to accept nothing below this ballot, and send your ring if it has another digest.
-    Prepare {
-        number: u32,
-        ballot: Ballot,
-        digest: Digest,
-    },
+    Prepare { number: u32, ballot: Ballot, digest: Digest },
     /// Promised, with what was accepted before.
-    Promise {
-        number: u32,
-        ballot: Ballot,
-        accepted: Option<(Ballot, Decision)>,
-    },
+    Promise { number: u32, ballot: Ballot, accepted: Option<(Ballot, Decision)> },
     /// Accept this decision.
-    Accept {
-        number: u32,
-        ballot: Ballot,
-        decision: Decision,
-    },
+    Accept { number: u32, ballot: Ballot, decision: Decision },
     /// Accepted, with the addresses that the peers taken over had in use.
-    Accepted {
-        number: u32,
-        ballot: Ballot,
-        used: Vec<Addr>,
-    },
+    Accepted { number: u32, ballot: Ballot, used: Vec<Addr> },
     /// We have promised a higher ballot.
-    Outbid {
-        number: u32,
-        ballot: Ballot,
-        promised: Ballot,
-    },
+    Outbid { number: u32, ballot: Ballot, promised: Ballot },
 }
 
 /// A request to renew a lease.
@@ -114,71 +94,28 @@ impl Field for Decision {
 }
 
 #[cfg(test)]
-pub(super) fn samples(
-    ring: crate::RingId,
-    digest: Digest,
-    [first, last]: [Addr; 2],
-) -> Vec<super::Message> {
+pub(super) fn samples(ring: crate::RingId, digest: Digest, [first, last]: [Addr; 2]) -> Vec<super::Message> {
     let peer = |n| weft_wire::PeerName::from_bytes([2, 0, 0, 0, 0, n]);
-    let ballot = Ballot {
-        round: 9,
-        proposer: peer(1),
-    };
+    let ballot = Ballot { round: 9, proposer: peer(1) };
     let decision = Decision {
         taken: [peer(2), peer(3)].into(),
         new_owner: peer(1),
         electors: [peer(1), peer(4)].into(),
         spans: vec![(first, last)],
     };
-    let renewal = RenewLease {
-        nonce: 1,
-        digest,
-        urgent: true,
-        willing: false,
-        mark: 8,
-    };
+    let renewal = RenewLease { nonce: 1, digest, urgent: true, willing: false, mark: 8 };
     let addrs = vec![first, last];
     let number = 3;
     let says = [
         ElectorMessage::RenewLease { renewal },
-        ElectorMessage::Acked {
-            nonce: 1,
-            wants_addresses: true,
-        },
-        ElectorMessage::Used {
-            mark: 8,
-            addrs: addrs.clone(),
-        },
-        ElectorMessage::Prepare {
-            number,
-            ballot,
-            digest,
-        },
-        ElectorMessage::Promise {
-            number,
-            ballot,
-            accepted: None,
-        },
-        ElectorMessage::Promise {
-            number,
-            ballot,
-            accepted: Some((ballot, decision.clone())),
-        },
-        ElectorMessage::Accept {
-            number,
-            ballot,
-            decision,
-        },
-        ElectorMessage::Accepted {
-            number,
-            ballot,
-            used: addrs,
-        },
-        ElectorMessage::Outbid {
-            number,
-            ballot,
-            promised: ballot,
-        },
+        ElectorMessage::Acked { nonce: 1, wants_addresses: true },
+        ElectorMessage::Used { mark: 8, addrs: addrs.clone() },
+        ElectorMessage::Prepare { number, ballot, digest },
+        ElectorMessage::Promise { number, ballot, accepted: None },
+        ElectorMessage::Promise { number, ballot, accepted: Some((ballot, decision.clone())) },
+        ElectorMessage::Accept { number, ballot, decision },
+        ElectorMessage::Accepted { number, ballot, used: addrs },
+        ElectorMessage::Outbid { number, ballot, promised: ballot },
     ];
     let message = |message| super::Message::Elector { ring, message };
     says.into_iter().map(message).collect()

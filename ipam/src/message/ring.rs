@@ -11,8 +11,8 @@ use weft_wire::codec::Writer;
 
 use crate::codec::{Field, Input, fields, unexpected, unknown, variants, write_list};
 use crate::ring::{
-    Claim, Entry, MAX_CLAIMS, MAX_ELECTORS, MAX_ENTRIES, MAX_EPOCHS, MAX_FOUNDERS, Ring, RingError,
-    RingId, RingKind, SavedRing,
+    Claim, Entry, MAX_CLAIMS, MAX_ELECTORS, MAX_ENTRIES, MAX_EPOCHS, MAX_FOUNDERS, Ring, RingError, RingId, RingKind,
+    SavedRing,
 };
 
 variants! { RingKind, "kind of ring",

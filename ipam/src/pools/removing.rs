@@ -22,10 +22,7 @@ impl Pools {
 
     fn request_removal(&mut self, pool: Cidr, now: Instant) -> Result<(), RemovePoolError> {
         let configured = self.is_configured(pool);
-        let allocator = self
-            .allocators
-            .get_mut(&pool)
-            .ok_or(RemovePoolError::Unknown { pool })?;
+        let allocator = self.allocators.get_mut(&pool).ok_or(RemovePoolError::Unknown { pool })?;
         if configured {
             return Err(RemovePoolError::Configured { pool });
         }
@@ -51,9 +48,7 @@ impl Pools {
             })),
         };
         let all = self.removing.iter();
-        let answers: Vec<_> = all
-            .filter_map(|(id, pool)| Some((*id, answer(*pool)?)))
-            .collect();
+        let answers: Vec<_> = all.filter_map(|(id, pool)| Some((*id, answer(*pool)?))).collect();
         for (id, answer) in answers {
             self.removing.remove(&id);
             self.answer(id, answer.map_err(RequestError::from));
@@ -63,9 +58,7 @@ impl Pools {
     /// Drops the pools that all peers within reach agreed to remove. Their allocators have no events left.
     pub(super) fn forget_unused(&mut self) {
         let all = self.allocators.iter();
-        let gone: Vec<_> = all
-            .filter_map(|(pool, a)| Some((*pool, a.gone_since()?)))
-            .collect();
+        let gone: Vec<_> = all.filter_map(|(pool, a)| Some((*pool, a.gone_since()?))).collect();
         for (pool, since) in &gone {
             self.allocators.remove(pool);
             for pools in self.unsynced.values_mut() {

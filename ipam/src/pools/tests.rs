@@ -44,19 +44,11 @@ fn answers(pools: &mut Pools) -> Vec<Result<Answer, RequestError>> {
 
 #[test]
 fn ranges_that_overlap_are_refused_at_the_start_and_later() {
-    let overlap = Pools::new(
-        config(&["10.0.0.0/8", "10.1.0.0/16"]),
-        Vec::new(),
-        [1; 32],
-        start(),
-    );
+    let overlap = Pools::new(config(&["10.0.0.0/8", "10.1.0.0/16"]), Vec::new(), [1; 32], start());
     assert!(matches!(overlap, Err(LoadError::Overlap { .. })));
     let mut pools = pools(&["10.32.0.0/12"]);
     let inside = "10.33.0.0/16".parse().unwrap();
-    assert_eq!(
-        pools.add(inside, start()),
-        Ok("10.32.0.0/12".parse().unwrap())
-    );
+    assert_eq!(pools.add(inside, start()), Ok("10.32.0.0/12".parse().unwrap()));
     let around = pools.add("10.0.0.0/8".parse().unwrap(), start());
     assert!(matches!(around, Err(AddPoolError::Overlaps { .. })));
     let small = pools.add("172.30.0.0/31".parse().unwrap(), start());
@@ -65,19 +57,10 @@ fn ranges_that_overlap_are_refused_at_the_start_and_later() {
 
 #[test]
 fn priming_is_of_the_default_pools_of_both_families_and_answered_once() {
-    let mut pools = pools(&[
-        "10.32.0.0/12",
-        "172.30.0.0/16",
-        "fd57:1::/64",
-        "fd57:2::/64",
-    ]);
+    let mut pools = pools(&["10.32.0.0/12", "172.30.0.0/16", "fd57:1::/64", "fd57:2::/64"]);
     pools.prime(RequestId(1), start());
     assert_eq!(answers(&mut pools), [Ok(Answer::Primed)]);
-    let with_ring: Vec<_> = pools
-        .iter()
-        .filter(|a| a.digest() != Digest::NONE)
-        .map(|a| a.pool().to_string())
-        .collect();
+    let with_ring: Vec<_> = pools.iter().filter(|a| a.digest() != Digest::NONE).map(|a| a.pool().to_string()).collect();
     assert_eq!(with_ring, ["10.32.0.0/12", "fd57:1::/64"]);
     // Both refuse, and it is recorded once.
     pools.hand_over(start());
@@ -95,10 +78,7 @@ fn a_container_has_an_address_of_each_family_and_both_are_freed_at_once() {
     let given = answers(&mut pools);
     assert_eq!(given.len(), 2);
     let held = pools.lookup(&who);
-    let families: Vec<_> = held
-        .iter()
-        .map(|(a, p)| (a.to_v4().is_some(), *p))
-        .collect();
+    let families: Vec<_> = held.iter().map(|(a, p)| (a.to_v4().is_some(), *p)).collect();
     // In the order of the addresses as numbers.
     assert_eq!(families, [(true, 12), (false, 64)]);
     assert_eq!(pools.free_all(&who, start()), held);
@@ -142,18 +122,8 @@ fn without_a_range_only_what_is_named_can_be_had() {
     let container = || ContainerId::new("c");
     pools.allocate(RequestId(1), container(), None, now);
     pools.prime(RequestId(2), now);
-    pools.claim(
-        RequestId(3),
-        container(),
-        "10.0.0.1".parse().unwrap(),
-        8,
-        now,
-    );
-    let expected = [
-        Err(RequestError::NoPool),
-        Err(RequestError::NoPool),
-        Ok(Answer::Claimed),
-    ];
+    pools.claim(RequestId(3), container(), "10.0.0.1".parse().unwrap(), 8, now);
+    let expected = [Err(RequestError::NoPool), Err(RequestError::NoPool), Ok(Answer::Claimed)];
     assert_eq!(answers(&mut pools), expected);
 }
 
@@ -203,12 +173,8 @@ fn a_saved_pool_around_the_one_we_are_told_of_is_left_alone() {
     let holders: Vec<_> = pools.holders().map(|(c, ..)| c.as_str()).collect();
     assert_eq!(holders, ["b"]);
     let events: Vec<_> = std::iter::from_fn(|| pools.poll_event()).collect();
-    let persisted = events
-        .iter()
-        .position(|event| matches!(event, Event::Persist(s) if s.allocations.len() == 1));
-    let forgotten = events
-        .iter()
-        .position(|event| *event == Event::Forget("10.32.5.0/24".parse().unwrap()));
+    let persisted = events.iter().position(|event| matches!(event, Event::Persist(s) if s.allocations.len() == 1));
+    let forgotten = events.iter().position(|event| *event == Event::Forget("10.32.5.0/24".parse().unwrap()));
     assert!(persisted.is_some() && persisted < forgotten, "{events:?}");
 }
 
@@ -226,10 +192,7 @@ fn words_of_pools_that_cannot_be_ours_are_bounded_and_what_is_beyond_is_counted(
     for n in 0..most + 3 {
         pools.handle_digest(name(n), around, Digest::NONE, now);
     }
-    assert_eq!(
-        (pools.conflicting.len(), pools.left_out()),
-        (MAX_CONFLICTING, 3)
-    );
+    assert_eq!((pools.conflicting.len(), pools.left_out()), (MAX_CONFLICTING, 3));
     // What is recorded already can be repeated.
     pools.handle_digest(name(0), around, Digest::NONE, now);
     assert_eq!(pools.left_out(), 3);

@@ -26,11 +26,7 @@ pub(crate) struct Electorate {
 impl Electorate {
     /// The electors of a new ring: the first of its founders.
     pub(crate) fn first(founders: &[PeerName]) -> Self {
-        Self {
-            decisions: 0,
-            electors: founders.iter().copied().take(MAX_ELECTORS).collect(),
-            removed: BTreeMap::new(),
-        }
+        Self { decisions: 0, electors: founders.iter().copied().take(MAX_ELECTORS).collect(), removed: BTreeMap::new() }
     }
 
     /// From a message or the saved state. `None` if there are no electors or too many, or if a removed peer is
@@ -42,11 +38,7 @@ impl Electorate {
     ) -> Option<Self> {
         let fits = !electors.is_empty() && electors.len() <= MAX_ELECTORS;
         let known = removed.keys().all(|peer| electors.contains(peer));
-        (fits && known).then_some(Self {
-            decisions,
-            electors,
-            removed,
-        })
+        (fits && known).then_some(Self { decisions, electors, removed })
     }
 
     /// The number of the next decision. A faulty peer may send the largest number; then there are no more
@@ -71,12 +63,7 @@ impl Electorate {
 
     /// The electors that count. If all were removed, their replacements do.
     pub(crate) fn electors(&self) -> BTreeSet<PeerName> {
-        let left: BTreeSet<_> = self
-            .electors
-            .iter()
-            .filter(|peer| !self.removed.contains_key(peer))
-            .copied()
-            .collect();
+        let left: BTreeSet<_> = self.electors.iter().filter(|peer| !self.removed.contains_key(peer)).copied().collect();
         if left.is_empty() {
             return self.removed.values().copied().collect();
         }
@@ -101,11 +88,7 @@ impl Electorate {
 
     /// Applies a decision.
     pub(crate) fn enact(&mut self, number: u32, electors: &BTreeSet<PeerName>) {
-        let decided = Self {
-            decisions: number,
-            electors: electors.clone(),
-            removed: BTreeMap::new(),
-        };
+        let decided = Self { decisions: number, electors: electors.clone(), removed: BTreeMap::new() };
         if number > self.decisions {
             *self = decided;
         }
@@ -143,8 +126,7 @@ mod tests {
         let names = || proptest::collection::btree_set(1..5_u8, 1..4);
         (0..3_u32, names(), names(), 1..5_u8).prop_map(|(decisions, electors, removed, by)| {
             let electors: BTreeSet<_> = electors.into_iter().map(peer).collect();
-            let mut electorate =
-                Electorate::from_parts(decisions, electors, BTreeMap::new()).unwrap();
+            let mut electorate = Electorate::from_parts(decisions, electors, BTreeMap::new()).unwrap();
             for n in removed {
                 electorate.mark_removed(peer(n), peer(by));
             }

@@ -25,9 +25,7 @@ impl TakeoverEpochs {
     /// From parts in order; `None` if they are out of order, overlap or are empty.
     pub(crate) fn from_parts(parts: &[(Span, u32)]) -> Option<Self> {
         let apart = parts.is_sorted_by(|(a, _), (b, _)| a.end <= b.start);
-        let real = parts
-            .iter()
-            .all(|(s, decision)| !s.is_empty() && *decision > 0);
+        let real = parts.iter().all(|(s, decision)| !s.is_empty() && *decision > 0);
         (apart && real).then(|| Self::of(parts.iter().copied()))
     }
 
@@ -41,10 +39,7 @@ impl TakeoverEpochs {
 
     /// The last decision that took an address over; 0 if none did.
     pub(crate) fn at(&self, position: Position) -> u32 {
-        let up_to = Span {
-            start: position,
-            end: Position::MAX,
-        };
+        let up_to = Span { start: position, end: Position::MAX };
         self.parts
             .range(..=up_to)
             .next_back()
@@ -98,9 +93,7 @@ impl TakeoverEpochs {
             }
             last = Some(point);
         }
-        Self {
-            parts: joined.into_iter().collect(),
-        }
+        Self { parts: joined.into_iter().collect() }
     }
 }
 

@@ -18,34 +18,20 @@ fn addr(host: u128) -> Addr {
 
 fn span(start: u128, end: u128) -> Span {
     let base = Span::of(pool()).start;
-    Span {
-        start: base + start,
-        end: base + end,
-    }
+    Span { start: base + start, end: base + end }
 }
 
 fn standalone() -> Ring {
-    let id = RingId {
-        kind: RingKind::Standalone,
-        bits: 1,
-    };
+    let id = RingId { kind: RingKind::Standalone, bits: 1 };
     Ring::bootstrap(pool(), id, &BTreeSet::from([peer(1)]))
 }
 
 fn any_entries() -> impl Strategy<Value = Vec<(Addr, Entry)>> {
     let entry = (0..3_u32, 0..4_u32, 1..4_u8, 0..3_u32, 0..5_u32);
     proptest::collection::btree_map(0..64_u32, entry, 0..12).prop_map(|map| {
-        let entry = |(decision, version, owner, stamp, free)| Entry {
-            decision,
-            version,
-            owner: peer(owner),
-            stamp,
-            free,
-        };
-        let mut entries: BTreeMap<_, _> = map
-            .into_iter()
-            .map(|(token, e)| (addr(token.into()), entry(e)))
-            .collect();
+        let entry =
+            |(decision, version, owner, stamp, free)| Entry { decision, version, owner: peer(owner), stamp, free };
+        let mut entries: BTreeMap<_, _> = map.into_iter().map(|(token, e)| (addr(token.into()), entry(e))).collect();
         entries.entry(addr(0)).or_insert(entry((0, 0, 1, 0, 0)));
         entries.into_iter().collect()
     })
@@ -54,9 +40,7 @@ fn any_entries() -> impl Strategy<Value = Vec<(Addr, Entry)>> {
 fn any_claims() -> impl Strategy<Value = Vec<(Addr, PeerName, Claim)>> {
     let claim = (0..3_u32, any::<bool>());
     proptest::collection::btree_map((0..64_u32, 1..4_u8), claim, 0..6).prop_map(|map| {
-        map.into_iter()
-            .map(|((at, by), (stamp, held))| (addr(at.into()), peer(by), Claim { stamp, held }))
-            .collect()
+        map.into_iter().map(|((at, by), (stamp, held))| (addr(at.into()), peer(by), Claim { stamp, held })).collect()
     })
 }
 
@@ -68,34 +52,18 @@ fn any_ring() -> impl Strategy<Value = Ring> {
         for (number, (start, len, new_owner)) in (1..).zip(decisions) {
             let wanted = span(start, (start + len).min(64));
             let ranges: Vec<_> = ring.ranges().map(|(range, _)| range).collect();
-            let taken: Vec<_> = ranges
-                .into_iter()
-                .filter(|range| range.overlaps(wanted))
-                .collect();
-            ring.enact(
-                number,
-                &BTreeSet::from([peer(new_owner)]),
-                &taken,
-                peer(new_owner),
-                true,
-            );
+            let taken: Vec<_> = ranges.into_iter().filter(|range| range.overlaps(wanted)).collect();
+            ring.enact(number, &BTreeSet::from([peer(new_owner)]), &taken, peer(new_owner), true);
         }
         ring
     })
 }
 
 fn parts(entries: Vec<(Addr, Entry)>, claims: Vec<(Addr, PeerName, Claim)>) -> SavedRing {
-    SavedRing {
-        entries,
-        claims,
-        ..SavedRing::from_ring(&standalone())
-    }
+    SavedRing { entries, claims, ..SavedRing::from_ring(&standalone()) }
 }
 
-fn ring_of(
-    entries: Vec<(Addr, Entry)>,
-    claims: Vec<(Addr, PeerName, Claim)>,
-) -> Result<Ring, RingError> {
+fn ring_of(entries: Vec<(Addr, Entry)>, claims: Vec<(Addr, PeerName, Claim)>) -> Result<Ring, RingError> {
     Ring::from_parts(pool(), parts(entries, claims))
 }
 
@@ -111,13 +79,7 @@ fn the_id_of_a_ring_is_read_back_from_text() {
         let id = RingId { kind, bits: 0x57 };
         assert_eq!(id.to_string().parse(), Ok(id));
     }
-    for text in [
-        "",
-        "lone",
-        "57",
-        "other:00000000000000000000000000000057",
-        "lone:57",
-    ] {
+    for text in ["", "lone", "57", "other:00000000000000000000000000000057", "lone:57"] {
         assert!(text.parse::<RingId>().is_err(), "{text}");
     }
 }
@@ -196,10 +158,7 @@ fn a_seeded_ring_depends_on_the_names_alone() {
     let names = BTreeSet::from([peer(2), peer(1)]);
     let one = Ring::seeded(pool(), &names);
     assert_eq!(one, Ring::seeded(pool(), &names));
-    assert_ne!(
-        one.id(),
-        Ring::seeded(pool(), &BTreeSet::from([peer(1)])).id()
-    );
+    assert_ne!(one.id(), Ring::seeded(pool(), &BTreeSet::from([peer(1)])).id());
     assert!(one.id() < standalone().id());
 }
 
@@ -216,25 +175,13 @@ fn a_takeover_wins_over_what_the_dead_peer_wrote_last() {
     let mut unseen = standalone();
     unseen.grant(span(0, 64), peer(1), peer(2)).unwrap();
     let mut taken = standalone();
-    assert_eq!(
-        taken.take_over(peer(1), peer(3), Takeover::Stranger),
-        pool().size()
-    );
-    assert_eq!(
-        merged(&unseen, &taken).owned_by(peer(3)),
-        [Span::of(pool())]
-    );
+    assert_eq!(taken.take_over(peer(1), peer(3), Takeover::Stranger), pool().size());
+    assert_eq!(merged(&unseen, &taken).owned_by(peer(3)), [Span::of(pool())]);
 }
 
 #[test]
 fn a_ring_with_used_up_versions_is_not_cut_further() {
-    let entry = Entry {
-        decision: 0,
-        version: u32::MAX,
-        owner: peer(1),
-        stamp: 0,
-        free: 0,
-    };
+    let entry = Entry { decision: 0, version: u32::MAX, owner: peer(1), stamp: 0, free: 0 };
     let mut ring = ring_of(vec![(addr(0), entry)], vec![]).unwrap();
     let granted = ring.grant(span(0, 1), peer(1), peer(2));
     assert_eq!(granted, Err(GrantError::Full));
@@ -242,32 +189,17 @@ fn a_ring_with_used_up_versions_is_not_cut_further() {
 
 #[test]
 fn parts_that_make_no_ring_are_refused() {
-    let entry = Entry {
-        decision: 0,
-        version: 1,
-        owner: peer(1),
-        stamp: 0,
-        free: 0,
-    };
+    let entry = Entry { decision: 0, version: 1, owner: peer(1), stamp: 0, free: 0 };
     let ring = |founders: Vec<PeerName>, tokens: &[u32]| {
-        let entries: Vec<_> = tokens
-            .iter()
-            .map(|t| (addr(u128::from(*t)), entry))
-            .collect();
-        let parts = SavedRing {
-            founders,
-            ..parts(entries, vec![])
-        };
+        let entries: Vec<_> = tokens.iter().map(|t| (addr(u128::from(*t)), entry)).collect();
+        let parts = SavedRing { founders, ..parts(entries, vec![]) };
         Ring::from_parts(pool(), parts).map(|_| ())
     };
     let founders = || vec![peer(1)];
     assert_eq!(ring(founders(), &[0, 5]), Ok(()));
     assert_eq!(ring(founders(), &[]), Err(RingError::Start));
     assert_eq!(ring(founders(), &[1]), Err(RingError::Start));
-    assert_eq!(
-        ring(founders(), &[0, 64]),
-        Err(RingError::Outside(addr(64)))
-    );
+    assert_eq!(ring(founders(), &[0, 64]), Err(RingError::Outside(addr(64))));
     assert_eq!(ring(founders(), &[0, 6, 5]), Err(RingError::Order(addr(5))));
     assert_eq!(ring(founders(), &[0, 5, 5]), Err(RingError::Order(addr(5))));
     assert_eq!(ring(vec![], &[0]), Err(RingError::Founders));
@@ -293,16 +225,10 @@ fn a_claim_stands_until_its_claimant_takes_it_back() {
 
 #[test]
 fn claims_that_cannot_be_are_refused() {
-    let claim = Claim {
-        stamp: 1,
-        held: true,
-    };
+    let claim = Claim { stamp: 1, held: true };
     let entry = *standalone().entries().values().next().unwrap();
     let ring = |list: &[(u32, u8)]| {
-        let claims: Vec<_> = list
-            .iter()
-            .map(|(a, p)| (addr(u128::from(*a)), peer(*p), claim))
-            .collect();
+        let claims: Vec<_> = list.iter().map(|(a, p)| (addr(u128::from(*a)), peer(*p), claim)).collect();
         ring_of(vec![(addr(0), entry)], claims).map(|_| ())
     };
     assert_eq!(ring(&[(1, 1), (1, 2), (2, 1)]), Ok(()));
@@ -318,10 +244,7 @@ fn what_a_dead_peer_granted_unseen_does_not_come_back_after_it_was_taken_over() 
     let mut taken = standalone();
     let electors = BTreeSet::from([peer(3)]);
     taken.enact(1, &electors, &[span(0, 64)], peer(3), true);
-    assert_eq!(
-        merged(&unseen, &taken).owned_by(peer(3)),
-        [Span::of(pool())]
-    );
+    assert_eq!(merged(&unseen, &taken).owned_by(peer(3)), [Span::of(pool())]);
     assert_eq!(merged(&taken, &unseen), merged(&unseen, &taken));
     // The new owner grants part of it, and that stays.
     taken.grant(span(16, 24), peer(3), peer(4)).unwrap();

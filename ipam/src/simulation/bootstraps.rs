@@ -17,11 +17,7 @@ fn kind(cluster: &mut Cluster, n: usize) -> RingKind {
 
 #[test]
 fn nothing_happens_before_somebody_asks() {
-    for init in [
-        Init::Consensus(None),
-        Init::Observer,
-        Init::Seed(vec![name(0)]),
-    ] {
+    for init in [Init::Consensus(None), Init::Observer, Init::Seed(vec![name(0)])] {
         let mut cluster = Cluster::meshed(1, POOL, 3, &init);
         cluster.run(30);
         for n in 0..3 {
@@ -36,10 +32,7 @@ fn nothing_happens_before_somebody_asks() {
 fn a_peer_that_knows_of_no_other_makes_a_ring_at_once() {
     let mut cluster = Cluster::new(1, vec![config(0, pool(), Init::Consensus(None), 0)]);
     let id = cluster.allocate(0, "a", None);
-    assert!(matches!(
-        cluster.answers[&id],
-        Ok(Answer::Address { prefix: 24, .. })
-    ));
+    assert!(matches!(cluster.answers[&id], Ok(Answer::Address { prefix: 24, .. })));
     assert_eq!(kind(&mut cluster, 0), RingKind::Standalone);
     assert_eq!(cluster.allocator(0).status().state, State::Ready);
 }
@@ -47,25 +40,16 @@ fn a_peer_that_knows_of_no_other_makes_a_ring_at_once() {
 #[test]
 fn a_peer_with_a_target_that_is_not_there_waits_for_it() {
     let init = Init::Consensus(None);
-    let configs = vec![
-        config(0, pool(), init.clone(), 1),
-        config(1, pool(), init, 0),
-    ];
+    let configs = vec![config(0, pool(), init.clone(), 1), config(1, pool(), init, 0)];
     let mut cluster = Cluster::new(1, configs);
     let id = cluster.allocate(0, "a", None);
     cluster.run(60);
     assert!(!cluster.answers.contains_key(&id));
     let state = cluster.allocator(0).status().state;
-    assert_eq!(
-        state.to_string(),
-        "awaiting consensus (quorum: 2, known: 1)"
-    );
+    assert_eq!(state.to_string(), "awaiting consensus (quorum: 2, known: 1)");
     cluster.link(0, 1);
     cluster.run(1);
-    assert!(
-        cluster.answers.contains_key(&id),
-        "not only at the next attempt"
-    );
+    assert!(cluster.answers.contains_key(&id), "not only at the next attempt");
     cluster.run(2);
     cluster.check_converged();
     assert_eq!(kind(&mut cluster, 1), RingKind::Consensus);
@@ -81,11 +65,7 @@ fn three_peers_agree_on_one_ring_of_three_parts_even_if_all_ask_at_once() {
         assert_eq!(given.len(), 3);
         cluster.run(10);
         cluster.check_converged();
-        assert_eq!(
-            cluster.allocator(0).status().founders.len(),
-            3,
-            "seed {seed}"
-        );
+        assert_eq!(cluster.allocator(0).status().founders.len(), 3, "seed {seed}");
         assert_eq!(kind(&mut cluster, 0), RingKind::Consensus);
     }
 }
@@ -160,9 +140,7 @@ fn seeded_peers_need_nobody() {
 
 #[test]
 fn an_observer_makes_others_begin_and_does_not_vote() {
-    let mut configs: Vec<_> = (0..3)
-        .map(|n| config(n, pool(), Init::Consensus(None), 1))
-        .collect();
+    let mut configs: Vec<_> = (0..3).map(|n| config(n, pool(), Init::Consensus(None), 1)).collect();
     configs[2].init = Init::Observer;
     let mut cluster = Cluster::new(1, configs);
     let id = cluster.allocate(2, "a", None);
@@ -178,9 +156,7 @@ fn an_observer_makes_others_begin_and_does_not_vote() {
 
 #[test]
 fn a_peer_without_targets_reckons_with_the_peers_it_sees_but_not_with_observers() {
-    let mut configs: Vec<_> = (0..6)
-        .map(|n| config(n, pool(), Init::Observer, 1))
-        .collect();
+    let mut configs: Vec<_> = (0..6).map(|n| config(n, pool(), Init::Observer, 1)).collect();
     configs[0] = config(0, pool(), Init::Consensus(None), 0);
     let mut cluster = Cluster::new(1, configs);
     cluster.link_all(&[0, 1, 2, 3, 4, 5]);
@@ -224,15 +200,9 @@ fn a_peer_without_space_is_given_some_until_all_is_used_and_waits_then() {
     cluster.run(30);
     assert!(!cluster.answers.contains_key(&waiting));
     let status = cluster.allocator(1).status();
-    assert_eq!(
-        status.state.to_string(),
-        "waiting for IP(s) to become available"
-    );
+    assert_eq!(status.state.to_string(), "waiting for IP(s) to become available");
     let words = status.pending[0].waits_for.to_string();
-    assert!(
-        words.starts_with("waiting for 10.32.0.0/28 space from 02:"),
-        "{words}"
-    );
+    assert!(words.starts_with("waiting for 10.32.0.0/28 space from 02:"), "{words}");
     let (container, addr) = cluster
         .running
         .iter()
@@ -265,22 +235,13 @@ fn an_address_of_another_peer_is_claimed_from_it() {
     let owner = cluster.allocator(1).ring.as_ref().unwrap().owner_of(far);
     assert_eq!(owner, Some(name(0)));
     let id = cluster.claim(1, "b", far);
-    assert_eq!(
-        cluster.outcome(id),
-        Some(Err(RequestError::InUse {
-            addr: far,
-            peer: name(0)
-        }))
-    );
+    assert_eq!(cluster.outcome(id), Some(Err(RequestError::InUse { addr: far, peer: name(0) })));
     // Again by its holder, and by another one on the same host.
     let id = cluster.claim(0, "a", far);
     assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
     let id = cluster.claim(0, "c", far);
     let by = ContainerId::new("a");
-    assert_eq!(
-        cluster.outcome(id),
-        Some(Err(RequestError::Held { addr: far, by }))
-    );
+    assert_eq!(cluster.outcome(id), Some(Err(RequestError::Held { addr: far, by })));
     cluster.run(5);
     cluster.check_converged();
 }
@@ -295,38 +256,21 @@ fn an_address_outside_of_the_pool_is_only_written_down() {
     }
     cluster.running.clear();
     assert_eq!(cluster.allocator(0).digest(), Digest::NONE);
-    assert_eq!(
-        cluster.allocator(0).lookup(&ContainerId::new("a")),
-        [(outside, 24)]
-    );
+    assert_eq!(cluster.allocator(0).lookup(&ContainerId::new("a")), [(outside, 24)]);
 }
 
 #[test]
 fn requests_that_cannot_be_met_are_refused_with_the_reason() {
     let config = config(0, pool(), Init::Consensus(None), 0);
     let mut cluster = Cluster::new(1, vec![config]);
-    let refused = |cluster: &mut Cluster, id| {
-        cluster
-            .answers
-            .remove(&id)
-            .unwrap()
-            .unwrap_err()
-            .to_string()
-    };
+    let refused = |cluster: &mut Cluster, id| cluster.answers.remove(&id).unwrap().unwrap_err().to_string();
     let id = cluster.allocate(0, "a", Some("10.33.0.0/24"));
-    assert_eq!(
-        refused(&mut cluster, id),
-        "range 10.33.0.0/24 out of bounds: 10.32.0.0/24"
-    );
+    assert_eq!(refused(&mut cluster, id), "range 10.33.0.0/24 out of bounds: 10.32.0.0/24");
     let id = cluster.allocate(0, "a", Some("10.32.0.0/31"));
-    assert_eq!(
-        refused(&mut cluster, id),
-        "invalid subnet - smaller than minimum size 4: 10.32.0.0/31"
-    );
-    for (addr, words) in [
-        ("10.32.0.0", "is the network or broadcast address"),
-        ("10.32.0.255", "is the network or broadcast address"),
-    ] {
+    assert_eq!(refused(&mut cluster, id), "invalid subnet - smaller than minimum size 4: 10.32.0.0/31");
+    for (addr, words) in
+        [("10.32.0.0", "is the network or broadcast address"), ("10.32.0.255", "is the network or broadcast address")]
+    {
         let id = cluster.claim(0, "a", addr.parse().unwrap());
         let refusal = refused(&mut cluster, id);
         assert!(refusal.contains(words), "{refusal}");
@@ -342,11 +286,7 @@ fn of_ipv6_the_first_address_alone_is_refused_and_prefixes_are_longer() {
     assert_eq!(cluster.answers[&id], Ok(crate::Answer::Claimed));
     for (addr, prefix, words) in [
         ("fd57:1::", 64, "stands for the routers"),
-        (
-            "fd57:1::7",
-            129,
-            "prefix length 129 of fd57:1::7 is above 128",
-        ),
+        ("fd57:1::7", 129, "prefix length 129 of fd57:1::7 is above 128"),
         ("fd57:1::7", 0, "would contain all IPv4 addresses"),
         ("10.32.0.7", 33, "prefix length 33 of 10.32.0.7 is above 32"),
     ] {
@@ -362,10 +302,7 @@ fn of_ipv6_the_first_address_alone_is_refused_and_prefixes_are_longer() {
                 message.push(result.unwrap_err().to_string());
             }
         }
-        assert!(
-            message.len() == 1 && message[0].contains(words),
-            "{message:?}"
-        );
+        assert!(message.len() == 1 && message[0].contains(words), "{message:?}");
     }
 }
 
@@ -397,8 +334,5 @@ fn freeing_a_container_ends_its_requests() {
     let id = cluster.allocate(0, "a", None);
     let now = cluster.now;
     cluster.with(0, |al| al.free_all(&a, now));
-    assert_eq!(
-        cluster.answers[&id],
-        Err(RequestError::Freed { container: a })
-    );
+    assert_eq!(cluster.answers[&id], Err(RequestError::Freed { container: a }));
 }

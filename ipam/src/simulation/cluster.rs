@@ -12,8 +12,8 @@ use weft_wire::PeerName;
 use crate::addr::Span;
 use crate::message::{ElectorMessage, Message};
 use crate::{
-    Addr, Allocator, Answer, Cidr, Config, ContainerId, Digest, Event, Init, RequestError,
-    RequestId, Rules, Saved, Times,
+    Addr, Allocator, Answer, Cidr, Config, ContainerId, Digest, Event, Init, RequestError, RequestId, Rules, Saved,
+    Times,
 };
 
 const STEP: Duration = Duration::from_millis(50);
@@ -150,9 +150,7 @@ impl Cluster {
     /// Peers with the same settings, all linked.
     pub(super) fn meshed(seed: u64, pool: &str, count: usize, init: &Init) -> Self {
         let pool = pool.parse().unwrap();
-        let configs = (0..count)
-            .map(|n| config(n, pool, init.clone(), count - 1))
-            .collect();
+        let configs = (0..count).map(|n| config(n, pool, init.clone(), count - 1)).collect();
         let mut cluster = Self::new(seed, configs);
         cluster.link_all(&(0..count).collect::<Vec<_>>());
         cluster
@@ -174,8 +172,7 @@ impl Cluster {
 
     /// Cuts every link between the two sides.
     pub(super) fn cut(&mut self, side: &BTreeSet<usize>) {
-        self.links
-            .retain(|(a, b)| side.contains(a) == side.contains(b));
+        self.links.retain(|(a, b)| side.contains(a) == side.contains(b));
         self.update_links();
     }
 
@@ -209,12 +206,7 @@ impl Cluster {
         self.peers[n].allocator.as_mut().expect("peer is up")
     }
 
-    pub(super) fn allocate(
-        &mut self,
-        n: usize,
-        container: &str,
-        subnet: Option<&str>,
-    ) -> RequestId {
+    pub(super) fn allocate(&mut self, n: usize, container: &str, subnet: Option<&str>) -> RequestId {
         let (id, container) = self.request(n, container, None);
         let subnet = subnet.map(|s| s.parse().unwrap());
         let now = self.now;
@@ -243,12 +235,7 @@ impl Cluster {
         self.with(n, |a| a.free(container, addr, now).unwrap());
     }
 
-    fn request(
-        &mut self,
-        n: usize,
-        container: &str,
-        addr: Option<Addr>,
-    ) -> (RequestId, ContainerId) {
+    fn request(&mut self, n: usize, container: &str, addr: Option<Addr>) -> (RequestId, ContainerId) {
         self.requests += 1;
         let id = RequestId(self.requests);
         let container = ContainerId::new(container);
@@ -338,10 +325,7 @@ impl Cluster {
             for span in allocator.usable_at(self.uptime(n)) {
                 for (other, ring, theirs) in &seen {
                     let both = span.intersect(*theirs);
-                    assert!(
-                        *ring != id || *other == n || both.is_empty(),
-                        "{both} has two owners, {n} and {other}"
-                    );
+                    assert!(*ring != id || *other == n || both.is_empty(), "{both} has two owners, {n} and {other}");
                 }
                 seen.push((n, id, span));
             }
@@ -385,10 +369,7 @@ impl Cluster {
             let pool = self.peers[n].config.pool;
             let allocator = self.allocator(n);
             let held = allocator.lookup(&container);
-            assert!(
-                held.iter().any(|(a, _)| *a == addr),
-                "{container} lost {addr}"
-            );
+            assert!(held.iter().any(|(a, _)| *a == addr), "{container} lost {addr}");
             if pool.contains(addr) {
                 let owner = allocator.ring.as_ref().unwrap().owner_of(addr);
                 assert_eq!(owner, Some(name(n)), "{addr} of {container}");
@@ -400,10 +381,8 @@ impl Cluster {
     fn wait_until_alike(&mut self) {
         for _ in 0..20 * 20 {
             let mut peers = self.peers.iter();
-            let digests: BTreeSet<_> = peers
-                .by_ref()
-                .filter_map(|peer| peer.allocator.as_ref().map(Allocator::digest))
-                .collect();
+            let digests: BTreeSet<_> =
+                peers.by_ref().filter_map(|peer| peer.allocator.as_ref().map(Allocator::digest)).collect();
             if digests.len() == 1 {
                 return;
             }
@@ -418,14 +397,8 @@ impl Cluster {
             let uptime = self.uptime(n);
             let peer = &mut self.peers[n];
             if peer.allocator.is_none() && peer.back_at <= self.now {
-                let saved = peer
-                    .disk
-                    .as_ref()
-                    .map(|saved| Saved::parse(&saved.emit()).unwrap());
-                let config = Config {
-                    uptime,
-                    ..peer.config.clone()
-                };
+                let saved = peer.disk.as_ref().map(|saved| Saved::parse(&saved.emit()).unwrap());
+                let config = Config { uptime, ..peer.config.clone() };
                 let allocator = Allocator::new(config, saved.clone(), seed, self.now).unwrap();
                 let kept = allocator.saved().ring == saved.as_ref().and_then(|s| s.ring.clone());
                 assert!(saved.is_none() || kept);
@@ -461,17 +434,14 @@ impl Cluster {
     }
 
     fn is_open(&self, a: usize, b: usize) -> bool {
-        self.is_linked(a, b)
-            && self.peers[a].synced.contains(&b)
-            && self.peers[b].synced.contains(&a)
+        self.is_linked(a, b) && self.peers[a].synced.contains(&b) && self.peers[b].synced.contains(&a)
     }
 
     fn groups(&self, joined: impl Fn(usize, usize) -> bool) -> Vec<BTreeSet<usize>> {
         let mut groups: Vec<BTreeSet<usize>> = Vec::new();
         for n in 0..self.peers.len() {
-            let (with, mut without): (Vec<_>, Vec<_>) = groups
-                .into_iter()
-                .partition(|group| group.iter().any(|other| joined(n, *other)));
+            let (with, mut without): (Vec<_>, Vec<_>) =
+                groups.into_iter().partition(|group| group.iter().any(|other| joined(n, *other)));
             let mut group: BTreeSet<_> = with.into_iter().flatten().collect();
             group.insert(n);
             without.push(group);
@@ -510,9 +480,7 @@ impl Cluster {
     }
 
     fn linked(&self, n: usize) -> BTreeSet<usize> {
-        (0..self.peers.len())
-            .filter(|other| *other != n && self.is_linked(n, *other))
-            .collect()
+        (0..self.peers.len()).filter(|other| *other != n && self.is_linked(n, *other)).collect()
     }
 
     /// Tells peers who is within reach: all that are, or while the topology lags behind, only those that they
@@ -549,9 +517,8 @@ impl Cluster {
 
     fn deliver(&mut self) {
         let now = self.now;
-        let (mut due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.wire)
-            .into_iter()
-            .partition(|packet| packet.at <= now);
+        let (mut due, later): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.wire).into_iter().partition(|packet| packet.at <= now);
         self.wire = later;
         due.sort_by_key(|packet| packet.at);
         for packet in due {
@@ -584,11 +551,7 @@ impl Cluster {
     }
 
     fn carry_out(&mut self, n: usize) {
-        while let Some(event) = self.peers[n]
-            .allocator
-            .as_mut()
-            .and_then(Allocator::poll_event)
-        {
+        while let Some(event) = self.peers[n].allocator.as_mut().and_then(Allocator::poll_event) {
             if self.chance(self.faults.crash) {
                 let down = Duration::from_millis(self.rng.next_u64() % 5_000);
                 self.crash(n, down);
@@ -611,11 +574,7 @@ impl Cluster {
                 assert!(self.peers[n].synced.insert(other), "synced twice");
                 self.synced.push((n, other));
             }
-            Event::Conflict {
-                container,
-                addr,
-                holder,
-            } => {
+            Event::Conflict { container, addr, holder } => {
                 self.running.remove(&(n, container.clone()));
                 self.conflicts.push((n, container, addr, holder));
             }
@@ -636,12 +595,7 @@ impl Cluster {
             let delay = self.rng.next_u64() % (self.faults.delay + 1);
             let at = self.now + Duration::from_millis(delay);
             let bytes = bytes.to_vec();
-            self.wire.push(Packet {
-                at,
-                from,
-                to,
-                bytes,
-            });
+            self.wire.push(Packet { at, from, to, bytes });
         }
     }
 
@@ -673,12 +627,9 @@ impl Cluster {
             Message::Accepted { ballot } => {
                 assert!(acceptor.accepted.is_some_and(|(b, _)| b >= ballot));
             }
-            Message::Ring {
-                ring: Some(ring), ..
-            } => {
+            Message::Ring { ring: Some(ring), .. } => {
                 let saved = disk.and_then(|saved| saved.ring.clone()).unwrap();
-                let saved =
-                    crate::ring::Ring::from_parts(self.peers[n].config.pool, saved).unwrap();
+                let saved = crate::ring::Ring::from_parts(self.peers[n].config.pool, saved).unwrap();
                 // The disk may have more by then, but not less.
                 assert!(saved.id() <= ring.id());
                 if saved.id() == ring.id() {

@@ -16,16 +16,8 @@ fn with_clocks(seed: u64, rules: Rules, rates: &[u32]) -> Cluster {
     let pool = POOL.parse().unwrap();
     let seeds = Init::Seed((0..electors).map(name).collect());
     let configs = (0..=electors).map(|n| {
-        let init = if n < electors {
-            seeds.clone()
-        } else {
-            Init::Observer
-        };
-        crate::Config {
-            times: TIMES,
-            rules,
-            ..config(n, pool, init, electors)
-        }
+        let init = if n < electors { seeds.clone() } else { Init::Observer };
+        crate::Config { times: TIMES, rules, ..config(n, pool, init, electors) }
     });
     let mut cluster = Cluster::new(seed, configs.collect());
     cluster.watch_owners = true;
@@ -41,11 +33,7 @@ fn with_clocks(seed: u64, rules: Rules, rates: &[u32]) -> Cluster {
 }
 
 fn decisions(cluster: &mut Cluster, n: usize) -> u32 {
-    cluster
-        .allocator(n)
-        .ring
-        .as_ref()
-        .map_or(0, |ring| ring.electorate().decisions())
+    cluster.allocator(n).ring.as_ref().map_or(0, |ring| ring.electorate().decisions())
 }
 
 /// Runs just until a peer knows of this many decisions.

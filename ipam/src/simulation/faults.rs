@@ -8,12 +8,7 @@ use rand_core::Rng;
 use super::cluster::{Cluster, Faults, name, pool_of};
 use crate::{Addr, ContainerId, Init, RingKind};
 
-pub(super) const FAULTS: Faults = Faults {
-    loss: 100,
-    repeat: 100,
-    crash: 3,
-    delay: 400,
-};
+pub(super) const FAULTS: Faults = Faults { loss: 100, repeat: 100, crash: 3, delay: 400 };
 
 /// One random thing a user does.
 pub(super) fn use_somehow(cluster: &mut Cluster, containers: &mut u64) {
@@ -22,12 +17,8 @@ pub(super) fn use_somehow(cluster: &mut Cluster, containers: &mut u64) {
         return;
     }
     let dice = cluster.rng.next_u64() % 10;
-    let held: Vec<_> = cluster
-        .running
-        .iter()
-        .filter(|((peer, _), _)| *peer == n)
-        .map(|((_, c), a)| (c.clone(), *a))
-        .collect();
+    let held: Vec<_> =
+        cluster.running.iter().filter(|((peer, _), _)| *peer == n).map(|((_, c), a)| (c.clone(), *a)).collect();
     match dice {
         0..5 => {
             *containers += 1;
@@ -57,10 +48,7 @@ pub(super) fn cut_or_heal(cluster: &mut Cluster) {
     if cluster.rng.next_u64() % 2 == 0 {
         cluster.link_all(&all);
     } else {
-        let side: BTreeSet<_> = all
-            .into_iter()
-            .filter(|_| cluster.rng.next_u64() % 2 == 0)
-            .collect();
+        let side: BTreeSet<_> = all.into_iter().filter(|_| cluster.rng.next_u64() % 2 == 0).collect();
         cluster.cut(&side);
     }
 }
@@ -140,11 +128,7 @@ fn a_bootstrap_under_faults_ends_in_one_ring_and_no_address_reachable_twice() {
         cluster.check_converged();
         let ring = cluster.allocator(0).status().ring.unwrap();
         assert_eq!(ring.kind, RingKind::Consensus);
-        assert_eq!(
-            cluster.conflicts,
-            [],
-            "one decree, so one ring: seed {seed}"
-        );
+        assert_eq!(cluster.conflicts, [], "one decree, so one ring: seed {seed}");
     }
 }
 
@@ -165,9 +149,7 @@ fn after_the_last_fault_every_peer_gets_what_is_left() {
             - cluster.allocator(0).status().active
             - cluster.allocator(1).status().active
             - cluster.allocator(2).status().active;
-        let ids: Vec<_> = (0..free)
-            .map(|n| cluster.allocate(n % 3, &format!("last{n}"), None))
-            .collect();
+        let ids: Vec<_> = (0..free).map(|n| cluster.allocate(n % 3, &format!("last{n}"), None)).collect();
         for id in ids {
             cluster.address(id);
         }
@@ -183,11 +165,7 @@ fn a_dead_peers_space_is_taken_over() {
     cluster.outcome(id).unwrap().unwrap();
     cluster.run(5);
     let now = cluster.now;
-    assert_eq!(
-        cluster.with(0, |a| a.take_over(name(1), now)),
-        0,
-        "it lives"
-    );
+    assert_eq!(cluster.with(0, |a| a.take_over(name(1), now)), 0, "it lives");
     cluster.stop(1);
     let now = cluster.now;
     assert_eq!(cluster.with(0, |a| a.take_over(name(0), now)), 0);
@@ -211,11 +189,7 @@ fn a_peer_taken_over_by_mistake_gets_back_what_it_uses_unless_it_was_given_out()
     cluster.link(0, 1);
     cluster.run(10);
     cluster.check_converged();
-    let lost: Vec<_> = cluster
-        .conflicts
-        .iter()
-        .map(|(n, _, a, h)| (*n, *a, *h))
-        .collect();
+    let lost: Vec<_> = cluster.conflicts.iter().map(|(n, _, a, h)| (*n, *a, *h)).collect();
     assert_eq!(lost, [(1, held[0], name(0))]);
     let status = cluster.allocator(1).status();
     assert_eq!(status.conflicts.len(), 1);
@@ -242,10 +216,6 @@ fn a_peer_that_leaves_gives_its_space_to_one_that_stays() {
 
     cluster.stop(2);
     let now = cluster.now;
-    assert_eq!(
-        cluster.with(0, |a| a.hand_over(now)),
-        None,
-        "nobody is there"
-    );
+    assert_eq!(cluster.with(0, |a| a.hand_over(now)), None, "nobody is there");
     assert!(cluster.allocator(0).status().owners[0].addresses > 0);
 }

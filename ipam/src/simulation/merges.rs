@@ -12,9 +12,7 @@ use rand_core::Rng;
 /// Peers that each made a ring of their own, with some containers.
 fn apart(seed: u64, pool: &str, peers: usize, containers: usize) -> Cluster {
     let pool = pool.parse().unwrap();
-    let configs = (0..peers)
-        .map(|n| config(n, pool, Init::Consensus(None), 0))
-        .collect();
+    let configs = (0..peers).map(|n| config(n, pool, Init::Consensus(None), 0)).collect();
     let mut cluster = Cluster::new(seed, configs);
     for n in 0..peers {
         for c in 0..containers {
@@ -68,16 +66,10 @@ fn an_address_used_on_both_sides_stays_with_the_ring_that_survives() {
         let lost = conflicts[0].clone();
         assert_eq!(cluster.allocator(loser).lookup(&lost.container), []);
         let id = cluster.claim(loser, lost.container.as_str(), lost.addr);
-        assert!(matches!(
-            cluster.outcome(id),
-            Some(Err(RequestError::InUse { .. }))
-        ));
+        assert!(matches!(cluster.outcome(id), Some(Err(RequestError::InUse { .. }))));
         let now = cluster.now;
         let freed = cluster.with(loser, |a| a.free_all(&lost.container, now));
-        assert_eq!(
-            freed,
-            [(lost.addr, cluster.peers[loser].config.pool.prefix())]
-        );
+        assert_eq!(freed, [(lost.addr, cluster.peers[loser].config.pool.prefix())]);
     }
 }
 
@@ -129,12 +121,7 @@ fn peers_behind_the_one_that_meets_settle_before_frames_flow() {
 fn many_rings_meet_under_faults() {
     for seed in 0..20 {
         let mut cluster = apart(seed, &pool_of(seed, 6), 5, 8);
-        cluster.faults = Faults {
-            loss: 100,
-            repeat: 100,
-            crash: 5,
-            delay: 400,
-        };
+        cluster.faults = Faults { loss: 100, repeat: 100, crash: 5, delay: 400 };
         cluster.link(0, 1);
         cluster.run(2);
         cluster.link(2, 3);
@@ -209,10 +196,7 @@ fn a_seeded_ring_survives_one_made_by_consensus_and_that_one_a_standalone_one() 
 #[test]
 fn a_peer_that_needs_a_ring_takes_the_one_it_meets() {
     let pool = "10.32.0.0/24".parse().unwrap();
-    let configs = vec![
-        config(0, pool, Init::Consensus(None), 0),
-        config(1, pool, Init::Consensus(None), 2),
-    ];
+    let configs = vec![config(0, pool, Init::Consensus(None), 0), config(1, pool, Init::Consensus(None), 2)];
     let mut cluster = Cluster::new(1, configs);
     let id = cluster.allocate(0, "a", None);
     cluster.address(id);
@@ -222,10 +206,7 @@ fn a_peer_that_needs_a_ring_takes_the_one_it_meets() {
     cluster.address(id);
     cluster.run(5);
     cluster.check_converged();
-    assert_eq!(
-        cluster.allocator(1).status().ring.unwrap().kind,
-        RingKind::Standalone
-    );
+    assert_eq!(cluster.allocator(1).status().ring.unwrap().kind, RingKind::Standalone);
 }
 
 #[test]
@@ -254,10 +235,7 @@ fn an_owner_that_cannot_be_reached_holds_no_barrier_up_for_long() {
         assert_eq!(cluster.synced.len(), 2, "seed {seed}");
         let status = cluster.allocator(2).status();
         assert!(!status.unsettled[0].reachable);
-        assert_eq!(
-            cluster.allocator(2).lookup(&ContainerId::new("stranger's")),
-            [(far, 24)]
-        );
+        assert_eq!(cluster.allocator(2).lookup(&ContainerId::new("stranger's")), [(far, 24)]);
         cluster.link(0, 1);
         cluster.start_all();
         // The owner is back, reachable from 2 over 0: the address is settled now.
@@ -267,11 +245,7 @@ fn an_owner_that_cannot_be_reached_holds_no_barrier_up_for_long() {
             cluster.step();
         }
         cluster.run(10);
-        let lost: Vec<_> = cluster
-            .conflicts
-            .iter()
-            .map(|(n, _, a, h)| (*n, *a, *h))
-            .collect();
+        let lost: Vec<_> = cluster.conflicts.iter().map(|(n, _, a, h)| (*n, *a, *h)).collect();
         assert_eq!(lost, [(2, far, name(1))]);
         cluster.check_converged();
     }
@@ -283,9 +257,8 @@ fn nobody_gets_a_new_address_while_addresses_are_being_settled() {
         let mut cluster = apart(seed, "10.32.0.0/24", 2, 5);
         cluster.faults.delay = 500;
         cluster.link(0, 1);
-        let is_settling = |cluster: &mut Cluster, n| {
-            matches!(cluster.allocator(n).status().state, State::Settling { .. })
-        };
+        let is_settling =
+            |cluster: &mut Cluster, n| matches!(cluster.allocator(n).status().state, State::Settling { .. });
         let loser = loop {
             cluster.step();
             if let Some(n) = (0..2).find(|n| is_settling(&mut cluster, *n)) {
@@ -295,9 +268,7 @@ fn nobody_gets_a_new_address_while_addresses_are_being_settled() {
         let id = cluster.allocate(loser, "new", None);
         while is_settling(&mut cluster, loser) {
             assert!(!cluster.answers.contains_key(&id));
-            let words = cluster.allocator(loser).status().pending[0]
-                .waits_for
-                .to_string();
+            let words = cluster.allocator(loser).status().pending[0].waits_for.to_string();
             assert!(words.contains("settle"), "{words}");
             cluster.step();
         }
@@ -312,11 +283,7 @@ fn an_owner_not_yet_known_to_be_reachable_is_waited_for() {
     for seed in 0..10 {
         let pool = "10.32.0.0/24".parse().unwrap();
         let seeded = |n| config(n, pool, Init::Seed(vec![name(0), name(1)]), 0);
-        let configs = vec![
-            seeded(0),
-            seeded(1),
-            config(2, pool, Init::Consensus(None), 0),
-        ];
+        let configs = vec![seeded(0), seeded(1), config(2, pool, Init::Consensus(None), 0)];
         let mut cluster = Cluster::new(seed, configs);
         let far: Addr = "10.32.0.200".parse().unwrap();
         for (n, container) in [(1, "owner's"), (2, "stranger's")] {
@@ -329,11 +296,7 @@ fn an_owner_not_yet_known_to_be_reachable_is_waited_for() {
         cluster.link(0, 2);
         // The cluster checks at each step that 2 reaches 1 only once it lost the address.
         cluster.run(10);
-        let lost: Vec<_> = cluster
-            .conflicts
-            .iter()
-            .map(|(n, _, a, _)| (*n, *a))
-            .collect();
+        let lost: Vec<_> = cluster.conflicts.iter().map(|(n, _, a, _)| (*n, *a)).collect();
         assert_eq!(lost, [(2, far)]);
         cluster.check_converged();
     }
@@ -372,11 +335,7 @@ fn claimants(seed: u64, owner_holds_it: bool) -> (Cluster, Addr) {
 }
 
 fn lost(cluster: &Cluster) -> Vec<(usize, Addr, PeerName)> {
-    cluster
-        .conflicts
-        .iter()
-        .map(|(n, _, a, h)| (*n, *a, *h))
-        .collect()
+    cluster.conflicts.iter().map(|(n, _, a, h)| (*n, *a, *h)).collect()
 }
 
 #[test]
@@ -393,11 +352,7 @@ fn two_that_hold_an_address_of_an_owner_away_decide_before_peers_between_them_op
         cluster.start_all();
         cluster.run(15);
         cluster.check_converged();
-        assert_eq!(
-            cluster.conflicts.len(),
-            1,
-            "the owner grants it to the one left"
-        );
+        assert_eq!(cluster.conflicts.len(), 1, "the owner grants it to the one left");
     }
 }
 
@@ -421,12 +376,7 @@ fn an_owner_that_comes_back_with_a_claimed_address_waits_until_the_claimant_lost
 #[test]
 fn two_peers_that_both_take_a_dead_one_over_end_with_one_owner() {
     for seed in 0..10 {
-        let mut cluster = Cluster::meshed(
-            seed,
-            "10.32.0.0/26",
-            3,
-            &Init::Seed((0..3).map(name).collect()),
-        );
+        let mut cluster = Cluster::meshed(seed, "10.32.0.0/26", 3, &Init::Seed((0..3).map(name).collect()));
         for n in 0..3 {
             let id = cluster.prime(n);
             cluster.outcome(id);

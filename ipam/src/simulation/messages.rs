@@ -69,12 +69,7 @@ fn deliver(allocator: &mut Allocator, from: usize, message: &Message) -> Vec<Eve
     deliver_at(allocator, from, message, start())
 }
 
-fn deliver_at(
-    allocator: &mut Allocator,
-    from: usize,
-    message: &Message,
-    now: Instant,
-) -> Vec<Event> {
+fn deliver_at(allocator: &mut Allocator, from: usize, message: &Message, now: Instant) -> Vec<Event> {
     let bytes = message.emit(pool());
     allocator.handle_message(name(from), &bytes, now).unwrap();
     drain(allocator)
@@ -157,15 +152,7 @@ fn a_peer_that_knows_less_is_sent_the_rest() {
     assert_eq!(sent(&events), []);
     assert!(matches!(events[0], Event::Persist(_)));
     let events = deliver(&mut allocator, 1, &ring(older));
-    let [
-        (
-            to,
-            Message::Ring {
-                ring: Some(back), ..
-            },
-        ),
-    ] = &sent(&events)[..]
-    else {
+    let [(to, Message::Ring { ring: Some(back), .. })] = &sent(&events)[..] else {
         panic!("{events:?}");
     };
     assert_eq!((*to, back.digest()), (name(1), newer.digest()));
@@ -177,16 +164,10 @@ fn a_peer_that_knows_less_is_sent_the_rest() {
 fn a_message_about_another_ring_is_answered_with_ours_and_does_nothing() {
     let mut allocator = allocator();
     let before = allocator.digest();
-    let ring = RingId {
-        kind: RingKind::Standalone,
-        bits: 1,
-    };
+    let ring = RingId { kind: RingKind::Standalone, bits: 1 };
     let addrs = vec!["10.0.0.7".parse().unwrap()];
     let subnet = pool();
-    for message in [
-        Message::Space { ring, subnet },
-        Message::Claim { ring, addrs },
-    ] {
+    for message in [Message::Space { ring, subnet }, Message::Claim { ring, addrs }] {
         let events = sent(&deliver(&mut allocator, 1, &message));
         assert!(matches!(events[..], [(to, Message::Ring { ring: Some(_), .. })] if to == name(1)));
     }
@@ -201,11 +182,7 @@ fn a_denial_counts_only_from_the_owner() {
     deliver(&mut allocator, 2, &Message::Ring { nonce: 0, ring });
     assert_eq!(allocator.status().unsettled.len(), 1);
     let addrs = vec!["10.0.0.1".parse().unwrap()];
-    let taken = Message::Taken {
-        ring: id,
-        addrs,
-        why: Denial::InUse,
-    };
+    let taken = Message::Taken { ring: id, addrs, why: Denial::InUse };
     assert_eq!(deliver(&mut allocator, 1, &taken), []);
     let events = deliver(&mut allocator, 2, &taken);
     assert!(matches!(events[0], Event::Persist(_)));
@@ -228,11 +205,7 @@ fn no_new_address_is_given_while_one_is_unsettled() {
     allocator.allocate(RequestId(3), ContainerId::new("d"), None, start());
     assert_eq!(drain(&mut allocator), []);
     assert_eq!(allocator.digest(), digest);
-    let taken = Message::Taken {
-        ring: id,
-        addrs: vec![mine],
-        why: Denial::InUse,
-    };
+    let taken = Message::Taken { ring: id, addrs: vec![mine], why: Denial::InUse };
     let events = deliver(&mut allocator, 2, &taken);
     let answered = |event: &Event| matches!(event, Event::Answer { result: Ok(_), .. });
     assert!(events.iter().any(answered), "{events:?}");
@@ -248,15 +221,7 @@ fn a_claim_is_answered_for_each_address_on_its_own() {
     let free: Addr = "10.0.0.2".parse().unwrap();
     let addrs = vec![mine, free, addr(FAR)];
     let events = deliver(&mut allocator, 2, &Message::Claim { ring, addrs });
-    let [
-        (
-            _,
-            Message::Ring {
-                ring: Some(now), ..
-            },
-        ),
-        (_, Message::Taken { addrs, why, .. }),
-    ] = &sent(&events)[..]
+    let [(_, Message::Ring { ring: Some(now), .. }), (_, Message::Taken { addrs, why, .. })] = &sent(&events)[..]
     else {
         panic!("{events:?}");
     };
@@ -282,18 +247,9 @@ fn malformed_messages_and_our_own_are_counted_and_change_nothing() {
 
 #[test]
 fn rings_that_are_too_large_together_are_refused() {
-    let mut allocator = Allocator::new(
-        config(
-            0,
-            "10.0.0.0/8".parse().unwrap(),
-            Init::Seed(vec![name(0)]),
-            1,
-        ),
-        None,
-        [0; 32],
-        start(),
-    )
-    .unwrap();
+    let mut allocator =
+        Allocator::new(config(0, "10.0.0.0/8".parse().unwrap(), Init::Seed(vec![name(0)]), 1), None, [0; 32], start())
+            .unwrap();
     allocator.prime(RequestId(1), start());
     let pool = allocator.config.pool;
     let ours = allocator.ring.clone().unwrap();
@@ -301,18 +257,9 @@ fn rings_that_are_too_large_together_are_refused() {
     let many = |step: u32, odd: u32| {
         let token = |n| if n == 0 { 0 } else { n * step + odd };
         let tokens = (0..u32::try_from(MAX_ENTRIES).unwrap()).map(token);
-        let entries: Vec<_> = tokens
-            .map(|t| {
-                (
-                    Addr::from_bits(pool.first().to_bits() + u128::from(t)),
-                    entry,
-                )
-            })
-            .collect();
-        let parts = SavedRing {
-            entries,
-            ..SavedRing::from_ring(&ours)
-        };
+        let entries: Vec<_> =
+            tokens.map(|t| (Addr::from_bits(pool.first().to_bits() + u128::from(t)), entry)).collect();
+        let parts = SavedRing { entries, ..SavedRing::from_ring(&ours) };
         Ring::from_parts(pool, parts).unwrap()
     };
     for (odd, accepted) in [(0, true), (1, false)] {
@@ -334,10 +281,7 @@ fn an_awaited_peer_counts_as_settled_when_we_know_all_it_knew() {
     loser.handle_connected(name(1), start());
     let nonce = asked(&drain(&mut loser), 1).unwrap();
     let ring = allocator().ring.unwrap();
-    let answer = Message::Ring {
-        nonce,
-        ring: Some(ring.clone()),
-    };
+    let answer = Message::Ring { nonce, ring: Some(ring.clone()) };
     let events = deliver(&mut loser, 1, &answer);
     let (id, digest) = (ring.id(), ring.digest());
     let adopted = Message::Adopted { ring: id, digest };
@@ -345,25 +289,14 @@ fn an_awaited_peer_counts_as_settled_when_we_know_all_it_knew() {
     assert!(sent(&events).contains(&(name(2), adopted)));
     let settled = |digest| Message::Settled { ring: id, digest };
     let late = after(5000);
-    assert_eq!(
-        opened(&deliver_at(&mut loser, 1, &settled(digest), late)),
-        []
-    );
+    assert_eq!(opened(&deliver_at(&mut loser, 1, &settled(digest), late)), []);
     let mut more = ring;
     more.claim(addr(FAR), name(2)).unwrap();
     let events = deliver_at(&mut loser, 2, &settled(more.digest()), late);
     assert_eq!(opened(&events), []);
     assert_eq!(asked(&events, 2), Some(0), "it is asked for what we lack");
     // Its claim is known by then, and undecided as long as its owner is within reach.
-    let events = deliver_at(
-        &mut loser,
-        2,
-        &Message::Ring {
-            nonce: 0,
-            ring: Some(more.clone()),
-        },
-        late,
-    );
+    let events = deliver_at(&mut loser, 2, &Message::Ring { nonce: 0, ring: Some(more.clone()) }, late);
     assert_eq!(opened(&events), []);
     more.withdraw(addr(FAR), name(2));
     let ring = Some(more);
@@ -379,20 +312,11 @@ fn an_owner_grants_no_address_to_one_peer_that_another_claims() {
     ring.claim(claimed, name(2)).unwrap();
     deliver_ring(&mut allocator, 2, &ring);
     let ring = ring.id();
-    let claim = Message::Claim {
-        ring,
-        addrs: vec![claimed],
-    };
+    let claim = Message::Claim { ring, addrs: vec![claimed] };
     let events = sent(&deliver(&mut allocator, 1, &claim));
-    assert!(
-        matches!(events[..], [(_, Message::Taken { .. })]),
-        "{events:?}"
-    );
+    assert!(matches!(events[..], [(_, Message::Taken { .. })]), "{events:?}");
     let events = sent(&deliver(&mut allocator, 2, &claim));
-    assert!(
-        matches!(events[..], [(_, Message::Ring { .. })]),
-        "{events:?}"
-    );
+    assert!(matches!(events[..], [(_, Message::Ring { .. })]), "{events:?}");
     let owner = allocator.ring.unwrap().owner_of(claimed);
     assert_eq!(owner, Some(name(2)));
 }
@@ -409,10 +333,7 @@ fn of_two_claimants_the_smaller_name_is_granted_the_address() {
     let addrs = vec![claimed];
     let claim = Message::Claim { ring, addrs };
     let events = sent(&deliver(&mut allocator, 2, &claim));
-    assert!(
-        matches!(events[..], [(_, Message::Taken { .. })]),
-        "{events:?}"
-    );
+    assert!(matches!(events[..], [(_, Message::Taken { .. })]), "{events:?}");
     deliver(&mut allocator, 1, &claim);
     let owner = allocator.ring.unwrap().owner_of(claimed);
     assert_eq!(owner, Some(name(1)));
@@ -429,17 +350,11 @@ fn an_address_of_ours_that_a_peer_within_reach_claims_is_not_given_out() {
     deliver_ring(&mut allocator, 2, &ring);
     let wanted = ContainerId::new("c");
     allocator.allocate(RequestId(2), wanted.clone(), None, start());
-    let free = Ok(Answer::Address {
-        addr: addr("10.0.0.127"),
-        prefix: 24,
-    });
+    let free = Ok(Answer::Address { addr: addr("10.0.0.127"), prefix: 24 });
     assert_eq!(outcome(&drain(&mut allocator)), Some(free));
     let seven = addr("10.0.0.7");
     allocator.claim(RequestId(3), wanted.clone(), seven, 24, start());
-    let refused = Err(RequestError::InUse {
-        addr: seven,
-        peer: name(2),
-    });
+    let refused = Err(RequestError::InUse { addr: seven, peer: name(2) });
     assert_eq!(outcome(&drain(&mut allocator)), Some(refused));
     // That of a peer out of reach no longer counts.
     allocator.set_reachable(BTreeSet::from([name(1)]), start());
@@ -473,11 +388,7 @@ fn a_claim_is_put_in_the_ring_and_through_to_the_neighbour_before_its_barrier_op
     assert_eq!(opened(&events), []);
     now += Duration::from_millis(100);
     let events = deliver_at(&mut allocator, 1, &Message::Same { nonce: second }, now);
-    assert_eq!(
-        opened(&events),
-        [],
-        "others may not have heard of the claim"
-    );
+    assert_eq!(opened(&events), [], "others may not have heard of the claim");
     now = after(6000);
     allocator.handle_timeout(now);
     assert_eq!(opened(&drain(&mut allocator)), [name(1)]);
@@ -488,11 +399,7 @@ fn a_claim_is_put_in_the_ring_and_through_to_the_neighbour_before_its_barrier_op
         panic!("{space_requests:?}");
     };
     assert_eq!((*to, &addrs[..]), (name(2), &[mine][..]));
-    let taken = Message::Taken {
-        ring: *ring,
-        addrs: addrs.clone(),
-        why: Denial::InUse,
-    };
+    let taken = Message::Taken { ring: *ring, addrs: addrs.clone(), why: Denial::InUse };
     deliver_at(&mut allocator, 2, &taken, now);
     assert_eq!(claims(&allocator), []);
     assert_eq!(allocator.status().conflicts.len(), 1);

@@ -22,11 +22,7 @@ fn addr(host: u128) -> Addr {
 fn linked(seed: u64, founders: usize, observers: usize, times: Times) -> Cluster {
     let count = founders + observers;
     let configs = (0..count).map(|n| {
-        let init = if n < founders {
-            Init::Consensus(Some(founders))
-        } else {
-            Init::Observer
-        };
+        let init = if n < founders { Init::Consensus(Some(founders)) } else { Init::Observer };
         let config = config(n, pool(), init, count - 1);
         crate::Config { times, ..config }
     });
@@ -102,9 +98,7 @@ fn a_dead_peer_is_taken_over_though_the_ring_changes_all_the_time() {
         let mut cluster = linked(seed, founders, 2, TIMES);
         let id = cluster.prime(0);
         until_answered(&mut cluster, &[id], FIRST);
-        let ids: Vec<_> = (0..founders + 2)
-            .map(|n| cluster.allocate(n, &format!("first{n}"), None))
-            .collect();
+        let ids: Vec<_> = (0..founders + 2).map(|n| cluster.allocate(n, &format!("first{n}"), None)).collect();
         until_answered(&mut cluster, &ids, FIRST);
         cluster.run(3);
         cluster.stop(1);
@@ -126,10 +120,7 @@ fn a_dead_peer_is_taken_over_though_the_ring_changes_all_the_time() {
             let now = cluster.allocator(0).digest();
             changes += u32::from(std::mem::replace(&mut before, now) != now);
             let took = cluster.now - began;
-            assert!(
-                took < TIMES.takeover * 3 / 2,
-                "seed {seed}: {took:?}, {changes} changes"
-            );
+            assert!(took < TIMES.takeover * 3 / 2, "seed {seed}: {took:?}, {changes} changes");
         }
         assert!(changes > 100, "{changes} changes are no hindrance");
         cluster.run(20);
@@ -151,14 +142,8 @@ fn who_waits_for_a_peer_that_waits_for_the_electors_is_told_so() {
     cluster.run(5);
     let pending = cluster.allocator(3).status().pending;
     let words: Vec<_> = pending.iter().map(|p| p.waits_for.to_string()).collect();
-    assert!(
-        words[0].ends_with("02:00:00:00:00:01, which waits for the electors itself"),
-        "{words:?}"
-    );
-    assert!(
-        words[1].ends_with("; some of it waits for the electors itself"),
-        "{words:?}"
-    );
+    assert!(words[0].ends_with("02:00:00:00:00:01, which waits for the electors itself"), "{words:?}");
+    assert!(words[1].ends_with("; some of it waits for the electors itself"), "{words:?}");
     cluster.part(&[&[0, 1, 2, 3]]);
     cluster.run(10);
     assert_eq!(cluster.allocator(3).status().pending, []);

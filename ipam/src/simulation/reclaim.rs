@@ -18,21 +18,13 @@ pub(super) const TIMES: Times = Times {
     quarantine: Duration::from_secs(60),
     probation: Duration::from_secs(5),
 };
-const FAULTS: Faults = Faults {
-    loss: 50,
-    repeat: 50,
-    crash: 1,
-    delay: 200,
-};
+const FAULTS: Faults = Faults { loss: 50, repeat: 50, crash: 1, delay: 200 };
 
 /// Peers of which the first `founders` are linked and make a ring.
 fn cluster_of(seed: u64, peers: usize, founders: usize) -> Cluster {
     let pool = pool_of(seed, 6).parse().unwrap();
     let seeds = Init::Seed((0..founders).map(name).collect());
-    let configs = (0..peers).map(|n| crate::Config {
-        times: TIMES,
-        ..config(n, pool, seeds.clone(), founders - 1)
-    });
+    let configs = (0..peers).map(|n| crate::Config { times: TIMES, ..config(n, pool, seeds.clone(), founders - 1) });
     let mut cluster = Cluster::new(seed, configs.collect());
     cluster.watch_owners = true;
     cluster.link_all(&(0..founders).collect::<Vec<_>>());
@@ -52,10 +44,7 @@ fn unequal_clocks(cluster: &mut Cluster) {
 
 fn share(cluster: &mut Cluster, at: usize, of: usize) -> u128 {
     let owners = cluster.allocator(at).status().owners;
-    owners
-        .iter()
-        .find(|owner| owner.peer == name(of))
-        .map_or(0, |owner| owner.addresses)
+    owners.iter().find(|owner| owner.peer == name(of)).map_or(0, |owner| owner.addresses)
 }
 
 #[test]
@@ -74,9 +63,7 @@ fn a_dead_peers_space_comes_back_in_time() {
             let status = cluster.allocator(n).status();
             assert_eq!(status.owners.iter().map(|o| o.addresses).sum::<u128>(), 64);
         }
-        let ids: Vec<_> = (0..62)
-            .map(|n| cluster.allocate(n % 2 * 2, &format!("c{n}"), None))
-            .collect();
+        let ids: Vec<_> = (0..62).map(|n| cluster.allocate(n % 2 * 2, &format!("c{n}"), None)).collect();
         for id in ids {
             cluster.address(id);
         }
@@ -96,9 +83,7 @@ fn a_peer_cut_off_keeps_what_it_has_and_gives_out_nothing_new_after_its_lease() 
     let late = cluster.allocate(0, "late", None);
     cluster.run(60);
     assert!(!cluster.answers.contains_key(&late));
-    let words = cluster.allocator(0).status().pending[0]
-        .waits_for
-        .to_string();
+    let words = cluster.allocator(0).status().pending[0].waits_for.to_string();
     assert!(words.contains("02:00:00:00:00:02"), "{words}");
     let again = cluster.allocate(0, "held", None);
     assert_eq!(cluster.address(again), held, "its own it always gets");
@@ -115,20 +100,15 @@ fn a_peer_cut_off_keeps_what_it_has_and_gives_out_nothing_new_after_its_lease() 
 #[test]
 fn what_was_in_quarantine_is_given_out_in_the_end() {
     let mut cluster = cluster_of(1, 3, 3);
-    let ids: Vec<RequestId> = (0..10)
-        .map(|n| cluster.allocate(1, &format!("d{n}"), None))
-        .collect();
+    let ids: Vec<RequestId> = (0..10).map(|n| cluster.allocate(1, &format!("d{n}"), None)).collect();
     let held: BTreeSet<Addr> = ids.into_iter().map(|id| cluster.address(id)).collect();
     cluster.run(2);
     cluster.stop(1);
     cluster.running.clear();
     cluster.run(40);
-    let ids: Vec<RequestId> = (0..53)
-        .map(|n| cluster.allocate(0, &format!("c{n}"), None))
-        .collect();
+    let ids: Vec<RequestId> = (0..53).map(|n| cluster.allocate(0, &format!("c{n}"), None)).collect();
     cluster.run(35);
-    let given =
-        |cluster: &Cluster| -> BTreeSet<Addr> { cluster.running.values().copied().collect() };
+    let given = |cluster: &Cluster| -> BTreeSet<Addr> { cluster.running.values().copied().collect() };
     assert_eq!(given(&cluster).len(), 52);
     assert!(given(&cluster).is_disjoint(&held));
     cluster.run(60);
@@ -209,10 +189,7 @@ fn of_two_electors_one_that_dies_during_the_vote_is_waited_for() {
         let id = cluster.allocate(0, "without a lease", None);
         cluster.run(30);
         let words = waits_for(&mut cluster, 0);
-        assert!(
-            words.starts_with("waiting for 1 more of the electors"),
-            "{words}"
-        );
+        assert!(words.starts_with("waiting for 1 more of the electors"), "{words}");
         assert!(words.contains("unreachable: 02:00:00:00:00:02"), "{words}");
         assert!(!cluster.answers.contains_key(&id));
         if comes_back {
@@ -293,8 +270,7 @@ fn one_cut_off_with_newcomers_is_taken_over_and_comes_back() {
 /// An elector that forgets a vote makes a takeover unsafe: see `docs/internals/ipam-protocol.md`.
 fn forgets_no_vote(old: Option<&Saved>, cluster: &Cluster, n: usize) -> bool {
     let now = cluster.peers[n].disk.as_ref();
-    old.zip(now)
-        .is_some_and(|(old, now)| old.votes == now.votes)
+    old.zip(now).is_some_and(|(old, now)| old.votes == now.votes)
 }
 
 /// Cuts, restarts, deaths and old disks at random, one after the other.

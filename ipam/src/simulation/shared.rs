@@ -9,19 +9,13 @@ const MINE: &str = "10.32.0.64/26";
 #[test]
 fn of_a_shared_range_only_what_is_asked_for_by_name_is_given_out() {
     let pool: Cidr = "10.32.0.0/24".parse().unwrap();
-    let first = crate::Config {
-        shared: true,
-        ..config(0, pool, Init::Consensus(Some(1)), 0)
-    };
+    let first = crate::Config { shared: true, ..config(0, pool, Init::Consensus(Some(1)), 0) };
     let second = config(1, pool, Init::Observer, 1);
     let mut cluster = Cluster::new(1, vec![first, second]);
     cluster.link_all(&[0, 1]);
     let here = cluster.allocate(0, "here", None);
     let refused = cluster.outcome(here);
-    assert!(
-        matches!(refused, Some(Err(RequestError::Shared { .. }))),
-        "{refused:?}"
-    );
+    assert!(matches!(refused, Some(Err(RequestError::Shared { .. }))), "{refused:?}");
 
     let held = Addr::from_bits(pool.first().to_bits() + 7);
     let claimed = cluster.claim(1, "moved", held);
@@ -47,10 +41,7 @@ fn of_a_shared_range_only_what_is_asked_for_by_name_is_given_out() {
 #[test]
 fn a_peer_that_leaves_returns_its_ranges_to_the_host_that_shares() {
     let pool: Cidr = "10.32.0.0/24".parse().unwrap();
-    let first = crate::Config {
-        shared: true,
-        ..config(0, pool, Init::Consensus(Some(1)), 0)
-    };
+    let first = crate::Config { shared: true, ..config(0, pool, Init::Consensus(Some(1)), 0) };
     let us = first.us;
     let others = [1, 2].map(|n| config(n, pool, Init::Observer, 1));
     let mut cluster = Cluster::new(1, [vec![first], others.to_vec()].concat());

@@ -161,10 +161,7 @@ impl Aead {
     fn seal(&self, nonce: u64, ad: &[u8], plaintext: &[u8], out: &mut [u8]) -> Option<usize> {
         let (body, rest) = out.split_at_mut_checked(plaintext.len())?;
         body.copy_from_slice(plaintext);
-        let sealed =
-            self.0
-                .as_ref()?
-                .seal_in_place_separate_tag(nonce_of(nonce), Aad::from(ad), body);
+        let sealed = self.0.as_ref()?.seal_in_place_separate_tag(nonce_of(nonce), Aad::from(ad), body);
         let (Ok(tag), Some(room)) = (sealed, rest.first_chunk_mut::<TAG_LEN>()) else {
             body.zeroize();
             return None;
@@ -188,22 +185,13 @@ impl Cipher for Aead {
         self.seal(nonce, authtext, plaintext, out).unwrap_or(0)
     }
 
-    fn decrypt(
-        &self,
-        nonce: u64,
-        authtext: &[u8],
-        ciphertext: &[u8],
-        out: &mut [u8],
-    ) -> Result<usize, Error> {
+    fn decrypt(&self, nonce: u64, authtext: &[u8], ciphertext: &[u8], out: &mut [u8]) -> Result<usize, Error> {
         let key = self.0.as_ref().ok_or(Error::Decrypt)?;
         // Not in `out`, which has no room for the tag; and nothing forged is left in it.
         let mut buffer = Zeroizing::new(ciphertext.to_vec());
-        let opened = key
-            .open_in_place(nonce_of(nonce), Aad::from(authtext), &mut buffer)
-            .map_err(|_| Error::Decrypt)?;
-        out.get_mut(..opened.len())
-            .ok_or(Error::Decrypt)?
-            .copy_from_slice(opened);
+        let opened =
+            key.open_in_place(nonce_of(nonce), Aad::from(authtext), &mut buffer).map_err(|_| Error::Decrypt)?;
+        out.get_mut(..opened.len()).ok_or(Error::Decrypt)?.copy_from_slice(opened);
         Ok(opened.len())
     }
 
@@ -256,9 +244,7 @@ mod tests {
 
     #[test]
     fn what_is_sealed_opens_with_the_same_counter_and_data_only() {
-        let mut cipher = resolver(1)
-            .resolve_cipher(&CipherChoice::ChaChaPoly)
-            .unwrap();
+        let mut cipher = resolver(1).resolve_cipher(&CipherChoice::ChaChaPoly).unwrap();
         let mut out = [0; 64];
         assert_eq!(cipher.encrypt(0, b"ad", b"text", &mut out), 0, "no key yet");
         cipher.set(&[7; 32]);
@@ -269,11 +255,7 @@ mod tests {
         assert_eq!(&back[..4], b"text");
         assert!(cipher.decrypt(4, b"ad", &out[..len], &mut back).is_err());
         assert!(cipher.decrypt(3, b"other", &out[..len], &mut back).is_err());
-        assert_eq!(
-            cipher.encrypt(3, b"ad", b"text", &mut out[..19]),
-            0,
-            "no room"
-        );
+        assert_eq!(cipher.encrypt(3, b"ad", b"text", &mut out[..19]), 0, "no room");
         cipher.rekey();
         assert!(cipher.decrypt(3, b"ad", &out[..len], &mut back).is_err());
     }

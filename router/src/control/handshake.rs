@@ -67,9 +67,7 @@ pub(crate) enum Joining {
 pub(crate) enum PreambleError {
     #[error("not a weft router: {0}")]
     NotWeft(#[from] Malformed),
-    #[error(
-        "one end speaks protocol {PROTOCOL}, the other {oldest} to {newest}; upgrade the older weft"
-    )]
+    #[error("one end speaks protocol {PROTOCOL}, the other {oldest} to {newest}; upgrade the older weft")]
     Version { oldest: u8, newest: u8 },
     #[error("the two cluster names differ; both ends need the same --cluster")]
     Cluster,
@@ -79,9 +77,7 @@ pub(crate) enum PreambleError {
     PasswordOnOneSide,
     #[error("the invitation is for another network")]
     OtherNetwork,
-    #[error(
-        "the invitation is not known: it was cancelled, has expired long ago, or has not reached that host yet"
-    )]
+    #[error("the invitation is not known: it was cancelled, has expired long ago, or has not reached that host yet")]
     UnknownInvitation,
 }
 
@@ -101,10 +97,7 @@ impl PreambleError {
 impl Credentials {
     /// What we send first.
     pub(super) fn preamble(&self) -> Preamble {
-        let hash = digest(
-            &SHA256,
-            &[b"weft-cluster-v1 ", self.cluster.as_bytes()].concat(),
-        );
+        let hash = digest(&SHA256, &[b"weft-cluster-v1 ", self.cluster.as_bytes()].concat());
         let tag = match self.joining {
             Joining::Applicant(network, id) => Some([network.short(), id.0].concat()),
             Joining::No | Joining::Host(..) => None,
@@ -126,9 +119,7 @@ impl Credentials {
                 let invitation = invitation_of(theirs).and_then(|id| invitations.get(&id));
                 invitation.ok_or(PreambleError::UnknownInvitation)
             }
-            Joining::No | Joining::Applicant(..) | Joining::Host(..) => {
-                Err(PreambleError::OtherNetwork)
-            }
+            Joining::No | Joining::Applicant(..) | Joining::Host(..) => Err(PreambleError::OtherNetwork),
         }
     }
 
@@ -146,9 +137,7 @@ impl Credentials {
         let (cluster, psk) = if other.is_applicant {
             ("", self.invitation(other)?)
         } else {
-            let psk = attempt
-                .checked_rem(self.psks.len())
-                .and_then(|at| self.psks.get(at));
+            let psk = attempt.checked_rem(self.psks.len()).and_then(|at| self.psks.get(at));
             (self.cluster.as_str(), psk.unwrap_or(&open))
         };
         let ours = ours.emit();
@@ -184,10 +173,7 @@ const PATTERN: &str = "Noise_XXpsk3_25519_ChaChaPoly_SHA256";
 
 /// The invitation that a preamble names, if it is an applicant's.
 pub(super) fn invitation_of(preamble: Preamble) -> Option<InvitationId> {
-    let id = preamble
-        .cluster
-        .last_chunk()
-        .filter(|_| preamble.is_applicant)?;
+    let id = preamble.cluster.last_chunk().filter(|_| preamble.is_applicant)?;
     Some(InvitationId(*id))
 }
 

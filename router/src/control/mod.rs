@@ -99,11 +99,7 @@ impl Begun {
         let (others, ciphers) = (1..self.credentials.psks.len(), &self.credentials.ciphers);
         others.into_iter().find_map(|attempt| {
             let (side, seed) = (Side::Responder, self.seed.clone());
-            let mut noise = self
-                .credentials
-                .handshake(side, &self.preamble, seed, attempt)
-                .ok()?
-                .ok()?;
+            let mut noise = self.credentials.handshake(side, &self.preamble, seed, attempt).ok()?.ok()?;
             let mut payload = [0; MAX_CLEAR_CHUNK];
             noise.read_message(&self.message, &mut payload).ok()?;
             noise.write_message(ciphers, &mut payload).ok()?;
@@ -187,20 +183,11 @@ pub(crate) struct CannotSend;
 impl Channel {
     /// A fresh connection; its first bytes wait in [`Channel::take_output`]. `seed` must not be reused; `attempt`
     /// is how many passwords the remote end has refused.
-    pub(crate) fn new(
-        side: Side,
-        credentials: Arc<Credentials>,
-        seed: [u8; 32],
-        attempt: usize,
-    ) -> Self {
+    pub(crate) fn new(side: Side, credentials: Arc<Credentials>, seed: [u8; 32], attempt: usize) -> Self {
         let output = credentials.preamble().emit();
         Self {
             side,
-            stage: Stage::Preamble {
-                credentials,
-                seed: Zeroizing::new(seed),
-                attempt,
-            },
+            stage: Stage::Preamble { credentials, seed: Zeroizing::new(seed), attempt },
             inbox: Inbox::default(),
             output,
             assembly: Vec::new(),
@@ -220,9 +207,7 @@ impl Channel {
             let Some(theirs) = self.inbox.preamble() else {
                 return Ok(None);
             };
-            if let Some(ticket) =
-                Ticket::of_opening(&theirs).filter(|_| self.side == Side::Responder)
-            {
+            if let Some(ticket) = Ticket::of_opening(&theirs).filter(|_| self.side == Side::Responder) {
                 return Ok(Some(Step::DataStream(ticket)));
             }
             self.read_preamble(theirs)?;
@@ -294,10 +279,7 @@ impl Channel {
 
     /// The state of a channel that is past its handshake. Only one of the two may send afterwards.
     pub(crate) fn hand_over(&self) -> Option<HandedChannel> {
-        let Stage::Sealed {
-            sending, receiving, ..
-        } = &self.stage
-        else {
+        let Stage::Sealed { sending, receiving, .. } = &self.stage else {
             return None;
         };
         Some(HandedChannel {
@@ -314,11 +296,7 @@ impl Channel {
         inbox.push(&handed.unread.0).ok()?;
         Some(Self {
             side,
-            stage: Stage::Sealed {
-                sending: handed.sending,
-                receiving: handed.receiving,
-                confirmed: true,
-            },
+            stage: Stage::Sealed { sending: handed.sending, receiving: handed.receiving, confirmed: true },
             inbox,
             output: Vec::new(),
             assembly: handed.assembly.0.to_vec(),
@@ -328,42 +306,23 @@ impl Channel {
     }
 
     fn read_preamble(&mut self, theirs: [u8; PREAMBLE_LEN]) -> Result<(), ChannelError> {
-        let Stage::Preamble {
-            credentials,
-            seed,
-            attempt,
-        } = &self.stage
-        else {
+        let Stage::Preamble { credentials, seed, attempt } = &self.stage else {
             return Ok(());
         };
-        let mut noise = credentials
-            .handshake(self.side, &theirs, seed.clone(), *attempt)?
-            .map_err(ChannelError::Handshake)?;
+        let mut noise =
+            credentials.handshake(self.side, &theirs, seed.clone(), *attempt)?.map_err(ChannelError::Handshake)?;
         if self.side == Side::Initiator {
             write_handshake(&mut noise, &[], &mut self.output)?;
         }
         self.invitation = handshake::invitation_of(Preamble::parse(&theirs)?);
-        let begun = Begun {
-            credentials: credentials.clone(),
-            seed: seed.clone(),
-            preamble: theirs,
-            message: Vec::new(),
-        };
-        self.stage = Stage::Handshake {
-            noise: Box::new(noise),
-            read: 0,
-            begun,
-        };
+        let begun =
+            Begun { credentials: credentials.clone(), seed: seed.clone(), preamble: theirs, message: Vec::new() };
+        self.stage = Stage::Handshake { noise: Box::new(noise), read: 0, begun };
         Ok(())
     }
 
     fn read_handshake(&mut self, message: &[u8]) -> Result<Option<Step>, ChannelError> {
-        let Stage::Handshake {
-            mut noise,
-            read,
-            mut begun,
-        } = std::mem::replace(&mut self.stage, Stage::Broken)
-        else {
+        let Stage::Handshake { mut noise, read, mut begun } = std::mem::replace(&mut self.stage, Stage::Broken) else {
             return Err(ChannelError::NotDue("a handshake message"));
         };
         let mut payload = [0; MAX_CLEAR_CHUNK];
@@ -385,11 +344,7 @@ impl Channel {
             write_handshake(&mut noise, &begun.credentials.ciphers, &mut self.output)?;
         }
         if !noise.is_handshake_finished() {
-            self.stage = Stage::Handshake {
-                noise,
-                begun,
-                read: read + 1,
-            };
+            self.stage = Stage::Handshake { noise, begun, read: read + 1 };
             return Ok(None);
         }
         let key = noise
@@ -410,10 +365,7 @@ impl Channel {
     }
 
     fn read_refusal(&self, body: &[u8]) -> Result<Step, ChannelError> {
-        if let Stage::Sealed {
-            confirmed: true, ..
-        } = self.stage
-        {
+        if let Stage::Sealed { confirmed: true, .. } = self.stage {
             return Err(ChannelError::NotDue("a refusal in clear"));
         }
         let mut reader = Reader::new(body);
@@ -424,24 +376,15 @@ impl Channel {
 
     /// Returns the message this piece completes, if it does.
     fn read_sealed(&mut self, sealed: &[u8]) -> Result<Option<Control>, ChannelError> {
-        let Stage::Sealed {
-            receiving,
-            confirmed,
-            ..
-        } = &mut self.stage
-        else {
+        let Stage::Sealed { receiving, confirmed, .. } = &mut self.stage else {
             return Err(ChannelError::NotDue("a sealed piece"));
         };
         let mut plain = Zeroizing::new(vec![0; sealed.len()]);
-        let len = receiving
-            .decrypt(sealed, &mut plain)
-            .map_err(ChannelError::Sealed)?;
+        let len = receiving.decrypt(sealed, &mut plain).map_err(ChannelError::Sealed)?;
         *confirmed = true;
         self.opened += 1;
-        let (more, piece) = plain
-            .get(..len)
-            .and_then(<[u8]>::split_first)
-            .ok_or(ChannelError::NotDue("an empty piece"))?;
+        let (more, piece) =
+            plain.get(..len).and_then(<[u8]>::split_first).ok_or(ChannelError::NotDue("an empty piece"))?;
         if self.assembly.len() + piece.len() > MAX_CONTROL {
             return Err(ChannelError::TooLong);
         }
@@ -470,22 +413,13 @@ impl fmt::Debug for Channel {
             Stage::Sealed { .. } => "sealed",
             Stage::Broken => "broken",
         };
-        f.debug_struct("Channel")
-            .field("side", &self.side)
-            .field("stage", &stage)
-            .finish_non_exhaustive()
+        f.debug_struct("Channel").field("side", &self.side).field("stage", &stage).finish_non_exhaustive()
     }
 }
 
-fn write_handshake(
-    noise: &mut HandshakeState,
-    payload: &[u8],
-    output: &mut Vec<u8>,
-) -> Result<(), ChannelError> {
+fn write_handshake(noise: &mut HandshakeState, payload: &[u8], output: &mut Vec<u8>) -> Result<(), ChannelError> {
     let mut message = vec![0; MAX_CLEAR_CHUNK];
-    let len = noise
-        .write_message(payload, &mut message)
-        .map_err(ChannelError::Handshake)?;
+    let len = noise.write_message(payload, &mut message).map_err(ChannelError::Handshake)?;
     message.truncate(len);
     Chunk::Handshake(message).write(output);
     Ok(())
@@ -549,24 +483,14 @@ mod tests {
     fn a_key_changes_the_key_of_its_direction_and_talk_goes_on() {
         let mut pair = Pair::new(None, None);
         let _ = pair.handshake();
-        let key = Control::Key(SessionKey {
-            receiver: ReceiverIndex(1),
-            suite: Suite::ChaCha20Poly1305,
-            key: [9; 32],
-        });
+        let key = Control::Key(SessionKey { receiver: ReceiverIndex(1), suite: Suite::ChaCha20Poly1305, key: [9; 32] });
         for from_a in [true, false, true, true] {
             let from = if from_a { &mut pair.a } else { &mut pair.b };
             from.send(&key).unwrap();
             from.send(&Control::Heartbeat).unwrap();
             let (a, b) = pair.exchange();
             let got = if from_a { b } else { a };
-            assert_eq!(
-                got,
-                Ok(vec![
-                    Step::Message(key.clone()),
-                    Step::Message(Control::Heartbeat)
-                ])
-            );
+            assert_eq!(got, Ok(vec![Step::Message(key.clone()), Step::Message(Control::Heartbeat)]));
         }
     }
 
@@ -577,10 +501,7 @@ mod tests {
         let longest = Control::Gossip(vec![1; MAX_CONTROL - 1]);
         pair.a.send(&longest).unwrap();
         assert_eq!(pair.exchange().1, Ok(vec![Step::Message(longest)]));
-        assert_eq!(
-            pair.a.send(&Control::Gossip(vec![1; MAX_CONTROL])),
-            Err(CannotSend)
-        );
+        assert_eq!(pair.a.send(&Control::Gossip(vec![1; MAX_CONTROL])), Err(CannotSend));
     }
 
     #[test]
@@ -598,13 +519,7 @@ mod tests {
     fn preambles_that_do_not_fit_are_found_by_both_sides() {
         let mut pair = Pair::new(Some("one"), None);
         let one_sided = Err(ChannelError::Preamble(PreambleError::PasswordOnOneSide));
-        assert_eq!(
-            pair.handshake(),
-            (
-                one_sided,
-                Err(ChannelError::Preamble(PreambleError::PasswordOnOneSide))
-            )
-        );
+        assert_eq!(pair.handshake(), (one_sided, Err(ChannelError::Preamble(PreambleError::PasswordOnOneSide))));
 
         let mut pair = Pair::new(None, None);
         pair.b = channel(2, Side::Responder, None, "other");
@@ -615,13 +530,7 @@ mod tests {
         let mut a = channel(1, Side::Initiator, None, "weft");
         a.push(b"weft\x03\x04\0\0........").unwrap();
         let error = a.step().unwrap_err();
-        assert_eq!(
-            error,
-            ChannelError::Preamble(PreambleError::Version {
-                oldest: 3,
-                newest: 4
-            })
-        );
+        assert_eq!(error, ChannelError::Preamble(PreambleError::Version { oldest: 3, newest: 4 }));
         assert_eq!(error.refusal().unwrap().reason, RefusalReason::Version);
         let mut a = channel(1, Side::Initiator, None, "weft");
         a.push(
@@ -656,10 +565,7 @@ mod tests {
         let mut forged = vec![];
         Chunk::Refusal(w.into_bytes()).write(&mut forged);
         pair.a.push(&forged).unwrap();
-        assert_eq!(
-            pair.a.step(),
-            Err(ChannelError::NotDue("a refusal in clear"))
-        );
+        assert_eq!(pair.a.step(), Err(ChannelError::NotDue("a refusal in clear")));
     }
 
     #[test]
@@ -689,9 +595,7 @@ mod tests {
         };
         let mut stream = vec![];
         for _ in 0..=MAX_CONTROL / MAX_PIECE {
-            let sealed = sending
-                .encrypt(&[&[1][..], &vec![0; MAX_PIECE]].concat())
-                .unwrap();
+            let sealed = sending.encrypt(&[&[1][..], &vec![0; MAX_PIECE]].concat()).unwrap();
             Chunk::Transport(sealed).write(&mut stream);
         }
         pair.b.push(&stream).unwrap();
@@ -745,11 +649,7 @@ mod tests {
 
     impl Pair {
         fn new(a: Option<&str>, b: Option<&str>) -> Self {
-            Self {
-                a: channel(1, Side::Initiator, a, "weft"),
-                b: channel(2, Side::Responder, b, "weft"),
-                trace: vec![],
-            }
+            Self { a: channel(1, Side::Initiator, a, "weft"), b: channel(2, Side::Responder, b, "weft"), trace: vec![] }
         }
 
         /// Each has several passwords, and so many were refused before.
@@ -772,12 +672,8 @@ mod tests {
             let (mut a, mut b) = (Ok(vec![]), Ok(vec![]));
             for _ in 0..4 {
                 let (more_a, more_b) = self.exchange();
-                a = a.and_then(|steps| {
-                    more_a.map(|more| [steps, more].into_iter().flatten().collect())
-                });
-                b = b.and_then(|steps| {
-                    more_b.map(|more| [steps, more].into_iter().flatten().collect())
-                });
+                a = a.and_then(|steps| more_a.map(|more| [steps, more].into_iter().flatten().collect()));
+                b = b.and_then(|steps| more_b.map(|more| [steps, more].into_iter().flatten().collect()));
             }
             (a, b)
         }
@@ -798,10 +694,7 @@ mod tests {
 
     /// What the other end of this peer's handshake sees.
     fn secured(n: u64) -> Step {
-        Step::Secured {
-            key: *identity(n).public(),
-            ciphers: vec![1, 2, u8::try_from(n).unwrap()],
-        }
+        Step::Secured { key: *identity(n).public(), ciphers: vec![1, 2, u8::try_from(n).unwrap()] }
     }
 
     fn channel(n: u64, side: Side, password: Option<&str>, cluster: &str) -> Channel {

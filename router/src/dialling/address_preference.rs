@@ -41,17 +41,11 @@ mod tests {
     fn near_addresses_come_first_then_what_is_advertised_then_the_rest() {
         let ours = [subnet("192.0.2.7", 24), subnet("2001:db8:1::7", 64)];
         let advertised = ["203.0.113.1:6783", "198.51.100.1:7000"].map(addr);
-        let seen = [
-            "10.0.0.9:6783",
-            "2001:db8:1::9:6783",
-            "192.0.2.9:6783",
-            "203.0.113.1:6783",
-            "2001:db8:2::9:6783",
-        ]
-        .map(|text| match text.strip_suffix(":6783") {
-            Some(ip) => SocketAddr::new(ip.parse().unwrap(), 6783),
-            None => addr(text),
-        });
+        let seen = ["10.0.0.9:6783", "2001:db8:1::9:6783", "192.0.2.9:6783", "203.0.113.1:6783", "2001:db8:2::9:6783"]
+            .map(|text| match text.strip_suffix(":6783") {
+                Some(ip) => SocketAddr::new(ip.parse().unwrap(), 6783),
+                None => addr(text),
+            });
         let order = in_order(&advertised, seen, &ours);
         let order: Vec<_> = order.iter().map(ToString::to_string).collect();
         assert_eq!(

@@ -58,10 +58,7 @@ mod tests {
         let mut middle = 1.0_f64;
         for _ in 0..20 {
             let wait = backoff.wait(&mut rng).as_secs_f64();
-            assert!(
-                (middle / 2.0..=(middle * 1.5).min(60.0)).contains(&wait),
-                "{wait} around {middle}"
-            );
+            assert!((middle / 2.0..=(middle * 1.5).min(60.0)).contains(&wait), "{wait} around {middle}");
             middle = (middle * 1.5).min(60.0);
         }
     }

@@ -53,12 +53,7 @@ pub(crate) struct Candidate {
 
 impl Discovery {
     pub(crate) fn new(us: PeerName) -> Self {
-        Self {
-            us,
-            known: BTreeMap::new(),
-            ours: BTreeSet::new(),
-            left_out: 0,
-        }
+        Self { us, known: BTreeMap::new(), ours: BTreeSet::new(), left_out: 0 }
     }
 
     /// Records a peer's addresses from gossip; `connected` is its connection if it has one.
@@ -77,11 +72,8 @@ impl Discovery {
             self.left_out += 1;
             return;
         }
-        let usable =
-            |a: &&SocketAddr| a.port() != 0 && !a.ip().is_unspecified() && !a.ip().is_multicast();
-        let some = |all: &[SocketAddr], most| -> Vec<_> {
-            all.iter().filter(usable).take(most).copied().collect()
-        };
+        let usable = |a: &&SocketAddr| a.port() != 0 && !a.ip().is_unspecified() && !a.ip().is_multicast();
+        let some = |all: &[SocketAddr], most| -> Vec<_> { all.iter().filter(usable).take(most).copied().collect() };
         let addresses = some(&info.addresses, MAX_ADDRESSES);
         let datagrams = some(&info.datagrams, MAX_DATAGRAMS);
         let first = first_dial(self.us, peer);
@@ -112,16 +104,9 @@ impl Discovery {
     }
 
     /// Starts to dial the peers that have become wanted.
-    pub(crate) fn wake(
-        &mut self,
-        is_wanted: impl Fn(PeerName) -> bool,
-        rng: &mut impl Rng,
-        now: Instant,
-    ) {
+    pub(crate) fn wake(&mut self, is_wanted: impl Fn(PeerName) -> bool, rng: &mut impl Rng, now: Instant) {
         for (peer, known) in self.known.iter_mut().filter(|(peer, _)| is_wanted(**peer)) {
-            known
-                .dial
-                .wake(now + spread(first_dial(self.us, *peer), rng));
+            known.dial.wake(now + spread(first_dial(self.us, *peer), rng));
         }
     }
 
@@ -192,11 +177,7 @@ impl Discovery {
                 Some(_) | None => ended.why.clone(),
             };
             // One address being ours does not mean that the peer is.
-            let ended = Ended {
-                ourselves: false,
-                why,
-                ..ended.clone()
-            };
+            let ended = Ended { ourselves: false, why, ..ended.clone() };
             known.dial.failed(conn, &ended, rng, now);
         }
     }
@@ -228,23 +209,13 @@ impl Discovery {
         if let Some(known) = self.known.get_mut(&peer) {
             known.upgrades = true;
             if known.dial.conn().is_none() {
-                let about = if known.next == 0 {
-                    FIRST_DIAL
-                } else {
-                    DIRECT_DIAL_INTERVAL
-                };
+                let about = if known.next == 0 { FIRST_DIAL } else { DIRECT_DIAL_INTERVAL };
                 known.dial.put_off(now + spread(about, rng), None);
             }
         }
     }
 
-    pub(crate) fn peer_disconnected(
-        &mut self,
-        peer: PeerName,
-        ended: &Ended,
-        rng: &mut impl Rng,
-        now: Instant,
-    ) {
+    pub(crate) fn peer_disconnected(&mut self, peer: PeerName, ended: &Ended, rng: &mut impl Rng, now: Instant) {
         if let Some(known) = self.known.get_mut(&peer) {
             if std::mem::take(&mut known.upgrades) {
                 // What was found once is looked for first.
@@ -265,10 +236,7 @@ impl Discovery {
         // whether they can be dialled is asked last.
         let mut first: Option<Instant> = None;
         for (peer, known) in &self.known {
-            let due = known
-                .dial
-                .due_at()
-                .filter(|at| first.is_none_or(|first| *at < first));
+            let due = known.dial.due_at().filter(|at| first.is_none_or(|first| *at < first));
             if due.is_some() && self.candidate(*peer, known, false).is_some() {
                 first = due;
             }
@@ -281,9 +249,7 @@ impl Discovery {
         self.known
             .iter()
             .filter(|(_, known)| known.dial.error().is_some())
-            .filter_map(|(peer, known)| {
-                Some((self.candidate(*peer, known, known.relayed)?, &known.dial))
-            })
+            .filter_map(|(peer, known)| Some((self.candidate(*peer, known, known.relayed)?, &known.dial)))
     }
 
     fn candidate(&self, peer: PeerName, known: &Known, relayed: bool) -> Option<Candidate> {
@@ -293,22 +259,14 @@ impl Discovery {
             let usable = || known.addresses.iter().filter(|a| !self.ours.contains(a));
             *usable().nth(known.next.checked_rem(usable().count())?)?
         };
-        Some(Candidate {
-            peer,
-            address,
-            relayed,
-        })
+        Some(Candidate { peer, address, relayed })
     }
 }
 
 /// How long to wait for a new peer. Both ends hear of each other at the same moment; the smaller name dials first, the
 /// larger one only if that fails.
 fn first_dial(us: PeerName, peer: PeerName) -> Duration {
-    if us < peer {
-        FIRST_DIAL
-    } else {
-        FIRST_DIAL * 6
-    }
+    if us < peer { FIRST_DIAL } else { FIRST_DIAL * 6 }
 }
 
 /// The most peers remembered: as many as the topology keeps, and some that are only mentioned.
@@ -335,10 +293,7 @@ mod tests {
     fn a_peers_addresses_are_tried_in_turn() {
         let (mut discovery, mut rng, mut now) = start();
         discovery.heard(peer(2), &info(&[addr(1), addr(2)]), None, &mut rng, now);
-        assert!(
-            discovery.due(|_| false, now).is_empty(),
-            "not at once, others dial too"
-        );
+        assert!(discovery.due(|_| false, now).is_empty(), "not at once, others dial too");
         let mut tried = vec![];
         for n in 0..4 {
             now = discovery.poll_timeout().unwrap();
@@ -346,13 +301,7 @@ mod tests {
             tried.extend(due.iter().map(|c| c.address));
             discovery.dial(peer(2)).unwrap().begin(ConnId(n));
             assert_eq!(discovery.poll_timeout(), None);
-            discovery.failed(
-                due[0],
-                ConnId(n),
-                &Ended::because("no answer"),
-                &mut rng,
-                now,
-            );
+            discovery.failed(due[0], ConnId(n), &Ended::because("no answer"), &mut rng, now);
         }
         assert_eq!(tried, [addr(1), addr(2), addr(1), addr(2)]);
         assert_eq!(discovery.failing().count(), 1);
@@ -417,25 +366,11 @@ mod tests {
         let (mut discovery, mut rng, now) = start();
         discovery.heard(peer(2), &info(&[addr(1), addr(2)]), None, &mut rng, now);
         discovery.dial(peer(2)).unwrap().begin(ConnId(1));
-        let ended = Ended {
-            ourselves: true,
-            ..Ended::because("ourselves")
-        };
-        let candidate = Candidate {
-            peer: peer(2),
-            address: addr(1),
-            relayed: false,
-        };
+        let ended = Ended { ourselves: true, ..Ended::because("ourselves") };
+        let candidate = Candidate { peer: peer(2), address: addr(1), relayed: false };
         discovery.failed(candidate, ConnId(1), &ended, &mut rng, now);
         let due = discovery.due(|_| false, now + Duration::from_secs(60));
-        assert_eq!(
-            due,
-            [Candidate {
-                peer: peer(2),
-                address: addr(2),
-                relayed: false,
-            }]
-        );
+        assert_eq!(due, [Candidate { peer: peer(2), address: addr(2), relayed: false }]);
         discovery.heard(peer(2), &info(&[addr(1)]), None, &mut rng, now);
         assert_eq!(discovery.poll_timeout(), None);
     }
@@ -459,43 +394,22 @@ mod tests {
         let many: Vec<_> = (0..200).map(addr).collect();
         for n in 0..u16::try_from(MAX_PEERS + 10).unwrap() {
             let [a, b] = n.to_be_bytes();
-            discovery.heard(
-                PeerName::from_bytes([2, 0, 0, 9, a, b]),
-                &info(&many),
-                None,
-                &mut rng,
-                now,
-            );
+            discovery.heard(PeerName::from_bytes([2, 0, 0, 9, a, b]), &info(&many), None, &mut rng, now);
         }
-        assert_eq!(
-            (discovery.known.len(), discovery.left_out()),
-            (MAX_PEERS, 10)
-        );
+        assert_eq!((discovery.known.len(), discovery.left_out()), (MAX_PEERS, 10));
         // Who is known already is no peer more.
         let known = PeerName::from_bytes([2, 0, 0, 9, 0, 0]);
         discovery.heard(known, &info(&many), None, &mut rng, now);
         assert_eq!(discovery.left_out(), 10);
-        assert!(
-            discovery
-                .known
-                .values()
-                .all(|known| known.addresses.len() == MAX_ADDRESSES)
-        );
+        assert!(discovery.known.values().all(|known| known.addresses.len() == MAX_ADDRESSES));
     }
 
     fn start() -> (Discovery, ChaCha20Rng, Instant) {
-        (
-            Discovery::new(peer(1)),
-            ChaCha20Rng::seed_from_u64(1),
-            crate::clock::start(),
-        )
+        (Discovery::new(peer(1)), ChaCha20Rng::seed_from_u64(1), crate::clock::start())
     }
 
     fn info(addresses: &[SocketAddr]) -> PeerInfo {
-        PeerInfo {
-            addresses: addresses.to_vec(),
-            datagrams: Vec::new(),
-        }
+        PeerInfo { addresses: addresses.to_vec(), datagrams: Vec::new() }
     }
 
     fn peer(n: u8) -> PeerName {

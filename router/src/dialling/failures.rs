@@ -26,8 +26,7 @@ pub(crate) struct Failure {
 impl Failures {
     /// Records a failure, replacing the previous one from the same host, since hosts keep retrying.
     pub(crate) fn add(&mut self, failure: Failure) {
-        let same =
-            |kept: &Failure| kept.remote.ip() == failure.remote.ip() && kept.peer == failure.peer;
+        let same = |kept: &Failure| kept.remote.ip() == failure.remote.ip() && kept.peer == failure.peer;
         self.kept.retain(|kept| !same(kept));
         if self.kept.len() >= MAX_FAILURES {
             self.kept.pop_front();
@@ -83,16 +82,10 @@ mod tests {
         let (mut failures, now) = (Failures::default(), crate::clock::start());
         let peer = PeerName::from_bytes([1; 6]);
         failures.add(failure(1, now));
-        failures.add(Failure {
-            peer: Some((peer, Nickname::new("one"))),
-            ..failure(2, now)
-        });
+        failures.add(Failure { peer: Some((peer, Nickname::new("one"))), ..failure(2, now) });
         failures.add(failure(3, now));
         failures.connected(peer, failure(1, now).remote);
-        assert_eq!(
-            failures.iter().map(|f| f.remote).collect::<Vec<_>>(),
-            [failure(3, now).remote]
-        );
+        assert_eq!(failures.iter().map(|f| f.remote).collect::<Vec<_>>(), [failure(3, now).remote]);
     }
 
     fn failure(n: u8, at: Instant) -> Failure {

@@ -66,25 +66,14 @@ pub(crate) struct Ended {
 impl Ended {
     /// An ending that only calls for a retry.
     pub(crate) fn because(why: impl Into<String>) -> Self {
-        Self {
-            why: why.into(),
-            reason: None,
-            lived: None,
-            ourselves: false,
-            at_least: Duration::ZERO,
-        }
+        Self { why: why.into(), reason: None, lived: None, ourselves: false, at_least: Duration::ZERO }
     }
 }
 
 impl Dial {
     /// To be dialled at that time.
     pub(crate) fn at(at: Instant) -> Self {
-        Self {
-            state: State::Waiting { at },
-            backoff: Backoff::new(),
-            error: None,
-            refused: 0,
-        }
+        Self { state: State::Waiting { at }, backoff: Backoff::new(), error: None, refused: 0 }
     }
 
     /// Dial at once, if nothing is under way.
@@ -210,15 +199,8 @@ impl Dial {
         if ended.reason == Some(RefusalReason::WrongPassword) {
             self.refused = self.refused.wrapping_add(1);
         }
-        let wait = self
-            .backoff
-            .wait_after(ended.lived, rng)
-            .max(ended.at_least);
-        self.state = if ended.ourselves {
-            State::Suspended
-        } else {
-            State::Waiting { at: now + wait }
-        };
+        let wait = self.backoff.wait_after(ended.lived, rng).max(ended.at_least);
+        self.state = if ended.ourselves { State::Suspended } else { State::Waiting { at: now + wait } };
     }
 }
 
@@ -246,15 +228,7 @@ mod tests {
         let (mut dial, mut rng, now) = start();
         dial.begin(ConnId(1));
         let at_least = Duration::from_secs(40);
-        dial.failed(
-            ConnId(1),
-            &Ended {
-                at_least,
-                ..Ended::because("")
-            },
-            &mut rng,
-            now,
-        );
+        dial.failed(ConnId(1), &Ended { at_least, ..Ended::because("") }, &mut rng, now);
         assert_eq!(dial.due_at(), Some(now + at_least));
         dial.hurry(now);
         assert!(dial.is_due(now));
@@ -276,15 +250,9 @@ mod tests {
         let (mut dial, mut rng, now) = start();
         dial.begin(ConnId(1));
         dial.superfluous(ConnId(1));
-        assert_eq!(
-            (dial.state(), dial.due_at()),
-            (TargetState::Connected, None)
-        );
+        assert_eq!((dial.state(), dial.due_at()), (TargetState::Connected, None));
         dial.disconnected(&Ended::because("gone"), &mut rng, now);
-        assert_eq!(
-            (dial.state(), dial.error()),
-            (TargetState::Waiting, Some("gone"))
-        );
+        assert_eq!((dial.state(), dial.error()), (TargetState::Waiting, Some("gone")));
     }
 
     fn start() -> (Dial, ChaCha20Rng, Instant) {

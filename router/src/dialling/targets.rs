@@ -61,19 +61,13 @@ impl FromStr for Target {
                 None => (text, None),
             },
         };
-        let port = port
-            .map(|p| p.parse().ok().filter(|p| *p != 0).ok_or_else(wrong))
-            .transpose()?;
+        let port = port.map(|p| p.parse().ok().filter(|p| *p != 0).ok_or_else(wrong)).transpose()?;
         // The dot says that the name is whole, which resolvers find out by themselves.
         let host = host.strip_suffix('.').unwrap_or(host);
         if !is_host(host) {
             return Err(wrong());
         }
-        let host = if is_ipv6(host) {
-            host.to_owned()
-        } else {
-            host.to_ascii_lowercase()
-        };
+        let host = if is_ipv6(host) { host.to_owned() } else { host.to_ascii_lowercase() };
         Ok(Self { host, port })
     }
 }
@@ -163,11 +157,7 @@ impl Targets {
 
     /// Those whose time has come.
     pub(crate) fn due(&self, now: Instant) -> Vec<Target> {
-        self.entries
-            .iter()
-            .filter(|(_, e)| e.dial.is_due(now))
-            .map(|(target, _)| target.clone())
-            .collect()
+        self.entries.iter().filter(|(_, e)| e.dial.is_due(now)).map(|(target, _)| target.clone()).collect()
     }
 
     /// What is being done about one target.
@@ -191,10 +181,7 @@ impl Targets {
 
     /// Where targets have led to a peer.
     pub(crate) fn addresses_of(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
-        let entries = self
-            .entries
-            .values()
-            .filter(move |entry| entry.peer == Some(peer));
+        let entries = self.entries.values().filter(move |entry| entry.peer == Some(peer));
         entries.filter_map(|entry| entry.address)
     }
 
@@ -209,11 +196,7 @@ impl Targets {
 
     /// A peer has proved this key: a target that has refused us with it leads to that peer.
     pub(crate) fn identify(&mut self, key: [u8; 32], peer: PeerName) {
-        for entry in self
-            .entries
-            .values_mut()
-            .filter(|entry| entry.key == Some(key))
-        {
+        for entry in self.entries.values_mut().filter(|entry| entry.key == Some(key)) {
             entry.peer.get_or_insert(peer);
         }
     }
@@ -226,13 +209,7 @@ impl Targets {
     }
 
     /// A peer has disconnected: its targets are dialled again.
-    pub(crate) fn peer_disconnected(
-        &mut self,
-        peer: PeerName,
-        ended: &Ended,
-        rng: &mut impl Rng,
-        now: Instant,
-    ) {
+    pub(crate) fn peer_disconnected(&mut self, peer: PeerName, ended: &Ended, rng: &mut impl Rng, now: Instant) {
         for entry in self.of(peer) {
             entry.dial.disconnected(ended, rng, now);
         }
@@ -240,10 +217,7 @@ impl Targets {
 
     /// When the next one is due.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.entries
-            .values()
-            .filter_map(|entry| entry.dial.due_at())
-            .min()
+        self.entries.values().filter_map(|entry| entry.dial.due_at()).min()
     }
 
     /// The status of each target.
@@ -259,19 +233,14 @@ impl Targets {
     }
 
     fn of(&mut self, peer: PeerName) -> impl Iterator<Item = &mut Entry> {
-        self.entries
-            .values_mut()
-            .filter(move |entry| entry.peer == Some(peer))
+        self.entries.values_mut().filter(move |entry| entry.peer == Some(peer))
     }
 }
 
 /// A host name (letters, digits, `-`, `_`, `.`; RFC 1123 and what people use) or an IP address.
 fn is_host(text: &str) -> bool {
     let name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    is_ipv6(text)
-        || ((1..=253).contains(&text.len())
-            && text.chars().all(name)
-            && !text.starts_with(['-', '.']))
+    is_ipv6(text) || ((1..=253).contains(&text.len()) && text.chars().all(name) && !text.starts_with(['-', '.']))
 }
 
 /// An IPv6 address, with a zone suffix if it is link-local: `fe80::1%eth0`.
@@ -321,11 +290,7 @@ mod tests {
             ("[fe80::1%eth0]", "fe80::1%eth0"),
             ("[fe80::1%eth0]:7000", "[fe80::1%eth0]:7000"),
         ] {
-            assert_eq!(
-                text.parse::<Target>().unwrap().to_string(),
-                meant,
-                "{text:?}"
-            );
+            assert_eq!(text.parse::<Target>().unwrap().to_string(), meant, "{text:?}");
         }
         for text in ["fe80::1%", "fe80::1%a b", "host%eth0", "."] {
             assert!(text.parse::<Target>().is_err(), "{text}");
@@ -351,12 +316,7 @@ mod tests {
             "http://host",
         ] {
             let error = text.parse::<Target>().unwrap_err();
-            assert!(
-                error
-                    .to_string()
-                    .ends_with("should be host[:port] or [IPv6][:port]"),
-                "{text}"
-            );
+            assert!(error.to_string().ends_with("should be host[:port] or [IPv6][:port]"), "{text}");
         }
     }
 
@@ -378,10 +338,7 @@ mod tests {
         let (mut targets, mut rng, now) = start();
         let dial = targets.dial(&target()).unwrap();
         dial.begin(ConnId(1));
-        let ended = Ended {
-            ourselves: true,
-            ..Ended::because("ourselves")
-        };
+        let ended = Ended { ourselves: true, ..Ended::because("ourselves") };
         dial.failed(ConnId(1), &ended, &mut rng, now);
         assert_eq!(targets.poll_timeout(), None);
         assert_eq!(targets.statuses()[0].state, TargetState::Suspended);

@@ -51,12 +51,10 @@ impl WhySealed {
             Self::Unasked => return None,
             Self::Unsupported(why) => why.clone(),
             Self::UntrustedHere => {
-                "trusted by the peer only: launch with the subnet in --trusted-subnets here too"
-                    .to_owned()
+                "trusted by the peer only: launch with the subnet in --trusted-subnets here too".to_owned()
             }
             Self::UntrustedThere => {
-                "trusted by us only: launch with the subnet in --trusted-subnets there too"
-                    .to_owned()
+                "trusted by us only: launch with the subnet in --trusted-subnets there too".to_owned()
             }
             Self::Ipv6 => "the hosts must reach each other by IPv4 for that".to_owned(),
             Self::Avoided => "a detour is better than the direct path".to_owned(),

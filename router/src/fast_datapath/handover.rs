@@ -29,8 +29,7 @@ impl FastDatapath {
                 Some(Offer::Open(key)) => Some(key.bytes().into()),
                 Some(Offer::Closed(_)) | None => None,
             },
-            their_offer: { probes.their_offer.as_ref() }
-                .map(|(port, key)| (*port, key.bytes().into())),
+            their_offer: { probes.their_offer.as_ref() }.map(|(port, key)| (*port, key.bytes().into())),
             refused: probes.refused.clone(),
             newest: probes.newest,
             sent: probes.sent,
@@ -39,18 +38,11 @@ impl FastDatapath {
     }
 
     /// Nothing is admitted or used until [`Self::update`] has judged the successor's conditions.
-    pub(crate) fn resume(
-        peer: PeerName,
-        conn: ConnId,
-        handed: HandedDatapath,
-        now: Instant,
-    ) -> Self {
+    pub(crate) fn resume(peer: PeerName, conn: ConnId, handed: HandedDatapath, now: Instant) -> Self {
         let key = |bytes: Bytes| bytes.key().map(ProbeKey::new);
         let probes = ProbeState {
             our_offer: handed.our_key.and_then(key).map(Offer::Open),
-            their_offer: handed
-                .their_offer
-                .and_then(|(port, bytes)| Some((port, key(bytes)?))),
+            their_offer: handed.their_offer.and_then(|(port, bytes)| Some((port, key(bytes)?))),
             refused: handed.refused,
             newest: handed.newest,
             sent: handed.sent,
@@ -58,9 +50,6 @@ impl FastDatapath {
             acks: if handed.is_in_use { MIN_ACKS } else { 0 },
             ..ProbeState::new(conn, now)
         };
-        Self {
-            probes: Some(probes),
-            ..Self::new(peer)
-        }
+        Self { probes: Some(probes), ..Self::new(peer) }
     }
 }

@@ -110,11 +110,7 @@ pub(crate) enum Effect {
     /// Admit them no more.
     Revoke(Ipv4Addr),
     /// Send this probe to the VXLAN there.
-    Probe {
-        addr: Ipv4Addr,
-        port: u16,
-        frame: Vec<u8>,
-    },
+    Probe { addr: Ipv4Addr, port: u16, frame: Vec<u8> },
     /// Frames go by this datapath from here on.
     Use(Datapath),
 }
@@ -137,13 +133,7 @@ impl FastDatapath {
     }
 
     /// The peer's connection is another one, or its conditions have changed.
-    pub(crate) fn update(
-        &mut self,
-        conditions: &Conditions,
-        support: &Support,
-        rng: &mut impl Rng,
-        now: Instant,
-    ) {
+    pub(crate) fn update(&mut self, conditions: &Conditions, support: &Support, rng: &mut impl Rng, now: Instant) {
         (self.disconnected_at, self.alternative_at) = (None, None);
         let mut probes = match self.probes.take() {
             Some(probes) if probes.conn == conditions.conn => probes,
@@ -253,11 +243,7 @@ impl FastDatapath {
         let in_use = matches!(self.datapath, Some(Datapath::Kernel { .. }));
         if let Some(probes) = &mut self.probes {
             let probe = probes.next_probe(us, mtu, in_use, now);
-            self.effects.push_back(Effect::Probe {
-                addr,
-                port,
-                frame: probe.emit(self.peer, key.sign(&probe)),
-            });
+            self.effects.push_back(Effect::Probe { addr, port, frame: probe.emit(self.peer, key.sign(&probe)) });
         }
     }
 
@@ -270,17 +256,13 @@ impl FastDatapath {
             .filter(|_| self.admitted.is_some())
             .map(|probes| probes.due);
         let over = self.disconnected_at.map(|at| at + HOLD_TIME);
-        [probe, over, self.alternative_at, self.held_until]
-            .into_iter()
-            .flatten()
-            .min()
+        [probe, over, self.alternative_at, self.held_until].into_iter().flatten().min()
     }
 
     /// Whether this state can be discarded.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         let nothing = self.admitted.is_none() && self.held_until.is_none();
-        self.disconnected_at
-            .is_some_and(|at| nothing || now >= at + HOLD_TIME)
+        self.disconnected_at.is_some_and(|at| nothing || now >= at + HOLD_TIME)
     }
 
     /// The next effect to carry out.
@@ -342,8 +324,7 @@ impl FastDatapath {
     }
 
     fn revoke(&mut self) {
-        self.effects
-            .extend(self.admitted.take().map(Effect::Revoke));
+        self.effects.extend(self.admitted.take().map(Effect::Revoke));
     }
 
     /// Switches to the kernel once enough probes are acknowledged.

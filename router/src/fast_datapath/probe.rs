@@ -92,13 +92,7 @@ impl ProbeState {
     }
 
     /// The probe that is due.
-    pub(super) fn next_probe(
-        &mut self,
-        us: PeerName,
-        mtu: u16,
-        in_use: bool,
-        now: Instant,
-    ) -> VxlanProbe {
+    pub(super) fn next_probe(&mut self, us: PeerName, mtu: u16, in_use: bool, now: Instant) -> VxlanProbe {
         let unacked = self.unacked();
         let pause = match (in_use, unacked) {
             (true, 0) => PROBE_INTERVAL,
@@ -109,11 +103,7 @@ impl ProbeState {
         };
         self.sent += 1;
         self.due = now + pause;
-        VxlanProbe {
-            sender: us,
-            number: self.sent,
-            len: VxlanProbe::len_for(mtu),
-        }
+        VxlanProbe { sender: us, number: self.sent, len: VxlanProbe::len_for(mtu) }
     }
 }
 

@@ -49,14 +49,8 @@ enum Happening {
     AMinutePasses,
 }
 
-const STATES: [State; 6] = [
-    State::WhySealed,
-    State::Asking,
-    State::Kernel,
-    State::Fallen,
-    State::Held,
-    State::HeldAsking,
-];
+const STATES: [State; 6] =
+    [State::WhySealed, State::Asking, State::Kernel, State::Fallen, State::Held, State::HeldAsking];
 const HAPPENINGS: [Happening; 14] = [
     Happening::ProbesAnswered,
     Happening::ProbesLost,
@@ -194,12 +188,7 @@ fn every_transition_is_as_the_table_says() {
             seen += 1;
             let found = (world.by_kernel(), world.admitted);
             let expected = expected(state, happening);
-            assert_eq!(
-                found,
-                expected,
-                "{state:?}, {happening:?}: {}",
-                world.text()
-            );
+            assert_eq!(found, expected, "{state:?}, {happening:?}: {}", world.text());
             let kernel = world.fast.status() == DatapathStatus::Kernel;
             let moved = happening == Happening::AddressMoves;
             assert!(kernel == found.0 || moved, "{state:?}, {happening:?}");
@@ -222,10 +211,7 @@ fn it_takes_three_answers_and_frames_that_may_flow() {
     let mut quick = World::new();
     quick.connect();
     quick.run_ms(215);
-    assert!(
-        quick.by_kernel(),
-        "three probes 100 ms apart, and a round trip"
-    );
+    assert!(quick.by_kernel(), "three probes 100 ms apart, and a round trip");
 }
 
 #[test]
@@ -234,10 +220,7 @@ fn nothing_is_said_before_the_address_is_proven() {
     world.conditions.addr = None;
     world.connect();
     world.run_ms(5000);
-    assert_eq!(
-        (world.our_offer.len(), world.sent, world.admitted),
-        (0, 0, None)
-    );
+    assert_eq!((world.our_offer.len(), world.sent, world.admitted), (0, 0, None));
     world.conditions.addr = Some(HOST.into());
     world.update();
     world.run_ms(1000);
@@ -314,55 +297,20 @@ fn a_probe_is_answered_once_and_only_if_it_is_whole_and_meant_for_us() {
         let tag = hmac::sign(&hmac::Key::new(HMAC_SHA256, key), &probe.signed());
         tag.as_ref().try_into().unwrap()
     };
-    let probe = |number, len| VxlanProbe {
-        sender: PEER,
-        number,
-        len,
-    };
+    let probe = |number, len| VxlanProbe { sender: PEER, number, len };
     let whole = VxlanProbe::len_for(MTU);
     let mut take = |probe: VxlanProbe, tag: [u8; TAG_LEN]| {
         world.fast.handle_vxlan_probe(probe, &tag, MTU);
         world.fast.poll_effect()
     };
-    let handle_ack = |number| {
-        Some(Effect::Send(
-            ConnId(1),
-            FastDatapathMessage::ProbeAck(number),
-        ))
-    };
-    assert_eq!(
-        take(probe(1, whole), sign(probe(1, whole), &key)),
-        handle_ack(1)
-    );
-    assert_eq!(
-        take(probe(1, whole), sign(probe(1, whole), &key)),
-        None,
-        "a replay"
-    );
-    assert_eq!(
-        take(probe(2, whole), sign(probe(2, whole), &KEY)),
-        None,
-        "another key"
-    );
-    assert_eq!(
-        take(probe(3, whole), sign(probe(2, whole), &key)),
-        None,
-        "another number"
-    );
-    assert_eq!(
-        take(probe(4, whole - 1), sign(probe(4, whole - 1), &key)),
-        None,
-        "cut short"
-    );
-    assert_eq!(
-        take(probe(5, whole), sign(probe(5, whole), &key)),
-        handle_ack(5)
-    );
-    assert_eq!(
-        take(probe(4, whole), sign(probe(4, whole), &key)),
-        None,
-        "overtaken"
-    );
+    let handle_ack = |number| Some(Effect::Send(ConnId(1), FastDatapathMessage::ProbeAck(number)));
+    assert_eq!(take(probe(1, whole), sign(probe(1, whole), &key)), handle_ack(1));
+    assert_eq!(take(probe(1, whole), sign(probe(1, whole), &key)), None, "a replay");
+    assert_eq!(take(probe(2, whole), sign(probe(2, whole), &KEY)), None, "another key");
+    assert_eq!(take(probe(3, whole), sign(probe(2, whole), &key)), None, "another number");
+    assert_eq!(take(probe(4, whole - 1), sign(probe(4, whole - 1), &key)), None, "cut short");
+    assert_eq!(take(probe(5, whole), sign(probe(5, whole), &key)), handle_ack(5));
+    assert_eq!(take(probe(4, whole), sign(probe(4, whole), &key)), None, "overtaken");
 }
 
 #[test]
@@ -380,25 +328,13 @@ fn answers_to_what_was_not_asked_count_for_nothing() {
 fn each_reason_is_said_in_words() {
     type Change = fn(&mut World);
     let cases: [(Change, &str); 7] = [
-        (
-            |w| (w.conditions.we_trust, w.conditions.they_trust) = (false, false),
-            "",
-        ),
+        (|w| (w.conditions.we_trust, w.conditions.they_trust) = (false, false), ""),
         (|w| w.conditions.we_trust = false, "by the peer only"),
         (|w| w.conditions.they_trust = false, "by us only"),
         (|w| w.support = Err("no nft".to_owned()), "no nft"),
-        (
-            |w| w.conditions.their_mtu = 9000,
-            "--mtu is 1376 here and 9000 there",
-        ),
-        (
-            |w| w.conditions.addr = Some("2001:db8::2".parse().unwrap()),
-            "IPv4",
-        ),
-        (
-            |w| w.hear(FastDatapathMessage::Closed("no nft".to_owned())),
-            "peer says: no nft",
-        ),
+        (|w| w.conditions.their_mtu = 9000, "--mtu is 1376 here and 9000 there"),
+        (|w| w.conditions.addr = Some("2001:db8::2".parse().unwrap()), "IPv4"),
+        (|w| w.hear(FastDatapathMessage::Closed("no nft".to_owned())), "peer says: no nft"),
     ];
     for (change, text) in cases {
         let mut world = World::new();
@@ -417,10 +353,7 @@ fn the_peer_is_told_why_if_it_waits_for_us() {
     world.support = Err("no nft".to_owned());
     world.connect();
     world.update();
-    assert_eq!(
-        world.our_offer,
-        [FastDatapathMessage::Closed("no nft".to_owned())]
-    );
+    assert_eq!(world.our_offer, [FastDatapathMessage::Closed("no nft".to_owned())]);
     // One that does not trust us does not wait.
     let mut alone = World::new();
     alone.conditions.they_trust = false;

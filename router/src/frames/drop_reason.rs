@@ -74,11 +74,7 @@ mod tests {
         for (at, reason) in DropReason::ALL.into_iter().enumerate() {
             assert_eq!(reason.index(), at, "{reason:?}");
         }
-        assert_eq!(
-            DropReason::TapFull.index() + 1,
-            DropReason::ALL.len(),
-            "the last reason"
-        );
+        assert_eq!(DropReason::TapFull.index() + 1, DropReason::ALL.len(), "the last reason");
     }
 
     #[test]

@@ -95,12 +95,7 @@ impl DuplicateFilter {
 
 impl Window {
     fn starting_with(number: u32, heard: u64, now: Instant) -> Self {
-        let mut window = Self {
-            newest: number,
-            moved: now,
-            bits: Box::new([0; WORDS]),
-            heard,
-        };
+        let mut window = Self { newest: number, moved: now, bits: Box::new([0; WORDS]), heard };
         window.set(number);
         window
     }

@@ -44,12 +44,7 @@ impl Split {
         (0..self.count).map(move |index| {
             let begin = usize::from(index) * usize::from(self.size);
             let end = self.len.min(begin + usize::from(self.size));
-            let header = FragmentHeader {
-                index,
-                count: self.count,
-                size: self.size,
-                number,
-            };
+            let header = FragmentHeader { index, count: self.count, size: self.size, number };
             (header, begin..end)
         })
     }
@@ -98,10 +93,7 @@ pub enum PieceError {
 impl Reassembly {
     /// Room for the messages of one neighbour.
     pub fn new(now: Instant) -> Self {
-        Self {
-            slots: std::array::from_fn(|_| Slot::new(now)),
-            lost: 0,
-        }
+        Self { slots: std::array::from_fn(|_| Slot::new(now)), lost: 0 }
     }
 
     /// Takes a piece; returns its message if it was the last one that was missing.
@@ -120,26 +112,13 @@ impl Reassembly {
         }
         self.expire(now);
         let at = self.slot_of(header, now);
-        self.slots
-            .get_mut(at)
-            .map_or(Ok(None), |slot| slot.put(header, piece))
+        self.slots.get_mut(at).map_or(Ok(None), |slot| slot.put(header, piece))
     }
 
     /// Rebuilds the missing piece of a message from the parity of all, and returns the message. `None` unless exactly one
     /// is missing. `first` is the header of its first piece, and `last_len` the length of its last one.
-    pub fn repair(
-        &mut self,
-        first: FragmentHeader,
-        last_len: u16,
-        parity: &[u8],
-    ) -> Option<&mut [u8]> {
-        let its = |slot: &&mut Slot| {
-            slot.missing == 1
-                && FragmentHeader {
-                    index: 0,
-                    ..slot.header
-                } == first
-        };
+    pub fn repair(&mut self, first: FragmentHeader, last_len: u16, parity: &[u8]) -> Option<&mut [u8]> {
+        let its = |slot: &&mut Slot| slot.missing == 1 && FragmentHeader { index: 0, ..slot.header } == first;
         self.slots.iter_mut().find(its)?.repair(last_len, parity)
     }
 
@@ -171,10 +150,7 @@ impl Reassembly {
 
     /// Whether no message has begun lately, so that its memory can be given back.
     pub fn is_unused(&self, now: Instant) -> bool {
-        self.slots
-            .iter()
-            .all(|slot| now >= slot.begun + REASSEMBLY_TIMEOUT)
-            && self.lost == 0
+        self.slots.iter().all(|slot| now >= slot.begun + REASSEMBLY_TIMEOUT) && self.lost == 0
     }
 
     /// How many messages were discarded since the last call.
@@ -192,15 +168,11 @@ impl Reassembly {
         self.note_later();
         // Free ones come first, then the oldest.
         let since = |slot: &Slot| slot.is_waiting().then_some(slot.begun);
-        self.slots
-            .iter_mut()
-            .enumerate()
-            .min_by_key(|(_, slot)| since(slot))
-            .map_or(0, |(at, slot)| {
-                self.lost += usize::from(slot.is_waiting());
-                slot.begin(header, now);
-                at
-            })
+        self.slots.iter_mut().enumerate().min_by_key(|(_, slot)| since(slot)).map_or(0, |(at, slot)| {
+            self.lost += usize::from(slot.is_waiting());
+            slot.begin(header, now);
+            at
+        })
     }
 }
 
@@ -223,12 +195,7 @@ struct Slot {
 impl Slot {
     fn new(now: Instant) -> Self {
         Self {
-            header: FragmentHeader {
-                index: 0,
-                count: 0,
-                size: 0,
-                number: 0,
-            },
+            header: FragmentHeader { index: 0, count: 0, size: 0, number: 0 },
             begun: now,
             later: 0,
             missing: 0,
@@ -251,11 +218,7 @@ impl Slot {
         self.came = [0; 4];
     }
 
-    fn put(
-        &mut self,
-        header: FragmentHeader,
-        piece: &[u8],
-    ) -> Result<Option<&mut [u8]>, PieceError> {
+    fn put(&mut self, header: FragmentHeader, piece: &[u8]) -> Result<Option<&mut [u8]>, PieceError> {
         if (self.header.count, self.header.size) != (header.count, header.size) {
             return Err(PieceError::Other);
         }
@@ -282,16 +245,9 @@ impl Slot {
     }
 
     fn repair(&mut self, last_len: u16, parity: &[u8]) -> Option<&mut [u8]> {
-        let (count, size) = (
-            usize::from(self.header.count),
-            usize::from(self.header.size),
-        );
+        let (count, size) = (usize::from(self.header.count), usize::from(self.header.size));
         let len = (count - 1) * size + usize::from(last_len);
-        let came = |index: usize| {
-            self.came
-                .get(index / 64)
-                .is_some_and(|word| word >> (index % 64) & 1 == 1)
-        };
+        let came = |index: usize| self.came.get(index / 64).is_some_and(|word| word >> (index % 64) & 1 == 1);
         let index = (0..count).find(|index| !came(*index))?;
         let fits = parity.len() == size && (1..=size).contains(&last_len.into());
         // The last piece, if it came, says how long the message is.
@@ -301,11 +257,7 @@ impl Slot {
         let (before, rest) = self.bytes.get_mut(..len)?.split_at_mut(index * size);
         let (piece, after) = rest.split_at_mut(size.min(rest.len()));
         piece.fill(0);
-        for other in before
-            .chunks(size)
-            .chain(after.chunks(size))
-            .chain([parity])
-        {
+        for other in before.chunks(size).chain(after.chunks(size)).chain([parity]) {
             xor(piece, other);
         }
         self.missing = 0;
@@ -329,17 +281,12 @@ mod tests {
     use super::*;
 
     fn message(len: usize, seed: u8) -> Vec<u8> {
-        (0..len)
-            .map(|n| (n * 7 + usize::from(seed)) as u8)
-            .collect()
+        (0..len).map(|n| (n * 7 + usize::from(seed)) as u8).collect()
     }
 
     fn pieces(message: &[u8], room: usize, number: u32) -> Vec<(FragmentHeader, Vec<u8>)> {
         let split = Split::new(message.len(), room).unwrap();
-        split
-            .pieces(number)
-            .map(|(header, at)| (header, message[at].to_vec()))
-            .collect()
+        split.pieces(number).map(|(header, at)| (header, message[at].to_vec())).collect()
     }
 
     fn start() -> (Reassembly, Instant) {
@@ -520,18 +467,10 @@ mod tests {
         assert_eq!(reassembly.push(first.0, &first.1, now), Ok(None));
         let again = reassembly.push(first.0, &[0; 467], now);
         assert_eq!(again, Err(PieceError::Repeated));
-        let other = FragmentHeader {
-            count: 2,
-            ..second.0
-        };
+        let other = FragmentHeader { count: 2, ..second.0 };
         let other = reassembly.push(other, &second.1, now);
         assert_eq!(other, Err(PieceError::Other));
-        let far = FragmentHeader {
-            index: 250,
-            count: 255,
-            size: 500,
-            number: 9,
-        };
+        let far = FragmentHeader { index: 250, count: 255, size: 500, number: 9 };
         let far = reassembly.push(far, &[0; 500], now);
         assert_eq!(far, Err(PieceError::TooLong));
         assert_eq!(reassembly.push(third.0, &third.1, now), Ok(None));

@@ -21,11 +21,7 @@ pub fn keys(main: SessionKey, has_lanes: bool) -> Vec<SessionKey> {
     let derive = |lane: Lane| {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, &main.key);
         let tag = hmac::sign(&secret, &[b"weft lane", &[lane.number()][..]].concat());
-        Some(SessionKey {
-            receiver: main.receiver.on(lane),
-            suite: main.suite,
-            key: tag.as_ref().try_into().ok()?,
-        })
+        Some(SessionKey { receiver: main.receiver.on(lane), suite: main.suite, key: tag.as_ref().try_into().ok()? })
     };
     let further = Lane::all().skip(1).filter(|_| has_lanes).filter_map(derive);
     [main.clone()].into_iter().chain(further).collect()
@@ -59,10 +55,7 @@ mod tests {
             assert_eq!(lane, lane_of(&frame(6, 0, port, 1400)));
             counts[usize::from(lane.number())] += 1;
         }
-        assert!(
-            counts.iter().all(|count| (70..130).contains(count)),
-            "{counts:?}"
-        );
+        assert!(counts.iter().all(|count| (70..130).contains(count)), "{counts:?}");
     }
 
     #[test]
@@ -75,17 +68,10 @@ mod tests {
 
     #[test]
     fn no_two_lanes_share_a_key_or_an_index() {
-        let main = SessionKey {
-            receiver: ReceiverIndex(8),
-            suite: Suite::Aes256Gcm,
-            key: [7; 32],
-        };
+        let main = SessionKey { receiver: ReceiverIndex(8), suite: Suite::Aes256Gcm, key: [7; 32] };
         assert_eq!(keys(main.clone(), false), std::slice::from_ref(&main));
         let all = keys(main, true);
         assert!(all.iter().map(|key| key.receiver.0).eq(8..16));
-        assert_eq!(
-            all.iter().map(|key| key.key).collect::<BTreeSet<_>>().len(),
-            8
-        );
+        assert_eq!(all.iter().map(|key| key.key).collect::<BTreeSet<_>>().len(), 8);
     }
 }

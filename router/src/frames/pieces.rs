@@ -63,10 +63,7 @@ impl Cut {
                 end += HEADER_LEN;
             }
         }
-        let header = ParityHeader {
-            first,
-            last_len: self.split.last_len(),
-        };
+        let header = ParityHeader { first, last_len: self.split.last_len() };
         let datagrams = buffer.get(..end)?;
         Some(Pieces { datagrams, header })
     }
@@ -141,11 +138,7 @@ mod tests {
     fn packet(len: usize, counter: u64) -> Vec<u8> {
         let (receiver, counter) = (ReceiverIndex(7), Counter(counter));
         let sealed = (HEADER_LEN..len + MAX_GROWTH).map(|n| (n % 251) as u8);
-        Header { receiver, counter }
-            .emit()
-            .into_iter()
-            .chain(sealed)
-            .collect()
+        Header { receiver, counter }.emit().into_iter().chain(sealed).collect()
     }
 
     /// Its datagrams, their size and their parity.

@@ -138,9 +138,7 @@ fn may_cross(frame: &Frame<'_>, view: &View<'_>) -> Result<(), DropReason> {
         return Err(DropReason::LinkLocalGroup);
     }
     match frame.arp() {
-        Some(arp) if arp.sender == view.dns || arp.target == view.dns => {
-            Err(DropReason::DnsAddress)
-        }
+        Some(arp) if arp.sender == view.dns || arp.target == view.dns => Err(DropReason::DnsAddress),
         Some(_) | None => Ok(()),
     }
 }
@@ -232,16 +230,10 @@ mod tests {
     #[test]
     fn a_flood_is_delivered_and_passed_on_once() {
         let mut duplicates = DuplicateFilter::default();
-        assert_eq!(
-            flood(THEM, 1, 3, &mut duplicates),
-            Flooded::DeliverAndPassOn
-        );
+        assert_eq!(flood(THEM, 1, 3, &mut duplicates), Flooded::DeliverAndPassOn);
         let again = Flooded::Drop(DropReason::DuplicateFlood);
         assert_eq!(flood(THEM, 1, 9, &mut duplicates), again);
-        assert_eq!(
-            flood(OTHER, 1, 3, &mut duplicates),
-            Flooded::DeliverAndPassOn
-        );
+        assert_eq!(flood(OTHER, 1, 3, &mut duplicates), Flooded::DeliverAndPassOn);
     }
 
     #[test]
@@ -256,10 +248,7 @@ mod tests {
     fn a_container_whose_address_was_taken_is_not_heard() {
         let macs = macs();
         let taken = ["10.32.0.7", "10.32.0.9", "fd57::9"].map(|text| text.parse().unwrap());
-        let view = View {
-            conflicts: &taken,
-            ..view(&macs)
-        };
+        let view = View { conflicts: &taken, ..view(&macs) };
         let captured = |sender: u8| {
             let mut bytes = [REMOTE.to_bytes(), LOCAL.to_bytes()].concat();
             bytes.extend([8, 0, 0x45, 0, 0, 20, 0, 0, 0, 0, 64, 17, 0, 0]);
@@ -285,11 +274,7 @@ mod tests {
             (8, 136, 9, silenced),
             (8, 136, 8, Captured::Forward(THEM)),
         ] {
-            assert_eq!(
-                captured(source, kind, about),
-                decided,
-                "{source} {kind} {about}"
-            );
+            assert_eq!(captured(source, kind, about), decided, "{source} {kind} {about}");
         }
     }
 
@@ -303,19 +288,11 @@ mod tests {
 
     fn view(macs: &MacView) -> View<'_> {
         let (us, dns) = (US, DNS);
-        View {
-            us,
-            macs,
-            dns,
-            conflicts: &[],
-        }
+        View { us, macs, dns, conflicts: &[] }
     }
 
     fn macs() -> MacView {
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "an Instant comes from nowhere else"
-        )]
+        #[expect(clippy::disallowed_methods, reason = "an Instant comes from nowhere else")]
         let now = Instant::now();
         let mut table = MacTable::default();
         table.learn(NET, LOCAL, Location::Local, now);
@@ -324,31 +301,14 @@ mod tests {
     }
 
     fn unicast(source: PeerName, destination: PeerName, hops: u8) -> Received {
-        let header = UnicastHeader {
-            hops,
-            unfinished: false,
-            network: NET,
-            source,
-            destination,
-        };
+        let header = UnicastHeader { hops, unfinished: false, network: NET, source, destination };
         decide_unicast(&header, &Ether::to(LOCAL).view(), &view(&macs()))
     }
 
     fn flood(origin: PeerName, number: u32, hops: u8, duplicates: &mut DuplicateFilter) -> Flooded {
-        let header = FloodHeader {
-            hops,
-            network: NET,
-            origin,
-            number,
-        };
+        let header = FloodHeader { hops, network: NET, origin, number };
         let frame = Ether::to(MacAddr::BROADCAST);
-        decide_flood(
-            &header,
-            &frame.view(),
-            &view(&macs()),
-            duplicates,
-            crate::clock::start(),
-        )
+        decide_flood(&header, &frame.view(), &view(&macs()), duplicates, crate::clock::start())
     }
 
     /// Captured or received, by whichever way, the frame is dropped for this reason, and a flood
@@ -359,30 +319,13 @@ mod tests {
         let captured = decide_captured(&frame, NET, &view);
         assert_eq!(captured, Captured::Drop(reason));
         for destination in [US, OTHER] {
-            let header = UnicastHeader {
-                hops: 3,
-                unfinished: false,
-                network: NET,
-                source: THEM,
-                destination,
-            };
+            let header = UnicastHeader { hops: 3, unfinished: false, network: NET, source: THEM, destination };
             let received = decide_unicast(&header, &frame, &view);
             assert_eq!(received, Received::Drop(reason));
         }
-        let header = FloodHeader {
-            hops: 3,
-            network: NET,
-            origin: THEM,
-            number: 1,
-        };
+        let header = FloodHeader { hops: 3, network: NET, origin: THEM, number: 1 };
         let mut duplicates = DuplicateFilter::default();
-        let flooded = decide_flood(
-            &header,
-            &frame,
-            &view,
-            &mut duplicates,
-            crate::clock::start(),
-        );
+        let flooded = decide_flood(&header, &frame, &view, &mut duplicates, crate::clock::start());
         assert_eq!(flooded, Flooded::Drop(reason));
         assert!(duplicates.first_time(THEM, 1, crate::clock::start()));
     }

@@ -114,31 +114,17 @@ impl Tunnels {
     ///
     /// # Errors
     /// It is not what the header's source has sealed for us, or was received before.
-    pub fn open<'a>(
-        &self,
-        header: &UnicastHeader,
-        sealed: &'a mut [u8],
-    ) -> Result<&'a [u8], DropReason> {
-        let (prefix, sealed) = sealed
-            .split_first_chunk_mut()
-            .ok_or(DropReason::MalformedPacket)?;
+    pub fn open<'a>(&self, header: &UnicastHeader, sealed: &'a mut [u8]) -> Result<&'a [u8], DropReason> {
+        let (prefix, sealed) = sealed.split_first_chunk_mut().ok_or(DropReason::MalformedPacket)?;
         let [s0, s1, r0, r1, counter @ ..]: [u8; PREFIX_LEN] = *prefix;
         let counter = u32::from_be_bytes(counter);
         let secrets = self.peers.get(&header.source).and_then(|tunnel| {
-            let theirs = tunnel
-                .theirs
-                .into_iter()
-                .find(|key| name(key) == [s0, s1])?;
-            let own = self
-                .own
-                .iter()
-                .find(|own| name(own.pair.public()) == [r0, r1])?;
+            let theirs = tunnel.theirs.into_iter().find(|key| name(key) == [s0, s1])?;
+            let own = self.own.iter().find(|own| name(own.pair.public()) == [r0, r1])?;
             tunnel.secrets(own, theirs)
         });
         let secrets = secrets.ok_or(DropReason::UnknownReceiver)?;
-        let opened = secrets
-            .receiving
-            .open_in_place(nonce(counter), associated(header), sealed);
+        let opened = secrets.receiving.open_in_place(nonce(counter), associated(header), sealed);
         let frame = opened.map_err(|_| DropReason::Forged)?;
         locked(&secrets.window).mark(Counter(counter.into()))?;
         Ok(frame)
@@ -146,10 +132,7 @@ impl Tunnels {
 
     pub(crate) fn set_peer(&mut self, peer: PeerName, keys: Option<[PublicKey; 2]>) {
         let peers = Arc::make_mut(&mut self.peers);
-        let secrets = peers
-            .remove(&peer)
-            .map(|tunnel| tunnel.secrets)
-            .unwrap_or_default();
+        let secrets = peers.remove(&peer).map(|tunnel| tunnel.secrets).unwrap_or_default();
         if let Some(theirs) = keys {
             locked(&secrets).retain(|secrets| theirs.contains(&secrets.theirs));
             peers.insert(peer, Tunnel { theirs, secrets });
@@ -161,25 +144,17 @@ impl Tunnels {
         self.own.drain(..self.own.len().saturating_sub(1));
         while self.own.len() < 2 {
             let pair = Identity::generate(rng);
-            if self
-                .own
-                .iter()
-                .all(|own| name(own.pair.public()) != name(pair.public()))
-            {
+            if self.own.iter().all(|own| name(own.pair.public()) != name(pair.public())) {
                 self.add_key(pair);
             }
         }
         for tunnel in self.peers.values() {
-            locked(&tunnel.secrets)
-                .retain(|secrets| self.own.iter().any(|own| Arc::ptr_eq(own, &secrets.own)));
+            locked(&tunnel.secrets).retain(|secrets| self.own.iter().any(|own| Arc::ptr_eq(own, &secrets.own)));
         }
     }
 
     pub(crate) fn add_key(&mut self, pair: Identity) {
-        self.own.push(Arc::new(OwnKey {
-            pair,
-            next: AtomicU64::new(0),
-        }));
+        self.own.push(Arc::new(OwnKey { pair, next: AtomicU64::new(0) }));
     }
 
     /// The key for a successor.
@@ -189,19 +164,14 @@ impl Tunnels {
 
     /// Whether half of the sending key's counters are used.
     pub(crate) fn is_worn(&self) -> bool {
-        self.own
-            .first()
-            .is_some_and(|own| own.next.load(Ordering::Relaxed) > u64::from(u32::MAX / 2))
+        self.own.first().is_some_and(|own| own.next.load(Ordering::Relaxed) > u64::from(u32::MAX / 2))
     }
 }
 
 impl Tunnel {
     fn secrets(&self, own: &Arc<OwnKey>, theirs: PublicKey) -> Option<Arc<Secrets>> {
         let mut all = locked(&self.secrets);
-        if let Some(known) = all
-            .iter()
-            .find(|it| Arc::ptr_eq(&it.own, own) && it.theirs == theirs)
-        {
+        if let Some(known) = all.iter().find(|it| Arc::ptr_eq(&it.own, own) && it.theirs == theirs) {
             return Some(known.clone());
         }
         let shared = Zeroizing::new(x25519(**own.pair.secret(), theirs));
@@ -212,11 +182,7 @@ impl Tunnel {
         let secret = Salt::new(HKDF_SHA256, b"weft tunnel 1").extract(shared.as_slice());
         let derive = |sender: &PublicKey, receiver: &PublicKey| {
             let mut key = Zeroizing::new([0; 32]);
-            secret
-                .expand(&[sender, receiver], HKDF_SHA256)
-                .ok()?
-                .fill(key.as_mut_slice())
-                .ok()?;
+            secret.expand(&[sender, receiver], HKDF_SHA256).ok()?.fill(key.as_mut_slice()).ok()?;
             Some(AeadKey::new(&CHACHA20_POLY1305, &key))
         };
         all.push(Arc::new(Secrets {
@@ -234,22 +200,15 @@ impl Sealer {
     /// Fills `room`, which is [`TUNNEL_OVERHEAD`] longer than the frame that `write` writes. If the key is used up, it
     /// holds only zeroes afterwards.
     pub fn seal(&self, header: &UnicastHeader, room: &mut [u8], write: impl FnOnce(&mut [u8])) {
-        let Secrets {
-            own,
-            theirs,
-            sending,
-            ..
-        } = &*self.0;
+        let Secrets { own, theirs, sending, .. } = &*self.0;
         let sealed = || {
             let (prefix, rest) = room.split_first_chunk_mut::<PREFIX_LEN>()?;
             let (frame, tag) = rest.split_last_chunk_mut::<TAG_LEN>()?;
             write(frame);
             let counter = u32::try_from(own.next.fetch_add(1, Ordering::Relaxed)).ok()?;
-            let ([s0, s1], [r0, r1], [c0, c1, c2, c3]) =
-                (name(own.pair.public()), name(theirs), counter.to_be_bytes());
+            let ([s0, s1], [r0, r1], [c0, c1, c2, c3]) = (name(own.pair.public()), name(theirs), counter.to_be_bytes());
             *prefix = [s0, s1, r0, r1, c0, c1, c2, c3];
-            let made =
-                sending.seal_in_place_separate_tag(nonce(counter), associated(header), frame);
+            let made = sending.seal_in_place_separate_tag(nonce(counter), associated(header), frame);
             *tag = made.ok()?.as_ref().try_into().ok()?;
             Some(())
         };
@@ -310,11 +269,7 @@ mod tests {
     /// Peers 0, 1 and 2, which know each other's keys.
     fn three() -> ([Tunnels; 3], ChaCha20Rng) {
         let mut rng = ChaCha20Rng::seed_from_u64(1);
-        let mut all = [(); 3].map(|()| Tunnels {
-            is_used: true,
-            is_required: true,
-            ..Tunnels::default()
-        });
+        let mut all = [(); 3].map(|()| Tunnels { is_used: true, is_required: true, ..Tunnels::default() });
         all.iter_mut().for_each(|one| one.rotate(&mut rng));
         publish(&mut all);
         (all, rng)
@@ -323,8 +278,7 @@ mod tests {
     fn publish(all: &mut [Tunnels; 3]) {
         for n in 0..3 {
             let keys = all[usize::from(n)].public_keys();
-            all.iter_mut()
-                .for_each(|other| other.set_peer(peer(n), keys));
+            all.iter_mut().for_each(|other| other.set_peer(peer(n), keys));
         }
     }
 
@@ -345,24 +299,12 @@ mod tests {
         assert!(!sealed.windows(4).any(|part| FRAME.starts_with(part)));
         assert!(open(&relay, header, sealed.clone()).is_err());
         assert!(open(&destination, header, seal(&relay, &header)).is_err());
-        assert_eq!(
-            destination.check_bare(&header, peer(1)),
-            Err(DropReason::Forged)
-        );
-        let elsewhere = UnicastHeader {
-            network: Network::from_bytes([0, 0, 1]),
-            ..header
-        };
-        assert_eq!(
-            open(&destination, elsewhere, sealed.clone()),
-            Err(DropReason::Forged)
-        );
+        assert_eq!(destination.check_bare(&header, peer(1)), Err(DropReason::Forged));
+        let elsewhere = UnicastHeader { network: Network::from_bytes([0, 0, 1]), ..header };
+        assert_eq!(open(&destination, elsewhere, sealed.clone()), Err(DropReason::Forged));
         let relayed = UnicastHeader { hops: 8, ..header };
         assert_eq!(open(&destination, relayed, sealed.clone()).unwrap(), FRAME);
-        assert_eq!(
-            open(&destination, relayed, sealed),
-            Err(DropReason::Replayed)
-        );
+        assert_eq!(open(&destination, relayed, sealed), Err(DropReason::Replayed));
     }
 
     #[test]
@@ -372,10 +314,7 @@ mod tests {
         all[0].set_peer(peer(2), None);
         assert_eq!(all[0].sealer(peer(2)).unwrap_err(), DropReason::NoRoute);
         publish(&mut all);
-        assert_ne!(
-            first[..PREFIX_LEN],
-            seal(&all[0], &header(0, 2))[..PREFIX_LEN]
-        );
+        assert_ne!(first[..PREFIX_LEN], seal(&all[0], &header(0, 2))[..PREFIX_LEN]);
     }
 
     proptest! {

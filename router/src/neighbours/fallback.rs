@@ -50,12 +50,7 @@ pub(crate) enum Stage {
 
 impl DataStream {
     pub(crate) fn new(id: ConnId, stage: Stage, now: Instant) -> Self {
-        Self {
-            id,
-            stage,
-            heard_at: now,
-            needed_at: now,
-        }
+        Self { id, stage, heard_at: now, needed_at: now }
     }
 
     /// Whether it has been silent, or of no use, for long enough to be closed.

@@ -126,13 +126,7 @@ pub(crate) struct Up {
 }
 
 impl Link {
-    pub(crate) fn new(
-        side: Side,
-        remote: SocketAddr,
-        origin: Origin,
-        channel: Channel,
-        now: Instant,
-    ) -> Self {
+    pub(crate) fn new(side: Side, remote: SocketAddr, origin: Origin, channel: Channel, now: Instant) -> Self {
         Self {
             side,
             remote,
@@ -146,9 +140,7 @@ impl Link {
             certificate: None,
             greeted: false,
             hello: None,
-            stage: Stage::Greeting {
-                deadline: now + HELLO_TIMEOUT,
-            },
+            stage: Stage::Greeting { deadline: now + HELLO_TIMEOUT },
             received: None,
             opened: 0,
             mute: true,
@@ -216,9 +208,7 @@ impl Link {
 
     /// Name and nickname of the other side.
     pub(crate) fn peer(&self) -> Option<(PeerName, Nickname)> {
-        self.hello
-            .as_ref()
-            .map(|hello| (hello.name, hello.nickname.clone()))
+        self.hello.as_ref().map(|hello| (hello.name, hello.nickname.clone()))
     }
 
     /// The peer's name, once it has said hello.
@@ -242,11 +232,7 @@ impl Link {
     }
 
     fn silent_at(&self) -> Instant {
-        self.up()
-            .map(|up| up.since)
-            .max(self.received)
-            .unwrap_or(self.began)
-            + KEEPALIVE_TIMEOUT
+        self.up().map(|up| up.since).max(self.received).unwrap_or(self.began) + KEEPALIVE_TIMEOUT
     }
 
     /// Its next deadline, and the reason.
@@ -257,8 +243,7 @@ impl Link {
             Stage::Standby { deadline, .. } => (*deadline, "standby"),
             Stage::Up(up) => {
                 let silence = (self.silent_at(), "control silence");
-                up.timeouts()
-                    .fold(silence, |a, b| min_by_key(a, b, |(at, _)| *at))
+                up.timeouts().fold(silence, |a, b| min_by_key(a, b, |(at, _)| *at))
             }
         }
     }
@@ -330,8 +315,7 @@ impl Up {
     pub(crate) fn is_failing(&self) -> bool {
         let has_worked = self.liveness.rtt().is_some() || self.fallback.dead_at.is_some();
         let stream = self.fallback.probed();
-        let has_stream =
-            stream.is_some_and(|(_, stream)| stream.is_alive() && !stream.is_failing());
+        let has_stream = stream.is_some_and(|(_, stream)| stream.is_alive() && !stream.is_failing());
         has_worked && self.liveness.is_failing() && !has_stream
     }
 
@@ -355,30 +339,18 @@ impl Up {
 
     /// What heartbeats show about the path.
     pub(crate) fn reachability(&self) -> Reachability {
-        Reachability {
-            rtt: self.liveness.rtt(),
-            reliable: self.liveness.is_reliable(),
-        }
+        Reachability { rtt: self.liveness.rtt(), reliable: self.liveness.is_reliable() }
     }
 
     fn timeouts(&self) -> impl Iterator<Item = (Instant, &'static str)> {
         // Without the peer's key we cannot send heartbeats; a key that never comes is detected later.
         let if_keyed = |at: Option<Instant>| at.filter(|_| self.keys.can_send());
-        let stream = self
-            .fallback
-            .probed()
-            .map(|(_, stream)| stream.poll_timeout());
+        let stream = self.fallback.probed().map(|(_, stream)| stream.poll_timeout());
         let path = self.path.poll_timeout().filter(|_| self.takes_probes());
         [
-            (
-                (!self.is_public).then(|| self.since + PUBLISH_DELAY),
-                "link is published",
-            ),
+            ((!self.is_public).then(|| self.since + PUBLISH_DELAY), "link is published"),
             (Some(self.keepalive_at), "control heartbeat"),
-            (
-                if_keyed(Some(self.liveness.poll_timeout())),
-                "UDP heartbeat",
-            ),
+            (if_keyed(Some(self.liveness.poll_timeout())), "UDP heartbeat"),
             (if_keyed(stream), "stream heartbeat"),
             (if_keyed(path), "path MTU"),
             (if_keyed(self.lanes.poll_timeout()), "lanes"),

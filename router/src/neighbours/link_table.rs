@@ -97,18 +97,13 @@ impl LinkTable {
     pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let first = self.due.first().map(|(_, conn)| conn);
         let all = first.into_iter().chain(&self.touched);
-        all.filter_map(|conn| Some(self.get(conn)?.poll_timeout()))
-            .min_by_key(|(at, _)| *at)
+        all.filter_map(|conn| Some(self.get(conn)?.poll_timeout())).min_by_key(|(at, _)| *at)
     }
 
     /// The connections that are due.
     pub(crate) fn due(&mut self, now: Instant) -> BTreeSet<ConnId> {
         self.sort();
-        self.due
-            .iter()
-            .take_while(|(at, _)| *at <= now)
-            .map(|(_, conn)| *conn)
-            .collect()
+        self.due.iter().take_while(|(at, _)| *at <= now).map(|(_, conn)| *conn).collect()
     }
 
     /// Makes room for one more touched connection.

@@ -77,11 +77,7 @@ pub(crate) struct Allowance {
 
 impl Allowance {
     pub(crate) fn new(rate: Rate, now: Instant) -> Self {
-        Self {
-            rate,
-            left: rate.burst,
-            filled: now,
-        }
+        Self { rate, left: rate.burst, filled: now }
     }
 
     /// Accounts for a piece of this size; `false` if it must be dropped.
@@ -89,10 +85,7 @@ impl Allowance {
         let steps = now.saturating_duration_since(self.filled).as_millis() / STEP.as_millis();
         let steps = u32::try_from(steps).unwrap_or(u32::MAX);
         let gained = usize::try_from(steps).unwrap_or(usize::MAX);
-        self.left = self
-            .left
-            .saturating_add(gained.saturating_mul(self.rate.per_step))
-            .min(self.rate.burst);
+        self.left = self.left.saturating_add(gained.saturating_mul(self.rate.per_step)).min(self.rate.burst);
         self.filled += STEP * steps;
         match self.left.checked_sub(bytes + self.rate.each) {
             Some(left) => {
@@ -117,17 +110,9 @@ pub(crate) struct Rate {
 
 /// For relayed connections. A handshake is about 1 KiB each way, and a connection that is up 100 bytes in five seconds: this
 /// is some hundred handshakes at once, then a dozen a second.
-pub(crate) const RELAYED: Rate = Rate {
-    burst: 256 << 10,
-    per_step: 3 << 10,
-    each: 128,
-};
+pub(crate) const RELAYED: Rate = Rate { burst: 256 << 10, per_step: 3 << 10, each: 128 };
 /// For messages between peers: at once half of what may wait for a neighbour, or 8,000 short ones, then 2,000 a second.
-pub(crate) const MESSAGES: Rate = Rate {
-    burst: 4 << 20,
-    per_step: 100 << 10,
-    each: 512,
-};
+pub(crate) const MESSAGES: Rate = Rate { burst: 4 << 20, per_step: 100 << 10, each: 512 };
 const STEP: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
@@ -148,16 +133,9 @@ mod tests {
     #[test]
     fn a_connection_is_known_by_its_whole_name() {
         let mut relays = Relays::default();
-        let relay = Relay {
-            peer: PeerName::from_bytes([2, 0, 0, 0, 0, 1]),
-            stream: 7,
-            we_dialled: true,
-        };
+        let relay = Relay { peer: PeerName::from_bytes([2, 0, 0, 0, 0, 1]), stream: 7, we_dialled: true };
         relays.add(ConnId(1), relay);
-        let theirs = Relay {
-            we_dialled: false,
-            ..relay
-        };
+        let theirs = Relay { we_dialled: false, ..relay };
         assert_eq!(relays.conn(theirs), None);
         relays.add(ConnId(2), theirs);
         assert_eq!(relays.next_piece(ConnId(1)), Some((relay, true)));

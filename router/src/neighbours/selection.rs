@@ -88,11 +88,7 @@ impl NeighbourSelection {
     /// would otherwise dial as many as the limit allows and drop most of them again.
     pub(crate) fn peers_changed(&mut self, peers: usize, now: Instant) {
         if self.limit > 0 {
-            let at = if !self.is_sparse && peers > self.limit + 1 {
-                now
-            } else {
-                now + COALESCE_DELAY
-            };
+            let at = if !self.is_sparse && peers > self.limit + 1 { now } else { now + COALESCE_DELAY };
             self.review_at = Some(self.review_at.map_or(at, |before| before.min(at)));
         }
     }
@@ -103,17 +99,12 @@ impl NeighbourSelection {
         if !self.is_sparse {
             return false;
         }
-        let demand = self.demand.entry(peer).or_insert(Demand {
-            since: now,
-            last: now,
-            is_wanted: false,
-        });
+        let demand = self.demand.entry(peer).or_insert(Demand { since: now, last: now, is_wanted: false });
         if now.saturating_duration_since(demand.last) > DEMAND_GAP {
             demand.since = now;
         }
         demand.last = now;
-        let is_new =
-            !demand.is_wanted && now.saturating_duration_since(demand.since) >= DEMAND_DELAY;
+        let is_new = !demand.is_wanted && now.saturating_duration_since(demand.since) >= DEMAND_DELAY;
         if is_new {
             demand.is_wanted = true;
             self.review_at = Some(now);
@@ -131,11 +122,8 @@ impl NeighbourSelection {
     ) -> Vec<PeerName> {
         let before = std::mem::take(&mut self.ring_neighbours);
         let others = peers.len().saturating_sub(1);
-        self.is_sparse = if self.is_sparse {
-            others > self.dense_limit()
-        } else {
-            self.limit > 0 && others > self.limit
-        };
+        self.is_sparse =
+            if self.is_sparse { others > self.dense_limit() } else { self.limit > 0 && others > self.limit };
         if self.is_sparse {
             let settled_at = self.churn.review(peers, now);
             if settled_at.is_none() {
@@ -145,8 +133,7 @@ impl NeighbourSelection {
             self.outer.retain(|peer| peers.contains(peer));
             self.ring_neighbours = ring_neighbours(self.us, peers, 0..1, is_usable);
             self.ring_neighbours.extend(&self.outer);
-            self.demand
-                .retain(|_, demand| now.saturating_duration_since(demand.last) < DEMAND_TIMEOUT);
+            self.demand.retain(|_, demand| now.saturating_duration_since(demand.last) < DEMAND_TIMEOUT);
             self.review_at = Some(settled_at.unwrap_or(now + REVIEW_INTERVAL));
         } else {
             self.outer.clear();
@@ -187,9 +174,7 @@ impl NeighbourSelection {
     }
 
     pub(crate) fn is_demanded(&self, peer: PeerName) -> bool {
-        self.demand
-            .get(&peer)
-            .is_some_and(|demand| demand.is_wanted)
+        self.demand.get(&peer).is_some_and(|demand| demand.is_wanted)
     }
 
     /// The number of other peers at or below which the mesh becomes full again.
@@ -291,21 +276,10 @@ mod tests {
     #[test]
     fn few_peers_are_all_wanted_and_the_change_back_comes_later_than_the_change_there() {
         let mut selection = NeighbourSelection::new(peer(0), 8);
-        for (count, sparse) in [
-            (9, false),
-            (10, true),
-            (9, true),
-            (8, true),
-            (7, false),
-            (9, false),
-        ] {
+        for (count, sparse) in [(9, false), (10, true), (9, true), (8, true), (7, false), (9, false)] {
             selection.review(&peers(count), |_| true, crate::clock::start());
             assert_eq!(selection.is_sparse(), sparse, "{count}");
-            assert_eq!(
-                (1..count).all(|n| selection.wants(peer(n))),
-                !sparse,
-                "{count}"
-            );
+            assert_eq!((1..count).all(|n| selection.wants(peer(n))), !sparse, "{count}");
         }
         let mut unlimited = NeighbourSelection::new(peer(0), 0);
         unlimited.review(&peers(1000), |_| true, crate::clock::start());
@@ -334,11 +308,7 @@ mod tests {
         let mut selection = NeighbourSelection::new(peer(0), 100);
         let mut review = |count, now| {
             selection.review(&peers(count), |_| true, now);
-            (
-                selection.ring_neighbours.clone(),
-                selection.is_settled(),
-                selection.poll_timeout(),
-            )
+            (selection.ring_neighbours.clone(), selection.is_settled(), selection.poll_timeout())
         };
         let rings = |count, rings| ring_neighbours(peer(0), &peers(count), rings, |_| true);
         let (ring_neighbours, is_settled, again) = review(200, start);
@@ -391,9 +361,7 @@ mod tests {
     fn a_peer_that_comes_changes_only_its_ring_neighbours() {
         let before = graph(500, 100, |_, _| true);
         let after = graph(501, 100, |_, _| true);
-        let changed = before
-            .iter()
-            .filter(|(us, ring_neighbours)| after[us] != **ring_neighbours);
+        let changed = before.iter().filter(|(us, ring_neighbours)| after[us] != **ring_neighbours);
         assert!(changed.count() <= 2 * 9);
     }
 
@@ -405,9 +373,7 @@ mod tests {
         let open: BTreeMap<_, BTreeSet<_>> = graph
             .iter()
             .map(|(a, ring_neighbours)| {
-                let open = ring_neighbours
-                    .iter()
-                    .filter(|b| !apart(number(*a), number(**b)));
+                let open = ring_neighbours.iter().filter(|b| !apart(number(*a), number(**b)));
                 (*a, open.copied().collect())
             })
             .collect();
@@ -422,13 +388,9 @@ mod tests {
     fn frames_that_go_on_make_a_connection_wanted_until_they_cease_for_long() {
         let now = crate::clock::start();
         let mut selection = NeighbourSelection::new(peer(0), 8);
-        let review =
-            |selection: &mut NeighbourSelection, now| selection.review(&peers(100), |_| true, now);
+        let review = |selection: &mut NeighbourSelection, now| selection.review(&peers(100), |_| true, now);
         review(&mut selection, now);
-        let other = (1..100)
-            .map(peer)
-            .find(|peer| !selection.wants(*peer))
-            .unwrap();
+        let other = (1..100).map(peer).find(|peer| !selection.wants(*peer)).unwrap();
         let ms = Duration::from_millis;
         // One here and there is not enough.
         for second in 0..20 {
@@ -464,16 +426,11 @@ mod tests {
     fn graph(count: usize, limit: usize, usable: impl Fn(usize, usize) -> bool) -> Graph {
         let peers = peers(count);
         let rings = NeighbourSelection::new(peer(0), limit).rings(count);
-        let of =
-            |n: usize| ring_neighbours(peer(n), &peers, 0..rings, |other| usable(n, number(other)));
+        let of = |n: usize| ring_neighbours(peer(n), &peers, 0..rings, |other| usable(n, number(other)));
         (0..count).map(|n| (peer(n), of(n))).collect()
     }
 
-    fn distances(
-        graph: &Graph,
-        from: PeerName,
-        without: Option<PeerName>,
-    ) -> BTreeMap<PeerName, usize> {
+    fn distances(graph: &Graph, from: PeerName, without: Option<PeerName>) -> BTreeMap<PeerName, usize> {
         let mut distances = BTreeMap::from([(from, 0)]);
         let mut open = std::collections::VecDeque::from([from]);
         while let Some(at) = open.pop_front() {

@@ -19,12 +19,7 @@ pub(crate) struct Cost {
 
 impl Cost {
     pub(crate) fn new(published: u16, now: Instant) -> Self {
-        Self {
-            published,
-            hold_down: HOLD_DOWN,
-            rose_at: now,
-            fell_at: None,
-        }
+        Self { published, hold_down: HOLD_DOWN, rose_at: now, fell_at: None }
     }
 
     pub(crate) fn published(&self) -> u16 {
@@ -53,9 +48,11 @@ impl Cost {
 /// What a path of this quality costs at present.
 pub(crate) fn measure(quality: &Quality, is_over_tcp: bool) -> u16 {
     let delay = u16::try_from(quality.delay().as_millis()).unwrap_or(u16::MAX);
-    delay
-        .saturating_add(if quality.is_lossy() { LOSSY } else { 0 })
-        .saturating_add(if is_over_tcp { OVER_TCP } else { 0 })
+    delay.saturating_add(if quality.is_lossy() { LOSSY } else { 0 }).saturating_add(if is_over_tcp {
+        OVER_TCP
+    } else {
+        0
+    })
 }
 
 /// Loss slows a TCP stream more than any detour on earth.
@@ -80,9 +77,6 @@ mod tests {
             let now = start + Duration::from_secs(*second);
             cost.update(measure(&Quality::default(), is_used), now) && !is_used
         });
-        assert_eq!(
-            falls.collect::<Vec<_>>(),
-            [15, 46, 107, 228, 469, 950, 1911, 2872]
-        );
+        assert_eq!(falls.collect::<Vec<_>>(), [15, 46, 107, 228, 469, 950, 1911, 2872]);
     }
 }

@@ -123,18 +123,9 @@ impl Liveness {
 
     /// Handles an authentic heartbeat; a request has already been answered. Returns the peer's
     /// source address if it has changed.
-    pub(crate) fn handle(
-        &mut self,
-        from: SocketAddr,
-        heartbeat: Heartbeat,
-        now: Instant,
-    ) -> Option<SocketAddr> {
+    pub(crate) fn handle(&mut self, from: SocketAddr, heartbeat: Heartbeat, now: Instant) -> Option<SocketAddr> {
         let Heartbeat { reply, stamp } = heartbeat;
-        let newest = if reply {
-            self.newest_reply
-        } else {
-            self.newest_request
-        };
+        let newest = if reply { self.newest_reply } else { self.newest_request };
         let newer = newest.is_none_or(|newest| stamp > newest);
         if !newer || (reply && !self.is_ours(stamp, now)) {
             return None;
@@ -207,10 +198,7 @@ impl Liveness {
             self.pending.pop_front();
         }
         self.pending.push_back(stamp);
-        Heartbeat {
-            reply: false,
-            stamp,
-        }
+        Heartbeat { reply: false, stamp }
     }
 
     /// When the next request is due. While none is answered that is often enough to see
@@ -341,12 +329,7 @@ mod tests {
                 }
             }
         }
-        assert_eq!(
-            probed_at,
-            [
-                0, 20, 60, 140, 300, 620, 1120, 1170, 1220, 1270, 6270, 11270, 16270
-            ]
-        );
+        assert_eq!(probed_at, [0, 20, 60, 140, 300, 620, 1120, 1170, 1220, 1270, 6270, 11270, 16270]);
         assert_eq!(liveness.rtt(), Some(ms(2)));
     }
 
@@ -454,10 +437,7 @@ mod tests {
     #[test]
     fn the_address_follows_the_newest_heartbeat_and_not_an_older_one() {
         let (mut liveness, now) = start();
-        let request = |stamp| Heartbeat {
-            reply: false,
-            stamp,
-        };
+        let request = |stamp| Heartbeat { reply: false, stamp };
         assert_eq!(liveness.handle(addr(2), request(10), now), Some(addr(2)));
         let late = liveness.handle(addr(1), request(9), now);
         assert_eq!((late, liveness.remote()), (None, addr(2)));
@@ -467,17 +447,11 @@ mod tests {
     #[test]
     fn answers_to_what_was_never_asked_count_for_nothing() {
         let (mut liveness, start) = start();
-        let forged = Heartbeat {
-            reply: true,
-            stamp: 99_000_000,
-        };
+        let forged = Heartbeat { reply: true, stamp: 99_000_000 };
         assert_eq!(liveness.handle(addr(2), forged, start), None);
         assert!(!liveness.is_alive());
         let now = start + Duration::from_secs(60);
-        let old = Heartbeat {
-            reply: true,
-            stamp: 1,
-        };
+        let old = Heartbeat { reply: true, stamp: 1 };
         assert_eq!(liveness.handle(addr(2), old, now), None);
         assert_eq!(liveness.remote(), addr(1));
     }
@@ -497,10 +471,7 @@ mod tests {
     }
 
     fn reply(request: Heartbeat) -> Heartbeat {
-        Heartbeat {
-            reply: true,
-            ..request
-        }
+        Heartbeat { reply: true, ..request }
     }
 
     fn ms(ms: u64) -> Duration {

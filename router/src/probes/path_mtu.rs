@@ -69,9 +69,7 @@ pub(crate) struct Reachability {
 impl PathMtu {
     /// For frames of a network with this MTU. The first probe is due at once.
     pub(crate) fn new(mtu: u16, now: Instant) -> Self {
-        let useful = mtu
-            .saturating_add(OVERHEAD_PER_FRAME + VLAN_TAGS)
-            .clamp(BASE_SIZE, MAX_SIZE);
+        let useful = mtu.saturating_add(OVERHEAD_PER_FRAME + VLAN_TAGS).clamp(BASE_SIZE, MAX_SIZE);
         let mut path = Self {
             useful,
             limit: BASE_SIZE,
@@ -117,11 +115,7 @@ impl PathMtu {
     /// Frames were recently sent to the peer. `heard` says whether anything came back; nothing does if
     /// the path drops them all.
     pub(crate) fn handle_traffic(&mut self, heard: bool, now: Instant) {
-        let good_for = if heard {
-            CONFIRMED_LIFETIME
-        } else {
-            CONFIRMED_LIFETIME_UNHEARD
-        };
+        let good_for = if heard { CONFIRMED_LIFETIME } else { CONFIRMED_LIFETIME_UNHEARD };
         let old = self.confirmed.is_none_or(|at| now >= at + good_for);
         // There is nothing to fall back to below the base size.
         if self.probing.is_none() && old && self.limit > BASE_SIZE {
@@ -163,11 +157,7 @@ impl PathMtu {
     }
 
     /// The probe that is due, if any.
-    pub(crate) fn handle_timeout(
-        &mut self,
-        reachability: Reachability,
-        now: Instant,
-    ) -> Option<Probe> {
+    pub(crate) fn handle_timeout(&mut self, reachability: Reachability, now: Instant) -> Option<Probe> {
         if now < self.poll_timeout()? {
             return None;
         }
@@ -177,20 +167,11 @@ impl PathMtu {
             Some(_) => {}
         }
         let (limit, probing) = (self.limit, self.probing.as_mut()?);
-        let spacing = if probing.size > limit && reachability.reliable {
-            PROBE_TIMEOUT
-        } else {
-            CONFIRMATION_TIMEOUT
-        };
+        let spacing = if probing.size > limit && reachability.reliable { PROBE_TIMEOUT } else { CONFIRMATION_TIMEOUT };
         probing.due = now + spacing.max(reachability.rtt.unwrap_or_default() * 3);
         probing.tries -= u8::from(reachability.reliable);
         self.number = self.number.wrapping_add(1);
-        Some(Probe {
-            reply: false,
-            lane: Lane::MAIN,
-            size: probing.size,
-            number: self.number,
-        })
+        Some(Probe { reply: false, lane: Lane::MAIN, size: probing.size, number: self.number })
     }
 
     /// When [`Self::handle_timeout`] has something to do.
@@ -231,11 +212,7 @@ impl PathMtu {
     }
 
     fn probe(&mut self, size: u16, tries: u8, now: Instant) {
-        self.probing = Some(Probing {
-            size,
-            tries,
-            due: now,
-        });
+        self.probing = Some(Probing { size, tries, due: now });
     }
 }
 
@@ -343,10 +320,7 @@ mod tests {
             for (_, answer) in due {
                 self.path.handle_answer(answer, now);
             }
-            let reachability = Reachability {
-                rtt: Some(RTT),
-                reliable: self.carries > 0,
-            };
+            let reachability = Reachability { rtt: Some(RTT), reliable: self.carries > 0 };
             while let Some(probe) = self.path.handle_timeout(reachability, now) {
                 self.asked.push(probe.size);
                 assert!(self.asked.len() < 5000, "it asks without end");
@@ -463,10 +437,7 @@ mod tests {
 
     #[test]
     fn one_datagram_in_five_lost_costs_little() {
-        let mut world = World {
-            loss: 20,
-            ..World::new(1472)
-        };
+        let mut world = World { loss: 20, ..World::new(1472) };
         let mut full = 0;
         for _ in 0..3600 {
             world.run(Duration::from_secs(1));
@@ -493,12 +464,7 @@ mod tests {
     fn another_address_is_another_path() {
         let mut world = World::new(1472);
         world.run(Duration::from_secs(1));
-        let old = Probe {
-            reply: true,
-            lane: Lane::MAIN,
-            size: WANTED,
-            number: world.path.number,
-        };
+        let old = Probe { reply: true, lane: Lane::MAIN, size: WANTED, number: world.path.number };
         world.path.begin(world.now);
         assert_eq!(world.path.limit(), BASE_SIZE);
         world.path.handle_answer(old, world.now);
@@ -510,12 +476,7 @@ mod tests {
     fn answers_that_were_not_asked_for_change_nothing() {
         let mut path = PathMtu::new(1376, crate::clock::start());
         for number in [0, 1, 2, u32::MAX] {
-            let answer = Probe {
-                reply: true,
-                lane: Lane::MAIN,
-                size: 1000,
-                number,
-            };
+            let answer = Probe { reply: true, lane: Lane::MAIN, size: 1000, number };
             path.handle_answer(answer, crate::clock::start());
         }
         assert_eq!(path.limit(), BASE_SIZE);

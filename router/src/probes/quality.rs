@@ -77,18 +77,13 @@ impl Quality {
             let queue = if is_busy { OWN_QUEUE } else { Duration::ZERO };
             let delay = self.delay;
             let (is_above, is_below) = (rtt > delay + TOLERANCE + queue, rtt + TOLERANCE < delay);
-            self.outliers
-                .retain(|other| if *other > delay { is_above } else { is_below });
+            self.outliers.retain(|other| if *other > delay { is_above } else { is_below });
             self.outliers.extend((is_above || is_below).then_some(rtt));
         } else {
             self.outliers.push(rtt);
         }
         let is_fast = self.outliers.iter().all(|rtt| *rtt <= TOLERANCE);
-        let enough = if is_fast && !self.is_measured {
-            FAST_SAMPLES
-        } else {
-            OUTLIERS_TO_MOVE
-        };
+        let enough = if is_fast && !self.is_measured { FAST_SAMPLES } else { OUTLIERS_TO_MOVE };
         if self.outliers.len() >= enough {
             self.outliers.sort_unstable();
             let median = self.outliers.get(enough / 2).copied();
@@ -129,12 +124,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     /// The verdicts after each reply on a path that loses so many round trips in a thousand.
-    fn verdicts(
-        seed: u64,
-        loss: u32,
-        rtt: u32,
-        jitter: u32,
-    ) -> impl Iterator<Item = (Duration, bool)> {
+    fn verdicts(seed: u64, loss: u32, rtt: u32, jitter: u32) -> impl Iterator<Item = (Duration, bool)> {
         let (mut rng, now) = (ChaCha8Rng::seed_from_u64(seed), crate::clock::start());
         let mut quality = Quality::default();
         std::iter::repeat_with(move || {
@@ -157,9 +147,7 @@ mod tests {
         for loss in [0, 2, 5, 10, 15, 20, 30, 40, 60, 200, 500] {
             for jitter in [0, 10, 100] {
                 // About an hour of constant watching.
-                let mut all: Vec<_> = verdicts(loss.into(), loss, 40, jitter)
-                    .take(50_000)
-                    .collect();
+                let mut all: Vec<_> = verdicts(loss.into(), loss, 40, jitter).take(50_000).collect();
                 all.dedup();
                 assert!(all.len() <= 8, "{loss} ‰, {jitter} ms: {all:?}");
             }
@@ -174,10 +162,7 @@ mod tests {
             assert_eq!(quality.interval(), None);
             quality.delay().as_millis()
         };
-        assert_eq!(
-            [5, 80, 85, 40, 1].map(|rtt| after(&mut quality, rtt)),
-            [0, 80, 80, 40, 0]
-        );
+        assert_eq!([5, 80, 85, 40, 1].map(|rtt| after(&mut quality, rtt)), [0, 80, 80, 40, 0]);
         quality.note_busy(now);
         assert_eq!([90, 200].map(|rtt| after(&mut quality, rtt)), [0, 200]);
     }

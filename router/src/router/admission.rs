@@ -111,8 +111,7 @@ impl Router {
             up.challenged = !settles_duplicate;
         }
         for conn in self.waiting_for(held) {
-            let Some((holder, link)) = self.conns.links.get(&held).zip(self.conns.links.get(&conn))
-            else {
+            let Some((holder, link)) = self.conns.links.get(&held).zip(self.conns.links.get(&conn)) else {
                 return;
             };
             let (ours, theirs) = (run_of(holder), run_of(link));
@@ -135,12 +134,7 @@ impl Router {
 
     /// Connections that wait for a decision on this one.
     pub(super) fn waiting_for(&self, over: ConnId) -> Vec<ConnId> {
-        self.conns
-            .links
-            .iter()
-            .filter(|(_, link)| link.waits_for() == Some(over))
-            .map(|(conn, _)| *conn)
-            .collect()
+        self.conns.links.iter().filter(|(_, link)| link.waits_for() == Some(over)).map(|(conn, _)| *conn).collect()
     }
 
     fn judge(&self, conn: ConnId, link: &Link) -> Option<Verdict> {
@@ -158,8 +152,7 @@ impl Router {
             return Some(Verdict::Refuse(refusal));
         }
         let held = self.conns.peers.get(&hello.name).copied();
-        let Some((held, holder)) = held.and_then(|held| Some((held, self.conns.links.get(&held)?)))
-        else {
+        let Some((held, holder)) = held.and_then(|held| Some((held, self.conns.links.get(&held)?))) else {
             return Some(match self.slot_for(hello.name) {
                 Slot::Free => Verdict::Admit,
                 Slot::InPlaceOf(other) => Verdict::Evict(other),
@@ -191,13 +184,7 @@ impl Router {
     /// else the first one. The other side follows: it switches to the new one when the first
     /// message arrives on it, except where the first side would keep the older one anyhow. In that
     /// case messages may date from before it saw the older one, so only that one's silence counts.
-    fn choose(
-        &self,
-        link: &Link,
-        peer: ([u8; 32], PeerName),
-        held: ConnId,
-        holder: &Link,
-    ) -> Verdict {
+    fn choose(&self, link: &Link, peer: ([u8; 32], PeerName), held: ConnId, holder: &Link) -> Verdict {
         let we_decide = (*self.config.identity.public(), self.config.name) < peer;
         match (we_decide, link.side, holder.side) {
             (true, _, _) if holder.is_established() || holder.up().is_some_and(Up::is_failing) => {
@@ -256,9 +243,7 @@ impl Router {
         };
         for ours in &self.config.pools {
             if let Some(theirs) = hello.pools.iter().find(|theirs| clash(ours, theirs)) {
-                let text = format!(
-                    "{ours} here, {theirs} at the other end; both need the same --ipalloc-range"
-                );
+                let text = format!("{ours} here, {theirs} at the other end; both need the same --ipalloc-range");
                 return Err(Refusal::new(RefusalReason::Range, text));
             }
         }
@@ -267,9 +252,7 @@ impl Router {
 
     fn over_limit(&self) -> Refusal {
         let limit = self.config.conn_limit;
-        let text = format!(
-            "the limit is {limit} connections; connect to other peers, or see --conn-limit"
-        );
+        let text = format!("the limit is {limit} connections; connect to other peers, or see --conn-limit");
         Refusal::new(RefusalReason::Limit, text)
     }
 
@@ -290,8 +273,7 @@ impl Router {
             let (stream, liveness) = up.carrier_mut();
             liveness.handle_no_traffic(now);
             let (conn, heartbeat) = (stream.unwrap_or(over), liveness.probe(now));
-            self.events
-                .push_back(Event::SendHeartbeat { conn, heartbeat });
+            self.events.push_back(Event::SendHeartbeat { conn, heartbeat });
         }
         let deadline = now + patience;
         self.set_stage(conn, Stage::Contest { over, deadline });
@@ -363,9 +345,7 @@ impl Router {
 }
 
 fn name_clash(with: SocketAddr) -> Refusal {
-    let text = format!(
-        "with {with}, which has the same name and another key; give one of them another --name"
-    );
+    let text = format!("with {with}, which has the same name and another key; give one of them another --name");
     Refusal::new(RefusalReason::NameClash, text)
 }
 
@@ -379,10 +359,7 @@ fn clone_of(other: SocketAddr) -> Refusal {
 /// The precedence of a peer's runs: by start time, then by number.
 fn run_of(link: &Link) -> (Option<u64>, Option<PeerUid>) {
     let hello = link.hello.as_ref();
-    (
-        hello.map(|hello| hello.started),
-        hello.map(|hello| hello.uid),
-    )
+    (hello.map(|hello| hello.started), hello.map(|hello| hello.uid))
 }
 
 /// How long the other side may take to decide; longer than a contest there.

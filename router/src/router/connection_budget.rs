@@ -71,8 +71,7 @@ impl Router {
             }
         }
         let selection = &self.selection;
-        self.discovery
-            .wake(|peer| selection.wants(peer), &mut self.rng, now);
+        self.discovery.wake(|peer| selection.wants(peer), &mut self.rng, now);
         self.drop_unneeded(now);
     }
 
@@ -85,14 +84,9 @@ impl Router {
         }
         let reachable = self.mesh.routes().unicast.contains_key(&peer);
         if reachable && !self.selection.is_ring_neighbour(peer) {
-            let absent =
-                |ring_neighbours: &PeerName| !self.conns.peers.contains_key(ring_neighbours);
+            let absent = |ring_neighbours: &PeerName| !self.conns.peers.contains_key(ring_neighbours);
             let reserved = self.selection.ring_neighbours().filter(absent).count();
-            return if count + reserved < limit {
-                Slot::Free
-            } else {
-                Slot::None
-            };
+            return if count + reserved < limit { Slot::Free } else { Slot::None };
         }
         match self.least_useful() {
             _ if count < limit => Slot::Free,
@@ -105,23 +99,15 @@ impl Router {
     /// a slot once gossip has told it so.
     pub(super) fn retry_when_full(&mut self, dialled: &Origin) -> Duration {
         let ring_neighbours = |peer| self.selection.is_ring_neighbour(peer);
-        let is_ring_neighbour =
-            matches!(dialled, Origin::Discovered(found) if ring_neighbours(found.peer));
+        let is_ring_neighbour = matches!(dialled, Origin::Discovered(found) if ring_neighbours(found.peer));
         let others_do = !is_ring_neighbour && self.conns.links.values().any(Link::is_established);
-        let about = if others_do {
-            RETRY_WHEN_CONNECTED
-        } else {
-            RETRY_WHEN_ALONE
-        };
+        let about = if others_do { RETRY_WHEN_CONNECTED } else { RETRY_WHEN_ALONE };
         spread(about, &mut self.rng)
     }
 
     /// Ends some connections that nobody needs.
     fn drop_unneeded(&mut self, now: Instant) {
-        let holding = self
-            .selection
-            .ring_neighbours()
-            .filter(|peer| self.is_linked(*peer));
+        let holding = self.selection.ring_neighbours().filter(|peer| self.is_linked(*peer));
         if !self.selection.is_settled() || holding.count() < 2 {
             return;
         }
@@ -147,15 +133,11 @@ impl Router {
     /// The oldest connection that nobody asked for and whose peer has others.
     fn least_useful(&self) -> Option<ConnId> {
         let spare = self.conns.peers.iter().filter(|(peer, _)| {
-            !self.selection.is_ring_neighbour(**peer)
-                && !self.selection.is_demanded(**peer)
-                && self.has_others(**peer)
+            !self.selection.is_ring_neighbour(**peer) && !self.selection.is_demanded(**peer) && self.has_others(**peer)
         });
         let links = spare.filter_map(|(_, conn)| Some((conn, self.conns.links.get(conn)?)));
         let unasked = links.filter(|(_, link)| !matches!(link.origin, Origin::Target(_)));
-        unasked
-            .min_by_key(|(_, link)| link.up().map(|up| up.since))
-            .map(|(conn, _)| *conn)
+        unasked.min_by_key(|(_, link)| link.up().map(|up| up.since)).map(|(conn, _)| *conn)
     }
 
     /// Whether a peer has connections with at least two others.
@@ -164,9 +146,7 @@ impl Router {
         let links = topology.links(peer).into_iter().flatten();
         links
             .filter(|(other, link)| {
-                **other != self.config.name
-                    && !link.relayed
-                    && topology.linked_both_ways(peer, **other)
+                **other != self.config.name && !link.relayed && topology.linked_both_ways(peer, **other)
             })
             .take(2)
             .count()

@@ -43,10 +43,7 @@ impl Router {
             return;
         };
         let (id, unread) = (self.conns.next(), PREAMBLE_LEN);
-        self.set_stream(
-            conn,
-            Some(DataStream::new(id, Stage::Dialling { ticket, unread }, now)),
-        );
+        self.set_stream(conn, Some(DataStream::new(id, Stage::Dialling { ticket, unread }, now)));
         self.events.push_back(Event::Dial { conn: id, target });
     }
 
@@ -62,11 +59,7 @@ impl Router {
                 let opening = ticket.opening();
                 stream.stage = Stage::Opened;
                 let stream = stream.id;
-                self.events.push_back(Event::InstallStream {
-                    conn,
-                    stream,
-                    opening,
-                });
+                self.events.push_back(Event::InstallStream { conn, stream, opening });
             }
         }
     }
@@ -89,21 +82,11 @@ impl Router {
         let stage = Stage::Probed(Liveness::new(self.epoch, link.remote, now).into());
         self.set_stream(conn, Some(DataStream::new(stream, stage, now)));
         let opening = Vec::new();
-        self.events.push_back(Event::InstallStream {
-            conn,
-            stream,
-            opening,
-        });
+        self.events.push_back(Event::InstallStream { conn, stream, opening });
         self.review_path(conn, now);
     }
 
-    pub(super) fn take_stream_heartbeat(
-        &mut self,
-        conn: ConnId,
-        from: SocketAddr,
-        heartbeat: Heartbeat,
-        now: Instant,
-    ) {
+    pub(super) fn take_stream_heartbeat(&mut self, conn: ConnId, from: SocketAddr, heartbeat: Heartbeat, now: Instant) {
         let Some(fallback) = self.conns.links.up_mut(conn).map(|up| &mut up.fallback) else {
             return;
         };
@@ -133,9 +116,7 @@ impl Router {
             *owner != conn
         });
         if let Some(up) = self.conns.links.up_mut(conn) {
-            self.conns
-                .streams
-                .extend(stream.as_ref().map(|stream| (stream.id, conn)));
+            self.conns.streams.extend(stream.as_ref().map(|stream| (stream.id, conn)));
             up.fallback.stream = stream;
         }
     }

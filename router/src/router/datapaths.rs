@@ -54,10 +54,7 @@ impl Router {
 
     /// Who carries frames to this peer.
     pub fn datapath_status(&self, peer: PeerName) -> DatapathStatus {
-        self.datapaths
-            .get(&peer)
-            .map(FastDatapath::status)
-            .unwrap_or(DatapathStatus::Sealed(None))
+        self.datapaths.get(&peer).map(FastDatapath::status).unwrap_or(DatapathStatus::Sealed(None))
     }
 
     /// The conditions of a peer's connection may have changed.
@@ -84,20 +81,12 @@ impl Router {
             is_avoided: up.cost.published() > 0 && via.is_some_and(|via| *via != hello.name),
         };
         let peer = hello.name;
-        let datapath = self
-            .datapaths
-            .entry(peer)
-            .or_insert_with(|| FastDatapath::new(peer));
+        let datapath = self.datapaths.entry(peer).or_insert_with(|| FastDatapath::new(peer));
         datapath.update(&conditions, &self.fast_datapath_support, &mut self.rng, now);
         self.carry_out_datapath(peer, now);
     }
 
-    pub(super) fn take_fast_datapath(
-        &mut self,
-        peer: PeerName,
-        message: FastDatapathMessage,
-        now: Instant,
-    ) {
+    pub(super) fn take_fast_datapath(&mut self, peer: PeerName, message: FastDatapathMessage, now: Instant) {
         if let Some(datapath) = self.datapaths.get_mut(&peer) {
             datapath.handle_message(message, now);
             self.carry_out_datapath(peer, now);
@@ -115,8 +104,7 @@ impl Router {
 
     pub(super) fn datapath_timeout(&mut self, now: Instant) {
         let datapaths = self.datapaths.iter();
-        let due =
-            datapaths.filter(|(_, datapath)| datapath.poll_timeout().is_some_and(|at| at <= now));
+        let due = datapaths.filter(|(_, datapath)| datapath.poll_timeout().is_some_and(|at| at <= now));
         for peer in due.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             let has_route = self.mesh.routes().unicast.contains_key(&peer);
             if let Some(datapath) = self.datapaths.get_mut(&peer) {
@@ -128,15 +116,9 @@ impl Router {
     }
 
     fn carry_out_datapath(&mut self, peer: PeerName, now: Instant) {
-        while let Some(effect) = self
-            .datapaths
-            .get_mut(&peer)
-            .and_then(FastDatapath::poll_effect)
-        {
+        while let Some(effect) = self.datapaths.get_mut(&peer).and_then(FastDatapath::poll_effect) {
             match effect {
-                Effect::Send(conn, message) => {
-                    self.send_control(conn, &Control::FastDatapath(message), now)
-                }
+                Effect::Send(conn, message) => self.send_control(conn, &Control::FastDatapath(message), now),
                 Effect::Admit(addr) => self.report_datapath(peer, FastDatapathEvent::Admit(addr)),
                 Effect::Revoke(_) => self.report_datapath(peer, FastDatapathEvent::Revoke),
                 Effect::Probe { addr, port, frame } => {

@@ -34,16 +34,9 @@ impl Router {
         };
         let side = side.filter(|_| up.has_more_paths);
         match message {
-            Control::StreamRequest if side == Some(Side::Responder) => {
-                self.ask_for_stream(conn, now)
-            }
-            Control::StreamTicket(ticket) if side == Some(Side::Initiator) => {
-                self.dial_stream(conn, ticket, now)
-            }
-            Control::Gossip(_)
-            | Control::Routed(_)
-            | Control::FastDatapath(_)
-            | Control::Relayed(_)
+            Control::StreamRequest if side == Some(Side::Responder) => self.ask_for_stream(conn, now),
+            Control::StreamTicket(ticket) if side == Some(Side::Initiator) => self.dial_stream(conn, ticket, now),
+            Control::Gossip(_) | Control::Routed(_) | Control::FastDatapath(_) | Control::Relayed(_)
                 if self.conns.relays.contains(conn) =>
             {
                 self.not_due(conn, name_of(&message), now);
@@ -76,26 +69,14 @@ impl Router {
             return;
         };
         let others = &self.conns.links;
-        let taken = |receiver| {
-            others
-                .values()
-                .filter_map(Link::up)
-                .any(|up| up.keys.holds(receiver))
-        };
+        let taken = |receiver| others.values().filter_map(Link::up).any(|up| up.keys.holds(receiver));
         let peer = link.name();
         let has_lanes = link.up().is_some_and(|up| up.has_more_paths);
-        let key = link
-            .up_mut()
-            .map(|up| up.keys.offer(taken, &mut self.rng, now));
+        let key = link.up_mut().map(|up| up.keys.offer(taken, &mut self.rng, now));
         self.conns.links.insert(conn, link);
         if let (Some(peer), Some(key)) = (peer, key) {
             let offer = Control::Key(key.clone());
-            self.events.push_back(Event::InstallReceive {
-                conn,
-                peer,
-                key,
-                has_lanes,
-            });
+            self.events.push_back(Event::InstallReceive { conn, peer, key, has_lanes });
             self.send_control(conn, &offer, now);
         }
     }
@@ -103,12 +84,7 @@ impl Router {
     /// Checks a neighbour's liveness now. Call it twice a second for one whose failure must be detected quickly.
     pub fn watch_closely(&mut self, peer: PeerName, now: Instant) {
         let is_it = |link: &Link| link.up().is_some() && link.name() == Some(peer);
-        let found = self
-            .conns
-            .links
-            .iter()
-            .find(|(_, link)| is_it(link))
-            .map(|(&conn, _)| conn);
+        let found = self.conns.links.iter().find(|(_, link)| is_it(link)).map(|(&conn, _)| conn);
         if let Some(up) = found.and_then(|conn| self.conns.links.up_mut(conn)) {
             up.carrier_mut().1.handle_no_traffic(now);
         }
@@ -135,9 +111,7 @@ impl Router {
             return;
         };
         match &link.stage {
-            Stage::Greeting { deadline }
-            | Stage::Contest { deadline, .. }
-            | Stage::Standby { deadline, .. }
+            Stage::Greeting { deadline } | Stage::Contest { deadline, .. } | Stage::Standby { deadline, .. }
                 if now < *deadline => {}
             Stage::Greeting { .. } => {
                 let why = format!("no handshake within {} s", HELLO_TIMEOUT.as_secs());
@@ -153,10 +127,7 @@ impl Router {
             }
             Stage::Up(up) => {
                 if link.is_silent(now) {
-                    let why = format!(
-                        "nothing was received over TCP for {} s",
-                        KEEPALIVE_TIMEOUT.as_secs()
-                    );
+                    let why = format!("nothing was received over TCP for {} s", KEEPALIVE_TIMEOUT.as_secs());
                     self.end(conn, End::Closed(why), now);
                 } else if Self::is_hopeless(up, now) {
                     let refusal = relayed_control::in_vain(up.liveness.remote());
@@ -180,8 +151,7 @@ impl Router {
             self.events.push_back(Event::LinksChanged);
         }
         let retired = up.keys.retire(now).into_iter();
-        self.events
-            .extend(retired.map(|receiver| Event::RetireReceive { receiver }));
+        self.events.extend(retired.map(|receiver| Event::RetireReceive { receiver }));
         let (keepalive, rekey) = (up.takes_keepalive(now), up.keys.is_due(now));
         if keepalive {
             self.send_control(conn, &Control::Heartbeat, now);

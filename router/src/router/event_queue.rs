@@ -24,11 +24,7 @@ impl EventQueue {
                 | Event::RetireReceive { .. }
                 | Event::FastDatapath { .. }
         );
-        if is_urgent {
-            self.urgent.push_back(event)
-        } else {
-            self.others.push_back(event)
-        }
+        if is_urgent { self.urgent.push_back(event) } else { self.others.push_back(event) }
     }
 
     pub(super) fn pop_front(&mut self) -> Option<Event> {

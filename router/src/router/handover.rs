@@ -121,31 +121,18 @@ impl Router {
     /// What a successor needs. Call it when all events have been carried out.
     pub fn hand_over(&self, now: Instant) -> HandedRouter {
         // A muted neighbour has to prove anew that it knows the password.
-        let peers = self
-            .conns
-            .peers
-            .iter()
-            .filter(|(peer, _)| !self.is_muted(**peer));
+        let peers = self.conns.peers.iter().filter(|(peer, _)| !self.is_muted(**peer));
         let targets = self.targets().into_iter();
-        let connections: Vec<_> = peers
-            .filter_map(|(_, conn)| self.hand_over_connection(*conn, now))
-            .collect();
+        let connections: Vec<_> = peers.filter_map(|(_, conn)| self.hand_over_connection(*conn, now)).collect();
         let all = self.conns.links.iter().map(|(conn, _)| *conn);
         HandedRouter {
             terms: self.terms(),
             membership: self.membership(),
             epoch: Moment::of(self.epoch, now),
             last_conn: self.conns.last,
-            relay_key: self
-                .tunnels()
-                .unused_key()
-                .map(|key| key.secret().as_slice().into()),
-            ended: all
-                .filter(|conn| connections.iter().all(|one| one.conn != *conn))
-                .collect(),
-            targets: targets
-                .filter_map(|status| Some((status.target, status.peer?)))
-                .collect(),
+            relay_key: self.tunnels().unused_key().map(|key| key.secret().as_slice().into()),
+            ended: all.filter(|conn| connections.iter().all(|one| one.conn != *conn)).collect(),
+            targets: targets.filter_map(|status| Some((status.target, status.peer?))).collect(),
             connections,
         }
     }
@@ -161,30 +148,17 @@ impl Router {
             self.targets.leads_to(&target, peer);
         }
         let is_same_network = handed.membership == self.membership();
-        if let Some(secret) = handed
-            .relay_key
-            .and_then(|key| key.key())
-            .filter(|_| is_same_network)
-        {
-            self.trust
-                .tunnels
-                .add_key(Identity::from_secret(secret.into()));
+        if let Some(secret) = handed.relay_key.and_then(|key| key.key()).filter(|_| is_same_network) {
+            self.trust.tunnels.add_key(Identity::from_secret(secret.into()));
         }
         let may_go_on = is_same_network && handed.terms == self.terms();
-        self.events.extend(
-            handed
-                .ended
-                .into_iter()
-                .map(|conn| Event::Uninstall { conn }),
-        );
+        self.events.extend(handed.ended.into_iter().map(|conn| Event::Uninstall { conn }));
         for connection in handed.connections {
             let (conn, streams) = (connection.conn, connection.streams());
-            let is_same =
-                may_go_on && connection.is_trusted == self.config.trusts(connection.remote.ip());
+            let is_same = may_go_on && connection.is_trusted == self.config.trusts(connection.remote.ip());
             if !is_same || self.resume_connection(connection, now).is_none() {
                 self.events.push_back(Event::Uninstall { conn });
-                self.events
-                    .extend(streams.map(|conn| Event::Close { conn }));
+                self.events.extend(streams.map(|conn| Event::Close { conn }));
             }
         }
         self.links_changed = true;
@@ -198,12 +172,7 @@ impl Router {
         if self.mesh.compute() {
             self.events.push_back(Event::RoutesChanged);
         }
-        for peer in self
-            .conns
-            .peers
-            .values()
-            .filter_map(|conn| self.conns.relays.peer(*conn))
-        {
+        for peer in self.conns.peers.values().filter_map(|conn| self.conns.relays.peer(*conn)) {
             self.discovery.relayed(peer, &mut self.rng, now);
         }
     }
@@ -211,12 +180,7 @@ impl Router {
     fn membership(&self) -> Membership {
         Membership {
             cluster: self.config.cluster.clone(),
-            passwords: self
-                .credentials
-                .psks
-                .iter()
-                .map(|psk| psk.id().to_string())
-                .collect(),
+            passwords: self.credentials.psks.iter().map(|psk| psk.id().to_string()).collect(),
         }
     }
 
@@ -239,19 +203,12 @@ impl Router {
             relay: self.conns.relays.name(conn),
             channel: link.channel.hand_over()?,
             key: link.key?.into(),
-            certificate: link
-                .certificate
-                .as_deref()
-                .or(self.certificates().get(&hello.name))
-                .cloned(),
+            certificate: link.certificate.as_deref().or(self.certificates().get(&hello.name)).cloned(),
             joins: link.joins,
             paths: Paths {
                 has_more: up.has_more_paths,
                 lanes: up.lanes.open(),
-                stream: up
-                    .fallback
-                    .probed()
-                    .map(|(id, stream)| (id, stream.hand_over(now))),
+                stream: up.fallback.probed().map(|(id, stream)| (id, stream.hand_over(now))),
                 in_use: up.fallback.in_use,
                 cost: up.cost.published(),
             },
@@ -263,10 +220,7 @@ impl Router {
             we_ready: up.we_ready,
             they_ready: up.they_ready,
             is_public: up.is_public,
-            datapath: self
-                .datapaths
-                .get(&hello.name)
-                .and_then(FastDatapath::hand_over),
+            datapath: self.datapaths.get(&hello.name).and_then(FastDatapath::hand_over),
             hello: Control::Hello(hello).emit().into(),
         })
     }
@@ -287,11 +241,7 @@ impl Router {
         if let Some((id, handed)) = &handed.paths.stream {
             let stream = Liveness::resume(self.epoch, handed, now);
             fallback.dead_at = Some(stream.dead_at());
-            fallback.stream = Some(DataStream::new(
-                *id,
-                fallback::Stage::Probed(stream.into()),
-                now,
-            ));
+            fallback.stream = Some(DataStream::new(*id, fallback::Stage::Probed(stream.into()), now));
             self.conns.streams.insert(*id, conn);
         }
         fallback.in_use = handed.paths.in_use;
@@ -322,8 +272,7 @@ impl Router {
             self.conns.relays.next_piece(conn);
         }
         if let Some(datapath) = handed.datapath {
-            self.datapaths
-                .insert(peer, FastDatapath::resume(peer, conn, datapath, now));
+            self.datapaths.insert(peer, FastDatapath::resume(peer, conn, datapath, now));
         }
         self.targets.peer_connected(peer, conn);
         self.announce(conn, hello, now);

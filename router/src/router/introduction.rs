@@ -47,10 +47,7 @@ impl Router {
     /// Sends our introduction, if there is anything to say.
     pub(super) fn introduce(&mut self, conn: ConnId, now: Instant) {
         let introduction = Introduction {
-            certificate: self
-                .member()
-                .map(|member| member.certificate.emit())
-                .unwrap_or_default(),
+            certificate: self.member().map(|member| member.certificate.emit()).unwrap_or_default(),
             settings: self.settings.values.clone().into_iter().collect(),
         };
         if introduction != Introduction::default() {
@@ -58,63 +55,30 @@ impl Router {
         }
     }
 
-    pub(super) fn take_introduction(
-        &mut self,
-        conn: ConnId,
-        introduction: Introduction,
-        now: Instant,
-    ) {
+    pub(super) fn take_introduction(&mut self, conn: ConnId, introduction: Introduction, now: Instant) {
         if let Some(link) = self.conns.links.get_mut(&conn) {
-            link.certificate = Certificate::parse(&introduction.certificate)
-                .ok()
-                .map(Box::new);
+            link.certificate = Certificate::parse(&introduction.certificate).ok().map(Box::new);
         }
         self.adopt(conn, introduction.settings, now);
     }
 
     /// Release 0.2.0 sends no introduction, but its hello has some of the settings.
     pub(super) fn adopt_from_hello(&mut self, conn: ConnId, hello: &Hello, now: Instant) {
-        if self
-            .conns
-            .links
-            .get(&conn)
-            .is_some_and(|link| !link.reads_introductions)
-        {
-            let settings = [
-                (NetworkSettings::MTU, hello.mtu.to_string()),
-                (NetworkSettings::RANGES, hello.pools.join(",")),
-            ];
+        if self.conns.links.get(&conn).is_some_and(|link| !link.reads_introductions) {
+            let settings =
+                [(NetworkSettings::MTU, hello.mtu.to_string()), (NetworkSettings::RANGES, hello.pools.join(","))];
             let given = settings.into_iter().filter(|(_, value)| !value.is_empty());
-            self.adopt(
-                conn,
-                given
-                    .map(|(name, value)| (name.to_owned(), value))
-                    .collect(),
-                now,
-            );
+            self.adopt(conn, given.map(|(name, value)| (name.to_owned(), value)).collect(), now);
         }
     }
 
     fn adopt(&mut self, conn: ConnId, mut theirs: Vec<(String, String)>, now: Instant) {
-        let is_target = self
-            .conns
-            .links
-            .get(&conn)
-            .is_some_and(|link| matches!(link.origin, Origin::Target(_)));
+        let is_target = self.conns.links.get(&conn).is_some_and(|link| matches!(link.origin, Origin::Target(_)));
         theirs.retain(|(name, _)| self.settings.adoptable.contains(name));
-        if is_target
-            && theirs
-                .iter()
-                .any(|(name, value)| self.settings.values.get(name) != Some(value))
-        {
+        if is_target && theirs.iter().any(|(name, value)| self.settings.values.get(name) != Some(value)) {
             self.stopping = true;
-            self.refuse_all(
-                RefusalReason::Unneeded,
-                "it starts again with the network's settings",
-                now,
-            );
-            self.events
-                .push_back(Event::Adopt(theirs.into_iter().collect()));
+            self.refuse_all(RefusalReason::Unneeded, "it starts again with the network's settings", now);
+            self.events.push_back(Event::Adopt(theirs.into_iter().collect()));
         }
     }
 }

@@ -206,11 +206,7 @@ impl Router {
                 Some(conn)
             }
             Err(HandshakeRefusal::Silent { first: true }) => {
-                let text = format!(
-                    "{} is not answered for {} s",
-                    remote.ip(),
-                    LOCKOUT_TIME.as_secs()
-                );
+                let text = format!("{} is not answered for {} s", remote.ip(), LOCKOUT_TIME.as_secs());
                 let refusal = Refusal::new(RefusalReason::Throttled, text);
                 self.note_refusal(remote, refusal, false);
                 None
@@ -227,10 +223,7 @@ impl Router {
     /// Whether an inbound connection found all handshake slots taken within the last minute.
     pub fn is_crowded(&self, now: Instant) -> bool {
         let since = |at| now.saturating_duration_since(at);
-        self.handshakes
-            .crowded
-            .map(since)
-            .is_some_and(|ago| ago < Duration::from_secs(60))
+        self.handshakes.crowded.map(since).is_some_and(|ago| ago < Duration::from_secs(60))
     }
 
     /// Bytes came over a control connection.
@@ -272,12 +265,7 @@ impl Router {
     }
 
     /// Handles the connections that a peer has published by gossip.
-    pub fn handle_links(
-        &mut self,
-        peer: PeerName,
-        links: BTreeMap<PeerName, LinkState>,
-        now: Instant,
-    ) {
+    pub fn handle_links(&mut self, peer: PeerName, links: BTreeMap<PeerName, LinkState>, now: Instant) {
         if self.mesh.set_links(peer, links, now) {
             self.peers_changed(now);
         }
@@ -348,10 +336,7 @@ impl Router {
         }
         let timer = |at: Option<Instant>, why| at.map(|at| (at, why));
         let lingering = self.conns.lingering.values().map(|l| l.until);
-        let datapaths = self
-            .datapaths
-            .values()
-            .filter_map(FastDatapath::poll_timeout);
+        let datapaths = self.datapaths.values().filter_map(FastDatapath::poll_timeout);
         [
             timer(lingering.min(), "linger"),
             timer(self.selection.poll_timeout(), "neighbour selection"),
@@ -387,21 +372,14 @@ impl Router {
 
     /// Peers whose connection with us is established.
     pub fn neighbours(&self) -> Vec<PeerName> {
-        self.own_links()
-            .into_iter()
-            .filter(|(_, link)| link.established)
-            .map(|(peer, _)| peer)
-            .collect()
+        self.own_links().into_iter().filter(|(_, link)| link.established).map(|(peer, _)| peer).collect()
     }
 
     /// Peers that have a connection with us, established or not: those to gossip with. Relayed ones are
     /// for frames only.
     pub fn connected(&self) -> Vec<PeerName> {
         let peers = self.conns.peers.iter();
-        peers
-            .filter(|(_, conn)| !self.conns.relays.contains(**conn))
-            .map(|(peer, _)| *peer)
-            .collect()
+        peers.filter(|(_, conn)| !self.conns.relays.contains(**conn)).map(|(peer, _)| *peer).collect()
     }
 
     /// The connections to publish; relayed ones count only while frames may flow.
@@ -501,12 +479,8 @@ impl Router {
                 self.end(conn, End::Refused(refusal), now);
             }
             Step::Message(message) => match (message, invitation) {
-                (message, Some(invitation)) => {
-                    self.take_application(conn, invitation, message, now)
-                }
-                (Control::Introduction(it), None) if greeting => {
-                    self.take_introduction(conn, it, now)
-                }
+                (message, Some(invitation)) => self.take_application(conn, invitation, message, now),
+                (Control::Introduction(it), None) if greeting => self.take_introduction(conn, it, now),
                 (Control::Hello(hello), None) if greeting => self.meet(conn, hello, now),
                 (message, None) if greeting => self.not_due(conn, name_of(&message), now),
                 (message, None) => self.take_message(conn, message, now),
@@ -557,23 +531,14 @@ impl Router {
     /// The peer cannot be reached, the rate limit is exceeded, or the message is too long.
     pub fn send(&mut self, to: PeerName, body: Vec<u8>, now: Instant) -> Result<(), SendError> {
         let conn = self.connection_to(to).ok_or(SendError::NoRoute(to))?;
-        if self.has_room(conn, body.len(), now) {
-            self.send_urgent(to, body, now)
-        } else {
-            Err(SendError::Busy(to))
-        }
+        if self.has_room(conn, body.len(), now) { self.send_urgent(to, body, now) } else { Err(SendError::Busy(to)) }
     }
 
     /// The same for an essential message, which is sent however busy the route is.
     ///
     /// # Errors
     /// The peer cannot be reached, or the message is too long.
-    pub fn send_urgent(
-        &mut self,
-        to: PeerName,
-        body: Vec<u8>,
-        now: Instant,
-    ) -> Result<(), SendError> {
+    pub fn send_urgent(&mut self, to: PeerName, body: Vec<u8>, now: Instant) -> Result<(), SendError> {
         if body.len() > MAX_BODY {
             return Err(SendError::TooLong(body.len()));
         }
@@ -593,12 +558,7 @@ impl Router {
     ///
     /// # Errors
     /// The peer has no connection with us, or the envelope is too long.
-    pub fn send_gossip(
-        &mut self,
-        to: PeerName,
-        bytes: Vec<u8>,
-        now: Instant,
-    ) -> Result<(), SendError> {
+    pub fn send_gossip(&mut self, to: PeerName, bytes: Vec<u8>, now: Instant) -> Result<(), SendError> {
         if bytes.len() > MAX_BODY {
             return Err(SendError::TooLong(bytes.len()));
         }
@@ -622,9 +582,7 @@ impl Router {
         }
         if routed.destination == self.config.name {
             let (from, body) = (routed.source, self.authenticate(routed, is_direct));
-            return self
-                .events
-                .extend(body.map(|body| Event::Message { from, body }));
+            return self.events.extend(body.map(|body| Event::Message { from, body }));
         }
         // Looped, expired and unroutable messages are dropped: a sender that waits for a reply
         // needs a deadline anyway.
@@ -648,9 +606,7 @@ impl Router {
 
     /// The connection control messages for this peer go over, never a relayed one.
     fn connection_to(&self, to: PeerName) -> Option<ConnId> {
-        self.conns
-            .direct(to)
-            .or_else(|| self.conns.direct(*self.mesh.routes().control.get(&to)?))
+        self.conns.direct(to).or_else(|| self.conns.direct(*self.mesh.routes().control.get(&to)?))
     }
 
     /// Where to pass on a message that came by `from`; nowhere if it would go back, or if it is our own.
@@ -663,10 +619,7 @@ impl Router {
 impl Conns {
     /// The connection with a peer, if it is not relayed.
     fn direct(&self, peer: PeerName) -> Option<ConnId> {
-        self.peers
-            .get(&peer)
-            .copied()
-            .filter(|conn| !self.relays.contains(*conn))
+        self.peers.get(&peer).copied().filter(|conn| !self.relays.contains(*conn))
     }
 
     fn next(&mut self) -> ConnId {

@@ -28,10 +28,8 @@ impl Router {
     /// Addresses that led to ourselves are dialled once more.
     pub(super) fn dial_ours_again(&mut self, now: Instant) {
         let targets = self.targets.statuses().into_iter();
-        let ours: Vec<Target> = targets
-            .filter(|status| status.state == TargetState::Suspended)
-            .map(|status| status.target)
-            .collect();
+        let ours: Vec<Target> =
+            targets.filter(|status| status.state == TargetState::Suspended).map(|status| status.target).collect();
         self.targets.add(&ours, now);
         self.discovery.forget_ours();
     }
@@ -77,8 +75,7 @@ impl Router {
     pub fn handle_peer_info(&mut self, peer: PeerName, info: PeerInfo, now: Instant) {
         if self.config.discovery {
             let connected = self.conns.peers.get(&peer).copied();
-            self.discovery
-                .heard(peer, &info, connected, &mut self.rng, now);
+            self.discovery.heard(peer, &info, connected, &mut self.rng, now);
         }
     }
 
@@ -117,8 +114,7 @@ impl Router {
             self.dial(conn, Origin::Target(target.clone()), target);
         }
         // One that is relayed is tried by TCP now and then.
-        let relayed =
-            |peer| !self.conns.peers.contains_key(&peer) && self.connection_to(peer).is_some();
+        let relayed = |peer| !self.conns.peers.contains_key(&peer) && self.connection_to(peer).is_some();
         for candidate in self.discovery.due(relayed, now) {
             let busy = self.conns.discovering() >= MAX_DISCOVERING;
             let wanted = self.selection.wants(candidate.peer);
@@ -173,24 +169,13 @@ impl Router {
     pub(super) fn abandon(&mut self, conn: ConnId, now: Instant) {
         if self.conns.dials.remove(&conn).is_some() {
             self.events.push_back(Event::Close { conn });
-        } else if self
-            .conns
-            .links
-            .get(&conn)
-            .is_some_and(|link| link.up().is_none())
-        {
+        } else if self.conns.links.get(&conn).is_some_and(|link| link.up().is_none()) {
             self.hang_up(conn, "it is no longer needed", now);
         }
     }
 
     /// A dial has ended, or its connection has ended before becoming the peer's active one.
-    pub(super) fn dial_ended(
-        &mut self,
-        origin: &Origin,
-        conn: ConnId,
-        ended: &Ended,
-        now: Instant,
-    ) {
+    pub(super) fn dial_ended(&mut self, origin: &Origin, conn: ConnId, ended: &Ended, now: Instant) {
         match origin {
             Origin::Inbound | Origin::Relayed { .. } => {}
             Origin::Target(target) => {
@@ -199,20 +184,13 @@ impl Router {
                 }
             }
             Origin::Discovered(candidate) => {
-                self.discovery
-                    .failed(*candidate, conn, ended, &mut self.rng, now);
+                self.discovery.failed(*candidate, conn, ended, &mut self.rng, now);
                 self.peers_changed(now);
             }
         }
     }
 
-    pub(super) fn dial_superfluous(
-        &mut self,
-        origin: &Origin,
-        conn: ConnId,
-        peer: PeerName,
-        now: Instant,
-    ) {
+    pub(super) fn dial_superfluous(&mut self, origin: &Origin, conn: ConnId, peer: PeerName, now: Instant) {
         match origin {
             Origin::Inbound | Origin::Relayed { .. } => {}
             Origin::Target(target) => {
@@ -231,13 +209,7 @@ impl Router {
     }
 
     /// An address gossip gave for one peer leads to another one: that address has failed.
-    pub(super) fn found_another(
-        &mut self,
-        origin: &Origin,
-        conn: ConnId,
-        found: PeerName,
-        now: Instant,
-    ) {
+    pub(super) fn found_another(&mut self, origin: &Origin, conn: ConnId, found: PeerName, now: Instant) {
         if matches!(origin, Origin::Discovered(candidate) if candidate.peer != found) {
             let ended = Ended::because(format!("another peer is there, {found}"));
             self.dial_ended(origin, conn, &ended, now);
@@ -250,10 +222,7 @@ impl Conns {
     fn discovering(&self) -> usize {
         let dials = self.dials.values();
         let links = self.links.values().filter(|link| link.up().is_none());
-        dials
-            .chain(links.map(|link| &link.origin))
-            .filter(|origin| matches!(origin, Origin::Discovered(_)))
-            .count()
+        dials.chain(links.map(|link| &link.origin)).filter(|origin| matches!(origin, Origin::Discovered(_))).count()
     }
 }
 

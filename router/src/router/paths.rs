@@ -34,13 +34,7 @@ pub struct Usage {
 impl Router {
     /// The data plane has opened a heartbeat, and has answered it if it was a request. `conn` is the data stream that
     /// it came over, or else the connection whose session opened it.
-    pub fn handle_heartbeat(
-        &mut self,
-        conn: ConnId,
-        from: SocketAddr,
-        heartbeat: Heartbeat,
-        now: Instant,
-    ) {
+    pub fn handle_heartbeat(&mut self, conn: ConnId, from: SocketAddr, heartbeat: Heartbeat, now: Instant) {
         match self.conns.streams.get(&conn) {
             Some(owner) => self.take_stream_heartbeat(*owner, from, heartbeat, now),
             None => self.take_heartbeat(conn, from, heartbeat, now),
@@ -82,13 +76,7 @@ impl Router {
         self.finish(now);
     }
 
-    fn take_heartbeat(
-        &mut self,
-        conn: ConnId,
-        from: SocketAddr,
-        heartbeat: Heartbeat,
-        now: Instant,
-    ) {
+    fn take_heartbeat(&mut self, conn: ConnId, from: SocketAddr, heartbeat: Heartbeat, now: Instant) {
         let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;
         };
@@ -114,9 +102,7 @@ impl Router {
             return;
         };
         let working = up.fallback.probed().filter(|(_, stream)| stream.is_alive());
-        let stream = working
-            .map(|(id, _)| id)
-            .filter(|_| !up.liveness.is_alive());
+        let stream = working.map(|(id, _)| id).filter(|_| !up.liveness.is_alive());
         if std::mem::replace(&mut up.fallback.in_use, stream) != stream {
             self.events.push_back(Event::Carrier { conn, peer, stream });
         }
@@ -133,12 +119,7 @@ impl Router {
             return;
         };
         let asks = up.liveness.is_failing() && up.fallback.is_needed(now);
-        if up
-            .fallback
-            .stream
-            .as_ref()
-            .is_some_and(|stream| stream.is_over(now))
-        {
+        if up.fallback.stream.as_ref().is_some_and(|stream| stream.is_over(now)) {
             self.set_stream(conn, None);
         } else if asks {
             self.ask_for_stream(conn, now);
@@ -147,11 +128,7 @@ impl Router {
 
     /// Dials a peer at its other addresses while its connection is failing, and stops that when it works again.
     fn try_other_addresses(&mut self, conn: ConnId, is_failing: bool, now: Instant) {
-        let link = self
-            .conns
-            .links
-            .get(&conn)
-            .filter(|_| !self.conns.relays.contains(conn));
+        let link = self.conns.links.get(&conn).filter(|_| !self.conns.relays.contains(conn));
         let Some((peer, link)) = link.and_then(Link::name).zip(link) else {
             return;
         };
@@ -173,34 +150,20 @@ impl Router {
         up.liveness.share_with(self.conns.peers.len());
         if let Some((stream, liveness)) = up.fallback.probed_mut() {
             let request = liveness.handle_timeout(now);
-            self.events
-                .extend(request.map(|heartbeat| Event::SendHeartbeat {
-                    conn: stream,
-                    heartbeat,
-                }));
+            self.events.extend(request.map(|heartbeat| Event::SendHeartbeat { conn: stream, heartbeat }));
         }
         let request = up.liveness.handle_timeout(now);
-        let (reachability, size, takes_probes) =
-            (up.reachability(), up.path.limit(), up.takes_probes());
+        let (reachability, size, takes_probes) = (up.reachability(), up.path.limit(), up.takes_probes());
         if let Some(heartbeat) = request {
-            self.events
-                .push_back(Event::SendHeartbeat { conn, heartbeat });
+            self.events.push_back(Event::SendHeartbeat { conn, heartbeat });
             self.punch(conn, heartbeat);
         }
-        let probe = self.on_path(conn, |path| {
-            takes_probes.then(|| path.handle_timeout(reachability, now))?
-        });
+        let probe = self.on_path(conn, |path| takes_probes.then(|| path.handle_timeout(reachability, now))?);
         let asked = self.on_lanes(conn, |lanes| lanes.handle_timeout(reachability, now));
         // As long as frames, since another path may be narrower.
-        let of_lanes = asked.iter().map(|lane| Probe {
-            reply: false,
-            lane,
-            size,
-            number: 0,
-        });
+        let of_lanes = asked.iter().map(|lane| Probe { reply: false, lane, size, number: 0 });
         let probes = probe.into_iter().chain(of_lanes);
-        self.events
-            .extend(probes.map(|probe| Event::SendProbe { conn, probe }));
+        self.events.extend(probes.map(|probe| Event::SendProbe { conn, probe }));
     }
 
     /// Updates a path's MTU state, and emits an event if the limit changes.
@@ -218,11 +181,7 @@ impl Router {
     }
 
     /// Updates the state of a connection's lanes, if it has any, and emits an event if they open or close.
-    fn on_lanes<T: Default>(
-        &mut self,
-        conn: ConnId,
-        happen: impl FnOnce(&mut LaneProbes) -> T,
-    ) -> T {
+    fn on_lanes<T: Default>(&mut self, conn: ConnId, happen: impl FnOnce(&mut LaneProbes) -> T) -> T {
         let Some(up) = self.conns.links.up_mut(conn).filter(|up| up.has_more_paths) else {
             return T::default();
         };

@@ -42,11 +42,7 @@ impl Router {
 
     /// Dials a peer over those in between.
     pub(super) fn dial_relayed(&mut self, conn: ConnId, candidate: Candidate, now: Instant) {
-        let relay = Relay {
-            peer: candidate.peer,
-            stream: self.rng.next_u64(),
-            we_dialled: true,
-        };
+        let relay = Relay { peer: candidate.peer, stream: self.rng.next_u64(), we_dialled: true };
         self.conns.relays.add(conn, relay);
         let (side, remote) = (Side::Initiator, candidate.address);
         self.open(conn, side, remote, Origin::Discovered(candidate), now);
@@ -72,11 +68,7 @@ impl Router {
     }
 
     fn take_piece(&mut self, from: ConnId, relayed: Relayed, now: Instant) {
-        let relay = Relay {
-            peer: relayed.source,
-            stream: relayed.stream,
-            we_dialled: !relayed.by_dialler,
-        };
+        let relay = Relay { peer: relayed.source, stream: relayed.stream, we_dialled: !relayed.by_dialler };
         let known = self.conns.relays.conn(relay);
         match (relayed.part, known) {
             (Part::Open(bytes), None) if relayed.by_dialler => {
@@ -132,12 +124,7 @@ impl Router {
     }
 
     /// Checks that the peer at the other end of a relayed connection is the intended one.
-    pub(super) fn check_relayed(
-        &self,
-        conn: ConnId,
-        key: &[u8; 32],
-        hello: &Hello,
-    ) -> Result<(), Refusal> {
+    pub(super) fn check_relayed(&self, conn: ConnId, key: &[u8; 32], hello: &Hello) -> Result<(), Refusal> {
         let Some(meant) = self.conns.relays.peer(conn) else {
             return Ok(());
         };
@@ -161,11 +148,7 @@ impl Router {
         for piece in bytes.chunks(MAX_RELAYED) {
             if let Some((relay, first)) = self.conns.relays.next_piece(conn) {
                 let piece = piece.to_vec();
-                let part = if first {
-                    Part::Open(piece)
-                } else {
-                    Part::Bytes(piece)
-                };
+                let part = if first { Part::Open(piece) } else { Part::Bytes(piece) };
                 self.send_part(relay, part, now);
             }
         }
@@ -202,20 +185,9 @@ impl Router {
             return;
         }
         let remote = up.liveness.remote();
-        let known = self
-            .discovery
-            .seen_at(peer)
-            .into_iter()
-            .chain(self.targets.addresses_of(peer));
-        let others = known
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .filter(|to| *to != remote);
-        let punches = others.map(|to| Event::PunchHole {
-            conn,
-            to,
-            heartbeat,
-        });
+        let known = self.discovery.seen_at(peer).into_iter().chain(self.targets.addresses_of(peer));
+        let others = known.collect::<BTreeSet<_>>().into_iter().filter(|to| *to != remote);
+        let punches = others.map(|to| Event::PunchHole { conn, to, heartbeat });
         self.events.extend(punches);
     }
 
@@ -241,8 +213,7 @@ impl Router {
         if self.conns.relays.contains(conn) {
             self.discovery.relayed(peer, &mut self.rng, now);
         }
-        self.events
-            .push_back(Event::Connected { peer, conn, hello });
+        self.events.push_back(Event::Connected { peer, conn, hello });
     }
 
     /// Whether an attempt has taken so long that no datagram will get through.

@@ -20,17 +20,12 @@ impl Router {
     /// inbound connections that failed in the last five minutes.
     pub fn connections(&self) -> Vec<ConnectionStatus> {
         let links = self.conns.links.iter();
-        let mut all: Vec<_> = links
-            .map(|(conn, link)| self.of_link(*conn, link))
-            .collect();
+        let mut all: Vec<_> = links.map(|(conn, link)| self.of_link(*conn, link)).collect();
         let dials = self.conns.dials.values();
         all.extend(dials.filter_map(|origin| self.of_dial(origin)));
         all.extend(self.targets.statuses().iter().filter_map(of_target));
         // Relayed peers are still dialled, and are listed already.
-        let discovered = self
-            .discovery
-            .failing()
-            .filter(|(to, _)| !self.conns.peers.contains_key(&to.peer));
+        let discovered = self.discovery.failing().filter(|(to, _)| !self.conns.peers.contains_key(&to.peer));
         all.extend(discovered.filter_map(of_discovered));
         all.extend(self.failures.iter().map(of_failure));
         all
@@ -38,10 +33,7 @@ impl Router {
 
     /// The connections to publish: those that are or were established, or are a second old. A peer that
     /// dialled us can be dialled at the port it says it listens on, which `listens` knows.
-    pub fn published_links(
-        &self,
-        listens: impl Fn(PeerName) -> Option<u16>,
-    ) -> BTreeMap<PeerName, OwnLink> {
+    pub fn published_links(&self, listens: impl Fn(PeerName) -> Option<u16>) -> BTreeMap<PeerName, OwnLink> {
         let mut states = self.own_links();
         states.retain(|peer, _| self.is_published(*peer));
         states
@@ -70,17 +62,11 @@ impl Router {
 
     fn is_published(&self, peer: PeerName) -> bool {
         let conn = self.conns.peers.get(&peer);
-        conn.and_then(|conn| self.conns.links.get(conn))
-            .and_then(Link::up)
-            .is_some_and(|up| up.is_public)
+        conn.and_then(|conn| self.conns.links.get(conn)).and_then(Link::up).is_some_and(|up| up.is_public)
     }
 
     fn of_link(&self, conn: ConnId, link: &Link) -> ConnectionStatus {
-        let state = if link.is_established() {
-            ConnectionState::Established
-        } else {
-            ConnectionState::Pending
-        };
+        let state = if link.is_established() { ConnectionState::Established } else { ConnectionState::Pending };
         let up = link.up();
         let is_over_tcp = up.is_some_and(|up| up.fallback.in_use.is_some());
         ConnectionStatus {
@@ -94,26 +80,16 @@ impl Router {
             suite: up.map(|up| up.keys.suite()),
             rtt: up.and_then(|up| up.carrier().rtt()),
             is_over_tcp,
-            mtu: up.map(|up| {
-                if is_over_tcp {
-                    self.config.mtu
-                } else {
-                    up.path.mtu()
-                }
-            }),
+            mtu: up.map(|up| if is_over_tcp { self.config.mtu } else { up.path.mtu() }),
             datapath_status: match up.and(link.name()) {
                 Some(peer) => self.datapath_status(peer),
                 None => DatapathStatus::Sealed(None),
             },
             info: match &link.stage {
                 Stage::Greeting { .. } => "handshake".to_owned(),
-                Stage::Contest { .. } => {
-                    "checking whether another connection of this peer is alive".to_owned()
-                }
+                Stage::Contest { .. } => "checking whether another connection of this peer is alive".to_owned(),
                 Stage::Standby { .. } => "the peer chooses between two connections".to_owned(),
-                Stage::Up(up) => {
-                    self.over_others(conn, waits_for(up).or_else(|| flaw(up)).unwrap_or_default())
-                }
+                Stage::Up(up) => self.over_others(conn, waits_for(up).or_else(|| flaw(up)).unwrap_or_default()),
             },
             datagrams: up.and_then(|up| up.liveness.rtt().map(|_| up.liveness.remote())),
             relayed: self.conns.relays.contains(conn),
@@ -130,11 +106,7 @@ impl Router {
             Some((_, nickname)) => format!("control over {nickname}"),
             None => "no way for control".to_owned(),
         };
-        if waits_for.is_empty() {
-            via
-        } else {
-            format!("{waits_for}; {via}")
-        }
+        if waits_for.is_empty() { via } else { format!("{waits_for}; {via}") }
     }
 
     fn of_dial(&self, origin: &Origin) -> Option<ConnectionStatus> {
@@ -142,9 +114,7 @@ impl Router {
             Origin::Inbound | Origin::Relayed { .. } => return None,
             Origin::Target(target) => {
                 let targets = self.targets.statuses().into_iter();
-                let error = targets
-                    .filter(|status| status.target == *target)
-                    .find_map(|status| status.last_error);
+                let error = targets.filter(|status| status.target == *target).find_map(|status| status.last_error);
                 (target.clone(), error)
             }
             Origin::Discovered(candidate) => {
@@ -159,11 +129,7 @@ impl Router {
             None => ConnectionState::Connecting,
         };
         let info = error.unwrap_or_default();
-        Some(ConnectionStatus {
-            target: Some(target),
-            info,
-            ..blank(true, state)
-        })
+        Some(ConnectionStatus { target: Some(target), info, ..blank(true, state) })
     }
 }
 

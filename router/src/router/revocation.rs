@@ -26,10 +26,8 @@ impl Router {
     pub fn keep_only(&mut self, peers: &BTreeSet<PeerName>, now: Instant) {
         let stays = |link: &Link| proven(link).is_some_and(|peer| peers.contains(&peer));
         let links = self.conns.links.iter();
-        let mut ended: Vec<(bool, ConnId)> = links
-            .filter(|(_, link)| !stays(link))
-            .map(|(conn, link)| (link.up().is_some(), *conn))
-            .collect();
+        let mut ended: Vec<(bool, ConnId)> =
+            links.filter(|(_, link)| !stays(link)).map(|(conn, link)| (link.up().is_some(), *conn)).collect();
         // Connections waiting to replace another one are ended first.
         ended.sort_unstable();
         for (_, conn) in ended {
@@ -88,12 +86,7 @@ impl Router {
         let ours = (self.config.identity.peer_name() != us).then_some(us);
         let peers = self.conns.peers.iter();
         peers
-            .filter(|(_, conn)| {
-                self.conns
-                    .links
-                    .get(conn)
-                    .is_some_and(|link| proven(link).is_none())
-            })
+            .filter(|(_, conn)| self.conns.links.get(conn).is_some_and(|link| proven(link).is_none()))
             .map(|(peer, _)| *peer)
             .chain(ours)
             .collect()

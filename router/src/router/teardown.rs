@@ -44,11 +44,7 @@ pub(super) struct InheritedState {
 
 impl InheritedState {
     pub(super) fn of(up: &Up) -> Self {
-        Self {
-            synced: up.synced,
-            announced: up.announced,
-            is_public: up.is_public,
-        }
+        Self { synced: up.synced, announced: up.announced, is_public: up.is_public }
     }
 }
 
@@ -113,21 +109,14 @@ impl Router {
     /// For the log and the counters.
     pub(super) fn note_refusal(&mut self, remote: SocketAddr, refusal: Refusal, by_peer: bool) {
         let Refusal { reason, text } = refusal;
-        self.events.push_back(Event::Refused {
-            remote,
-            reason,
-            text,
-            by_peer,
-        });
+        self.events.push_back(Event::Refused { remote, reason, text, by_peer });
     }
 
     /// Closes the lingering connections that `which` selects: expired ones, or all.
     pub(super) fn close_lingering(&mut self, which: impl Fn(&Lingering) -> bool, now: Instant) {
         let lingering = self.conns.lingering.iter();
-        let due: Vec<_> = lingering
-            .filter(|(_, lingering)| which(lingering))
-            .map(|(conn, l)| (*conn, l.place))
-            .collect();
+        let due: Vec<_> =
+            lingering.filter(|(_, lingering)| which(lingering)).map(|(conn, l)| (*conn, l.place)).collect();
         for (conn, place) in due {
             self.conns.lingering.remove(&conn);
             self.close(conn, place, now);
@@ -143,18 +132,9 @@ impl Router {
             return self.close(conn, place, now);
         }
         let is_theirs = |link: &Link| takes_place(link) && is_same(link.remote.ip(), from);
-        let conn = self
-            .conns
-            .links
-            .iter()
-            .find(|(_, link)| is_theirs(link))
-            .map(|(conn, _)| *conn);
+        let conn = self.conns.links.iter().find(|(_, link)| is_theirs(link)).map(|(conn, _)| *conn);
         if let Some(conn) = conn {
-            self.hang_up(
-                conn,
-                "it was closed to make room for other connections",
-                now,
-            );
+            self.hang_up(conn, "it was closed to make room for other connections", now);
         }
     }
 
@@ -171,14 +151,7 @@ impl Router {
 
     /// Sends the reason, and gives the other side time to read it: closing at once with unread data
     /// would make TCP discard our last message.
-    fn farewell(
-        &mut self,
-        conn: ConnId,
-        link: &mut Link,
-        refusal: Refusal,
-        place: Option<IpAddr>,
-        now: Instant,
-    ) {
+    fn farewell(&mut self, conn: ConnId, link: &mut Link, refusal: Refusal, place: Option<IpAddr>, now: Instant) {
         link.channel.refuse(&refusal);
         let bytes = link.channel.take_output();
         self.write(conn, bytes, now);
@@ -186,9 +159,7 @@ impl Router {
             self.note_refusal(link.remote, refusal, false);
         }
         let until = now + LINGER;
-        self.conns
-            .lingering
-            .insert(conn, Lingering { until, place });
+        self.conns.lingering.insert(conn, Lingering { until, place });
     }
 
     /// Records why an inbound connection failed. Clients that left silently before the handshake
@@ -200,12 +171,7 @@ impl Router {
             End::Closed(_) => link.up().is_some(),
         };
         if link.origin == Origin::Inbound && notified {
-            self.failures.add(Failure {
-                remote: link.remote,
-                peer: link.peer(),
-                info: ended.why.clone(),
-                at: now,
-            });
+            self.failures.add(Failure { remote: link.remote, peer: link.peer(), info: ended.why.clone(), at: now });
         }
     }
 
@@ -250,10 +216,8 @@ impl Router {
     }
 
     fn disconnected(&mut self, peer: PeerName, ended: &Ended, announced: bool, now: Instant) {
-        self.targets
-            .peer_disconnected(peer, ended, &mut self.rng, now);
-        self.discovery
-            .peer_disconnected(peer, ended, &mut self.rng, now);
+        self.targets.peer_disconnected(peer, ended, &mut self.rng, now);
+        self.discovery.peer_disconnected(peer, ended, &mut self.rng, now);
         let (why, reason) = (ended.why.clone(), ended.reason);
         self.peers_changed(now);
         if announced {
@@ -267,10 +231,7 @@ impl Router {
     fn connected_otherwise(&self, link: &Link, end: &End) -> Option<PeerName> {
         let duplicate = match end {
             End::Refuse(refusal) | End::Refused(refusal) => {
-                matches!(
-                    refusal.reason,
-                    RefusalReason::Duplicate | RefusalReason::WrongPassword
-                )
+                matches!(refusal.reason, RefusalReason::Duplicate | RefusalReason::WrongPassword)
             }
             End::Broken(_) => false,
             End::Closed(_) => link.waits_for().is_some(),
@@ -289,36 +250,25 @@ fn describe(link: &Link, end: &End, our_key: &[u8; 32], now: Instant) -> Ended {
         End::Refuse(refusal) => (Some(refusal.reason), in_our_words(refusal)),
         End::Refused(refusal) => {
             let Refusal { reason, text } = refusal;
-            (
-                Some(*reason),
-                format!("{} (peer says: {text})", reason.words()),
-            )
+            (Some(*reason), format!("{} (peer says: {text})", reason.words()))
         }
         End::Broken(error) => match error.refusal() {
             Some(refusal) => (Some(refusal.reason), in_our_words(&refusal)),
             None => (None, error.to_string()),
         },
-        End::Closed(why) if link.side == Side::Initiator && link.is_mute() => (
-            None,
-            format!("{why}; it may be busy, or not answering after wrong passwords"),
-        ),
+        End::Closed(why) if link.side == Side::Initiator && link.is_mute() => {
+            (None, format!("{why}; it may be busy, or not answering after wrong passwords"))
+        }
         End::Closed(why) => (None, why.clone()),
     };
-    let wrong_password = matches!(
-        reason,
-        Some(RefusalReason::WrongPassword | RefusalReason::Throttled)
-    );
+    let wrong_password = matches!(reason, Some(RefusalReason::WrongPassword | RefusalReason::Throttled));
     Ended {
         why,
         reason,
         lived: link.up().map(|up| now.saturating_duration_since(up.since)),
         // A cleartext refusal can be forged; only the key proves that we dialled ourselves.
         ourselves: reason == Some(RefusalReason::OwnAddress) && link.key.as_ref() == Some(our_key),
-        at_least: if wrong_password {
-            AFTER_WRONG_PASSWORD
-        } else {
-            Duration::ZERO
-        },
+        at_least: if wrong_password { AFTER_WRONG_PASSWORD } else { Duration::ZERO },
     }
 }
 
@@ -333,10 +283,7 @@ fn in_our_words(refusal: &Refusal) -> String {
 
 fn is_harmless(reason: RefusalReason) -> bool {
     match reason {
-        RefusalReason::Duplicate
-        | RefusalReason::OwnAddress
-        | RefusalReason::Limit
-        | RefusalReason::Unneeded => true,
+        RefusalReason::Duplicate | RefusalReason::OwnAddress | RefusalReason::Limit | RefusalReason::Unneeded => true,
         RefusalReason::WrongPassword
         | RefusalReason::PasswordOnOneSide
         | RefusalReason::OtherCluster

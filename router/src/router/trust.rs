@@ -12,9 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_trust::{
-    Binary, Certificate, Digest, Distrust, Hasher, InvitationId, Member, Purpose, Signature,
-};
+use weft_trust::{Binary, Certificate, Digest, Distrust, Hasher, InvitationId, Member, Purpose, Signature};
 use weft_wire::PeerName;
 use weft_wire::codec::Reader;
 use weft_wire::control::{Control, Refusal, RefusalReason, Routed};
@@ -79,13 +77,7 @@ impl Router {
         self.events.push_back(Event::TunnelsChanged);
         let links = self.conns.links.iter();
         let mut refused: Vec<_> = links
-            .filter_map(|(conn, link)| {
-                Some((
-                    link.up().is_some(),
-                    *conn,
-                    self.check_certificate(link).err()?,
-                ))
-            })
+            .filter_map(|(conn, link)| Some((link.up().is_some(), *conn, self.check_certificate(link).err()?)))
             .collect();
         // Connections waiting to replace another one are ended first.
         refused.sort_by_key(|(is_up, ..)| *is_up);
@@ -111,11 +103,7 @@ impl Router {
     /// A peer publishes this certificate, or none any more.
     pub fn handle_certificate(&mut self, peer: PeerName, certificate: Option<Certificate>) {
         // A connection from before a conversion has shown none, and may outlast what gossip knows of its peer.
-        let link = self
-            .conns
-            .peers
-            .get(&peer)
-            .and_then(|conn| self.conns.links.get_mut(conn));
+        let link = self.conns.peers.get(&peer).and_then(|conn| self.conns.links.get_mut(conn));
         if let Some((link, certificate)) = link.zip(certificate.as_ref()) {
             link.certificate = Some(Box::new(certificate.clone()));
         }
@@ -140,12 +128,7 @@ impl Router {
         if self.trust.rotate_at.is_some_and(is_worn) {
             self.rotate_relay_key(now);
         }
-        if self
-            .trust
-            .grace_until
-            .take_if(|until| *until <= now)
-            .is_some()
-        {
+        if self.trust.grace_until.take_if(|until| *until <= now).is_some() {
             self.trust.tunnels.is_required = true;
             self.events.push_back(Event::TunnelsChanged);
         }
@@ -166,33 +149,26 @@ impl Router {
         let shown = link.certificate.as_deref().into_iter();
         let certificates = shown.chain(self.trust.certificates.get(&hello.name));
         let mut distrust = None;
-        for certificate in certificates
-            .filter(|it| (it.subject.name, Some(it.subject.static_key)) == (hello.name, link.key))
+        for certificate in
+            certificates.filter(|it| (it.subject.name, Some(it.subject.static_key)) == (hello.name, link.key))
         {
             match member.authority.check(certificate, member.verify) {
                 Ok(()) => return Ok(()),
                 Err(why) => distrust = Some(why),
             }
         }
-        let (host, invite) = (
-            &hello.nickname,
-            "the line that `weft invite` prints on an admin host",
-        );
+        let (host, invite) = (&hello.nickname, "the line that `weft invite` prints on an admin host");
         let text = match distrust {
             None => format!("{host} has no certificate of this network: on {host}, run {invite}"),
-            Some(Distrust::Revoked) => format!(
-                "{host} was revoked: to bring it back, run `weft reset` there, and then {invite}"
-            ),
-            Some(why) => format!(
-                "the certificate of {host} does not count, for {why}; to get another, run there {invite}"
-            ),
+            Some(Distrust::Revoked) => {
+                format!("{host} was revoked: to bring it back, run `weft reset` there, and then {invite}")
+            }
+            Some(why) => {
+                format!("the certificate of {host} does not count, for {why}; to get another, run there {invite}")
+            }
         };
         // Release 0.2.0 could not read the other reason.
-        let reason = if link.reads_introductions {
-            RefusalReason::Certificate
-        } else {
-            RefusalReason::WrongPassword
-        };
+        let reason = if link.reads_introductions { RefusalReason::Certificate } else { RefusalReason::WrongPassword };
         Err(Refusal::new(reason, text))
     }
 
@@ -216,52 +192,27 @@ impl Router {
         let is_signed = |member: &Member| {
             let digest = digest(routed.source, routed.destination, body);
             let certificate = self.trust.certificates.get(&routed.source);
-            certificate
-                .is_some_and(|it| (member.verify)(&it.subject.signing_key, &digest, &signature))
+            certificate.is_some_and(|it| (member.verify)(&it.subject.signing_key, &digest, &signature))
         };
         member.is_none_or(is_signed).then(|| body.to_vec())
     }
 
     /// A message from an applicant, which may send just one.
-    pub(super) fn take_application(
-        &mut self,
-        conn: ConnId,
-        invitation: InvitationId,
-        message: Control,
-        now: Instant,
-    ) {
+    pub(super) fn take_application(&mut self, conn: ConnId, invitation: InvitationId, message: Control, now: Instant) {
         let link = self.conns.links.get_mut(&conn);
-        let key = link.and_then(|link| {
-            link.key
-                .filter(|_| !std::mem::replace(&mut link.greeted, true))
-        });
+        let key = link.and_then(|link| link.key.filter(|_| !std::mem::replace(&mut link.greeted, true)));
         let (Control::Join(body), Some(static_key)) = (message, key) else {
             return self.not_due(conn, "message of an applicant", now);
         };
-        self.events.push_back(Event::Application(Application {
-            conn,
-            invitation,
-            static_key,
-            body,
-        }));
+        self.events.push_back(Event::Application(Application { conn, invitation, static_key, body }));
     }
 
     /// Gives an applicant its answer, or the reason why it gets none, and ends its connection.
-    pub fn answer_applicant(
-        &mut self,
-        conn: ConnId,
-        answer: Result<Vec<u8>, String>,
-        now: Instant,
-    ) {
+    pub fn answer_applicant(&mut self, conn: ConnId, answer: Result<Vec<u8>, String>, now: Instant) {
         match answer {
             Ok(answer) => {
                 self.send_control(conn, &Control::Join(answer), now);
-                self.refuse(
-                    conn,
-                    RefusalReason::Unneeded,
-                    "the applicant has its answer",
-                    now,
-                );
+                self.refuse(conn, RefusalReason::Unneeded, "the applicant has its answer", now);
             }
             Err(why) => self.refuse(conn, RefusalReason::Invitation, &why, now),
         }

@@ -49,9 +49,8 @@ impl Costs {
     /// such links, since each gives way to cheaper ones.
     pub(crate) fn has_detour(&self, graph: &Graph, a: Position, b: Position) -> bool {
         let direct = self.of(a, b);
-        let is_cheaper = |via: &Position| {
-            self.of(a, *via) + self.of(*via, b) < direct && graph.of(b).binary_search(via).is_ok()
-        };
+        let is_cheaper =
+            |via: &Position| self.of(a, *via) + self.of(*via, b) < direct && graph.of(b).binary_search(via).is_ok();
         direct > 2 * HOP && graph.of(a).iter().any(is_cheaper)
     }
 }

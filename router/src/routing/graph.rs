@@ -32,16 +32,10 @@ pub(crate) struct Graph {
 impl Graph {
     /// Builds the graph of a whole topology.
     pub(crate) fn new(topology: &Topology, counts: Counts) -> Arc<Self> {
-        let mut graph = Self {
-            names: topology.peers().into_iter().collect(),
-            neighbours: Lists::default(),
-        };
+        let mut graph = Self { names: topology.peers().into_iter().collect(), neighbours: Lists::default() };
         let says = |name: &PeerName| -> Vec<Position> {
             let links = topology.links(*name).into_iter().flatten();
-            links
-                .filter(|(_, link)| counts(link))
-                .filter_map(|(to, _)| graph.position(*to))
-                .collect()
+            links.filter(|(_, link)| counts(link)).filter_map(|(to, _)| graph.position(*to)).collect()
         };
         let claimed: Vec<_> = graph.names.iter().map(says).collect();
         let mut neighbours = Lists::default();
@@ -56,12 +50,7 @@ impl Graph {
     }
 
     /// Applies the current links of `name`. The graph is copied if it is shared and they have changed.
-    pub(crate) fn update(
-        this: &mut Arc<Self>,
-        topology: &Topology,
-        name: PeerName,
-        counts: Counts,
-    ) {
+    pub(crate) fn update(this: &mut Arc<Self>, topology: &Topology, name: PeerName, counts: Counts) {
         if this.position(name).is_none() {
             Arc::make_mut(this).insert(name);
         }
@@ -127,22 +116,14 @@ impl Graph {
     }
 
     /// The peers that `name` lists as connected, and that list it in return.
-    fn linked(
-        &self,
-        at: Position,
-        topology: &Topology,
-        name: PeerName,
-        counts: Counts,
-    ) -> Vec<Position> {
+    fn linked(&self, at: Position, topology: &Topology, name: PeerName, counts: Counts) -> Vec<Position> {
         let of_others = |to| topology.links(to)?.get(&name);
         let says = topology.links(name).into_iter().flatten();
         let counting = says.filter(|(to, link)| **to != name && counts(link));
         let known = counting.filter_map(|(to, _)| Some((*to, self.position(*to)?)));
         // Existing neighbours listed it before, and have not changed since.
         known
-            .filter(|(to, position)| {
-                self.of(at).binary_search(position).is_ok() || of_others(*to).is_some_and(counts)
-            })
+            .filter(|(to, position)| self.of(at).binary_search(position).is_ok() || of_others(*to).is_some_and(counts))
             .map(|(_, position)| position)
             .collect()
     }
@@ -183,10 +164,7 @@ struct Lists {
 
 impl Lists {
     fn with_room(like: &Self, more: usize) -> Self {
-        Self {
-            all: Vec::with_capacity(like.all.len() + more),
-            ends: Vec::with_capacity(like.ends.len()),
-        }
+        Self { all: Vec::with_capacity(like.all.len() + more), ends: Vec::with_capacity(like.ends.len()) }
     }
 
     fn of(&self, at: usize) -> &[Position] {
@@ -195,10 +173,7 @@ impl Lists {
     }
 
     fn start(&self, at: usize) -> usize {
-        at.checked_sub(1)
-            .and_then(|before| self.ends.get(before))
-            .copied()
-            .unwrap_or_default()
+        at.checked_sub(1).and_then(|before| self.ends.get(before)).copied().unwrap_or_default()
     }
 
     /// Adds a list made of these parts.
@@ -299,10 +274,7 @@ mod tests {
     }
 
     fn states(links: BTreeMap<u8, bool>) -> BTreeMap<PeerName, LinkState> {
-        links
-            .into_iter()
-            .map(|(n, up)| (peer(n), LinkState::direct(up)))
-            .collect()
+        links.into_iter().map(|(n, up)| (peer(n), LinkState::direct(up))).collect()
     }
 
     fn peer(n: u8) -> PeerName {

@@ -23,21 +23,12 @@ impl Mesh {
     pub(crate) fn new(us: PeerName) -> Self {
         let topology = Topology::new(us);
         let graphs = Graphs::new(&topology);
-        Self {
-            routes: graphs.routes(us, graphs.costs(&topology)),
-            graphs,
-            topology,
-            due: None,
-        }
+        Self { routes: graphs.routes(us, graphs.costs(&topology)), graphs, topology, due: None }
     }
 
     /// Sets our own connections; returns whether they changed, and whether the routes did. Routes are recomputed at
     /// once if a connection is gone, since they must not use it, and in a small mesh, where that is cheap.
-    pub(crate) fn set_own(
-        &mut self,
-        links: BTreeMap<PeerName, LinkState>,
-        now: Instant,
-    ) -> (bool, bool) {
+    pub(crate) fn set_own(&mut self, links: BTreeMap<PeerName, LinkState>, now: Instant) -> (bool, bool) {
         let lost = self.topology.lacks_one_of_ours(&links);
         if !self.topology.set_own(links) {
             return (false, false);
@@ -51,12 +42,7 @@ impl Mesh {
     }
 
     /// Sets the connections that another peer has published; returns whether the peer is new.
-    pub(crate) fn set_links(
-        &mut self,
-        peer: PeerName,
-        links: BTreeMap<PeerName, LinkState>,
-        now: Instant,
-    ) -> bool {
+    pub(crate) fn set_links(&mut self, peer: PeerName, links: BTreeMap<PeerName, LinkState>, now: Instant) -> bool {
         let before = self.topology.count();
         if self.topology.set_links(peer, links) {
             self.graphs.update(&self.topology, peer);
@@ -94,8 +80,7 @@ impl Mesh {
 
     fn put_off(&mut self, now: Instant) {
         let peers = u32::try_from(self.topology.count()).unwrap_or(u32::MAX);
-        self.due
-            .get_or_insert(now + COALESCE + COALESCE_PER_PEER * peers);
+        self.due.get_or_insert(now + COALESCE + COALESCE_PER_PEER * peers);
     }
 
     /// Works out the routes; returns whether they changed.
@@ -168,9 +153,7 @@ mod tests {
     fn in_a_large_mesh_only_a_loss_counts_at_once() {
         let (us, now) = (peer(0), crate::clock::start());
         let mut mesh = Mesh::new(us);
-        let link = |to: &[PeerName]| -> BTreeMap<_, _> {
-            to.iter().map(|to| (*to, LinkState::direct(true))).collect()
-        };
+        let link = |to: &[PeerName]| -> BTreeMap<_, _> { to.iter().map(|to| (*to, LinkState::direct(true))).collect() };
         for n in 1..=100 {
             mesh.set_links(peer(n), link(&[us]), now);
         }

@@ -59,10 +59,7 @@ pub(crate) struct Graphs {
 
 impl Graphs {
     pub(crate) fn new(topology: &Topology) -> Self {
-        Self {
-            frames: Graph::new(topology, FRAMES),
-            control: Graph::new(topology, CONTROL),
-        }
+        Self { frames: Graph::new(topology, FRAMES), control: Graph::new(topology, CONTROL) }
     }
 
     /// Applies the current connections of `peer`.
@@ -89,14 +86,7 @@ impl Graphs {
         } else {
             Arc::new(next_hops(&self.control, &Costs::default(), us))
         };
-        Routes {
-            unicast,
-            control,
-            us,
-            graphs: self.clone(),
-            costs: Arc::new(costs),
-            flood: OnceLock::new(),
-        }
+        Routes { unicast, control, us, graphs: self.clone(), costs: Arc::new(costs), flood: OnceLock::new() }
     }
 }
 
@@ -148,30 +138,21 @@ fn next_hops(graph: &Graph, costs: &Costs, us: PeerName) -> BTreeMap<PeerName, P
         }
         let is_above = |above| cost_of(above) == cost.checked_sub(costs.of(above, peer));
         // The first hop to a peer is the first hop to its parent, or itself beside us.
-        let hop = parent(graph, peer, peer, is_above).map(|parent| {
-            hops.get(usize::from(parent))
-                .copied()
-                .flatten()
-                .unwrap_or(peer)
-        });
+        let hop = parent(graph, peer, peer, is_above)
+            .map(|parent| hops.get(usize::from(parent)).copied().flatten().unwrap_or(peer));
         if let Some(own) = hops.get_mut(usize::from(peer)) {
             *own = hop;
         }
         for next in graph.of(peer) {
             let onward = cost + costs.of(peer, *next);
-            if let Some(known) = least
-                .get_mut(usize::from(*next))
-                .filter(|known| onward < **known)
-            {
+            if let Some(known) = least.get_mut(usize::from(*next)).filter(|known| onward < **known) {
                 *known = onward;
                 queue.push(Reverse((onward, *next)));
             }
         }
     }
     let named = graph.names().iter().zip(hops);
-    named
-        .filter_map(|(name, hop)| Some((*name, graph.name(hop?)?)))
-        .collect()
+    named.filter_map(|(name, hop)| Some((*name, graph.name(hop?)?))).collect()
 }
 
 /// Our children in the tree of each origin that reaches us.
@@ -211,25 +192,14 @@ fn children_of(
     below: &[u64],
 ) -> Vec<PeerName> {
     let ours = |peer: &&Position| {
-        holds(below, **peer, bit)
-            && parent(graph, **peer, origin, |p| holds(level, p, bit)) == Some(us)
+        holds(below, **peer, bit) && parent(graph, **peer, origin, |p| holds(level, p, bit)) == Some(us)
     };
-    graph
-        .of(us)
-        .iter()
-        .filter(ours)
-        .filter_map(|child| graph.name(*child))
-        .collect()
+    graph.of(us).iter().filter(ours).filter_map(|child| graph.name(*child)).collect()
 }
 
 /// The neighbour of `peer` in the level above it that it gets frames from: the first at or after the
 /// position `start`, around the end if need be.
-fn parent(
-    graph: &Graph,
-    peer: Position,
-    start: Position,
-    above: impl Fn(Position) -> bool,
-) -> Option<Position> {
+fn parent(graph: &Graph, peer: Position, start: Position, above: impl Fn(Position) -> bool) -> Option<Position> {
     let neighbours = graph.of(peer);
     let (before, after) = neighbours.split_at(neighbours.partition_point(|n| *n < start));
     after.iter().chain(before).copied().find(|n| above(*n))
@@ -266,9 +236,7 @@ fn walk(graph: &Graph, first: usize, origins: usize) -> Vec<Vec<u64>> {
 
 /// Whether a peer is on this level for the origin with this bit.
 fn holds(level: &[u64], peer: Position, bit: Position) -> bool {
-    level
-        .get(usize::from(peer))
-        .is_some_and(|origins| origins & (1 << bit) != 0)
+    level.get(usize::from(peer)).is_some_and(|origins| origins & (1 << bit) != 0)
 }
 
 /// Positions of the bits that are set.
@@ -444,10 +412,8 @@ mod tests {
         let mut distances = BTreeMap::from([(from, 0)]);
         for hops in 1.. {
             let both = edges.iter().flat_map(|(a, b)| [(*a, *b), (*b, *a)]);
-            let new: BTreeSet<_> = both
-                .filter(|(a, b)| distances.contains_key(a) && !distances.contains_key(b))
-                .map(|(_, b)| b)
-                .collect();
+            let new: BTreeSet<_> =
+                both.filter(|(a, b)| distances.contains_key(a) && !distances.contains_key(b)).map(|(_, b)| b).collect();
             if new.is_empty() {
                 break;
             }

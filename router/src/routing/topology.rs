@@ -35,11 +35,7 @@ pub struct LinkState {
 impl LinkState {
     /// The state of a connection that is not relayed.
     pub(crate) const fn direct(established: bool) -> Self {
-        Self {
-            established,
-            relayed: false,
-            cost: Some(0),
-        }
+        Self { established, relayed: false, cost: Some(0) }
     }
 }
 
@@ -55,12 +51,7 @@ pub struct Topology {
 impl Topology {
     /// A mesh in which we are alone.
     pub fn new(us: PeerName) -> Self {
-        Self {
-            us,
-            own: BTreeMap::new(),
-            others: BTreeMap::new(),
-            left_out: 0,
-        }
+        Self { us, own: BTreeMap::new(), others: BTreeMap::new(), left_out: 0 }
     }
 
     /// Whose topology this is.
@@ -116,11 +107,7 @@ impl Topology {
 
     /// The connections of `peer`; `None` if it has published nothing.
     pub fn links(&self, peer: PeerName) -> Option<&BTreeMap<PeerName, LinkState>> {
-        if peer == self.us {
-            Some(&self.own)
-        } else {
-            self.others.get(&peer)
-        }
+        if peer == self.us { Some(&self.own) } else { self.others.get(&peer) }
     }
 
     /// Whether both `a` and `b` say that the connection between them is established.
@@ -134,9 +121,7 @@ impl Topology {
     }
 
     fn says_established(&self, from: PeerName, to: PeerName) -> bool {
-        self.links(from)
-            .and_then(|links| links.get(&to))
-            .is_some_and(|link| link.established)
+        self.links(from).and_then(|links| links.get(&to)).is_some_and(|link| link.established)
     }
 }
 
@@ -204,8 +189,6 @@ mod tests {
     }
 
     fn links(to: &[(u8, bool)]) -> BTreeMap<PeerName, LinkState> {
-        to.iter()
-            .map(|&(n, established)| (peer(n), LinkState::direct(established)))
-            .collect()
+        to.iter().map(|&(n, established)| (peer(n), LinkState::direct(established))).collect()
     }
 }

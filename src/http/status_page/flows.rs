@@ -40,10 +40,7 @@ enum State {
 impl RecentFlows {
     /// Those of the router with this control socket. Nothing is watched yet.
     pub(crate) fn new(socket: &Path) -> Self {
-        Self {
-            router: Client::new(socket),
-            state: Arc::default(),
-        }
+        Self { router: Client::new(socket), state: Arc::default() }
     }
 
     /// The latest flows, newest first. The first request starts the watch, and gets none.
@@ -60,10 +57,7 @@ impl RecentFlows {
                 VecDeque::new()
             }
         };
-        *state = State::Watching {
-            asked: Instant::now(),
-            newest_first: newest_first.clone(),
-        };
+        *state = State::Watching { asked: Instant::now(), newest_first: newest_first.clone() };
         Ok(newest_first)
     }
 

@@ -59,14 +59,8 @@ fn a_fault_lasts_until_news_come_and_changes_no_rules() {
     view.apply(Update::<Node>::Fault(fault()), now + Duration::from_secs(3));
     assert!(!view.is_current(Kind::Policies) && view.policies.len() == 1);
     let later = now + Duration::from_secs(5);
-    let fault = (
-        "the connection ended: reset".to_owned(),
-        (vec!["nodes", "networkpolicies"], now),
-    );
-    assert_eq!(
-        view.for_peer(String::new(), String::new()).faults,
-        [fault].into()
-    );
+    let fault = ("the connection ended: reset".to_owned(), (vec!["nodes", "networkpolicies"], now));
+    assert_eq!(view.for_peer(String::new(), String::new()).faults, [fault].into());
     assert!(view.apply(Update::<NetworkPolicy>::Live, later));
     assert!(view.is_current(Kind::Policies));
 }
@@ -82,10 +76,7 @@ fn policies_of_the_last_run_do_only_while_the_server_is_away() {
     };
     lose(&mut view);
     assert!(!view.has_policies());
-    let mut view = View {
-        is_resumed: true,
-        ..View::default()
-    };
+    let mut view = View { is_resumed: true, ..View::default() };
     assert!(!view.has_policies());
     lose(&mut view);
     assert!(view.has_policies());
@@ -101,12 +92,8 @@ fn policies_of_the_last_run_do_only_while_the_server_is_away() {
 #[test]
 fn a_policy_that_is_not_understood_is_closed() {
     let (mut view, now) = (View::default(), Instant::now());
-    let spec =
-        json!({ "podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{ "weekdays": [1] }] });
-    view.apply(
-        Update::Set(object::<NetworkPolicy>("shop/p", json!({ "spec": spec }))),
-        now,
-    );
+    let spec = json!({ "podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{ "weekdays": [1] }] });
+    view.apply(Update::Set(object::<NetworkPolicy>("shop/p", json!({ "spec": spec }))), now);
     let info = view.policies.values().next().unwrap();
     assert!(info.fault.as_ref().unwrap().contains("weekdays"));
     assert!(info.policy.isolates());

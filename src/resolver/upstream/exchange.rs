@@ -11,11 +11,7 @@ use weft_dns::Transport;
 use crate::resolver::tcp::{MAX_MESSAGE, read_message, write_message};
 
 /// Asks a server over the same transport as the client asked us.
-pub(super) async fn exchange(
-    query: &[u8],
-    server: SocketAddr,
-    transport: Transport,
-) -> io::Result<Vec<u8>> {
+pub(super) async fn exchange(query: &[u8], server: SocketAddr, transport: Transport) -> io::Result<Vec<u8>> {
     match transport {
         Transport::Udp => by_datagram(query, server).await,
         Transport::Tcp => by_connection(query, server).await,
@@ -51,11 +47,7 @@ async fn next_datagram(socket: &UdpSocket) -> io::Result<Vec<u8>> {
 
 /// The unspecified address of the same family.
 pub(super) fn any(addr: IpAddr) -> IpAddr {
-    if addr.is_ipv4() {
-        Ipv4Addr::UNSPECIFIED.into()
-    } else {
-        Ipv6Addr::UNSPECIFIED.into()
-    }
+    if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
 async fn by_connection(query: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
@@ -63,11 +55,7 @@ async fn by_connection(query: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> 
     stream.set_nodelay(true)?;
     write_message(&mut stream, query).await?;
     let reply = read_message(&mut stream).await?;
-    if is_reply(&reply, query) {
-        Ok(reply)
-    } else {
-        Err(io::ErrorKind::InvalidData.into())
-    }
+    if is_reply(&reply, query) { Ok(reply) } else { Err(io::ErrorKind::InvalidData.into()) }
 }
 
 /// Whether these bytes are a response with the query's id.
@@ -95,18 +83,12 @@ pub(super) enum Worth {
 impl Worth {
     /// Ranks a reply as the C libraries do: anything but an answer is a reason to try the next server.
     pub(super) fn of(reply: &[u8]) -> Self {
-        let Some([_, _, flags, more, _, _, answers @ .., _, _, _, _]) =
-            reply.first_chunk::<HEADER>()
-        else {
+        let Some([_, _, flags, more, _, _, answers @ .., _, _, _, _]) = reply.first_chunk::<HEADER>() else {
             return Self::Refusal;
         };
         match more & 15 {
             // Neither authoritative nor recursive: a server for other zones.
-            NO_ERROR
-                if *answers == [0, 0] && flags & AUTHORITATIVE == 0 && more & RECURSIVE == 0 =>
-            {
-                Self::Refusal
-            }
+            NO_ERROR if *answers == [0, 0] && flags & AUTHORITATIVE == 0 && more & RECURSIVE == 0 => Self::Refusal,
             NO_ERROR => Self::Answer,
             NO_SUCH_NAME => Self::Denial,
             FORMAT_ERROR | NOT_IMPLEMENTED => Self::Misunderstanding,
@@ -148,19 +130,10 @@ mod tests {
 
     #[test]
     fn an_answer_is_worth_more_than_any_error() {
-        let worth =
-            |flags, more, answers| Worth::of(&[0, 7, flags, more, 0, 1, 0, answers, 0, 0, 0, 0]);
+        let worth = |flags, more, answers| Worth::of(&[0, 7, flags, more, 0, 1, 0, answers, 0, 0, 0, 0]);
         assert_eq!(worth(0x81, 0x80, 1), Worth::Answer);
-        assert_eq!(
-            worth(0x81, 0x80, 0),
-            Worth::Answer,
-            "no records of that type"
-        );
-        assert_eq!(
-            worth(0x85, 0x00, 0),
-            Worth::Answer,
-            "the same from who must know"
-        );
+        assert_eq!(worth(0x81, 0x80, 0), Worth::Answer, "no records of that type");
+        assert_eq!(worth(0x85, 0x00, 0), Worth::Answer, "the same from who must know");
         assert_eq!(worth(0x81, 0x83, 0), Worth::Denial, "no such name");
         assert_eq!(worth(0x81, 0x00, 0), Worth::Refusal, "a referral");
         for (code, expected) in [
@@ -172,12 +145,7 @@ mod tests {
         ] {
             assert_eq!(worth(0x81, 0x80 | code, 0), expected);
         }
-        let worths = [
-            Worth::Refusal,
-            Worth::Failure,
-            Worth::Misunderstanding,
-            Worth::Denial,
-        ];
+        let worths = [Worth::Refusal, Worth::Failure, Worth::Misunderstanding, Worth::Denial];
         assert!(worths.is_sorted() && worths[3] < Worth::Answer);
     }
 }

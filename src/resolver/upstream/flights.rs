@@ -20,11 +20,7 @@ pub(super) struct Flights {
 
 impl Flights {
     pub(super) fn new(silence: Arc<Mutex<Silence>>) -> Self {
-        Self {
-            replies: JoinSet::new(),
-            waiting: BTreeMap::new(),
-            silence,
-        }
+        Self { replies: JoinSet::new(), waiting: BTreeMap::new(), silence }
     }
 
     /// Asks one more server.

@@ -31,11 +31,7 @@ pub(super) fn servers(text: &[u8]) -> Vec<SocketAddr> {
 pub(super) fn is_tcp_only(text: &[u8]) -> bool {
     let text = String::from_utf8_lossy(text);
     let mut options = text.lines().filter_map(|line| line.strip_prefix("options"));
-    options.any(|options| {
-        options
-            .split_ascii_whitespace()
-            .any(|word| word == "use-vc")
-    })
+    options.any(|options| options.split_ascii_whitespace().any(|word| word == "use-vc"))
 }
 
 /// An address as one may be written there. It may also have a port (`10.0.0.1:5353`, `[::1]:5353`),
@@ -94,10 +90,7 @@ mod tests {
     fn servers_are_read_in_order_each_once_and_the_rest_is_left_out() {
         let text = "# comment\nsearch example.com\nnameserver 10.0.0.2\n  nameserver\t::1 # x\nnameserver 10.0.0.2\n\
                     nameserver\nnameserver dns.example.com\nnameservers 10.0.0.9\nnameserver 10.0.0.3:5353\noptions edns0";
-        assert_eq!(
-            read(text.as_bytes()),
-            ["10.0.0.2:53", "[::1]:53", "10.0.0.3:5353"]
-        );
+        assert_eq!(read(text.as_bytes()), ["10.0.0.2:53", "[::1]:53", "10.0.0.3:5353"]);
     }
 
     #[test]
@@ -123,28 +116,14 @@ mod tests {
         ] {
             assert_eq!(read(format!("nameserver {word}").as_bytes()), [expected]);
         }
-        for word in [
-            "10.0.0.256",
-            "1.2.3.4.5",
-            "08.0.0.1",
-            "10..1",
-            "+1",
-            "0x+1",
-            "256.1",
-            "4294967296",
-        ] {
+        for word in ["10.0.0.256", "1.2.3.4.5", "08.0.0.1", "10..1", "+1", "0x+1", "256.1", "4294967296"] {
             assert_eq!(server(word), None, "{word}");
         }
     }
 
     #[test]
     fn without_a_server_the_one_on_this_host_is_meant() {
-        for text in [
-            "",
-            "search example.com\n",
-            "nameserver\n",
-            "#nameserver 10.0.0.1\n",
-        ] {
+        for text in ["", "search example.com\n", "nameserver\n", "#nameserver 10.0.0.1\n"] {
             assert_eq!(read(text.as_bytes()), ["127.0.0.1:53"], "{text:?}");
         }
     }
@@ -152,16 +131,12 @@ mod tests {
     #[test]
     fn only_one_option_matters() {
         assert!(is_tcp_only(b"nameserver ::1\noptions edns0 use-vc\r\n"));
-        assert!(!is_tcp_only(
-            b"#options use-vc\noptions timeout:1 attempts:3 rotate\n"
-        ));
+        assert!(!is_tcp_only(b"#options use-vc\noptions timeout:1 attempts:3 rotate\n"));
     }
 
     #[test]
     fn a_long_list_is_cut() {
-        let text: String = (0..200)
-            .map(|n| format!("nameserver 10.0.0.{n}\n"))
-            .collect();
+        let text: String = (0..200).map(|n| format!("nameserver 10.0.0.{n}\n")).collect();
         assert_eq!(read(text.as_bytes()).len(), MAX_SERVERS);
     }
 

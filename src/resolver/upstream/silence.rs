@@ -28,25 +28,16 @@ struct Silent {
 
 impl Silence {
     /// How long a server, one of `servers`, is waited for before the next is asked too.
-    pub(super) fn head_start(
-        &mut self,
-        server: SocketAddr,
-        servers: usize,
-        now: Instant,
-    ) -> Duration {
+    pub(super) fn head_start(&mut self, server: SocketAddr, servers: usize, now: Instant) -> Duration {
         let whole = HEAD_START.min(ALL_ASKED / u32::try_from(servers).unwrap_or(u32::MAX).max(1));
-        self.silent
-            .retain(|_, silent| now.saturating_duration_since(silent.since) < FORGOTTEN);
+        self.silent.retain(|_, silent| now.saturating_duration_since(silent.since) < FORGOTTEN);
         let times = self.silent.get(&server).map_or(0, |silent| silent.times);
         whole / 2_u32.pow(times.min(MOST_HALVINGS))
     }
 
     /// Its head start went by without a reply.
     pub(super) fn note(&mut self, server: SocketAddr, now: Instant) {
-        let first = Silent {
-            times: 0,
-            since: now,
-        };
+        let first = Silent { times: 0, since: now };
         let silent = self.silent.entry(server).or_insert(first);
         silent.times = silent.times.saturating_add(1);
     }

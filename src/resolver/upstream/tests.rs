@@ -17,22 +17,12 @@ fn our_own_addresses_are_never_asked() {
         let own = vec![own.parse().unwrap()];
         let upstream = Upstream::new(vec![file.path().to_owned()], own, Duration::ZERO);
         let servers = upstream.servers();
-        servers
-            .iter()
-            .map(|s| s.ip().to_string())
-            .collect::<Vec<_>>()
+        servers.iter().map(|s| s.ip().to_string()).collect::<Vec<_>>()
     };
-    assert_eq!(
-        servers("169.254.67.83:53"),
-        ["127.0.0.1", "0.0.0.0", "203.0.113.1"]
-    );
+    assert_eq!(servers("169.254.67.83:53"), ["127.0.0.1", "0.0.0.0", "203.0.113.1"]);
     assert_eq!(servers("127.0.0.1:53"), ["169.254.67.83", "203.0.113.1"]);
     assert_eq!(servers("0.0.0.0:53"), ["169.254.67.83", "203.0.113.1"]);
-    assert_eq!(
-        servers("127.0.0.1:5353").len(),
-        4,
-        "another port is another server"
-    );
+    assert_eq!(servers("127.0.0.1:5353").len(), 4, "another port is another server");
 }
 
 #[test]
@@ -80,10 +70,7 @@ async fn a_later_servers_denial_waits_for_one_that_lost_a_datagram() {
 
 #[tokio::test]
 async fn a_denial_waits_for_no_server_that_never_replies() {
-    let [silent, later] = [
-        Server::start(None).await,
-        Server::start(Some(NXDOMAIN)).await,
-    ];
+    let [silent, later] = [Server::start(None).await, Server::start(Some(NXDOMAIN)).await];
     let (_file, upstream) = upstream(&[&silent, &later], DENIAL_DELAY + DENIAL_DELAY / 4);
     let ask = async || {
         let start = Time::now();
@@ -114,8 +101,7 @@ async fn a_reply_that_comes_too_late_ends_the_silence() {
     let slow = Server::start_losing(1, Some(0)).await;
     let quick = Server::start(Some(0)).await;
     let (_file, upstream) = upstream(&[&slow, &quick], AMPLE);
-    let head_start =
-        || upstream.silence(|silence| silence.head_start(slow.address, 2, Instant::now()));
+    let head_start = || upstream.silence(|silence| silence.head_start(slow.address, 2, Instant::now()));
     let whole = head_start();
     assert!(upstream.ask(QUERY, Transport::Udp).await.is_some());
     assert!(head_start() < whole);
@@ -169,10 +155,7 @@ async fn a_datagram_that_got_lost_is_sent_again() {
 
 #[tokio::test]
 async fn where_nobody_replies_the_errors_of_others_still_count() {
-    let [silent, refuses] = [
-        Server::start(None).await,
-        Server::start(Some(REFUSED)).await,
-    ];
+    let [silent, refuses] = [Server::start(None).await, Server::start(Some(REFUSED)).await];
     let time_limit = Duration::from_millis(900);
     assert_eq!(code(&[&silent, &refuses], time_limit).await, Some(REFUSED));
     assert_eq!(code(&[&refuses, &silent], time_limit).await, Some(REFUSED));
@@ -187,9 +170,7 @@ async fn code(servers: &[&Server], time_limit: Duration) -> Option<u8> {
 }
 
 fn upstream(servers: &[&Server], time_limit: Duration) -> (tempfile::NamedTempFile, Upstream) {
-    let lines = servers
-        .iter()
-        .map(|s| format!("nameserver {}\n", s.address));
+    let lines = servers.iter().map(|s| format!("nameserver {}\n", s.address));
     let file = written(&lines.collect::<String>());
     let upstream = Upstream::new(vec![file.path().to_owned()], Vec::new(), time_limit);
     (file, upstream)
@@ -230,11 +211,7 @@ impl Server {
                 }
             }
         });
-        Self {
-            address,
-            asked,
-            _task: task,
-        }
+        Self { address, asked, _task: task }
     }
 
     fn asked(&self) -> usize {
@@ -249,9 +226,7 @@ fn written(text: &str) -> tempfile::NamedTempFile {
 }
 
 /// For the addresses of `a.b.`.
-const QUERY: &[u8] = &[
-    0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, b'a', 1, b'b', 0, 0, 1, 0, 1,
-];
+const QUERY: &[u8] = &[0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, b'a', 1, b'b', 0, 0, 1, 0, 1];
 /// No error, with a flag beside it (AD) that tells the played server to send no records.
 const NODATA: u8 = 0x20;
 const FORMERR: u8 = 1;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_ipam::{
-    Acceptor, Addr, Allocation, Ballot, Cidr, Claim, ContainerId, Decision, Decree, Digest, Entry,
-    Quarantine, RingId, RingKind, Saved, SavedRing, Votes,
+    Acceptor, Addr, Allocation, Ballot, Cidr, Claim, ContainerId, Decision, Decree, Digest, Entry, Quarantine, RingId,
+    RingKind, Saved, SavedRing, Votes,
 };
 use weft_wire::PeerName;
 
@@ -48,28 +48,18 @@ impl Any {
 
     fn ring_id(&mut self) -> RingId {
         let kinds = [RingKind::Seed, RingKind::Consensus, RingKind::Standalone];
-        RingId {
-            kind: kinds[self.below(3) as usize],
-            bits: u128::from(self.0.next_u64()) << self.below(64),
-        }
+        RingId { kind: kinds[self.below(3) as usize], bits: u128::from(self.0.next_u64()) << self.below(64) }
     }
 
     fn acceptor<V>(&mut self, mut value: impl FnMut(&mut Self) -> V) -> Acceptor<V> {
-        let ballot = |any: &mut Self| Ballot {
-            round: any.0.next_u64(),
-            proposer: any.peer(),
-        };
-        Acceptor {
-            promised: self.maybe(ballot),
-            accepted: self.maybe(|any| (ballot(any), value(any))),
-        }
+        let ballot = |any: &mut Self| Ballot { round: any.0.next_u64(), proposer: any.peer() };
+        Acceptor { promised: self.maybe(ballot), accepted: self.maybe(|any| (ballot(any), value(any))) }
     }
 
     fn ring(&mut self, pool: Cidr) -> SavedRing {
         let electors = self.peers();
-        let removed: BTreeMap<_, _> = { electors.iter() }
-            .filter_map(|peer| self.maybe(|any| (*peer, any.peer())))
-            .collect();
+        let removed: BTreeMap<_, _> =
+            { electors.iter() }.filter_map(|peer| self.maybe(|any| (*peer, any.peer()))).collect();
         let mut tokens: BTreeSet<_> = self.list(|any| any.addr(pool)).into_iter().collect();
         tokens.insert(pool.first());
         let entry = |any: &mut Self| Entry {
@@ -81,10 +71,7 @@ impl Any {
             free: any.0.next_u32(),
         };
         let claim = |any: &mut Self| {
-            let word = Claim {
-                stamp: any.below(9),
-                held: any.below(2) == 0,
-            };
+            let word = Claim { stamp: any.below(9), held: any.below(2) == 0 };
             ((any.addr(pool), any.peer()), word)
         };
         let claims: BTreeMap<_, _> = self.list(claim).into_iter().collect();
@@ -95,18 +82,9 @@ impl Any {
             decisions: self.below(9),
             electors: electors.into_iter().collect(),
             removed: removed.into_iter().collect(),
-            epochs: self
-                .maybe(|any| (first, last, 1 + any.below(3)))
-                .into_iter()
-                .collect(),
-            entries: tokens
-                .into_iter()
-                .map(|token| (token, entry(self)))
-                .collect(),
-            claims: claims
-                .into_iter()
-                .map(|((a, p), word)| (a, p, word))
-                .collect(),
+            epochs: self.maybe(|any| (first, last, 1 + any.below(3))).into_iter().collect(),
+            entries: tokens.into_iter().map(|token| (token, entry(self))).collect(),
+            claims: claims.into_iter().map(|((a, p), word)| (a, p, word)).collect(),
         }
     }
 
@@ -153,9 +131,7 @@ impl Any {
         }
         for (id, key) in [("a", Some("57".repeat(32))), ("b", None)] {
             let since = self.0.next_u64();
-            state
-                .passwords
-                .insert(id.to_owned(), PasswordState { key, since });
+            state.passwords.insert(id.to_owned(), PasswordState { key, since });
         }
         state
     }
@@ -205,26 +181,14 @@ fn what_is_wrong_is_said_with_its_place() {
     let state = released();
     let text = write(&state, &Nicknames::new(), LeaveOut::Promises).unwrap();
     for (right, wrong, says) in [
-        (
-            "\"addr\": \"10.37.213.137\", \"p",
-            "\"addr\": \"10.37.213\", \"p",
-            "invalid IP address syntax at line ",
-        ),
-        (
-            "\"prefix\"",
-            "\"prefx\"",
-            "unknown field `prefx`, expected ",
-        ),
+        ("\"addr\": \"10.37.213.137\", \"p", "\"addr\": \"10.37.213\", \"p", "invalid IP address syntax at line "),
+        ("\"prefix\"", "\"prefx\"", "unknown field `prefx`, expected "),
         (
             "10.39.255.255",
             "10.39.255.254",
             "pools: 10.32.0.0/12: the range from 10.32.0.0 does not end at 10.39.255.254",
         ),
-        (
-            "\"range\": \"10.32.0.0/12",
-            "\"range\": \"10.32.0.1/12",
-            "not all zero: 10.32.0.1/12 at line ",
-        ),
+        ("\"range\": \"10.32.0.0/12", "\"range\": \"10.32.0.1/12", "not all zero: 10.32.0.1/12 at line "),
         ("\"format\": 1", "\"format\": 2", "reads format 1"),
     ] {
         assert!(text.contains(right), "{right}: {text}");
@@ -236,11 +200,7 @@ fn what_is_wrong_is_said_with_its_place() {
     let broken = text.replacen("\"targets\"", "targets", 1);
     let why = read(&broken, Some(&state), dir()).unwrap_err();
     let shown = headed(std::slice::from_ref(&why), &broken);
-    let at = shown
-        .lines()
-        .position(|line| line.contains(" targets:"))
-        .unwrap()
-        + 1;
+    let at = shown.lines().position(|line| line.contains(" targets:")).unwrap() + 1;
     assert!(why.contains(&format!(" at line {at} ")), "{at}: {why}");
 }
 

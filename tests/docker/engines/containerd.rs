@@ -12,10 +12,7 @@ pub(super) struct Containerd;
 /// A line for the shell that finds containerd's programs.
 fn with_programs(line: &str) -> String {
     let root = tool("WEFT_TEST_CONTAINERD");
-    format!(
-        "PATH={0}/usr/bin:{0}/usr/sbin:$PATH; {line}",
-        root.display()
-    )
+    format!("PATH={0}/usr/bin:{0}/usr/sbin:$PATH; {line}", root.display())
 }
 
 /// The beginning of a line that starts a container; the files and its name come last.
@@ -29,27 +26,15 @@ impl Engine for Containerd {
     fn boot(bed: &Bed) {
         let config = "version = 3\ndisabled_plugins = ['io.containerd.grpc.v1.cri', 'io.containerd.cri.v1.runtime', 'io.containerd.cri.v1.images']";
         fs::write(bed.path(HOST, "/run/containerd.toml"), config).unwrap();
-        spawn(
-            bed,
-            "containerd",
-            &with_programs("containerd -c /run/containerd.toml"),
-        );
-        works(
-            bed,
-            HOST,
-            &with_programs("ctr version | grep -c 'Version: *v\\?2\\.' | grep 2"),
-        );
+        spawn(bed, "containerd", &with_programs("containerd -c /run/containerd.toml"));
+        works(bed, HOST, &with_programs("ctr version | grep -c 'Version: *v\\?2\\.' | grep 2"));
     }
 
     fn set_up(bed: &Bed) {
         let root = bed.path(HOST, "/var/lib/busybox");
         fs::create_dir(&root).unwrap();
         images::busybox(&root);
-        fs::write(
-            bed.path(HOST, "/var/lib/resolv.conf"),
-            "nameserver 169.254.67.83\nsearch weft.local\n",
-        )
-        .unwrap();
+        fs::write(bed.path(HOST, "/var/lib/resolv.conf"), "nameserver 169.254.67.83\nsearch weft.local\n").unwrap();
         bed.sh(HOST, "weft setup cni");
     }
 
@@ -60,8 +45,7 @@ impl Engine for Containerd {
 
     fn start(bed: &Bed, container: Container) -> Outcome {
         let name = container.name;
-        let resolver =
-            "--mount type=bind,src=/var/lib/resolv.conf,dst=/etc/resolv.conf,options=rbind:ro";
+        let resolver = "--mount type=bind,src=/var/lib/resolv.conf,dst=/etc/resolv.conf,options=rbind:ro";
         let (run, labels) = (ctr_run(bed, name), container.label_flags());
         let mut line = format!(
             "{run} -d --null-io --cni {labels} {resolver} --rootfs /var/lib/busybox {name} {}",
@@ -76,10 +60,7 @@ impl Engine for Containerd {
     }
 
     fn remove(bed: &Bed, name: &str) {
-        bed.sh(
-            HOST,
-            &with_programs(&format!("ctr task rm -f {name} && ctr container rm {name}")),
-        );
+        bed.sh(HOST, &with_programs(&format!("ctr task rm -f {name} && ctr container rm {name}")));
     }
 
     fn run_without_weft(bed: &Bed) {

@@ -12,20 +12,13 @@ pub(super) struct Swarm;
 fn create_networks(bed: &Bed, driver: &str) {
     let create = format!("docker network create -d {driver} --ipam-driver {driver}");
     bed.sh(HOST, &format!("{create} -o weft.network=default --ipv6 --subnet 10.32.0.0/12 --subnet fd57:1::/64 dual"));
-    bed.sh(
-        HOST,
-        &format!("{create} -o weft.network=blue --subnet {BLUE} blue"),
-    );
+    bed.sh(HOST, &format!("{create} -o weft.network=blue --subnet {BLUE} blue"));
 }
 
 /// What `docker run` and `docker service create` share.
 fn arguments(container: Container) -> String {
     let network = if container.is_on_blue { "blue" } else { "dual" };
-    format!(
-        "--name {} --network {network} $(weft dns-args) busybox {}",
-        container.name,
-        container.command()
-    )
+    format!("--name {} --network {network} $(weft dns-args) busybox {}", container.name, container.command())
 }
 
 impl Engine for Docker {
@@ -48,17 +41,7 @@ impl Engine for Docker {
 
     fn start(bed: &Bed, container: Container) -> Outcome {
         let flags = format!("{} {}", container.label_flags(), container.port_flag());
-        bed.on(
-            HOST,
-            &[
-                "sh",
-                "-c",
-                &format!(
-                    "docker run -d --stop-timeout 0 {flags} {}",
-                    arguments(container)
-                ),
-            ],
-        )
+        bed.on(HOST, &["sh", "-c", &format!("docker run -d --stop-timeout 0 {flags} {}", arguments(container))])
     }
 
     fn remove(bed: &Bed, name: &str) {
@@ -85,10 +68,7 @@ impl Engine for Swarm {
     fn set_up(bed: &Bed) {
         images::load_busybox(bed, HOST, "docker");
         networks::network_is_there(bed, HOST);
-        bed.sh(
-            HOST,
-            "weft setup docker-plugin && docker swarm init --advertise-addr 10.77.0.1",
-        );
+        bed.sh(HOST, "weft setup docker-plugin && docker swarm init --advertise-addr 10.77.0.1");
         create_networks(bed, "weft2:latest");
     }
 
@@ -98,26 +78,10 @@ impl Engine for Swarm {
 
     fn start(bed: &Bed, container: Container) -> Outcome {
         works(bed, HOST, "docker node ls");
-        let labels = container
-            .label_flags()
-            .replace("--label", "--container-label");
-        let port = if container.is_published {
-            "-p mode=host,published=8080,target=80"
-        } else {
-            ""
-        };
+        let labels = container.label_flags().replace("--label", "--container-label");
+        let port = if container.is_published { "-p mode=host,published=8080,target=80" } else { "" };
         let plain = "-d --no-resolve-image --endpoint-mode dnsrr --restart-condition none --stop-grace-period 0s";
-        bed.on(
-            HOST,
-            &[
-                "sh",
-                "-c",
-                &format!(
-                    "docker service create {plain} {labels} {port} {}",
-                    arguments(container)
-                ),
-            ],
-        )
+        bed.on(HOST, &["sh", "-c", &format!("docker service create {plain} {labels} {port} {}", arguments(container))])
     }
 
     fn remove(bed: &Bed, name: &str) {
@@ -131,20 +95,13 @@ impl Engine for Swarm {
 
     fn before_power_fails(bed: &Bed) {
         // A task has ended, and the manager will never get to release its address.
-        bed.sh(
-            HOST,
-            "curl -sf -X POST --unix-socket /run/weft/weft.sock http://weft/ip/docker-swarm:0",
-        );
+        bed.sh(HOST, "curl -sf -X POST --unix-socket /run/weft/weft.sock http://weft/ip/docker-swarm:0");
     }
 
     fn release(bed: &Bed) {
         bed.sh(HOST, "docker service rm $(docker service ls -q)");
         for network in ["dual", "blue"] {
-            works(
-                bed,
-                HOST,
-                &format!("docker network rm {network}; ! docker network inspect {network}"),
-            );
+            works(bed, HOST, &format!("docker network rm {network}; ! docker network inspect {network}"));
         }
     }
 }

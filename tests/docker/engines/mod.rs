@@ -63,10 +63,7 @@ trait Engine {
 
 impl Container {
     fn called(name: &'static str) -> Self {
-        Self {
-            name,
-            ..Self::default()
-        }
+        Self { name, ..Self::default() }
     }
 
     /// Its command. The realm is what its process is found by.
@@ -78,11 +75,7 @@ impl Container {
     /// Its labels and its namespace as `--label` flags.
     fn label_flags(self) -> String {
         let shop = self.is_in_shop.then_some(&("weft.namespace", "shop"));
-        self.labels
-            .iter()
-            .chain(shop)
-            .map(|(key, value)| format!(" --label {key}={value}"))
-            .collect()
+        self.labels.iter().chain(shop).map(|(key, value)| format!(" --label {key}={value}")).collect()
     }
 
     fn port_flag(self) -> &'static str {
@@ -93,18 +86,12 @@ impl Container {
 /// Two hosts with weft installed and running, the engine on one, and the namespace `peer` attached on the other.
 fn hosts<E: Engine>() -> Bed {
     let bed = Bed::bare(2);
-    bed.sh(
-        HOST,
-        "cp $(command -v weft) /usr/local/bin/; echo nameserver 10.77.0.254 >/etc/resolv.conf",
-    );
+    bed.sh(HOST, "cp $(command -v weft) /usr/local/bin/; echo nameserver 10.77.0.254 >/etc/resolv.conf");
     bed.sh(OTHER, LAUNCH);
     launch(&bed);
     E::boot(&bed);
     E::set_up(&bed);
-    bed.sh(
-        OTHER,
-        "ip netns add peer; weft attach --name peer netns:peer",
-    );
+    bed.sh(OTHER, "ip netns add peer; weft attach --name peer netns:peer");
     bed
 }
 
@@ -124,20 +111,14 @@ fn run<E: Engine>(bed: &Bed, container: Container) {
 
 /// The process of a container, if it runs.
 fn process(bed: &Bed, name: &str) -> Option<String> {
-    let found = bed.on(
-        HOST,
-        &["pgrep", "-of", &format!("^/bin/httpd .* -r {name}$")],
-    );
+    let found = bed.on(HOST, &["pgrep", "-of", &format!("^/bin/httpd .* -r {name}$")]);
     (found.code == Some(0)).then(|| found.printed.trim().to_owned())
 }
 
 /// The beginning of a line that runs a command with a container's network and files.
 #[track_caller]
 fn inside(bed: &Bed, name: &str) -> String {
-    format!(
-        "nsenter -n -m -t {} env PATH=/bin",
-        process(bed, name).unwrap()
-    )
+    format!("nsenter -n -m -t {} env PATH=/bin", process(bed, name).unwrap())
 }
 
 /// Waits until a line for the shell succeeds, and returns what it printed.
@@ -151,10 +132,7 @@ fn works(bed: &Bed, host: &str, line: &str) -> String {
 
 /// Starts a daemon on [`HOST`], with its output in a file there.
 fn spawn(bed: &Bed, name: &str, line: &str) {
-    bed.sh(
-        HOST,
-        &format!("{line} >>/var/lib/{name}.log 2>&1 </dev/null & echo $! >/run/{name}-test.pid"),
-    );
+    bed.sh(HOST, &format!("{line} >>/var/lib/{name}.log 2>&1 </dev/null & echo $! >/run/{name}-test.pid"));
 }
 
 /// Ends a daemon that [`spawn`] has started.

@@ -44,11 +44,7 @@ plugin "docker" {
 
 fn start_agent(bed: &Bed) {
     spawn(bed, "nomad", "nomad agent -config /etc/nomad.hcl");
-    works(
-        bed,
-        HOST,
-        "nomad node status -self -t '{{.Status}} {{.Drivers.docker.Healthy}}' | grep 'ready true'",
-    );
+    works(bed, HOST, "nomad node status -self -t '{{.Status}} {{.Drivers.docker.Healthy}}' | grep 'ready true'");
 }
 
 fn submit(bed: &Bed, container: Container, network: &str) -> Outcome {
@@ -80,11 +76,7 @@ fn submit(bed: &Bed, container: Container, network: &str) -> Outcome {
             }}
           }}
         }}"#,
-        if container.is_in_shop {
-            "shop"
-        } else {
-            "default"
-        },
+        if container.is_in_shop { "shop" } else { "default" },
     );
     fs::write(bed.path(HOST, "/run/job.hcl"), job).unwrap();
     bed.on(HOST, &["nomad", "job", "run", "-detach", "/run/job.hcl"])
@@ -108,13 +100,7 @@ impl Engine for Nomad {
             r#"{{ "cniVersion": "1.0.0", "name": "blue", "plugins": [{{ "type": "weft-cni", "network": "blue", "ipam": {{ "subnet": "{BLUE}" }} }}] }}"#
         );
         let nomad = tool("WEFT_TEST_CONDA").join("nomad");
-        bed.sh(
-            HOST,
-            &format!(
-                "ln -s {} /usr/local/bin/; weft setup nomad",
-                nomad.display()
-            ),
-        );
+        bed.sh(HOST, &format!("ln -s {} /usr/local/bin/; weft setup nomad", nomad.display()));
         fs::write(bed.inside(HOST, "/opt/cni/config/blue.conflist"), blue).unwrap();
         fs::write(bed.inside(HOST, "/etc/nomad.hcl"), AGENT).unwrap();
         start_agent(bed);
@@ -128,33 +114,14 @@ impl Engine for Nomad {
 
     fn start(bed: &Bed, container: Container) -> Outcome {
         let mode = if container.is_on_blue { "blue" } else { "weft" };
-        let labels: String = container
-            .labels
-            .iter()
-            .map(|(key, value)| format!("{key:?} = {value:?}\n"))
-            .collect();
-        let labels = if labels.is_empty() {
-            labels
-        } else {
-            format!("cni {{\n args = {{\n{labels}}}\n}}")
-        };
-        let port = if container.is_published {
-            "port \"http\" {\n static = 8080\n to = 80\n}"
-        } else {
-            ""
-        };
-        submit(
-            bed,
-            container,
-            &format!("network {{\n mode = \"cni/{mode}\"\n{labels}\n{port}\n}}"),
-        )
+        let labels: String = container.labels.iter().map(|(key, value)| format!("{key:?} = {value:?}\n")).collect();
+        let labels = if labels.is_empty() { labels } else { format!("cni {{\n args = {{\n{labels}}}\n}}") };
+        let port = if container.is_published { "port \"http\" {\n static = 8080\n to = 80\n}" } else { "" };
+        submit(bed, container, &format!("network {{\n mode = \"cni/{mode}\"\n{labels}\n{port}\n}}"))
     }
 
     fn remove(bed: &Bed, name: &str) {
-        bed.ok(
-            HOST,
-            &["nomad", "job", "stop", "-detach", "-namespace", "*", name],
-        );
+        bed.ok(HOST, &["nomad", "job", "stop", "-detach", "-namespace", "*", name]);
         works(
             bed,
             HOST,

@@ -11,10 +11,7 @@ const OF_ENGINES: &str = "/(docker|containerd|containers/storage|nomad|cni/resul
 
 pub(super) fn check<E: Engine>(bed: &Bed) {
     let refused = bed.on(HOST, &["weft", "uninstall"]).failure();
-    assert!(
-        refused.contains("containers depend on weft") && refused.contains("attached now"),
-        "{refused}"
-    );
+    assert!(refused.contains("containers depend on weft") && refused.contains("attached now"), "{refused}");
     bed.ok(HOST, &["weft", "status"]);
 
     E::release(bed);
@@ -22,27 +19,19 @@ pub(super) fn check<E: Engine>(bed: &Bed) {
     assert!(done.said.ends_with("weft is off this host\n"), "{done:?}");
     let log = || fs::read_to_string(bed.disk(HOST).join("dockerd.log")).unwrap_or_default();
     let before = log().len();
-    for name in ["web", "apart", "edge"]
-        .into_iter()
-        .filter(|name| super::process(bed, name).is_some())
-    {
+    for name in ["web", "apart", "edge"].into_iter().filter(|name| super::process(bed, name).is_some()) {
         E::remove(bed, name);
     }
     E::run_without_weft(bed);
     let since = &log()[before..];
     assert!(
-        !since.contains("Unable to locate plugin")
-            && !since.contains("Unable to connect to plugin"),
+        !since.contains("Unable to locate plugin") && !since.contains("Unable to connect to plugin"),
         "Docker has waited for one: {since}"
     );
 
     let kernel = "ip -d link; ip addr; ip rule; ip -6 rule; ip route show table all; ip -6 route show table all; nft list ruleset; iptables-save; ip6tables-save";
     let kernel = bed.sh(HOST, kernel);
-    let is_ours = |line: &&str| {
-        ["weft", "169.254.67.83", "10.32.", "fd57:"]
-            .iter()
-            .any(|ours| line.contains(ours))
-    };
+    let is_ours = |line: &&str| ["weft", "169.254.67.83", "10.32.", "fd57:"].iter().any(|ours| line.contains(ours));
     assert_eq!(Vec::from_iter(kernel.lines().filter(is_ours)), [""; 0]);
     // An overlay marks what is deleted below it by a character device.
     let list = format!(

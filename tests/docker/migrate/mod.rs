@@ -21,8 +21,7 @@ const SYSTEMCTL: &str = "#!/bin/sh
 case $1 in is-enabled) cat /run/units/$2 ;; enable | disable) echo $1d >/run/units/$2 ;; *) exit 1 ;; esac";
 const CNI_DIR: &str = "WEAVE_CNI_PLUGIN_DIR=/run/cni";
 const BOOT: &str = "cat /run/units/weave.service /run/units/weft.service | xargs";
-const WEAVE_RUNS: &str =
-    "docker inspect -f '{{.State.Running}} {{.HostConfig.RestartPolicy.Name}}' weave";
+const WEAVE_RUNS: &str = "docker inspect -f '{{.State.Running}} {{.HostConfig.RestartPolicy.Name}}' weave";
 
 /// Three hosts with Weave Net. Each has an attached container `appN` called `cN`, a container `pN` of the proxy, `nN` of
 /// the plugin, and its own name `hN`. Each `appN` talks to the next.
@@ -71,23 +70,11 @@ impl Cluster {
             let next = (n + 1) % HOSTS.len() + 1;
             let name = format!("c{next}.weave.local");
             let address = address_of(&names, &name);
-            let talk = format!(
-                "nsenter -t $({}) -n python3 /run/weave-net/talk.py",
-                pid(&format!("app{}", n + 1))
-            );
+            let talk = format!("nsenter -t $({}) -n python3 /run/weave-net/talk.py", pid(&format!("app{}", n + 1)));
             let detached = ">/dev/null 2>&1 </dev/null &";
-            bed.sh(
-                host,
-                &format!(
-                    "{talk} echo {detached} {talk} call {address} {name} /run/talk {detached}"
-                ),
-            );
+            bed.sh(host, &format!("{talk} echo {detached} {talk} call {address} {name} /run/talk {detached}"));
         }
-        let cluster = Self {
-            bed,
-            names,
-            interfaces,
-        };
+        let cluster = Self { bed, names, interfaces };
         cluster.talks();
         cluster
     }
@@ -95,8 +82,7 @@ impl Cluster {
     /// Runs `weft migrate`; returns what it said.
     #[track_caller]
     fn migrate(&self, host: &str, words: &str) -> String {
-        self.bed
-            .sh(host, &format!("{CNI_DIR} weft migrate {words} 2>&1"))
+        self.bed.sh(host, &format!("{CNI_DIR} weft migrate {words} 2>&1"))
     }
 
     /// Waits until every connection has carried more, and every name was found again.
@@ -109,21 +95,11 @@ impl Cluster {
         };
         for (host, before) in HOSTS.map(|host| (host, counts(host))) {
             // A connection that has paused waits about as long again before it retransmits.
-            eventually(
-                &format!("the container of {host} goes on talking"),
-                SOON * 2,
-                || {
-                    let now = counts(host);
-                    let is_more = now
-                        .iter()
-                        .zip(&before)
-                        .all(|(now, before)| *now > before + 2);
-                    ensure(
-                        is_more,
-                        format!("echoes and answers: {before:?}, then {now:?}"),
-                    )
-                },
-            );
+            eventually(&format!("the container of {host} goes on talking"), SOON * 2, || {
+                let now = counts(host);
+                let is_more = now.iter().zip(&before).all(|(now, before)| *now > before + 2);
+                ensure(is_more, format!("echoes and answers: {before:?}, then {now:?}"))
+            });
         }
     }
 
@@ -131,10 +107,7 @@ impl Cluster {
         for host in HOSTS {
             let text = fs::read_to_string(self.bed.path(host, "/run/talk")).unwrap();
             let words: Vec<&str> = text.split_whitespace().collect();
-            println!(
-                "longest pauses on {host} until {after}: TCP {} s, names {} s",
-                words[2], words[3]
-            );
+            println!("longest pauses on {host} until {after}: TCP {} s, names {} s", words[2], words[3]);
         }
     }
 
@@ -156,8 +129,7 @@ impl Cluster {
         let addresses: BTreeSet<_> = all.iter().map(|name| name.split(' ').nth(1)).collect();
         assert_eq!(addresses.len(), all.len(), "an address twice: {all:?}");
         let new = ["xa", "xp", "xn"].map(|name| address_of(&all, &format!("{name}.weave.local")));
-        self.bed
-            .pings(other, &format!("app{}", &other[5..]), &new[0].to_string());
+        self.bed.pings(other, &format!("app{}", &other[5..]), &new[0].to_string());
         self.bed.sh(host, "docker rm -f xa xp xn");
         self.has_its_names(other);
         new.to_vec()
@@ -166,17 +138,10 @@ impl Cluster {
     /// Waits until a host has the names of the beginning, each once.
     #[track_caller]
     fn has_its_names(&self, host: &str) {
-        eventually(
-            &format!("{host} has the names of the beginning"),
-            SOON,
-            || {
-                let now = names(&self.bed, host);
-                ensure(
-                    now == self.names,
-                    format!("{now:?}\nin place of {:?}", self.names),
-                )
-            },
-        );
+        eventually(&format!("{host} has the names of the beginning"), SOON, || {
+            let now = names(&self.bed, host);
+            ensure(now == self.names, format!("{now:?}\nin place of {:?}", self.names))
+        });
     }
 
     /// Checks that all hosts are weft's, with all that they had.
@@ -191,10 +156,7 @@ impl Cluster {
             let held = self.bed.sh(host, "curl -s http://127.0.0.1:6784/ip");
             for kind in ["c", "p", "n", "h"] {
                 let address = address_of(&self.names, &format!("{kind}{}.weave.local", n + 1));
-                assert!(
-                    held.contains(&format!("\"{address}/24\"")),
-                    "{kind}: {held}"
-                );
+                assert!(held.contains(&format!("\"{address}/24\"")), "{kind}: {held}");
             }
         }
     }
@@ -213,12 +175,8 @@ fn names(bed: &Bed, host: &str) -> Vec<String> {
 }
 
 fn address_of(names: &[String], name: &str) -> Ipv4Addr {
-    let mut found = names
-        .iter()
-        .filter_map(|it| it.strip_prefix(name)?.trim().parse().ok());
-    found
-        .next()
-        .unwrap_or_else(|| panic!("no {name} in {names:?}"))
+    let mut found = names.iter().filter_map(|it| it.strip_prefix(name)?.trim().parse().ok());
+    found.next().unwrap_or_else(|| panic!("no {name} in {names:?}"))
 }
 
 fn pid(container: &str) -> String {
@@ -227,10 +185,7 @@ fn pid(container: &str) -> String {
 
 /// MAC and addresses of the interface of a host's attached container.
 fn interface(bed: &Bed, n: usize) -> String {
-    let line = format!(
-        "docker exec app{} ip addr show ethwe | grep -E 'ether|inet '",
-        n + 1
-    );
+    let line = format!("docker exec app{} ip addr show ethwe | grep -E 'ether|inet '", n + 1);
     bed.sh(HOSTS[n], &line)
 }
 
@@ -244,10 +199,7 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     let bed = &cluster.bed;
     let of_cni = bed.sh("node02", "weave create nightly >/dev/null; weave cni pod");
     let plan = cluster.migrate("node02", "move node01 --dry-run");
-    let plan: Vec<String> = plan
-        .lines()
-        .map(|line| Vec::from_iter(line.split_whitespace()).join(" "))
-        .collect();
+    let plan: Vec<String> = plan.lines().map(|line| Vec::from_iter(line.split_whitespace()).join(" ")).collect();
     for expected in [
         "setting --dns-ttl=2 is kept",
         "! setting --token is not kept",
@@ -261,31 +213,17 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
         "file /run/cni/weave-net becomes a link",
         "service weave.service is disabled",
     ] {
-        assert!(
-            plan.iter().any(|line| line.starts_with(expected)),
-            "{expected} in {plan:#?}"
-        );
+        assert!(plan.iter().any(|line| line.starts_with(expected)), "{expected} in {plan:#?}");
     }
-    assert_eq!(
-        bed.sh(
-            "node02",
-            &format!("test ! -e /etc/weft/weft.toml && {WEAVE_RUNS}")
-        ),
-        "true always\n"
-    );
+    assert_eq!(bed.sh("node02", &format!("test ! -e /etc/weft/weft.toml && {WEAVE_RUNS}")), "true always\n");
 
-    let said = bed
-        .on("node02", &["weft", "migrate", "move", "node01"])
-        .failure();
+    let said = bed.on("node02", &["weft", "migrate", "move", "node01"]).failure();
     assert!(said.contains("weft migrate start"), "{said}");
     for step in ["start", "back", "start"] {
         cluster.migrate("node01", step);
     }
     let said = cluster.migrate("node02", "move node01");
-    assert!(
-        said.contains("--token is not kept") && !said.contains("secret"),
-        "{said}"
-    );
+    assert!(said.contains("--token is not kept") && !said.contains("secret"), "{said}");
     cluster.talks();
     cluster.print_pauses("the first move");
     let new = cluster.come_and_go("node02", "node03");
@@ -296,50 +234,29 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     let fill = "for n in $(seq 70); do
         curl -fsS -m 5 -X POST --unix-socket /run/weft/weft.sock http://weft/ip/fill$n || break; echo; done";
     let filled = bed.sh("node02", fill);
-    let filled = filled
-        .lines()
-        .filter_map(|line| line.split(['"', '/']).find_map(|word| word.parse().ok()));
+    let filled = filled.lines().filter_map(|line| line.split(['"', '/']).find_map(|word| word.parse().ok()));
     let filled: Vec<Ipv4Addr> = filled.collect();
-    assert!(
-        filled.iter().all(|address| is_in_part(address, 1)),
-        "{filled:?}"
-    );
+    assert!(filled.iter().all(|address| is_in_part(address, 1)), "{filled:?}");
     let in_use = |address: &Ipv4Addr| {
-        of_cni.trim() == address.to_string()
-            || cluster
-                .names
-                .iter()
-                .any(|name| name.ends_with(&format!(" {address}")))
+        of_cni.trim() == address.to_string() || cluster.names.iter().any(|name| name.ends_with(&format!(" {address}")))
     };
-    assert!(
-        filled.len() > 30 && !filled.iter().any(in_use),
-        "{filled:?}"
-    );
-    let empty = "for n in $(seq 70); do curl -s -X DELETE --unix-socket /run/weft/weft.sock http://weft/ip/fill$n; done";
+    assert!(filled.len() > 30 && !filled.iter().any(in_use), "{filled:?}");
+    let empty =
+        "for n in $(seq 70); do curl -s -X DELETE --unix-socket /run/weft/weft.sock http://weft/ip/fill$n; done";
     bed.sh("node02", empty);
 
-    eventually(
-        "the host's own address is not taken for an overlap",
-        SOON,
-        || {
-            let status = bed.sh("node01", "weft status");
-            ensure(!status.contains("overlaps"), status)
-        },
-    );
+    eventually("the host's own address is not taken for an overlap", SOON, || {
+        let status = bed.sh("node01", "weft status");
+        ensure(!status.contains("overlaps"), status)
+    });
 
     // A host that is down is not forgotten.
-    let finish = || {
-        bed.on("node01", &["weft", "migrate", "finish", "--dry-run"])
-            .failure()
-    };
+    let finish = || bed.on("node01", &["weft", "migrate", "finish", "--dry-run"]).failure();
     assert!(finish().contains("10.77.0.3"));
     bed.sh("node03", "docker stop weave");
     eventually("the host is missed", SOON, || {
         let said = finish();
-        ensure(
-            said.contains("(node03)") && !said.contains("(node02)"),
-            said,
-        )
+        ensure(said.contains("(node03)") && !said.contains("(node02)"), said)
     });
     // Weave Net finds only the names of containers again.
     bed.sh("node03", &format!(
@@ -361,37 +278,25 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
         eventually(&format!("the program of {container} runs"), SOON, || {
             let said = bed.sh("node02", &format!("docker logs {container}"));
             let found = bed.on("node01", &["weft", "dns-lookup", container]).printed;
-            let own = said
-                .lines()
-                .nth(starts - 1)
-                .and_then(|line| line.split(' ').next());
+            let own = said.lines().nth(starts - 1).and_then(|line| line.split(' ').next());
             ensure(own == Some(found.trim()), format!("{said} and {found}"))
         });
     }
     // The address of a container that CNI attached is freed through the plugin's old name.
     let del = "echo '{\"name\": \"weave\", \"cniVersion\": \"0.3.0\"}' |
         CNI_COMMAND=DEL CNI_CONTAINERID=pod CNI_NETNS=/run/netns/pod CNI_IFNAME=eth0 /run/cni/weave-net";
-    let is_held = || {
-        bed.sh("node02", "weft --json status ipam")
-            .contains("weave-ipam:pod")
-    };
+    let is_held = || bed.sh("node02", "weft --json status ipam").contains("weave-ipam:pod");
     assert!(is_held());
     bed.sh("node02", del);
     assert!(!is_held());
 
     // Later starts find all of it again.
-    bed.sh(
-        "node02",
-        "docker restart -t 0 app2 n2 && weft stop && weft launch",
-    );
+    bed.sh("node02", "docker restart -t 0 app2 n2 && weft stop && weft launch");
     for name in ["c2.weave.local", "n2.weave.local"] {
         bed.pings("node01", "app1", name);
     }
     assert_eq!(bed.sh("node01", "weft dns-lookup n2").lines().count(), 1);
-    bed.sh(
-        "node02",
-        "docker -H unix:///var/run/weave/weave.sock version",
-    );
+    bed.sh("node02", "docker -H unix:///var/run/weave/weave.sock version");
 }
 
 #[test]
@@ -404,13 +309,7 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
     cluster.print_pauses("the first move");
     // A packet that may be fragmented arrives as well.
     let moved = address_of(&cluster.names, "c2.weave.local");
-    bed.sh(
-        "node03",
-        &format!(
-            "nsenter -t $({}) -n ping -c 1 -w 20 -M dont -s 4000 {moved}",
-            pid("p3")
-        ),
-    );
+    bed.sh("node03", &format!("nsenter -t $({}) -n ping -c 1 -w 20 -M dont -s 4000 {moved}", pid("p3")));
     cluster.come_and_go("node02", "node01");
 
     cluster.migrate("node03", "move node01");
@@ -420,19 +319,13 @@ fn a_cluster_with_an_mtu_of_65535_moves_and_a_host_goes_back_meanwhile() {
         let link = bed.sh("node03", "ip link show weft-tap");
         ensure(link.contains("master"), link)
     });
-    bed.sh(
-        "node03",
-        "eval $(weave env); docker run -d --name late busybox sleep 1000",
-    );
+    bed.sh("node03", "eval $(weave env); docker run -d --name late busybox sleep 1000");
     // Slowly, so that the router has time to restore whatever is taken from it while it runs.
     let slowly = "strace -o /dev/null -e trace=connect -e inject=connect:delay_enter=1s:when=1";
     let said = bed.sh("node03", &format!("{slowly} weft migrate back 2>&1"));
     assert!(said.contains("late was created for weft"), "{said}");
     bed.pings("node03", "late", "c1.weave.local");
-    bed.sh(
-        "node03",
-        "docker rm -f late; test ! -L /run/bin/weave; test ! -L /run/cni/weave-net",
-    );
+    bed.sh("node03", "docker rm -f late; test ! -L /run/bin/weave; test ! -L /run/cni/weave-net");
     assert_eq!(bed.sh("node03", WEAVE_RUNS), "true always\n");
     assert_eq!(bed.sh("node03", BOOT), "enabled disabled\n");
     let mtu = bed.sh("node03", "docker exec app3 cat /sys/class/net/ethwe/mtu");

@@ -16,9 +16,7 @@ use std::env;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
-use weft_desired::policy::{
-    Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile,
-};
+use weft_desired::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
 use weft_linux::netns::{NetNs, run_in};
 use weft_linux::nftables;
 
@@ -99,17 +97,8 @@ impl World {
     }
 
     fn manifests(&self) -> impl Iterator<Item = Value> {
-        let of_namespaces = self
-            .policies
-            .iter()
-            .enumerate()
-            .map(|(n, policy)| policy.manifest(&format!("p{n}")));
-        of_namespaces.chain(
-            self.of_cluster
-                .iter()
-                .enumerate()
-                .map(|(n, policy)| policy.manifest(&format!("p{n}"))),
-        )
+        let of_namespaces = self.policies.iter().enumerate().map(|(n, policy)| policy.manifest(&format!("p{n}")));
+        of_namespaces.chain(self.of_cluster.iter().enumerate().map(|(n, policy)| policy.manifest(&format!("p{n}"))))
     }
 
     fn end(&self, n: usize, family: usize) -> End<'_> {
@@ -128,13 +117,7 @@ impl World {
             }
             for (kind, protocol) in [("tcp", "TCP"), ("udp", "UDP"), ("lasting", "UDP")] {
                 for port in PORTS {
-                    if allows(
-                        &self.policies,
-                        &self.of_cluster,
-                        client,
-                        self.end(to, family),
-                        (protocol, port),
-                    ) {
+                    if allows(&self.policies, &self.of_cluster, client, self.end(to, family), (protocol, port)) {
                         open.insert(format!("{} {kind}", SocketAddr::new(dialled, port)));
                     }
                 }
@@ -164,10 +147,8 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
     for seed in first..first + 1000 {
         let (mut world, mut dice) = World::random(seed);
         (0..seed % 4).for_each(|_| world.change_cluster(&mut dice));
-        let policies: Vec<_> = world
-            .manifests()
-            .map(|manifest| weft_desired::policy::Policy::new(manifest).unwrap())
-            .collect();
+        let policies: Vec<_> =
+            world.manifests().map(|manifest| weft_desired::policy::Policy::new(manifest).unwrap()).collect();
         let container = |(n, pod): (usize, &Pod)| Container {
             labels: Some(pod.labels()),
             addresses: addresses(n).into(),
@@ -186,13 +167,7 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
                 };
                 assert_eq!(
                     verdicts.judge(&packet) == Verdict::Allowed,
-                    allows(
-                        &world.policies,
-                        &world.of_cluster,
-                        from,
-                        to,
-                        (protocol, port)
-                    ),
+                    allows(&world.policies, &world.of_cluster, from, to, (protocol, port)),
                     "seed {seed}: {packet:?} in {world:?}"
                 );
             }
@@ -244,15 +219,9 @@ fn the_kernel_gives_the_verdicts_of_the_model() {
 
     let names = lab.ok("host1", &["weft", "policy", "list"]);
     let names = names.lines().filter_map(|line| line.split(' ').next());
-    sh(
-        &lab,
-        "host1",
-        &format!("weft policy remove {}", Vec::from_iter(names).join(" ")),
-    );
+    sh(&lab, "host1", &format!("weft policy remove {}", Vec::from_iter(names).join(" ")));
     world.of_cluster.clear();
-    world.policies = Policy::largest(addresses(0), |policy| {
-        admit([&policy.manifest("p0")]).is_ok()
-    });
+    world.policies = Policy::largest(addresses(0), |policy| admit([&policy.manifest("p0")]).is_ok());
     apply(&lab, "host1", &world);
     agree(&world, &mut probers, "with the largest policies");
 }
@@ -264,26 +233,16 @@ fn the_largest_services_and_gateways_fit_the_kernel() {
     }
     let lab = Lab::up("largest", 1, 2, &[]);
     let _server = lab.helper("c2", &["service-serve"]);
-    let backend = lab.ok(
-        "host1",
-        &["weft", "attach", "--label", "app=web", "netns:c2"],
-    );
+    let backend = lab.ok("host1", &["weft", "attach", "--label", "app=web", "netns:c2"]);
     let (service, gateway) = ("s".repeat(63), "g".repeat(40));
     add_largest(&lab, |size| {
         let ports = (1..=size).map(|port| format!(" --port {port}:8080 --publish {port}"));
-        format!(
-            "weft service add {service} --label app=web --address 10.32.7.9/12{}",
-            String::from_iter(ports)
-        )
+        format!("weft service add {service} --label app=web --address 10.32.7.9/12{}", String::from_iter(ports))
     });
     sh(&lab, "host1", "ip route add default dev eth0");
     add_largest(&lab, |size| {
-        let subnets =
-            (0..size).map(|number| format!(" --to {}.{}.0.0/16", 1 + number / 256, number % 256));
-        format!(
-            "weft gateway add {gateway} --host host1{}",
-            String::from_iter(subnets)
-        )
+        let subnets = (0..size).map(|number| format!(" --to {}.{}.0.0/16", 1 + number / 256, number % 256));
+        format!("weft gateway add {gateway} --host host1{}", String::from_iter(subnets))
     });
     for (client, to) in [("c1", "10.32.7.9:1"), ("host1", "198.18.0.1:1")] {
         eventually(&format!("{client} is served"), SOON, || {
@@ -302,18 +261,13 @@ fn the_largest_policy_of_kubernetes_fits_the_kernel() {
     if !possible() {
         return;
     }
-    let from: Vec<_> = (0..256)
-        .map(|number| json!({ "podSelector": { "matchLabels": { "n": number.to_string() } } }))
-        .collect();
-    let ports: Vec<_> = (1..=512)
-        .map(|port| json!({ "protocol": "UDP", "port": port }))
-        .collect();
-    let manifest = json!({ "metadata": { "name": "largest" }, "spec": { "ingress": [{ "from": from, "ports": ports }] } });
-    let container = Container {
-        labels: Some([].into()),
-        addresses: addresses(0).into(),
-        port: Some("weftpl0".to_owned()),
-    };
+    let from: Vec<_> =
+        (0..256).map(|number| json!({ "podSelector": { "matchLabels": { "n": number.to_string() } } })).collect();
+    let ports: Vec<_> = (1..=512).map(|port| json!({ "protocol": "UDP", "port": port })).collect();
+    let manifest =
+        json!({ "metadata": { "name": "largest" }, "spec": { "ingress": [{ "from": from, "ports": ports }] } });
+    let container =
+        Container { labels: Some([].into()), addresses: addresses(0).into(), port: Some("weftpl0".to_owned()) };
     let rules = PolicyRules {
         policies: vec![weft_desired::policy::Policy::new(manifest).unwrap().into()],
         containers: vec![container.into()],
@@ -329,10 +283,7 @@ fn add_largest(lab: &Lab, command: impl Fn(usize) -> String) {
     let sizes: Vec<usize> = (1..1024).collect();
     let fitting = sizes.partition_point(|size| {
         let added = lab.exec("host1", &["sh", "-c", &command(*size)]);
-        assert!(
-            added.code == Some(0) || added.said.contains("split it"),
-            "{added:?}"
-        );
+        assert!(added.code == Some(0) || added.said.contains("split it"), "{added:?}");
         added.code == Some(0)
     });
     assert!((40..sizes.len()).contains(&fitting), "{fitting}");
@@ -354,15 +305,8 @@ fn agree(world: &World, probers: &mut [Helper], when: &str) {
         for (from, prober) in probers.iter().enumerate() {
             let open: BTreeSet<String> = prober.lines_until("done").into_iter().collect();
             let expected = world.expected(from);
-            wrong.extend(
-                open.difference(&expected)
-                    .map(|to| format!("{from} reaches {to}")),
-            );
-            wrong.extend(
-                expected
-                    .difference(&open)
-                    .map(|to| format!("{from} misses {to}")),
-            );
+            wrong.extend(open.difference(&expected).map(|to| format!("{from} reaches {to}")));
+            wrong.extend(expected.difference(&open).map(|to| format!("{from} misses {to}")));
         }
         ensure(wrong.is_empty(), format!("{wrong:?} in {world:?}"))
     });
@@ -405,8 +349,7 @@ fn lab(pods: &[Pod]) -> Lab {
     for (n, pod) in pods.iter().enumerate() {
         attach(&lab, n, pod);
         let ([v4, v6], [service4, service6]) = (exposed(host_of(n)), service(n));
-        let routes =
-            format!("ip route replace default via {v4}; ip route replace default via {v6}");
+        let routes = format!("ip route replace default via {v4}; ip route replace default via {v6}");
         sh(&lab, &format!("c{}", n + 1), &routes);
         let [v4, v6] = on_lan(host_of(n));
         let routes = format!("ip route add {service4} via {v4}; ip route add {service6} via {v6}");

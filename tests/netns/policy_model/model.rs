@@ -56,14 +56,8 @@ struct Rule {
 
 #[derive(Debug, Clone)]
 enum Peer {
-    Pods {
-        namespaces: Option<Selector>,
-        pods: Option<Selector>,
-    },
-    Block {
-        cidr: Cidr,
-        except: Vec<Cidr>,
-    },
+    Pods { namespaces: Option<Selector>, pods: Option<Selector> },
+    Block { cidr: Cidr, except: Vec<Cidr> },
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -88,13 +82,7 @@ const INGRESS: usize = 0;
 const EGRESS: usize = 1;
 
 /// Whether `from` may open a connection to a port of `to`.
-pub(super) fn allows(
-    policies: &[Policy],
-    of_cluster: &[ClusterPolicy],
-    from: End,
-    to: End,
-    port: (&str, u16),
-) -> bool {
+pub(super) fn allows(policies: &[Policy], of_cluster: &[ClusterPolicy], from: End, to: End, port: (&str, u16)) -> bool {
     let side = |direction: usize, own: End, other: End| {
         let Some(pod) = own.pod else {
             return true;
@@ -109,15 +97,10 @@ pub(super) fn allows(
             rules.any(|rule| rule.has_peer(policy.namespace, other) && rule.has_port(to, port))
         };
         let of_tier = |tier| {
-            verdict(of_cluster, tier, pod, direction, |rule| {
-                rule.has_peer("", other) && rule.has_port(to, port)
-            })
+            verdict(of_cluster, tier, pod, direction, |rule| rule.has_peer("", other) && rule.has_port(to, port))
         };
         let of_namespace = (!isolating.is_empty()).then(|| isolating.iter().any(allows));
-        of_tier(ADMIN)
-            .or(of_namespace)
-            .or_else(|| of_tier(BASELINE))
-            .unwrap_or(true)
+        of_tier(ADMIN).or(of_namespace).or_else(|| of_tier(BASELINE)).unwrap_or(true)
     };
     side(EGRESS, from, to) && side(INGRESS, to, from)
 }
@@ -198,9 +181,7 @@ impl Rule {
             Peer::Pods { namespaces, pods } => {
                 let selectors = [("namespaceSelector", namespaces), ("podSelector", pods)];
                 let given = selectors.into_iter();
-                given
-                    .filter_map(|(key, selector)| Some((key, selector.as_ref()?.manifest())))
-                    .collect()
+                given.filter_map(|(key, selector)| Some((key, selector.as_ref()?.manifest()))).collect()
             }
             Peer::Block { cidr, except } => {
                 let except: Vec<String> = except.iter().map(Cidr::text).collect();
@@ -326,9 +307,7 @@ impl Dice {
         ];
         Rule {
             peers: self.some(&[0, 1, 1, 2], Self::peer),
-            ports: self.some(&[0, 1, 2], |dice| {
-                (dice.pick(&PROTOCOLS), dice.pick(&ports))
-            }),
+            ports: self.some(&[0, 1, 2], |dice| (dice.pick(&PROTOCOLS), dice.pick(&ports))),
         }
     }
 
@@ -352,9 +331,7 @@ impl Dice {
         let labels = self.some(&[0, 0, 1], |dice| (dice.pick(keys), dice.pick(values)));
         Selector {
             labels: labels.into_iter().collect(),
-            expressions: self.some(&[0, 0, 1], |dice| {
-                (dice.pick(keys), dice.pick(&operators), dice.pick(values))
-            }),
+            expressions: self.some(&[0, 0, 1], |dice| (dice.pick(keys), dice.pick(&operators), dice.pick(values))),
         }
     }
 }

@@ -146,9 +146,7 @@ impl Broken {
             Self::NoRecount => "silence is counted anew from an elector's start",
             Self::BlindAcknowledgement => "what is acknowledged is only what was owned then",
             Self::NoRefusal => "an elector that voted to take a peer over acknowledges it no more",
-            Self::NoOutcome => {
-                "an elector acknowledges nobody before it knows who the electors are"
-            }
+            Self::NoOutcome => "an elector acknowledges nobody before it knows who the electors are",
             Self::NoEpoch => "what a peer granted unseen is void once it is taken over",
             Self::ForgetfulElector => "an elector knows its votes after a restart",
             Self::NoTombstones => "a removal is saved like an object",
@@ -209,10 +207,7 @@ impl Broken {
             | Self::MinorityRules
             | Self::NoRecount
             | Self::NoEpoch => 2,
-            Self::BlindAcknowledgement
-            | Self::NoRefusal
-            | Self::NoOutcome
-            | Self::ForgetfulElector => 3,
+            Self::BlindAcknowledgement | Self::NoRefusal | Self::NoOutcome | Self::ForgetfulElector => 3,
             Self::NoReplayWindow => 5,
             Self::NoTombstones | Self::NoRanks | Self::StaleLabels | Self::EarlyReplies => 7,
             Self::NoDisconnect => 9,
@@ -275,11 +270,7 @@ const NARROW: u64 = 4;
 pub(crate) type Story = fn(u64, Broken) -> World;
 
 /// The stories of networks with certificates, which are asked for by name.
-pub(crate) const NAMED: [(&str, Story); 3] = [
-    ("rogue", rogue),
-    ("conversion", conversion),
-    ("paths", paths),
-];
+pub(crate) const NAMED: [(&str, Story); 3] = [("rogue", rogue), ("conversion", conversion), ("paths", paths)];
 
 /// What a seed stands for: one narrow story, faults of all kinds, or a network that is operated among faults.
 pub(crate) fn story(seed: u64, broken: Broken) -> World {
@@ -317,11 +308,7 @@ fn meeting(seed: u64, broken: Broken) -> World {
     // They talk from before the connection carries frames until a second after it does.
     let (deadline, mut rounds) = (world.now + Duration::from_secs(120), 0);
     while rounds < 100 {
-        assert!(
-            world.now < deadline,
-            "no frames pass between two rings {}",
-            world.replay()
-        );
+        assert!(world.now < deadline, "no frames pass between two rings {}", world.replay());
         world.run_ms(10);
         rounds += u32::from(world.frames_pass(0, 1));
         for c in &containers {
@@ -374,9 +361,7 @@ fn find_out(broken: Broken, seeds: u64) -> Result<(u64, String), String> {
             };
         }
     }
-    Err(format!(
-        "{rule}: {seeds} seeds did not notice that it is off"
-    ))
+    Err(format!("{rule}: {seeds} seeds did not notice that it is off"))
 }
 
 #[test]

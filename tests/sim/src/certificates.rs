@@ -21,9 +21,7 @@ use crate::world::World;
 pub(crate) fn verify_once(key: &PublicKey, digest: &Digest, signature: &Signature) -> bool {
     thread_local!(static GOOD: RefCell<HashSet<(PublicKey, Digest, Signature)>> = RefCell::default());
     let all = (*key, *digest, *signature);
-    GOOD.with_borrow_mut(|good| {
-        good.contains(&all) || weft_trust::verify(key, digest, signature) && good.insert(all)
-    })
+    GOOD.with_borrow_mut(|good| good.contains(&all) || weft_trust::verify(key, digest, signature) && good.insert(all))
 }
 
 impl Peer {
@@ -32,11 +30,7 @@ impl Peer {
     }
 
     pub(crate) fn subject(&self) -> Subject {
-        Subject {
-            name: self.name,
-            static_key: *self.identity.public(),
-            signing_key: self.signing_key().public(),
-        }
+        Subject { name: self.name, static_key: *self.identity.public(), signing_key: self.signing_key().public() }
     }
 
     /// Its place in the network, as its disk has it.
@@ -53,29 +47,15 @@ impl World {
     /// `weft admin init`.
     pub(crate) fn convert(&mut self, n: usize) {
         let secrets = [self.seed_bytes(), self.seed_bytes()];
-        self.command(n, Request::Other, |peer, now| {
-            peer.convert(false, &secrets, now)
-        });
+        self.command(n, Request::Other, |peer, now| peer.convert(false, &secrets, now));
     }
 
     /// Waits until all hosts require certificates. It begins again if a crash or a disk has lost the beginning.
     pub(crate) fn finish_conversion(&mut self) {
         let deadline = self.now + Duration::from_secs(300);
-        while !self.peers.iter().all(|peer| {
-            peer.up
-                .as_ref()
-                .is_some_and(|up| up.requires_certificates())
-        }) {
-            assert!(
-                self.now < deadline,
-                "the conversion does not end {}",
-                self.replay()
-            );
-            if self
-                .peers
-                .iter()
-                .all(|peer| peer.disk.sections.trust.is_none())
-            {
+        while !self.peers.iter().all(|peer| peer.up.as_ref().is_some_and(|up| up.requires_certificates())) {
+            assert!(self.now < deadline, "the conversion does not end {}", self.replay());
+            if self.peers.iter().all(|peer| peer.disk.sections.trust.is_none()) {
                 self.convert(0);
             }
             self.run_secs(1);
@@ -84,16 +64,12 @@ impl World {
 
     /// The host with the network key makes admins of most others.
     pub(crate) fn make_admins(&mut self) {
-        let holders: Vec<_> = (0..self.peers.len())
-            .filter(|n| self.peers[*n].trust().network_key.is_some())
-            .collect();
+        let holders: Vec<_> = (0..self.peers.len()).filter(|n| self.peers[*n].trust().network_key.is_some()).collect();
         let [holder] = holders[..] else {
             panic!("{holders:?} hold network keys {}", self.replay());
         };
         for n in 1..self.peers.len() {
-            self.command(holder, Request::Other, |peer, now| {
-                peer.add_admin(&format!("n{n}"), now)
-            });
+            self.command(holder, Request::Other, |peer, now| peer.add_admin(&format!("n{n}"), now));
         }
     }
 
@@ -107,14 +83,8 @@ impl World {
     /// `weft invite`, for an hour.
     pub(crate) fn invite(&mut self, n: usize, reusable: bool) -> Token {
         let (addresses, secret) = (vec![format!("n{n}")], self.seed_bytes());
-        let request = api::Invite {
-            seconds: 3600,
-            reusable,
-            addresses,
-        };
-        let invited = self.command(n, Request::Other, |peer, now| {
-            peer.invite(&request, secret, now)
-        });
+        let request = api::Invite { seconds: 3600, reusable, addresses };
+        let invited = self.command(n, Request::Other, |peer, now| peer.invite(&request, secret, now));
         until(self, "an invitation is saved", |world| world.is_idle(n));
         invited.unwrap().token.parse().unwrap()
     }
@@ -128,14 +98,9 @@ impl World {
         self.net.to_applicants.insert(end, Vec::new());
         let joined = loop {
             self.tell_end(end, Input::Bytes(conn, joining.take_output()));
-            until(self, "an applicant is answered", |world| {
-                !world.net.to_applicants[&end].is_empty()
-            });
+            until(self, "an applicant is answered", |world| !world.net.to_applicants[&end].is_empty());
             let bytes = self.net.to_applicants.insert(end, Vec::new()).unwrap();
-            if let Some(joined) = joining
-                .handle_bytes(&bytes)
-                .map_err(|refusal| refusal.to_string())?
-            {
+            if let Some(joined) = joining.handle_bytes(&bytes).map_err(|refusal| refusal.to_string())? {
                 break joined;
             }
         };
@@ -147,10 +112,7 @@ impl World {
     /// Gives a host that does not run the certificate of a member, by an admin host that is not there.
     pub(crate) fn certify(&mut self, n: usize) {
         let [root, admin] = [0, 1].map(|n| SigningKey::derive(&[n; 32]));
-        let of_admin = Subject {
-            signing_key: admin.public(),
-            ..self.peers[0].subject()
-        };
+        let of_admin = Subject { signing_key: admin.public(), ..self.peers[0].subject() };
         let of_admin = Admin::network_key(root.clone()).certify(of_admin, Role::Admin);
         let peer = &mut self.peers[n];
         peer.save_trust(TrustState {
@@ -179,19 +141,14 @@ mod tests {
             assert_eq!(try_new_host(&mut world, 0, &token), Ok(n));
         }
         world.settle();
-        world
-            .command(0, Request::Other, |peer, now| peer.add_admin("n1", now))
-            .unwrap();
+        world.command(0, Request::Other, |peer, now| peer.add_admin("n1", now)).unwrap();
         world.run_secs(1);
         world
     }
 
     fn try_new_host(world: &mut World, at: usize, token: &Token) -> Result<usize, String> {
         let n = world.install(Settings::new(world.peers.len()).to(at));
-        world
-            .join(n, at, token)
-            .map(|()| n)
-            .inspect_err(|_| drop(world.peers.pop()))
+        world.join(n, at, token).map(|()| n).inspect_err(|_| drop(world.peers.pop()))
     }
 
     #[track_caller]
@@ -205,9 +162,7 @@ mod tests {
         let mut world = three();
         let [once, late, cancelled] = [(); 3].map(|()| world.invite(0, false));
         let id = cancelled.id().to_string();
-        world.command(0, Request::Other, |peer, now| {
-            peer.remove(Kind::Invitation, &id, now)
-        });
+        world.command(0, Request::Other, |peer, now| peer.remove(Kind::Invitation, &id, now));
         world.run_secs(1);
         cut_off(&mut world, 0);
         assert_refused(&mut world, 1, &once, "only n0 redeems");
@@ -221,14 +176,8 @@ mod tests {
         let mut elsewhere = World::of(2, 0);
         elsewhere.found(Settings::new(0));
         let foreign = elsewhere.invite(0, false);
-        let guessed = Token {
-            secret: [7; 32].into(),
-            ..late.clone()
-        };
-        let prolonged = Token {
-            expires: u64::MAX,
-            ..late
-        };
+        let guessed = Token { secret: [7; 32].into(), ..late.clone() };
+        let prolonged = Token { expires: u64::MAX, ..late };
         world.run_secs(3600);
         for at in 0..3 {
             assert_refused(&mut world, at, &foreign, "for another network");
@@ -260,39 +209,21 @@ mod tests {
         let known = try_new_host(&mut world, 1, &token).unwrap();
         (0..5).for_each(|_| world.change_object(1));
         world.settle();
-        let before: Vec<_> = world.peers[0]
-            .up()
-            .operated()
-            .map(|(.., it)| it.manifest.clone())
-            .collect();
-        world
-            .net
-            .cut
-            .extend([(0, 1), (1, 0), (0, 2), (2, 0), (0, known), (known, 0)]);
-        let kept = world.command(0, Request::Other, |peer, now| {
-            peer.revoke_hosts(&["n1".to_owned()], now)
-        });
+        let before: Vec<_> = world.peers[0].up().operated().map(|(.., it)| it.manifest.clone()).collect();
+        world.net.cut.extend([(0, 1), (1, 0), (0, 2), (2, 0), (0, known), (known, 0)]);
+        let kept = world.command(0, Request::Other, |peer, now| peer.revoke_hosts(&["n1".to_owned()], now));
         assert_eq!(kept.unwrap().hosts.len(), 1);
         world.run_secs(1);
-        let (secret, made) = (
-            try_new_host(&mut world, 1, &token).unwrap(),
-            world.model.changes.len(),
-        );
+        let (secret, made) = (try_new_host(&mut world, 1, &token).unwrap(), world.model.changes.len());
         (0..9).for_each(|_| world.change_object(1));
         world.run_secs(5);
-        assert!(
-            world.peers[2].up().operated().count() > before.len(),
-            "{made}"
-        );
+        assert!(world.peers[2].up().operated().count() > before.len(), "{made}");
         world.net.heal();
         world.run_secs(150);
         for n in [0, 2, known] {
             let up = world.peers[n].up();
             let routes = &up.router().routes().unicast;
-            assert!(
-                routes.len() == 2 && !routes.contains_key(&world.peers[secret].name),
-                "n{n}: {routes:?}"
-            );
+            assert!(routes.len() == 2 && !routes.contains_key(&world.peers[secret].name), "n{n}: {routes:?}");
             let existing = up.operated().filter_map(|(.., it)| it.manifest.clone());
             assert!(existing.eq(before.iter().flatten().cloned()), "n{n}");
         }
@@ -301,27 +232,15 @@ mod tests {
     #[test]
     fn a_lost_network_key_stops_no_traffic_and_is_replaced() {
         let mut world = three();
-        world.command(0, Request::Other, |peer, now| {
-            peer.lock(api::Lock { saved: true }, now)
-        });
+        world.command(0, Request::Other, |peer, now| peer.lock(api::Lock { saved: true }, now));
         world.settle();
-        assert!(
-            world
-                .command(0, Request::Other, |peer, now| peer.add_admin("n2", now))
-                .is_none()
-        );
+        assert!(world.command(0, Request::Other, |peer, now| peer.add_admin("n2", now)).is_none());
         let (secret, mut request) = (world.seed_bytes(), api::Recover::default());
         for n in [2, 0, 1] {
-            request = world
-                .command(n, Request::Other, |peer, now| {
-                    peer.recover(&request, &secret, now)
-                })
-                .unwrap();
+            request = world.command(n, Request::Other, |peer, now| peer.recover(&request, &secret, now)).unwrap();
             world.run_secs(1);
             if n == 2 {
-                world
-                    .command(n, Request::Other, |peer, now| peer.add_admin("n0", now))
-                    .unwrap();
+                world.command(n, Request::Other, |peer, now| peer.add_admin("n0", now)).unwrap();
             }
         }
         world.run_secs(1);

@@ -34,9 +34,7 @@ pub(crate) fn chaos(seed: u64, broken: Broken) -> World {
     let (first, second) = (world.pick(8), world.pick(8));
     let pool = |text: &&str| text.parse().unwrap();
     world.first_pool = ["fd57:1::/120", "fd57:1::/64"].get(first).map(pool);
-    world.second_pool = ["172.30.0.0/28", "fd57:9::/124", "fd57:9::/64"]
-        .get(second)
-        .map(pool);
+    world.second_pool = ["172.30.0.0/28", "fd57:9::/124", "fd57:9::/64"].get(second).map(pool);
     for n in 0..3 + world.pick(4) {
         let mut settings = world.settings(n);
         settings.discovery = discovery;

@@ -21,11 +21,7 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    pub(crate) const RIGHT: Self = Self {
-        rate: RIGHT,
-        ahead: Duration::ZERO,
-        late: 0,
-    };
+    pub(crate) const RIGHT: Self = Self { rate: RIGHT, ahead: Duration::ZERO, late: 0 };
 
     /// What it shows this long after the world began.
     fn shows(self, passed: Duration) -> Duration {
@@ -66,11 +62,7 @@ impl World {
     pub(crate) fn now_at(&self, n: usize) -> Now {
         let (clock, instant) = (self.peers[n].clock, self.clock(n));
         let uptime = instant - self.start;
-        Now {
-            instant,
-            unix: Duration::from_secs(STARTED - clock.late) + uptime - clock.ahead,
-            uptime,
-        }
+        Now { instant, unix: Duration::from_secs(STARTED - clock.late) + uptime - clock.ahead, uptime }
     }
 
     /// When it is this late by a peer's clock.
@@ -87,17 +79,8 @@ const STARTED: u64 = 1_800_000_000;
 #[test]
 fn a_deadline_has_come_when_the_world_gets_there() {
     let ahead = Duration::from_secs(86_400);
-    for (rate, ahead) in [
-        (600, ahead),
-        (999, Duration::ZERO),
-        (1000, ahead),
-        (1600, ahead),
-    ] {
-        let clock = Clock {
-            rate,
-            ahead,
-            late: 0,
-        };
+    for (rate, ahead) in [(600, ahead), (999, Duration::ZERO), (1000, ahead), (1600, ahead)] {
+        let clock = Clock { rate, ahead, late: 0 };
         for nanos in (1..5_000_000_000).step_by(7_777_777) {
             let deadline = ahead + Duration::from_nanos(nanos);
             let shown = clock.shows(clock.will_show(deadline));

@@ -31,31 +31,17 @@ fn a_clone_with_neighbours_of_its_own_steps_back_and_the_first_stays_known() {
         away += u32::from(via != Some(world.peers[1].name));
         let names = far.names.records().filter(|record| record.origin == first);
         assert_eq!(names.count(), 1, "its name is never withdrawn");
-        know.extend(
-            [0, clone]
-                .into_iter()
-                .filter(|n| world.peers[*n].up().mesh().duplicate().is_some()),
-        );
+        know.extend([0, clone].into_iter().filter(|n| world.peers[*n].up().mesh().duplicate().is_some()));
     }
     // The clone comes back once a minute, to see whether it is the only one.
-    assert!(
-        away < 60,
-        "half a second long, {away} times, another way was taken"
-    );
+    assert!(away < 60, "half a second long, {away} times, another way was taken");
     assert_eq!(know, BTreeSet::from([0, clone]), "both know");
 
     world.reset_identity(clone);
     world.start(clone);
     world.run_secs(30);
     let mended = world.peers[clone].name;
-    assert!(
-        world.peers[0]
-            .up()
-            .router()
-            .routes()
-            .unicast
-            .contains_key(&mended)
-    );
+    assert!(world.peers[0].up().router().routes().unicast.contains_key(&mended));
     assert!(world.peers[2].up().router().neighbours().contains(&mended));
 }
 
@@ -86,10 +72,7 @@ fn a_clone_beside_the_first_is_refused_and_takes_nobody_down() {
     let links = world.peers[0].up().router().published_links(|_| Some(6783));
     assert_eq!(links[&first].address.to_string(), "10.0.0.2:6783");
     for said in said {
-        assert!(
-            said.iter().any(|text| text.contains("same key")),
-            "{said:?}"
-        );
+        assert!(said.iter().any(|text| text.contains("same key")), "{said:?}");
     }
 }
 

@@ -79,12 +79,9 @@ impl World {
             (Request::Claim(c), _) => self.model.note_answer(c),
             (Request::Labels(c, isolating), _) => self.note_labels(c, &isolating),
             (Request::Change(number), _) => self.note_change(number, Outcome::Done),
-            (
-                request @ (Request::AddPassword(_)
-                | Request::RemovePassword(_)
-                | Request::Revoke(_)),
-                _,
-            ) => self.note_password(n, &request, Outcome::Done),
+            (request @ (Request::AddPassword(_) | Request::RemovePassword(_) | Request::Revoke(_)), _) => {
+                self.note_password(n, &request, Outcome::Done)
+            }
             (Request::Name(_) | Request::Other, _) => {}
             (request, answer) => panic!("{answer:?} is no answer to {request:?}"),
         }
@@ -107,10 +104,7 @@ impl World {
     /// A write has reached the disk. A later one may replace what it brought before the replies come.
     pub(crate) fn note_written(&mut self, n: usize) {
         let mut requests = std::mem::take(&mut self.up(n).requests);
-        for (request, was_on_disk) in requests
-            .values_mut()
-            .filter(|(_, was_on_disk)| !was_on_disk)
-        {
+        for (request, was_on_disk) in requests.values_mut().filter(|(_, was_on_disk)| !was_on_disk) {
             *was_on_disk = self.is_on_disk(n, request);
         }
         self.up(n).requests = requests;
@@ -120,15 +114,10 @@ impl World {
         let (disk, model) = (&self.peers[n].disk, &self.model);
         match *request {
             Request::Allocate(c) | Request::Claim(c) => disk.has_address(&model.containers[c].id),
-            Request::Name(c) => disk
-                .names
-                .iter()
-                .any(|name| name.container == model.containers[c].id.as_str()),
+            Request::Name(c) => disk.names.iter().any(|name| name.container == model.containers[c].id.as_str()),
             Request::Labels(c, _) => self.are_labels_saved(c),
             Request::Change(number) => model.changes[number].is_on(disk, self.broken),
-            Request::AddPassword(number) | Request::Revoke(number) => {
-                model.keyring.is_on(disk, number, false)
-            }
+            Request::AddPassword(number) | Request::Revoke(number) => model.keyring.is_on(disk, number, false),
             Request::RemovePassword(number) => model.keyring.is_on(disk, number, true),
             Request::Other => true,
         }
@@ -137,11 +126,9 @@ impl World {
     /// Whether a container has lost what it asked for, so that no write may ever have had it.
     fn is_outdated(&self, n: usize, request: &Request) -> bool {
         match *request {
-            Request::Allocate(c) | Request::Claim(c) => self.peers[n]
-                .up()
-                .ipam()
-                .lookup(&self.model.containers[c].id)
-                .is_empty(),
+            Request::Allocate(c) | Request::Claim(c) => {
+                self.peers[n].up().ipam().lookup(&self.model.containers[c].id).is_empty()
+            }
             Request::Name(c) | Request::Labels(c, _) => self.model.gone.contains(&c),
             _ => false,
         }
@@ -151,28 +138,20 @@ impl World {
     pub(crate) fn is_idle(&self, n: usize) -> bool {
         let up = self.peers[n].up();
         !up.writer.is_writing
-            && up
-                .requests
-                .values()
-                .all(|(request, _)| matches!(request, Request::Allocate(_) | Request::Claim(_)))
+            && up.requests.values().all(|(request, _)| matches!(request, Request::Allocate(_) | Request::Claim(_)))
     }
 
     /// `weft rmpeer` for every peer that is gone for good.
     pub(crate) fn remove_lost(&mut self, n: usize) {
         for lost in self.lost.clone() {
-            let taken = self.command(n, Request::Other, |peer, now| {
-                peer.remove_peer(&lost.to_string(), now)
-            });
+            let taken = self.command(n, Request::Other, |peer, now| peer.remove_peer(&lost.to_string(), now));
             // Of a large pool no more than can be added up many times.
             self.model.taken_over += taken.map_or(0, |taken| taken.addresses.min(u32::MAX.into()));
         }
     }
 
     pub(crate) fn connect(&mut self, n: usize, to: usize) {
-        let request = api::Connect {
-            targets: vec![format!("n{to}")],
-            replace: false,
-        };
+        let request = api::Connect { targets: vec![format!("n{to}")], replace: false };
         self.command(n, Request::Other, |peer, now| peer.connect(&request, now));
     }
 
@@ -195,14 +174,10 @@ impl World {
         let container = self.model.containers[c].clone();
         let (n, subnet) = (container.host, container.subnet.as_ref().map(api_cidr));
         if let Some(subnet) = subnet {
-            self.command(n, Request::Other, |peer, now| {
-                Ok(peer.add_pool(subnet, now).unwrap())
-            });
+            self.command(n, Request::Other, |peer, now| Ok(peer.add_pool(subnet, now).unwrap()));
         }
         if self.peers[n].up.is_some() && self.model.asked.insert(c) {
-            self.command(n, Request::Allocate(c), |peer, now| {
-                peer.allocate(container.api_id(), subnet, now)
-            });
+            self.command(n, Request::Allocate(c), |peer, now| peer.allocate(container.api_id(), subnet, now));
         }
     }
 
@@ -228,14 +203,8 @@ impl World {
 
     pub(crate) fn add_name(&mut self, c: usize, name: &str, addr: IpAddr) {
         let container = &self.model.containers[c];
-        let name = api::AddName {
-            name: name.to_owned(),
-            container: container.api_id(),
-            addr,
-        };
-        self.command(container.host, Request::Name(c), |peer, now| {
-            Ok(peer.add_name(&name, now).unwrap())
-        });
+        let name = api::AddName { name: name.to_owned(), container: container.api_id(), addr };
+        self.command(container.host, Request::Name(c), |peer, now| Ok(peer.add_name(&name, now).unwrap()));
     }
 
     /// Ends a container, as `weft detach` does.
@@ -247,12 +216,7 @@ impl World {
         self.model.holding.remove(&who);
         self.model.gone.insert(c);
         self.command(who.0, Request::Other, |peer, now| peer.free_all(&id, now));
-        let names = api::RemoveNames {
-            container: Some(id),
-            ..api::RemoveNames::default()
-        };
-        self.command(who.0, Request::Other, |peer, now| {
-            peer.remove_names(names, now)
-        });
+        let names = api::RemoveNames { container: Some(id), ..api::RemoveNames::default() };
+        self.command(who.0, Request::Other, |peer, now| peer.remove_names(names, now));
     }
 }

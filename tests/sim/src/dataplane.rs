@@ -14,9 +14,7 @@ use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::frames::switch::{self, Captured, Flooded, Received, View};
 use weft_router::frames::tunnels::{TUNNEL_OVERHEAD, Tunnels};
 use weft_wire::control::Suite;
-use weft_wire::message::{
-    FloodHeader, HOP_LIMIT, Heartbeat, Message, PROBE_LEN, Probe, UNICAST_LEN, UnicastHeader,
-};
+use weft_wire::message::{FloodHeader, HOP_LIMIT, Heartbeat, Message, PROBE_LEN, Probe, UNICAST_LEN, UnicastHeader};
 use weft_wire::packet::{HEADER_LEN, Header, OVERHEAD, TAG_LEN};
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
@@ -87,12 +85,7 @@ impl Forwarding {
     }
 
     fn view(&self, us: PeerName) -> View<'_> {
-        View {
-            us,
-            macs: &self.macs,
-            dns: DNS,
-            conflicts: &self.conflicts,
-        }
+        View { us, macs: &self.macs, dns: DNS, conflicts: &self.conflicts }
     }
 }
 
@@ -106,11 +99,7 @@ impl World {
         let sessions = up.sessions.values().filter(|s| established(&s.peer));
         let neighbours: BTreeMap<_, _> = sessions
             .map(|s| {
-                let egress = Egress {
-                    peer: s.peer,
-                    session: s.send.clone(),
-                    carrier: Carrier::of(s.stream, s.remote),
-                };
+                let egress = Egress { peer: s.peer, session: s.send.clone(), carrier: Carrier::of(s.stream, s.remote) };
                 (s.peer, egress)
             })
             .collect();
@@ -145,40 +134,21 @@ impl World {
         match switch::decide_captured(&frame, network, &up.forwarding.view(us)) {
             Captured::Drop(reason) => Err(reason),
             Captured::Forward(destination) => {
-                let header = UnicastHeader {
-                    hops: HOP_LIMIT,
-                    unfinished: false,
-                    network,
-                    source: us,
-                    destination,
-                };
+                let header = UnicastHeader { hops: HOP_LIMIT, unfinished: false, network, source: us, destination };
                 self.input(n, Input::Demand(destination));
                 self.originate(n, header, bytes)
             }
             Captured::Flood => {
-                let header = FloodHeader {
-                    hops: HOP_LIMIT,
-                    network,
-                    origin: us,
-                    number: up.numbers.next(),
-                };
+                let header = FloodHeader { hops: HOP_LIMIT, network, origin: us, number: up.numbers.next() };
                 self.pass_on(n, header, bytes, None)
             }
         }
     }
 
     /// A datagram came over a data stream.
-    pub(crate) fn receive_record(
-        &mut self,
-        (n, run, stream): End,
-        from: SocketAddr,
-        bytes: Vec<u8>,
-    ) {
+    pub(crate) fn receive_record(&mut self, (n, run, stream): End, from: SocketAddr, bytes: Vec<u8>) {
         if let Some(up) = self.peers[n].running(run) {
-            assert!(
-                up.streams.contains_key(&stream),
-                "n{n} reads a record as control"
-            );
+            assert!(up.streams.contains_key(&stream), "n{n} reads a record as control");
             self.sight("datagrams over TCP");
             self.receive(n, from, Some(stream), bytes);
             self.work(n);
@@ -186,13 +156,7 @@ impl World {
     }
 
     /// A datagram came in, by UDP or over this stream.
-    pub(crate) fn receive(
-        &mut self,
-        n: usize,
-        from: SocketAddr,
-        stream: Option<ConnId>,
-        mut bytes: Vec<u8>,
-    ) {
+    pub(crate) fn receive(&mut self, n: usize, from: SocketAddr, stream: Option<ConnId>, mut bytes: Vec<u8>) {
         if self.peers[n].up.is_none() {
             return;
         }
@@ -201,13 +165,7 @@ impl World {
         }
     }
 
-    fn open(
-        &mut self,
-        n: usize,
-        from: SocketAddr,
-        stream: Option<ConnId>,
-        bytes: &mut [u8],
-    ) -> Result<(), DropReason> {
+    fn open(&mut self, n: usize, from: SocketAddr, stream: Option<ConnId>, bytes: &mut [u8]) -> Result<(), DropReason> {
         let (now, broken) = (self.clock(n), self.broken);
         let us = self.peers[n].name;
         let up = self.peers[n].up.as_mut().unwrap();
@@ -234,9 +192,7 @@ impl World {
             }
             Message::Probe(probe) => {
                 match probe.answer() {
-                    Some(answer) => {
-                        self.send_short(n, conn, Carrier::of(stream, from), &answer.emit())
-                    }
+                    Some(answer) => self.send_short(n, conn, Carrier::of(stream, from), &answer.emit()),
                     None => self.input(n, Input::Probed(conn, probe)),
                 }
                 Ok(())
@@ -290,44 +246,23 @@ impl World {
         Ok(())
     }
 
-    fn tunnelled(
-        &mut self,
-        n: usize,
-        header: UnicastHeader,
-        sealed: &[u8],
-    ) -> Result<(), DropReason> {
+    fn tunnelled(&mut self, n: usize, header: UnicastHeader, sealed: &[u8]) -> Result<(), DropReason> {
         match switch::decide_route(&header, self.peers[n].name) {
             Received::Drop(reason) => Err(reason),
             Received::Relay => self.relay(n, header, UnicastHeader::emit_tunnelled, sealed),
             Received::Deliver => {
                 let mut sealed = sealed.to_vec();
-                let frame = self.peers[n]
-                    .up()
-                    .forwarding
-                    .tunnels
-                    .open(&header, &mut sealed)?;
+                let frame = self.peers[n].up().forwarding.tunnels.open(&header, &mut sealed)?;
                 self.sight("frames through tunnels");
                 self.unicast(n, header, frame)
             }
         }
     }
 
-    fn originate(
-        &mut self,
-        n: usize,
-        header: UnicastHeader,
-        frame: &[u8],
-    ) -> Result<(), DropReason> {
+    fn originate(&mut self, n: usize, header: UnicastHeader, frame: &[u8]) -> Result<(), DropReason> {
         let (forwarding, to) = (&self.peers[n].up().forwarding, header.destination);
-        let is_relayed = forwarding
-            .next_hops
-            .get(&to)
-            .is_some_and(|next| next.peer != to);
-        let sealer = if is_relayed {
-            forwarding.tunnels.sealer(to)?
-        } else {
-            None
-        };
+        let is_relayed = forwarding.next_hops.get(&to).is_some_and(|next| next.peer != to);
+        let sealer = if is_relayed { forwarding.tunnels.sealer(to)? } else { None };
         let Some(sealer) = sealer else {
             return self.forward(n, to, &header.emit(), frame);
         };
@@ -345,21 +280,10 @@ impl World {
     ) -> Result<(), DropReason> {
         let hops = header.hops.saturating_sub(1);
         self.model.relayed += 1;
-        self.forward(
-            n,
-            header.destination,
-            &emit(UnicastHeader { hops, ..header }),
-            rest,
-        )
+        self.forward(n, header.destination, &emit(UnicastHeader { hops, ..header }), rest)
     }
 
-    fn forward(
-        &mut self,
-        n: usize,
-        to: PeerName,
-        header: &[u8],
-        rest: &[u8],
-    ) -> Result<(), DropReason> {
+    fn forward(&mut self, n: usize, to: PeerName, header: &[u8], rest: &[u8]) -> Result<(), DropReason> {
         let egress = self.peers[n].up().forwarding.next_hops.get(&to).cloned();
         let egress = egress.ok_or(DropReason::NoRoute)?;
         self.seal(n, &egress.session, egress.carrier, header, rest);
@@ -434,17 +358,8 @@ impl World {
 
     /// A frame came from there: learned if the table does not have it so.
     fn see(&mut self, n: usize, mac: MacAddr, at: PeerName) {
-        let location = if at == self.peers[n].name {
-            Location::Local
-        } else {
-            Location::Peer(at)
-        };
-        if self.peers[n]
-            .up()
-            .forwarding
-            .macs
-            .is_news(Network::DEFAULT, mac, location)
-        {
+        let location = if at == self.peers[n].name { Location::Local } else { Location::Peer(at) };
+        if self.peers[n].up().forwarding.macs.is_news(Network::DEFAULT, mac, location) {
             self.input(n, Input::Sighting((Network::DEFAULT, mac), location));
         }
     }

@@ -203,10 +203,7 @@ impl Story {
         }
         let status = self.allocator(role).status();
         let replay = self.world.replay();
-        panic!(
-            "no decision {number} after {seconds} s: {:?} {:?} {replay}",
-            status.electors, status.takeovers
-        );
+        panic!("no decision {number} after {seconds} s: {:?} {:?} {replay}", status.electors, status.takeovers);
     }
 
     /// Runs until a peer may use some of what it owns, or the time is over.
@@ -267,8 +264,7 @@ impl Story {
 
 #[test]
 fn every_story_ends_well_while_the_rules_are_kept() {
-    let ends: std::collections::BTreeSet<_> = (0..STORIES)
-        .map(|story| decisions(story * 10, Broken::Nothing).now)
-        .collect();
+    let ends: std::collections::BTreeSet<_> =
+        (0..STORIES).map(|story| decisions(story * 10, Broken::Nothing).now).collect();
     assert_eq!(ends.len() as u64, STORIES, "they are different stories");
 }

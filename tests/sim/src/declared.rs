@@ -16,25 +16,17 @@ fn declare(world: &mut World, n: usize) {
     let id = world.model.containers[c].api_id();
     let labels = [(NAME_LABEL, "web"), (PORTS_LABEL, "80")];
     let labels = SetLabels {
-        engine: Some(
-            labels
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .into(),
-        ),
+        engine: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
         operator: None,
     };
-    world.command(n, Request::Other, |peer, now| {
-        peer.set_labels(&id, labels, now)
-    });
+    world.command(n, Request::Other, |peer, now| peer.set_labels(&id, labels, now));
     world.run_secs(2);
 }
 
 /// The service's address, as the peers that run have it.
 fn addresses(world: &World) -> BTreeSet<Option<String>> {
     let running = world.peers.iter().filter_map(|peer| peer.up.as_ref());
-    running
-        .map(|up| Some(up.service("web")?.spec().addresses[0].to_string()))
-        .collect()
+    running.map(|up| Some(up.service("web")?.spec().addresses[0].to_string())).collect()
 }
 
 #[test]

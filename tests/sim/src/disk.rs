@@ -59,35 +59,24 @@ impl Disk {
     }
 
     fn saved_pools(&self) -> impl Iterator<Item = Saved> {
-        self.pools
-            .values()
-            .map(|bytes| Saved::parse(bytes).unwrap())
+        self.pools.values().map(|bytes| Saved::parse(bytes).unwrap())
     }
 
     /// Whether it has an address of this container.
     pub(crate) fn has_address(&self, container: &ContainerId) -> bool {
-        self.saved_pools()
-            .flat_map(|pool| pool.allocations)
-            .any(|held| held.container == *container)
+        self.saved_pools().flat_map(|pool| pool.allocations).any(|held| held.container == *container)
     }
 }
 
 impl Drive {
     pub(crate) fn failure(&self, now: Instant) -> Option<String> {
-        self.full_until
-            .filter(|until| now < *until)
-            .map(|_| FULL.to_owned())
+        self.full_until.filter(|until| now < *until).map(|_| FULL.to_owned())
     }
 }
 
 impl Writer {
     pub(crate) fn new(state: Disk) -> Self {
-        Self {
-            state,
-            is_writing: false,
-            has_unsaved_pool: false,
-            must_hold_messages: false,
-        }
+        Self { state, is_writing: false, has_unsaved_pool: false, must_hold_messages: false }
     }
 
     /// The peer has no effects left.
@@ -126,10 +115,7 @@ impl World {
     pub(crate) fn end_write(&mut self, n: usize) {
         self.up(n).writer.is_writing = false;
         let failure = self.peers[n].drive.failure(self.now);
-        let failure = failure.or_else(|| {
-            self.chance(self.hosts.write_failures)
-                .then(|| FULL.to_owned())
-        });
+        let failure = failure.or_else(|| self.chance(self.hosts.write_failures).then(|| FULL.to_owned()));
         if let Some(why) = failure {
             self.fault("write failed");
             // The history is a file of its own, and is written first.

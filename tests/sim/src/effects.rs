@@ -48,13 +48,9 @@ impl World {
             return;
         };
         up.writer.end_round();
-        assert!(
-            up.troubles() == 0 || self.model.rogue.is_some(),
-            "n{n} has logged trouble with what peers send"
-        );
+        assert!(up.troubles() == 0 || self.model.rogue.is_some(), "n{n} has logged trouble with what peers send");
         let sent = up.mesh().gossip_counters().bytes;
-        self.net.carried.gossip +=
-            sent.saturating_sub(std::mem::replace(&mut up.gossip_sent, sent));
+        self.net.carried.gossip += sent.saturating_sub(std::mem::replace(&mut up.gossip_sent, sent));
         let (due, is_stale) = (up.poll_timeout(now).0, up.stale);
         self.set_due(n, Some(self.by_our_clock(n, due)));
         // Where only costs are of interest no frames are sent.
@@ -113,8 +109,7 @@ impl World {
             // Nobody trusts anybody here: routers carry all frames.
             Effect::ProbeVxlan(..) => panic!("a probe of the fast datapath without trust"),
             // There is no bridge to be told, no container is a bare process, and none is of a Compose project.
-            Effect::Place(..) | Effect::FindEnded(_) | Effect::Inspect(..) | Effect::Clients(_) => {
-            }
+            Effect::Place(..) | Effect::FindEnded(_) | Effect::Inspect(..) | Effect::Clients(_) => {}
         }
     }
 
@@ -126,11 +121,7 @@ impl World {
                 self.up(n).streams.remove(&conn);
                 self.close(self.end(n, conn));
             }
-            Event::InstallStream {
-                conn,
-                stream,
-                opening,
-            } => {
+            Event::InstallStream { conn, stream, opening } => {
                 self.up(n).streams.insert(stream, conn);
                 if !opening.is_empty() {
                     self.transmit(self.end(n, stream), opening);
@@ -142,35 +133,16 @@ impl World {
                     self.up(n).stale = true;
                 }
             }
-            Event::InstallSend {
-                conn,
-                peer,
-                key,
-                remote,
-                ..
-            } => {
+            Event::InstallSend { conn, peer, key, remote, .. } => {
                 let send = SendSession::new(key.suite, &key.key, key.receiver).into();
                 let stream = self.up(n).sessions.get(&conn).and_then(|old| old.stream);
-                let session = Session {
-                    peer,
-                    send,
-                    remote,
-                    stream,
-                };
+                let session = Session { peer, send, remote, stream };
                 self.up(n).sessions.insert(conn, session);
                 self.up(n).stale = true;
             }
-            Event::InstallReceive {
-                conn, peer, key, ..
-            } => {
+            Event::InstallReceive { conn, peer, key, .. } => {
                 let session = RecvSession::new(key.suite, &key.key);
-                let receiver = Receiver {
-                    conn,
-                    peer,
-                    session,
-                    suite: key.suite,
-                    key: key.key,
-                };
+                let receiver = Receiver { conn, peer, session, suite: key.suite, key: key.key };
                 let before = self.up(n).receivers.insert(key.receiver, receiver);
                 assert!(before.is_none(), "a session number is used twice");
             }
@@ -184,11 +156,7 @@ impl World {
                 }
             }
             Event::SendHeartbeat { conn, heartbeat } => self.send_heartbeat(n, conn, heartbeat),
-            Event::PunchHole {
-                conn,
-                to,
-                heartbeat,
-            } => self.punch(n, conn, to, heartbeat),
+            Event::PunchHole { conn, to, heartbeat } => self.punch(n, conn, to, heartbeat),
             Event::SendProbe { conn, probe } => self.send_probe(n, conn, probe),
             Event::Uninstall { conn } => {
                 let up = self.up(n);
@@ -208,11 +176,7 @@ impl Up {
     fn copy_names(&mut self, broken: Broken) {
         let mut names = self.mesh().names().clone();
         if broken == Broken::StickyNames {
-            for record in self
-                .names
-                .records()
-                .filter(|r| r.origin != self.mesh().name())
-            {
+            for record in self.names.records().filter(|r| r.origin != self.mesh().name()) {
                 names.set(record.clone()).unwrap();
             }
         }

@@ -72,10 +72,7 @@ mod tests {
             let up = world.peers[n].up();
             let names: Vec<_> = up.names.records().collect();
             let (routes, lost) = (&up.router().routes().unicast, up.counters().terminations);
-            format!(
-                "{names:?} {routes:?} {:?} {lost}",
-                up.not_ready(world.now_at(n))
-            )
+            format!("{names:?} {routes:?} {:?} {lost}", up.not_ready(world.now_at(n)))
         };
         (0..world.peers.len()).map(view).collect()
     }
@@ -98,25 +95,15 @@ mod tests {
             let before = views(&world);
             for round in 0..40 {
                 let (from, to) = (round % 4, (round + 1 + round / 4 % 3) % 4);
-                let frame = world
-                    .send_frame(containers[from], Some(containers[to]))
-                    .unwrap();
-                let outcome = if round % 5 == 4 {
-                    Outcome::Abandoned
-                } else {
-                    Outcome::Done
-                };
+                let frame = world.send_frame(containers[from], Some(containers[to])).unwrap();
+                let outcome = if round % 5 == 4 { Outcome::Abandoned } else { Outcome::Done };
                 let n = world.pick(4);
                 assert!(world.hand_over(n, outcome));
                 for _ in 0..world.random(8).pow(3) + 15 {
                     assert_eq!(views(&world), before, "round {round}");
                     world.run_ms(10);
                 }
-                assert_eq!(
-                    world.model.deliveries(frame, to, world.peers[to].run),
-                    1,
-                    "round {round}"
-                );
+                assert_eq!(world.model.deliveries(frame, to, world.peers[to].run), 1, "round {round}");
             }
         }
     }
@@ -133,18 +120,11 @@ mod tests {
         world.run_secs(1);
         let names = world.peers[0].up().names.records().count();
         assert!(world.hand_over(0, Outcome::Done));
-        assert_eq!(
-            world.peers[0].up().names.records().count(),
-            names,
-            "their grace goes on"
-        );
+        assert_eq!(world.peers[0].up().names.records().count(), names, "their grace goes on");
         let c = world.launch(0);
         world.run_secs(1);
         assert!(world.model.address(c).is_some());
         world.run_secs(15);
-        assert!(
-            world.peers[0].up().mesh().links().info().is_empty(),
-            "and ends"
-        );
+        assert!(world.peers[0].up().mesh().links().info().is_empty(), "and ends");
     }
 }

@@ -5,10 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_desired::{
-    Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, Ports, Report, Subject,
-    Trouble,
-};
+use weft_desired::{Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, Ports, Report, Subject, Trouble};
 use weft_peer::Input;
 
 use crate::world::{Delivery, World};
@@ -45,10 +42,7 @@ impl World {
     pub(crate) fn reconcile(&mut self, n: usize) {
         let up = self.up(n);
         up.driver.desired = up.desired().clone();
-        assert!(
-            up.driver.desired.fast_datapath.admitted.is_empty(),
-            "a host is admitted without trust"
-        );
+        assert!(up.driver.desired.fast_datapath.admitted.is_empty(), "a host is admitted without trust");
         for part in Part::ALL {
             self.begin_part(n, part, Duration::ZERO);
         }
@@ -108,10 +102,7 @@ impl World {
         let mut observed = None;
         if wants_table && self.chance(self.hosts.refusals) {
             self.fault("kernel refused");
-            trouble.push(Trouble {
-                subject: Subject::Host,
-                why: "out of memory".to_owned(),
-            });
+            trouble.push(Trouble { subject: Subject::Host, why: "out of memory".to_owned() });
             self.begin_part(n, part, RETRY);
         } else {
             observed = self.write_part(n, part, &desired, is_first);
@@ -119,55 +110,31 @@ impl World {
             self.up(n).driver.done.insert(part, version);
             self.begin_part(n, part, Duration::ZERO);
         }
-        let applied = Report::Applied(Applied {
-            part,
-            version,
-            trouble,
-        });
+        let applied = Report::Applied(Applied { part, version, trouble });
         for report in observed.into_iter().chain([applied]) {
             self.tell(n, Input::Kernel(report));
         }
     }
 
     /// Changes the kernel; returns what the driver observes as it does.
-    fn write_part(
-        &mut self,
-        n: usize,
-        part: Part,
-        desired: &Desired,
-        is_first: bool,
-    ) -> Option<Report> {
+    fn write_part(&mut self, n: usize, part: Part, desired: &Desired, is_first: bool) -> Option<Report> {
         let kernel = &mut self.peers[n].kernel;
         match part {
             Part::Policies => kernel.policies = desired.policies.value().clone(),
             Part::GatewayRules => kernel.gateway_rules = desired.gateway_rules.value().clone(),
             Part::Gateways => {
-                let name =
-                    |gateway: &weft_desired::GatewayInstance| gateway.gateway.spec().name.clone();
+                let name = |gateway: &weft_desired::GatewayInstance| gateway.gateway.spec().name.clone();
                 // The driver of a new run finds the addresses that the last one left.
-                let found = if is_first {
-                    kernel.gateways.clone()
-                } else {
-                    BTreeSet::new()
-                };
-                kernel.gateways = desired
-                    .gateways
-                    .iter()
-                    .filter(|one| one.is_active)
-                    .map(name)
-                    .collect();
+                let found = if is_first { kernel.gateways.clone() } else { BTreeSet::new() };
+                kernel.gateways = desired.gateways.iter().filter(|one| one.is_active).map(name).collect();
                 let status = |name: String| {
                     let status = GatewayStatus {
-                        trouble: kernel
-                            .is_uplink_down
-                            .then(|| "the uplink is down".to_owned()),
+                        trouble: kernel.is_uplink_down.then(|| "the uplink is down".to_owned()),
                         has_address: kernel.gateways.contains(&name) || found.contains(&name),
                     };
                     (name, status)
                 };
-                return Some(Report::Gateways(
-                    desired.gateways.iter().map(name).map(status).collect(),
-                ));
+                return Some(Report::Gateways(desired.gateways.iter().map(name).map(status).collect()));
             }
             Part::Containers => {
                 return Some(Report::Ports(Ports {

@@ -40,10 +40,7 @@ fn a_peer_out_of_reach_and_silent_loses_its_names_everywhere_and_nobody_brings_t
         took += Duration::from_millis(250);
         assert!(took.as_secs() < 45, "still known after {took:?}");
     }
-    assert!(
-        took.as_secs() >= 14,
-        "gone after {took:?}, a restart takes longer"
-    );
+    assert!(took.as_secs() >= 14, "gone after {took:?}, a restart takes longer");
     world.net.heal();
     for _ in 0..240 {
         world.run_ms(250);
@@ -99,10 +96,7 @@ fn containers_and_routers_that_restart_are_known_everywhere_within_two_seconds()
     world.kill(1, false);
     world.run_secs(1);
     // What it holds by the time it is back is what the others know two seconds later.
-    world.peers[1]
-        .disk
-        .names
-        .retain(|record| record.container != container.as_str());
+    world.peers[1].disk.names.retain(|record| record.container != container.as_str());
     world.model.holding.remove(&(1, container));
     world.start(1);
     world.run_secs(2);
@@ -137,11 +131,7 @@ fn right_after_the_bootstrap_all_have_their_first_addresses_before_docker_times_
         while !world.model.asked.is_empty() {
             world.run_ms(10);
             let took = world.now - began;
-            assert!(
-                took < Duration::from_millis(1500),
-                "{:?}",
-                world.model.asked
-            );
+            assert!(took < Duration::from_millis(1500), "{:?}", world.model.asked);
         }
         assert_eq!(world.model.errors, []);
         world.settle();

@@ -115,8 +115,7 @@ impl Model {
     /// Containers that run on a host.
     pub(crate) fn on(&self, host: usize) -> Vec<usize> {
         let all = 0..self.containers.len();
-        all.filter(|c| self.containers[*c].host == host && !self.gone.contains(c))
-            .collect()
+        all.filter(|c| self.containers[*c].host == host && !self.gone.contains(c)).collect()
     }
 
     pub(crate) fn forget_peer(&mut self, n: usize) {
@@ -155,12 +154,7 @@ impl World {
 
     /// Notes the containers of which a peer says that they have lost their addresses.
     pub(crate) fn note_conflicts(&mut self, n: usize) {
-        for conflict in self.peers[n]
-            .up()
-            .ipam()
-            .iter()
-            .flat_map(Allocator::conflicts)
-        {
+        for conflict in self.peers[n].up().ipam().iter().flat_map(Allocator::conflicts) {
             let who = (n, conflict.container.clone());
             if self.model.holding.get(&who) == Some(&conflict.addr) {
                 self.model.holding.remove(&who);
@@ -175,19 +169,13 @@ impl World {
     #[cfg(test)]
     pub(crate) fn complaints(&self, n: usize) -> Vec<String> {
         let connections = self.peers[n].up().router().connections();
-        connections
-            .into_iter()
-            .map(|connection| connection.info)
-            .collect()
+        connections.into_iter().map(|connection| connection.info).collect()
     }
 
     /// A peer came back: its containers, which went on without it, still have their addresses.
     pub(crate) fn check_kept(&self, n: usize) {
         let ipam = self.peers[n].up().ipam();
-        let held: BTreeSet<_> = ipam
-            .holders()
-            .map(|(c, addr, _)| (c.clone(), addr))
-            .collect();
+        let held: BTreeSet<_> = ipam.holders().map(|(c, addr, _)| (c.clone(), addr)).collect();
         self.model.checked(self.model.holding.len());
         for ((at, container), addr) in &self.model.holding {
             assert!(
@@ -254,10 +242,7 @@ impl World {
                 continue;
             }
             if let Some(other) = users.insert(*addr, who) {
-                panic!(
-                    "{addr} is used by {who:?} and {other:?} {where_} {}",
-                    self.replay()
-                );
+                panic!("{addr} is used by {who:?} and {other:?} {where_} {}", self.replay());
             }
         }
     }
@@ -272,21 +257,14 @@ impl World {
     }
 
     /// Who is joined to whom, directly or over others.
-    pub(crate) fn groups(
-        &self,
-        joined: impl Fn(&Self, usize, usize) -> bool,
-    ) -> Vec<BTreeSet<usize>> {
+    pub(crate) fn groups(&self, joined: impl Fn(&Self, usize, usize) -> bool) -> Vec<BTreeSet<usize>> {
         let mut groups = Vec::new();
         let mut left: BTreeSet<usize> = (0..self.peers.len()).collect();
         while let Some(first) = left.pop_first() {
             let mut group = BTreeSet::from([first]);
             let mut open = vec![first];
             while let Some(a) = open.pop() {
-                let next: Vec<_> = left
-                    .iter()
-                    .copied()
-                    .filter(|b| joined(self, a, *b))
-                    .collect();
+                let next: Vec<_> = left.iter().copied().filter(|b| joined(self, a, *b)).collect();
                 for b in next {
                     left.remove(&b);
                     group.insert(b);
@@ -339,19 +317,11 @@ impl World {
         let id = u64::from_be_bytes(*bytes.last_chunk().unwrap());
         let id = usize::try_from(id).unwrap();
         self.model.checked(3);
-        assert_eq!(
-            self.model.frames.get(id).map(Vec::as_slice),
-            Some(bytes),
-            "a frame was changed"
-        );
+        assert_eq!(self.model.frames.get(id).map(Vec::as_slice), Some(bytes), "a frame was changed");
         let run = self.peers[n].run;
         let times = self.model.delivered.entry((id, n, run)).or_default();
         *times += 1;
-        assert!(
-            *times == 1,
-            "n{n} delivered a frame twice {}",
-            self.replay()
-        );
+        assert!(*times == 1, "n{n} delivered a frame twice {}", self.replay());
         let frame = Frame::new_checked(bytes).unwrap();
         let (src, from) = (frame.src(), frame.sender().unwrap());
         let mut at = self.model.holding.iter().filter(|((at, _), _)| *at == n);
@@ -361,10 +331,7 @@ impl World {
         let unsettled = [n, speaker].iter().any(|n| self.is_unsettled(*n, from));
         let twin = at.find(|(_, addr)| **addr == from && !unsettled);
         if let Some(((_, container), addr)) = twin {
-            panic!(
-                "{container} of n{n} hears another one speak from {addr} {}",
-                self.replay()
-            );
+            panic!("{container} of n{n} hears another one speak from {addr} {}", self.replay());
         }
     }
 }

@@ -64,19 +64,14 @@ impl Change {
             Broken::NoTombstones => disk.history.changes.get(self.kind.label()),
             _ => disk.sections.objects.get(&self.kind),
         };
-        saved
-            .and_then(|all| all.get(&self.id))
-            .is_some_and(|saved| saved.since > self.replaces)
+        saved.and_then(|all| all.get(&self.id)).is_some_and(|saved| saved.since > self.replaces)
     }
 
     fn is_of(&self, kind: Kind, id: &str) -> bool {
         self.kind == kind && self.id == id
     }
 
-    fn call(
-        &self,
-        number: usize,
-    ) -> impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + use<> {
+    fn call(&self, number: usize) -> impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + use<> {
         let (kind, id, manifest) = (self.kind, self.id.clone(), self.manifest.clone());
         // Outside all pools, where no container gets them.
         let host = id.bytes().last().unwrap();
@@ -94,10 +89,7 @@ impl Change {
                     "for": { "mark": mark.to_string() },
                     "inner": format!("10.98.0.{host}/24"),
                 });
-                peer.apply_gateway(
-                    Gateway::new(serde_json::from_value(spec).unwrap()).unwrap(),
-                    now,
-                )
+                peer.apply_gateway(Gateway::new(serde_json::from_value(spec).unwrap()).unwrap(), now)
             }
             Some(Manifest::Service) => {
                 let spec = json!({
@@ -106,10 +98,7 @@ impl Change {
                     "labels": { "role": "web" },
                     "addresses": [format!("10.99.0.{host}/24")],
                 });
-                peer.apply_service(
-                    Service::new(serde_json::from_value(spec).unwrap()).unwrap(),
-                    now,
-                )
+                peer.apply_service(Service::new(serde_json::from_value(spec).unwrap()).unwrap(), now)
             }
         }
     }
@@ -154,11 +143,7 @@ impl World {
             }
             Kind::Gateway => {
                 let (count, first) = (self.peers.len(), self.pick(self.peers.len()));
-                Some(Manifest::Gateway(
-                    (0..self.pick(4))
-                        .map(|place| (first + place) % count)
-                        .collect(),
-                ))
+                Some(Manifest::Gateway((0..self.pick(4)).map(|place| (first + place) % count).collect()))
             }
             _ => Some(Manifest::Service),
         };
@@ -178,9 +163,7 @@ impl World {
             return;
         }
         let change = Change {
-            replaces: self
-                .revision(n, kind, &id)
-                .map_or(0, |revision| revision.since),
+            replaces: self.revision(n, kind, &id).map_or(0, |revision| revision.since),
             kind,
             id,
             manifest,
@@ -201,31 +184,20 @@ impl World {
             return;
         };
         let (change, run) = (&self.model.changes[number], self.peers[n].run);
-        if self
-            .revision(n, change.kind, &change.id)
-            .is_some_and(|revision| revision.since == 0)
-        {
+        if self.revision(n, change.kind, &change.id).is_some_and(|revision| revision.since == 0) {
             return;
         }
         let before = self.peers[n].up().writer.state.history.clone();
         self.command(n, Request::Other, change.call(number));
         self.sight("objects applied unchanged");
         self.model.checked(1);
-        let is_same = self.peers[n]
-            .running(run)
-            .is_none_or(|up| up.writer.state.history.changes == before.changes);
-        assert!(
-            is_same,
-            "n{n} makes a revision of an unchanged object {}",
-            self.replay()
-        );
+        let is_same = self.peers[n].running(run).is_none_or(|up| up.writer.state.history.changes == before.changes);
+        assert!(is_same, "n{n} makes a revision of an unchanged object {}", self.replay());
     }
 
     fn some_object(&mut self, n: usize) -> Option<usize> {
         let revisions = self.peers[n].up.as_ref()?.operated();
-        let all: Vec<_> = revisions
-            .filter_map(|(.., revision)| change_of(revision))
-            .collect();
+        let all: Vec<_> = revisions.filter_map(|(.., revision)| change_of(revision)).collect();
         (!all.is_empty()).then(|| all[self.pick(all.len())])
     }
 
@@ -250,28 +222,21 @@ impl World {
 impl World {
     fn revision(&self, n: usize, kind: Kind, id: &str) -> Option<&Revision> {
         let mut all = self.peers[n].up().operated();
-        all.find(|(of, name, _)| *of == kind && *name == id)
-            .map(|(.., revision)| revision)
+        all.find(|(of, name, _)| *of == kind && *name == id).map(|(.., revision)| revision)
     }
 
     /// The manifests in force on a peer, each with its object's id.
     fn manifests(&self, n: usize) -> impl Iterator<Item = (&String, &Manifest)> {
         let revisions = self.peers[n].up().operated();
-        revisions.filter_map(|(_, id, revision)| {
-            Some((
-                id,
-                self.model.changes[change_of(revision)?].manifest.as_ref()?,
-            ))
-        })
+        revisions
+            .filter_map(|(_, id, revision)| Some((id, self.model.changes[change_of(revision)?].manifest.as_ref()?)))
     }
 
     pub(crate) fn policies(&self, n: usize) -> Vec<PolicyModel> {
-        let policies = self
-            .manifests(n)
-            .filter_map(|(_, manifest)| match manifest {
-                Manifest::Policy(policy) => Some(*policy),
-                Manifest::Gateway(_) | Manifest::Service => None,
-            });
+        let policies = self.manifests(n).filter_map(|(_, manifest)| match manifest {
+            Manifest::Policy(policy) => Some(*policy),
+            Manifest::Gateway(_) | Manifest::Service => None,
+        });
         policies.collect()
     }
 
@@ -287,8 +252,7 @@ impl World {
         for (kind, id, revision) in up.operated() {
             self.model.checked(1);
             assert!(
-                self.origins(kind, id, revision)
-                    .any(|change| change.outcome != Outcome::NothingChanged),
+                self.origins(kind, id, revision).any(|change| change.outcome != Outcome::NothingChanged),
                 "n{n} has a trace of a command that changed nothing: {kind} {id} {revision:?} {}",
                 self.replay()
             );
@@ -308,21 +272,11 @@ impl World {
     /// A peer asks for a gateway's addresses only while its kernel has the rules.
     pub(crate) fn check_gateway_rules(&self, n: usize) {
         let peer = &self.peers[n];
-        for active in peer
-            .up()
-            .desired()
-            .gateways
-            .iter()
-            .filter(|one| one.is_active)
-        {
+        for active in peer.up().desired().gateways.iter().filter(|one| one.is_active) {
             let name = &active.gateway.spec().name;
             self.model.checked(1);
             assert!(
-                peer.kernel
-                    .gateway_rules
-                    .gateways
-                    .iter()
-                    .any(|ruled| ruled.spec().name == *name),
+                peer.kernel.gateway_rules.gateways.iter().any(|ruled| ruled.spec().name == *name),
                 "n{n} carries the gateway {name} without its rules {}",
                 self.replay()
             );
@@ -332,27 +286,18 @@ impl World {
     pub(crate) fn lacks_revisions(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
         let held = |n: usize| -> Vec<_> {
             let revisions = self.peers[n].up().operated();
-            revisions
-                .map(|(kind, id, revision)| (kind, id, revision.since, change_of(revision)))
-                .collect()
+            revisions.map(|(kind, id, revision)| (kind, id, revision.since, change_of(revision))).collect()
         };
         let (first, ours) = (*group.first()?, held(a));
         if ours != held(first) {
-            return Some(format!(
-                "has the revisions {ours:?}, and n{first} {:?}",
-                held(first)
-            ));
+            return Some(format!("has the revisions {ours:?}, and n{first} {:?}", held(first)));
         }
-        let saved = self.peers[a]
-            .disk
-            .sections
-            .objects
-            .iter()
-            .filter(|(kind, _)| is_operated(**kind))
-            .flat_map(|(kind, all)| {
+        let saved = self.peers[a].disk.sections.objects.iter().filter(|(kind, _)| is_operated(**kind)).flat_map(
+            |(kind, all)| {
                 let objects = all.iter().filter(|(_, saved)| saved.manifest.is_some());
                 objects.map(|(id, saved)| (*kind, id, saved.since))
-            });
+            },
+        );
         let objects = ours.iter().filter(|(.., change)| change.is_some());
         if !saved.eq(objects.map(|(kind, id, since, _)| (*kind, *id, *since))) {
             return Some(format!("has other objects on its disk than {ours:?}"));
@@ -363,42 +308,23 @@ impl World {
             .history
             .changes
             .iter()
-            .filter(|(label, _)| {
-                Kind::ALL
-                    .into_iter()
-                    .any(|kind| kind.label() == *label && is_operated(kind))
-            })
+            .filter(|(label, _)| Kind::ALL.into_iter().any(|kind| kind.label() == *label && is_operated(kind)))
             .flat_map(|(_, all)| all.values());
-        let mut own = history.filter_map(|saved| {
-            Some(&self.model.changes[change_in(&saved.manifest.as_ref()?.to_string())])
-        });
+        let mut own =
+            history.filter_map(|saved| Some(&self.model.changes[change_in(&saved.manifest.as_ref()?.to_string())]));
         if let Some(refused) = own.find(|change| change.outcome == Outcome::NothingChanged) {
-            return Some(format!(
-                "has a trace of a command that changed nothing in its history: {refused:?}"
-            ));
+            return Some(format!("has a trace of a command that changed nothing in its history: {refused:?}"));
         }
-        let mut revisions = self.peers[a]
-            .up()
-            .operated()
-            .filter(|_| !self.model.keyring.is_shut_out(a));
-        if let Some(foreign) = revisions.find(|(kind, id, revision)| {
-            self.origins(*kind, id, revision)
-                .all(|change| change.is_foreign)
-        }) {
-            return Some(format!(
-                "has a change that a revoked host made: {foreign:?}"
-            ));
+        let mut revisions = self.peers[a].up().operated().filter(|_| !self.model.keyring.is_shut_out(a));
+        if let Some(foreign) =
+            revisions.find(|(kind, id, revision)| self.origins(*kind, id, revision).all(|change| change.is_foreign))
+        {
+            return Some(format!("has a change that a revoked host made: {foreign:?}"));
         }
         // A change may be gone with its host, if no other had heard of it.
         let is_here = |change: &&Change| group.iter().any(|n| self.peers[*n].name == change.author);
-        let confirmed = self
-            .model
-            .changes
-            .iter()
-            .filter(|change| change.outcome == Outcome::Done);
-        confirmed
-            .filter(is_here)
-            .find_map(|change| self.lacks_change(a, change))
+        let confirmed = self.model.changes.iter().filter(|change| change.outcome == Outcome::Done);
+        confirmed.filter(is_here).find_map(|change| self.lacks_change(a, change))
     }
 
     fn lacks_change(&self, n: usize, change: &Change) -> Option<String> {
@@ -407,9 +333,9 @@ impl World {
         self.model.checked(1);
         match self.revision(n, *kind, id) {
             Some(revision) if revision.since > change.replaces => None,
-            Some(revision) if revision.manifest.is_some() => Some(format!(
-                "an old {kind} {id} has returned: {revision:?} after {change:?}"
-            )),
+            Some(revision) if revision.manifest.is_some() => {
+                Some(format!("an old {kind} {id} has returned: {revision:?} after {change:?}"))
+            }
             None if self.model.changes.iter().any(is_removal) => None,
             revision => Some(format!("has lost {change:?}: it has {revision:?}")),
         }
@@ -419,12 +345,7 @@ impl World {
         let can = |n: &usize| group.contains(n) && !self.peers[*n].kernel.is_uplink_down;
         let should = self.manifests(a).filter(|(_, manifest)| match manifest {
             Manifest::Gateway(hosts) if hosts.is_empty() => {
-                group
-                    .iter()
-                    .copied()
-                    .filter(can)
-                    .min_by_key(|n| self.peers[*n].name)
-                    == Some(a)
+                group.iter().copied().filter(can).min_by_key(|n| self.peers[*n].name) == Some(a)
             }
             Manifest::Gateway(hosts) => hosts.iter().copied().find(can) == Some(a),
             Manifest::Policy(_) | Manifest::Service => false,

@@ -28,13 +28,7 @@ pub(crate) fn objects(seed: u64, broken: Broken) -> World {
 /// Passwords are added and removed, too.
 pub(crate) fn rotation(seed: u64, broken: Broken) -> World {
     let mut world = network(seed, broken, true);
-    eventful(&mut world, 40, |world, n| {
-        if world.chance(500) {
-            world.change_password(n)
-        } else {
-            world.operate(n)
-        }
-    });
+    eventful(&mut world, 40, |world, n| if world.chance(500) { world.change_password(n) } else { world.operate(n) });
     world.net.heal();
     calm(&mut world);
     world.add_password(0);
@@ -63,11 +57,7 @@ pub(crate) fn conversion(seed: u64, broken: Broken) -> World {
     let mut world = network(seed, broken, true);
     world.story = Some("conversion");
     let operate = |world: &mut World, n| {
-        if world.chance(700) {
-            world.change_object(n)
-        } else {
-            world.relabel(n)
-        }
+        if world.chance(700) { world.change_object(n) } else { world.relabel(n) }
     };
     eventful(&mut world, 5, operate);
     world.net.heal();

@@ -52,16 +52,12 @@ struct Revocation {
 impl Keyring {
     /// What a new host is launched with.
     pub(crate) fn anchor(&self) -> Option<Psk> {
-        self.passwords
-            .get(self.anchor)
-            .map(|password| password.psk.clone())
+        self.passwords.get(self.anchor).map(|password| password.psk.clone())
     }
 
     /// Whether a host is revoked, and none of its changes may count any more.
     pub(crate) fn is_shut_out(&self, n: usize) -> bool {
-        self.revocation
-            .as_ref()
-            .is_some_and(|revocation| revocation.host == n && revocation.has_snapshot)
+        self.revocation.as_ref().is_some_and(|revocation| revocation.host == n && revocation.has_snapshot)
     }
 
     /// Whether a disk knows of a password: at all, or as removed.
@@ -106,9 +102,7 @@ impl World {
         if self.model.keyring.passwords.len() < MAX_PASSWORDS {
             let number = self.make_password();
             let psk = self.model.keyring.passwords[number].psk.clone();
-            self.command(n, Request::AddPassword(number), |peer, now| {
-                peer.add_password(psk, Origin::Generated, now)
-            });
+            self.command(n, Request::AddPassword(number), |peer, now| peer.add_password(psk, Origin::Generated, now));
         }
     }
 
@@ -116,16 +110,13 @@ impl World {
         let password = &mut self.model.keyring.passwords[number];
         password.is_doomed = true;
         let id = password.id.clone();
-        self.command(n, Request::RemovePassword(number), |peer, now| {
-            peer.remove_password(&id, force, now)
-        });
+        self.command(n, Request::RemovePassword(number), |peer, now| peer.remove_password(&id, force, now));
     }
 
     /// Moves the anchor to the latest password that can be one.
     fn move_anchor(&mut self) {
         let keyring = &self.model.keyring;
-        let is_everywhere =
-            |number: usize| (0..self.peers.len()).all(|n| self.starts_with(n, number));
+        let is_everywhere = |number: usize| (0..self.peers.len()).all(|n| self.starts_with(n, number));
         let latest = (0..keyring.passwords.len())
             .rfind(|number| !keyring.passwords[*number].is_doomed && is_everywhere(*number));
         self.model.keyring.anchor = latest.unwrap_or(keyring.anchor);
@@ -136,22 +127,13 @@ impl World {
         let (peer, id) = (&self.peers[n], &self.model.keyring.passwords[number].id);
         let given = peer.settings.psk.as_ref().unwrap().id().to_string();
         let saved = &peer.disk.sections.passwords;
-        if saved.contains_key(&given) {
-            saved.get(id).is_some_and(|saved| saved.key.is_some())
-        } else {
-            given == *id
-        }
+        if saved.contains_key(&given) { saved.get(id).is_some_and(|saved| saved.key.is_some()) } else { given == *id }
     }
 
     /// The numbers of the passwords that a peer accepts.
     fn accepted(&self, n: usize) -> Vec<usize> {
-        let (all, valid) = (
-            &self.model.keyring.passwords,
-            self.peers[n].up().passwords().passwords,
-        );
-        (0..all.len())
-            .filter(|number| valid.iter().any(|one| one.id == all[*number].id))
-            .collect()
+        let (all, valid) = (&self.model.keyring.passwords, self.peers[n].up().passwords().passwords);
+        (0..all.len()).filter(|number| valid.iter().any(|one| one.id == all[*number].id)).collect()
     }
 
     /// In a network that is quiet, different hosts remove all its passwords at the same moment. One must remain. Nothing
@@ -177,24 +159,12 @@ impl World {
         let Some(up) = &self.peers[n].up else {
             return false;
         };
-        let has_snapshot = up
-            .router()
-            .own_links()
-            .values()
-            .any(|link| link.established);
+        let has_snapshot = up.router().own_links().values().any(|link| link.established);
         let (password, names) = (self.make_password(), [self.peers[host].name.to_string()]);
         let psk = self.model.keyring.passwords[password].psk.clone();
-        self.model.keyring.revocation = Some(Revocation {
-            host,
-            password,
-            has_snapshot,
-            is_confirmed: false,
-        });
-        let is_taken = self
-            .command(n, Request::Revoke(password), |peer, now| {
-                peer.revoke(&names, &psk, false, now)
-            })
-            .is_some();
+        self.model.keyring.revocation = Some(Revocation { host, password, has_snapshot, is_confirmed: false });
+        let is_taken =
+            self.command(n, Request::Revoke(password), |peer, now| peer.revoke(&names, &psk, false, now)).is_some();
         if !is_taken {
             self.model.keyring.revocation = None;
         }
@@ -246,10 +216,7 @@ impl World {
                 self.sight("passwords removed");
             }
             (Request::Revoke(_), Outcome::Done) => {
-                keyring
-                    .revocation
-                    .iter_mut()
-                    .for_each(|revocation| revocation.is_confirmed = true);
+                keyring.revocation.iter_mut().for_each(|revocation| revocation.is_confirmed = true);
                 self.sight("hosts revoked");
             }
             _ => {}
@@ -258,20 +225,12 @@ impl World {
 
     /// What must be true of a peer's passwords at any moment.
     pub(crate) fn check_revoked(&self, n: usize) {
-        let Some(revocation) = self
-            .model
-            .keyring
-            .revocation
-            .as_ref()
-            .filter(|revocation| revocation.host == n)
-        else {
+        let Some(revocation) = self.model.keyring.revocation.as_ref().filter(|revocation| revocation.host == n) else {
             return;
         };
         self.model.checked(1);
         assert!(
-            self.accepted(n)
-                .iter()
-                .all(|number| *number < revocation.password),
+            self.accepted(n).iter().all(|number| *number < revocation.password),
             "n{n} is revoked and has received the new password {}",
             self.replay()
         );
@@ -279,18 +238,14 @@ impl World {
 
     pub(crate) fn lacks_passwords(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
         let (all, first) = (&self.model.keyring.passwords, *group.first()?);
-        all.first()
-            .filter(|_| !self.peers[a].up().requires_certificates())?;
+        all.first().filter(|_| !self.peers[a].up().requires_certificates())?;
         let (ours, theirs) = (self.accepted(a), self.accepted(first));
         if ours.is_empty() || ours != theirs {
-            return Some(format!(
-                "accepts the passwords {ours:?}, and n{first} {theirs:?}"
-            ));
+            return Some(format!("accepts the passwords {ours:?}, and n{first} {theirs:?}"));
         }
         let is_here = |name: PeerName| group.iter().any(|n| self.peers[*n].name == name);
-        let wrong = ours.iter().find(|number| {
-            all[**number].is_refused || all[**number].removed_by.is_some_and(is_here)
-        });
+        let wrong =
+            ours.iter().find(|number| all[**number].is_refused || all[**number].removed_by.is_some_and(is_here));
         let unsaved = ours.iter().find(|number| !self.starts_with(a, **number));
         wrong
             .map(|number| format!("accepts the password {number}, which was removed or refused"))

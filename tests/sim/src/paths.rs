@@ -38,12 +38,7 @@ pub(crate) fn paths(seed: u64, broken: Broken) -> World {
         let routes = world.unicast_routes();
         for _ in 0..STEADY_SECS {
             world.run_secs(1);
-            assert_eq!(
-                world.unicast_routes(),
-                routes,
-                "steady links {}",
-                world.replay()
-            );
+            assert_eq!(world.unicast_routes(), routes, "steady links {}", world.replay());
         }
     }
     world
@@ -52,9 +47,7 @@ pub(crate) fn paths(seed: u64, broken: Broken) -> World {
 impl World {
     fn pairs(&self) -> Vec<(usize, usize)> {
         let count = self.peers.len();
-        (0..count)
-            .flat_map(|a| (a + 1..count).map(move |b| (a, b)))
-            .collect()
+        (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b))).collect()
     }
 
     fn change_links(&mut self) {
@@ -64,11 +57,7 @@ impl World {
             }
             let most = if self.chance(500) { 100_000 } else { 15_000 };
             let delay = Duration::from_micros(self.random(most));
-            let (way, back) = if self.chance(500) {
-                ((a, b), (b, a))
-            } else {
-                ((b, a), (a, b))
-            };
+            let (way, back) = if self.chance(500) { ((a, b), (b, a)) } else { ((b, a), (a, b)) };
             self.net.udp_cut.retain(|cut| ![way, back].contains(cut));
             let mut loss = 0;
             match self.random(10) {
@@ -79,9 +68,7 @@ impl World {
                 }
                 _ => self.fault("delay changed"),
             }
-            self.net
-                .flaws
-                .extend([(way, Flaw { delay, loss }), (back, Flaw { delay, loss: 0 })]);
+            self.net.flaws.extend([(way, Flaw { delay, loss }), (back, Flaw { delay, loss: 0 })]);
         }
     }
 
@@ -102,20 +89,11 @@ impl World {
     fn wait_for_costs(&mut self) {
         let began = self.now;
         let wrong = |world: &Self| {
-            let ways = world
-                .pairs()
-                .into_iter()
-                .flat_map(|(a, b)| [(a, b), (b, a)]);
+            let ways = world.pairs().into_iter().flat_map(|(a, b)| [(a, b), (b, a)]);
             ways.into_iter().find_map(|(a, b)| {
                 let truth = world.true_cost(a, b)?;
-                let link = world.peers[a]
-                    .up()
-                    .router()
-                    .own_links()
-                    .remove(&world.peers[b].name);
-                let cost = link
-                    .filter(|link| link.established)
-                    .and_then(|link| link.cost);
+                let link = world.peers[a].up().router().own_links().remove(&world.peers[b].name);
+                let cost = link.filter(|link| link.established).and_then(|link| link.cost);
                 let is_right = cost.is_some_and(|cost| truth.abs_diff(cost.into()) <= TOLERANCE);
                 (!is_right).then(|| format!("n{a} to n{b} costs {truth}, not {link:?}"))
             })
@@ -133,9 +111,7 @@ impl World {
         let all = || 0..self.peers.len();
         let link = |a, b| self.true_cost(a, b).map_or(u32::MAX, |cost| cost + HOP);
         let mut best: Vec<Vec<u32>> = all().map(|a| all().map(|b| link(a, b)).collect()).collect();
-        for (via, a, b) in
-            all().flat_map(|via| all().flat_map(move |a| all().map(move |b| (via, a, b))))
-        {
+        for (via, a, b) in all().flat_map(|via| all().flat_map(move |a| all().map(move |b| (via, a, b)))) {
             best[a][b] = best[a][b].min(best[a][via].saturating_add(best[via][b]));
         }
         let routes = self.unicast_routes();
@@ -144,20 +120,12 @@ impl World {
             while let Some(&at) = way.last().filter(|at| **at != to) {
                 let via = routes[at][&self.peers[to].name];
                 let next = all().find(|n| self.peers[*n].name == via).unwrap();
-                assert!(
-                    !way.contains(&next),
-                    "a loop after {way:?} {}",
-                    self.replay()
-                );
+                assert!(!way.contains(&next), "a loop after {way:?} {}", self.replay());
                 cost += link(at, next);
                 way.push(next);
             }
             let best = best[from][to];
-            assert!(
-                cost <= best + HOP,
-                "{way:?} costs {cost}, the best {best} {}",
-                self.replay()
-            );
+            assert!(cost <= best + HOP, "{way:?} costs {cost}, the best {best} {}", self.replay());
             self.model.checked(1);
         }
     }
@@ -233,13 +201,7 @@ mod tests {
         world.connect(1, 0);
         world.connect(2, 0);
         world.settle();
-        world.net.flaws.insert(
-            (1, 2),
-            Flaw {
-                loss: 300,
-                ..Flaw::default()
-            },
-        );
+        world.net.flaws.insert((1, 2), Flaw { loss: 300, ..Flaw::default() });
         world.wait_for_costs();
         (0..20).for_each(|_| world.exchange_frames());
     }

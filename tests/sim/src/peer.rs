@@ -10,9 +10,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 use weft_dns::NameTable;
 use weft_ipam::{Cidr, Init, Pools, Rules, Times};
-use weft_peer::{
-    Config, DnsConfig, Handover, IpamConfig, MeshConfig, Rule, Start, Ticket, run_number,
-};
+use weft_peer::{Config, DnsConfig, Handover, IpamConfig, MeshConfig, Rule, Start, Ticket, run_number};
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::session::SendSession;
 use weft_router::{ConnId, Identity, Psk, Router};
@@ -180,12 +178,7 @@ impl Peer {
     /// Another one on the same host.
     pub(crate) fn replace(&mut self, settings: Settings, rng: &mut ChaCha20Rng) {
         let (run, is_dark, clock) = (self.run, self.is_dark, self.clock);
-        *self = Self {
-            run,
-            clock,
-            is_dark,
-            ..Self::new(settings, rng)
-        };
+        *self = Self { run, clock, is_dark, ..Self::new(settings, rng) };
     }
 
     pub(crate) fn running(&mut self, run: u64) -> Option<&mut Up> {
@@ -198,10 +191,7 @@ impl Peer {
 
     fn config(&self, uid: PeerUid, generation: u64, broken: Option<Rule>) -> Config {
         let settings = &self.settings;
-        let targets = settings
-            .targets
-            .iter()
-            .map(|n| format!("n{n}").parse().unwrap());
+        let targets = settings.targets.iter().map(|n| format!("n{n}").parse().unwrap());
         Config {
             name: self.name,
             nickname: Nickname::new(&settings.nickname),
@@ -234,11 +224,7 @@ impl Peer {
                 times: settings.times,
                 rules: settings.rules,
             },
-            dns: Some(DnsConfig {
-                domain: domain(),
-                listen: SocketAddrV4::new(DNS, 53),
-                ttl: 1,
-            }),
+            dns: Some(DnsConfig { domain: domain(), listen: SocketAddrV4::new(DNS, 53), ttl: 1 }),
             bridge: "weft".to_owned(),
             copied_state: None,
             untold: BTreeSet::new(),

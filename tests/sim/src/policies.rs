@@ -39,14 +39,9 @@ pub(crate) struct Interface {
 impl PolicyModel {
     pub(crate) fn to_policy(self, id: &str) -> Policy {
         let (namespace, name) = id.split_once('/').unwrap();
-        let selector = |role: Option<&str>| {
-            role.map_or(json!({}), |role| json!({ "matchLabels": { "role": role } }))
-        };
-        let (kind, rules, peers) = if self.is_egress {
-            ("Egress", "egress", "to")
-        } else {
-            ("Ingress", "ingress", "from")
-        };
+        let selector = |role: Option<&str>| role.map_or(json!({}), |role| json!({ "matchLabels": { "role": role } }));
+        let (kind, rules, peers) =
+            if self.is_egress { ("Egress", "egress", "to") } else { ("Ingress", "ingress", "from") };
         let manifest = json!({
             "apiVersion": "networking.k8s.io/v1",
             "kind": "NetworkPolicy",
@@ -83,19 +78,9 @@ impl World {
     pub(crate) fn bind(&mut self, c: usize) {
         let (role, addr) = (ROLES[self.pick(ROLES.len())], self.model.address(c));
         let container = &mut self.model.containers[c];
-        let (n, new) = (
-            container.host,
-            addr.map(|addr| Interface {
-                addr: addr.into(),
-                role,
-                is_confirmed: false,
-            }),
-        );
+        let (n, new) = (container.host, addr.map(|addr| Interface { addr: addr.into(), role, is_confirmed: false }));
         container.interface = container.interface.or(new);
-        let Some(interface) = container
-            .interface
-            .filter(|interface| !interface.is_confirmed)
-        else {
+        let Some(interface) = container.interface.filter(|interface| !interface.is_confirmed) else {
             return;
         };
         let bind = Bind {
@@ -118,11 +103,8 @@ impl World {
         let Some(up) = &self.peers[n].up else {
             return;
         };
-        let is_waiting = |c: usize| {
-            up.requests
-                .values()
-                .any(|(request, _)| matches!(request, Request::Labels(of, _) if *of == c))
-        };
+        let is_waiting =
+            |c: usize| up.requests.values().any(|(request, _)| matches!(request, Request::Labels(of, _) if *of == c));
         let mut all = self.model.on(n);
         all.retain(|c| self.model.containers[*c].interface.is_some() && !is_waiting(*c));
         if all.is_empty() {
@@ -130,10 +112,7 @@ impl World {
         }
         let (c, step) = (all[self.pick(all.len())], 1 + self.pick(ROLES.len() - 1));
         let interface = self.model.containers[c].interface.as_mut().unwrap();
-        let place = ROLES
-            .iter()
-            .position(|role| *role == interface.role)
-            .unwrap();
+        let place = ROLES.iter().position(|role| *role == interface.role).unwrap();
         let role = ROLES[(place + step) % ROLES.len()];
         (interface.role, interface.is_confirmed) = (role, false);
         self.sight("containers relabelled");
@@ -141,37 +120,22 @@ impl World {
     }
 
     fn send_labels(&mut self, c: usize, role: &str) {
-        let (n, id) = (
-            self.model.containers[c].host,
-            self.model.containers[c].api_id(),
-        );
+        let (n, id) = (self.model.containers[c].host, self.model.containers[c].api_id());
         if self.peers[n].up.is_none() {
             return;
         }
         let mut isolating = self.policies(n);
         isolating.retain(|policy| policy.isolates(role));
-        let labels = SetLabels {
-            engine: None,
-            operator: Some(labels(role)),
-        };
-        self.command(n, Request::Labels(c, isolating), |peer, now| {
-            Ok(peer.set_labels(&id, labels, now).unwrap())
-        });
+        let labels = SetLabels { engine: None, operator: Some(labels(role)) };
+        self.command(n, Request::Labels(c, isolating), |peer, now| Ok(peer.set_labels(&id, labels, now).unwrap()));
     }
 
     /// Whether the disk of a container's host has its interface and labels.
     pub(crate) fn are_labels_saved(&self, c: usize) -> bool {
         let container = &self.model.containers[c];
-        let (id, saved) = (
-            container.id.as_str(),
-            &self.peers[container.host].disk.sections,
-        );
+        let (id, saved) = (container.id.as_str(), &self.peers[container.host].disk.sections);
         saved.bindings.iter().any(|binding| binding.container == id)
-            && saved.operator_labels.get(id)
-                == container
-                    .interface
-                    .map(|interface| labels(interface.role))
-                    .as_ref()
+            && saved.operator_labels.get(id) == container.interface.map(|interface| labels(interface.role)).as_ref()
     }
 
     /// A peer confirms the labels of a container that these policies isolated when they were sent.
@@ -180,22 +144,14 @@ impl World {
         let (n, interface) = (container.host, container.interface.as_mut().unwrap());
         interface.is_confirmed = true;
         let (port, labels) = (Some(port(c)), Some(labels(interface.role)));
-        if self.model.gone.contains(&c)
-            || !self
-                .policies(n)
-                .iter()
-                .any(|policy| isolating.contains(policy))
-        {
+        if self.model.gone.contains(&c) || !self.policies(n).iter().any(|policy| isolating.contains(policy)) {
             return;
         }
         self.sight("labels confirmed under a policy");
         self.model.checked(1);
         let table = &self.peers[n].kernel.policies;
         assert!(
-            table
-                .containers
-                .iter()
-                .any(|known| known.port == port && known.labels == labels),
+            table.containers.iter().any(|known| known.port == port && known.labels == labels),
             "n{n} confirms the labels of c{c} before the kernel has the table {}",
             self.replay()
         );
@@ -206,59 +162,31 @@ impl World {
         if *rules.value() != self.peers[a].kernel.policies {
             return Some("the kernel does not have the policies".to_owned());
         }
-        let containers: Vec<_> = rules
-            .containers
-            .iter()
-            .map(|one| Container::clone(one))
-            .collect();
-        let verdicts = compile(
-            rules.policies.iter().map(AsRef::as_ref),
-            &containers,
-            &rules.namespaces,
-        );
+        let containers: Vec<_> = rules.containers.iter().map(|one| Container::clone(one)).collect();
+        let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
 
-        let interfaces = |n: &usize| {
-            self.model
-                .on(*n)
-                .into_iter()
-                .filter_map(|c| self.model.containers[c].interface)
-        };
-        let (local, all): (Vec<_>, Vec<_>) = (
-            interfaces(&a).collect(),
-            group.iter().flat_map(interfaces).collect(),
-        );
+        let interfaces = |n: &usize| self.model.on(*n).into_iter().filter_map(|c| self.model.containers[c].interface);
+        let (local, all): (Vec<_>, Vec<_>) = (interfaces(&a).collect(), group.iter().flat_map(interfaces).collect());
         let policies = self.policies(a);
         // A host filters at its own containers, and knows the other end by its address alone.
         let lets_pass = |own: IpAddr, other: IpAddr, port: u16, is_egress: bool| {
             let role = local.iter().find(|one| one.addr == own).map(|one| one.role);
             let mut isolating = policies
                 .iter()
-                .filter(|policy| {
-                    policy.is_egress == is_egress && role.is_some_and(|role| policy.isolates(role))
-                })
+                .filter(|policy| policy.is_egress == is_egress && role.is_some_and(|role| policy.isolates(role)))
                 .peekable();
             isolating.peek().is_none()
                 || isolating.any(|policy| {
-                    policy.port == port
-                        && all
-                            .iter()
-                            .any(|one| one.addr == other && one.role == policy.partner)
+                    policy.port == port && all.iter().any(|one| one.addr == other && one.role == policy.partner)
                 })
         };
         // A container that lost its address keeps its interface. A packet does not say which of two local ones it is for.
         let is_clear = |addr: &IpAddr| local.iter().filter(|one| one.addr == *addr).count() < 2;
         let addresses: Vec<_> = all.iter().map(|one| one.addr).filter(is_clear).collect();
         for port in policies.iter().map(|policy| policy.port).chain([80]) {
-            for (from, to) in addresses
-                .iter()
-                .flat_map(|from| addresses.iter().map(|to| (*from, *to)))
-            {
+            for (from, to) in addresses.iter().flat_map(|from| addresses.iter().map(|to| (*from, *to))) {
                 let should = lets_pass(from, to, port, true) && lets_pass(to, from, port, false);
-                let verdict = verdicts.judge(&Packet {
-                    from,
-                    to,
-                    port: Some((Protocol::Tcp, port)),
-                });
+                let verdict = verdicts.judge(&Packet { from, to, port: Some((Protocol::Tcp, port)) });
                 self.model.checked(1);
                 if (verdict == Verdict::Allowed) != should {
                     return Some(format!(

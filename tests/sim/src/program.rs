@@ -69,10 +69,7 @@ fn measure_all(counts: &[String]) -> ExitCode {
         }
     }
     let counts: Result<Vec<usize>, _> = counts.iter().map(|count| count.parse()).collect();
-    let Some(counts) = counts
-        .ok()
-        .filter(|all| all.iter().all(|n| (10..=2000).contains(n)))
-    else {
+    let Some(counts) = counts.ok().filter(|all| all.iter().all(|n| (10..=2000).contains(n))) else {
         eprintln!("scale: give numbers of peers from 10 to 2000");
         return ExitCode::from(2);
     };
@@ -111,19 +108,11 @@ fn measure(peers: usize) -> ExitCode {
 }
 
 fn parse(args: &[String]) -> Result<Options, String> {
-    let mut options = Options {
-        seeds: 0..1000,
-        story: None,
-        broken: Broken::Nothing,
-    };
+    let mut options = Options { seeds: 0..1000, story: None, broken: Broken::Nothing };
     let mut args = args.iter();
     while let Some(arg) = args.next() {
         let value = args.next().ok_or(format!("{arg} needs a value"))?;
-        let number = || {
-            value
-                .parse::<u64>()
-                .map_err(|_| format!("{arg}: {value} is not a number"))
-        };
+        let number = || value.parse::<u64>().map_err(|_| format!("{arg}: {value} is not a number"));
         match arg.as_str() {
             "--seeds" => options.seeds.end = options.seeds.start + number()?,
             "--from" => {

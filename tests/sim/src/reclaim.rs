@@ -125,18 +125,11 @@ fn something_happens(world: &mut World, n: usize, old: &mut [Option<Disk>]) {
 /// With two electors only the barrier protects, and a vote that is forgotten makes a takeover unsafe: see
 /// `docs/internals/ipam-protocol.md`.
 fn may_be_put_back(old: &Disk, new: &Disk) -> bool {
-    let rings = old
-        .pools
-        .values()
-        .filter_map(|pool| Saved::parse(pool).unwrap().ring);
-    let electors = rings
-        .map(|ring| ring.electors.len() - ring.removed.len())
-        .min();
+    let rings = old.pools.values().filter_map(|pool| Saved::parse(pool).unwrap().ring);
+    let electors = rings.map(|ring| ring.electors.len() - ring.removed.len()).min();
     let votes = |disk: &Disk| -> Vec<_> {
         let pools = disk.pools.values();
-        pools
-            .map(|pool| Saved::parse(pool).unwrap().votes)
-            .collect()
+        pools.map(|pool| Saved::parse(pool).unwrap().votes).collect()
     };
     votes(old) == votes(new) && electors >= Some(3)
 }
@@ -204,11 +197,7 @@ fn one_dies(world: &mut World) {
         all.filter(|n| world.peers[*n].up.is_some()).collect()
     };
     while living(world).iter().any(|n| world.share(*n, dead) > 0) {
-        assert!(
-            world.now - began < bound,
-            "{name} died and still owns addresses after {bound:?} {}",
-            world.replay()
-        );
+        assert!(world.now - began < bound, "{name} died and still owns addresses after {bound:?} {}", world.replay());
         watch(world, 1);
         if world.peers[dead].up.is_some() {
             // An earlier loss of power has ended only now, and started it.

@@ -41,8 +41,7 @@ pub(crate) struct Rogue {
 
 pub(crate) fn rogue(seed: u64, broken: Broken) -> World {
     let mut world = World::new(seed);
-    (world.is_story, world.story, world.broken, world.has_objects) =
-        (true, Some("rogue"), broken, true);
+    (world.is_story, world.story, world.broken, world.has_objects) = (true, Some("rogue"), broken, true);
     world.net.weather.delay_ms = 1 + world.random(100);
     let honest = 3 + world.pick(2);
     world.invite_all(honest + 1);
@@ -69,10 +68,7 @@ impl World {
         self.found(Settings::new(ADMIN));
         for n in 1..count {
             let targets = (0..count).filter(|to| *to != n).collect();
-            self.install(Settings {
-                targets,
-                ..Settings::new(n)
-            });
+            self.install(Settings { targets, ..Settings::new(n) });
             let reusable = self.chance(500);
             let token = self.invite(ADMIN, reusable);
             self.join(n, ADMIN, &token).unwrap();
@@ -87,26 +83,13 @@ impl World {
 
     /// The rogue gives itself a network key, and a certificate to its accomplice by that or by its own key.
     fn break_in(&mut self, host: usize) {
-        let accomplice = self.install(Settings {
-            targets: (0..=host).collect(),
-            ..Settings::new(host + 1)
-        });
-        self.model.rogue = Some(Rogue {
-            host,
-            accomplice,
-            revisions: Vec::new(),
-            gossip: Vec::new(),
-        });
+        let accomplice = self.install(Settings { targets: (0..=host).collect(), ..Settings::new(host + 1) });
+        self.model.rogue = Some(Rogue { host, accomplice, revisions: Vec::new(), gossip: Vec::new() });
         self.restart(host);
         let secret = self.seed_bytes();
-        self.command(host, Request::Other, |peer, now| {
-            peer.recover(&api::Recover::default(), &secret, now)
-        });
+        self.command(host, Request::Other, |peer, now| peer.recover(&api::Recover::default(), &secret, now));
         until(self, "the rogue has a key", |world| world.is_idle(host));
-        let (key, trust) = (
-            self.peers[host].signing_key(),
-            self.peers[host].trust().clone(),
-        );
+        let (key, trust) = (self.peers[host].signing_key(), self.peers[host].trust().clone());
         let own_key = Admin::network_key(weft_trust::SigningKey::derive(&secret));
         let signer = match self.random(3) {
             0 => own_key,
@@ -114,11 +97,7 @@ impl World {
             _ => Admin::host(key, trust.certificate.clone()),
         };
         let certificate = signer.certify(self.peers[accomplice].subject(), Role::Member);
-        self.peers[accomplice].save_trust(TrustState {
-            certificate,
-            network_key: None,
-            ..trust
-        });
+        self.peers[accomplice].save_trust(TrustState { certificate, network_key: None, ..trust });
         self.boot(accomplice);
     }
 
@@ -129,11 +108,9 @@ impl World {
             1 | 2 => self.net.heal(),
             3 => fail(self, n, false),
             // All that this host hears of the others comes through the rogue, or is withheld by it.
-            4 => self.net.cut.extend(
-                (0..honest)
-                    .filter(|other| *other != n)
-                    .flat_map(|other| [(n, other), (other, n)]),
-            ),
+            4 => {
+                self.net.cut.extend((0..honest).filter(|other| *other != n).flat_map(|other| [(n, other), (other, n)]))
+            }
             5 => drop(self.net.cut.insert((honest, n))),
             6 | 7 => self.operate(n),
             _ => self.change_object(ADMIN),
@@ -146,23 +123,13 @@ impl World {
         };
         let (host, now) = (rogue.host, self.now_at(rogue.host));
         let up = self.peers[host].up();
-        let overheard = up
-            .operated()
-            .map(|(kind, id, revision)| (kind, id.clone(), revision.clone()));
-        let by_admin = |it: &Revision| {
-            it.signature
-                .as_ref()
-                .is_some_and(|it| self.is_of_admin(&it.signer))
-        };
-        rogue
-            .revisions
-            .extend(overheard.filter(|(.., it)| it.since < FORGED && by_admin(it)));
+        let overheard = up.operated().map(|(kind, id, revision)| (kind, id.clone(), revision.clone()));
+        let by_admin = |it: &Revision| it.signature.as_ref().is_some_and(|it| self.is_of_admin(&it.signer));
+        rogue.revisions.extend(overheard.filter(|(.., it)| it.since < FORGED && by_admin(it)));
         if let Ok(handover) = up.handover(now) {
             let deltas = serde_json::to_value(handover).unwrap()["gossip"]["deltas"].take();
             let deltas: Vec<Bytes> = serde_json::from_value(deltas).unwrap();
-            rogue
-                .gossip
-                .extend(deltas.iter().map(|delta| delta.0.to_vec()));
+            rogue.gossip.extend(deltas.iter().map(|delta| delta.0.to_vec()));
         }
         let revision = self.one_of(&rogue.revisions);
         let (other, gossip) = (self.one_of(&rogue.revisions), self.one_of(&rogue.gossip));
@@ -170,34 +137,14 @@ impl World {
         match (self.random(7), revision, gossip) {
             (0, ..) => self.change_object(host),
             (1, Some((kind, id, real)), _) => {
-                let manifest = other
-                    .and_then(|(.., other)| other.manifest)
-                    .filter(|_| self.chance(500));
+                let manifest = other.and_then(|(.., other)| other.manifest).filter(|_| self.chance(500));
                 let signature = real.signature.clone().filter(|_| self.chance(500));
                 if manifest != real.manifest {
-                    self.publish(
-                        "object forged",
-                        kind,
-                        id,
-                        Revision {
-                            since: FORGED,
-                            manifest,
-                            signature,
-                            ..real
-                        },
-                    );
+                    self.publish("object forged", kind, id, Revision { since: FORGED, manifest, signature, ..real });
                 }
             }
             (2, Some((kind, id, old)), _) if self.broken != Broken::UnsignedObjects => {
-                self.publish(
-                    "old object dated anew",
-                    kind,
-                    id,
-                    Revision {
-                        since: REDATED,
-                        ..old
-                    },
-                );
+                self.publish("old object dated anew", kind, id, Revision { since: REDATED, ..old });
             }
             (3, Some((kind, id, old)), _) => self.publish("old object replayed", kind, id, old),
             (4, _, Some(old)) => self.whisper("gossip replayed", &old),
@@ -214,9 +161,7 @@ impl World {
         self.fault(fault);
         let host = self.rogue().host;
         let now = self.clock(host);
-        self.up(host)
-            .mesh_mut()
-            .publish(Entry::Shared(kind, id, revision), now);
+        self.up(host).mesh_mut().publish(Entry::Shared(kind, id, revision), now);
     }
 
     /// Sends gossip to all neighbours.
@@ -233,10 +178,7 @@ impl World {
     /// Speaks as another host, in its present run or a later one, with that host's certificate or its own.
     fn steal_name(&mut self) {
         let (host, victim) = (self.rogue().host, self.pick(self.rogue().host));
-        let (owner, is_later) = (
-            if self.chance(500) { host } else { victim },
-            self.chance(500),
-        );
+        let (owner, is_later) = (if self.chance(500) { host } else { victim }, self.chance(500));
         let Some(up) = &self.peers[victim].up else {
             return;
         };
@@ -244,26 +186,12 @@ impl World {
         let entries = [
             Entry::Peer(up.mesh().info().clone()),
             Entry::Certificate(self.peers[owner].trust().certificate.clone().into()),
-            Entry::Name {
-                fqdn,
-                container,
-                addr: [10, 32, 0, 254].into(),
-                primary: false,
-            },
+            Entry::Name { fqdn, container, addr: [10, 32, 0, 254].into(), primary: false },
         ];
-        let mut sets: Vec<_> = entries
-            .iter()
-            .map(|entry| entry.encode().unwrap())
-            .collect();
-        sets.push((
-            "seal".to_owned(),
-            self.peers[host].signing_key().sign(&[0; 32]).to_string(),
-        ));
+        let mut sets: Vec<_> = entries.iter().map(|entry| entry.encode().unwrap()).collect();
+        sets.push(("seal".to_owned(), self.peers[host].signing_key().sign(&[0; 32]).to_string()));
         let generation = up.mesh().generation() + u64::from(is_later);
-        self.whisper(
-            "name forged",
-            &delta(up.mesh().name().to_bytes(), generation, &sets),
-        );
+        self.whisper("name forged", &delta(up.mesh().name().to_bytes(), generation, &sets));
     }
 
     /// One honest host may be down meanwhile, and meet the rogue before any other.
@@ -274,16 +202,10 @@ impl World {
             self.fault("down during a revocation");
             self.kill(away, false);
         }
-        self.command(ADMIN, Request::Other, |peer, now| {
-            peer.revoke_hosts(&[name.to_string()], now)
-        })
-        .unwrap();
+        self.command(ADMIN, Request::Other, |peer, now| peer.revoke_hosts(&[name.to_string()], now)).unwrap();
         self.sight("hosts revoked");
         self.run_secs(1);
-        self.net.cut = (0..honest)
-            .filter(|n| *n != away)
-            .flat_map(|n| [(n, away), (away, n)])
-            .collect();
+        self.net.cut = (0..honest).filter(|n| *n != away).flat_map(|n| [(n, away), (away, n)]).collect();
         self.start(away);
         let deadline = self.now + Duration::from_secs(300);
         for round in 0.. {
@@ -295,24 +217,15 @@ impl World {
             self.run_secs(2);
             for n in informed.intersection(&self.in_touch(honest)) {
                 let router = self.peers[*n].up().router();
-                let talks = router.connected().contains(&name)
-                    || router.routes().unicast.contains_key(&name);
+                let talks = router.connected().contains(&name) || router.routes().unicast.contains_key(&name);
                 self.model.checked(1);
-                assert!(
-                    !talks,
-                    "n{n} still talks to the revoked host {}",
-                    self.replay()
-                );
+                assert!(!talks, "n{n} still talks to the revoked host {}", self.replay());
                 self.check_honest(*n);
             }
             if round > 10 && informed.len() == honest {
                 return;
             }
-            assert!(
-                self.now < deadline,
-                "the honest hosts do not meet {}",
-                self.replay()
-            );
+            assert!(self.now < deadline, "the honest hosts do not meet {}", self.replay());
         }
     }
 }
@@ -324,19 +237,12 @@ impl World {
     }
 
     pub(crate) fn is_dishonest(&self, n: usize) -> bool {
-        self.model
-            .rogue
-            .as_ref()
-            .is_some_and(|rogue| [rogue.host, rogue.accomplice].contains(&n))
+        self.model.rogue.as_ref().is_some_and(|rogue| [rogue.host, rogue.accomplice].contains(&n))
     }
 
     /// The rule that a peer does not keep. The rogue goes on when it hears that it is revoked.
     pub(crate) fn unkept_rule(&self, n: usize) -> Option<Rule> {
-        if self.is_dishonest(n) {
-            Some(Rule::Revocations)
-        } else {
-            self.broken.of_peer()
-        }
+        if self.is_dishonest(n) { Some(Rule::Revocations) } else { self.broken.of_peer() }
     }
 
     fn is_of_admin(&self, signer: &Signer) -> bool {
@@ -345,10 +251,8 @@ impl World {
 
     /// The honest hosts that have a working connection with the admin, or with one that has, and so on.
     fn in_touch(&self, honest: usize) -> BTreeSet<usize> {
-        self.groups(|world, a, b| {
-            a.max(b) < honest && world.net.joins(a, b) && world.frames_pass(a, b)
-        })
-        .swap_remove(ADMIN)
+        self.groups(|world, a, b| a.max(b) < honest && world.net.joins(a, b) && world.frames_pass(a, b))
+            .swap_remove(ADMIN)
     }
 
     /// What must be true of an honest host at any moment.
@@ -358,15 +262,8 @@ impl World {
         };
         self.model.checked(4);
         for (kind, id, revision) in up.operated() {
-            let is_signed = revision
-                .signature
-                .as_ref()
-                .is_some_and(|it| self.is_of_admin(&it.signer));
-            assert!(
-                revision.since < REDATED,
-                "n{n} has brought back an old object: {kind} {id} {}",
-                self.replay()
-            );
+            let is_signed = revision.signature.as_ref().is_some_and(|it| self.is_of_admin(&it.signer));
+            assert!(revision.since < REDATED, "n{n} has brought back an old object: {kind} {id} {}", self.replay());
             assert!(
                 revision.since < FORGED && is_signed,
                 "n{n} has taken a forged object: {kind} {id} {}",
@@ -375,21 +272,9 @@ impl World {
         }
         let stranger = self.peers[rogue.accomplice].name;
         let is_admitted = up.router().connected().contains(&stranger);
-        assert!(
-            !is_admitted,
-            "n{n} has admitted a stranger {}",
-            self.replay()
-        );
-        let stolen = up
-            .mesh()
-            .names()
-            .records()
-            .find(|record| record.container == STOLEN);
-        assert!(
-            stolen.is_none(),
-            "n{n} has a name that its host never gave: {stolen:?} {}",
-            self.replay()
-        );
+        assert!(!is_admitted, "n{n} has admitted a stranger {}", self.replay());
+        let stolen = up.mesh().names().records().find(|record| record.container == STOLEN);
+        assert!(stolen.is_none(), "n{n} has a name that its host never gave: {stolen:?} {}", self.replay());
     }
 }
 
@@ -403,10 +288,7 @@ fn delta(name: [u8; 6], generation: u64, sets: &[(String, String)]) -> Vec<u8> {
         }
         bytes.push(value.to_le_bytes()[0]);
     };
-    let (mut bytes, version) = (
-        [&[1, 4, 0], &name[..]].concat(),
-        FIRST + sets.len() as u64 - 1,
-    );
+    let (mut bytes, version) = ([&[1, 4, 0], &name[..]].concat(), FIRST + sets.len() as u64 - 1);
     for value in [generation, version, 0, 0, version] {
         number(&mut bytes, value);
     }

@@ -96,11 +96,7 @@ pub(crate) fn measure(peers: usize) -> Row {
     world.run(SETTLE);
     say(peers, "settled", began);
     let rest = watch(&mut world, REST, |_, _| ());
-    let links: usize = world
-        .peers
-        .iter()
-        .map(|p| p.up().router().connected().len())
-        .sum();
+    let links: usize = world.peers.iter().map(|p| p.up().router().connected().len()).sum();
     let name = new_name(&mut world);
     say(peers, &format!("a name known in {name:.2?}"), began);
     let memory = (memory() - before) / peers as f64;
@@ -138,16 +134,8 @@ impl Row {
         let per_neighbour = self.rest.bytes / self.neighbours;
         let bounds: [_; BOUNDS] = [
             ("bytes/s per neighbour at rest", per_neighbour, MOST_AT_REST),
-            (
-                "s until a name is known",
-                self.name.as_secs_f64(),
-                SOON.as_secs_f64(),
-            ),
-            (
-                "s until a peer is known",
-                self.newcomer.as_secs_f64(),
-                SOON.as_secs_f64(),
-            ),
+            ("s until a name is known", self.name.as_secs_f64(), SOON.as_secs_f64()),
+            ("s until a peer is known", self.newcomer.as_secs_f64(), SOON.as_secs_f64()),
             ("MB per peer", self.memory, MOST_MEMORY),
         ];
         let counts: [_; COUNTS] = [
@@ -157,17 +145,12 @@ impl Row {
             ("peers that went", self.went as f64),
         ];
         let peers = self.peers;
-        let over =
-            bounds
-                .iter()
-                .filter(|(_, value, most)| value >= most)
-                .map(|(what, value, most)| {
-                    format!("{peers} peers: {value:.1} {what}, not below {most:.0}")
-                });
-        let none = counts
+        let over = bounds
             .iter()
-            .filter(|(_, count)| *count <= 0.0)
-            .map(|(what, _)| format!("{peers} peers: no {what}"));
+            .filter(|(_, value, most)| value >= most)
+            .map(|(what, value, most)| format!("{peers} peers: {value:.1} {what}, not below {most:.0}"));
+        let none =
+            counts.iter().filter(|(_, count)| *count <= 0.0).map(|(what, _)| format!("{peers} peers: no {what}"));
         over.chain(none).collect()
     }
 
@@ -199,10 +182,7 @@ impl Row {
 
 /// How far it is, for whoever waits: a large cluster takes minutes.
 fn say(peers: usize, what: &str, began: Instant) {
-    eprintln!(
-        "{peers} peers: {what} after {:.0} s",
-        began.elapsed().as_secs_f64()
-    );
+    eprintln!("{peers} peers: {what} after {:.0} s", began.elapsed().as_secs_f64());
 }
 
 /// Starts one more of so many peers. With `WEFT_CERTIFICATES` set, an admin host has admitted it.
@@ -226,11 +206,7 @@ fn add_peer(world: &mut World, peers: usize) {
 pub(crate) fn until(world: &mut World, what: &str, is_so: impl Fn(&World) -> bool) {
     let end = world.now + JOIN_TIMEOUT;
     while !is_so(world) {
-        assert!(
-            world.now < end,
-            "not in five minutes: {what} {}",
-            world.replay()
-        );
+        assert!(world.now < end, "not in five minutes: {what} {}", world.replay());
         world.run_ms(10);
     }
 }
@@ -274,9 +250,7 @@ fn new_peer(world: &mut World) -> Duration {
     let name = world.peers[n].name;
     until(world, "a peer is known", |world| {
         let others = world.peers.iter().filter(|peer| peer.name != name);
-        let all_know = others
-            .into_iter()
-            .all(|peer| peer.up().mesh().links().info().contains_key(&name));
+        let all_know = others.into_iter().all(|peer| peer.up().mesh().links().info().contains_key(&name));
         all_know && world.peers[n].up().mesh().links().info().len() + 1 >= world.peers.len()
     });
     world.now - began
@@ -291,11 +265,7 @@ fn go_and_come_back(world: &mut World, peers: usize) {
     }
 }
 
-fn watch(
-    world: &mut World,
-    time: Duration,
-    mut meanwhile: impl FnMut(&mut World, Duration),
-) -> PerPeer {
+fn watch(world: &mut World, time: Duration, mut meanwhile: impl FnMut(&mut World, Duration)) -> PerPeer {
     let (began, from) = (processor_time(), world.now);
     let before = world.net.carried;
     while world.now - from < time {
@@ -323,10 +293,7 @@ fn processor_time() -> f64 {
 /// What this process has of memory, in MB.
 fn memory() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status
-        .lines()
-        .find(|line| line.starts_with("VmRSS:"))
-        .unwrap();
+    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
     let kib: f64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     kib / 1024.0
 }

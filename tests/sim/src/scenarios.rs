@@ -74,22 +74,16 @@ fn two_that_cannot_dial_each_other_open_a_way_over_a_third() {
         world.connect(2, 0);
         world.settle();
         world.net.weather.loss = 150;
-        wait(&mut world, "a way is opened", |world| {
-            world.frames_pass(1, 2)
-        });
+        wait(&mut world, "a way is opened", |world| world.frames_pass(1, 2));
         world.net.udp_cut.extend([(1, 2), (2, 1)]);
-        wait(&mut world, "frames go over the third", |world| {
-            !world.frames_pass(1, 2)
-        });
+        wait(&mut world, "frames go over the third", |world| !world.frames_pass(1, 2));
         world.net.weather.loss = 0;
         world.settle();
         let relayed = world.model.relayed;
         world.exchange_frames();
         assert!(world.model.relayed > relayed);
         world.net.udp_cut.clear();
-        wait(&mut world, "a way is opened again", |world| {
-            world.frames_pass(1, 2)
-        });
+        wait(&mut world, "a way is opened again", |world| world.frames_pass(1, 2));
         world.settle();
     }
 }
@@ -191,10 +185,7 @@ fn both_sides_of_a_partition_give_out_addresses_and_stay_one_ring() {
     let containers: Vec<_> = (0..9).map(|n| world.launch(n % 3)).collect();
     world.run_secs(5);
     let answered = |c: &usize| world.model.address(*c).is_some();
-    assert!(
-        containers.iter().all(answered),
-        "nobody needs the other side"
-    );
+    assert!(containers.iter().all(answered), "nobody needs the other side");
     world.net.heal();
     world.settle();
     assert_eq!(world.model.conflicts, 0);
@@ -263,10 +254,7 @@ fn a_peer_with_a_wrong_password_stays_out_and_both_sides_say_why() {
     assert!(world.peers[3].up().router().connected().is_empty());
     for n in [0, 3] {
         let refusals = world.complaints(n);
-        assert!(
-            refusals.iter().any(|text| text.contains("password")),
-            "{refusals:?}"
-        );
+        assert!(refusals.iter().any(|text| text.contains("password")), "{refusals:?}");
     }
 }
 
@@ -289,17 +277,10 @@ fn thirty_peers_with_few_connections_each_are_all_reached() {
     for n in 0..30 {
         let mut settings = Settings::new(n);
         settings.conn_limit = 6;
-        world.add(if n == 0 {
-            settings
-        } else {
-            settings.to((n - 1) / 3)
-        });
+        world.add(if n == 0 { settings } else { settings.to((n - 1) / 3) });
     }
     world.settle();
-    let most = world
-        .peers
-        .iter()
-        .map(|peer| peer.up().router().connected().len());
+    let most = world.peers.iter().map(|peer| peer.up().router().connected().len());
     assert!(most.max() <= Some(6));
     assert!(world.model.relayed > 0);
 }

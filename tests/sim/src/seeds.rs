@@ -82,10 +82,7 @@ impl Tally {
             ("addresses taken over", world.model.taken_over),
             ("addresses taken from the dead", world.model.reclaimed),
             ("frames relayed", world.model.relayed),
-            (
-                "packets refused as replayed",
-                replayed.copied().unwrap_or(0),
-            ),
+            ("packets refused as replayed", replayed.copied().unwrap_or(0)),
         ] {
             *self.sights.entry(kind).or_default() += times;
         }
@@ -99,8 +96,7 @@ impl Tally {
     pub(crate) fn lack(&self) -> Option<&'static str> {
         let all = FAULTS.iter().chain(SIGHTS).chain(self.sights.keys());
         let times = |kind| self.faults.get(kind).or_else(|| self.sights.get(kind));
-        all.copied()
-            .find(|kind| times(*kind).is_none_or(|times| *times == 0))
+        all.copied().find(|kind| times(*kind).is_none_or(|times| *times == 0))
     }
 }
 
@@ -166,17 +162,8 @@ const SIGHTS: &[&str] = &[
 fn whatever_happens_all_comes_right_in_the_end() {
     let seeds = number("WEFT_SEEDS").unwrap_or(10);
     let tally = run_seeds(story, 0..seeds, Broken::Nothing);
-    let lines: Vec<_> = tally
-        .failures
-        .iter()
-        .map(|(seed, why)| format!("seed {seed}: {why}"))
-        .collect();
-    assert!(
-        lines.is_empty(),
-        "{} of {seeds} seeds fail:\n{}",
-        lines.len(),
-        lines.join("\n")
-    );
+    let lines: Vec<_> = tally.failures.iter().map(|(seed, why)| format!("seed {seed}: {why}")).collect();
+    assert!(lines.is_empty(), "{} of {seeds} seeds fail:\n{}", lines.len(), lines.join("\n"));
     assert!(tally.checks > 0 && tally.fault_count() > 0);
     assert_eq!(tally.lack().filter(|_| seeds >= 100), None);
 }

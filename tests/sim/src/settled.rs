@@ -46,12 +46,7 @@ impl World {
     pub(crate) fn wait_for_quiet(&mut self) {
         self.wait_for(Scope::Objects);
         let groups = self.joined();
-        if groups.len() > 1
-            && self
-                .peers
-                .iter()
-                .any(|peer| !peer.kernel.gateways.is_empty())
-        {
+        if groups.len() > 1 && self.peers.iter().any(|peer| !peer.kernel.gateways.is_empty()) {
             self.sight("gateways carried in a partition");
         }
     }
@@ -66,11 +61,7 @@ impl World {
                 operator += OPERATOR;
                 self.remove_lost(0);
             }
-            assert!(
-                self.now - began < bound,
-                "not settled: {reason} {}",
-                self.replay()
-            );
+            assert!(self.now - began < bound, "not settled: {reason} {}", self.replay());
             self.run_ms(250);
         }
         let took = self.now - began;
@@ -102,23 +93,14 @@ impl World {
     fn first_lack(&self, scope: Scope, leftovers: bool) -> Option<String> {
         let mut checks: Vec<Check> = vec![Self::lacks_connections];
         if scope == Scope::All {
-            checks.extend([
-                Self::lacks_addresses as Check,
-                Self::lacks_space,
-                Self::lacks_names,
-            ]);
+            checks.extend([Self::lacks_addresses as Check, Self::lacks_space, Self::lacks_names]);
             if leftovers {
                 checks.push(|world, a, _| world.has_leftovers(a));
             }
         }
         if leftovers {
             checks.push(|world, a, _| {
-                (!world.is_idle(a)).then(|| {
-                    format!(
-                        "writes, or owes replies: {:?}",
-                        world.peers[a].up().requests
-                    )
-                })
+                (!world.is_idle(a)).then(|| format!("writes, or owes replies: {:?}", world.peers[a].up().requests))
             });
         }
         if self.has_objects {
@@ -212,32 +194,19 @@ impl World {
         let rings = self.peers[a].up().ipam().iter().map(Allocator::status);
         let mut rings = rings.filter(|status| status.ring.is_some());
         let other = rings.find(|status| owned.get(&status.pool) != Some(&status.pool.size()));
-        other.map(|status| {
-            format!(
-                "{:?} addresses of {} have owners",
-                owned.get(&status.pool),
-                status.pool
-            )
-        })
+        other.map(|status| format!("{:?} addresses of {} have owners", owned.get(&status.pool), status.pool))
     }
 
     /// A table must have exactly what the group's peers call their own, and that what its containers
     /// hold.
     fn lacks_names(&self, a: usize, group: &BTreeSet<usize>) -> Option<String> {
-        let mut should: Vec<_> = group
-            .iter()
-            .flat_map(|b| self.peers[*b].up().names.own().cloned())
-            .collect();
+        let mut should: Vec<_> = group.iter().flat_map(|b| self.peers[*b].up().names.own().cloned()).collect();
         should.sort();
         let has: Vec<_> = self.peers[a].up().names.records().cloned().collect();
         if has != should {
             return Some(format!("has names {has:?} instead of {should:?}"));
         }
-        let mut holding = self
-            .model
-            .holding
-            .iter()
-            .filter(|((at, _), _)| group.contains(at));
+        let mut holding = self.model.holding.iter().filter(|((at, _), _)| group.contains(at));
         let unnamed = holding.find(|((_, container), addr)| {
             let is_it = |r: &&_| is_record(r, container.as_str(), (**addr).into());
             !has.iter().any(|r| is_it(&r))
@@ -249,12 +218,10 @@ impl World {
     fn has_leftovers(&self, a: usize) -> Option<String> {
         let up = self.peers[a].up();
         let connected: BTreeSet<_> = up.router().connected().into_iter().collect();
-        let live = up.router().connections().into_iter().filter(|c| {
-            matches!(
-                c.state,
-                ConnectionState::Established | ConnectionState::Pending
-            ) && c.peer.is_some()
-        });
+        let live =
+            up.router().connections().into_iter().filter(|c| {
+                matches!(c.state, ConnectionState::Established | ConnectionState::Pending) && c.peer.is_some()
+            });
         // Attempts over others come and go, and have keys of their own.
         let (relayed, live): (Vec<_>, Vec<_>) = live.partition(|c| c.relayed);
         let (relayed, live) = (relayed.len(), live.len());
@@ -262,39 +229,23 @@ impl World {
             return Some(format!("{live} connections with {} peers", connected.len()));
         }
         if !(connected.len()..=connected.len() + relayed).contains(&up.sessions.len()) {
-            return Some(format!(
-                "{} keys for {} peers",
-                up.sessions.len(),
-                connected.len()
-            ));
+            return Some(format!("{} keys for {} peers", up.sessions.len(), connected.len()));
         }
         if up.receivers.len() > 2 * (connected.len() + relayed) {
-            return Some(format!(
-                "{} receiving keys for {} peers",
-                up.receivers.len(),
-                connected.len()
-            ));
+            return Some(format!("{} receiving keys for {} peers", up.receivers.len(), connected.len()));
         }
         let run = self.peers[a].run;
-        let pipes = self
-            .net
-            .pipes
-            .keys()
-            .filter(|(n, r, _)| (*n, *r) == (a, run));
+        let pipes = self.net.pipes.keys().filter(|(n, r, _)| (*n, *r) == (a, run));
         let is_cut = |way| self.net.udp_cut.contains(&way);
         let without_udp = (0..self.peers.len()).filter(|&b| is_cut((a, b)) || is_cut((b, a)));
         let (pipes, spare) = (pipes.count(), self.strangers(a) + without_udp.count());
-        (pipes > connected.len() + spare)
-            .then(|| format!("{pipes} streams for {} peers", connected.len()))
+        (pipes > connected.len() + spare).then(|| format!("{pipes} streams for {} peers", connected.len()))
     }
 
     /// Peers that may knock in vain at any time: a stream with one is no leftover.
     fn strangers(&self, a: usize) -> usize {
         let network = self.peers[a].settings.network;
-        let others = self
-            .peers
-            .iter()
-            .filter(|p| p.settings.network != network || p.settings.conn_limit > 0);
+        let others = self.peers.iter().filter(|p| p.settings.network != network || p.settings.conn_limit > 0);
         16 * others.count()
     }
 
@@ -314,11 +265,7 @@ impl World {
         self.net.weather = weather;
     }
 
-    fn steadily(
-        &mut self,
-        members: &[(usize, usize)],
-        send: impl Fn(&mut Self, &[(usize, usize)]) -> Vec<Sent>,
-    ) {
+    fn steadily(&mut self, members: &[(usize, usize)], send: impl Fn(&mut Self, &[(usize, usize)]) -> Vec<Sent>) {
         // A link's first cost takes seconds to measure.
         for _ in 0..20 {
             self.run_ms(500);
@@ -341,11 +288,7 @@ impl World {
         let all: BTreeSet<_> = members.iter().map(|(n, _)| *n).collect();
         let mut sent = Vec::new();
         for (from, c) in members {
-            sent.push(Sent {
-                frame: self.send_frame(*c, None).unwrap(),
-                from: *from,
-                to: all.clone(),
-            });
+            sent.push(Sent { frame: self.send_frame(*c, None).unwrap(), from: *from, to: all.clone() });
         }
         sent
     }

@@ -33,11 +33,7 @@ fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
     };
     add(&mut world, 0, 13);
     world.settle();
-    assert!(
-        graph(&world)
-            .values()
-            .all(|neighbours| neighbours.len() == 12)
-    );
+    assert!(graph(&world).values().all(|neighbours| neighbours.len() == 12));
 
     add(&mut world, 13, 26);
     // Five rings would be enough, but four leave slots for other connections; those to targets stay. It takes
@@ -61,11 +57,7 @@ fn a_mesh_that_grows_thins_out_and_one_that_shrinks_is_full_again() {
         world.leave(n);
     }
     // Who was refused by a peer that was full asks again after minutes.
-    let is_full = |world: &World| {
-        graph(world)
-            .values()
-            .all(|neighbours| neighbours.len() == 5)
-    };
+    let is_full = |world: &World| graph(world).values().all(|neighbours| neighbours.len() == 5);
     let began = world.now;
     while !is_full(&world) {
         world.run_secs(1);
@@ -170,9 +162,7 @@ fn reached(graph: &BTreeMap<&PeerName, &BTreeSet<PeerName>>) -> BTreeSet<PeerNam
 /// Two peers that have no connection, and that nobody asked for one.
 fn strangers(world: &World) -> (usize, usize) {
     let mut pairs = (1..world.peers.len()).map(|b| (1, b));
-    pairs
-        .find(|(a, b)| a != b && !joined(world, *a, *b))
-        .unwrap()
+    pairs.find(|(a, b)| a != b && !joined(world, *a, *b)).unwrap()
 }
 
 fn joined(world: &World, a: usize, b: usize) -> bool {

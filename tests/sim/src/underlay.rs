@@ -102,8 +102,7 @@ impl Underlay {
     /// Whether two peers can have a connection: TCP passes both ways, and one can dial the other.
     pub(crate) fn joins(&self, a: usize, b: usize) -> bool {
         let both = [(a, b), (b, a)];
-        both.iter().all(|way| !self.cut.contains(way))
-            && !both.iter().all(|way| self.dial_cut.contains(way))
+        both.iter().all(|way| !self.cut.contains(way)) && !both.iter().all(|way| self.dial_cut.contains(way))
     }
 
     pub(crate) fn heal(&mut self) {
@@ -195,11 +194,7 @@ impl World {
     }
 
     fn open_pipe(&mut self, from: End, to: End) {
-        let pipe = Pipe {
-            to,
-            items: VecDeque::new(),
-            closed: false,
-        };
+        let pipe = Pipe { to, items: VecDeque::new(), closed: false };
         self.net.pipes.insert(from, pipe);
     }
 
@@ -283,13 +278,7 @@ impl World {
             Item::Record(datagram) if open => self.receive_record(to, address(from.0), datagram),
             Item::End(why) if open => self.closed(to, why),
             // Nobody has that connection there: the kernel says so.
-            Item::Bytes(_) | Item::Record(_)
-                if self
-                    .net
-                    .pipes
-                    .remove(&from)
-                    .is_some_and(|pipe| !pipe.closed) =>
-            {
+            Item::Bytes(_) | Item::Record(_) if self.net.pipes.remove(&from).is_some_and(|pipe| !pipe.closed) => {
                 self.closed(from, "connection reset by peer");
             }
             Item::Bytes(_) | Item::Record(_) | Item::End(_) | Item::Dialed(_) => {}
@@ -326,10 +315,7 @@ impl World {
     pub(crate) fn close_pipes_of(&mut self, n: usize, is_closed: impl Fn(ConnId) -> bool) {
         self.net.dialling.retain(|end| end.0 != n);
         let ends: Vec<_> = self.net.pipes.keys().copied().collect();
-        for end in ends
-            .into_iter()
-            .filter(|end| end.0 == n && is_closed(end.2))
-        {
+        for end in ends.into_iter().filter(|end| end.0 == n && is_closed(end.2)) {
             self.close(end);
         }
     }

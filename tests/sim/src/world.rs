@@ -167,11 +167,7 @@ impl World {
     /// Disks and kernels fail no more, though they stay slow.
     pub(crate) fn mend_hosts(&mut self) {
         self.crashes = 0;
-        (
-            self.hosts.write_failures,
-            self.hosts.refusals,
-            self.hosts.stalls,
-        ) = (0, 0, 0);
+        (self.hosts.write_failures, self.hosts.refusals, self.hosts.stalls) = (0, 0, 0);
     }
 
     /// A host whose disk is a copy of that one's.
@@ -228,16 +224,10 @@ impl World {
         while let Some(next) = self.next_time().filter(|next| *next <= end) {
             times = if next <= at { times + 1 } else { 0 };
             let reasons = || {
-                let reason =
-                    |n: usize| Some(self.peers[n].up.as_ref()?.poll_timeout(self.now_at(n)).1);
+                let reason = |n: usize| Some(self.peers[n].up.as_ref()?.poll_timeout(self.now_at(n)).1);
                 (0..self.peers.len()).map(reason).collect::<Vec<_>>()
             };
-            assert!(
-                times < 50_000,
-                "busy at {:?}: {:?}",
-                next - self.start,
-                reasons()
-            );
+            assert!(times < 50_000, "busy at {:?}: {:?}", next - self.start, reasons());
             at = next.max(at);
             self.now = at;
             self.step();
@@ -285,8 +275,7 @@ impl World {
                 bytes.hash(&mut self.trace);
                 self.datagram(from, to, bytes);
             }
-            Delivery::Written(n, run) | Delivery::Reconciled(n, run, _)
-                if self.peers[n].run != run => {}
+            Delivery::Written(n, run) | Delivery::Reconciled(n, run, _) if self.peers[n].run != run => {}
             Delivery::Written(n, _) => self.end_write(n),
             Delivery::Reconciled(n, _, part) => self.end_part(n, part),
             Delivery::Attach(c) => self.attach(c),
@@ -332,9 +321,7 @@ impl World {
     pub(crate) fn forget_requests(&mut self, n: usize) {
         let containers = &self.model.containers;
         self.model.asked.retain(|c| containers[*c].host != n);
-        self.queue.retain(
-            |_, delivery| !matches!(delivery, Delivery::Reconciled(host, ..) if *host == n),
-        );
+        self.queue.retain(|_, delivery| !matches!(delivery, Delivery::Reconciled(host, ..) if *host == n));
     }
 
     pub(crate) fn start(&mut self, n: usize) {
@@ -413,15 +400,8 @@ impl World {
         if !self.is_story {
             return format!("after {after:?}, seed {seed}");
         }
-        let story = self
-            .story
-            .map(|name| format!(" --story {name}"))
-            .unwrap_or_default();
-        let rule =
-            (self.broken != Broken::Nothing).then(|| format!(" --break {}", self.broken.rule()));
-        format!(
-            "after {after:?}; cargo xtask sim --seed {seed}{story}{}",
-            rule.unwrap_or_default()
-        )
+        let story = self.story.map(|name| format!(" --story {name}")).unwrap_or_default();
+        let rule = (self.broken != Broken::Nothing).then(|| format!(" --break {}", self.broken.rule()));
+        format!("after {after:?}; cargo xtask sim --seed {seed}{story}{}", rule.unwrap_or_default())
     }
 }

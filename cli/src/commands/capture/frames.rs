@@ -78,9 +78,8 @@ impl Frames {
                 Detail::WhoTalks => (PacketReceiver::watch(index), 256),
                 Detail::Everything => (PacketReceiver::capture(index), LONGEST_FRAME),
             };
-            let receiver = receiver.with_context(|| {
-                format!("cannot listen at {port}, which takes root, or CAP_NET_RAW")
-            })?;
+            let receiver =
+                receiver.with_context(|| format!("cannot listen at {port}, which takes root, or CAP_NET_RAW"))?;
             let (frames, lost) = (self.frames.0.clone(), Arc::clone(&self.lost));
             let port: Arc<str> = port.as_str().into();
             self.readers.spawn(async move {
@@ -101,12 +100,7 @@ impl Frames {
 
 /// All of weft's bridges on this host.
 fn bridges(report: &Report) -> BTreeSet<String> {
-    report
-        .networks
-        .iter()
-        .filter_map(|net| net.bridge.clone())
-        .chain([report.network.bridge.clone()])
-        .collect()
+    report.networks.iter().filter_map(|net| net.bridge.clone()).chain([report.network.bridge.clone()]).collect()
 }
 
 const NO_BRIDGES: &str = "cannot look at this host's bridges";

@@ -106,8 +106,7 @@ async fn macs(names: &Names, who: Option<&str>) -> anyhow::Result<Option<BTreeSe
         return Ok(None);
     };
     let wanted = names.find(&[], who).await.ok();
-    let has_any =
-        |mac: &Mac, addresses: &[IpAddr]| mac.addresses.iter().any(|addr| addresses.contains(addr));
+    let has_any = |mac: &Mac, addresses: &[IpAddr]| mac.addresses.iter().any(|addr| addresses.contains(addr));
     let is_wanted = |mac: &&Mac| match &wanted {
         Some(Found::Addresses(addresses)) => has_any(mac, addresses),
         Some(Found::Service(service)) => has_any(mac, &service.info.backends),
@@ -117,9 +116,7 @@ async fn macs(names: &Names, who: Option<&str>) -> anyhow::Result<Option<BTreeSe
     let macs = names.report.router.macs.iter().filter(is_wanted);
     let macs: BTreeSet<MacAddr> = macs.map(|mac| mac.mac).collect();
     if macs.is_empty() {
-        bail!(
-            "nothing on the network is called {who}: `weft dns list` and `weft host list` have all names"
-        );
+        bail!("nothing on the network is called {who}: `weft dns list` and `weft host list` have all names");
     }
     Ok(Some(macs))
 }
@@ -149,11 +146,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db.pcapng");
         std::fs::write(&path, "frames").unwrap();
-        let args = CaptureArgs {
-            who: None,
-            write: Some(path.clone()),
-            count: None,
-        };
+        let args = CaptureArgs { who: None, write: Some(path.clone()), count: None };
         let client = Client::new(dir.path().join("weft.sock"));
         assert!(capture(&client, &args).await.is_err());
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "frames");
@@ -162,18 +155,10 @@ mod tests {
     #[tokio::test]
     async fn a_name_an_address_and_a_host_lead_to_macs() {
         let (report, containers, services) = (busy(), Vec::new(), Vec::new());
-        let names = Names {
-            report,
-            containers,
-            services,
-        };
+        let names = Names { report, containers, services };
         let report = &names.report;
         assert_eq!(macs(&names, None).await.unwrap(), None);
-        let known = report
-            .router
-            .macs
-            .iter()
-            .find(|mac| !mac.addresses.is_empty());
+        let known = report.router.macs.iter().find(|mac| !mac.addresses.is_empty());
         let known = known.unwrap();
         let address = known.addresses[0].to_string();
         for who in [address.as_str(), known.nickname.as_str()] {

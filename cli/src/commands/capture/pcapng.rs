@@ -22,19 +22,11 @@ impl<W: Write> Writer<W> {
         section.extend([1, 0, 0, 0]);
         section.extend([0xff; 8]);
         block(&mut out, SECTION, &section)?;
-        Ok(Self {
-            out,
-            interfaces: BTreeMap::new(),
-        })
+        Ok(Self { out, interfaces: BTreeMap::new() })
     }
 
     /// Writes a frame with its ingress interface and timestamp.
-    pub(super) fn frame(
-        &mut self,
-        port: &Arc<str>,
-        at: SystemTime,
-        frame: &[u8],
-    ) -> io::Result<()> {
+    pub(super) fn frame(&mut self, port: &Arc<str>, at: SystemTime, frame: &[u8]) -> io::Result<()> {
         let next = u32::try_from(self.interfaces.len()).unwrap_or(u32::MAX);
         let interface = match self.interfaces.get(port) {
             Some(interface) => *interface,
@@ -69,9 +61,7 @@ impl<W: Write> Writer<W> {
 
 /// A block has its length at both ends.
 fn block(out: &mut impl Write, kind: u32, body: &[u8]) -> io::Result<()> {
-    let len = u32::try_from(body.len() + 12)
-        .map_err(io::Error::other)?
-        .to_le_bytes();
+    let len = u32::try_from(body.len() + 12).map_err(io::Error::other)?.to_le_bytes();
     out.write_all(&[&kind.to_le_bytes()[..], &len, body, &len].concat())
 }
 
@@ -108,8 +98,7 @@ mod tests {
             writer.frame(&port.into(), at, &vec![7; len]).unwrap();
         }
         let (mut kinds, mut rest) = (Vec::new(), &file[..]);
-        let word =
-            |bytes: &[u8], at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
+        let word = |bytes: &[u8], at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
         while !rest.is_empty() {
             let len = word(rest, 4) as usize;
             assert_eq!((len % 4, word(rest, len - 4) as usize), (0, len));
@@ -119,9 +108,6 @@ mod tests {
             kinds.push(word(rest, 0));
             rest = &rest[len..];
         }
-        assert_eq!(
-            kinds,
-            [SECTION, INTERFACE, PACKET, INTERFACE, PACKET, PACKET]
-        );
+        assert_eq!(kinds, [SECTION, INTERFACE, PACKET, INTERFACE, PACKET, PACKET]);
     }
 }

@@ -30,11 +30,7 @@ pub(crate) struct ExecArgs {
     /// host1, host2, …; c1, c2, …; or lan
     place: Place,
     /// The command; a shell if none is given
-    #[arg(
-        trailing_var_arg = true,
-        allow_hyphen_values = true,
-        value_name = "COMMAND"
-    )]
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,
 }
 
@@ -47,12 +43,10 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 /// Runs `weft lab exec`.
 pub(crate) fn run(args: &ExecArgs) -> ExitCode {
-    join(&args.lab.name, args.place)
-        .and_then(|()| run_here(&args.command))
-        .unwrap_or_else(|error| {
-            say::progress(&format!("weft lab exec: {error:#}"));
-            ExitCode::from(FAILED)
-        })
+    join(&args.lab.name, args.place).and_then(|()| run_here(&args.command)).unwrap_or_else(|error| {
+        say::progress(&format!("weft lab exec: {error:#}"));
+        ExitCode::from(FAILED)
+    })
 }
 
 fn join(name: &LabName, place: Place) -> Result<()> {
@@ -62,10 +56,7 @@ fn join(name: &LabName, place: Place) -> Result<()> {
     let started = process::started(pid);
     let namespaces = NamespacesOf::open(pid)?;
     // The namespaces are open now: if the pid is still the same process, they are the right ones.
-    anyhow::ensure!(
-        started.is_some() && process::started(pid) == started,
-        "{place} has just gone"
-    );
+    anyhow::ensure!(started.is_some() && process::started(pid) == started, "{place} has just gone");
     namespaces.join()?;
     if folder.is_none_or(|folder| env::set_current_dir(folder).is_err()) {
         env::set_current_dir("/").context("cannot go to /")?;
@@ -77,9 +68,7 @@ fn run_here(words: &[OsString]) -> Result<ExitCode> {
     let shell = OsString::from("sh");
     let (program, arguments) = words.split_first().unwrap_or((&shell, &[]));
     let mut command = Command::new(program);
-    command
-        .args(arguments)
-        .env("PATH", path(env::var_os("PATH")));
+    command.args(arguments).env("PATH", path(env::var_os("PATH")));
     for (name, _) in env::vars_os().filter(|(name, _)| is_of_this_machine(name)) {
         command.env_remove(name);
     }
@@ -92,10 +81,7 @@ fn run_here(words: &[OsString]) -> Result<ExitCode> {
     let child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
-            say::progress(&format!(
-                "weft lab exec: cannot run {}: {error}",
-                Path::new(program).display()
-            ));
+            say::progress(&format!("weft lab exec: cannot run {}: {error}", Path::new(program).display()));
             let not_found = error.kind() == io::ErrorKind::NotFound;
             let code = if not_found { NOT_FOUND } else { CANNOT_RUN };
             return Ok(ExitCode::from(code));
@@ -123,21 +109,14 @@ fn wait(mut child: Child, signals: &Signals) -> Result<ExitStatus> {
         }
         match signals.next().context("cannot wait for signals")? {
             Caught::Child | Caught::Keyboard => {}
-            Caught::End(signal) => {
-                send_signal(child.id(), signal).context("cannot pass a signal on")?
-            }
+            Caught::End(signal) => send_signal(child.id(), signal).context("cannot pass a signal on")?,
         }
     }
 }
 
 fn exit_code(status: ExitStatus) -> ExitCode {
-    let code = status
-        .code()
-        .or_else(|| status.signal().map(|signal| 128 + signal));
-    ExitCode::from(
-        code.and_then(|code| u8::try_from(code).ok())
-            .unwrap_or(FAILED),
-    )
+    let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
+    ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(FAILED))
 }
 
 #[cfg(test)]
@@ -146,27 +125,19 @@ mod tests {
 
     #[test]
     fn only_the_password_is_passed_on() {
-        assert!(
-            is_of_this_machine("WEFT_SOCKET".as_ref()) && is_of_this_machine("WEFT_LAB".as_ref())
-        );
-        assert!(
-            !is_of_this_machine("WEFT_PASSWORD".as_ref()) && !is_of_this_machine("HOME".as_ref())
-        );
+        assert!(is_of_this_machine("WEFT_SOCKET".as_ref()) && is_of_this_machine("WEFT_LAB".as_ref()));
+        assert!(!is_of_this_machine("WEFT_PASSWORD".as_ref()) && !is_of_this_machine("HOME".as_ref()));
     }
 
     #[test]
     fn the_weft_program_is_found_first() {
-        assert_eq!(
-            path(Some("/a:/b".into())),
-            OsString::from("/run/lab/bin:/a:/b")
-        );
+        assert_eq!(path(Some("/a:/b".into())), OsString::from("/run/lab/bin:/a:/b"));
         assert!(path(None).to_string_lossy().ends_with(":/bin"));
     }
 
     #[test]
     fn exit_codes_are_those_of_a_shell() {
-        let same =
-            |status: ExitStatus, code: u8| assert_eq!(exit_code(status), ExitCode::from(code));
+        let same = |status: ExitStatus, code: u8| assert_eq!(exit_code(status), ExitCode::from(code));
         same(ExitStatus::from_raw(0), 0);
         same(ExitStatus::from_raw(7 << 8), 7);
         same(ExitStatus::from_raw(9), 137);

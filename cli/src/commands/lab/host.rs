@@ -24,10 +24,7 @@ const ASKING: u16 = 30;
 /// Makes the host and its containers; returns when all of them are ready.
 pub(crate) async fn set_up(number: u16, layout: Layout) -> Result<()> {
     let host = Place::Host(number);
-    let hosts: Vec<_> = layout
-        .hosts()
-        .filter_map(|peer| Some((peer.address()?, peer.to_string())))
-        .collect();
+    let hosts: Vec<_> = layout.hosts().filter_map(|peer| Some((peer.address()?, peer.to_string()))).collect();
     mounts::host(&host.to_string(), &hosts)?;
     let links = Netlink::new()?;
     links.set_up("lo").await?;

@@ -61,9 +61,7 @@ impl Interruption {
         if let Some((dir, record)) = lab {
             match record.end().and_then(|()| dir.remove()) {
                 Ok(()) => say::progress("interrupted: the lab is down"),
-                Err(error) => {
-                    say::progress(&format!("interrupted, but the lab is not down: {error:#}"))
-                }
+                Err(error) => say::progress(&format!("interrupted, but the lab is not down: {error:#}")),
             }
         }
         exit(INTERRUPTED)

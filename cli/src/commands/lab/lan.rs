@@ -49,8 +49,7 @@ async fn spawn(links: &Netlink, host: Place, layout: Layout) -> Result<Spawned> 
     links.set_master(&port, BRIDGE).await?;
     links.set_up(&port).await?;
     let pid = spawned.pid;
-    let namespace =
-        NetNs::of_pid(pid).with_context(|| format!("cannot open the network of process {pid}"))?;
+    let namespace = NetNs::of_pid(pid).with_context(|| format!("cannot open the network of process {pid}"))?;
     links.set_ns(&far, &namespace).await?;
     spawned.go()?;
     Ok(spawned)

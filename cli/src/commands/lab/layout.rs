@@ -77,9 +77,7 @@ impl Place {
     /// Address on the virtual LAN (198.18.0.0/15 is set aside for tests, RFC 2544); hosts only.
     pub(crate) fn address(self) -> Option<Ipv4Addr> {
         match self {
-            Self::Host(number) => u8::try_from(number)
-                .ok()
-                .map(|last| Ipv4Addr::new(198, 18, 0, last)),
+            Self::Host(number) => u8::try_from(number).ok().map(|last| Ipv4Addr::new(198, 18, 0, last)),
             Self::Lan | Self::Container(_) => None,
         }
     }
@@ -114,9 +112,7 @@ impl FromStr for Place {
             text.strip_prefix('c').and_then(number).map(Self::Container)
         };
         place.ok_or_else(|| {
-            format!(
-                "{text:?} is not part of a lab: give a host (host1, host2, …), a container (c1, c2, …) or lan"
-            )
+            format!("{text:?} is not part of a lab: give a host (host1, host2, …), a container (c1, c2, …) or lan")
         })
     }
 }
@@ -127,18 +123,11 @@ weft_wire::serde_as_text!(Place);
 mod tests {
     use super::*;
 
-    const LAB: Layout = Layout {
-        hosts: 3,
-        containers: 2,
-    };
+    const LAB: Layout = Layout { hosts: 3, containers: 2 };
 
     #[test]
     fn containers_are_numbered_through_over_the_hosts() {
-        let of = |host| {
-            LAB.containers_of(host)
-                .map(|c| c.to_string())
-                .collect::<Vec<_>>()
-        };
+        let of = |host| LAB.containers_of(host).map(|c| c.to_string()).collect::<Vec<_>>();
         assert_eq!(of(1), ["c1", "c2"]);
         assert_eq!(of(3), ["c5", "c6"]);
         assert_eq!(LAB.containers().count(), 6);
@@ -146,10 +135,7 @@ mod tests {
 
     #[test]
     fn a_lab_may_have_no_containers() {
-        let lab = Layout {
-            hosts: 2,
-            containers: 0,
-        };
+        let lab = Layout { hosts: 2, containers: 0 };
         assert_eq!(lab.containers().count(), 0);
         assert_eq!(lab.containers_of(2).count(), 0);
         assert!(!lab.has(Place::Container(1)));
@@ -165,26 +151,10 @@ mod tests {
 
     #[test]
     fn places_are_read_as_they_are_written() {
-        for place in [
-            Place::Lan,
-            Place::Host(1),
-            Place::Host(64),
-            Place::Container(12),
-        ] {
+        for place in [Place::Lan, Place::Host(1), Place::Host(64), Place::Container(12)] {
             assert_eq!(place.to_string().parse(), Ok(place));
         }
-        for text in [
-            "",
-            "host",
-            "host0",
-            "host01",
-            "c",
-            "c-1",
-            "c+1",
-            "lan1",
-            "x1",
-            "host99999",
-        ] {
+        for text in ["", "host", "host0", "host01", "c", "c-1", "c+1", "lan1", "x1", "host99999"] {
             assert!(text.parse::<Place>().is_err(), "{text}");
         }
     }
@@ -192,9 +162,7 @@ mod tests {
     #[test]
     fn a_lab_knows_its_places() {
         assert!(LAB.has(Place::Lan) && LAB.has(Place::Host(3)) && LAB.has(Place::Container(6)));
-        assert!(
-            !LAB.has(Place::Host(4)) && !LAB.has(Place::Container(7)) && !LAB.has(Place::Host(0))
-        );
+        assert!(!LAB.has(Place::Host(4)) && !LAB.has(Place::Container(7)) && !LAB.has(Place::Host(0)));
     }
 
     #[test]

@@ -85,31 +85,15 @@ impl Matrix {
     }
 }
 
-fn read(
-    from: Place,
-    places: &[Place],
-    printed: &str,
-    stderr: &str,
-) -> Vec<((Place, Place), Result<u64, String>)> {
-    let answers: Vec<Answer> = printed
-        .lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
-        .collect();
+fn read(from: Place, places: &[Place], printed: &str, stderr: &str) -> Vec<((Place, Place), Result<u64, String>)> {
+    let answers: Vec<Answer> = printed.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
     let result = |to: Place| {
         let name = to.to_string();
         let answer = answers.iter().find(|answer| answer.name == name);
-        let error = || {
-            answer
-                .and_then(|answer| answer.error.clone())
-                .unwrap_or_else(|| stderr.trim().to_owned())
-        };
+        let error = || answer.and_then(|answer| answer.error.clone()).unwrap_or_else(|| stderr.trim().to_owned());
         answer.and_then(|answer| answer.best_us).ok_or_else(error)
     };
-    places
-        .iter()
-        .filter(|to| **to != from)
-        .map(|to| ((from, *to), result(*to)))
-        .collect()
+    places.iter().filter(|to| **to != from).map(|to| ((from, *to), result(*to))).collect()
 }
 
 impl fmt::Display for Matrix {
@@ -122,14 +106,11 @@ impl fmt::Display for Matrix {
         let names = self.places.iter().map(ToString::to_string);
         f.write_str(&row("from \\ to", names.collect()))?;
         for from in &self.places {
-            let cells = self
-                .places
-                .iter()
-                .map(|to| match self.cells.get(&(*from, *to)) {
-                    Some(Ok(us)) => milliseconds(*us),
-                    Some(Err(_)) => "-".to_owned(),
-                    None => String::new(),
-                });
+            let cells = self.places.iter().map(|to| match self.cells.get(&(*from, *to)) {
+                Some(Ok(us)) => milliseconds(*us),
+                Some(Err(_)) => "-".to_owned(),
+                None => String::new(),
+            });
             write!(f, "\n{}", row(&from.to_string(), cells.collect()))?;
         }
         Ok(())
@@ -144,21 +125,14 @@ mod tests {
     const B: Place = Place::Container(2);
 
     fn matrix(back: Result<u64, String>) -> Matrix {
-        Matrix {
-            places: vec![A, B],
-            cells: BTreeMap::from([((A, B), Ok(840)), ((B, A), back)]),
-        }
+        Matrix { places: vec![A, B], cells: BTreeMap::from([((A, B), Ok(840)), ((B, A), back)]) }
     }
 
     #[test]
     fn a_full_matrix_shows_every_round_trip() {
         let full = matrix(Ok(12_345));
         assert!(full.is_full() && full.failures().is_empty());
-        let lines = [
-            "from \\ to       c1       c2",
-            "c1                     0.84",
-            "c2           12.34",
-        ];
+        let lines = ["from \\ to       c1       c2", "c1                     0.84", "c2           12.34"];
         assert_eq!(full.to_string(), lines.join("\n"));
     }
 
@@ -174,23 +148,11 @@ mod tests {
     fn a_ping_that_said_nothing_is_a_failure_to_all() {
         let cells = read(A, &[A, B], "not json\n", "cannot run weft\n");
         assert_eq!(cells, [((A, B), Err("cannot run weft".to_owned()))]);
-        assert!(
-            !Matrix {
-                places: vec![A, B],
-                cells: cells.into_iter().collect()
-            }
-            .is_full()
-        );
+        assert!(!Matrix { places: vec![A, B], cells: cells.into_iter().collect() }.is_full());
     }
 
     #[test]
     fn nobody_to_ping_is_a_full_matrix() {
-        assert!(
-            Matrix {
-                places: vec![A],
-                cells: BTreeMap::new()
-            }
-            .is_full()
-        );
+        assert!(Matrix { places: vec![A], cells: BTreeMap::new() }.is_full());
     }
 }

@@ -158,13 +158,8 @@ mod tests {
 
     #[test]
     fn a_command_to_run_keeps_its_own_arguments() {
-        for line in [
-            "lab exec host1 ls --json -- x",
-            "lab exec host1 -- ls --json -- x",
-        ] {
-            let Some(LabCommand::Exec(args)) = parse(line).unwrap().command else {
-                panic!("{line}")
-            };
+        for line in ["lab exec host1 ls --json -- x", "lab exec host1 -- ls --json -- x"] {
+            let Some(LabCommand::Exec(args)) = parse(line).unwrap().command else { panic!("{line}") };
             assert_eq!(args.command, ["ls", "--json", "--", "x"], "{line}");
         }
     }

@@ -63,8 +63,8 @@ fn make_dir(path: &str) -> Result<()> {
 /// Replaces a directory by one in memory: our own entries (a file's text, or none for an empty
 /// directory), and links to everything else at `original`.
 fn shadow(directory: &str, original: &str, own: &[(&str, Option<String>)]) -> Result<()> {
-    let others = others(Path::new(directory), Path::new(original), own)
-        .with_context(|| format!("cannot read {directory}"))?;
+    let others =
+        others(Path::new(directory), Path::new(original), own).with_context(|| format!("cannot read {directory}"))?;
     let directory = Path::new(directory);
     mounts::mount_tmpfs(directory)?;
     for (name, target) in others {
@@ -73,9 +73,7 @@ fn shadow(directory: &str, original: &str, own: &[(&str, Option<String>)]) -> Re
     }
     for (name, text) in own {
         let path = directory.join(name);
-        let made = text
-            .as_ref()
-            .map_or_else(|| fs::create_dir(&path), |text| fs::write(&path, text));
+        let made = text.as_ref().map_or_else(|| fs::create_dir(&path), |text| fs::write(&path, text));
         made.with_context(|| format!("cannot make {}", path.display()))?;
     }
     Ok(())
@@ -83,11 +81,7 @@ fn shadow(directory: &str, original: &str, own: &[(&str, Option<String>)]) -> Re
 
 /// A directory's entries other than our own, each with the target of the link that replaces it. Existing links are
 /// copied unchanged, because a relative link only works in its own location.
-fn others(
-    directory: &Path,
-    original: &Path,
-    own: &[(&str, Option<String>)],
-) -> io::Result<Vec<(OsString, PathBuf)>> {
+fn others(directory: &Path, original: &Path, own: &[(&str, Option<String>)]) -> io::Result<Vec<(OsString, PathBuf)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -96,11 +90,7 @@ fn others(
             continue;
         }
         let is_link = entry.file_type()?.is_symlink();
-        let target = if is_link {
-            fs::read_link(entry.path())?
-        } else {
-            original.join(&name)
-        };
+        let target = if is_link { fs::read_link(entry.path())? } else { original.join(&name) };
         found.push((name, target));
     }
     Ok(found)
@@ -148,9 +138,7 @@ mod tests {
     #[test]
     fn containers_ask_weft_and_may_leave_the_domain_out() {
         let text = weft_resolver();
-        assert!(
-            text.contains("nameserver 169.254.67.83\n") && text.contains("search weft.local\n")
-        );
+        assert!(text.contains("nameserver 169.254.67.83\n") && text.contains("search weft.local\n"));
     }
 
     #[test]
@@ -162,9 +150,6 @@ mod tests {
         let mut found = others(folder.path(), Path::new("/kept"), &[("hosts", None)]).unwrap();
         found.sort();
         let expected = [("file", "/kept/file"), ("link", "../elsewhere")];
-        assert_eq!(
-            found,
-            expected.map(|(name, target)| (OsString::from(name), PathBuf::from(target)))
-        );
+        assert_eq!(found, expected.map(|(name, target)| (OsString::from(name), PathBuf::from(target))));
     }
 }

@@ -67,11 +67,7 @@ pub(crate) fn run(args: &PingArgs) -> Result<ExitCode> {
             say::line(&describe(&answer))?;
         }
     }
-    Ok(if all {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(if all { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn describe(answer: &Answer) -> String {
@@ -95,10 +91,7 @@ pub(crate) fn milliseconds(us: u64) -> String {
 }
 
 fn ask(name: &str, args: &PingArgs) -> Answer {
-    let mut answer = Answer {
-        name: name.to_owned(),
-        ..Answer::default()
-    };
+    let mut answer = Answer { name: name.to_owned(), ..Answer::default() };
     let address = match look_up(name, args.ipv6) {
         Ok(address) => address,
         Err(error) => {
@@ -136,10 +129,7 @@ fn look_up(name: &str, ipv6: bool) -> Result<IpAddr> {
         .filter(|ip| ip.is_ipv6() || !ipv6)
         .collect();
     found.sort_by_key(IpAddr::is_ipv6);
-    found
-        .first()
-        .copied()
-        .context("the name has no such address")
+    found.first().copied().context("the name has no such address")
 }
 
 fn echo(address: IpAddr, sequence: u16, args: &PingArgs) -> Result<Duration> {
@@ -151,15 +141,10 @@ fn echo(address: IpAddr, sequence: u16, args: &PingArgs) -> Result<Duration> {
         IpAddr::V4(_) => ICMP,
         IpAddr::V6(_) => ICMPV6,
     };
-    let mut socket =
-        Socket::new(protocol.domain, Type::RAW, Some(protocol.number)).context("cannot send")?;
-    socket
-        .connect(&SocketAddr::from((address, 0)).into())
-        .context("cannot send")?;
+    let mut socket = Socket::new(protocol.domain, Type::RAW, Some(protocol.number)).context("cannot send")?;
+    socket.connect(&SocketAddr::from((address, 0)).into()).context("cannot send")?;
     let start = Instant::now();
-    socket
-        .send(&request(&protocol, identifier, sequence, &payload))
-        .context("cannot send")?;
+    socket.send(&request(&protocol, identifier, sequence, &payload)).context("cannot send")?;
     let mut buffer = vec![0; MAX_PACKET];
     loop {
         let left = timeout.saturating_sub(start.elapsed());
@@ -171,10 +156,7 @@ fn echo(address: IpAddr, sequence: u16, args: &PingArgs) -> Result<Duration> {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => continue,
             length => length.context(REFUSED)?,
         };
-        match buffer
-            .get(..length)
-            .and_then(|packet| reply(&protocol, packet, identifier, sequence))
-        {
+        match buffer.get(..length).and_then(|packet| reply(&protocol, packet, identifier, sequence)) {
             Some(back) if back == payload => return Ok(start.elapsed()),
             Some(_) => bail!("the answer brought back other bytes"),
             None => {}
@@ -196,21 +178,10 @@ struct Echoes {
 }
 
 /// RFC 792.
-const ICMP: Echoes = Echoes {
-    domain: Domain::IPV4,
-    number: Protocol::ICMPV4,
-    request: 8,
-    reply: 0,
-    with_header: true,
-};
+const ICMP: Echoes = Echoes { domain: Domain::IPV4, number: Protocol::ICMPV4, request: 8, reply: 0, with_header: true };
 /// RFC 4443; the kernel recomputes the checksum, since it covers the IP addresses.
-const ICMPV6: Echoes = Echoes {
-    domain: Domain::IPV6,
-    number: Protocol::ICMPV6,
-    request: 128,
-    reply: 129,
-    with_header: false,
-};
+const ICMPV6: Echoes =
+    Echoes { domain: Domain::IPV6, number: Protocol::ICMPV6, request: 128, reply: 129, with_header: false };
 
 /// The largest packet.
 const MAX_PACKET: usize = 65_535;
@@ -234,17 +205,8 @@ fn request(protocol: &Echoes, identifier: u16, sequence: u16, payload: &[u8]) ->
 }
 
 /// The payload of a received packet, if it is the reply to our echo.
-fn reply<'a>(
-    protocol: &Echoes,
-    packet: &'a [u8],
-    identifier: u16,
-    sequence: u16,
-) -> Option<&'a [u8]> {
-    let header_length = if protocol.with_header {
-        usize::from(packet.first()? & 0xf) * 4
-    } else {
-        0
-    };
+fn reply<'a>(protocol: &Echoes, packet: &'a [u8], identifier: u16, sequence: u16) -> Option<&'a [u8]> {
+    let header_length = if protocol.with_header { usize::from(packet.first()? & 0xf) * 4 } else { 0 };
     let (header, data) = packet.get(header_length..)?.split_first_chunk::<8>()?;
     let [kind, code, _, _, a, b, c, d] = *header;
     let ours = kind == protocol.reply
@@ -272,14 +234,7 @@ mod tests {
     use super::*;
 
     fn args(size: u16) -> PingArgs {
-        PingArgs {
-            names: Vec::new(),
-            count: 1,
-            timeout: 500,
-            size,
-            ipv6: false,
-            json: false,
-        }
+        PingArgs { names: Vec::new(), count: 1, timeout: 500, size, ipv6: false, json: false }
     }
 
     #[test]
@@ -293,26 +248,16 @@ mod tests {
     #[test]
     fn only_our_own_reply_counts() {
         let ip = [vec![0x45], vec![0; 19]].concat();
-        let echo = |kind: u8, identifier: u8| {
-            [ip.clone(), vec![kind, 0, 0, 0, 0, identifier, 0, 3, b'x']].concat()
-        };
+        let echo = |kind: u8, identifier: u8| [ip.clone(), vec![kind, 0, 0, 0, 0, identifier, 0, 3, b'x']].concat();
         assert_eq!(reply(&ICMP, &echo(0, 7), 7, 3), Some(b"x".as_slice()));
         assert_eq!(reply(&ICMP, &echo(8, 7), 7, 3), None, "our own request");
-        assert_eq!(
-            reply(&ICMP, &echo(0, 8), 7, 3),
-            None,
-            "an answer to another"
-        );
+        assert_eq!(reply(&ICMP, &echo(0, 8), 7, 3), None, "an answer to another");
         let echo6 = [129, 0, 0, 0, 0, 7, 0, 3, b'x'];
         assert_eq!(reply(&ICMPV6, &echo6, 7, 3), Some(b"x".as_slice()));
         for length in 0..28 {
             assert_eq!(reply(&ICMP, &echo(0, 7)[..length], 7, 3), None);
         }
-        assert_eq!(
-            reply(&ICMP, &[0x4f; 30], 7, 3),
-            None,
-            "a header longer than the packet"
-        );
+        assert_eq!(reply(&ICMP, &[0x4f; 30], 7, 3), None, "a header longer than the packet");
     }
 
     #[test]

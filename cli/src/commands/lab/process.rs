@@ -13,9 +13,7 @@ use super::spawn_place;
 
 /// When a process started, in clock ticks since boot; none if it is gone or a zombie.
 pub(crate) fn started(pid: u32) -> Option<u64> {
-    stat(pid)
-        .filter(|stat| !stat.has_ended())
-        .map(|stat| stat.started)
+    stat(pid).filter(|stat| !stat.has_ended()).map(|stat| stat.started)
 }
 
 /// The process that holds a place in the lab with this PID 1.
@@ -26,15 +24,10 @@ pub(crate) fn holder(root: u32, place: Place) -> Option<u32> {
         Place::Host(_) => 1,
         Place::Container(_) => 2,
     };
-    let holds = |pid| {
-        fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| spawn_place::holds(&line, place))
-    };
+    let holds = |pid| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| spawn_place::holds(&line, place));
     // It was started soon after the root, so few processes are read before it, however many the machine runs.
     let (later, earlier): (Vec<_>, Vec<_>) = pids().partition(|pid| *pid > root);
-    later
-        .into_iter()
-        .chain(earlier)
-        .find(|pid| ancestor(*pid, generations) == Some(root) && holds(*pid))
+    later.into_iter().chain(earlier).find(|pid| ancestor(*pid, generations) == Some(root) && holds(*pid))
 }
 
 fn ancestor(pid: u32, generations: u8) -> Option<u32> {
@@ -86,9 +79,7 @@ mod tests {
     fn a_process_has_ended_only_when_all_its_threads_have() {
         let ended = |state, threads| {
             let tail = format!("7 42 42 0 -1 0 1 2 3 4 5 6 7 8 20 0 {threads} 0 98765");
-            parse_stat(&format!("42 (x) {state} {tail}"))
-                .unwrap()
-                .has_ended()
+            parse_stat(&format!("42 (x) {state} {tail}")).unwrap().has_ended()
         };
         assert!(ended('Z', 1) && ended('X', 0));
         assert!(!ended('Z', 2), "another thread is still at work");

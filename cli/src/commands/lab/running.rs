@@ -30,14 +30,8 @@ impl Lab {
     /// If it is not up.
     pub(crate) fn find(name: &LabName) -> Result<Self> {
         match LabDir::of(name).running()? {
-            Some(record) => Ok(Self {
-                name: name.clone(),
-                record,
-            }),
-            None => bail!(
-                "{} is not up: bring it up with `weft lab up`",
-                name.in_words()
-            ),
+            Some(record) => Ok(Self { name: name.clone(), record }),
+            None => bail!("{} is not up: bring it up with `weft lab up`", name.in_words()),
         }
     }
 
@@ -52,11 +46,7 @@ impl Lab {
     /// If the place does not exist, or is gone.
     pub(crate) fn holder(&self, place: Place) -> Result<u32> {
         if !self.layout().has(place) {
-            bail!(
-                "{} has no {place}: it has {}",
-                self.name.in_words(),
-                self.layout()
-            );
+            bail!("{} has no {place}: it has {}", self.name.in_words(), self.layout());
         }
         process::holder(self.record.pid, place)
             .with_context(|| format!("{place} is gone: take the lab down and up again"))
@@ -129,11 +119,7 @@ impl Started {
         if success {
             return Ok(printed);
         }
-        let stderr = if stderr.trim().is_empty() {
-            printed
-        } else {
-            stderr
-        };
+        let stderr = if stderr.trim().is_empty() { printed } else { stderr };
         bail!("`{words}` on {place} failed: {}", stderr.trim())
     }
 
@@ -142,12 +128,7 @@ impl Started {
     /// # Errors
     /// If waiting fails, or the command times out and is terminated.
     pub(crate) fn outcome(self) -> Result<(bool, String, String)> {
-        let Self {
-            place,
-            words,
-            child,
-            within,
-        } = self;
+        let Self { place, words, child, within } = self;
         let (done, waiting) = mpsc::channel::<()>();
         let pid = child.id();
         let watchdog = thread::spawn(move || {
@@ -155,22 +136,13 @@ impl Started {
             // The signal is forwarded to the command; a failure means that it has already exited.
             late && sandbox::send_signal(pid, sandbox::TERMINATE).is_ok()
         });
-        let output = child
-            .wait_with_output()
-            .with_context(|| format!("cannot wait for `{words}`"))?;
+        let output = child.wait_with_output().with_context(|| format!("cannot wait for `{words}`"))?;
         drop(done);
         if watchdog.join().unwrap_or(false) {
-            bail!(
-                "`{words}` on {place} did not end within {} s",
-                within.as_secs()
-            );
+            bail!("`{words}` on {place} did not end within {} s", within.as_secs());
         }
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok((
-            output.status.success(),
-            text(&output.stdout),
-            text(&output.stderr),
-        ))
+        Ok((output.status.success(), text(&output.stdout), text(&output.stderr)))
     }
 }
 
@@ -180,14 +152,8 @@ const LOG_FOLDERS: [&str; 3] = ["run/weft", "var/lib/weft", "var/log/weft"];
 const TAIL_LINES: usize = 20;
 
 fn logs_below(root: &Path) -> Vec<PathBuf> {
-    let entries = LOG_FOLDERS
-        .iter()
-        .filter_map(|folder| fs::read_dir(root.join(folder)).ok());
-    let mut found: Vec<_> = entries
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .collect();
+    let entries = LOG_FOLDERS.iter().filter_map(|folder| fs::read_dir(root.join(folder)).ok());
+    let mut found: Vec<_> = entries.flatten().flatten().map(|entry| entry.path()).collect();
     found.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
     found.sort();
     found
@@ -197,11 +163,7 @@ fn tail(path: &Path) -> String {
     let bytes = fs::read(path).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
     let lines: Vec<_> = text.lines().collect();
-    lines
-        .iter()
-        .skip(lines.len().saturating_sub(TAIL_LINES))
-        .map(|line| format!("{line}\n"))
-        .collect()
+    lines.iter().skip(lines.len().saturating_sub(TAIL_LINES)).map(|line| format!("{line}\n")).collect()
 }
 
 #[cfg(test)]
@@ -210,51 +172,26 @@ mod tests {
 
     fn started(script: &str, within: Duration) -> Started {
         let mut command = Command::new("sh");
-        command
-            .args(["-c", script])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().unwrap();
-        Started {
-            place: Place::Host(1),
-            words: script.to_owned(),
-            child,
-            within,
-        }
+        Started { place: Place::Host(1), words: script.to_owned(), child, within }
     }
 
     #[test]
     fn what_takes_too_long_is_ended() {
         let begin = std::time::Instant::now();
-        let error = started("exec sleep 60", Duration::from_millis(50))
-            .finish()
-            .unwrap_err();
-        assert!(
-            error.to_string().contains("on host1 did not end within"),
-            "{error}"
-        );
+        let error = started("exec sleep 60", Duration::from_millis(50)).finish().unwrap_err();
+        assert!(error.to_string().contains("on host1 did not end within"), "{error}");
         assert!(begin.elapsed() < Duration::from_secs(30));
     }
 
     #[test]
     fn what_fails_is_told_in_its_own_words() {
-        let error = started("echo out; echo why >&2; exit 3", COMMAND_TIMEOUT)
-            .finish()
-            .unwrap_err();
-        assert!(
-            error.to_string().ends_with("on host1 failed: why"),
-            "{error}"
-        );
-        let error = started("echo out; exit 3", COMMAND_TIMEOUT)
-            .finish()
-            .unwrap_err();
+        let error = started("echo out; echo why >&2; exit 3", COMMAND_TIMEOUT).finish().unwrap_err();
+        assert!(error.to_string().ends_with("on host1 failed: why"), "{error}");
+        let error = started("echo out; exit 3", COMMAND_TIMEOUT).finish().unwrap_err();
         assert!(error.to_string().ends_with("failed: out"), "{error}");
-        assert_eq!(
-            started("echo out; echo why >&2", COMMAND_TIMEOUT)
-                .finish()
-                .unwrap(),
-            "out\n"
-        );
+        assert_eq!(started("echo out; echo why >&2", COMMAND_TIMEOUT).finish().unwrap(), "out\n");
     }
 
     #[test]
@@ -262,11 +199,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir_all(folder.path().join("run/weft")).unwrap();
         let path = folder.path().join("run/weft/weft.log");
-        fs::write(
-            &path,
-            (1..=50).map(|n| format!("line {n}\n")).collect::<String>(),
-        )
-        .unwrap();
+        fs::write(&path, (1..=50).map(|n| format!("line {n}\n")).collect::<String>()).unwrap();
         fs::write(folder.path().join("run/weft/weft.pid"), "1").unwrap();
         assert_eq!(logs_below(folder.path()), [path.as_path()]);
         let shown = tail(&path);

@@ -45,10 +45,7 @@ impl Spawned {
             .stderr(log)
             .spawn()
             .context("cannot start the weft program again")?;
-        let pipes = child
-            .stdin
-            .take()
-            .zip(child.stdout.take().map(BufReader::new));
+        let pipes = child.stdin.take().zip(child.stdout.take().map(BufReader::new));
         let (to, mut from) = pipes.context("a child without pipes")?;
         let message = read_line(&mut from)?;
         child.wait().context("cannot wait for a child")?;
@@ -57,12 +54,7 @@ impl Spawned {
             Some(("error", why)) => bail!("{why}"),
             Some(_) | None => bail!("{place} ended before it was up"),
         };
-        Ok(Self {
-            pid,
-            place,
-            to,
-            from,
-        })
+        Ok(Self { pid, place, to, from })
     }
 
     /// Tells the place to continue.
@@ -70,9 +62,7 @@ impl Spawned {
     /// # Errors
     /// If it is gone.
     pub(crate) fn go(&mut self) -> Result<()> {
-        self.to
-            .write_all(b"go\n")
-            .with_context(|| format!("{} ended too early", self.place))
+        self.to.write_all(b"go\n").with_context(|| format!("{} ended too early", self.place))
     }
 
     /// Waits until the place is ready; returns the pipe to its standard input, which it still reads.
@@ -102,8 +92,7 @@ pub(super) fn command(place: Place, layout: Layout) -> Command {
 
 pub(super) fn read_line(from: &mut impl BufRead) -> Result<String> {
     let mut line = String::new();
-    from.read_line(&mut line)
-        .context("cannot read what a child says")?;
+    from.read_line(&mut line).context("cannot read what a child says")?;
     Ok(line.trim_end().to_owned())
 }
 
@@ -129,15 +118,9 @@ mod tests {
 
     #[test]
     fn a_place_is_known_by_its_command_line() {
-        let layout = Layout {
-            hosts: 12,
-            containers: 1,
-        };
+        let layout = Layout { hosts: 12, containers: 1 };
         let mut command = command(Place::Host(1), layout);
-        assert!(
-            !holds(&line_of(&command), Place::Host(1)),
-            "the process outside holds nothing"
-        );
+        assert!(!holds(&line_of(&command), Place::Host(1)), "the process outside holds nothing");
         command.arg("--inside");
         let line = line_of(&command);
         assert!(holds(&line, Place::Host(1)));
@@ -152,12 +135,7 @@ mod tests {
 
     #[test]
     fn other_command_lines_hold_no_place() {
-        for line in [
-            b"".as_slice(),
-            b"\0",
-            b"weft\0lab\0",
-            b"sh\0-c\0lab run-as host1 --inside\0",
-        ] {
+        for line in [b"".as_slice(), b"\0", b"weft\0lab\0", b"sh\0-c\0lab run-as host1 --inside\0"] {
             assert!(!holds(line, Place::Host(1)));
         }
     }

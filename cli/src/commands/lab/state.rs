@@ -47,11 +47,7 @@ impl LabName {
 
     /// The lab in a sentence: "the lab", or "lab NAME".
     pub(crate) fn in_words(&self) -> String {
-        if self.is_default() {
-            "the lab".to_owned()
-        } else {
-            format!("lab {self}")
-        }
+        if self.is_default() { "the lab".to_owned() } else { format!("lab {self}") }
     }
 }
 
@@ -60,15 +56,11 @@ impl FromStr for LabName {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let fits = (1..=32).contains(&text.len())
-            && text
-                .bytes()
-                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
+            && text.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
         if fits {
             Ok(Self(text.to_owned()))
         } else {
-            Err(format!(
-                "{text:?} cannot name a lab: use 1 to 32 of a-z, 0-9 and -"
-            ))
+            Err(format!("{text:?} cannot name a lab: use 1 to 32 of a-z, 0-9 and -"))
         }
     }
 }
@@ -92,20 +84,12 @@ impl Record {
     /// The record of a lab whose PID 1 is `pid`; none if that process has already exited.
     pub(crate) fn of(pid: u32, layout: Layout) -> Option<Self> {
         let started = process::started(pid)?;
-        Some(Self {
-            format: FORMAT,
-            boot: boot(),
-            pid,
-            started,
-            layout,
-        })
+        Some(Self { format: FORMAT, boot: boot(), pid, started, layout })
     }
 
     /// Whether the lab's processes are running.
     pub(crate) fn lives(&self) -> bool {
-        self.format == FORMAT
-            && self.boot == boot()
-            && process::started(self.pid) == Some(self.started)
+        self.format == FORMAT && self.boot == boot() && process::started(self.pid) == Some(self.started)
     }
 
     /// Ends all processes of the lab and waits until they are gone.
@@ -131,10 +115,7 @@ impl Record {
 }
 
 fn boot() -> String {
-    fs::read_to_string("/proc/sys/kernel/random/boot_id")
-        .unwrap_or_default()
-        .trim()
-        .to_owned()
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 
 /// The directory of a lab.
@@ -149,10 +130,7 @@ impl LabDir {
     pub(crate) fn of(name: &LabName) -> Self {
         let user = sandbox::user_id();
         let path = base(user, runtime(user)).join(&name.0);
-        Self {
-            name: name.clone(),
-            path,
-        }
+        Self { name: name.clone(), path }
     }
 
     /// The error log of the lab's own processes.
@@ -188,20 +166,12 @@ impl LabDir {
             self.make()?;
             let lock = File::open(&self.path).with_context(|| cannot("open", &self.path))?;
             if !try_lock(&lock).with_context(|| cannot("lock", &self.path))? {
-                bail!(
-                    "another `weft lab` command is at work on lab {}: wait until it is done",
-                    self.name
-                );
+                bail!("another `weft lab` command is at work on lab {}: wait until it is done", self.name);
             }
             // The previous holder may have removed the directory, which would make our lock useless.
             let locked = lock.metadata()?;
-            if fs::metadata(&self.path)
-                .is_ok_and(|there| (there.dev(), there.ino()) == (locked.dev(), locked.ino()))
-            {
-                return Ok(LockedDir {
-                    dir: self.clone(),
-                    _lock: lock,
-                });
+            if fs::metadata(&self.path).is_ok_and(|there| (there.dev(), there.ino()) == (locked.dev(), locked.ino())) {
+                return Ok(LockedDir { dir: self.clone(), _lock: lock });
             }
         }
     }
@@ -303,16 +273,10 @@ impl LockedDir {
 mod tests {
     use super::*;
 
-    const LAYOUT: Layout = Layout {
-        hosts: 2,
-        containers: 1,
-    };
+    const LAYOUT: Layout = Layout { hosts: 2, containers: 1 };
 
     fn dir_in(folder: &Path) -> LabDir {
-        LabDir {
-            name: "t".parse().unwrap(),
-            path: folder.join("weft-lab").join("t"),
-        }
+        LabDir { name: "t".parse().unwrap(), path: folder.join("weft-lab").join("t") }
     }
 
     #[test]
@@ -325,14 +289,8 @@ mod tests {
 
     #[test]
     fn root_and_others_have_places_of_their_own() {
-        assert_eq!(
-            base(0, Some("/run/user/0".into())),
-            Path::new("/run/weft-lab")
-        );
-        assert_eq!(
-            base(7, Some("/run/user/7".into())),
-            Path::new("/run/user/7/weft-lab")
-        );
+        assert_eq!(base(0, Some("/run/user/0".into())), Path::new("/run/weft-lab"));
+        assert_eq!(base(7, Some("/run/user/7".into())), Path::new("/run/user/7/weft-lab"));
         assert_eq!(base(7, None), Path::new("/tmp/weft-lab-7"));
     }
 
@@ -340,27 +298,9 @@ mod tests {
     fn a_record_is_of_one_run_of_one_process() {
         let us = Record::of(std::process::id(), LAYOUT).unwrap();
         assert!(us.lives());
-        assert!(
-            !Record {
-                started: us.started + 1,
-                ..us.clone()
-            }
-            .lives()
-        );
-        assert!(
-            !Record {
-                boot: "another".to_owned(),
-                ..us.clone()
-            }
-            .lives()
-        );
-        assert!(
-            !Record {
-                format: FORMAT + 1,
-                ..us
-            }
-            .lives()
-        );
+        assert!(!Record { started: us.started + 1, ..us.clone() }.lives());
+        assert!(!Record { boot: "another".to_owned(), ..us.clone() }.lives());
+        assert!(!Record { format: FORMAT + 1, ..us }.lives());
         assert!(Record::of(u32::MAX, LAYOUT).is_none());
     }
 
@@ -382,10 +322,7 @@ mod tests {
     fn a_lab_that_crashed_does_not_run() {
         let folder = tempfile::tempdir().unwrap();
         let dir = dir_in(folder.path());
-        let mut child = std::process::Command::new("sleep")
-            .arg("60")
-            .spawn()
-            .unwrap();
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let record = Record::of(child.id(), LAYOUT).unwrap();
         dir.lock().unwrap().save(&record).unwrap();
         assert_eq!(dir.running().unwrap(), Some(record.clone()));

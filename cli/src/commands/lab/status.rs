@@ -56,27 +56,16 @@ pub(crate) fn run(args: &StatusArgs) -> Result<()> {
         pid: lab.record.pid,
         hosts: (1..=lab.layout().hosts).map(|n| host(&lab, n)).collect(),
         // A LAN that is gone has no cuts.
-        cuts: wires::cuts(&lab)
-            .unwrap_or_default()
-            .iter()
-            .map(|(a, b)| (a.to_string(), b.to_string()))
-            .collect(),
+        cuts: wires::cuts(&lab).unwrap_or_default().iter().map(|(a, b)| (a.to_string(), b.to_string())).collect(),
     };
-    let text = if args.json {
-        serde_json::to_string_pretty(&status)?
-    } else {
-        describe(&status)
-    };
+    let text = if args.json { serde_json::to_string_pretty(&status)? } else { describe(&status) };
     Ok(say::line(&text)?)
 }
 
 fn host(lab: &Lab, number: u16) -> Host {
     let place = Place::Host(number);
     let report = report(lab, place).ok();
-    let containers = lab
-        .layout()
-        .containers_of(number)
-        .map(|container| describe_container(container, report.as_ref()));
+    let containers = lab.layout().containers_of(number).map(|container| describe_container(container, report.as_ref()));
     Host {
         name: place.to_string(),
         address: place.address().map(|a| a.to_string()).unwrap_or_default(),
@@ -87,14 +76,8 @@ fn host(lab: &Lab, number: u16) -> Host {
 
 fn router(report: &Report) -> Router {
     let connections = &report.router.connections;
-    let established = connections
-        .iter()
-        .filter(|connection| connection.state == ConnectionState::Established);
-    Router {
-        peer: report.router.name.to_string(),
-        established: established.count(),
-        connections: connections.len(),
-    }
+    let established = connections.iter().filter(|connection| connection.state == ConnectionState::Established);
+    Router { peer: report.router.name.to_string(), established: established.count(), connections: connections.len() }
 }
 
 fn describe_container(container: Place, report: Option<&Report>) -> Container {
@@ -102,10 +85,7 @@ fn describe_container(container: Place, report: Option<&Report>) -> Container {
     let dns = report.and_then(|report| report.dns.as_ref());
     let entries = dns.iter().flat_map(|dns| &dns.entries);
     let ours = entries.filter(|entry| entry.name == name);
-    Container {
-        name: container.to_string(),
-        addresses: ours.map(|entry| entry.address.to_string()).collect(),
-    }
+    Container { name: container.to_string(), addresses: ours.map(|entry| entry.address.to_string()).collect() }
 }
 
 fn describe(status: &Status) -> String {
@@ -122,11 +102,7 @@ fn describe(status: &Status) -> String {
         };
         lines.push(format!("{:<8} {:<13} {router}", host.name, host.address));
         for container in &host.containers {
-            let addresses = if container.addresses.is_empty() {
-                "-".to_owned()
-            } else {
-                container.addresses.join(" ")
-            };
+            let addresses = if container.addresses.is_empty() { "-".to_owned() } else { container.addresses.join(" ") };
             lines.push(format!("  {:<6} {addresses}", container.name));
         }
     }
@@ -142,11 +118,7 @@ mod tests {
 
     #[test]
     fn the_status_shows_hosts_containers_and_cuts() {
-        let router = Router {
-            peer: "3a:01:02:03:04:05".to_owned(),
-            established: 1,
-            connections: 2,
-        };
+        let router = Router { peer: "3a:01:02:03:04:05".to_owned(), established: 1, connections: 2 };
         let container = |name: &str, addresses: &[&str]| Container {
             name: name.to_owned(),
             addresses: addresses.iter().map(ToString::to_string).collect(),

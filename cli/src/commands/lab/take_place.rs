@@ -22,11 +22,7 @@ pub(crate) struct RunAsArgs {
 
 /// Runs `lab run-as`. Returns only in the outer process, or on an error, which has been sent to the parent.
 pub(crate) fn run_as(args: &RunAsArgs) -> Result<()> {
-    let result = if args.inside {
-        inside(args)
-    } else {
-        outside(args)
-    };
+    let result = if args.inside { inside(args) } else { outside(args) };
     if let Err(error) = &result {
         // One line, whatever the error holds.
         report(&format!("error {error:#}").replace('\n', " "))?;
@@ -35,12 +31,7 @@ pub(crate) fn run_as(args: &RunAsArgs) -> Result<()> {
 }
 
 fn outside(args: &RunAsArgs) -> Result<()> {
-    let mut kinds = vec![
-        Namespace::Network,
-        Namespace::Mount,
-        Namespace::Hostname,
-        Namespace::Process,
-    ];
+    let mut kinds = vec![Namespace::Network, Namespace::Mount, Namespace::Hostname, Namespace::Process];
     if args.place == Place::Lan {
         sandbox::leave_terminal().context("cannot leave the terminal")?;
         if !sandbox::has_sys_admin() {
@@ -91,7 +82,5 @@ async fn set_up_container(container: Place) -> Result<()> {
 
 fn report(line: &str) -> Result<()> {
     let mut out = io::stdout().lock();
-    writeln!(out, "{line}")
-        .and_then(|()| out.flush())
-        .context("nobody listens any more")
+    writeln!(out, "{line}").and_then(|()| out.flush()).context("nobody listens any more")
 }

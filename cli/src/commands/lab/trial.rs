@@ -102,11 +102,7 @@ pub(crate) fn try_out(name: &LabName, options: &UpOptions, json: bool) -> Result
     rising.take_down()?;
     let matrix = shown?;
     say::progress("the lab is down");
-    Ok(if matrix.is_full() {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    })
+    Ok(if matrix.is_full() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Starts the network, and prints its status.
@@ -148,19 +144,13 @@ fn begin(name: &LabName, layout: Layout) -> Result<Option<Rising>> {
     let rising = Rising::begin(name, layout)?;
     match &rising {
         Some(_) => say::progress(&format!("hosts: {} on a virtual LAN", listed(layout))),
-        None => say::progress(&format!(
-            "{} is already up; you can take it down with `weft lab down`",
-            name.in_words()
-        )),
+        None => say::progress(&format!("{} is already up; you can take it down with `weft lab down`", name.in_words())),
     }
     Ok(rising)
 }
 
 fn listed(layout: Layout) -> String {
-    let hosts: Vec<_> = layout
-        .hosts()
-        .filter_map(|host| Some(format!("{host} {}", host.address()?)))
-        .collect();
+    let hosts: Vec<_> = layout.hosts().filter_map(|host| Some(format!("{host} {}", host.address()?))).collect();
     match hosts.as_slice() {
         [first, _, _, _, .., last] => format!("{first} to {last}"),
         few => few.join(", "),
@@ -175,11 +165,7 @@ fn show(rising: &Rising, attached: &[Attached], matrix: &Matrix) -> Result<()> {
     say::line(&format!("\nround trips by name, in ms\n{matrix}"))?;
     for words in [["weft", "status"].as_slice(), &["weft", "host", "list"]] {
         let printed = rising.lab.run(Place::Host(1), words)?;
-        say::line(&format!(
-            "\nhost1$ {}\n{}",
-            words.join(" "),
-            printed.trim_end()
-        ))?;
+        say::line(&format!("\nhost1$ {}\n{}", words.join(" "), printed.trim_end()))?;
     }
     Ok(())
 }
@@ -191,12 +177,7 @@ fn complain(matrix: &Matrix) {
     }
 }
 
-fn show_json(
-    layout: Layout,
-    containers: Vec<Attached>,
-    matrix: &Matrix,
-    status: Option<Value>,
-) -> Result<()> {
+fn show_json(layout: Layout, containers: Vec<Attached>, matrix: &Matrix, status: Option<Value>) -> Result<()> {
     let host = |name: Place| name.address().map(|address| Host { name, address });
     let findings = Findings {
         hosts: layout.hosts().filter_map(host).collect(),
@@ -209,11 +190,7 @@ fn show_json(
 }
 
 fn next_steps(args: &UpArgs, layout: Layout) -> String {
-    let name = if args.lab.name.is_default() {
-        String::new()
-    } else {
-        format!(" --name {}", args.lab.name)
-    };
+    let name = if args.lab.name.is_default() { String::new() } else { format!(" --name {}", args.lab.name) };
     let mut lines = vec![format!("weft lab exec{name} host1 -- weft status")];
     if layout.containers().count() > 1 {
         lines.push(format!("weft lab exec{name} c1 -- weft lab ping c2"));

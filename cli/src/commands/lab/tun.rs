@@ -10,27 +10,19 @@ const DEVICE: &str = "/dev/net/tun";
 
 /// Opens the device and closes it again.
 pub(crate) fn check() -> Result<()> {
-    judge(
-        File::options()
-            .read(true)
-            .write(true)
-            .open(DEVICE)
-            .map(drop),
-    )
+    judge(File::options().read(true).write(true).open(DEVICE).map(drop))
 }
 
 fn judge(opened: io::Result<()>) -> Result<()> {
     /// ENXIO and ENODEV: a node without a driver behind it.
     const NO_DRIVER: [i32; 2] = [6, 19];
     match opened {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => bail!(
-            "{DEVICE} is closed to this user: run as root, or open it with `sudo chmod 0666 {DEVICE}`"
-        ),
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            bail!("{DEVICE} is closed to this user: run as root, or open it with `sudo chmod 0666 {DEVICE}`")
+        }
         Err(error)
             if error.kind() == ErrorKind::NotFound
-                || error
-                    .raw_os_error()
-                    .is_some_and(|number| NO_DRIVER.contains(&number)) =>
+                || error.raw_os_error().is_some_and(|number| NO_DRIVER.contains(&number)) =>
         {
             bail!(
                 "there is no {DEVICE}: load the driver with `modprobe tun`; in a container, start it with \
@@ -47,11 +39,7 @@ mod tests {
 
     #[test]
     fn each_way_to_fail_names_its_remedy() {
-        let words = |number| {
-            judge(Err(io::Error::from_raw_os_error(number)))
-                .unwrap_err()
-                .to_string()
-        };
+        let words = |number| judge(Err(io::Error::from_raw_os_error(number))).unwrap_err().to_string();
         assert!(words(13).contains("chmod 0666 /dev/net/tun"));
         assert!(words(2).contains("modprobe tun") && words(19).contains("modprobe tun"));
         assert!(words(24).contains("cannot open /dev/net/tun"));

@@ -70,23 +70,14 @@ impl Rising {
         match spawn(&locked, layout, &interruption, &mut record) {
             Ok((record, parent_pipe)) => {
                 let name = name.clone();
-                Ok(Some(Self {
-                    locked,
-                    lab: Lab { name, record },
-                    parent_pipe,
-                    interruption,
-                }))
+                Ok(Some(Self { locked, lab: Lab { name, record }, parent_pipe, interruption }))
             }
             Err(error) => {
                 interruption.yield_to();
                 record.as_ref().map_or(Ok(()), Record::end)?;
                 let log = fs::read_to_string(locked.dir.log()).unwrap_or_default();
                 locked.remove()?;
-                Err(if log.trim().is_empty() {
-                    error
-                } else {
-                    error.context(log.trim().to_owned())
-                })
+                Err(if log.trim().is_empty() { error } else { error.context(log.trim().to_owned()) })
             }
         }
     }
@@ -127,22 +118,15 @@ impl Rising {
         let layout = self.lab.layout();
         let first = Place::Host(1);
         for host in layout.hosts().skip(1) {
-            self.lab
-                .run(host, &["weft", "connect", &first.to_string()])?;
+            self.lab.run(host, &["weft", "connect", &first.to_string()])?;
         }
-        say::progress(&format!(
-            "routers: launched on {} hosts, connected to {first} by name",
-            layout.hosts
-        ));
+        say::progress(&format!("routers: launched on {} hosts, connected to {first} by name", layout.hosts));
         let deadline = Instant::now() + settle_within(layout);
         for host in layout.hosts() {
             while reachable(&report(&self.lab, host)?) < usize::from(layout.hosts) {
                 if Instant::now() > deadline {
                     let connections = self.lab.run(host, &["weft", "status", "connections"])?;
-                    bail!(
-                        "the routers did not find each other; {host} says:\n{}",
-                        connections.trim_end()
-                    );
+                    bail!("the routers did not find each other; {host} says:\n{}", connections.trim_end());
                 }
                 thread::sleep(POLL_INTERVAL);
             }
@@ -158,15 +142,9 @@ impl Rising {
                 let name = format!("{container}.{DOMAIN}");
                 let target = format!("netns:{container}");
                 let host = Place::Host(host);
-                let printed = self
-                    .lab
-                    .run(host, &["weft", "attach", "--name", &name, &target])?;
+                let printed = self.lab.run(host, &["weft", "attach", "--name", &name, &target])?;
                 let addresses = printed.split_whitespace().map(str::to_owned).collect();
-                attached.push(Attached {
-                    name: container,
-                    host,
-                    addresses,
-                });
+                attached.push(Attached { name: container, host, addresses });
             }
         }
         if !attached.is_empty() {
@@ -232,10 +210,5 @@ pub(crate) fn report(lab: &Lab, host: Place) -> Result<Report> {
 }
 
 fn reachable(report: &Report) -> usize {
-    report
-        .router
-        .peers
-        .iter()
-        .filter(|peer| peer.reachable != Reach::Unreachable)
-        .count()
+    report.router.peers.iter().filter(|peer| peer.reachable != Reach::Unreachable).count()
 }

@@ -71,20 +71,13 @@ pub(crate) fn cuts(lab: &Lab) -> Result<Vec<(Place, Place)>> {
 fn change(lab: &Lab, flag: &str, args: &WireArgs) -> Result<()> {
     check(lab, args)?;
     let (one, other) = (args.one.to_string(), args.other.to_string());
-    lab.run(
-        Place::Lan,
-        &[OURSELVES, "lab", "rewire", flag, &one, &other],
-    )
-    .map(drop)
+    lab.run(Place::Lan, &[OURSELVES, "lab", "rewire", flag, &one, &other]).map(drop)
 }
 
 fn check(lab: &Lab, args: &WireArgs) -> Result<()> {
     for place in [args.one, args.other] {
         if !matches!(place, Place::Host(_)) || !lab.layout().has(place) {
-            bail!(
-                "{place} has no wire on the virtual LAN: give two of host1 to host{}",
-                lab.layout().hosts
-            );
+            bail!("{place} has no wire on the virtual LAN: give two of host1 to host{}", lab.layout().hosts);
         }
     }
     if args.one == args.other {
@@ -113,10 +106,7 @@ pub(crate) fn rewire(args: &RewireArgs) -> Result<()> {
     if is_cut || is_mended {
         TableWriter::new(TABLE).sync(Some(&Arc::new(table(&cuts))))?;
     }
-    let lines: Vec<_> = cuts
-        .iter()
-        .map(|(one, other)| format!("{one} {other}"))
-        .collect();
+    let lines: Vec<_> = cuts.iter().map(|(one, other)| format!("{one} {other}")).collect();
     Ok(say::line(&lines.join("\n"))?)
 }
 
@@ -127,9 +117,7 @@ fn table(cuts: &BTreeSet<(Place, Place)>) -> Table {
         set.insert([one, other].map(|place| place.to_string().into()));
         set.insert([other, one].map(|place| place.to_string().into()));
     }
-    let rule = Rule::new()
-        .in_set([Field::Iifname, Field::Oifname], CUTS)
-        .drop();
+    let rule = Rule::new().in_set([Field::Iifname, Field::Oifname], CUTS).drop();
     let mut table = Table::new(TABLE);
     table.add_set(CUTS, set);
     table.add_chain("forward", Chain::filter(Hook::Forward, 0, [rule]));

@@ -30,18 +30,10 @@ pub fn greet(global: &GlobalArgs) {
 /// Waits briefly for the named peers, and returns the outcome for each.
 pub(crate) async fn outcomes(client: &Client, named: &[String]) -> Called<Vec<String>> {
     let report = until(client, ANSWER_TIMEOUT, |router| {
-        router
-            .target_status
-            .iter()
-            .filter(|t| is_named(t, named))
-            .all(is_settled)
+        router.target_status.iter().filter(|t| is_named(t, named)).all(is_settled)
     });
     let report = report.await?;
-    let asked = report
-        .router
-        .target_status
-        .iter()
-        .filter(|target| is_named(target, named));
+    let asked = report.router.target_status.iter().filter(|target| is_named(target, named));
     Ok(asked.map(outcome).collect())
 }
 
@@ -81,10 +73,7 @@ fn words(report: &Report) -> Vec<String> {
         .collect();
     let us = &router.nickname;
     if !connected.is_empty() {
-        words.push(format!(
-            "weft is up on {us}, connected to {}",
-            connected.join(", ")
-        ));
+        words.push(format!("weft is up on {us}, connected to {}", connected.join(", ")));
     } else if router.target_status.iter().all(|target| target.ourselves) {
         // Nodes of a cluster find each other.
         let next = match report.kubernetes {
@@ -111,11 +100,7 @@ fn invitation(router: &Router) -> String {
 }
 
 /// Returns the report once a condition holds, or on timeout.
-pub(crate) async fn until(
-    client: &Client,
-    timeout: Duration,
-    holds: impl Fn(&Router) -> bool,
-) -> Called<Report> {
+pub(crate) async fn until(client: &Client, timeout: Duration, holds: impl Fn(&Router) -> bool) -> Called<Report> {
     let begin = Instant::now();
     loop {
         match client.status().await {
@@ -134,29 +119,17 @@ fn is_answered(router: &Router) -> bool {
     if !targets.iter().any(|target| target.connected) {
         return targets.iter().all(is_settled);
     }
-    if targets
-        .iter()
-        .any(|target| target.connected && !is_reached(router, target))
-    {
+    if targets.iter().any(|target| target.connected && !is_reached(router, target)) {
         return false;
     }
     // Its version comes by gossip, together with the settings that there may be warnings about.
-    router
-        .peers
-        .iter()
-        .filter(|peer| peer.name != router.name)
-        .any(|peer| peer.version.is_some())
+    router.peers.iter().filter(|peer| peer.name != router.name).any(|peer| peer.version.is_some())
 }
 
 /// Whether frames flow to a target. Its connection comes first.
 fn is_reached(router: &Router, target: &TargetStatus) -> bool {
     let is_it = |peer: &&Peer| Some(peer.name) == target.peer;
-    target.connected
-        && router
-            .peers
-            .iter()
-            .find(is_it)
-            .is_some_and(|peer| peer.reachable != Reach::Unreachable)
+    target.connected && router.peers.iter().find(is_it).is_some_and(|peer| peer.reachable != Reach::Unreachable)
 }
 
 fn is_settled(target: &TargetStatus) -> bool {
@@ -185,15 +158,9 @@ mod tests {
     /// A router whose one target, h2, is connected and reached.
     fn joined() -> Router {
         let mut router = crate::testing::busy().router;
-        let other = router
-            .peers
-            .iter()
-            .find(|peer| peer.reachable == Reach::Direct);
-        router.target_status = vec![TargetStatus {
-            connected: true,
-            peer: other.map(|peer| peer.name),
-            ..target("h2")
-        }];
+        let other = router.peers.iter().find(|peer| peer.reachable == Reach::Direct);
+        router.target_status =
+            vec![TargetStatus { connected: true, peer: other.map(|peer| peer.name), ..target("h2") }];
         router
     }
 
@@ -202,20 +169,8 @@ mod tests {
         let h1 = target("h1");
         let gone = "cannot resolve h1".to_owned();
         for (target, message) in [
-            (
-                TargetStatus {
-                    connected: true,
-                    ..h1.clone()
-                },
-                "connected to h1",
-            ),
-            (
-                TargetStatus {
-                    info: gone,
-                    ..h1.clone()
-                },
-                "not yet: cannot resolve h1; it is tried again",
-            ),
+            (TargetStatus { connected: true, ..h1.clone() }, "connected to h1"),
+            (TargetStatus { info: gone, ..h1.clone() }, "not yet: cannot resolve h1; it is tried again"),
             (h1, "not yet: h1 has not answered; it is tried again"),
         ] {
             assert_eq!(outcome(&target), message);

@@ -2,10 +2,7 @@
 //!
 //! Checks that do not depend on the host run during parsing, so that an error names its flag. Combinations of values
 //! are interpreted by the router's `Config`.
-#![allow(
-    rustdoc::broken_intra_doc_links,
-    reason = "the texts are help for people, who read [:PORT] as optional"
-)]
+#![allow(rustdoc::broken_intra_doc_links, reason = "the texts are help for people, who read [:PORT] as optional")]
 
 pub mod greeting;
 mod kubernetes;
@@ -24,8 +21,7 @@ use weft_wire::{ParsePeerNameError, PeerName};
 
 use crate::flag_parsers;
 use crate::flag_parsers::{
-    Advertised, DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, DnsAddress, Ifname, IpallocInit, OrOff,
-    StatusAddress, socket,
+    Advertised, DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, DnsAddress, Ifname, IpallocInit, OrOff, StatusAddress, socket,
 };
 use crate::values::{address, cipher, duration, number, seconds};
 use crate::weave::{LaunchFlags, is_off};
@@ -92,20 +88,10 @@ pub struct LaunchArgs {
     #[arg(long, env = "WEFT_NO_RESUME", value_parser = FalseyValueParser::new())]
     pub no_resume: bool,
     /// Log level
-    #[arg(
-        long,
-        env = "WEFT_LOG_LEVEL",
-        value_name = "LEVEL",
-        default_value = "info"
-    )]
+    #[arg(long, env = "WEFT_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
     pub log_level: LogLevel,
     /// Log format
-    #[arg(
-        long,
-        env = "WEFT_LOG_FORMAT",
-        value_name = "FORMAT",
-        default_value = "text"
-    )]
+    #[arg(long, env = "WEFT_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
     pub log_format: LogFormat,
 
     /// Who this peer is and who may join it.
@@ -145,23 +131,13 @@ pub struct IdentityArgs {
     #[arg(long, env = "WEFT_NICKNAME", value_name = "NAME")]
     pub nickname: Option<String>,
     /// Name of the cluster; hosts of another cluster are refused
-    #[arg(
-        long,
-        env = "WEFT_CLUSTER",
-        value_name = "NAME",
-        default_value = "weft"
-    )]
+    #[arg(long, env = "WEFT_CLUSTER", value_name = "NAME", default_value = "weft")]
     pub cluster: String,
     /// The network's password, the same on all hosts; `weft password new` generates one
     ///
     /// Without one, traffic is encrypted but anybody may join. On the command line it shows in the shell's
     /// history and, until the router is up, in `ps`: use WEFT_PASSWORD or --password-file.
-    #[arg(
-        long,
-        env = "WEFT_PASSWORD",
-        hide_env_values = true,
-        value_name = "TEXT"
-    )]
+    #[arg(long, env = "WEFT_PASSWORD", hide_env_values = true, value_name = "TEXT")]
     pub password: Option<Password>,
     /// Read the network's password from this file
     ///
@@ -184,12 +160,7 @@ pub struct MeshArgs {
     /// IP[:PORT] at which others reach this host, if behind a NAT
     ///
     /// Repeatable. Its own addresses are tried after these.
-    #[arg(
-        long,
-        env = "WEFT_ADVERTISE_ADDRESS",
-        value_name = "ADDRESS",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "WEFT_ADVERTISE_ADDRESS", value_name = "ADDRESS", value_delimiter = ',')]
     pub advertise_address: Vec<Advertised>,
     /// Connect only to the hosts given, not to those they know
     #[arg(long, env = "WEFT_NO_DISCOVERY", value_parser = FalseyValueParser::new())]
@@ -202,12 +173,7 @@ pub struct MeshArgs {
           value_parser = number::<usize>("number of connections", &[], 0..=u64::MAX))]
     pub conn_limit: usize,
     /// Subnets between hosts where traffic may go unencrypted
-    #[arg(
-        long,
-        env = "WEFT_TRUSTED_SUBNETS",
-        value_name = "CIDR,...",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "WEFT_TRUSTED_SUBNETS", value_name = "CIDR,...", value_delimiter = ',')]
     pub trusted_subnets: Vec<Cidr>,
     /// Do not exchange MAC addresses with other hosts
     ///
@@ -264,12 +230,7 @@ pub struct IpamArgs {
     #[arg(long, env = "WEFT_IPALLOC_SHARED", value_parser = FalseyValueParser::new())]
     pub ipalloc_shared: bool,
     /// How the range is first divided: consensus[=HOSTS], seed=ID,... or observer
-    #[arg(
-        long,
-        env = "WEFT_IPALLOC_INIT",
-        value_name = "HOW",
-        default_value = "consensus"
-    )]
+    #[arg(long, env = "WEFT_IPALLOC_INIT", value_name = "HOW", default_value = "consensus")]
     pub ipalloc_init: IpallocInit,
 }
 
@@ -281,42 +242,22 @@ pub struct DnsArgs {
     #[arg(long, env = "WEFT_NO_DNS", value_parser = FalseyValueParser::new())]
     pub no_dns: bool,
     /// Domain of the names
-    #[arg(
-        long,
-        env = "WEFT_DNS_DOMAIN",
-        value_name = "DOMAIN",
-        default_value = "weft.local."
-    )]
+    #[arg(long, env = "WEFT_DNS_DOMAIN", value_name = "DOMAIN", default_value = "weft.local.")]
     pub dns_domain: String,
     /// IP[:PORT] of the resolver, as containers reach it
-    #[arg(
-        long,
-        env = "WEFT_DNS_LISTEN_ADDRESS",
-        value_name = "ADDRESS",
-        default_value = "169.254.67.83:53"
-    )]
+    #[arg(long, env = "WEFT_DNS_LISTEN_ADDRESS", value_name = "ADDRESS", default_value = "169.254.67.83:53")]
     pub dns_listen_address: DnsAddress,
     /// Further addresses of this host where the resolver answers, as IP[:PORT], comma separated
     ///
     /// For containers that were told to ask there, such as those of Weave Net, which ask at Docker's bridge.
-    #[arg(
-        long,
-        env = "WEFT_DNS_ALSO_LISTEN",
-        value_name = "ADDRESS,...",
-        value_delimiter = ','
-    )]
+    #[arg(long, env = "WEFT_DNS_ALSO_LISTEN", value_name = "ADDRESS,...", value_delimiter = ',')]
     pub dns_also_listen: Vec<DnsAddress>,
     /// Time to live of answers, in seconds
     #[arg(long, env = "WEFT_DNS_TTL", value_name = "SECONDS", default_value_t = 1,
           value_parser = seconds(86_400))]
     pub dns_ttl: u32,
     /// File that lists the upstream name servers
-    #[arg(
-        long,
-        env = "WEFT_RESOLV_CONF",
-        value_name = "FILE",
-        default_value = "/etc/resolv.conf"
-    )]
+    #[arg(long, env = "WEFT_RESOLV_CONF", value_name = "FILE", default_value = "/etc/resolv.conf")]
     pub resolv_conf: PathBuf,
     /// Timeout for upstream name servers
     #[arg(long, env = "WEFT_DNS_FALLBACK_TIMEOUT", value_name = "TIME", default_value = "5s",
@@ -329,29 +270,13 @@ pub struct DnsArgs {
 #[command(next_help_heading = "This host")]
 pub struct HostArgs {
     /// Name of the bridge for containers
-    #[arg(
-        long,
-        alias = "weave-bridge",
-        env = "WEFT_BRIDGE",
-        value_name = "NAME",
-        default_value = "weft"
-    )]
+    #[arg(long, alias = "weave-bridge", env = "WEFT_BRIDGE", value_name = "NAME", default_value = "weft")]
     pub bridge: Ifname,
     /// Name of the router's TAP interface
-    #[arg(
-        long,
-        env = "WEFT_TAP",
-        value_name = "NAME",
-        default_value = "weft-tap"
-    )]
+    #[arg(long, env = "WEFT_TAP", value_name = "NAME", default_value = "weft-tap")]
     pub tap: Ifname,
     /// Name of the VXLAN interface used on trusted subnets
-    #[arg(
-        long,
-        env = "WEFT_VXLAN",
-        value_name = "NAME",
-        default_value = "weft-vx"
-    )]
+    #[arg(long, env = "WEFT_VXLAN", value_name = "NAME", default_value = "weft-vx")]
     pub vxlan: Ifname,
     /// Threads that carry traffic, in each direction [default: one for every four processors, at most 4]
     ///
@@ -363,12 +288,7 @@ pub struct HostArgs {
     #[arg(long, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
     pub state_dir: PathBuf,
     /// Address of the status page and the metrics; "" turns it off
-    #[arg(
-        long,
-        env = "WEFT_STATUS_ADDR",
-        value_name = "IP:PORT",
-        default_value = "127.0.0.1:6782"
-    )]
+    #[arg(long, env = "WEFT_STATUS_ADDR", value_name = "IP:PORT", default_value = "127.0.0.1:6782")]
     pub status_addr: OrOff<StatusAddress>,
     /// Show other machines only the metrics and the health checks
     #[arg(long, env = "WEFT_STATUS_PRIVATE", value_parser = FalseyValueParser::new())]
@@ -485,8 +405,7 @@ fn docker_socket(text: &str) -> Result<OrOff<PathBuf>, String> {
 
 /// Parses a peer name, which users often confuse with the host name.
 fn peer_name(text: &str) -> Result<PeerName, String> {
-    let other =
-        |why: ParsePeerNameError| format!("{why}; for a name that people read use --nickname");
+    let other = |why: ParsePeerNameError| format!("{why}; for a name that people read use --nickname");
     flag_parsers::peer_name(text).map_err(other)
 }
 
@@ -500,8 +419,8 @@ pub fn parse_launch(arguments: &[&str]) -> Result<LaunchArgs, String> {
         Launch(LaunchArgs),
     }
     let words = ["weft", "launch"].iter().chain(arguments).map(Into::into);
-    let asked = crate::values::parse_without_file(&words.collect::<Vec<_>>())
-        .map_err(|error| crate::summary(&error))?;
+    let asked =
+        crate::values::parse_without_file(&words.collect::<Vec<_>>()).map_err(|error| crate::summary(&error))?;
     let Weft::Launch(mut args) = asked.parsed;
     args.settings = asked.settings;
     Ok(args)
@@ -530,10 +449,7 @@ mod tests {
     fn nothing_need_be_given() {
         let args = launch(&[]).unwrap();
         assert_eq!(args.mesh.port, 6783);
-        assert_eq!(
-            args.ipam.ipalloc_range,
-            [OrOff(Some("10.32.0.0/12".parse().unwrap()))]
-        );
+        assert_eq!(args.ipam.ipalloc_range, [OrOff(Some("10.32.0.0/12".parse().unwrap()))]);
         assert_eq!(args.ipam.ipalloc_init, IpallocInit::Consensus(None));
         assert_eq!(args.dns.dns_listen_address.0.port(), 53);
         assert_eq!(args.host.bridge.as_str(), "weft");
@@ -564,17 +480,11 @@ mod tests {
         let args = args.unwrap();
         assert_eq!(args.peers, ["host1", "host2:6800"]);
         assert_eq!(args.identity.name, Some("::1".parse().unwrap()));
-        assert_eq!(
-            (args.ipam.ipalloc_range, args.host.status_addr.0),
-            (vec![OrOff(None)], None)
-        );
+        assert_eq!((args.ipam.ipalloc_range, args.host.status_addr.0), (vec![OrOff(None)], None));
         let seeds = vec!["::1".parse().unwrap(), "::2".parse().unwrap()];
         assert_eq!(args.ipam.ipalloc_init, IpallocInit::Seed(seeds));
         assert_eq!(args.mesh.trusted_subnets.len(), 2);
-        assert_eq!(
-            args.dns.dns_listen_address.0,
-            "10.0.0.1:53".parse().unwrap()
-        );
+        assert_eq!(args.dns.dns_listen_address.0, "10.0.0.1:53".parse().unwrap());
         assert_eq!(args.log_level, LogLevel::Warning);
         let docker = OrOff(Some("/run/docker.sock".into()));
         assert_eq!(args.host.docker_socket, docker);

@@ -32,9 +32,7 @@ pub(super) fn other_subnets(report: &Report, members: &[Member]) -> BTreeSet<Cid
     let addresses = members.iter().flat_map(Member::addresses);
     let inside = addresses.filter(|cidr| ipam.range.contains(cidr.addr()));
     let subnets = inside.map(|cidr| cidr.subnet());
-    subnets
-        .filter(|subnet| *subnet != ipam.default_subnet)
-        .collect()
+    subnets.filter(|subnet| *subnet != ipam.default_subnet).collect()
 }
 
 /// This host's parts of the default subnet and of these others, as blocks that the first host parts with; the largest
@@ -45,10 +43,7 @@ pub(super) fn own_blocks(report: &Report, others: &BTreeSet<Cidr>) -> Vec<Cidr> 
     };
     let shortest = ipam.default_subnet.prefix() + 1;
     let mut blocks = BTreeSet::new();
-    for part in report
-        .parts()
-        .filter(|part| part.peer == report.router.name)
-    {
+    for part in report.parts().filter(|part| part.peer == report.router.name) {
         let Ok(first) = part.token.parse::<Ipv4Addr>() else {
             continue;
         };
@@ -128,26 +123,20 @@ pub(super) async fn claim_foreign(client: &Client, foreign: &[Owned]) -> Vec<Str
 pub(super) fn unmoved_owners(theirs: &Report, ours: &weft_api::Report) -> Vec<String> {
     let peers = ours.router.peers.iter().map(|it| (it.name, &it.nickname));
     let owners = ours.all_pools().flat_map(|pool| &pool.owners);
-    let mut known: BTreeMap<_, _> = peers
-        .chain(owners.map(|it| (it.peer, &it.nickname)))
-        .collect();
+    let mut known: BTreeMap<_, _> = peers.chain(owners.map(|it| (it.peer, &it.nickname))).collect();
     known.remove(&ours.router.name);
     unmatched(theirs, known.into_values().map(String::as_str).collect())
 }
 
 fn unmatched(theirs: &Report, mut moved: Vec<&str>) -> Vec<String> {
-    let others = theirs
-        .parts()
-        .filter(|part| part.peer != theirs.router.name);
+    let others = theirs.parts().filter(|part| part.peer != theirs.router.name);
     let mut owners: BTreeMap<_, _> = others.map(|it| (&it.peer, it.nickname.as_str())).collect();
     owners.retain(|_, nickname| {
         let found = moved.iter().position(|moved| moved == nickname);
         found.map(|at| moved.swap_remove(at)).is_none()
     });
     owners.retain(|_, nickname| !nickname.is_empty() || moved.pop().is_none());
-    let named = owners
-        .iter()
-        .map(|(peer, nickname)| format!("{peer}({nickname})"));
+    let named = owners.iter().map(|(peer, nickname)| format!("{peer}({nickname})"));
     named.collect()
 }
 
@@ -159,9 +148,9 @@ mod tests {
 
     /// The report of the peer `a`; each part is its first address, its size, its owner and that one's nickname.
     fn report(default_subnet: &str, parts: &[(&str, u32, &str, &str)]) -> Report {
-        let entries = parts.iter().map(|(token, size, peer, nickname)| {
-            json!({ "Token": token, "Size": size, "Peer": peer, "Nickname": nickname })
-        });
+        let entries = parts.iter().map(
+            |(token, size, peer, nickname)| json!({ "Token": token, "Size": size, "Peer": peer, "Nickname": nickname }),
+        );
         let report = json!({
             "Router": { "Name": "a", "NickName": "h1", "Port": 6783 },
             "IPAM": { "Range": "10.2.0.0/16", "DefaultSubnet": default_subnet, "Entries": Vec::from_iter(entries) },
@@ -196,17 +185,8 @@ mod tests {
 
     #[test]
     fn owners_that_have_not_moved_are_named() {
-        let owners = [
-            ("a", "h1"),
-            ("b", "h2"),
-            ("c", "h2"),
-            ("d", ""),
-            ("b", "h2"),
-        ];
-        let report = report(
-            "10.2.0.0/16",
-            &owners.map(|(peer, name)| ("", 1, peer, name)),
-        );
+        let owners = [("a", "h1"), ("b", "h2"), ("c", "h2"), ("d", ""), ("b", "h2")];
+        let report = report("10.2.0.0/16", &owners.map(|(peer, name)| ("", 1, peer, name)));
         assert_eq!(unmatched(&report, vec!["h2"]), ["c(h2)", "d()"]);
         assert_eq!(unmatched(&report, vec!["h2", "h4"]), ["c(h2)"]);
         assert!(unmatched(&report, vec!["h4", "h2", "h2"]).is_empty());

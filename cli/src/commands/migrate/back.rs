@@ -44,15 +44,10 @@ pub(super) async fn run(
     record: &Record,
     here: Option<&weft_api::Report>,
 ) -> anyhow::Result<Vec<String>> {
-    let (docker, links) = (
-        Docker::open_at(DOCKER_SOCKET.as_ref()).await?,
-        Netlink::new()?,
-    );
+    let (docker, links) = (Docker::open_at(DOCKER_SOCKET.as_ref()).await?, Netlink::new()?);
     let name = &record.container;
     let service = docker.service(name).await?.with_context(|| {
-        format!(
-            "Docker has no container {name} any more: run `weft reset`, and launch Weave Net anew"
-        )
+        format!("Docker has no container {name} any more: run `weft reset`, and launch Weave Net anew")
     })?;
     let members = members(&docker).await?;
     // A bridge may take on the MTU of the ports that come back.
@@ -70,20 +65,16 @@ pub(super) async fn run(
     record.remove()?;
 
     let weave = WeaveNet::of(&service);
-    let there = answer(&weave).await.map_err(|_| {
-        anyhow!("weft is removed, but Weave Net has not come up: `docker logs {name}` says why")
-    })?;
+    let there = answer(&weave)
+        .await
+        .map_err(|_| anyhow!("weft is removed, but Weave Net has not come up: `docker logs {name}` says why"))?;
     if let Some(mtu) = mtu {
         ports::refit(&links, &moved, mtu).await?;
     }
     let Some((here, dns)) = here.zip(there.dns.as_ref()) else {
         return Ok(notes);
     };
-    let containers = members.iter().flat_map(|it| {
-        it.addresses()
-            .iter()
-            .map(|cidr| (cidr.addr(), it.id.as_str()))
-    });
+    let containers = members.iter().flat_map(|it| it.addresses().iter().map(|cidr| (cidr.addr(), it.id.as_str())));
     let containers: BTreeMap<IpAddr, &str> = containers.collect();
     for name in own_names(here) {
         let holder = match name.container.as_str() {
@@ -108,21 +99,15 @@ pub(super) fn own_names(report: &weft_api::Report) -> impl Iterator<Item = &Name
     let names = report.dns.iter().flat_map(|dns| &dns.entries);
     names.filter(|name| {
         let holder = name.container.as_str();
-        let is_record = is_engine_id(holder)
-            || holder.starts_with(ENDPOINT_PREFIX)
-            || holder.starts_with("weft:");
+        let is_record = is_engine_id(holder) || holder.starts_with(ENDPOINT_PREFIX) || holder.starts_with("weft:");
         is_record && name.origin == report.router.name && name.address.is_ipv4()
     })
 }
 
 /// The host's own addresses on the network, which may have changed since the move.
 fn exposed(report: &weft_api::Report) -> Vec<Cidr> {
-    let own = report
-        .holders()
-        .filter(|it| it.container == ContainerId::expose());
-    own.map(|it| it.cidr)
-        .filter(|cidr| cidr.addr().is_ipv4())
-        .collect()
+    let own = report.holders().filter(|it| it.container == ContainerId::expose());
+    own.map(|it| it.cidr).filter(|cidr| cidr.addr().is_ipv4()).collect()
 }
 
 /// Weave Net's report, once it has started.
@@ -145,11 +130,7 @@ async fn release(
 ) -> anyhow::Result<BTreeSet<String>> {
     let is_aside = links.exists(OLD_BRIDGE).await?;
     let args = reset_args(if is_aside { BRIDGE } else { SECOND_BRIDGE })?;
-    let endpoints = docker
-        .containers()
-        .await?
-        .into_iter()
-        .flat_map(|it| it.endpoints);
+    let endpoints = docker.containers().await?.into_iter().flat_map(|it| it.endpoints);
     let of_plugin: BTreeSet<String> = endpoints.filter_map(|it| host_end(&it.id)).collect();
     // A running router would restore the names and the bridge of its ports.
     end_router(client, &args).await?;
@@ -161,11 +142,7 @@ async fn release(
                 let theirs = if of_plugin.contains(&port) {
                     format!("{OF_PLUGIN}{digits}")
                 } else {
-                    format!(
-                        "{}{}",
-                        ATTACHED.0,
-                        digits.get(..ATTACHED.1).unwrap_or(digits)
-                    )
+                    format!("{}{}", ATTACHED.0, digits.get(..ATTACHED.1).unwrap_or(digits))
                 };
                 links.rename(&port, &theirs).await?;
             }
@@ -177,9 +154,7 @@ async fn release(
         links.rename(OLD_BRIDGE, BRIDGE).await?;
     }
     for cidr in exposed {
-        links
-            .add_address(BRIDGE, cidr.addr(), cidr.prefix())
-            .await?;
+        links.add_address(BRIDGE, cidr.addr(), cidr.prefix()).await?;
     }
     Ok(moved)
 }

@@ -25,10 +25,7 @@ impl Boot {
         let was_started = disables_theirs || ["always", "unless-stopped"].contains(&restart);
         let ours = service::enablement(OURS);
         let enables_ours = was_started && ours == "disabled";
-        let boot = Self {
-            disables_theirs,
-            enables_ours,
-        };
+        let boot = Self { disables_theirs, enables_ours };
         (boot, enables_ours || ours == "enabled")
     }
 
@@ -41,13 +38,9 @@ impl Boot {
     }
 
     fn switch(self, theirs: &str, ours: &str) -> anyhow::Result<()> {
-        let changes = [
-            (self.disables_theirs, theirs, THEIRS),
-            (self.enables_ours, ours, OURS),
-        ];
+        let changes = [(self.disables_theirs, theirs, THEIRS), (self.enables_ours, ours, OURS)];
         for (_, verb, unit) in changes.into_iter().filter(|(is_due, ..)| *is_due) {
-            service::control(verb, unit)
-                .with_context(|| format!("`systemctl {verb} {unit}` fails"))?;
+            service::control(verb, unit).with_context(|| format!("`systemctl {verb} {unit}` fails"))?;
         }
         Ok(())
     }

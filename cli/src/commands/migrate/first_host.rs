@@ -25,14 +25,8 @@ use crate::commands::stop::wait_until_stopped;
 /// The offset of weft's port from Weave Net's.
 const PORT_STEP: u16 = 10;
 /// The flags that let weft run beside Weave Net without conflicts.
-const BESIDE: [&str; 6] = [
-    "--bridge=weft",
-    "--status-addr=",
-    "--no-fastdp",
-    "--no-plugin",
-    "--no-proxy",
-    "--ipalloc-init=consensus=1",
-];
+const BESIDE: [&str; 6] =
+    ["--bridge=weft", "--status-addr=", "--no-fastdp", "--no-plugin", "--no-proxy", "--ipalloc-init=consensus=1"];
 /// What Weave Net's router sends first on a connection.
 const GREETING: &[u8; 5] = b"weave";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,11 +45,7 @@ pub(super) fn is_beside(network: &Network) -> bool {
 }
 
 /// Starts the router beside Weave Net.
-pub(super) async fn launch(
-    client: &Client,
-    found: &Found,
-    settings: &Settings,
-) -> anyhow::Result<()> {
+pub(super) async fn launch(client: &Client, found: &Found, settings: &Settings) -> anyhow::Result<()> {
     let mut command = router::launch_command(client);
     command.args(BESIDE).args(settings.flags_for_first_host());
     command.arg(format!("--port={}", port(&found.report)));
@@ -64,9 +54,7 @@ pub(super) async fn launch(
     command.args(others.iter().map(|ip| format!("{ip}:{theirs}")));
     command.envs(settings.password().map(|text| ("WEFT_PASSWORD", text)));
     // The configuration file is for the time after the move.
-    router::launch(client, command.env("WEFT_CONFIG", ""))
-        .await?
-        .finish()
+    router::launch(client, command.env("WEFT_CONFIG", "")).await?.finish()
 }
 
 /// Joins the two networks.
@@ -145,9 +133,7 @@ async fn reach(host: &str, port: u16, may_be_weave: bool) -> anyhow::Result<()> 
         let addresses = look_up(host.trim_matches(['[', ']']), port).await?;
         TcpStream::connect(&*addresses).await
     };
-    let mut stream = timeout(CONNECT_TIMEOUT, connecting)
-        .await
-        .context("no answer")??;
+    let mut stream = timeout(CONNECT_TIMEOUT, connecting).await.context("no answer")??;
     let mut first = [0; GREETING.len()];
     if may_be_weave {
         let _ = timeout(GREETING_TIMEOUT, stream.read_exact(&mut first)).await;

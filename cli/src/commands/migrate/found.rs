@@ -71,13 +71,7 @@ impl Found {
             "Weave Net's `{BRIDGE}` is not a bridge but an Open vSwitch datapath, whose ports cannot be moved while in use: start Weave Net again without WEAVE_NO_BRIDGED_FASTDP first"
         );
         let weave = WeaveNet::of(&service);
-        Ok(Self {
-            report: weave.report().await?,
-            weave,
-            container,
-            service,
-            docker,
-        })
+        Ok(Self { report: weave.report().await?, weave, container, service, docker })
     }
 }
 
@@ -112,15 +106,10 @@ pub(super) async fn members(docker: &Docker) -> anyhow::Result<Vec<Member>> {
 
 /// A container's addresses on the network; none if it has just ended.
 async fn addresses_of(docker: &Docker, id: &ContainerId) -> Vec<Cidr> {
-    let Some(ns) = Container::of_id(id, Some(docker))
-        .await
-        .and_then(|it| it.ns)
-    else {
+    let Some(ns) = Container::of_id(id, Some(docker)).await.and_then(|it| it.ns) else {
         return Vec::new();
     };
     let views = inspect(&ns, IFNAME).await.unwrap_or_default();
     let addresses = views.iter().flat_map(|view| &view.addresses);
-    addresses
-        .map(|(addr, prefix)| Cidr::of(*addr, *prefix))
-        .collect()
+    addresses.map(|(addr, prefix)| Cidr::of(*addr, *prefix)).collect()
 }

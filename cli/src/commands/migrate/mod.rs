@@ -148,11 +148,7 @@ async fn finish(caller: &mut Caller, dry_run: bool) -> Done {
     if !goes_on {
         return Ok(());
     }
-    let connected = here
-        .router
-        .connections
-        .iter()
-        .filter(|it| it.peer.is_some());
+    let connected = here.router.connections.iter().filter(|it| it.peer.is_some());
     let peers = ips(connected.map(|connection| &connection.address));
     take_over(caller, &found, settings.with_peers(peers), &Role::First).await
 }
@@ -195,18 +191,12 @@ async fn move_back(caller: &mut Caller, dry_run: bool) -> Done {
         );
         if announce(caller, &Plan::of_leaving_first_host(), dry_run)? {
             back::from_beside(&caller.client).await?;
-            caller
-                .output
-                .note("this host is in Weave Net's network alone again");
+            caller.output.note("this host is in Weave Net's network alone again");
         }
         return Ok(());
     };
     let here = caller.client.status().await.ok();
-    if announce(
-        caller,
-        &Plan::of_way_back(&record, here.as_ref()).await,
-        dry_run,
-    )? {
+    if announce(caller, &Plan::of_way_back(&record, here.as_ref()).await, dry_run)? {
         let notes = back::run(&caller.client, &record, here.as_ref()).await?;
         caller.explain(&notes);
         caller.output.note("Weave Net has this host again");
@@ -223,10 +213,8 @@ const SECOND_BRIDGE: &str = "weft";
 
 /// Marks an error that leaves the host half migrated.
 fn halfway(error: anyhow::Error) -> anyhow::Error {
-    let text = format!(
-        "{}. The host is half moved: `weft migrate back` takes it back to Weave Net",
-        with_causes(&error)
-    );
+    let text =
+        format!("{}. The host is half moved: `weft migrate back` takes it back to Weave Net", with_causes(&error));
     error.context(text)
 }
 

@@ -58,13 +58,7 @@ pub(super) async fn bring(router: &Client, names: &[AddName]) -> Vec<String> {
                 Some(format!("the name {} is lost: {error}", record.name))
             }
         });
-        faults.extend(
-            JoinSet::from_iter(adding)
-                .join_all()
-                .await
-                .into_iter()
-                .flatten(),
-        );
+        faults.extend(JoinSet::from_iter(adding).join_all().await.into_iter().flatten());
     }
     faults
 }
@@ -91,28 +85,18 @@ pub(super) async fn sync(router: &Client, weave: &WeaveNet) {
 
 /// Forgets the names that were imported from Weave Net.
 pub(super) async fn forget(router: &Client) -> anyhow::Result<()> {
-    let theirs = RemoveNames {
-        container: Some(ContainerId::new(THEIRS)?),
-        ..RemoveNames::default()
-    };
+    let theirs = RemoveNames { container: Some(ContainerId::new(THEIRS)?), ..RemoveNames::default() };
     router.remove_names(&theirs).await?;
     Ok(())
 }
 
-async fn exchange(
-    router: &Client,
-    here: &weft_api::Report,
-    weave: &WeaveNet,
-) -> anyhow::Result<()> {
+async fn exchange(router: &Client, here: &weft_api::Report, weave: &WeaveNet) -> anyhow::Result<()> {
     let there = weave.report().await?;
     let names = || here.dns.iter().flat_map(|dns| &dns.entries);
     let record = |name: &weft_api::report::Name| (name.name.clone(), name.address);
     let is_theirs = |name: &&weft_api::report::Name| name.container.as_str() == THEIRS;
     let taken: BTreeSet<Record> = names().filter(is_theirs).map(record).collect();
-    let own: BTreeSet<Record> = names()
-        .filter(|name| !is_theirs(name))
-        .map(record)
-        .collect();
+    let own: BTreeSet<Record> = names().filter(|name| !is_theirs(name)).map(record).collect();
 
     let of = |ours: bool| {
         there
@@ -120,8 +104,7 @@ async fn exchange(
             .filter(move |name| (name.container == OURS) == ours)
             .filter_map(|name| Some((name.hostname.clone(), name.address.parse().ok()?)))
     };
-    let (published, theirs): (BTreeSet<Record>, BTreeSet<Record>) =
-        (of(true).collect(), of(false).collect());
+    let (published, theirs): (BTreeSet<Record>, BTreeSet<Record>) = (of(true).collect(), of(false).collect());
 
     for (name, addr) in published.difference(&own) {
         weave.name("DELETE", OURS, (name, *addr)).await?;
@@ -148,11 +131,7 @@ async fn exchange(
         JoinSet::from_iter(removing).join_all().await;
     }
     let new = theirs.difference(&taken).filter(|new| !own.contains(new));
-    let new = new.cloned().map(|(name, addr)| AddName {
-        name,
-        container: holder.clone(),
-        addr,
-    });
+    let new = new.cloned().map(|(name, addr)| AddName { name, container: holder.clone(), addr });
     // What has failed is tried again in the next pass.
     bring(router, &Vec::from_iter(new)).await;
     Ok(())

@@ -47,10 +47,7 @@ async fn relay_until_link_ends() -> anyhow::Result<()> {
     if links.mtu(&theirs).await? <= mtu {
         return Ok(());
     }
-    let (ours, theirs) = (
-        links.link_index(&ours).await?,
-        links.link_index(&theirs).await?,
-    );
+    let (ours, theirs) = (links.link_index(&ours).await?, links.link_index(&theirs).await?);
     let receiver = PacketReceiver::long_outgoing(theirs, mtu + ETHERNET_HEADER as u32)?;
     let (sender, mtu) = (PacketSender::new()?, u16::try_from(mtu)?);
     let mut buffer = vec![0; MAX_FRAME];
@@ -86,11 +83,7 @@ fn remedy(frame: &[u8], mtu: u16) -> Option<Remedy> {
         let quoted = payload.get(..QUOTED).unwrap_or(payload);
         let mut icmp = [&[3, 4, 0, 0, 0, 0][..], &mtu.to_be_bytes(), header, quoted].concat();
         put_checksum(&mut icmp, 2);
-        let ip = [
-            &[0x45, 0, 0, 0, 0, 0, 0, 0, 64, 1, 0, 0][..],
-            &fixed[16..],
-            &fixed[12..16],
-        ];
+        let ip = [&[0x45, 0, 0, 0, 0, 0, 0, 0, 64, 1, 0, 0][..], &fixed[16..], &fixed[12..16]];
         let back = [&ethernet[6..12], &ethernet[..6], &ETHERTYPE_IPV4].concat();
         return Some(Remedy::Refusal(build(&back, &ip.concat(), 0, &icmp)?));
     }
@@ -98,11 +91,7 @@ fn remedy(frame: &[u8], mtu: u16) -> Option<Remedy> {
     let fragments = payload.chunks(room.max(8)).enumerate().map(|(n, piece)| {
         let offset = (flags & OFFSET).checked_add((n * room / 8).try_into().ok()?)?;
         let is_last = (n + 1) * room >= payload.len();
-        let more = if is_last {
-            flags & MORE_FRAGMENTS
-        } else {
-            MORE_FRAGMENTS
-        };
+        let more = if is_last { flags & MORE_FRAGMENTS } else { MORE_FRAGMENTS };
         build(ethernet, header, offset & OFFSET | more, piece)
     });
     fragments.collect::<Option<_>>().map(Remedy::Fragments)
@@ -136,9 +125,7 @@ mod tests {
 
     const MTU: u16 = 1376;
     const TO_ONE: [u8; 14] = [2, 0, 0, 0, 0, 2, 2, 0, 0, 0, 0, 1, 8, 0];
-    const HEADER: [u8; 20] = [
-        0x45, 0, 0, 0, 0, 7, 0, 0, 64, 17, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2,
-    ];
+    const HEADER: [u8; 20] = [0x45, 0, 0, 0, 0, 7, 0, 0, 64, 17, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2];
 
     fn packet(frame: &[u8]) -> Ipv4Slice<'_> {
         let packet = Ipv4Slice::from_slice(&frame[ETHERNET_HEADER..]).unwrap();
@@ -159,10 +146,7 @@ mod tests {
         let icmp = Icmpv4Slice::from_slice(packet.payload().payload).unwrap();
         let needed = DestUnreachableHeader::FragmentationNeeded { next_hop_mtu: MTU };
         assert_eq!(icmp.icmp_type(), Icmpv4Type::DestinationUnreachable(needed));
-        assert_eq!(
-            icmp.checksum(),
-            icmp.icmp_type().calc_checksum(icmp.payload())
-        );
+        assert_eq!(icmp.checksum(), icmp.icmp_type().calc_checksum(icmp.payload()));
         assert!(frame[ETHERNET_HEADER..].starts_with(icmp.payload()));
     }
 
@@ -171,11 +155,7 @@ mod tests {
         let payload: Vec<u8> = (0..3000_u32).map(|n| (n % 251) as u8).collect();
         let mut to_many = TO_ONE;
         to_many[0] = 1;
-        for (ethernet, flags) in [
-            (TO_ONE, 0),
-            (TO_ONE, MORE_FRAGMENTS | 100),
-            (to_many, DONT_FRAGMENT),
-        ] {
+        for (ethernet, flags) in [(TO_ONE, 0), (TO_ONE, MORE_FRAGMENTS | 100), (to_many, DONT_FRAGMENT)] {
             let frame = build(&ethernet, &HEADER, flags, &payload).unwrap();
             let Some(Remedy::Fragments(frames)) = remedy(&frame, MTU) else {
                 panic!("no fragments");

@@ -56,11 +56,7 @@ impl Plan {
             let outcome = format!("becomes a link to weft, and is kept as {}", kept.display());
             plan.add("file", program.display(), outcome);
         }
-        plan.add(
-            "file",
-            DAEMON_JSON,
-            "gets the runtime `weft`, as by `weft setup docker`",
-        );
+        plan.add("file", DAEMON_JSON, "gets the runtime `weft`, as by `weft setup docker`");
         plan.add_boot(&found.service.restart);
         Ok(plan)
     }
@@ -79,8 +75,7 @@ impl Plan {
         plan.add("container", &record.container, "is started again");
         let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
         for name in users_of_runtime(Path::new(DAEMON_JSON), &daemon).await {
-            let outcome =
-                "was created for weft: it stays on the network until it stops; create it anew then";
+            let outcome = "was created for weft: it stays on the network until it stops; create it anew then";
             plan.warn("container", name, outcome);
         }
         for name in here.into_iter().flat_map(back::own_names) {
@@ -105,14 +100,8 @@ impl Plan {
         self.add("container", "(a new one)", outcome);
         let dockers = container_ids(&found.docker).await?;
         let owned = found.weave.owned(&found.report).await?;
-        for owned in owned
-            .iter()
-            .filter(|it| addresses::is_foreign(it, &dockers))
-        {
-            let outcome = format!(
-                "is not Docker's, and keeps {} until CNI frees it",
-                joined(&owned.addrs, " ")
-            );
+        for owned in owned.iter().filter(|it| addresses::is_foreign(it, &dockers)) {
+            let outcome = format!("is not Docker's, and keeps {} until CNI frees it", joined(&owned.addrs, " "));
             self.add("container", &owned.container, outcome);
         }
         Ok(())
@@ -122,33 +111,20 @@ impl Plan {
         let Some(ipam) = &found.report.ipam else {
             return;
         };
-        let absent = found
-            .report
-            .parts()
-            .filter(|part| part.is_known_peer == Some(false));
+        let absent = found.report.parts().filter(|part| part.is_known_peer == Some(false));
         for host in BTreeSet::from_iter(absent.map(|it| format!("{}({})", it.peer, it.nickname))) {
-            self.add(
-                "host",
-                host,
-                "has moved or is down; `finish` waits until it has moved",
-            );
+            self.add("host", host, "has moved or is down; `finish` waits until it has moved");
         }
         let blocks = addresses::own_blocks(&found.report, &BTreeSet::new());
         if blocks.is_empty() {
             let outcome = "has no part on this host: once moved, it gets new addresses only from other moved hosts, until `finish`";
             self.warn("subnet", ipam.default_subnet, outcome);
         } else {
-            let outcome = format!(
-                "gives this host's new containers {} until `finish`",
-                joined(blocks, " ")
-            );
+            let outcome = format!("gives this host's new containers {} until `finish`", joined(blocks, " "));
             self.add("subnet", ipam.default_subnet, outcome);
         }
         let others = addresses::other_subnets(&found.report, members);
-        for subnet in others
-            .iter()
-            .filter(|it| it.prefix() > ipam.default_subnet.prefix())
-        {
+        for subnet in others.iter().filter(|it| it.prefix() > ipam.default_subnet.prefix()) {
             let outcome = "is not guarded: until `finish`, name the addresses of new containers in it on moved hosts, or one may be given out twice";
             self.warn("subnet", subnet, outcome);
         }
@@ -161,16 +137,11 @@ impl Plan {
         }
         let (theirs, ours) = (links.mtu(BRIDGE).await?, settings.mtu());
         if theirs != ours {
-            self.add(
-                "MTU",
-                theirs,
-                format!("becomes {ours}; open connections adapt"),
-            );
+            self.add("MTU", theirs, format!("becomes {ours}; open connections adapt"));
         }
         for port in links.list_ports(BRIDGE).await? {
             if let Some(bridge) = port.strip_prefix("vethwebl") {
-                let outcome =
-                    format!("is no longer joined: run `weft attach --bridge {bridge}` afterwards");
+                let outcome = format!("is no longer joined: run `weft attach --bridge {bridge}` afterwards");
                 self.warn("bridge", bridge, outcome);
             }
         }
@@ -193,39 +164,24 @@ impl Plan {
         if starts {
             self.add("service", boot::OURS, "starts weft at boot");
         } else {
-            let outcome =
-                "is not enabled, so weft does not start at boot: docs/install.md says how it does";
+            let outcome = "is not enabled, so weft does not start at boot: docs/install.md says how it does";
             self.warn("service", boot::OURS, outcome);
         }
     }
 
     fn add(&mut self, kind: &'static str, subject: impl ToString, outcome: impl ToString) {
-        self.0.push(Item {
-            kind,
-            subject: subject.to_string(),
-            outcome: outcome.to_string(),
-            warning: false,
-        });
+        self.0.push(Item { kind, subject: subject.to_string(), outcome: outcome.to_string(), warning: false });
     }
 
     fn warn(&mut self, kind: &'static str, subject: impl ToString, outcome: impl ToString) {
-        self.0.push(Item {
-            kind,
-            subject: subject.to_string(),
-            outcome: outcome.to_string(),
-            warning: true,
-        });
+        self.0.push(Item { kind, subject: subject.to_string(), outcome: outcome.to_string(), warning: true });
     }
 
     /// One item a line; warnings are marked with `!`.
     pub(super) fn table(&self) -> String {
         let row = |item: &Item| {
             let mark = if item.warning { "!" } else { " " };
-            vec![
-                format!("{mark} {}", item.kind),
-                item.subject.clone(),
-                item.outcome.clone(),
-            ]
+            vec![format!("{mark} {}", item.kind), item.subject.clone(), item.outcome.clone()]
         };
         Table::new(&[], self.0.iter().map(row)).text(false)
     }

@@ -37,10 +37,7 @@ pub(super) fn program(client: &Client, words: &[&str]) -> Command {
 /// The launch of a router that gives out no address unasked, since it does not know yet which are in use.
 pub(super) fn launch_command(client: &Client) -> Command {
     // The router must outlive this process, regardless of variables and the configuration file.
-    program(
-        client,
-        &["launch", "--foreground=false", "--ipalloc-shared"],
-    )
+    program(client, &["launch", "--foreground=false", "--ipalloc-shared"])
 }
 
 /// Starts the router; returns when it answers.
@@ -77,9 +74,7 @@ pub(super) fn begin_to_allocate(client: &Client) -> anyhow::Result<()> {
 }
 
 fn said(ended: &Output) -> String {
-    String::from_utf8_lossy(&ended.stderr)
-        .trim()
-        .replace('\n', "; ")
+    String::from_utf8_lossy(&ended.stderr).trim().replace('\n', "; ")
 }
 
 /// The arguments that remove all of weft from this host, with this bridge.

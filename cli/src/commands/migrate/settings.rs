@@ -41,7 +41,8 @@ const REPORTED: &str = "port nickname password trusted-subnets ipalloc-range ipr
 const NEEDLESS: &str = "host-root proc-path docker-api docker-bridge weave-bridge datapath resolv-conf db-prefix bufsz \
     resume ipalloc-init min-protocol-version pkt-debug profile plugin plugin-socket plugin-mesh-socket";
 /// The settings that the router beside Weave Net has too.
-const OF_FIRST_HOST: &str = "host mtu nickname trusted-subnets no-discovery conn-limit ipalloc-range ipalloc-default-subnet no-dns dns-domain";
+const OF_FIRST_HOST: &str =
+    "host mtu nickname trusted-subnets no-discovery conn-limit ipalloc-range ipalloc-default-subnet no-dns dns-domain";
 
 /// What becomes of one of Weave Net's flags.
 #[derive(Debug, PartialEq, Eq)]
@@ -80,9 +81,7 @@ impl Settings {
             settings.set("no-restart", true);
         }
         if settings.password.is_some() {
-            settings
-                .fates
-                .push(("WEAVE_PASSWORD".to_owned(), Fate::Kept));
+            settings.fates.push(("WEAVE_PASSWORD".to_owned(), Fate::Kept));
         }
         for (name, value) in flags(&service.arguments) {
             let fate = settings.take(&name, &value, service);
@@ -184,17 +183,12 @@ impl Settings {
 
     /// Whether containers have a route for multicast over the network.
     pub(super) fn routes_multicast(&self) -> bool {
-        self.values
-            .get("no-multicast-route")
-            .is_none_or(|off| off == "false")
+        self.values.get("no-multicast-route").is_none_or(|off| off == "false")
     }
 
     /// The flags for the router beside Weave Net.
     pub(super) fn flags_for_first_host(&self) -> impl Iterator<Item = String> {
-        let shared = self
-            .values
-            .iter()
-            .filter(|(key, _)| is_among(OF_FIRST_HOST, key));
+        let shared = self.values.iter().filter(|(key, _)| is_among(OF_FIRST_HOST, key));
         shared.map(|(key, value)| format!("--{key}={value}"))
     }
 
@@ -221,14 +215,8 @@ impl Settings {
 
     fn text(&self, password: &Path) -> String {
         let lists = [("peers", json!(self.peers)), ("H", json!(self.listeners))];
-        let password = self
-            .password
-            .as_ref()
-            .map(|_| ("password-file", json!(password)));
-        let values = self
-            .values
-            .iter()
-            .map(|(key, value)| (key.as_str(), json!(value)));
+        let password = self.password.as_ref().map(|_| ("password-file", json!(password)));
+        let values = self.values.iter().map(|(key, value)| (key.as_str(), json!(value)));
         let all = lists.into_iter().chain(password).chain(values);
         // The JSON form of these values is also valid TOML.
         let line = |(key, value): (&str, Value)| format!("{key} = {value}");
@@ -244,24 +232,14 @@ fn is_among(names: &str, name: &str) -> bool {
 fn refusal(name: &str, value: &str) -> Option<String> {
     let launch = LaunchArgs::augment_args(Command::new("launch"));
     let launch = launch.mut_args(|arg| arg.env(None::<&'static str>));
-    let error = launch
-        .try_get_matches_from(["launch", &format!("--{name}={value}")])
-        .err()?;
+    let error = launch.try_get_matches_from(["launch", &format!("--{name}={value}")]).err()?;
     let text = error.to_string();
-    Some(
-        text.lines()
-            .next()?
-            .trim_start_matches("error: ")
-            .to_owned(),
-    )
+    Some(text.lines().next()?.trim_start_matches("error: ").to_owned())
 }
 
 /// Where a file of a container is on the host, if it is mounted from there.
 fn on_host(file: &Path, service: &Service) -> Option<String> {
-    let mounts = service
-        .mounts
-        .iter()
-        .filter(|(inside, _)| file.starts_with(inside));
+    let mounts = service.mounts.iter().filter(|(inside, _)| file.starts_with(inside));
     let (inside, source) = mounts.max_by_key(|(inside, _)| inside.as_os_str().len())?;
     let below = file.strip_prefix(inside).ok()?;
     let path: std::path::PathBuf = source.components().chain(below.components()).collect();
@@ -317,17 +295,12 @@ mod tests {
              -H unix:///var/run/weave/weave.sock -H=tcp://10.77.0.1:12375 --tlskey /home/weave/tls/key.pem --proxy \
              --no-default-ipalloc --hostname-from-label app --log-level=info --log-level=debug host2",
         );
-        let text = settings
-            .with_peers(["10.77.0.9".to_owned()])
-            .text(Path::new("/etc/weft/password"));
+        let text = settings.with_peers(["10.77.0.9".to_owned()]).text(Path::new("/etc/weft/password"));
         let dir = tempfile::TempDir::new().unwrap();
         let path = dir.path().join("weft.toml");
         fs::write(&path, &text).unwrap();
         let launch = LaunchArgs::augment_args(Command::new("launch"));
-        ConfigFile::open(&path)
-            .unwrap()
-            .check(launch.get_arguments())
-            .unwrap();
+        ConfigFile::open(&path).unwrap().check(launch.get_arguments()).unwrap();
         for line in [
             r#""10.77.0.9"]"#,
             r#"ipalloc-range = "10.32.0.0/12""#,
@@ -352,10 +325,7 @@ mod tests {
     #[test]
     fn flags_that_are_not_kept_are_named_without_their_secrets() {
         let settings = settings("--mtu 65535 --token secret --datapath dp --brand-new --no-fastdp");
-        let lost = settings
-            .fates()
-            .iter()
-            .filter(|(_, fate)| matches!(fate, Fate::Lost(_)));
+        let lost = settings.fates().iter().filter(|(_, fate)| matches!(fate, Fate::Lost(_)));
         let lost: Vec<&str> = lost.map(|(flag, _)| flag.as_str()).collect();
         assert_eq!(lost, ["--mtu=65535", "--token", "--brand-new"]);
         assert_eq!(settings.mtu(), USUAL_MTU);

@@ -51,12 +51,7 @@ pub(super) struct Moved {
     pub(super) notes: Vec<String>,
 }
 
-pub(super) async fn run(
-    client: &Client,
-    found: &Found,
-    settings: &Settings,
-    role: &Role,
-) -> anyhow::Result<Moved> {
+pub(super) async fn run(client: &Client, found: &Found, settings: &Settings, role: &Role) -> anyhow::Result<Moved> {
     let (links, docker, mut moved) = (Netlink::new()?, &found.docker, Moved::default());
     // Weave Net may still have the addresses of one that is removed from here on.
     let mut dockers = container_ids(docker).await?;
@@ -83,8 +78,7 @@ pub(super) async fn run(
         connect(client, vec![first.clone()], false).await?;
     }
     let own_names = names::own(&report);
-    let (plugged, refused) =
-        tokio::join!(plug_in(client, &links), names::bring(client, &own_names));
+    let (plugged, refused) = tokio::join!(plug_in(client, &links), names::bring(client, &own_names));
     plugged?;
     moved.faults.extend(refused);
 
@@ -100,9 +94,7 @@ pub(super) async fn run(
     let adopted = adopt(client, docker, settings.routes_multicast()).await?;
     moved.containers = adopted.containers;
     moved.faults.extend(adopted.left);
-    moved
-        .faults
-        .extend(addresses::claim_foreign(client, &foreign).await);
+    moved.faults.extend(addresses::claim_foreign(client, &foreign).await);
     launching.finish()?;
     router::begin_to_allocate(client)?;
 
@@ -112,9 +104,7 @@ pub(super) async fn run(
         names::forget(client).await?;
     }
     let replaced = record.programs.iter().map(|path| programs::replace(path));
-    let failed = replaced
-        .chain([record.boot.apply()])
-        .filter_map(Result::err);
+    let failed = replaced.chain([record.boot.apply()]).filter_map(Result::err);
     moved.faults.extend(failed.map(|error| with_causes(&error)));
     moved.faults.extend(verify(client, &links, settings).await?);
     Ok(moved)
@@ -126,9 +116,7 @@ async fn prepare(found: &Found, links: &Netlink) -> anyhow::Result<Record> {
     let record = Record {
         container: found.container.clone(),
         restart: found.service.restart.clone(),
-        exposed: exposed
-            .map(|(addr, prefix)| Cidr::of(addr, prefix))
-            .collect(),
+        exposed: exposed.map(|(addr, prefix)| Cidr::of(addr, prefix)).collect(),
         boot: Boot::plan(&found.service.restart).0,
         programs: programs::installed(),
     };
@@ -168,9 +156,7 @@ pub(super) fn vxlan(port: u16) -> String {
 async fn plug_in(client: &Client, links: &Netlink) -> anyhow::Result<()> {
     let is_container = |port: &str| !ROUTER_PORTS.iter().any(|prefix| port.starts_with(prefix));
     let moved = plug_over(links, OLD_BRIDGE, BRIDGE, is_container).await?;
-    let report = until(client, CONNECT_TIMEOUT, |router| {
-        router.targets.is_empty() || is_connected(router)
-    });
+    let report = until(client, CONNECT_TIMEOUT, |router| router.targets.is_empty() || is_connected(router));
     Ok(ports::refit(links, &moved, report.await?.network.mtu.into()).await?)
 }
 
@@ -206,11 +192,7 @@ async fn connect(client: &Client, targets: Vec<String>, replace: bool) -> anyhow
 }
 
 /// What is amiss after a move.
-async fn verify(
-    client: &Client,
-    links: &Netlink,
-    settings: &Settings,
-) -> anyhow::Result<Vec<String>> {
+async fn verify(client: &Client, links: &Netlink, settings: &Settings) -> anyhow::Result<Vec<String>> {
     let is_ready = |router: &Router| settings.peers().is_empty() || is_connected(router);
     let report = until(client, CONNECT_TIMEOUT, is_ready).await?;
     let mut faults = Vec::new();
@@ -221,9 +203,6 @@ async fn verify(
     faults.extend(conflicts.map(|it| format!("{} is also in use on {}", it.cidr, it.nickname)));
     let mut left = links.list_ports(OLD_BRIDGE).await?;
     left.retain(|port| !ROUTER_PORTS.iter().any(|prefix| port.starts_with(prefix)));
-    faults.extend(
-        left.iter()
-            .map(|port| format!("{port} is still on Weave Net's bridge")),
-    );
+    faults.extend(left.iter().map(|port| format!("{port} is still on Weave Net's bridge")));
     Ok(faults)
 }

@@ -134,26 +134,19 @@ impl Report {
 
     /// All parts of the range.
     pub(super) fn parts(&self) -> impl Iterator<Item = &Entry> {
-        self.ipam
-            .iter()
-            .flat_map(|ipam| ipam.entries.iter().flatten())
+        self.ipam.iter().flat_map(|ipam| ipam.entries.iter().flatten())
     }
 
     /// All names that have not been deleted.
     pub(super) fn names(&self) -> impl Iterator<Item = &Name> {
-        self.dns
-            .iter()
-            .flat_map(|dns| dns.entries.iter().flatten())
-            .filter(|name| name.tombstone == 0)
+        self.dns.iter().flat_map(|dns| dns.entries.iter().flatten()).filter(|name| name.tombstone == 0)
     }
 }
 
 /// The IP addresses of these `IP:PORT`, sorted and each once.
 pub(super) fn ips<'a>(endpoints: impl Iterator<Item = &'a String>) -> Vec<String> {
-    let ips: BTreeSet<&str> = endpoints
-        .filter_map(|endpoint| endpoint.rsplit_once(':'))
-        .map(|(ip, _port)| ip)
-        .collect();
+    let ips: BTreeSet<&str> =
+        endpoints.filter_map(|endpoint| endpoint.rsplit_once(':')).map(|(ip, _port)| ip).collect();
     ips.into_iter().map(str::to_owned).collect()
 }
 
@@ -167,8 +160,7 @@ pub(super) fn flags(arguments: &[String]) -> Vec<(String, String)> {
     };
     let takes_value = |name: &str| {
         let mut args = launch.get_arguments().filter(|arg| is_called(arg, name));
-        name == "H"
-            || args.any(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())
+        name == "H" || args.any(|arg| arg.get_action().takes_values() && !arg.is_require_equals_set())
     };
     let (mut flags, mut words) = (Vec::new(), arguments.iter());
     while let Some(word) = words.next() {
@@ -190,13 +182,9 @@ impl WeaveNet {
     /// The router in this container.
     pub(super) fn of(service: &Service) -> Self {
         let mut flags = flags(&service.arguments).into_iter();
-        let given = flags
-            .rfind(|(name, _)| name == "http-addr")
-            .map(|(_, at)| at);
+        let given = flags.rfind(|(name, _)| name == "http-addr").map(|(_, at)| at);
         let address = variable("WEAVE_HTTP_ADDR").or(given);
-        Self {
-            address: address.unwrap_or_else(|| USUAL_ADDRESS.to_owned()),
-        }
+        Self { address: address.unwrap_or_else(|| USUAL_ADDRESS.to_owned()) }
     }
 
     /// The addresses that it has given out on this host.
@@ -214,12 +202,7 @@ impl WeaveNet {
     }
 
     /// Adds a name with `PUT`, or removes it with `DELETE`.
-    pub(super) async fn name(
-        &self,
-        method: &str,
-        holder: &str,
-        (name, addr): (&str, IpAddr),
-    ) -> anyhow::Result<()> {
+    pub(super) async fn name(&self, method: &str, holder: &str, (name, addr): (&str, IpAddr)) -> anyhow::Result<()> {
         let path = format!("/name/{holder}/{addr}?fqdn={name}");
         self.call(method, &path).await.map(drop)
     }
@@ -242,11 +225,11 @@ impl WeaveNet {
             Ok::<_, io::Error>(answer)
         };
         let exchanged = timeout(ANSWER, exchange).await;
-        let answer = exchanged
-            .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-            .with_context(|| {
-                format!("Weave Net does not answer on {address}. It must run while its host is moved: `weave launch` starts it")
-            })?;
+        let answer = exchanged.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).with_context(|| {
+            format!(
+                "Weave Net does not answer on {address}. It must run while its host is moved: `weave launch` starts it"
+            )
+        })?;
         let answer = String::from_utf8_lossy(&answer);
         let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
         let first = head.lines().next().unwrap_or_default();

@@ -34,9 +34,7 @@ impl Budget {
     /// The budget of a file. The parser keeps all tokens of a JSON document before it has the first event, so the
     /// punctuation between them is counted first.
     pub(super) fn of(text: &str) -> Result<Self, Excess> {
-        let marks = text
-            .bytes()
-            .filter(|byte| b",[]{}:?&*!#-\"'".contains(byte));
+        let marks = text.bytes().filter(|byte| b",[]{}:?&*!#-\"'".contains(byte));
         if marks.count() > MAX_PUNCTUATION {
             return Err(Excess::Values);
         }
@@ -53,13 +51,7 @@ impl Budget {
             let ended = match event {
                 Event::SequenceStart(anchor, _) | Event::MappingStart(anchor, _) => {
                     self.values += 1;
-                    open.push((
-                        anchor,
-                        Size {
-                            values: 1,
-                            depth: 1,
-                        },
-                    ));
+                    open.push((anchor, Size { values: 1, depth: 1 }));
                     None
                 }
                 Event::SequenceEnd | Event::MappingEnd => open.pop(),

@@ -54,19 +54,11 @@ impl Document {
             bail!("{place}: a list has no field `{key}`: check its indentation");
         }
         let step = Step::Key("items".to_owned());
-        let mut lines = self
-            .lines
-            .parts
-            .into_iter()
-            .find(|(part, _)| *part == step)
-            .into_iter()
-            .flat_map(|(_, items)| items.parts);
+        let mut lines =
+            self.lines.parts.into_iter().find(|(part, _)| *part == step).into_iter().flat_map(|(_, items)| items.parts);
         let items = self.value.get_mut("items").and_then(Value::as_array_mut);
         for value in items.map(std::mem::take).unwrap_or_default() {
-            let lines = lines
-                .next()
-                .map(|(_, lines)| lines)
-                .unwrap_or(Lines::at(self.lines.first));
+            let lines = lines.next().map(|(_, lines)| lines).unwrap_or(Lines::at(self.lines.first));
             let file = self.file.clone();
             Self { value, file, lines }.unpack(all)?;
         }
@@ -85,19 +77,12 @@ impl Lines {
 pub(super) fn read(file: &Path) -> anyhow::Result<Vec<Document>> {
     let (name, input): (_, io::Result<Box<dyn Read>>) = match file.to_str() {
         Some("-") => ("<stdin>".to_owned(), Ok(Box::new(io::stdin()))),
-        _ => (
-            file.display().to_string(),
-            std::fs::File::open(file).map(|file| Box::new(file) as Box<dyn Read>),
-        ),
+        _ => (file.display().to_string(), std::fs::File::open(file).map(|file| Box::new(file) as Box<dyn Read>)),
     };
     let mut bytes = Vec::new();
     let read = input.and_then(|input| input.take(MAX_FILE + 1).read_to_end(&mut bytes));
     let length = read.with_context(|| format!("cannot read {name}"))?;
-    ensure!(
-        length as u64 <= MAX_FILE,
-        "{name} is longer than {} MiB: split it into several files",
-        MAX_FILE >> 20
-    );
+    ensure!(length as u64 <= MAX_FILE, "{name} is longer than {} MiB: split it into several files", MAX_FILE >> 20);
     parse(&name, &decoded(&bytes))
 }
 
@@ -111,9 +96,7 @@ pub(crate) fn parse(file: &str, text: &str) -> anyhow::Result<Vec<Document>> {
     let mut source = Source { file, offset: 0 };
     let mut budget = Budget::of(text).map_err(|excess| anyhow!("{file}: {excess}"))?;
     for piece in pieces(text) {
-        budget
-            .spend(piece)
-            .map_err(|(line, excess)| anyhow!("{file}:{}: {excess}", source.offset + line))?;
+        budget.spend(piece).map_err(|(line, excess)| anyhow!("{file}:{}: {excess}", source.offset + line))?;
         let documents = MarkedYaml::load_from_str(piece).map_err(|error| {
             let line = source.offset + error.marker().line();
             anyhow!("{file}:{line}: not valid YAML: {}", error.info())
@@ -179,14 +162,8 @@ impl Source<'_> {
                 }
                 Value::Object(merge(values).map_err(|cause| refusal(lines.first, cause))?)
             }
-            YamlData::Representation(..)
-            | YamlData::Tagged(..)
-            | YamlData::Alias(_)
-            | YamlData::BadValue => {
-                return Err(refusal(
-                    lines.first,
-                    "weft does not support this tag or alias",
-                ));
+            YamlData::Representation(..) | YamlData::Tagged(..) | YamlData::Alias(_) | YamlData::BadValue => {
+                return Err(refusal(lines.first, "weft does not support this tag or alias"));
             }
         };
         Ok((value, lines))
@@ -199,8 +176,9 @@ fn scalar(scalar: Scalar<'_>) -> Value {
         Scalar::Boolean(is) => is.into(),
         Scalar::Integer(number) => number.into(),
         // JSON has null for infinity, which as a port would allow all ports.
-        Scalar::FloatingPoint(number) => Number::from_f64(number.into_inner())
-            .map_or_else(|| format!(".{number}").into(), Value::Number),
+        Scalar::FloatingPoint(number) => {
+            Number::from_f64(number.into_inner()).map_or_else(|| format!(".{number}").into(), Value::Number)
+        }
         Scalar::String(text) => text.into_owned().into(),
     }
 }
@@ -261,9 +239,9 @@ mod tests {
 
     #[test]
     fn what_a_merge_key_brings_yields_to_what_is_there() {
-        let text =
-            "all: &all {a: 1, b: 2}\none:\n  b: 3\n  <<: *all\nmore:\n  <<: [{c: 4}, *all]\n";
-        let expected = json!({ "all": { "a": 1, "b": 2 }, "one": { "a": 1, "b": 3 }, "more": { "a": 1, "b": 2, "c": 4 } });
+        let text = "all: &all {a: 1, b: 2}\none:\n  b: 3\n  <<: *all\nmore:\n  <<: [{c: 4}, *all]\n";
+        let expected =
+            json!({ "all": { "a": 1, "b": 2 }, "one": { "a": 1, "b": 3 }, "more": { "a": 1, "b": 2, "c": 4 } });
         assert_eq!(values(text).unwrap(), [expected]);
         assert!(values("<<: 1").is_err());
     }
@@ -274,19 +252,10 @@ mod tests {
             ("", "there is no policy in p.yaml"),
             ("a: 1\nb: ]", "p.yaml:2: not valid YAML"),
             ("a: 1\n1: 2", "p.yaml:2: a key is not a string"),
-            (
-                "a: 1\r\nb: 2\r\na: 3",
-                "p.yaml:3: not valid YAML: duplicated key",
-            ),
-            (
-                "{}\n{\n\"a\": 1,\n\"a\": 2}",
-                "p.yaml:4: not valid YAML: duplicated key",
-            ),
+            ("a: 1\r\nb: 2\r\na: 3", "p.yaml:3: not valid YAML: duplicated key"),
+            ("{}\n{\n\"a\": 1,\n\"a\": 2}", "p.yaml:4: not valid YAML: duplicated key"),
             ("a: 1\n\0\nb: 2", "p.yaml:2: there is a zero byte"),
-            (
-                "kind: List\nitems: []\nspec: {}",
-                "p.yaml:3: a list has no field `spec`",
-            ),
+            ("kind: List\nitems: []\nspec: {}", "p.yaml:3: a list has no field `spec`"),
         ] {
             let error = values(text).unwrap_err().to_string();
             assert!(error.starts_with(message), "{error}");

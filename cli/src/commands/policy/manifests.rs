@@ -15,8 +15,8 @@ pub(super) fn policies(documents: &[Document]) -> anyhow::Result<(Vec<Policy>, V
         // They are rejected for their kind.
         manifests.append(&mut skipped);
     }
-    let policies = admit(manifests.iter().map(|manifest| &manifest.value))
-        .map_err(|rejected| refusal(&manifests, &rejected))?;
+    let policies =
+        admit(manifests.iter().map(|manifest| &manifest.value)).map_err(|rejected| refusal(&manifests, &rejected))?;
     let has_kind = |document: &Document| kind(&document.value).is_some();
     if let Some(odd) = manifests.iter().find(|manifest| !has_kind(manifest)) {
         if documents.iter().any(has_kind) {
@@ -26,13 +26,8 @@ pub(super) fn policies(documents: &[Document]) -> anyhow::Result<(Vec<Policy>, V
     }
     let mut notes = Vec::new();
     for document in skipped {
-        let (place, kind) = (
-            document.place(&[]),
-            kind(&document.value).unwrap_or_default(),
-        );
-        notes.push(format!(
-            "{place}: an object of kind {kind} was skipped: weft applies {KIND} only"
-        ));
+        let (place, kind) = (document.place(&[]), kind(&document.value).unwrap_or_default());
+        notes.push(format!("{place}: an object of kind {kind} was skipped: weft applies {KIND} only"));
     }
     for (policy, manifest) in policies.iter().zip(manifests) {
         for direction in policy.ignored_rules() {
@@ -54,9 +49,7 @@ fn kind(object: &Value) -> Option<&str> {
 fn is_unrelated(object: &Value) -> bool {
     let has = |field| object.pointer(field).is_some();
     let is_like_policy = has("/spec/podSelector") || has("/spec/policyTypes");
-    let is_other = |kind: &str| {
-        !kind.is_empty() && kind != "List" && !kind.to_lowercase().contains("networkpolic")
-    };
+    let is_other = |kind: &str| !kind.is_empty() && kind != "List" && !kind.to_lowercase().contains("networkpolic");
     kind(object).is_some_and(is_other) && !is_like_policy
 }
 
@@ -76,8 +69,7 @@ mod tests {
     use crate::commands::policy::documents::parse;
 
     /// Three lines.
-    const HEAD: &str =
-        "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: a}\n";
+    const HEAD: &str = "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: a}\n";
 
     fn read(text: &str) -> anyhow::Result<(Vec<Policy>, Vec<String>)> {
         policies(&parse("p", text)?)
@@ -88,54 +80,21 @@ mod tests {
         let port = |port| format!("spec:\n  ingress:\n  - ports:\n    - port: {port}");
         let second = |text| format!("spec: {{}}\n---\n{text}");
         for (rest, expected) in [
-            (
-                "spec: {}\negress: []".to_owned(),
-                "p:5: egress: unknown field",
-            ),
-            (
-                "spec: {}\nnamespace:".to_owned(),
-                "p:5: namespace: unknown field",
-            ),
-            (
-                "spec: {}\nitems: []".to_owned(),
-                "p:5: items: unknown field",
-            ),
-            (
-                "spec:\n  podSelector:\n    role:".to_owned(),
-                "p:6: spec.podSelector.role: unknown",
-            ),
+            ("spec: {}\negress: []".to_owned(), "p:5: egress: unknown field"),
+            ("spec: {}\nnamespace:".to_owned(), "p:5: namespace: unknown field"),
+            ("spec: {}\nitems: []".to_owned(), "p:5: items: unknown field"),
+            ("spec:\n  podSelector:\n    role:".to_owned(), "p:6: spec.podSelector.role: unknown"),
             (
                 "spec:\n  podSelector:\n    matchLabels:\n      version: 1".to_owned(),
                 "p:7: spec.podSelector.matchLabels.version: 1 is not a string: quote it",
             ),
-            (
-                "spec:\n  \"\\e[2J\": 1".to_owned(),
-                "p:5: spec.\\u{1b}[2J: unknown field",
-            ),
-            (
-                port("70000"),
-                "p:7: spec.ingress[0].ports[0].port: 70000 is not a port",
-            ),
-            (
-                port("5432.0"),
-                "p:7: spec.ingress[0].ports[0].port: 5432.0 is not a port",
-            ),
-            (
-                port(".inf"),
-                "p:7: spec.ingress[0].ports[0].port: \".inf\" is not a port",
-            ),
-            (
-                second("spec: {}\nKind: NetworkPolicy"),
-                "p:7: Kind: unknown field",
-            ),
-            (
-                second("metadata: {name: b}\nspec: {}"),
-                "p:6: this document has no kind",
-            ),
-            (
-                second("kind: NetwrokPolicy\nspec: {podSelector: {}}"),
-                "p:6: kind: this is a NetwrokPolicy",
-            ),
+            ("spec:\n  \"\\e[2J\": 1".to_owned(), "p:5: spec.\\u{1b}[2J: unknown field"),
+            (port("70000"), "p:7: spec.ingress[0].ports[0].port: 70000 is not a port"),
+            (port("5432.0"), "p:7: spec.ingress[0].ports[0].port: 5432.0 is not a port"),
+            (port(".inf"), "p:7: spec.ingress[0].ports[0].port: \".inf\" is not a port"),
+            (second("spec: {}\nKind: NetworkPolicy"), "p:7: Kind: unknown field"),
+            (second("metadata: {name: b}\nspec: {}"), "p:6: this document has no kind"),
+            (second("kind: NetwrokPolicy\nspec: {podSelector: {}}"), "p:6: kind: this is a NetwrokPolicy"),
             (
                 second("kind: CiliumNetworkPolicy\nspec: {endpointSelector: {}}"),
                 "p:6: kind: this is a CiliumNetworkPolicy",
@@ -145,14 +104,8 @@ mod tests {
                 second("apiVersion: projectcalico.org/v3\nspec: {selector: all()}"),
                 "p:6: apiVersion: this is a NetworkPolicy of projectcalico.org/v3",
             ),
-            (
-                second("metadata:\n  name: b\n  namspace: shop"),
-                "p:8: metadata.namspace: unknown field",
-            ),
-            (
-                second("metadata:\n  name: b\n  namespace: ''"),
-                "p:8: metadata.namespace: the namespace is empty",
-            ),
+            (second("metadata:\n  name: b\n  namspace: shop"), "p:8: metadata.namspace: unknown field"),
+            (second("metadata:\n  name: b\n  namespace: ''"), "p:8: metadata.namespace: the namespace is empty"),
             (
                 second("kind: List\nitems:\n- metadata: {name: a}\n  spec: {ingress: [{}]}"),
                 "p:8: metadata.name: two different policies are called default/a: rename one, or merge them; the other one is at p:3",

@@ -98,18 +98,14 @@ pub struct Destination {
 
 /// `web:80`, `10.32.0.5:53/udp`, `[fd00::1]:80`, or no port.
 pub(crate) fn destination(text: &str) -> Result<Destination, String> {
-    let to = |target: &str, port| Destination {
-        target: target.trim_matches(['[', ']']).to_owned(),
-        port,
-    };
+    let to = |target: &str, port| Destination { target: target.trim_matches(['[', ']']).to_owned(), port };
     let is_address = text.parse::<std::net::Ipv6Addr>().is_ok();
     let Some((target, port)) = text.rsplit_once(':').filter(|_| !is_address) else {
         return Ok(to(text, None));
     };
     let (port, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
     let port = port.parse().ok().filter(|port| *port > 0);
-    let port =
-        port.ok_or_else(|| format!("{text:?} does not end in a port, such as :80 or :53/udp"))?;
+    let port = port.ok_or_else(|| format!("{text:?} does not end in a port, such as :80 or :53/udp"))?;
     Ok(to(target, Some((protocol.to_lowercase(), port))))
 }
 
@@ -123,9 +119,7 @@ pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
             let found = all
                 .into_iter()
                 .find(|policy| Some(&policy.name) == id.as_ref())
-                .with_context(|| {
-                    format!("there is no policy {name}: `weft policy list` lists the existing ones")
-                })?;
+                .with_context(|| format!("there is no policy {name}: `weft policy list` lists the existing ones"))?;
             Ok(caller.output.json(&found.manifest)?)
         }
         PolicyCommand::Remove { names } => {
@@ -158,10 +152,7 @@ async fn apply_policies(caller: &mut Caller, args: ApplyPolicyArgs) -> Done {
     }
     let (policies, notes) = manifests::policies(&all)?;
     caller.explain(&notes);
-    let request = ApplyPolicies {
-        manifests: policies.iter().map(Policy::to_json).collect(),
-        dry_run: args.dry_run,
-    };
+    let request = ApplyPolicies { manifests: policies.iter().map(Policy::to_json).collect(), dry_run: args.dry_run };
     let applied = caller.client.apply_policies(&request).await?;
     let idle = applied.policies.iter().filter(|p| p.containers.is_empty());
     for policy in idle {
@@ -196,10 +187,7 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
         Found::Service(service) => {
             let backends = names.backends(service, args.to.port.as_ref());
             let (backends, port) = backends.map_err(|why| anyhow!(why))?;
-            (
-                backends.to_vec(),
-                Some((port.protocol.to_string(), port.target)),
-            )
+            (backends.to_vec(), Some((port.protocol.to_string(), port.target)))
         }
         Found::Host(..) => bail!(is_a_host(&args.to.target)),
     };
@@ -211,27 +199,14 @@ async fn test_policies(caller: &mut Caller, args: &TestPolicyArgs) -> Done {
             let port = port.clone();
             let request = TestPolicies { from, to, port };
             let TestedPolicies { denied } = caller.client.test_policies(&request).await?;
-            let bypasses = denied
-                .iter()
-                .filter_map(|by| bypass(&all, by, &request))
-                .collect();
-            tested.push(Tested {
-                from,
-                to,
-                denied,
-                bypasses,
-            });
+            let bypasses = denied.iter().filter_map(|by| bypass(&all, by, &request)).collect();
+            tested.push(Tested { from, to, denied, bypasses });
         }
     }
     let is_denied = tested.iter().any(|one| !one.denied.is_empty());
     caller.show(&tested, |tested| {
         let line = |one: &Tested| {
-            let Tested {
-                from,
-                to,
-                denied,
-                bypasses,
-            } = one;
+            let Tested { from, to, denied, bypasses } = one;
             let buts = lines(bypasses.iter().map(|bypass| format!("  but {bypass}")));
             format!("{from} to {to}: {}\n{buts}", verdict(denied))
         };
@@ -248,30 +223,17 @@ const SHOWN: usize = 4;
 
 /// Notes on the containers that these policies select, and that have a way round them.
 fn bypass_notes(all: &Bypasses, policies: &[Policy], applied: &[PolicyInfo]) -> Vec<String> {
-    let restricts_egress: BTreeSet<String> = policies
-        .iter()
-        .filter(|p| p.restricts(Direction::Egress))
-        .map(|p| p.id.to_string())
-        .collect();
+    let restricts_egress: BTreeSet<String> =
+        policies.iter().filter(|p| p.restricts(Direction::Egress)).map(|p| p.id.to_string()).collect();
     let note = |bypass: &Bypass| {
-        let selects = |policy: &&PolicyInfo| {
-            bypass
-                .addresses
-                .iter()
-                .any(|a| policy.containers.contains(a))
-        };
-        let egress = applied
-            .iter()
-            .filter(selects)
-            .map(|policy| restricts_egress.contains(&policy.name));
+        let selects = |policy: &&PolicyInfo| bypass.addresses.iter().any(|a| policy.containers.contains(a));
+        let egress = applied.iter().filter(selects).map(|policy| restricts_egress.contains(&policy.name));
         Some(bypass.round(egress.max()?)?.to_string())
     };
     let mut notes: Vec<String> = all.containers.iter().filter_map(note).collect();
     if notes.len() > MAX_BYPASSES {
         let more = notes.split_off(MAX_BYPASSES).len();
-        notes.push(format!(
-            "so do {more} more: `weft check` names those of each host"
-        ));
+        notes.push(format!("so do {more} more: `weft check` names those of each host"));
     }
     notes
 }
@@ -280,20 +242,13 @@ fn bypass_notes(all: &Bypasses, policies: &[Policy], applied: &[PolicyInfo]) -> 
 pub(crate) fn bypass(all: &Bypasses, by: &DeniedBy, tested: &TestPolicies) -> Option<Bypass> {
     let egress = by.direction == Direction::Egress.label();
     let end = if egress { tested.from } else { tested.to };
-    all.containers
-        .iter()
-        .find(|one| one.addresses.contains(&end))?
-        .round(egress)
+    all.containers.iter().find(|one| one.addresses.contains(&end))?.round(egress)
 }
 
 fn table(policies: &[PolicyInfo]) -> Table {
     let row = |policy: &PolicyInfo| {
         let containers = policy.containers.len();
-        let noun = if containers == 1 {
-            "address"
-        } else {
-            "addresses"
-        };
+        let noun = if containers == 1 { "address" } else { "addresses" };
         let shown = joined(policy.containers.iter().take(SHOWN), ", ");
         let more = if containers > SHOWN { ", …" } else { "" };
         let shown = format!("selects {containers} {noun}: {shown}{more}");
@@ -319,10 +274,7 @@ fn denied_flows(flows: &[DeniedFlow]) -> Table {
         };
         vec![flow.from.to_string(), how, whom, frames, why]
     };
-    Table::new(
-        &["FROM", "", "TO", "COUNT", "VERDICT"],
-        flows.iter().map(row),
-    )
+    Table::new(&["FROM", "", "TO", "COUNT", "VERDICT"], flows.iter().map(row))
 }
 
 fn connection(flow: &DeniedFlow) -> [String; 3] {
@@ -330,20 +282,13 @@ fn connection(flow: &DeniedFlow) -> [String; 3] {
         Some(port) => format!("{} port {port}/{}", flow.to, flow.protocol),
         None => format!("{} {}", flow.to, flow.protocol),
     };
-    let now = if flow.denied.is_empty() {
-        "allowed now".to_owned()
-    } else {
-        verdict(&flow.denied)
-    };
+    let now = if flow.denied.is_empty() { "allowed now".to_owned() } else { verdict(&flow.denied) };
     ["to".to_owned(), to, now]
 }
 
 fn spoofing(claimed: IpAddr) -> [String; 3] {
     let (whom, why) = if claimed.is_unspecified() {
-        (
-            "another".to_owned(),
-            "by MAC, neighbour advertisement or VLAN 0",
-        )
+        ("another".to_owned(), "by MAC, neighbour advertisement or VLAN 0")
     } else {
         (claimed.to_string(), "the address of another container")
     };
@@ -378,15 +323,9 @@ mod tests {
         };
         assert_eq!(destination("db"), with("db", None));
         assert_eq!(destination("db:5432"), with("db", Some(("tcp", 5432))));
-        assert_eq!(
-            destination("10.0.0.1:53/UDP"),
-            with("10.0.0.1", Some(("udp", 53)))
-        );
+        assert_eq!(destination("10.0.0.1:53/UDP"), with("10.0.0.1", Some(("udp", 53))));
         assert_eq!(destination("fd00::1"), with("fd00::1", None));
-        assert_eq!(
-            destination("[fd00::1]:80"),
-            with("fd00::1", Some(("tcp", 80)))
-        );
+        assert_eq!(destination("[fd00::1]:80"), with("fd00::1", Some(("tcp", 80))));
         assert!(destination("db:http").is_err());
     }
 }

@@ -28,16 +28,9 @@ pub(super) async fn run(caller: &mut Caller, path: &Path) -> Done {
         return Ok(caller.output.text(&text)?);
     }
     let file = path.display();
-    let mut open = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .with_context(|| {
-            format!(
-                "{file} cannot be written; name a file that does not exist yet, in a folder that does"
-            )
-        })?;
+    let mut open = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).with_context(|| {
+        format!("{file} cannot be written; name a file that does not exist yet, in a folder that does")
+    })?;
     open.write_all(text.as_bytes())
         .inspect_err(|_| drop(fs::remove_file(path)))
         .with_context(|| format!("{file} cannot be written"))?;
@@ -85,10 +78,7 @@ async fn everything(client: &Client) -> String {
     let survey = client.survey().await;
     let check = |survey: &Survey| Outcome::new(survey.clone()).text(Paint::Plain);
     add("weft check", &text_or_error(survey.as_ref().map(check)));
-    add(
-        "weft report",
-        &text_or_error(client.status().await.map(json)),
-    );
+    add("weft report", &text_or_error(client.status().await.map(json)));
     add("what each host says", &text_or_error(survey.map(json)));
     add("metrics", &text_or_error(client.metrics().await));
     for command in COMMANDS {
@@ -108,10 +98,7 @@ fn text_or_error<E: std::fmt::Display>(result: Result<String, E>) -> String {
 /// A command's standard output and error. Blocks the whole program while it runs.
 fn output(command: &str) -> String {
     let started = Command::new("sh")
-        .args([
-            "-c",
-            &format!("PATH=$PATH:/usr/sbin:/sbin; exec {command} 2>&1"),
-        ])
+        .args(["-c", &format!("PATH=$PATH:/usr/sbin:/sbin; exec {command} 2>&1")])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .spawn();
@@ -145,10 +132,7 @@ mod tests {
 
     #[test]
     fn without_a_router_there_is_still_what_the_host_says() {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let folder = tempfile::tempdir().unwrap();
         let client = Client::new(folder.path().join("weft.sock"));
         let text = runtime.block_on(everything(&client));

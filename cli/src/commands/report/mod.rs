@@ -53,9 +53,8 @@ async fn show(caller: &mut Caller, format: Option<String>) -> Done {
         };
         return Ok(done?);
     };
-    let report = theirs
-        .map_or_else(|| serde_json::to_value(&report), Ok)
-        .context("the report cannot be turned into JSON")?;
+    let report =
+        theirs.map_or_else(|| serde_json::to_value(&report), Ok).context("the report cannot be turned into JSON")?;
     let mut text = fill(&template, &report)?;
     if !text.ends_with('\n') {
         text.push('\n');

@@ -25,9 +25,7 @@ pub(super) async fn end_plugin(
     }
     if !own_socket::is_own(socket) {
         let socket = socket.display();
-        return Ok(vec![format!(
-            "{socket} stays: it is not the socket of weft's plugin"
-        )]);
+        return Ok(vec![format!("{socket} stays: it is not the socket of weft's plugin")]);
     }
     let weave = weave_name::is_heir(bridge);
     let network = weave_name::docker_network(weave);
@@ -36,11 +34,7 @@ pub(super) async fn end_plugin(
         Ok(docker) => {
             notes.extend(containers_left(&docker).await);
             let removed = remove_docker_network(network, &docker).await;
-            notes.extend(
-                removed
-                    .err()
-                    .map(|error| not_removed(network, &error.to_string())),
-            );
+            notes.extend(removed.err().map(|error| not_removed(network, &error.to_string())));
         }
         Err(error) => notes.push(not_removed(network, &error.to_string())),
     }
@@ -68,10 +62,7 @@ async fn containers_left(docker: &Path) -> Option<String> {
         docker.containers_on(is_our_driver).await
     };
     let found = timeout(LIST_TIMEOUT, look).await.ok()?.ok()?;
-    let listed: Vec<_> = found
-        .iter()
-        .map(|(network, names)| format!("{} ({network})", names.join(", ")))
-        .collect();
+    let listed: Vec<_> = found.iter().map(|(network, names)| format!("{} ({network})", names.join(", "))).collect();
     (!listed.is_empty()).then(|| {
         format!(
             "these containers are on Docker networks of weft's: they have lost that interface, and start again only after the next `weft launch`: {}. To have one start without weft: `docker stop CONTAINER`, then `docker network disconnect NETWORK CONTAINER`",

@@ -31,9 +31,7 @@ use crate::caller::{Caller, Done, is_interactive};
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::commands::stop::wait_until_stopped;
-use crate::flag_parsers::{
-    DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, Ifname, runtime_copy_beside, socket,
-};
+use crate::flag_parsers::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, Ifname, runtime_copy_beside, socket};
 use crate::output::joined;
 use docker::end_plugin;
 
@@ -63,20 +61,10 @@ pub struct ResetArgs {
     #[arg(long, env = "WEFT_BRIDGE", value_name = "NAME", default_value = "weft")]
     pub bridge: Ifname,
     /// As given to `weft launch`
-    #[arg(
-        long,
-        env = "WEFT_TAP",
-        value_name = "NAME",
-        default_value = "weft-tap"
-    )]
+    #[arg(long, env = "WEFT_TAP", value_name = "NAME", default_value = "weft-tap")]
     pub tap: Ifname,
     /// As given to `weft launch`
-    #[arg(
-        long,
-        env = "WEFT_VXLAN",
-        value_name = "NAME",
-        default_value = "weft-vx"
-    )]
+    #[arg(long, env = "WEFT_VXLAN", value_name = "NAME", default_value = "weft-vx")]
     pub vxlan: Ifname,
     /// As given to `weft launch`
     #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = socket())]
@@ -86,9 +74,7 @@ pub struct ResetArgs {
 pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> Done {
     if is_interactive() && !args.force {
         if let Some(attached) = attached(&caller.client).await {
-            caller
-                .output
-                .note(&format!("these containers lose the network: {attached}"));
+            caller.output.note(&format!("these containers lose the network: {attached}"));
             caller.confirm()?;
         }
     }
@@ -99,11 +85,7 @@ pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> Done {
 
 /// The containers that have an interface on the network, if there are any.
 pub(super) async fn attached(client: &Client) -> Option<String> {
-    let listed = list(client, &[])
-        .await
-        .ok()?
-        .into_iter()
-        .map(|one| one.container);
+    let listed = list(client, &[]).await.ok()?.into_iter().map(|one| one.container);
     let containers: BTreeSet<String> = listed.filter(|name| name != ContainerId::EXPOSE).collect();
     (!containers.is_empty()).then(|| joined(containers, ", "))
 }
@@ -137,9 +119,7 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     notes.extend(remove_links(args).await?);
     if foreign_state::is_foreign(&args.state_dir.join(STATE_FILE)) {
         let dir = args.state_dir.display();
-        notes.push(format!(
-            "{dir} stays as it is: the {STATE_FILE} in it is another program's"
-        ));
+        notes.push(format!("{dir} stays as it is: the {STATE_FILE} in it is another program's"));
     } else {
         if args.identity {
             notes.extend(set_aside(&args.state_dir)?);
@@ -164,10 +144,7 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
             Err(error) => Err(error.into()),
         };
     }
-    let links = client
-        .status()
-        .await
-        .map(|report| report.router.connections);
+    let links = client.status().await.map(|report| report.router.connections);
     let is_alone = !links.is_ok_and(|links| links.iter().any(|link| link.peer.is_some()));
     let note = match client.reset_prepare().await {
         Ok(handed) => match handed.heir {
@@ -199,18 +176,13 @@ async fn lock(state_dir: &Path) -> anyhow::Result<Option<File>> {
     };
     let is_held = |error: &io::Error| error.kind() == ErrorKind::WouldBlock;
     let take = || {
-        if try_lock(&lock)? {
-            Ok(())
-        } else {
-            Err(ErrorKind::WouldBlock.into())
-        }
+        if try_lock(&lock)? { Ok(()) } else { Err(ErrorKind::WouldBlock.into()) }
     };
     match retry_while_busy(is_held, take).await {
         Ok(()) => Ok(Some(lock)),
-        Err(error) if is_held(&error) => bail!(
-            "a router still uses {}, on another socket: stop it first",
-            state_dir.display()
-        ),
+        Err(error) if is_held(&error) => {
+            bail!("a router still uses {}, on another socket: stop it first", state_dir.display())
+        }
         Err(error) => Err(error).with_context(|| format!("cannot lock {}", path.display())),
     }
 }
@@ -257,9 +229,7 @@ async fn remove_links(args: &ResetArgs) -> anyhow::Result<Vec<String>> {
     // Close the VXLAN's port before removing its guard. The first release's bridge is recognized by its TAP.
     for link in [args.vxlan.as_str(), bridge, args.tap.as_str()] {
         if !ownership::remove(&links, link).await? {
-            stay.push(format!(
-                "the link {link} stays: weft did not make it; `ip link delete {link}` removes it"
-            ));
+            stay.push(format!("the link {link} stays: weft did not make it; `ip link delete {link}` removes it"));
         }
     }
     forward::ip_forwarding::disable().context(
@@ -328,15 +298,8 @@ const STATE_FILE: &str = "state.json";
 const LOCK_FILE: &str = "lock";
 /// All of a router's files, including its Kubernetes cache, its neighbours' last addresses, the joined bridges, how it
 /// was launched, and its history.
-const FILES: [&str; 7] = [
-    STATE_FILE,
-    LOCK_FILE,
-    "kubernetes.json",
-    "neighbours.json",
-    bridge_link::LIST,
-    "launched.json",
-    "history.json",
-];
+const FILES: [&str; 7] =
+    [STATE_FILE, LOCK_FILE, "kubernetes.json", "neighbours.json", bridge_link::LIST, "launched.json", "history.json"];
 /// Name prefixes of the other files: leftovers of a router killed while writing, backups of an edited state, and the
 /// current and previous log of a background router.
 const PREFIXES: [&str; 3] = [".state", "before-edit-", "weft.log"];
@@ -410,10 +373,7 @@ mod tests {
     #[test]
     fn every_link_of_ours_goes_and_others_stay() {
         if !weft_linux::has_net_admin() {
-            assert!(
-                std::env::var_os("CI").is_none(),
-                "CI runs this test as root"
-            );
+            assert!(std::env::var_os("CI").is_none(), "CI runs this test as root");
             eprintln!("skipped: needs CAP_NET_ADMIN");
             return;
         }
@@ -438,9 +398,7 @@ mod tests {
             let dns = Ipv4Addr::new(169, 254, 67, 83);
             let pool = (Ipv4Addr::new(10, 32, 0, 0).into(), 12);
             links.set_up("weft").await.unwrap();
-            weft_linux::resolver_address::dns_address(&links, &["weft"], dns, &[pool])
-                .await
-                .unwrap();
+            weft_linux::resolver_address::dns_address(&links, &["weft"], dns, &[pool]).await.unwrap();
             assert!(remove_links(&args).await.unwrap().is_empty());
             assert_eq!(links.list_links("").await.unwrap(), ["docker0", "lo"]);
             assert!(remove_links(&args).await.unwrap().is_empty());
@@ -451,9 +409,7 @@ mod tests {
             assert_eq!(links.list_links("").await.unwrap(), ["lo", "weft"]);
         };
         let run = || {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build();
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.unwrap().block_on(test);
         };
         run_in(&NetNs::create().unwrap(), run).unwrap();
@@ -532,10 +488,7 @@ mod tests {
         assert!(end_router(&client, &args).await.unwrap().is_empty());
         let kept = set_aside(dir.path()).unwrap().unwrap();
         remove_state(dir.path()).unwrap();
-        let left: Vec<_> = fs::read_dir(dir.path())
-            .unwrap()
-            .map(|entry| entry.unwrap().path())
-            .collect();
+        let left: Vec<_> = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
         assert_eq!(left.len(), 1, "{left:?}");
         assert!(kept.contains(&left[0].display().to_string()), "{kept}");
     }

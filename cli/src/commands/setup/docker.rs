@@ -67,16 +67,9 @@ pub(crate) async fn setup(args: &SetupDockerArgs, router: &Client) -> anyhow::Re
         undone.notes.extend(still_used(&undone.users));
         return Ok(undone.notes);
     }
-    let resolver = if args.dns {
-        Some(resolver(router).await?)
-    } else {
-        None
-    };
-    let wanted = DaemonSettings {
-        runtime: &setup::link(&program)?,
-        default: args.default_runtime,
-        resolver: resolver.as_ref(),
-    };
+    let resolver = if args.dns { Some(resolver(router).await?) } else { None };
+    let wanted =
+        DaemonSettings { runtime: &setup::link(&program)?, default: args.default_runtime, resolver: resolver.as_ref() };
     let flags = dockerd.map(Dockerd::flags).unwrap_or_default();
     let installed = setup::install(config, wanted, &flags)?;
     let taken = match taken(dockerd, config).await {
@@ -114,11 +107,8 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
     let daemon = Daemon::from(Path::new(DOCKER_SOCKET));
     let users = setup::users_of_runtime(config, &daemon).await;
     let undo = Undo::plan(config, &resolver, !users.is_empty())?;
-    let reloaded = if undo.write_for_reload()? {
-        forgotten(dockerd, &daemon, !users.is_empty()).await
-    } else {
-        Ok(None)
-    };
+    let reloaded =
+        if undo.write_for_reload()? { forgotten(dockerd, &daemon, !users.is_empty()).await } else { Ok(None) };
     let reloaded = match reloaded {
         Ok(reloaded) => reloaded,
         Err(error) => {
@@ -142,11 +132,7 @@ async fn undo(config: &Path, router: &Client, dockerd: Option<Dockerd>) -> anyho
         }
     }
     let forgotten = reloaded != Some(FORGOTTEN_LATER);
-    Ok(Undone {
-        notes,
-        users,
-        forgotten,
-    })
+    Ok(Undone { notes, users, forgotten })
 }
 
 /// Undoes the setup for a program that is about to be deleted: containers that use the runtime fall back to runc.
@@ -165,9 +151,7 @@ async fn uninstall(
     }
     // Whatever went wrong, dockerd must not look for a program that is gone.
     stand_in::leave(&place, program)?;
-    let Undone {
-        mut notes, users, ..
-    } = undone?;
+    let Undone { mut notes, users, .. } = undone?;
     if !users.is_empty() {
         notes.push(format!(
             "these containers were made with weft's runtime, and start with runc alone from here on: {}. {} sees to that: delete it when they are gone",
@@ -212,23 +196,16 @@ async fn resolver(router: &Client) -> anyhow::Result<Resolver> {
             searched: setup::domains_of_host(&domain),
             domain,
         }),
-        (None, _) | (_, None) => bail!(
-            "DNS is switched off on this router: start it without --no-dns, or leave --dns out"
-        ),
+        (None, _) | (_, None) => {
+            bail!("DNS is switched off on this router: start it without --no-dns, or leave --dns out")
+        }
     }
 }
 
 /// Runs `weft setup docker-plugin`; returns a note for the user.
-pub(crate) async fn setup_plugin(
-    args: &SetupDockerPluginArgs,
-    router: &Path,
-) -> anyhow::Result<String> {
+pub(crate) async fn setup_plugin(args: &SetupDockerPluginArgs, router: &Path) -> anyhow::Result<String> {
     let name = &args.name;
-    let done = if args.undo {
-        managed::undo(name).await?
-    } else {
-        managed::install(name, router).await?
-    };
+    let done = if args.undo { managed::undo(name).await? } else { managed::install(name, router).await? };
     let use_it = format!(
         "on a manager, `docker network create -d {name}:latest --ipam-driver {name}:latest --attachable NETWORK`"
     );
@@ -266,11 +243,7 @@ async fn taken(dockerd: Option<Dockerd>, config: &Path) -> anyhow::Result<&'stat
 }
 
 /// Reloads a running dockerd, and waits until our runtime is no longer the default and, unless `kept`, is unregistered.
-async fn forgotten(
-    dockerd: Option<Dockerd>,
-    daemon: &Daemon,
-    kept: bool,
-) -> anyhow::Result<Option<&'static str>> {
+async fn forgotten(dockerd: Option<Dockerd>, daemon: &Daemon, kept: bool) -> anyhow::Result<Option<&'static str>> {
     let Some(dockerd) = dockerd else {
         return Ok(None);
     };
@@ -287,11 +260,12 @@ async fn forgotten(
 }
 
 const NOT_RELOADED: &str = "cannot make dockerd reload its configuration";
-const KNOWN: &str =
-    "dockerd knows the runtime: `docker run --runtime=weft` puts a container on the network";
+const KNOWN: &str = "dockerd knows the runtime: `docker run --runtime=weft` puts a container on the network";
 const FORGOTTEN: &str = "dockerd no longer has the runtime";
-const FORGOTTEN_LATER: &str = "dockerd has not applied this yet, and will at its next start; until then containers may get weft's runtime";
-const READ_AT_START: &str = "dockerd reads the resolver when it starts: restart it, and new containers find names of other hosts";
+const FORGOTTEN_LATER: &str =
+    "dockerd has not applied this yet, and will at its next start; until then containers may get weft's runtime";
+const READ_AT_START: &str =
+    "dockerd reads the resolver when it starts: restart it, and new containers find names of other hosts";
 const ASKED_UNTIL_RESTART: &str = "dockerd reads the resolver when it starts: restart it, or containers keep asking weft's, which takes seconds for each name where no router runs";
 const USUAL_RESOLVER: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
 const USUAL_DOMAIN: &str = "weft.local";

@@ -61,10 +61,7 @@ pub struct SetupKubernetesArgs {
 pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
     if args.check {
         let is_set_up = setup::is_on_node(&args.bin_dir, &args.conf_dir);
-        ensure!(
-            is_set_up,
-            "this node has no network for pods yet: `weft setup kubernetes` says what it waits for"
-        );
+        ensure!(is_set_up, "this node has no network for pods yet: `weft setup kubernetes` says what it waits for");
         return Ok(());
     }
     if args.undo {
@@ -84,8 +81,7 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
         if args.reset {
             setup::remove(&args.bin_dir, &args.conf_dir).context(NOT_SET_UP)?;
             // All nodes leave at once, so none is left to take this one's addresses.
-            let forced = ResetArgs::augment_args(Command::new("reset"))
-                .try_get_matches_from(["reset", "--force"])?;
+            let forced = ResetArgs::augment_args(Command::new("reset")).try_get_matches_from(["reset", "--force"])?;
             let notes = reset(&caller.client, &ResetArgs::from_arg_matches(&forced)?).await?;
             caller.explain(&notes);
         }
@@ -116,9 +112,7 @@ async fn make_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
     let (bin, conf) = (&args.bin_dir, &args.conf_dir);
     let [program, network] = setup::install_on_node(bin, conf).context(NOT_SET_UP)?;
     let (program, network) = (program.display(), network.display());
-    caller.output.note(&format!(
-        "{program} and {network} are in place: pods of this node are on weft's network"
-    ));
+    caller.output.note(&format!("{program} and {network} are in place: pods of this node are on weft's network"));
     caller.explain(&setup::notes(conf));
     Ok(())
 }
@@ -140,9 +134,7 @@ async fn expose_gateway(caller: &mut Caller) -> Done {
         }
         let why = error.to_string();
         if why != reported {
-            caller
-                .output
-                .note(&format!("waiting for the router: {why}"));
+            caller.output.note(&format!("waiting for the router: {why}"));
             reported = why;
         }
         sleep(RETRY).await;
@@ -162,10 +154,7 @@ async fn is_removed(account: &Path, router: &weft_api::Client) -> bool {
         sleep(STOP_TIME).await;
         let has_router = router.network().await.is_ok();
         let is_late = Instant::now() >= deadline;
-        match client
-            .get::<serde_json::Value>("/api/v1/nodes?limit=1")
-            .await
-        {
+        match client.get::<serde_json::Value>("/api/v1/nodes?limit=1").await {
             Err(ApiError::Refused { status: 403, .. }) if !has_router => return true,
             // The token also ends with a pod that is deleted by force, which has a successor.
             Err(ApiError::Refused { status: 401, .. }) if is_late => return !has_router,

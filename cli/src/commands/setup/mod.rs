@@ -112,17 +112,13 @@ pub struct SetupNomadArgs {
 
 pub(super) async fn run(caller: &mut Caller, args: SetupArgs) -> Done {
     let Some(what) = args.what else {
-        caller
-            .output
-            .note("there is nothing to fetch; `weft setup docker` makes weft known to Docker");
+        caller.output.note("there is nothing to fetch; `weft setup docker` makes weft known to Docker");
         return Ok(());
     };
     let entry = record::Entry::of(&what);
     carry_out(caller, what).await?;
     if let Err(error) = entry.update() {
-        caller.output.note(&format!(
-            "`weft uninstall` will not know of this, so undo it with --undo: {error}"
-        ));
+        caller.output.note(&format!("`weft uninstall` will not know of this, so undo it with --undo: {error}"));
     }
     Ok(())
 }
@@ -160,9 +156,7 @@ fn set_up_plugin(caller: &mut Caller, undo: bool, bin: &Path, conf: &Path, next:
     } else {
         let [program, network] = setup::install(bin, conf).context(NOT_SET_UP)?;
         let (program, network) = (program.display(), network.display());
-        caller
-            .output
-            .note(&format!("{program} and {network} are in place: {next}"));
+        caller.output.note(&format!("{program} and {network} are in place: {next}"));
     }
     caller.explain(&setup::notes(conf));
     Ok(())
@@ -176,9 +170,7 @@ fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> Done {
     } else {
         let driver = setup::link(&args.driver_dir, podman::DRIVER).context(NOT_SET_UP)?;
         let driver = driver.display();
-        caller.output.note(&format!(
-            "{driver} is in place: podman network create -d weft NAME"
-        ));
+        caller.output.note(&format!("{driver} is in place: podman network create -d weft NAME"));
         podman::order_quadlets(quadlets)
     };
     if let Err(error) = ordered {

@@ -37,24 +37,15 @@ impl Entry {
         };
         let dirs = |bin, conf| vec![path("bin-dir", bin), path("conf-dir", conf)];
         let (kind, is_undone, places) = match what {
-            SetupCommand::Docker(it) => (
-                DOCKER,
-                it.undo || it.uninstall,
-                vec![path("config", &it.config)],
-            ),
-            SetupCommand::DockerPlugin(it) => {
-                (DOCKER_PLUGIN, it.undo, vec![format!("--name={}", it.name)])
-            }
+            SetupCommand::Docker(it) => (DOCKER, it.undo || it.uninstall, vec![path("config", &it.config)]),
+            SetupCommand::DockerPlugin(it) => (DOCKER_PLUGIN, it.undo, vec![format!("--name={}", it.name)]),
             SetupCommand::Cni(it) => (CNI, it.undo, dirs(&it.bin_dir, &it.conf_dir)),
             SetupCommand::Kubernetes(it) => (CNI, it.undo, dirs(&it.bin_dir, &it.conf_dir)),
             SetupCommand::Nomad(it) => (NOMAD, it.undo, dirs(&it.bin_dir, &it.conf_dir)),
             SetupCommand::Podman(it) => (PODMAN, it.undo, vec![path("driver-dir", &it.driver_dir)]),
             SetupCommand::Weave(it) => (WEAVE, it.undo, vec![path("bin-dir", &it.bin_dir)]),
         };
-        Self {
-            words: kind.map(str::to_owned).into_iter().chain(places).collect(),
-            is_undone,
-        }
+        Self { words: kind.map(str::to_owned).into_iter().chain(places).collect(), is_undone }
     }
 
     /// Adds it to the record, or takes it out.
@@ -69,12 +60,7 @@ impl Entry {
             (false, _) => Ok(()),
             (true, file) if all.is_empty() => remove_if_present(&file),
             (true, file) => {
-                file.parent().map_or(Ok(()), |dir| {
-                    fs::DirBuilder::new()
-                        .recursive(true)
-                        .mode(0o700)
-                        .create(dir)
-                })?;
+                file.parent().map_or(Ok(()), |dir| fs::DirBuilder::new().recursive(true).mode(0o700).create(dir))?;
                 files::write(&file, 0o600, serde_json::to_vec(&all)?.as_slice())
             }
         }
@@ -84,27 +70,21 @@ impl Entry {
 /// What undoes each kind of setup in its usual places.
 pub(in crate::commands) fn usual() -> impl Iterator<Item = SetupCommand> {
     let kinds = [DOCKER, DOCKER_PLUGIN, CNI, NOMAD, PODMAN, WEAVE];
-    kinds
-        .into_iter()
-        .filter_map(|words| Some(Line::try_parse_from(words).ok()?.what))
+    kinds.into_iter().filter_map(|words| Some(Line::try_parse_from(words).ok()?.what))
 }
 
 /// What undoes the other setups.
 pub(in crate::commands) fn recorded() -> impl Iterator<Item = SetupCommand> {
-    read()
-        .into_iter()
-        .filter_map(|words| Some(Line::try_parse_from(words).ok()?.what))
+    read().into_iter().filter_map(|words| Some(Line::try_parse_from(words).ok()?.what))
 }
 
 fn read() -> BTreeSet<Words> {
-    serde_json::from_slice(&files::read(file(), files::MAX_SETTINGS).unwrap_or_default())
-        .unwrap_or_default()
+    serde_json::from_slice(&files::read(file(), files::MAX_SETTINGS).unwrap_or_default()).unwrap_or_default()
 }
 
 fn file() -> PathBuf {
     let dir = env::var_os("WEFT_STATE_DIR").filter(|dir| !dir.is_empty());
-    dir.map_or_else(|| DEFAULT_STATE_DIR.into(), PathBuf::from)
-        .join("setup.json")
+    dir.map_or_else(|| DEFAULT_STATE_DIR.into(), PathBuf::from).join("setup.json")
 }
 
 const DOCKER: [&str; 2] = ["docker", "--uninstall"];

@@ -27,10 +27,7 @@ pub struct SetupWeaveArgs {
 pub(super) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
     let link = args.bin_dir.join(NAME);
     if link.symlink_metadata().is_ok() && !programs::is_ours(&link) && !programs::is_script(&link) {
-        bail!(
-            "{} is another program: move it out of the way, or choose another --bin-dir",
-            link.display()
-        );
+        bail!("{} is another program: move it out of the way, or choose another --bin-dir", link.display());
     }
     let folder = programs::plugin_folder();
     let plugins = programs::plugins(&folder).filter(|plugin| plugin.symlink_metadata().is_ok());
@@ -38,22 +35,18 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
     if args.undo {
         return all.iter().try_for_each(|path| programs::restore(path));
     }
-    if all
-        .iter()
-        .any(|path| path.exists() && !programs::is_ours(path))
-    {
+    if all.iter().any(|path| path.exists() && !programs::is_ours(path)) {
         refuse_beside_weave_net().await?;
     }
     all.iter().try_for_each(|path| programs::replace(path))?;
-    caller.output.note(&format!(
-        "{} is weft: `weave launch` starts it",
-        link.display()
-    ));
+    caller.output.note(&format!("{} is weft: `weave launch` starts it", link.display()));
     if Path::new(DOCKER_SOCKET).exists() {
         let notes = set_up_docker(&caller.client).await?;
         caller.explain(&notes);
     } else {
-        caller.output.note("Docker is not running: run this again once it is, or containers start before their interface is there");
+        caller.output.note(
+            "Docker is not running: run this again once it is, or containers start before their interface is there",
+        );
     }
     Ok(())
 }

@@ -42,11 +42,7 @@ async fn weft(socket: &Path, args: &str) -> Ended {
     let mut caller = Caller { client, output };
     let done = weft.command.dispatch(&mut caller).await;
     let code = caller.finish(done);
-    Ended {
-        code,
-        results: results.text(),
-        remarks: remarks.text(),
-    }
+    Ended { code, results: results.text(), remarks: remarks.text() }
 }
 
 fn serve(router: Router) -> (TempDir, PathBuf) {
@@ -68,43 +64,23 @@ fn busy_router() -> Router {
         .route(routes::STATUS, get(async || Json(busy())))
         .route(routes::NETWORK, get(async || Json(busy().network)))
         .route(routes::PEER, any(async || unknown))
-        .route(
-            routes::NAME_LOOKUP,
-            get(async || Json(json!({ "addresses": ["10.32.0.1", "10.32.0.2"] }))),
-        )
+        .route(routes::NAME_LOOKUP, get(async || Json(json!({ "addresses": ["10.32.0.1", "10.32.0.2"] }))))
 }
 
 #[tokio::test]
 async fn without_a_router_every_call_says_so_and_stop_is_content() {
     let dir = TempDir::new().unwrap();
     let socket = dir.path().join("weft.sock");
-    for args in [
-        "status",
-        "connect host2",
-        "prime",
-        "expose",
-        "dns-lookup c1",
-        "attach pid:1",
-    ] {
+    for args in ["status", "connect host2", "prime", "expose", "dns-lookup c1", "attach pid:1"] {
         let ended = weft(&socket, args).await;
         assert_eq!(ended.code, exit::ERROR, "{args}");
-        assert!(
-            ended.remarks.contains("weft: error: "),
-            "{args}: {}",
-            ended.remarks
-        );
+        assert!(ended.remarks.contains("weft: error: "), "{args}: {}", ended.remarks);
         assert_eq!(ended.results, "", "{args}");
     }
     let ended = weft(&socket, "stop").await;
-    assert_eq!(
-        (ended.code, ended.remarks.as_str()),
-        (exit::OK, "weft: the router is not running\n")
-    );
+    assert_eq!((ended.code, ended.remarks.as_str()), (exit::OK, "weft: the router is not running\n"));
     let ended = weft(&socket, "version").await;
-    assert_eq!(
-        ended.results,
-        concat!("weft ", env!("CARGO_PKG_VERSION"), "\n")
-    );
+    assert_eq!(ended.results, concat!("weft ", env!("CARGO_PKG_VERSION"), "\n"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -112,10 +88,7 @@ async fn a_shell_that_evaluates_env_fails_where_no_proxy_is() {
     let dir = TempDir::new().unwrap();
     let ended = weft(&dir.path().join("weft.sock"), "env").await;
     assert!(ended.remarks.contains("weft launch"), "{}", ended.remarks);
-    assert_eq!(
-        (ended.code, ended.results.as_str()),
-        (exit::ERROR, "false\n")
-    );
+    assert_eq!((ended.code, ended.results.as_str()), (exit::ERROR, "false\n"));
 }
 
 #[tokio::test]
@@ -134,11 +107,7 @@ async fn text_and_json_are_two_forms_of_one_answer() {
 #[tokio::test]
 async fn a_report_can_be_cut_to_what_is_needed() {
     let (_dir, socket) = serve(busy_router());
-    let ended = weft(
-        &socket,
-        "report -f {{router.peers.1.nickname}}:{{.Router.Port}}",
-    )
-    .await;
+    let ended = weft(&socket, "report -f {{router.peers.1.nickname}}:{{.Router.Port}}").await;
     assert_eq!(ended.results, "host2:6783\n");
     let ended = weft(&socket, "report -f {{router.nik}}").await;
     assert_eq!(ended.code, exit::ERROR);
@@ -149,21 +118,14 @@ async fn a_report_can_be_cut_to_what_is_needed() {
 async fn what_is_not_there_ends_with_four() {
     let router = Router::new()
         .route(routes::STATUS, get(async || Json(fresh())))
-        .route(
-            routes::NAME_LOOKUP,
-            get(async || not_found("no such name", "see `weft dns list`")),
-        );
+        .route(routes::NAME_LOOKUP, get(async || not_found("no such name", "see `weft dns list`")));
     let (_dir, socket) = serve(router);
     let ended = weft(&socket, "dns-lookup c9").await;
     assert_eq!(ended.code, exit::NOT_FOUND);
-    assert_eq!(
-        ended.remarks,
-        "weft: error: no such name\n      see `weft dns list`\n"
-    );
+    assert_eq!(ended.remarks, "weft: error: no such name\n      see `weft dns list`\n");
     let ended = weft(&socket, "status ipam").await;
     assert_eq!(ended.code, exit::NOT_FOUND);
-    let expected =
-        "weft: error: address allocation is switched off on this router (--ipalloc-range \"\")\n";
+    let expected = "weft: error: address allocation is switched off on this router (--ipalloc-range \"\")\n";
     assert_eq!(ended.remarks, expected);
     assert_eq!(weft(&socket, "status dns").await.code, exit::NOT_FOUND);
 }
@@ -207,10 +169,7 @@ async fn all_peers_are_tried_before_rmpeer_fails() {
 #[tokio::test]
 async fn what_is_asked_of_the_router_is_what_was_typed() {
     let connect = async |Json(body): Json<Value>| {
-        assert_eq!(
-            body,
-            json!({ "targets": ["host2", "host3:6800"], "replace": true })
-        );
+        assert_eq!(body, json!({ "targets": ["host2", "host3:6800"], "replace": true }));
         StatusCode::NO_CONTENT
     };
     let forget = async |Json(body): Json<Value>| {
@@ -224,11 +183,7 @@ async fn what_is_asked_of_the_router_is_what_was_typed() {
     let (_dir, socket) = serve(router);
     for args in ["connect --replace host2 host3:6800", "forget host2"] {
         let ended = weft(&socket, args).await;
-        assert_eq!(
-            (ended.code, ended.results.as_str()),
-            (exit::OK, ""),
-            "{args}"
-        );
+        assert_eq!((ended.code, ended.results.as_str()), (exit::OK, ""), "{args}");
     }
 }
 
@@ -236,23 +191,11 @@ async fn what_is_asked_of_the_router_is_what_was_typed() {
 async fn exactly_one_container_is_meant() {
     let (_dir, socket) = serve(busy_router());
     let ended = weft(&socket, "attach c1 c2").await;
-    assert!(
-        ended.remarks.contains("c1 and c2: name one"),
-        "{}",
-        ended.remarks
-    );
+    assert!(ended.remarks.contains("c1 and c2: name one"), "{}", ended.remarks);
     let ended = weft(&socket, "attach net:default").await;
-    assert!(
-        ended.remarks.contains("no container is named"),
-        "{}",
-        ended.remarks
-    );
+    assert!(ended.remarks.contains("no container is named"), "{}", ended.remarks);
     let ended = weft(&socket, "dns-add 10.32.0.1 pid:1 pid:2").await;
-    assert!(
-        ended.remarks.contains("pid:1 and pid:2"),
-        "{}",
-        ended.remarks
-    );
+    assert!(ended.remarks.contains("pid:1 and pid:2"), "{}", ended.remarks);
 }
 
 #[tokio::test]

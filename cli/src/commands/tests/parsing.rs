@@ -34,8 +34,7 @@ fn parse(args: &str) -> Result<ClientCommand, clap::Error> {
 
 #[test]
 fn addresses_and_containers_are_told_apart() {
-    let Ok(ClientCommand::Attach(args)) =
-        parse("attach net:default 10.2.1.7/24 --name www.weft.local netns:/run/c1")
+    let Ok(ClientCommand::Attach(args)) = parse("attach net:default 10.2.1.7/24 --name www.weft.local netns:/run/c1")
     else {
         panic!("attach");
     };
@@ -48,14 +47,11 @@ fn addresses_and_containers_are_told_apart() {
 
 #[test]
 fn a_short_h_gives_a_name_where_weave_net_had_it() {
-    let Ok(ClientCommand::Earlier(EarlierCommand::Expose(args))) = parse("expose -h gw.weft.local")
-    else {
+    let Ok(ClientCommand::Earlier(EarlierCommand::Expose(args))) = parse("expose -h gw.weft.local") else {
         panic!("expose");
     };
     assert_eq!(args.name.as_deref(), Some("gw.weft.local"));
-    let Ok(ClientCommand::Earlier(EarlierCommand::DnsAdd(args))) =
-        parse("dns-add 192.0.2.1 c1 -h db")
-    else {
+    let Ok(ClientCommand::Earlier(EarlierCommand::DnsAdd(args))) = parse("dns-add 192.0.2.1 c1 -h db") else {
         panic!("dns-add");
     };
     assert_eq!(args.operands.len(), 2);
@@ -68,20 +64,14 @@ fn a_short_h_gives_a_name_where_weave_net_had_it() {
 fn mistakes_are_explained() {
     for (args, message) in [
         ("attach", "CONTAINER"),
-        (
-            "attach net:web c1",
-            "is not an address with a prefix length",
-        ),
+        ("attach net:web c1", "is not an address with a prefix length"),
         ("attach 10.2.1.7 c1", "has no prefix length"),
         ("attach pid:x", "is not a process number"),
         ("connect", "HOST"),
         ("attach --host --label a=b", "cannot be used with"),
         ("attach --without-masquerade c1", "--host"),
         ("detach --bridge docker0 c1", "cannot be used with"),
-        (
-            "status everything",
-            "[possible values: targets, connections, peers, macs, dns, ipam, networks, ",
-        ),
+        ("status everything", "[possible values: targets, connections, peers, macs, dns, ipam, networks, "),
         ("atach c1", "attach"),
         ("attach c1 --name x --without-dns", "cannot be used with"),
         ("dns-add", "IP|CONTAINER"),
@@ -93,10 +83,7 @@ fn mistakes_are_explained() {
 
 #[test]
 fn json_and_socket_may_stand_anywhere() {
-    for args in [
-        "weft --json --socket /s status",
-        "weft status --json --socket /s",
-    ] {
+    for args in ["weft --json --socket /s status", "weft status --json --socket /s"] {
         let weft = Weft::try_parse_from(args.split(' ')).unwrap();
         assert!(weft.global.json);
         assert_eq!(weft.global.socket, PathBuf::from("/s"));

@@ -45,10 +45,7 @@ pub(super) fn of_connection<'a>(
     let (port, near, far) = (to.port(), client.seen, server.seen);
     let dropped = |end: End<'a>, what: &str| {
         let why = if end.seen.denied {
-            format!(
-                "a policy on {} drops {what}: `weft policy denied` there names it",
-                end.host
-            )
+            format!("a policy on {} drops {what}: `weft policy denied` there names it", end.host)
         } else {
             format!(
                 "the firewall of the host {} drops {what} on weft's bridge: see `nft list ruleset` and `iptables -S FORWARD` there",
@@ -65,19 +62,10 @@ pub(super) fn of_connection<'a>(
         Cause::At(to, why)
     };
     let inside = |end: End<'a>, what: String| {
-        Cause::At(
-            end.host,
-            format!("{what}: check the firewall and the routes in the container"),
-        )
+        Cause::At(end.host, format!("{what}: check the firewall and the routes in the container"))
     };
-    let (request, reply) = (
-        format!("packets to TCP port {port}"),
-        format!("replies from TCP port {port}"),
-    );
-    let deaf = far
-        .listeners
-        .as_ref()
-        .and_then(|all| no_listener(server.name, all, "TCP", to));
+    let (request, reply) = (format!("packets to TCP port {port}"), format!("replies from TCP port {port}"));
+    let deaf = far.listeners.as_ref().and_then(|all| no_listener(server.name, all, "TCP", to));
     if !near.request.entered {
         inside(client, format!("{request} do not leave {}", client.name))
     } else if !near.request.left {
@@ -89,13 +77,7 @@ pub(super) fn of_connection<'a>(
     } else if let Some(why) = deaf {
         Cause::NoListener(why)
     } else if !far.reply.entered {
-        inside(
-            server,
-            format!(
-                "{} receives {request}, but does not accept the connection",
-                server.name
-            ),
-        )
+        inside(server, format!("{} receives {request}, but does not accept the connection", server.name))
     } else if is_refused {
         let why = format!(
             "{} refuses connections to TCP port {port}: check its firewall, and that its socket is not for IPv6 only",
@@ -109,23 +91,14 @@ pub(super) fn of_connection<'a>(
     } else if !near.reply.left {
         dropped(client, &reply)
     } else {
-        inside(
-            client,
-            format!("{} receives {reply}, but does not take them", client.name),
-        )
+        inside(client, format!("{} receives {reply}, but does not take them", client.name))
     }
 }
 
 /// Why none of a container's sockets gets what is sent to an address; none if one does.
-pub(super) fn no_listener(
-    name: &str,
-    all: &[SocketAddr],
-    protocol: &str,
-    to: SocketAddr,
-) -> Option<String> {
+pub(super) fn no_listener(name: &str, all: &[SocketAddr], protocol: &str, to: SocketAddr) -> Option<String> {
     let own = all.iter().filter(|socket| socket.ip() != DOCKER_RESOLVER);
-    let (at_port, others): (Vec<&SocketAddr>, Vec<_>) =
-        own.partition(|socket| socket.port() == to.port());
+    let (at_port, others): (Vec<&SocketAddr>, Vec<_>) = own.partition(|socket| socket.port() == to.port());
     // `[::]` takes IPv4 too, unless its program has said otherwise.
     let takes = |socket: &&SocketAddr| {
         socket.ip() == to.ip() || socket.ip().is_unspecified() && (socket.is_ipv6() || to.is_ipv4())
@@ -137,23 +110,16 @@ pub(super) fn no_listener(
     if !at_port.is_empty() {
         let any = if to.is_ipv4() { "0.0.0.0" } else { "[::]" };
         let at = joined(at_port.iter().take(MAX_PORTS), ", ");
-        return Some(format!(
-            "{name} listens on {protocol} port {port} only at {at}: have it listen at {any}"
-        ));
+        return Some(format!("{name} listens on {protocol} port {port} only at {at}: have it listen at {any}"));
     }
     let mut ports: Vec<u16> = others.iter().map(|socket| socket.port()).collect();
     ports.sort_unstable();
     ports.dedup();
     let instead = match ports.as_slice() {
         [] => String::new(),
-        ports => format!(
-            "; it listens on {}",
-            joined(ports.iter().take(MAX_PORTS), ", ")
-        ),
+        ports => format!("; it listens on {}", joined(ports.iter().take(MAX_PORTS), ", ")),
     };
-    Some(format!(
-        "nothing listens on {protocol} port {port} in {name}{instead}"
-    ))
+    Some(format!("nothing listens on {protocol} port {port} in {name}{instead}"))
 }
 
 #[cfg(test)]
@@ -166,11 +132,7 @@ mod tests {
         for (passed, host, words) in [
             (0, "h1", "do not leave web"),
             (1, "h1", "firewall of the host h1 drops packets"),
-            (
-                2,
-                "h2",
-                "leave h1, but do not arrive on h2: check that UDP port 6783",
-            ),
+            (2, "h2", "leave h1, but do not arrive on h2: check that UDP port 6783"),
             (3, "h2", "firewall of the host h2 drops packets"),
             (4, "h2", "db receives packets"),
             (5, "h2", "firewall of the host h2 drops replies"),
@@ -190,21 +152,10 @@ mod tests {
                 &mut near.reply.entered,
                 &mut near.reply.left,
             ];
-            places
-                .into_iter()
-                .take(passed)
-                .for_each(|seen| *seen = true);
+            places.into_iter().take(passed).for_each(|seen| *seen = true);
             let end = |name, host, seen| End { name, host, seen };
-            let cause = of_connection(
-                end("web", "h1", &near),
-                end("db", "h2", &far),
-                (to, false),
-                6783,
-            );
-            assert!(
-                matches!(&cause, Cause::At(at, why) if *at == host && why.contains(words)),
-                "{cause:?}"
-            );
+            let cause = of_connection(end("web", "h1", &near), end("db", "h2", &far), (to, false), 6783);
+            assert!(matches!(&cause, Cause::At(at, why) if *at == host && why.contains(words)), "{cause:?}");
         }
     }
 
@@ -219,9 +170,6 @@ mod tests {
         }
         assert!(why(&["127.0.0.1:80"], "10.0.0.2:80").contains("only at 127.0.0.1:80"));
         assert!(why(&["0.0.0.0:80"], "[fd00::2]:80").ends_with("listen at [::]"));
-        assert!(
-            why(&["0.0.0.0:81", "127.0.0.11:4711"], "10.0.0.2:80")
-                .ends_with("in db; it listens on 81")
-        );
+        assert!(why(&["0.0.0.0:81", "127.0.0.11:4711"], "10.0.0.2:80").ends_with("in db; it listens on 81"));
     }
 }

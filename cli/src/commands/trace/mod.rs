@@ -115,23 +115,15 @@ struct Trace<'a> {
 
 impl<'a> Trace<'a> {
     async fn follow(&mut self, target: &str) -> Done {
-        let Sender {
-            name,
-            addresses: own,
-            ..
-        } = self.sender;
+        let Sender { name, addresses: own, .. } = self.sender;
         if own.is_empty() {
             return blocked(self.us, unattached(name));
         }
-        self.steps
-            .pass(self.us, format!("{name} has {}", joined(own, ", ")));
+        self.steps.pass(self.us, format!("{name} has {}", joined(own, ", ")));
         let mut addresses = self.resolve(target).await?;
         let is_usable = |to: &&IpAddr| own.iter().any(|own| own.is_ipv4() == to.is_ipv4());
         let Some(&first) = addresses.iter().filter(is_usable).min() else {
-            return blocked(
-                self.us,
-                format!("{name} and {target} have no address family in common"),
-            );
+            return blocked(self.us, format!("{name} and {target} have no address family in common"));
         };
         addresses.retain(|to| to.is_ipv4() == first.is_ipv4());
         match self.names.service_at(first) {
@@ -148,13 +140,7 @@ impl<'a> Trace<'a> {
         let (sender, name) = (self.sender, &self.sender.name);
         let on_weft = match self.names.find(&sender.addresses, target).await {
             Ok(Found::Addresses(addresses)) => Ok(addresses),
-            Ok(Found::Service(it)) => Ok(it
-                .info
-                .service
-                .addresses
-                .iter()
-                .map(|cidr| cidr.addr())
-                .collect()),
+            Ok(Found::Service(it)) => Ok(it.info.service.addresses.iter().map(|cidr| cidr.addr()).collect()),
             Ok(Found::Host(..)) => Err(anyhow::anyhow!(is_a_host(target))),
             Err(error) => Err(error),
         };
@@ -165,44 +151,31 @@ impl<'a> Trace<'a> {
         let Some(resolver) = Resolver::of(sender) else {
             let addresses = on_weft?;
             let found = joined(&addresses, ", ");
-            self.steps.pass(self.us, format!("{target} is {found}; the resolver of {name} is not tried, since its files are not visible"));
+            self.steps.pass(
+                self.us,
+                format!("{target} is {found}; the resolver of {name} is not tried, since its files are not visible"),
+            );
             return Ok(addresses);
         };
         match resolver.resolve(sender, target) {
             Resolution::Found(addresses, source) => {
-                let mut found = format!(
-                    "{target} resolves to {} (from {source})",
-                    joined(&addresses, ", ")
-                );
-                if let Some(ours) = on_weft
-                    .ok()
-                    .filter(|ours| !ours.iter().any(|one| addresses.contains(one)))
-                {
+                let mut found = format!("{target} resolves to {} (from {source})", joined(&addresses, ", "));
+                if let Some(ours) = on_weft.ok().filter(|ours| !ours.iter().any(|one| addresses.contains(one))) {
                     found += &format!(", not to its address on weft, {}", joined(ours, ", "));
                 }
                 self.steps.pass(self.us, found);
                 Ok(addresses)
             }
-            failure @ (Resolution::Unknown | Resolution::Silent) => blocked(
-                self.us,
-                self.why_unresolved(target, &on_weft?, &resolver, &failure),
-            ),
+            failure @ (Resolution::Unknown | Resolution::Silent) => {
+                blocked(self.us, self.why_unresolved(target, &on_weft?, &resolver, &failure))
+            }
         }
     }
 
     /// Why the sender does not resolve a name that weft knows with these addresses.
-    fn why_unresolved(
-        &self,
-        target: &str,
-        addresses: &[IpAddr],
-        resolver: &Resolver,
-        failure: &Resolution,
-    ) -> String {
+    fn why_unresolved(&self, target: &str, addresses: &[IpAddr], resolver: &Resolver, failure: &Resolution) -> String {
         let (sender, names) = (self.sender, self.names);
-        let holders: Vec<_> = addresses
-            .iter()
-            .filter_map(|addr| names.container_at(*addr))
-            .collect();
+        let holders: Vec<_> = addresses.iter().filter_map(|addr| names.container_at(*addr)).collect();
         if let Some((first, address)) = holders.first().zip(addresses.first()) {
             if holders.iter().all(|one| one.down) {
                 return names.nobody(*address);
@@ -218,9 +191,9 @@ impl<'a> Trace<'a> {
         let (domain, servers) = (names.domain(), joined(&resolver.servers, ", "));
         let full = format!("{}.{domain}.", names.short(target));
         match resolver::ask(sender, ours, &full) {
-            Resolution::Unknown => format!(
-                "{cannot}: weft's resolver has no such name for it; `weft dns add` gives a container one"
-            ),
+            Resolution::Unknown => {
+                format!("{cannot}: weft's resolver has no such name for it; `weft dns add` gives a container one")
+            }
             Resolution::Silent if resolver.servers.contains(&ours) => {
                 format!(
                     "{cannot}: weft's resolver {ours} does not answer it; check the firewalls of the container and this host for UDP port 53"
@@ -232,11 +205,8 @@ impl<'a> Trace<'a> {
                 )
             }
             Resolution::Found(..) | Resolution::Silent => {
-                let outcome = if *failure == Resolution::Silent {
-                    "gives no answer"
-                } else {
-                    "does not know weft's names"
-                };
+                let outcome =
+                    if *failure == Resolution::Silent { "gives no answer" } else { "does not know weft's names" };
                 format!(
                     "{cannot}: its resolver {servers} {outcome}. It needs weft's, {ours}: create it with `docker run $(weft env --dns-args) …`, or after `weft setup docker --dns`"
                 )
@@ -259,9 +229,7 @@ impl<'a> Trace<'a> {
             Ok(found) => found,
             Err(why) => return blocked(self.us, why),
         };
-        let backends = backends
-            .iter()
-            .filter(|one| one.is_ipv4() == address.is_ipv4());
+        let backends = backends.iter().filter(|one| one.is_ipv4() == address.is_ipv4());
         let backends: Vec<IpAddr> = backends.copied().collect();
         let found = format!(
             "the service {name} sends port {} to port {} of {}",
@@ -274,33 +242,15 @@ impl<'a> Trace<'a> {
         self.reach_all(backends).await?;
         if port.protocol == Protocol::Tcp {
             let from = self.route(address)?;
-            let connected = self
-                .sender
-                .connect(
-                    (from, 0).into(),
-                    (address, port.port).into(),
-                    CONNECT_TIMEOUT,
-                )
-                .await;
+            let connected = self.sender.connect((from, 0).into(), (address, port.port).into(), CONNECT_TIMEOUT).await;
             if let Err(error) = connected {
-                let trouble = joined(
-                    service.info.trouble.iter().map(|why| format!("; {why}")),
-                    "",
-                );
+                let trouble = joined(service.info.trouble.iter().map(|why| format!("; {why}")), "");
                 return blocked(
                     self.us,
-                    format!(
-                        "the address of the service, {address}, does not accept the connection ({error}){trouble}"
-                    ),
+                    format!("the address of the service, {address}, does not accept the connection ({error}){trouble}"),
                 );
             }
-            self.steps.pass(
-                self.us,
-                format!(
-                    "{name} accepts connections at {address}, TCP port {}",
-                    port.port
-                ),
-            );
+            self.steps.pass(self.us, format!("{name} accepts connections at {address}, TCP port {}", port.port));
         }
         Ok(())
     }
@@ -308,11 +258,7 @@ impl<'a> Trace<'a> {
     /// Tries the containers behind one name. Of all but the first, only the outcome is kept unless they fail.
     async fn reach_all(&mut self, mut addresses: Vec<IpAddr>) -> Done {
         // A client is given those of its own networks, if there are any.
-        let is_near = |addr: &IpAddr| {
-            self.names
-                .container_at(*addr)
-                .is_none_or(|one| self.sender.is_on(&one.network))
-        };
+        let is_near = |addr: &IpAddr| self.names.container_at(*addr).is_none_or(|one| self.sender.is_on(&one.network));
         if addresses.iter().any(is_near) {
             addresses.retain(is_near);
         }
@@ -322,41 +268,21 @@ impl<'a> Trace<'a> {
             self.reach(*address).await?;
             if index > 0 {
                 self.steps.0.truncate(before);
-                let host = self
-                    .names
-                    .container_at(*address)
-                    .map_or(self.us, |one| &one.host);
-                self.steps.pass(
-                    host,
-                    format!(
-                        "{} at {address} is reached as well",
-                        self.names.name_of(*address)
-                    ),
-                );
+                let host = self.names.container_at(*address).map_or(self.us, |one| &one.host);
+                self.steps.pass(host, format!("{} at {address} is reached as well", self.names.name_of(*address)));
             }
         }
         if addresses.len() > MAX_TRIED {
-            self.steps.pass(
-                self.us,
-                format!("{} more are not tried", addresses.len() - MAX_TRIED),
-            );
+            self.steps.pass(self.us, format!("{} more are not tried", addresses.len() - MAX_TRIED));
         }
         Ok(())
     }
 
     async fn reach(&mut self, address: IpAddr) -> Done {
         let places = self.client.locate(address).await?.places;
-        match (
-            places
-                .iter()
-                .find(|place| self.sender.is_on(&place.network)),
-            places.first(),
-        ) {
+        match (places.iter().find(|place| self.sender.is_on(&place.network)), places.first()) {
             (Some(place), _) => self.reach_container(place).await,
-            (None, Some(place)) => blocked(
-                self.us,
-                self.apart(&self.names.name_of(address), &place.network),
-            ),
+            (None, Some(place)) => blocked(self.us, self.apart(&self.names.name_of(address), &place.network)),
             (None, None) => self.reach_outside(address).await,
         }
     }
@@ -375,25 +301,17 @@ impl<'a> Trace<'a> {
             Ok(pong) => pong,
             Err(error) => {
                 // A connection shows where on the way.
-                if let Some(port) = self
-                    .port_of(Protocol::Tcp)
-                    .filter(|_| error.is::<LostOnTheWay>())
-                {
+                if let Some(port) = self.port_of(Protocol::Tcp).filter(|_| error.is::<LostOnTheWay>()) {
                     return self.connect(from, (to, port).into(), host).await;
                 }
                 let is_path = place.reachable == Reach::Unreachable;
                 return blocked(if is_path { self.us } else { host }, with_causes(&error));
             }
         };
-        self.steps
-            .pass(self.us, format!("path to {host}: {}", pong.path.text));
+        self.steps.pass(self.us, format!("path to {host}: {}", pong.path.text));
         self.policies(host, "ingress", from, to).await?;
-        let (name, answer) = (
-            self.names.name_of(to),
-            ms(pong.answer_us.unwrap_or_default()),
-        );
-        self.steps
-            .pass(host, format!("{name} has {to} and answers in {answer}"));
+        let (name, answer) = (self.names.name_of(to), ms(pong.answer_us.unwrap_or_default()));
+        self.steps.pass(host, format!("{name} has {to} and answers in {answer}"));
         if let Some(port) = self.port_of(Protocol::Tcp) {
             self.connect(from, (to, port).into(), host).await?;
         }
@@ -405,11 +323,7 @@ impl<'a> Trace<'a> {
 
     /// Tries an address that no container is known to have.
     async fn reach_outside(&mut self, to: IpAddr) -> Done {
-        let is_ours = self
-            .names
-            .report
-            .all_pools()
-            .any(|pool| pool.range.contains(to));
+        let is_ours = self.names.report.all_pools().any(|pool| pool.range.contains(to));
         let port = self.port_of(Protocol::Tcp);
         if self.names.container_at(to).is_some_and(|one| one.down) || is_ours && port.is_none() {
             return blocked(self.us, self.names.nobody(to));
@@ -418,36 +332,19 @@ impl<'a> Trace<'a> {
         if self.sender.addresses.contains(&from) {
             self.policies(self.us, "egress", from, to).await?;
         } else {
-            self.steps.pass(
-                self.us,
-                format!(
-                    "traffic to {to} leaves from {from}, outside weft's network and its policies"
-                ),
-            );
+            self.steps
+                .pass(self.us, format!("traffic to {to} leaves from {from}, outside weft's network and its policies"));
         }
         let Some(port) = port else {
-            return blocked(
-                self.us,
-                format!("{to} is not on weft's network: give a TCP port, and it is tried"),
-            );
+            return blocked(self.us, format!("{to} is not on weft's network: give a TCP port, and it is tried"));
         };
-        match self
-            .sender
-            .connect((from, 0).into(), (to, port).into(), CONNECT_TIMEOUT)
-            .await
-        {
-            Ok(()) => self.steps.pass(
-                self.us,
-                format!("{to} accepts connections at TCP port {port}"),
-            ),
+        match self.sender.connect((from, 0).into(), (to, port).into(), CONNECT_TIMEOUT).await {
+            Ok(()) => self.steps.pass(self.us, format!("{to} accepts connections at TCP port {port}")),
             Err(error) if is_ours && error.kind() != ErrorKind::ConnectionRefused => {
                 return blocked(self.us, self.names.nobody(to));
             }
             Err(error) => {
-                return blocked(
-                    self.us,
-                    format!("{to} does not accept connections at TCP port {port}: {error}"),
-                );
+                return blocked(self.us, format!("{to} does not accept connections at TCP port {port}: {error}"));
             }
         }
         Ok(())
@@ -468,15 +365,10 @@ impl<'a> Trace<'a> {
 
     /// Asks the policies of one end.
     async fn policies(&mut self, host: &str, direction: &str, from: IpAddr, to: IpAddr) -> Done {
-        let request = TestPolicies {
-            from,
-            to,
-            port: self.port.clone(),
-        };
+        let request = TestPolicies { from, to, port: self.port.clone() };
         let denied = self.client.test_policies(&request).await?.denied;
         let Some(by) = denied.iter().find(|by| by.direction == direction) else {
-            self.steps
-                .pass(host, format!("no {direction} policy denies it"));
+            self.steps.pass(host, format!("no {direction} policy denies it"));
             return Ok(());
         };
         let verdict = verdict(std::slice::from_ref(by));
@@ -490,8 +382,7 @@ impl<'a> Trace<'a> {
     async fn connect(&mut self, from: IpAddr, to: SocketAddr, host: &str) -> Done {
         let (sender, port) = (self.sender, to.port());
         let Err(error) = sender.connect((from, 0).into(), to, CONNECT_TIMEOUT).await else {
-            self.steps
-                .pass(host, format!("TCP port {port} accepts connections"));
+            self.steps.pass(host, format!("TCP port {port} accepts connections"));
             return Ok(());
         };
         // A fixed port tells these packets from those of the container's own programs.
@@ -503,11 +394,7 @@ impl<'a> Trace<'a> {
             }
         };
         let watch = async |end: SocketAddr| {
-            let request = Inspect {
-                container: end.ip(),
-                protocol: Protocol::Tcp,
-                connection: Some((from, to)),
-            };
+            let request = Inspect { container: end.ip(), protocol: Protocol::Tcp, connection: Some((from, to)) };
             self.client.inspect(&request).await
         };
         let failed = format!("the connection to TCP port {port} fails ({error})");
@@ -515,29 +402,12 @@ impl<'a> Trace<'a> {
             () = retry => return blocked(host, format!("{failed}, but a later one succeeds: trace again")),
             seen = async { tokio::try_join!(watch(from), watch(to)) } => seen,
         };
-        let (near, far) = seen.or_else(|why| {
-            blocked(
-                host,
-                format!("{failed}; the cause is not known, since {why}"),
-            )
-        })?;
-        let client = End {
-            name: &sender.name,
-            host: self.us,
-            seen: &near,
-        };
-        let server = End {
-            name: &self.names.name_of(to.ip()),
-            host,
-            seen: &far,
-        };
+        let (near, far) =
+            seen.or_else(|why| blocked(host, format!("{failed}; the cause is not known, since {why}")))?;
+        let client = End { name: &sender.name, host: self.us, seen: &near };
+        let server = End { name: &self.names.name_of(to.ip()), host, seen: &far };
         let is_refused = error.kind() == ErrorKind::ConnectionRefused;
-        match cause::of_connection(
-            client,
-            server,
-            (to, is_refused),
-            self.names.report.router.port,
-        ) {
+        match cause::of_connection(client, server, (to, is_refused), self.names.report.router.port) {
             Cause::At(host, why) => blocked(host, why),
             Cause::NoListener(why) => self.no_listener(host, &why),
         }
@@ -545,35 +415,20 @@ impl<'a> Trace<'a> {
 
     /// Looks for a socket at a UDP port. No datagram is sent, since any would reach the application.
     async fn find_udp_socket(&mut self, to: SocketAddr, host: &str) -> Done {
-        let request = Inspect {
-            container: to.ip(),
-            protocol: Protocol::Udp,
-            connection: None,
-        };
-        let listeners = self
-            .client
-            .inspect(&request)
-            .await
-            .ok()
-            .and_then(|seen| seen.listeners);
-        let found = match listeners
-            .map(|all| cause::no_listener(&self.names.name_of(to.ip()), &all, "UDP", to))
-        {
+        let request = Inspect { container: to.ip(), protocol: Protocol::Udp, connection: None };
+        let listeners = self.client.inspect(&request).await.ok().and_then(|seen| seen.listeners);
+        let found = match listeners.map(|all| cause::no_listener(&self.names.name_of(to.ip()), &all, "UDP", to)) {
             Some(Some(why)) => return self.no_listener(host, &why),
             Some(None) => "has a socket; no datagram is sent, so firewalls are not tried",
             None => "is not tried",
         };
-        self.steps
-            .pass(host, format!("UDP port {} {found}", to.port()));
+        self.steps.pass(host, format!("UDP port {} {found}", to.port()));
         Ok(())
     }
 
     fn no_listener(&self, host: &str, why: &str) -> Done {
         match self.service {
-            Some(service) => blocked(
-                host,
-                format!("{why} (this is the target port of the service {service})"),
-            ),
+            Some(service) => blocked(host, format!("{why} (this is the target port of the service {service})")),
             None => blocked(host, why),
         }
     }

@@ -51,23 +51,17 @@ impl Resolver {
             Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
             read => read.ok()?,
         };
-        Some(Self::new(
-            root.read("/etc/hosts").unwrap_or_default(),
-            &resolv_conf,
-        ))
+        Some(Self::new(root.read("/etc/hosts").unwrap_or_default(), &resolv_conf))
     }
 
     fn new(hosts: String, resolv_conf: &str) -> Self {
         let (mut servers, mut search, mut ndots) = (Vec::new(), Vec::new(), 1);
         for mut words in resolv_conf.lines().map(str::split_ascii_whitespace) {
             match words.next() {
-                Some("nameserver") => {
-                    servers.extend(words.next().and_then(|word| word.parse::<IpAddr>().ok()))
-                }
+                Some("nameserver") => servers.extend(words.next().and_then(|word| word.parse::<IpAddr>().ok())),
                 Some("search" | "domain") => search = words.map(str::to_owned).collect(),
                 Some("options") => {
-                    let mut given =
-                        words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok());
+                    let mut given = words.filter_map(|word| word.strip_prefix("ndots:")?.parse().ok());
                     ndots = given.next_back().unwrap_or(ndots);
                 }
                 _ => {}
@@ -77,12 +71,7 @@ impl Resolver {
         if servers.is_empty() {
             servers.push(Ipv4Addr::LOCALHOST.into());
         }
-        Self {
-            hosts,
-            servers,
-            search,
-            ndots,
-        }
+        Self { hosts, servers, search, ndots }
     }
 
     /// Resolves a name.
@@ -93,10 +82,7 @@ impl Resolver {
         }
         let (begun, mut outcome) = (Instant::now(), Resolution::Silent);
         for name in self.candidates(name) {
-            let servers = self
-                .servers
-                .iter()
-                .take_while(|_| begun.elapsed() < PATIENCE);
+            let servers = self.servers.iter().take_while(|_| begun.elapsed() < PATIENCE);
             let mut answers = servers.map(|server| ask(sender, *server, &name));
             match answers.find(|answer| *answer != Resolution::Silent) {
                 Some(found @ Resolution::Found(..)) => return found,
@@ -111,9 +97,7 @@ impl Resolver {
         let address = |line: &str| {
             let mut words = line.split('#').next()?.split_ascii_whitespace();
             let address = words.next()?.parse().ok()?;
-            words
-                .any(|word| word.eq_ignore_ascii_case(name))
-                .then_some(address)
+            words.any(|word| word.eq_ignore_ascii_case(name)).then_some(address)
         };
         self.hosts.lines().filter_map(address).collect()
     }
@@ -146,11 +130,7 @@ pub(super) fn ask(sender: &Sender, server: IpAddr, name: &str) -> Resolution {
             _ => return Resolution::Silent,
         }
     }
-    if found.is_empty() {
-        Resolution::Unknown
-    } else {
-        Resolution::Found(found, server.to_string())
-    }
+    if found.is_empty() { Resolution::Unknown } else { Resolution::Found(found, server.to_string()) }
 }
 
 fn exchange(sender: &Sender, server: IpAddr, query: &[u8]) -> io::Result<Vec<u8>> {
@@ -176,11 +156,7 @@ fn query(name: &str, kind: u16) -> Option<Vec<u8>> {
     // Each query has a socket of its own, so any id does.
     let mut bytes = vec![0x77, 0x66, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.trim_end_matches('.').split('.') {
-        bytes.push(
-            u8::try_from(label.len())
-                .ok()
-                .filter(|len| (1..64).contains(len))?,
-        );
+        bytes.push(u8::try_from(label.len()).ok().filter(|len| (1..64).contains(len))?);
         bytes.extend(label.as_bytes());
     }
     bytes.push(0);
@@ -230,10 +206,7 @@ mod tests {
         let candidates = |conf, name| Resolver::new(String::new(), conf).candidates(name);
         assert_eq!(candidates("search a b", "db"), ["db.a", "db.b", "db"]);
         assert_eq!(candidates("search a", "db.x"), ["db.x", "db.x.a"]);
-        assert_eq!(
-            candidates("search a\noptions edns0 ndots:0", "db"),
-            ["db", "db.a"]
-        );
+        assert_eq!(candidates("search a\noptions edns0 ndots:0", "db"), ["db", "db.a"]);
         assert_eq!(candidates("search a", "db."), ["db."]);
     }
 
@@ -252,10 +225,7 @@ mod tests {
         reply[7] = 2;
         reply.extend([0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 1, 0, 3, 1, b'y', 0]);
         reply.extend([1, b'y', 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 10, 0, 0, 7]);
-        assert_eq!(
-            answer(&reply, query.len()),
-            Some((NO_ERROR, vec![[10, 0, 0, 7].into()]))
-        );
+        assert_eq!(answer(&reply, query.len()), Some((NO_ERROR, vec![[10, 0, 0, 7].into()])));
         for len in 0..reply.len() {
             assert!(answer(&reply[..len], query.len()).is_none_or(|(_, found)| found.is_empty()));
         }

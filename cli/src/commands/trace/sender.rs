@@ -52,23 +52,14 @@ impl Sender {
                 None if names.containers.is_empty() => bail!(
                     "the router lists no containers: if it is older than this program, `weft restart` replaces it"
                 ),
-                None => bail!(
-                    "{name} is no container of this host: `weft ps --all` says where each runs"
-                ),
+                None => bail!("{name} is no container of this host: `weft ps --all` says where each runs"),
             }
         };
         let addresses = names.addresses_in(&ns).await?;
-        let interfaces = addresses
-            .iter()
-            .filter_map(|addr| names.container_at(*addr));
+        let interfaces = addresses.iter().filter_map(|addr| names.container_at(*addr));
         let mut networks: Vec<_> = interfaces.map(|one| one.network.clone()).collect();
         networks.dedup();
-        Ok(Self {
-            name: name.to_owned(),
-            ns,
-            addresses,
-            networks,
-        })
+        Ok(Self { name: name.to_owned(), ns, addresses, networks })
     }
 
     /// Whether it is on a network.
@@ -103,15 +94,8 @@ impl Sender {
     }
 
     /// Opens a connection, and closes it again.
-    pub(super) async fn connect(
-        &self,
-        from: SocketAddr,
-        to: SocketAddr,
-        within: Duration,
-    ) -> io::Result<()> {
+    pub(super) async fn connect(&self, from: SocketAddr, to: SocketAddr, within: Duration) -> io::Result<()> {
         let connected = timeout(within, self.tcp(from)?.connect(to)).await;
-        connected
-            .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
-            .map(drop)
+        connected.unwrap_or(Err(io::ErrorKind::TimedOut.into())).map(drop)
     }
 }

@@ -36,20 +36,12 @@ pub(super) fn blocked<T>(host: &str, why: impl ToString) -> anyhow::Result<T> {
 impl Steps {
     /// Adds a step that passes.
     pub(super) fn pass(&mut self, host: &str, found: impl ToString) {
-        self.0.push(Step {
-            host: host.to_owned(),
-            found: found.to_string(),
-            passes: true,
-        });
+        self.0.push(Step { host: host.to_owned(), found: found.to_string(), passes: true });
     }
 
     /// Adds the step that does not.
     pub(super) fn stop(&mut self, Blocked { host, why }: Blocked) {
-        self.0.push(Step {
-            host,
-            found: why,
-            passes: false,
-        });
+        self.0.push(Step { host, found: why, passes: false });
     }
 
     /// Whether the last step was reached.
@@ -84,16 +76,8 @@ mod tests {
         steps.pass("host1", "a has 10.0.0.1");
         steps.pass("host2", "one");
         assert!(steps.passes());
-        steps.stop(
-            blocked::<()>("host2", "two")
-                .unwrap_err()
-                .downcast()
-                .unwrap(),
-        );
+        steps.stop(blocked::<()>("host2", "two").unwrap_err().downcast().unwrap());
         assert!(!steps.passes());
-        assert_eq!(
-            steps.text(),
-            "host1\n└ a has 10.0.0.1\nhost2\n├ one\n└ ✗ two\n"
-        );
+        assert_eq!(steps.text(), "host1\n└ a has 10.0.0.1\nhost2\n├ one\n└ ✗ two\n");
     }
 }

@@ -33,11 +33,7 @@ pub(crate) struct Flow {
 
 impl Flow {
     const fn back(self) -> Self {
-        Self {
-            protocol: self.protocol,
-            from: self.to,
-            to: self.from,
-        }
+        Self { protocol: self.protocol, from: self.to, to: self.from }
     }
 }
 
@@ -118,17 +114,11 @@ fn read(frame: &[u8]) -> Option<(Flow, Sign)> {
     let (from, to): (IpAddr, IpAddr) = match packet.net? {
         LaxNetSlice::Ipv4(ip) => {
             let header = ip.header();
-            (
-                header.source_addr().into(),
-                header.destination_addr().into(),
-            )
+            (header.source_addr().into(), header.destination_addr().into())
         }
         LaxNetSlice::Ipv6(ip) => {
             let header = ip.header();
-            (
-                header.source_addr().into(),
-                header.destination_addr().into(),
-            )
+            (header.source_addr().into(), header.destination_addr().into())
         }
         LaxNetSlice::Arp(arp) => return read_arp(&arp),
     };
@@ -140,11 +130,7 @@ fn read(frame: &[u8]) -> Option<(Flow, Sign)> {
     if is_for_many {
         return None;
     }
-    let flow = |protocol, (from_port, to_port)| Flow {
-        protocol,
-        from: (from, from_port),
-        to: (to, to_port),
-    };
+    let flow = |protocol, (from_port, to_port)| Flow { protocol, from: (from, from_port), to: (to, to_port) };
     match packet.transport? {
         TransportSlice::Tcp(tcp) => {
             let sign = match (tcp.syn(), tcp.ack(), tcp.rst()) {
@@ -191,11 +177,7 @@ fn read_arp(arp: &ArpPacketSlice<'_>) -> Option<(Flow, Sign)> {
         ArpOperation::REPLY => Sign::Answer,
         _ => return None,
     };
-    let flow = Flow {
-        protocol: Protocol::Arp,
-        from: (from, 0),
-        to: (to, 0),
-    };
+    let flow = Flow { protocol: Protocol::Arp, from: (from, 0), to: (to, 0) };
     // Announcing one's own address is not a request.
     (from != to && !from.is_unspecified()).then_some((flow, sign))
 }
@@ -242,20 +224,11 @@ mod tests {
 
     fn udp(ports: (u16, u16)) -> Vec<u8> {
         let ports = [ports.0.to_be_bytes(), ports.1.to_be_bytes()].concat();
-        ip(
-            CLIENT,
-            SERVER,
-            17,
-            &[&ports[..], &[0, 12, 0, 0, 1, 2, 3, 4]].concat(),
-        )
+        ip(CLIENT, SERVER, 17, &[&ports[..], &[0, 12, 0, 0, 1, 2, 3, 4]].concat())
     }
 
     fn flow(protocol: Protocol, ports: (u16, u16)) -> Flow {
-        Flow {
-            protocol,
-            from: (IpAddr::from(CLIENT), ports.0),
-            to: (IpAddr::from(SERVER), ports.1),
-        }
+        Flow { protocol, from: (IpAddr::from(CLIENT), ports.0), to: (IpAddr::from(SERVER), ports.1) }
     }
 
     #[test]
@@ -298,10 +271,7 @@ mod tests {
         assert_eq!(flows.handle(&datagram, now), None);
         let unreachable = [&[3, 3, 0, 0, 0, 0, 0, 0], &datagram[14..42]].concat();
         let reported = Some((flow(Protocol::Udp, (500, 53)), Verdict::Refused));
-        assert_eq!(
-            flows.handle(&ip(SERVER, CLIENT, 1, &unreachable), now),
-            reported
-        );
+        assert_eq!(flows.handle(&ip(SERVER, CLIENT, 1, &unreachable), now), reported);
         assert_eq!(flows.handle(&[], now), None);
         assert_eq!(flows.handle(&[0xff; 100], now), None);
     }

@@ -103,11 +103,7 @@ impl std::fmt::Display for FlowRecord {
 ///
 /// # Errors
 /// The router does not answer, a name in `args` is unknown, or the bridges' ports cannot be captured.
-pub async fn watch(
-    client: &Client,
-    args: &WatchArgs,
-    mut show: impl FnMut(&FlowRecord) -> bool,
-) -> anyhow::Result<()> {
+pub async fn watch(client: &Client, args: &WatchArgs, mut show: impl FnMut(&FlowRecord) -> bool) -> anyhow::Result<()> {
     let mut known = Arc::new(Names::read(client).await?);
     let mut names = Captions::of(&known);
     let mut who = addresses_of(&known, &args.who).await?;
@@ -161,12 +157,7 @@ pub async fn watch(
 }
 
 /// Finds out why there is no answer, as far as that can be done without sending anything as the container.
-async fn explain(
-    client: Client,
-    names: Arc<Names>,
-    flow: Flow,
-    mut seen: FlowRecord,
-) -> FlowRecord {
+async fn explain(client: Client, names: Arc<Names>, flow: Flow, mut seen: FlowRecord) -> FlowRecord {
     let (from, to) = (flow.from.0, flow.to.0);
     let port = match flow.protocol {
         Protocol::Tcp => Some(("tcp".to_owned(), flow.to.1)),
@@ -182,10 +173,7 @@ async fn explain(
         "it is not a container's address".to_owned()
     } else {
         match ping::address(&client, &names, to).await {
-            Ok(_) => {
-                "the container is up and no policy denies it; `weft trace` finds where it is lost"
-                    .to_owned()
-            }
+            Ok(_) => "the container is up and no policy denies it; `weft trace` finds where it is lost".to_owned(),
             Err(error) => with_causes(&error),
         }
     });
@@ -203,14 +191,7 @@ async fn addresses_of(names: &Names, who: &[String]) -> anyhow::Result<Vec<IpAdd
         match names.find(&[], who).await? {
             Found::Addresses(addresses) => all.extend(addresses),
             Found::Service(service) => {
-                all.extend(
-                    service
-                        .info
-                        .service
-                        .addresses
-                        .iter()
-                        .map(|cidr| cidr.addr()),
-                );
+                all.extend(service.info.service.addresses.iter().map(|cidr| cidr.addr()));
                 all.extend(&service.info.backends);
             }
             Found::Host(..) => bail!(is_a_host(who)),
@@ -232,41 +213,17 @@ struct Captions(HashMap<IpAddr, String>);
 impl Captions {
     fn of(names: &Names) -> Self {
         // Later ones take the place of earlier ones.
-        let entries = names
-            .report
-            .dns
-            .iter()
-            .flat_map(|dns| dns.entries.iter().rev());
-        let mut captions: HashMap<_, _> = entries
-            .map(|it| (it.address, names.short(&it.name)))
-            .collect();
-        for container in names
-            .containers
-            .iter()
-            .filter(|one| !one.down && !one.names.is_empty())
-        {
-            captions.extend(
-                container
-                    .addresses
-                    .iter()
-                    .map(|addr| (*addr, container.name.clone())),
-            );
+        let entries = names.report.dns.iter().flat_map(|dns| dns.entries.iter().rev());
+        let mut captions: HashMap<_, _> = entries.map(|it| (it.address, names.short(&it.name))).collect();
+        for container in names.containers.iter().filter(|one| !one.down && !one.names.is_empty()) {
+            captions.extend(container.addresses.iter().map(|addr| (*addr, container.name.clone())));
         }
-        captions.extend(
-            names
-                .report
-                .network
-                .dns
-                .map(|dns| (dns.into(), RESOLVER.to_owned())),
-        );
+        captions.extend(names.report.network.dns.map(|dns| (dns.into(), RESOLVER.to_owned())));
         Self(captions)
     }
 
     fn caption(&self, addr: IpAddr) -> String {
-        self.0
-            .get(&addr)
-            .cloned()
-            .unwrap_or_else(|| addr.to_string())
+        self.0.get(&addr).cloned().unwrap_or_else(|| addr.to_string())
     }
 
     fn seen(&self, flow: &Flow, verdict: Verdict) -> FlowRecord {
@@ -313,17 +270,8 @@ mod tests {
         let address = second.address;
         dns.entries.push(second);
         let (containers, services) = Default::default();
-        let names = Names {
-            report,
-            containers,
-            services,
-        };
-        for typed in [
-            "second",
-            "SECOND",
-            "second.weft.local",
-            &address.to_string(),
-        ] {
+        let names = Names { report, containers, services };
+        for typed in ["second", "SECOND", "second.weft.local", &address.to_string()] {
             let found = addresses_of(&names, &[typed.to_owned()]).await.unwrap();
             assert!(found.contains(&address), "{typed}");
         }

@@ -44,25 +44,18 @@ pub(super) fn add_chains(table: &mut Table, bridge: &str, gateways: &[Arc<Gatewa
         let reply = from_bridge.clone().ct_reply();
         arriving.push(reply.in_subnet(OriginalSaddr, inner.subnet()).goto(BY_FLOW));
         // A host without a default route finds these routes too, but it was not attached.
-        let own = Rule::new()
-            .eq(Oifname, bridge)
-            .eq(Saddr(gateway.ip()), inner.addr());
+        let own = Rule::new().eq(Oifname, bridge).eq(Saddr(gateway.ip()), inner.addr());
         sent.push(own.ct_new().drop());
     }
     arriving.push(from_bridge.set_mark_bits(TO_CONTAINERS).accept());
     arriving.push(Rule::new().goto(BY_FLOW));
     sent.push(Rule::new().goto(BY_FLOW));
     table.add_chain(BY_FLOW, Chain::new(by_flow));
-    table.add_chain(
-        "mark_arriving",
-        Chain::filter(Hook::Prerouting, MARK_PRIORITY, arriving),
-    );
+    table.add_chain("mark_arriving", Chain::filter(Hook::Prerouting, MARK_PRIORITY, arriving));
     table.add_chain("mark_sent", Chain::route(MARK_PRIORITY, sent));
-    for (name, hook) in [
-        ("unmark_received", Hook::Input),
-        ("unmark_forwarded", Hook::Forward),
-        ("unmark_sent", Hook::Postrouting),
-    ] {
+    for (name, hook) in
+        [("unmark_received", Hook::Input), ("unmark_forwarded", Hook::Forward), ("unmark_sent", Hook::Postrouting)]
+    {
         let clear = Rule::new().clear_mark_bits(TO_CONTAINERS);
         table.add_chain(name, Chain::filter(hook, CLEAR_PRIORITY, [clear]));
     }
@@ -71,12 +64,8 @@ pub(super) fn add_chains(table: &mut Table, bridge: &str, gateways: &[Arc<Gatewa
 /// Matches the packets of a gateway's flows that go to a container, ICMP errors included.
 fn towards_containers(gateway: &Gateway, inner: IpAddr) -> Rule {
     if gateway.is_ingress() {
-        Rule::new()
-            .ct_original()
-            .eq(ReplyDaddr(gateway.ip()), inner)
+        Rule::new().ct_original().eq(ReplyDaddr(gateway.ip()), inner)
     } else {
-        Rule::new()
-            .ct_reply()
-            .in_set([OriginalSaddr(gateway.ip())], gateway.users_set())
+        Rule::new().ct_reply().in_set([OriginalSaddr(gateway.ip())], gateway.users_set())
     }
 }

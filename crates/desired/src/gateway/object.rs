@@ -28,9 +28,7 @@ pub struct Gateway {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GatewayError {
     /// The name is invalid.
-    #[error(
-        "{0:?} is not a valid gateway name: use 1 to {MAX_NAME} lower-case letters, digits and hyphens"
-    )]
+    #[error("{0:?} is not a valid gateway name: use 1 to {MAX_NAME} lower-case letters, digits and hyphens")]
     Name(String),
     /// It has no destination subnet.
     #[error("a gateway needs a destination, such as 0.0.0.0/0")]
@@ -76,10 +74,7 @@ impl Gateway {
 
     /// The inner half alone: an address of one host, from which it passes connections to published ports on.
     pub fn ingress(inner: Cidr) -> Self {
-        let spec = api::Gateway {
-            inner: Some(inner),
-            ..nowhere(format!("ingress:{inner}"))
-        };
+        let spec = api::Gateway { inner: Some(inner), ..nowhere(format!("ingress:{inner}")) };
         Self { spec }
     }
 
@@ -100,11 +95,7 @@ impl Gateway {
 
     /// Its inner and its outer address.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
-        self.spec
-            .inner
-            .map(Cidr::addr)
-            .into_iter()
-            .chain(self.spec.address)
+        self.spec.inner.map(Cidr::addr).into_iter().chain(self.spec.address)
     }
 
     /// The version of its addresses.
@@ -123,13 +114,8 @@ impl Gateway {
     }
 
     /// The addresses from which these containers use it.
-    pub fn users<'a>(
-        &'a self,
-        containers: &'a [Arc<Container>],
-    ) -> impl Iterator<Item = IpAddr> + 'a {
-        containers
-            .iter()
-            .filter_map(|one| self.user(one.labels.as_ref()?, &one.addresses))
+    pub fn users<'a>(&'a self, containers: &'a [Arc<Container>]) -> impl Iterator<Item = IpAddr> + 'a {
+        containers.iter().filter_map(|one| self.user(one.labels.as_ref()?, &one.addresses))
     }
 
     /// The address from which a container uses the gateway, if it does.

@@ -12,10 +12,7 @@ pub const MARK: u32 = 6783;
 
 /// The table, which leaves the container's own marks alone.
 pub fn table() -> Table {
-    let mark = Rule::new()
-        .ct_reply()
-        .eq(Field::Mark, 0_u32)
-        .set(Field::Mark, MARK);
+    let mark = Rule::new().ct_reply().eq(Field::Mark, 0_u32).set(Field::Mark, MARK);
     let mut table = Table::new(TABLE);
     table.add_chain("replies", Chain::route(-140, [mark]));
     table

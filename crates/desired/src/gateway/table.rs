@@ -64,16 +64,9 @@ fn table(rules: &GatewayRules) -> Table {
     let mut table = Table::new(TABLE);
     let from_bridge = || Rule::new().eq(Iifname, &rules.bridge);
     let outbound = || from_bridge().ne(Oifname, &rules.bridge);
-    let mut pass = vec![
-        Rule::new().ct_established().accept(),
-        Rule::new().ct_dnat().accept(),
-    ];
+    let mut pass = vec![Rule::new().ct_established().accept(), Rule::new().ct_dnat().accept()];
     let mut routes = Vec::new();
-    for gateway in rules
-        .gateways
-        .iter()
-        .filter(|one| !one.spec().to.is_empty())
-    {
+    for gateway in rules.gateways.iter().filter(|one| !one.spec().to.is_empty()) {
         let ip = gateway.ip();
         let set = gateway.users_set();
         let users = gateway.users(&rules.containers);
@@ -95,9 +88,7 @@ fn table(rules: &GatewayRules) -> Table {
     // What is invalid, or was tracked before these rules were there, is not translated.
     let mut hide = vec![Rule::new().ct_reply().accept()];
     for (to, set, address) in routes {
-        let rule = outbound()
-            .in_set([Saddr(Ip::of(to.addr()))], set)
-            .in_subnet(Daddr, to);
+        let rule = outbound().in_set([Saddr(Ip::of(to.addr()))], set).in_subnet(Daddr, to);
         pass.push(rule.clone().accept());
         hide.push(rule.clone().drop());
         leave.push(match address {
@@ -106,9 +97,7 @@ fn table(rules: &GatewayRules) -> Table {
         });
     }
     if !rules.is_exposed {
-        let inbound = Rule::new()
-            .ne(Iifname, &rules.bridge)
-            .eq(Oifname, &rules.bridge);
+        let inbound = Rule::new().ne(Iifname, &rules.bridge).eq(Oifname, &rules.bridge);
         pass.extend([outbound().drop(), inbound.drop()]);
     }
     table.add_chain("leave", Chain::nat(Hook::Postrouting, NAT_PRIORITY, leave));
@@ -126,14 +115,8 @@ fn arrive<'a>(gateways: impl Iterator<Item = &'a Gateway>) -> Chain {
         Rule::new().ct_established().accept(),
         Rule::new().one_of(L4proto, [ICMP, ICMPV6]).accept(),
     ];
-    let dropped = gateways
-        .flat_map(Gateway::addresses)
-        .map(|addr| Rule::new().eq(Daddr(Ip::of(addr)), addr).drop());
-    Chain::filter(
-        Hook::Input,
-        FILTER_PRIORITY,
-        accepted.into_iter().chain(dropped),
-    )
+    let dropped = gateways.flat_map(Gateway::addresses).map(|addr| Rule::new().eq(Daddr(Ip::of(addr)), addr).drop());
+    Chain::filter(Hook::Input, FILTER_PRIORITY, accepted.into_iter().chain(dropped))
 }
 
 #[cfg(test)]
@@ -150,9 +133,7 @@ mod tests {
         let office = json!({ "name": "office", "to": ["10.9.0.0/16"] });
         GatewayRules {
             bridge: "weft".to_owned(),
-            gateways: [out, office]
-                .map(|more| Arc::new(gateway(&more).unwrap()))
-                .into(),
+            gateways: [out, office].map(|more| Arc::new(gateway(&more).unwrap())).into(),
             ..GatewayRules::default()
         }
     }
@@ -171,13 +152,8 @@ mod tests {
         ];
         assert_eq!(closed.chains["leave"].rules, expected);
         let inbound = Rule::new().ne(Iifname, "weft").eq(Oifname, "weft");
-        let exposed = table(&GatewayRules {
-            is_exposed: true,
-            ..rules()
-        });
-        let drops = closed.chains["pass"]
-            .rules
-            .strip_prefix(&exposed.chains["pass"].rules[..]);
+        let exposed = table(&GatewayRules { is_exposed: true, ..rules() });
+        let drops = closed.chains["pass"].rules.strip_prefix(&exposed.chains["pass"].rules[..]);
         assert_eq!(drops.unwrap(), [outbound.drop(), inbound.drop()]);
         assert_eq!(Builder.build(&GatewayRules::default()), None);
     }
@@ -193,12 +169,6 @@ mod tests {
         }));
         let after = table(&rules);
         let changes = diff(&before, &after);
-        assert!(
-            matches!(
-                changes[..],
-                [Change::AddElements(..), Change::AddElements(..)]
-            ),
-            "{changes:?}"
-        );
+        assert!(matches!(changes[..], [Change::AddElements(..), Change::AddElements(..)]), "{changes:?}");
     }
 }

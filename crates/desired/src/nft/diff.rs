@@ -35,12 +35,8 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
     let mut sets: Vec<_> = paired(&before.sets, &after.sets).collect();
     // The kernel cannot change a declaration. Such a chain or set is deleted and added, and so is all that may refer
     // to it.
-    let is_redeclared = chains
-        .iter()
-        .any(|(_, old, new)| differ(*old, *new, has_same_base))
-        || sets
-            .iter()
-            .any(|(_, old, new)| differ(*old, *new, Set::is_declared_as));
+    let is_redeclared = chains.iter().any(|(_, old, new)| differ(*old, *new, has_same_base))
+        || sets.iter().any(|(_, old, new)| differ(*old, *new, Set::is_declared_as));
     if !is_redeclared {
         chains.retain(|(_, old, new)| old != new);
         sets.retain(|(_, old, new)| old != new);
@@ -48,9 +44,7 @@ pub fn diff<'a>(before: &'a Table, after: &'a Table) -> Vec<Change<'a>> {
 
     let mut changes = Vec::new();
     for (name, old, new) in chains {
-        let stays = old
-            .zip(new)
-            .is_some_and(|(old, new)| has_same_base(old, new));
+        let stays = old.zip(new).is_some_and(|(old, new)| has_same_base(old, new));
         if let Some(old) = old {
             changes.push(Change::FlushChain(name));
             changes.extend((!stays).then_some(Change::DeleteChain(name, old.base)));
@@ -105,8 +99,7 @@ fn has_same_base(old: &Chain, new: &Chain) -> bool {
 }
 
 fn differ<T>(old: Option<&Arc<T>>, new: Option<&Arc<T>>, is_same: fn(&T, &T) -> bool) -> bool {
-    old.zip(new)
-        .is_some_and(|(old, new)| !Arc::ptr_eq(old, new) && !is_same(old, new))
+    old.zip(new).is_some_and(|(old, new)| !Arc::ptr_eq(old, new) && !is_same(old, new))
 }
 
 fn diff_elements<'a>(
@@ -140,10 +133,7 @@ fn paired<'a, K: Ord, V>(
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };
-        let (old, new) = (
-            old.next_if(|_| order.is_le()),
-            new.next_if(|_| order.is_ge()),
-        );
+        let (old, new) = (old.next_if(|_| order.is_le()), new.next_if(|_| order.is_ge()));
         let (key, _) = old.or(new)?;
         Some((key, old.map(|(_, old)| old), new.map(|(_, new)| new)))
     })

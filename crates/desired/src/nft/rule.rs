@@ -212,11 +212,7 @@ impl Map {
     /// An anonymous map with these elements.
     pub fn inline(elements: impl IntoIterator<Item = (impl Into<Value>, impl Into<Data>)>) -> Self {
         let elements = elements.into_iter();
-        Self::Inline(
-            elements
-                .map(|(key, data)| (key.into(), data.into()))
-                .collect(),
-        )
+        Self::Inline(elements.map(|(key, data)| (key.into(), data.into())).collect())
     }
 }
 
@@ -240,37 +236,17 @@ impl<T: Into<Value>> From<T> for Source {
 #[expect(missing_docs, reason = "the methods that add them describe them")]
 pub enum Step {
     Ip(Ip),
-    Match {
-        field: Field,
-        test: Test,
-        is_negated: bool,
-    },
-    Lookup {
-        key: Vec<Field>,
-        set: Name,
-        is_negated: bool,
-    },
-    Record {
-        key: Vec<Field>,
-        set: Name,
-        refreshes: bool,
-        counts: bool,
-    },
+    Match { field: Field, test: Test, is_negated: bool },
+    Lookup { key: Vec<Field>, set: Name, is_negated: bool },
+    Record { key: Vec<Field>, set: Name, refreshes: bool, counts: bool },
     Assign(Field, Source),
-    MarkBits {
-        mask: u32,
-        value: u32,
-    },
+    MarkBits { mask: u32, value: u32 },
     Vmap(Field, Map),
     Counter,
     Notrack,
     Masquerade,
     Snat(IpAddr),
-    Dnat {
-        ip: Ip,
-        addr: Source,
-        port: u16,
-    },
+    Dnat { ip: Ip, addr: Source, port: u16 },
     Reject,
     RejectWithReset,
     Verdict(Verdict),
@@ -298,20 +274,12 @@ impl Rule {
 
     /// Matches if the field passes the test.
     pub fn is(self, field: Field, test: Test) -> Self {
-        self.step(Step::Match {
-            field,
-            test,
-            is_negated: false,
-        })
+        self.step(Step::Match { field, test, is_negated: false })
     }
 
     /// Matches if the packet has the field, and it fails the test.
     pub fn is_not(self, field: Field, test: Test) -> Self {
-        self.step(Step::Match {
-            field,
-            test,
-            is_negated: true,
-        })
+        self.step(Step::Match { field, test, is_negated: true })
     }
 
     /// `field value`
@@ -326,18 +294,12 @@ impl Rule {
 
     /// `field { values }`
     pub fn one_of(self, field: Field, values: impl IntoIterator<Item = impl Into<Value>>) -> Self {
-        self.is(
-            field,
-            Test::OneOf(values.into_iter().map(Into::into).collect()),
-        )
+        self.is(field, Test::OneOf(values.into_iter().map(Into::into).collect()))
     }
 
     /// `field != { values }`
     pub fn none_of(self, field: Field, values: impl IntoIterator<Item = impl Into<Value>>) -> Self {
-        self.is_not(
-            field,
-            Test::OneOf(values.into_iter().map(Into::into).collect()),
-        )
+        self.is_not(field, Test::OneOf(values.into_iter().map(Into::into).collect()))
     }
 
     /// `field "prefix*"`
@@ -347,10 +309,7 @@ impl Rule {
 
     /// `field first-last`
     pub fn in_range(self, field: Field, range: RangeInclusive<impl Into<u32> + Copy>) -> Self {
-        self.is(
-            field,
-            Test::Range((*range.start()).into()..=(*range.end()).into()),
-        )
+        self.is(field, Test::Range((*range.start()).into()..=(*range.end()).into()))
     }
 
     /// `ip saddr subnet`, with [`Field::Saddr`] or [`Field::Daddr`] as `field`.
@@ -375,20 +334,12 @@ impl Rule {
 
     /// `field . field @set`
     pub fn in_set(self, key: impl Into<Vec<Field>>, set: impl Into<Name>) -> Self {
-        self.step(Step::Lookup {
-            key: key.into(),
-            set: set.into(),
-            is_negated: false,
-        })
+        self.step(Step::Lookup { key: key.into(), set: set.into(), is_negated: false })
     }
 
     /// `field . field != @set`
     pub fn not_in_set(self, key: impl Into<Vec<Field>>, set: impl Into<Name>) -> Self {
-        self.step(Step::Lookup {
-            key: key.into(),
-            set: set.into(),
-            is_negated: true,
-        })
+        self.step(Step::Lookup { key: key.into(), set: set.into(), is_negated: true })
     }
 
     /// Matches the packets of an IP version.
@@ -468,12 +419,7 @@ impl Rule {
     }
 
     fn record(self, set: Name, key: Vec<Field>, refreshes: bool, counts: bool) -> Self {
-        self.step(Step::Record {
-            key,
-            set,
-            refreshes,
-            counts,
-        })
+        self.step(Step::Record { key, set, refreshes, counts })
     }
 
     /// `field set source`, for [`Field::Priority`] and [`Field::Mark`].
@@ -483,18 +429,12 @@ impl Rule {
 
     /// `meta mark set meta mark | bits`
     pub fn set_mark_bits(self, bits: u32) -> Self {
-        self.step(Step::MarkBits {
-            mask: bits,
-            value: bits,
-        })
+        self.step(Step::MarkBits { mask: bits, value: bits })
     }
 
     /// `meta mark set meta mark & ~bits`
     pub fn clear_mark_bits(self, bits: u32) -> Self {
-        self.step(Step::MarkBits {
-            mask: bits,
-            value: 0,
-        })
+        self.step(Step::MarkBits { mask: bits, value: 0 })
     }
 
     /// `field vmap map`

@@ -122,29 +122,17 @@ pub struct Dynamic {
 impl Set {
     /// An empty set.
     pub fn new(key: impl Into<Vec<Type>>) -> Self {
-        Self {
-            key: key.into(),
-            data: None,
-            dynamic: None,
-            elements: BTreeMap::new(),
-            initial: BTreeSet::new(),
-        }
+        Self { key: key.into(), data: None, dynamic: None, elements: BTreeMap::new(), initial: BTreeSet::new() }
     }
 
     /// An empty map.
     pub fn map(key: impl Into<Vec<Type>>, data: Type) -> Self {
-        Self {
-            data: Some(data),
-            ..Self::new(key)
-        }
+        Self { data: Some(data), ..Self::new(key) }
     }
 
     /// A set that rules add to.
     pub fn dynamic(key: impl Into<Vec<Type>>, timeout: Duration, size: u32) -> Self {
-        Self {
-            dynamic: Some(Dynamic { timeout, size }),
-            ..Self::new(key)
-        }
+        Self { dynamic: Some(Dynamic { timeout, size }), ..Self::new(key) }
     }
 
     /// Adds elements to a set whose key has one part.

@@ -26,18 +26,11 @@ pub fn admit<'a>(manifests: impl IntoIterator<Item = &'a Value>) -> Result<Vec<P
     let mut policies: Vec<Policy> = Vec::new();
     let mut first_of_name = BTreeMap::new();
     for (index, manifest) in manifests.into_iter().enumerate() {
-        let rejected = |error, namesake| Rejected {
-            index,
-            error,
-            namesake,
-        };
+        let rejected = |error, namesake| Rejected { index, error, namesake };
         let policy = publishable(manifest).map_err(|error| rejected(error, None))?;
         let first = *first_of_name.entry(policy.id.clone()).or_insert(index);
         if policies.get(first).is_some_and(|first| *first != policy) {
-            let cause = format!(
-                "two different policies are called {}: rename one, or merge them",
-                policy.id
-            );
+            let cause = format!("two different policies are called {}: rename one, or merge them", policy.id);
             return Err(rejected(ManifestError::at(NAME, cause), Some(first)));
         }
         policies.push(policy);
@@ -51,8 +44,7 @@ fn publishable(manifest: &Value) -> Result<Policy, ManifestError> {
         let cause = "the policy name dry-run is reserved for --dry-run: choose another name";
         return Err(ManifestError::at(NAME, cause));
     }
-    crate::check_length(&policy.to_json().to_string())
-        .map_err(|error| ManifestError::at(&[], error))?;
+    crate::check_length(&policy.to_json().to_string()).map_err(|error| ManifestError::at(&[], error))?;
     Ok(policy)
 }
 
@@ -78,10 +70,9 @@ mod tests {
     #[test]
     fn what_cannot_be_published_is_rejected() {
         let rules = vec![json!({ "ports": [{ "port": 80 }] }); 200];
-        for (name, spec, cause) in [
-            ("dry-run", json!({}), "reserved"),
-            ("long", json!({ "ingress": rules }), "split it"),
-        ] {
+        for (name, spec, cause) in
+            [("dry-run", json!({}), "reserved"), ("long", json!({ "ingress": rules }), "split it")]
+        {
             let manifest = json!({ "metadata": { "name": name }, "spec": spec });
             let error = admit([&manifest]).unwrap_err().error.to_string();
             assert!(error.contains(cause), "{error}");

@@ -20,15 +20,11 @@ pub struct Container {
 
 /// The number that a container gives a named port, in a label such as `web=80,dns=53/udp`.
 pub(crate) fn named_port(labels: &Labels, wanted: &str, protocol: Protocol) -> Option<u16> {
-    labels
-        .get(PORTS_LABEL)?
-        .split(',')
-        .filter_map(|part| part.trim().split_once('='))
-        .find_map(|(name, port)| {
-            let (port, of) = port.split_once('/').unwrap_or((port, "tcp"));
-            let is_it = name == wanted && of.parse() == Ok(protocol);
-            port.parse().ok().filter(|_| is_it)
-        })
+    labels.get(PORTS_LABEL)?.split(',').filter_map(|part| part.trim().split_once('=')).find_map(|(name, port)| {
+        let (port, of) = port.split_once('/').unwrap_or((port, "tcp"));
+        let is_it = name == wanted && of.parse() == Ok(protocol);
+        port.parse().ok().filter(|_| is_it)
+    })
 }
 
 /// The containers that one peer of a rule stands for.
@@ -54,11 +50,7 @@ impl PeerSelector {
             Some(selector) => Scope::Selected(selector.clone()),
             None => Scope::Named(policy.id.namespace().to_owned()),
         };
-        Self {
-            scope,
-            pods: peer.pod_selector.clone(),
-            has_doubtful: action == Action::Deny,
-        }
+        Self { scope, pods: peer.pod_selector.clone(), has_doubtful: action == Action::Deny }
     }
 
     /// Whether the labels of namespaces decide whom it selects.
@@ -74,12 +66,9 @@ impl PeerSelector {
             Scope::Selected(selector) => selector.matches_namespace(name, namespaces),
         };
         is_in_scope
-            && self.pods.as_ref().is_none_or(|pods| {
-                if self.has_doubtful {
-                    pods.matches(labels)
-                } else {
-                    pods.surely_matches(labels)
-                }
-            })
+            && self
+                .pods
+                .as_ref()
+                .is_none_or(|pods| if self.has_doubtful { pods.matches(labels) } else { pods.surely_matches(labels) })
     }
 }

@@ -12,21 +12,12 @@ pub const SPOOFED_SETS: [&str; 2] = ["spoofed_ip", "spoofed_ip6"];
 
 /// The flow that an element of [`DENIED_SETS`] counts.
 pub fn denied_flow(element: &Element) -> Option<DeniedFlow> {
-    let [
-        Value::Addr(from),
-        Value::Addr(to),
-        Value::Number(number),
-        Value::Number(port),
-    ] = element.key[..]
-    else {
+    let [Value::Addr(from), Value::Addr(to), Value::Number(number), Value::Number(port)] = element.key[..] else {
         return None;
     };
     let protocol = match u8::try_from(number).ok()? {
         protocol::ICMP | protocol::ICMPV6 => "icmp",
-        number => Protocol::ALL
-            .into_iter()
-            .find(|one| one.number() == number)?
-            .label(),
+        number => Protocol::ALL.into_iter().find(|one| one.number() == number)?.label(),
     };
     Some(DeniedFlow {
         from,
@@ -39,16 +30,11 @@ pub fn denied_flow(element: &Element) -> Option<DeniedFlow> {
 }
 
 /// The frames that an element of [`SPOOFED_SETS`] counts; none if their sender is not among the containers any more.
-pub fn spoofed_flow<'a>(
-    element: &Element,
-    containers: impl IntoIterator<Item = &'a Container>,
-) -> Option<DeniedFlow> {
+pub fn spoofed_flow<'a>(element: &Element, containers: impl IntoIterator<Item = &'a Container>) -> Option<DeniedFlow> {
     let [Value::Ifname(port), Value::Addr(claimed)] = &element.key[..] else {
         return None;
     };
-    let sender = containers
-        .into_iter()
-        .find(|one| one.port.as_ref() == Some(port))?;
+    let sender = containers.into_iter().find(|one| one.port.as_ref() == Some(port))?;
     Some(DeniedFlow {
         from: *sender.addresses.first()?,
         to: *claimed,
@@ -68,11 +54,7 @@ mod tests {
     #[test]
     fn counted_elements_become_flows() {
         let [from, to]: [IpAddr; 2] = [[10, 0, 0, 1].into(), [10, 0, 0, 2].into()];
-        let element = |key| Element {
-            key,
-            data: None,
-            packets: 3,
-        };
+        let element = |key| Element { key, data: None, packets: 3 };
         let flow = |protocol: &str, port| DeniedFlow {
             from,
             to,
@@ -81,22 +63,12 @@ mod tests {
             frames: 3,
             denied: Vec::new(),
         };
-        let denied = |protocol: u8, port: u16| {
-            denied_flow(&element(vec![
-                from.into(),
-                to.into(),
-                protocol.into(),
-                port.into(),
-            ]))
-        };
+        let denied =
+            |protocol: u8, port: u16| denied_flow(&element(vec![from.into(), to.into(), protocol.into(), port.into()]));
         assert_eq!(denied(protocol::TCP, 80), Some(flow("tcp", Some(80))));
         assert_eq!(denied(protocol::ICMPV6, 0), Some(flow("icmp", None)));
 
-        let sender = Container {
-            labels: None,
-            addresses: vec![from],
-            port: Some("weftpl1".to_owned()),
-        };
+        let sender = Container { labels: None, addresses: vec![from], port: Some("weftpl1".to_owned()) };
         let spoofed = |port: &str| spoofed_flow(&element(vec![port.into(), to.into()]), [&sender]);
         assert_eq!(spoofed("weftpl1"), Some(flow(SPOOFED, None)));
         assert_eq!(spoofed("weftpl2"), None);

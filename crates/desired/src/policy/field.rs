@@ -29,10 +29,7 @@ impl ManifestError {
     /// An error in the field that these keys lead to.
     pub(crate) fn at(keys: &[&str], cause: impl Display) -> Self {
         let path = keys.iter().map(|key| Step::Key((*key).to_owned()));
-        Self {
-            path: path.collect(),
-            cause: cause.to_string(),
-        }
+        Self { path: path.collect(), cause: cause.to_string() }
     }
 }
 
@@ -75,19 +72,12 @@ impl<'a> Field<'a> {
     /// The top of a manifest.
     pub(crate) const fn root(value: &'a Value, origin: Origin) -> Self {
         let path = Vec::new();
-        Self {
-            value,
-            origin,
-            path,
-        }
+        Self { value, origin, path }
     }
 
     /// An error in this field.
     pub(crate) fn error(&self, cause: impl Display) -> ManifestError {
-        ManifestError {
-            path: self.path.clone(),
-            cause: cause.to_string(),
-        }
+        ManifestError { path: self.path.clone(), cause: cause.to_string() }
     }
 
     /// The field of this name.
@@ -116,9 +106,7 @@ impl<'a> Field<'a> {
         }
         let entries = self.value.as_object();
         let entries = entries.ok_or_else(|| self.expected("a mapping, written as `KEY: VALUE`"))?;
-        let entry = |(key, value): (&'a String, &'a Value)| {
-            (key.as_str(), self.child(Step::Key(key.clone()), value))
-        };
+        let entry = |(key, value): (&'a String, &'a Value)| (key.as_str(), self.child(Step::Key(key.clone()), value));
         Ok(entries.iter().map(entry).collect())
     }
 
@@ -149,10 +137,9 @@ impl<'a> Field<'a> {
     pub(crate) fn text(&self) -> Read<&'a str> {
         match self.value {
             Value::String(text) => Ok(text),
-            Value::Bool(_) | Value::Number(_) => Err(self.error(format!(
-                "{0} is not a string: quote it, as in \"{0}\"",
-                self.value
-            ))),
+            Value::Bool(_) | Value::Number(_) => {
+                Err(self.error(format!("{0} is not a string: quote it, as in \"{0}\"", self.value)))
+            }
             Value::Null | Value::Array(_) | Value::Object(_) => Err(self.expected("a string")),
         }
     }
@@ -160,9 +147,7 @@ impl<'a> Field<'a> {
     /// The meaning of the keyword in the field.
     pub(crate) fn keyword<T: Copy>(&self, known: &[(&str, T)]) -> Read<T> {
         let text = self.text()?;
-        let found = known
-            .iter()
-            .find(|(word, _)| word.eq_ignore_ascii_case(text));
+        let found = known.iter().find(|(word, _)| word.eq_ignore_ascii_case(text));
         found.map(|(_, meaning)| *meaning).ok_or_else(|| {
             let words: Vec<&str> = known.iter().map(|(word, _)| *word).collect();
             self.error(format!("{text:?} is not one of {}", words.join(", ")))
@@ -184,10 +169,6 @@ impl<'a> Field<'a> {
     fn child(&self, step: Step, value: &'a Value) -> Self {
         let mut path = self.path.clone();
         path.push(step);
-        Self {
-            value,
-            origin: self.origin,
-            path,
-        }
+        Self { value, origin: self.origin, path }
     }
 }

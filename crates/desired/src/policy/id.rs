@@ -27,10 +27,7 @@ impl PolicyId {
     pub fn new(namespace: &str, name: &str) -> Result<Self, NameError> {
         match [namespace, name].into_iter().find(|text| !is_name(text)) {
             Some(wrong) => Err(NameError(wrong.to_owned())),
-            None => Ok(Self {
-                namespace: namespace.to_owned(),
-                name: name.to_owned(),
-            }),
+            None => Ok(Self { namespace: namespace.to_owned(), name: name.to_owned() }),
         }
     }
 
@@ -39,10 +36,7 @@ impl PolicyId {
     /// # Errors
     /// The name is invalid.
     pub fn of_cluster(name: &str) -> Result<Self, NameError> {
-        Ok(Self {
-            namespace: CLUSTER.to_owned(),
-            ..Self::new(DEFAULT_NAMESPACE, name)?
-        })
+        Ok(Self { namespace: CLUSTER.to_owned(), ..Self::new(DEFAULT_NAMESPACE, name)? })
     }
 
     /// Whether it is a cluster-wide policy's.

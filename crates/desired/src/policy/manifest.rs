@@ -212,10 +212,7 @@ impl Policy {
         let types = types.filter(|types| !types.is_empty());
         let types = types.unwrap_or_else(|| Direction::ALL.to_vec());
         let spec = Spec::without_rules(selector.unwrap_or_default(), types);
-        Self {
-            id,
-            body: Body::Namespace(spec),
-        }
+        Self { id, body: Body::Namespace(spec) }
     }
 
     /// The fail-closed substitute for this policy, if the kernel refuses its rules. It isolates the same containers, and
@@ -225,17 +222,11 @@ impl Policy {
         let body = match &self.body {
             Body::Namespace(spec) => {
                 let isolated = Direction::ALL.into_iter().filter(|way| spec.isolates(*way));
-                Body::Namespace(Spec::without_rules(
-                    spec.pod_selector.clone(),
-                    isolated.collect(),
-                ))
+                Body::Namespace(Spec::without_rules(spec.pod_selector.clone(), isolated.collect()))
             }
             Body::Cluster(spec) => Body::Cluster(Box::new(spec.to_closed())),
         };
-        Self {
-            id: self.id.clone(),
-            body,
-        }
+        Self { id: self.id.clone(), body }
     }
 
     /// How many pairs of a peer and a port its rules have; an exception counts as a peer. The kernel holds or checks a
@@ -296,18 +287,10 @@ impl Policy {
     /// Whether it selects a container with these labels.
     pub fn selects(&self, labels: &Labels, namespaces: &Namespaces) -> bool {
         match &self.body {
-            Body::Namespace(spec) => {
-                self.id.namespace() == namespace(labels) && spec.pod_selector.matches(labels)
-            }
+            Body::Namespace(spec) => self.id.namespace() == namespace(labels) && spec.pod_selector.matches(labels),
             Body::Cluster(spec) => {
-                let Peer {
-                    namespace_selector,
-                    pod_selector,
-                    ..
-                } = &spec.subject;
-                namespace_selector
-                    .iter()
-                    .all(|it| it.matches_namespace(namespace(labels), namespaces))
+                let Peer { namespace_selector, pod_selector, .. } = &spec.subject;
+                namespace_selector.iter().all(|it| it.matches_namespace(namespace(labels), namespaces))
                     && pod_selector.iter().all(|it| it.matches(labels))
             }
         }
@@ -323,29 +306,17 @@ impl Policy {
 
     /// Its rules for a direction, in their order.
     pub(crate) fn rules(&self, direction: Direction) -> Vec<PolicyRule<'_>> {
-        let rule = |action, peers, ports| PolicyRule {
-            action,
-            peers,
-            ports,
-        };
+        let rule = |action, peers, ports| PolicyRule { action, peers, ports };
         match (&self.body, direction) {
-            (Body::Namespace(spec), Direction::Ingress) => spec
-                .ingress
-                .iter()
-                .flatten()
-                .map(|it| rule(Action::Accept, &it.from, &it.ports))
-                .collect(),
-            (Body::Namespace(spec), Direction::Egress) => spec
-                .egress
-                .iter()
-                .flatten()
-                .map(|it| rule(Action::Accept, &it.to, &it.ports))
-                .collect(),
-            (Body::Cluster(spec), _) => spec
-                .rules(direction)
-                .iter()
-                .map(|it| rule(it.action, &it.peers, &it.ports))
-                .collect(),
+            (Body::Namespace(spec), Direction::Ingress) => {
+                spec.ingress.iter().flatten().map(|it| rule(Action::Accept, &it.from, &it.ports)).collect()
+            }
+            (Body::Namespace(spec), Direction::Egress) => {
+                spec.egress.iter().flatten().map(|it| rule(Action::Accept, &it.to, &it.ports)).collect()
+            }
+            (Body::Cluster(spec), _) => {
+                spec.rules(direction).iter().map(|it| rule(it.action, &it.peers, &it.ports)).collect()
+            }
         }
     }
 
@@ -355,28 +326,19 @@ impl Policy {
             Body::Namespace(spec) => Some(&spec.pod_selector),
             Body::Cluster(spec) => spec.subject.pod_selector.as_ref(),
         };
-        own.into_iter()
-            .chain(self.peer_selectors())
-            .for_each(|selector| selector.keys(into));
+        own.into_iter().chain(self.peer_selectors()).for_each(|selector| selector.keys(into));
     }
 
     /// The selectors by which its rules choose containers.
     pub(crate) fn peer_selectors(&self) -> impl Iterator<Item = &Selector> {
         let rules = Direction::ALL.into_iter().flat_map(|way| self.rules(way));
-        rules
-            .flat_map(|rule| rule.peers)
-            .filter_map(|peer| peer.pod_selector.as_ref())
+        rules.flat_map(|rule| rule.peers).filter_map(|peer| peer.pod_selector.as_ref())
     }
 }
 
 impl Spec {
     const fn without_rules(pod_selector: Selector, types: Vec<Direction>) -> Self {
-        Self {
-            pod_selector,
-            policy_types: Some(types),
-            ingress: None,
-            egress: None,
-        }
+        Self { pod_selector, policy_types: Some(types), ingress: None, egress: None }
     }
 
     /// Whether it isolates the containers it selects in this direction.
@@ -384,9 +346,7 @@ impl Spec {
         match (&self.policy_types, direction) {
             (Some(types), _) => types.contains(&direction),
             (None, Direction::Ingress) => true,
-            (None, Direction::Egress) => {
-                self.egress.as_ref().is_some_and(|rules| !rules.is_empty())
-            }
+            (None, Direction::Egress) => self.egress.as_ref().is_some_and(|rules| !rules.is_empty()),
         }
     }
 }
@@ -445,20 +405,13 @@ mod tests {
         let spec = json!({ "podSelector": { "matchLabels": { "role": "db" } }, "policyTypes": ["Ingress"], "ingress": [{ "until": 5 }] });
         let closed = Policy::closed(id(), &spec);
         assert!(
-            closed.selects(&labels("db"), &Namespaces::new())
-                && !closed.selects(&labels("web"), &Namespaces::new())
+            closed.selects(&labels("db"), &Namespaces::new()) && !closed.selects(&labels("web"), &Namespaces::new())
         );
         let isolates = |policy: &Policy| Direction::ALL.map(|way| policy.restricts(way));
         assert_eq!(isolates(&closed), [true, false]);
-        assert!(
-            Direction::ALL
-                .iter()
-                .all(|way| closed.rules(*way).is_empty())
-        );
+        assert!(Direction::ALL.iter().all(|way| closed.rules(*way).is_empty()));
         let closed = Policy::closed(id(), &json!({ "podSelector": 5 }));
-        assert!(
-            closed.selects(&labels("web"), &Namespaces::new()) && isolates(&closed) == [true, true]
-        );
+        assert!(closed.selects(&labels("web"), &Namespaces::new()) && isolates(&closed) == [true, true]);
         let closed = Policy::closed(id(), &json!({ "policyTypes": [], "until": 5 }));
         assert_eq!(isolates(&closed), [true, true]);
     }
@@ -476,19 +429,13 @@ mod tests {
     #[test]
     fn a_closed_policy_isolates_the_same_directions_and_allows_nothing() {
         let spec = json!({ "podSelector": { "matchLabels": { "a": "b" } }, "egress": [{}] });
-        let expected =
-            json!({ "podSelector": spec["podSelector"], "policyTypes": ["Ingress", "Egress"] });
-        assert_eq!(
-            Ok(with_spec(spec).unwrap().to_closed()),
-            with_spec(expected)
-        );
+        let expected = json!({ "podSelector": spec["podSelector"], "policyTypes": ["Ingress", "Egress"] });
+        assert_eq!(Ok(with_spec(spec).unwrap().to_closed()), with_spec(expected));
     }
 
     #[test]
     fn a_number_in_quotes_is_a_port() {
-        let ports = |port: serde_json::Value| {
-            with_spec(json!({ "ingress": [{ "ports": [{ "port": port }] }] }))
-        };
+        let ports = |port: serde_json::Value| with_spec(json!({ "ingress": [{ "ports": [{ "port": port }] }] }));
         assert_eq!(ports(json!("5432")), ports(json!(5432)));
         assert!(ports(json!("web")).is_ok());
         for wrong in ["Web", "66000", "a port", ""] {
@@ -524,27 +471,18 @@ mod tests {
     #[test]
     fn keywords_may_be_in_lower_case() {
         let spec = |protocol: &str, direction: &str| {
-            with_spec(
-                json!({ "policyTypes": [direction], "ingress": [{ "ports": [{ "protocol": protocol }] }] }),
-            )
+            with_spec(json!({ "policyTypes": [direction], "ingress": [{ "ports": [{ "protocol": protocol }] }] }))
         };
         assert_eq!(spec("udp", "ingress"), spec("UDP", "Ingress"));
-        assert_eq!(
-            spec("tcp", "egress").unwrap().to_json(),
-            spec("TCP", "Egress").unwrap().to_json()
-        );
+        assert_eq!(spec("tcp", "egress").unwrap().to_json(), spec("TCP", "Egress").unwrap().to_json());
     }
 
     #[test]
     fn the_dry_run_of_release_0_2_0_asks_for_labels_and_isolates_nobody() {
         let selector = json!({ "matchExpressions": [{ "key": "a", "operator": "Exists" }] });
         let spec = json!({ "podSelector": selector, "policyTypes": [] });
-        let trial =
-            Policy::stored(&json!({ "metadata": { "name": "dry-run" }, "spec": spec })).unwrap();
-        assert!(trial.selects(
-            &Labels::from([("a".to_owned(), "1".to_owned())]),
-            &Namespaces::new()
-        ));
+        let trial = Policy::stored(&json!({ "metadata": { "name": "dry-run" }, "spec": spec })).unwrap();
+        assert!(trial.selects(&Labels::from([("a".to_owned(), "1".to_owned())]), &Namespaces::new()));
         assert!(!trial.selects(&Labels::new(), &Namespaces::new()) && !trial.isolates());
     }
 
@@ -569,10 +507,7 @@ mod tests {
         for (spec, ignored) in [
             (json!({ "ingress": [], "egress": [{}] }), None),
             (json!({ "egress": [] }), Some(Direction::Egress)),
-            (
-                json!({ "policyTypes": ["Egress"], "ingress": [{}] }),
-                Some(Direction::Ingress),
-            ),
+            (json!({ "policyTypes": ["Egress"], "ingress": [{}] }), Some(Direction::Ingress)),
         ] {
             assert_eq!(with_spec(spec).unwrap().ignored_rules().next(), ignored);
         }
@@ -587,11 +522,7 @@ mod tests {
             (json!({ "egress": [] }), true, false),
             (json!({ "egress": [{}] }), true, true),
             (json!({ "policyTypes": ["Egress"] }), false, true),
-            (
-                json!({ "policyTypes": ["Ingress"], "egress": [{}] }),
-                true,
-                false,
-            ),
+            (json!({ "policyTypes": ["Ingress"], "egress": [{}] }), true, false),
         ] {
             let policy = with_spec(spec.clone()).unwrap();
             let isolates = Direction::ALL.map(|direction| policy.restricts(direction));
@@ -609,43 +540,21 @@ mod tests {
             (json!({ "ingress": [null] }), "the item is empty"),
             (json!({ "podSelector": [] }), "podSelector: found a list"),
             (json!({ "podSelector": { "role": null } }), "field `role`"),
-            (
-                json!({ "podSelector": { "matchLabels": { "role=db": "" } } }),
-                "no container can have",
-            ),
+            (json!({ "podSelector": { "matchLabels": { "role=db": "" } } }), "no container can have"),
             (json!({ "ingress": [{ "to": [] }] }), "unknown field `to`"),
             (json!({ "ingress": [{ "from": [{}] }] }), "empty peer"),
-            (
-                json!({ "ingress": [{ "ports": [{ "port": 80, "endPort": 70 }] }] }),
-                "endPort 70 is before",
-            ),
-            (
-                json!({ "ingress": [{ "ports": [{ "port": "web", "endPort": 70 }] }] }),
-                "needs a port with a number",
-            ),
-            (
-                json!({ "ingress": [{ "ports": [{ "protocol": "ICMP" }] }] }),
-                "ICMP",
-            ),
-            (
-                json!({ "ingress": [{ "ports": [{ "port": 0 }] }] }),
-                "0 is not a port",
-            ),
-            (
-                block("10.0.0.0/8", "11.0.0.0/16"),
-                "11.0.0.0/16 is not part of 10.0.0.0/8",
-            ),
+            (json!({ "ingress": [{ "ports": [{ "port": 80, "endPort": 70 }] }] }), "endPort 70 is before"),
+            (json!({ "ingress": [{ "ports": [{ "port": "web", "endPort": 70 }] }] }), "needs a port with a number"),
+            (json!({ "ingress": [{ "ports": [{ "protocol": "ICMP" }] }] }), "ICMP"),
+            (json!({ "ingress": [{ "ports": [{ "port": 0 }] }] }), "0 is not a port"),
+            (block("10.0.0.0/8", "11.0.0.0/16"), "11.0.0.0/16 is not part of 10.0.0.0/8"),
             (block("10.0.0.0/8", "10.0.0.0/8"), "is not part of"),
-            (
-                json!({ "podSelector": { "matchExpressions": [{ "key": "a", "operator": "In" }] } }),
-                "needs values",
-            ),
+            (json!({ "podSelector": { "matchExpressions": [{ "key": "a", "operator": "In" }] } }), "needs values"),
         ] {
             let refused = with_spec(spec.clone()).unwrap_err().to_string();
             assert!(refused.contains(reason), "{spec}: {refused}");
         }
-        let other =
-            json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "p" }, "spec": {} });
+        let other = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "p" }, "spec": {} });
         let refused = Policy::new(other).unwrap_err().to_string();
         assert!(refused.contains("a Pod of v1"), "{refused}");
         for name in ["", "Big", "a/b", "-a", &"a".repeat(254)] {

@@ -61,10 +61,7 @@ impl Selector {
         let [labels, expressions] = selector.fields(["matchLabels", "matchExpressions"])?;
         let label = |(key, field): (&str, Field<'_>)| Ok((key.to_owned(), value(key, &field)?));
         let labels: Read<Labels> = labels.entries()?.into_iter().map(label).collect();
-        Ok(Self {
-            match_labels: labels?,
-            match_expressions: expressions.list(Requirement::read)?,
-        })
+        Ok(Self { match_labels: labels?, match_expressions: expressions.list(Requirement::read)? })
     }
 
     /// Whether these labels meet every requirement.
@@ -90,20 +87,15 @@ impl Selector {
     /// Whether these labels meet every requirement, whatever their host has left out of them.
     pub(crate) fn surely_matches(&self, labels: &Labels) -> bool {
         let absent = labels.get(ABSENT_LABEL);
-        let is_known = |key: &str| {
-            labels.contains_key(key) || absent.is_none_or(|all| all.split('=').any(|k| k == key))
-        };
+        let is_known =
+            |key: &str| labels.contains_key(key) || absent.is_none_or(|all| all.split('=').any(|k| k == key));
         self.matches(labels) && self.negated_keys().all(is_known)
     }
 
     /// The keys whose absence meets a requirement.
     pub(crate) fn negated_keys(&self) -> impl Iterator<Item = &str> {
-        let is_negated =
-            |r: &&Requirement| matches!(r.operator, Operator::NotIn | Operator::DoesNotExist);
-        self.match_expressions
-            .iter()
-            .filter(is_negated)
-            .map(|r| r.key.as_str())
+        let is_negated = |r: &&Requirement| matches!(r.operator, Operator::NotIn | Operator::DoesNotExist);
+        self.match_expressions.iter().filter(is_negated).map(|r| r.key.as_str())
     }
 
     /// Collects the keys that it refers to.
@@ -141,11 +133,7 @@ impl Requirement {
             (Operator::Exists | Operator::DoesNotExist, false) => "takes no values",
             _ => {
                 let key = key.to_owned();
-                return Ok(Self {
-                    key,
-                    operator,
-                    values,
-                });
+                return Ok(Self { key, operator, values });
             }
         };
         Err(requirement.error(format!("{operator:?} of the label {key} {fault}")))
@@ -156,9 +144,7 @@ impl Requirement {
 fn value(key: &str, field: &Field<'_>) -> Read<String> {
     if field.value.is_null() {
         let key = key.escape_debug();
-        return Err(field.error(format!(
-            "the label {key} has no value: \"\" is an empty one"
-        )));
+        return Err(field.error(format!("the label {key} has no value: \"\" is an empty one")));
     }
     let value = field.text()?;
     check(key, value, field)?;
@@ -178,9 +164,7 @@ mod tests {
     use super::*;
 
     fn labels(text: &str) -> Labels {
-        let pairs = text
-            .split_whitespace()
-            .filter_map(|pair| pair.split_once('='));
+        let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
         pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
     }
 
@@ -203,41 +187,13 @@ mod tests {
             (r#"{"matchLabels": {"a": "1"}}"#, "a=1 b=2", true),
             (r#"{"matchLabels": {"a": "1", "b": "1"}}"#, "a=1 b=2", false),
             (r#"{"matchLabels": {"a": "1"}}"#, "", false),
-            (
-                r#"{"matchExpressions": [{"key": "a", "operator": "In", "values": ["1", "2"]}]}"#,
-                "a=2",
-                true,
-            ),
-            (
-                r#"{"matchExpressions": [{"key": "a", "operator": "In", "values": ["1", "2"]}]}"#,
-                "b=2",
-                false,
-            ),
-            (
-                r#"{"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["1"]}]}"#,
-                "a=1",
-                false,
-            ),
-            (
-                r#"{"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["1"]}]}"#,
-                "",
-                true,
-            ),
-            (
-                r#"{"matchExpressions": [{"key": "a", "operator": "Exists"}]}"#,
-                "a=",
-                true,
-            ),
-            (
-                r#"{"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]}"#,
-                "a=",
-                false,
-            ),
-            (
-                r#"{"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]}"#,
-                "b=1",
-                true,
-            ),
+            (r#"{"matchExpressions": [{"key": "a", "operator": "In", "values": ["1", "2"]}]}"#, "a=2", true),
+            (r#"{"matchExpressions": [{"key": "a", "operator": "In", "values": ["1", "2"]}]}"#, "b=2", false),
+            (r#"{"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["1"]}]}"#, "a=1", false),
+            (r#"{"matchExpressions": [{"key": "a", "operator": "NotIn", "values": ["1"]}]}"#, "", true),
+            (r#"{"matchExpressions": [{"key": "a", "operator": "Exists"}]}"#, "a=", true),
+            (r#"{"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]}"#, "a=", false),
+            (r#"{"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]}"#, "b=1", true),
         ] {
             let selector = read(selector).unwrap();
             assert_eq!(selector.matches(&labels(of)), expected, "{selector:?} {of}");
@@ -247,14 +203,8 @@ mod tests {
     #[test]
     fn expressions_that_say_nothing_are_faults() {
         for (expression, fault) in [
-            (
-                r#"{"key": "a", "operator": "In"}"#,
-                "In of the label a needs values",
-            ),
-            (
-                r#"{"key": "a", "operator": "Exists", "values": ["1"]}"#,
-                "Exists of the label a takes no values",
-            ),
+            (r#"{"key": "a", "operator": "In"}"#, "In of the label a needs values"),
+            (r#"{"key": "a", "operator": "Exists", "values": ["1"]}"#, "Exists of the label a takes no values"),
         ] {
             let text = format!(r#"{{"matchExpressions": [{expression}]}}"#);
             let error = read(&text).unwrap_err().to_string();

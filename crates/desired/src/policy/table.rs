@@ -153,8 +153,7 @@ impl Builder {
         let namespaces = &rules.namespaces;
         let are_relabelled = self.namespaces != *namespaces;
         let is_touched = |query: &Query| {
-            (are_relabelled && query.reads_namespace_labels())
-                || changed.iter().any(|one| query.has(one, namespaces))
+            (are_relabelled && query.reads_namespace_labels()) || changed.iter().any(|one| query.has(one, namespaces))
         };
         let members = self.isolation.queries().iter().map(|(name, query)| {
             let kept = self.members.remove(name).filter(|_| !is_touched(query));
@@ -183,10 +182,7 @@ impl Way {
     ];
 
     const fn new(direction: Direction, is_reply: bool) -> Self {
-        Self {
-            direction,
-            is_reply,
-        }
+        Self { direction, is_reply }
     }
 
     /// The name of the map that leads to its chains.
@@ -211,29 +207,17 @@ impl Way {
 
     /// The field with the container's port on the bridge.
     fn interface(self) -> Field {
-        if self.is_inbound() {
-            Field::Oifname
-        } else {
-            Field::Iifname
-        }
+        if self.is_inbound() { Field::Oifname } else { Field::Iifname }
     }
 
     /// The field with the address of the container's peer.
     fn peer(self) -> fn(Ip) -> Field {
-        if self.is_inbound() {
-            Field::Saddr
-        } else {
-            Field::Daddr
-        }
+        if self.is_inbound() { Field::Saddr } else { Field::Daddr }
     }
 
     /// The field with the port that the flow was begun to.
     const fn listening_port(self) -> Field {
-        if self.is_reply {
-            Field::Sport
-        } else {
-            Field::Dport
-        }
+        if self.is_reply { Field::Sport } else { Field::Dport }
     }
 }
 

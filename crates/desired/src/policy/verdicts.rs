@@ -4,9 +4,7 @@ use std::net::IpAddr;
 
 use crate::policy::container::{Container, PeerSelector, named_port};
 use crate::policy::id::PolicyId;
-use crate::policy::manifest::{
-    Action, Direction, IpBlock, Number, Peer, Policy, PolicyRule, Port, Protocol, Tier,
-};
+use crate::policy::manifest::{Action, Direction, IpBlock, Number, Peer, Policy, PolicyRule, Port, Protocol, Tier};
 use crate::policy::selector::{Labels, Namespaces};
 
 /// Policies, and the containers that they are about.
@@ -53,26 +51,14 @@ pub fn compile<'a>(
     namespaces: &Namespaces,
 ) -> Verdicts {
     let mut policies: Vec<Policy> = policies.into_iter().cloned().collect();
-    policies.sort_by_cached_key(|policy| {
-        (
-            policy.rank(),
-            policy.id.is_of_cluster().then(|| policy.id.clone()),
-        )
-    });
-    Verdicts {
-        policies,
-        containers: containers.to_vec(),
-        namespaces: namespaces.clone(),
-    }
+    policies.sort_by_cached_key(|policy| (policy.rank(), policy.id.is_of_cluster().then(|| policy.id.clone())));
+    Verdicts { policies, containers: containers.to_vec(), namespaces: namespaces.clone() }
 }
 
 impl Verdicts {
     /// Whether a new connection is allowed. Only an end that is a container with a port can deny it.
     pub fn judge(&self, packet: &Packet) -> Verdict {
-        let ends = [
-            (Direction::Egress, packet.from),
-            (Direction::Ingress, packet.to),
-        ];
+        let ends = [(Direction::Egress, packet.from), (Direction::Ingress, packet.to)];
         let denied: Vec<Denied> = ends
             .into_iter()
             .filter_map(|(direction, addr)| {
@@ -81,40 +67,25 @@ impl Verdicts {
                     .find_map(|container| self.denial(container, direction, packet))
             })
             .collect();
-        if denied.is_empty() {
-            Verdict::Allowed
-        } else {
-            Verdict::Denied(denied)
-        }
+        if denied.is_empty() { Verdict::Allowed } else { Verdict::Denied(denied) }
     }
 
     fn at(&self, addr: IpAddr) -> impl Iterator<Item = &Container> {
-        self.containers
-            .iter()
-            .filter(move |container| container.addresses.contains(&addr))
+        self.containers.iter().filter(move |container| container.addresses.contains(&addr))
     }
 
     /// Why a container at one end denies a connection, if it does.
     fn denial(&self, own: &Container, direction: Direction, packet: &Packet) -> Option<Denied> {
-        let denied = |policies| Denied {
-            direction,
-            policies,
-        };
+        let denied = |policies| Denied { direction, policies };
         let Some(labels) = &own.labels else {
-            let is_isolated = self
-                .policies
-                .iter()
-                .any(|policy| policy.restricts_unlabelled(direction));
+            let is_isolated = self.policies.iter().any(|policy| policy.restricts_unlabelled(direction));
             return is_isolated.then(|| denied(Vec::new()));
         };
         let addr = match direction {
             Direction::Ingress => packet.from,
             Direction::Egress => packet.to,
         };
-        let others: Vec<&Labels> = self
-            .at(addr)
-            .filter_map(|one| one.labels.as_ref())
-            .collect();
+        let others: Vec<&Labels> = self.at(addr).filter_map(|one| one.labels.as_ref()).collect();
         // Named ports are defined by the listener.
         let listeners = match direction {
             Direction::Ingress => &[labels][..],
@@ -127,39 +98,22 @@ impl Verdicts {
                     Some(block) => is_in_block(addr, block),
                     None => {
                         let selector = PeerSelector::new(policy, peer, rule.action);
-                        others
-                            .iter()
-                            .any(|other| selector.selects(other, &self.namespaces))
+                        others.iter().any(|other| selector.selects(other, &self.namespaces))
                     }
                 };
                 (rule.peers.is_empty() || rule.peers.iter().any(has_peer))
-                    && (rule.ports.is_empty()
-                        || rule
-                            .ports
-                            .iter()
-                            .any(|port| is_to_port(packet, port, listeners)))
+                    && (rule.ports.is_empty() || rule.ports.iter().any(|port| is_to_port(packet, port, listeners)))
             };
-            policy
-                .rules(direction)
-                .into_iter()
-                .find(matches)
-                .map(|rule| rule.action)
+            policy.rules(direction).into_iter().find(matches).map(|rule| rule.action)
         };
-        let selects = |policy: &&Policy| {
-            policy.restricts(direction) && policy.selects(labels, &self.namespaces)
-        };
+        let selects = |policy: &&Policy| policy.restricts(direction) && policy.selects(labels, &self.namespaces);
         let selecting: Vec<&Policy> = self.policies.iter().filter(selects).collect();
         for tier in selecting.chunk_by(|one, next| one.rank().0 == next.rank().0) {
-            match tier
-                .iter()
-                .find_map(|policy| Some((policy, action(policy)?)))
-            {
+            match tier.iter().find_map(|policy| Some((policy, action(policy)?))) {
                 Some((_, Action::Accept)) => return None,
                 Some((policy, Action::Deny)) => return Some(denied(vec![policy.id.clone()])),
                 None if tier.iter().any(|policy| policy.rank().0 == Tier::Namespace) => {
-                    return Some(denied(
-                        tier.iter().map(|policy| policy.id.clone()).collect(),
-                    ));
+                    return Some(denied(tier.iter().map(|policy| policy.id.clone()).collect()));
                 }
                 Some((_, Action::Pass)) | None => {}
             }
@@ -179,12 +133,10 @@ fn is_to_port(packet: &Packet, port: &Port, listeners: &[&Labels]) -> bool {
     protocol == port.protocol
         && match &port.port {
             None => true,
-            Some(Number::Number(first)) => {
-                (*first..=port.end_port.unwrap_or(*first)).contains(&number)
+            Some(Number::Number(first)) => (*first..=port.end_port.unwrap_or(*first)).contains(&number),
+            Some(Number::Name(name)) => {
+                listeners.iter().any(|labels| named_port(labels, name, protocol) == Some(number))
             }
-            Some(Number::Name(name)) => listeners
-                .iter()
-                .any(|labels| named_port(labels, name, protocol) == Some(number)),
         }
 }
 

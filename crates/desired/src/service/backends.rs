@@ -35,19 +35,12 @@ impl Balanced {
                 Some(health) => ill.extend(own.map(|addr| (addr, health.clone()))),
             }
         }
-        Self {
-            backends: backends.into_iter().collect(),
-            ill,
-            service,
-        }
+        Self { backends: backends.into_iter().collect(), ill, service }
     }
 }
 
 /// Why a service does not work, if another of these, which come in the order of their names, has its address.
-pub fn overshadowed<'a>(
-    service: &Service,
-    all: impl Iterator<Item = &'a Arc<Service>>,
-) -> Option<String> {
+pub fn overshadowed<'a>(service: &Service, all: impl Iterator<Item = &'a Arc<Service>>) -> Option<String> {
     let name = &service.spec().name;
     let mut before = all.take_while(|other| other.spec().name != *name);
     let (first, addr) = before.find_map(|other| Some((other, service.shares(other)?)))?;
@@ -59,16 +52,10 @@ pub fn overshadowed<'a>(
 
 /// Selects a service's backends among the containers of hosts within reach. If there are none, uses those of hosts that were
 /// just lost and may be back soon, for example after a router upgrade, so that connections wait for them.
-pub fn balance<C: Borrow<Container>>(
-    service: &Arc<Service>,
-    reached: &[C],
-    lost: &[C],
-) -> Balanced {
+pub fn balance<C: Borrow<Container>>(service: &Arc<Service>, reached: &[C], lost: &[C]) -> Balanced {
     let among = |containers: &[C]| {
-        let labelled = containers
-            .iter()
-            .map(C::borrow)
-            .filter_map(|one| Some((one.labels.as_ref()?, &one.addresses[..])));
+        let labelled =
+            containers.iter().map(C::borrow).filter_map(|one| Some((one.labels.as_ref()?, &one.addresses[..])));
         Balanced::new(service.clone(), labelled)
     };
     let reached = among(reached);
@@ -76,11 +63,7 @@ pub fn balance<C: Borrow<Container>>(
         return reached;
     }
     let lost = among(lost);
-    if lost.backends.is_empty() {
-        reached
-    } else {
-        lost
-    }
+    if lost.backends.is_empty() { reached } else { lost }
 }
 
 #[cfg(test)]
@@ -96,11 +79,7 @@ mod tests {
     fn who_is_ill_does_not_serve() {
         let service = Arc::new(service(&json!({})).unwrap());
         let addr: IpAddr = "10.32.0.1".parse().unwrap();
-        for (health, serves) in [
-            (None, true),
-            (Some("healthy"), true),
-            (Some("starting"), false),
-        ] {
+        for (health, serves) in [(None, true), (Some("healthy"), true), (Some("starting"), false)] {
             let mut labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
             labels.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.to_owned())));
             let containers = iter::once((&labels, slice::from_ref(&addr)));

@@ -51,20 +51,14 @@ impl Service {
         let (spec, publication) = (definition.service, definition.publish);
         let of_family = |is_ipv4| {
             let addresses = spec.addresses.iter();
-            addresses
-                .filter(|cidr| cidr.addr().is_ipv4() == is_ipv4)
-                .count()
+            addresses.filter(|cidr| cidr.addr().is_ipv4() == is_ipv4).count()
         };
         if spec.addresses.is_empty() || of_family(true) > 1 || of_family(false) > 1 {
             return Err(ServiceError::Addresses);
         }
         match publication.as_ref().and_then(|it| it.address) {
             Some(addr) if of_family(addr.is_ipv4()) == 0 => Err(ServiceError::Family(addr)),
-            _ => Ok(Self {
-                spec,
-                publication,
-                options: api::Options::default(),
-            }),
+            _ => Ok(Self { spec, publication, options: api::Options::default() }),
         }
     }
 
@@ -106,20 +100,12 @@ impl Service {
     /// Its published ports, each with the port of the backends as its target.
     pub fn published_ports(&self) -> impl Iterator<Item = api::Port> {
         let published = self.publication.iter().flat_map(|it| &it.ports);
-        published.filter_map(|port| {
-            Some(api::Port {
-                target: behind(port, &self.spec)?.target,
-                ..*port
-            })
-        })
+        published.filter_map(|port| Some(api::Port { target: behind(port, &self.spec)?.target, ..*port }))
     }
 
     /// Whether a container with these labels is meant to serve it.
     pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.spec
-            .labels
-            .iter()
-            .all(|(key, value)| labels.get(key) == Some(value))
+        self.spec.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
     }
 
     /// The full specification.
@@ -134,11 +120,7 @@ impl Service {
     }
 
     /// A container's backend addresses: those in the service's subnets, provided that it has the labels.
-    pub fn backends(
-        &self,
-        labels: &BTreeMap<String, String>,
-        addresses: &[IpAddr],
-    ) -> impl Iterator<Item = IpAddr> {
+    pub fn backends(&self, labels: &BTreeMap<String, String>, addresses: &[IpAddr]) -> impl Iterator<Item = IpAddr> {
         let is_selected = self.selects(labels);
         let own = self.spec.addresses.iter().filter(move |_| is_selected);
         own.filter_map(|own| {
@@ -169,14 +151,8 @@ pub fn check(definition: &api::Definition) -> Result<(), ServiceError> {
 
 fn check_ports(ports: &[api::Port]) -> Result<(), ServiceError> {
     let mut seen = BTreeSet::new();
-    match ports
-        .iter()
-        .find(|port| !seen.insert((port.protocol, port.port)))
-    {
-        Some(twice) => Err(ServiceError::PortTwice(format!(
-            "{}/{}",
-            twice.port, twice.protocol
-        ))),
+    match ports.iter().find(|port| !seen.insert((port.protocol, port.port))) {
+        Some(twice) => Err(ServiceError::PortTwice(format!("{}/{}", twice.port, twice.protocol))),
         None if ports.is_empty() => Err(ServiceError::NoPort),
         None => Ok(()),
     }
@@ -184,9 +160,7 @@ fn check_ports(ports: &[api::Port]) -> Result<(), ServiceError> {
 
 /// The service's port that a published one leads to.
 fn behind<'a>(published: &api::Port, spec: &'a api::Service) -> Option<&'a api::Port> {
-    spec.ports
-        .iter()
-        .find(|own| (own.protocol, own.port) == (published.protocol, published.target))
+    spec.ports.iter().find(|own| (own.protocol, own.port) == (published.protocol, published.target))
 }
 
 /// A name is one DNS label (RFC 1123 §2.1), and is also used in rule names.
@@ -226,15 +200,9 @@ pub(crate) mod tests {
             (json!({ "ports": [] }), "needs a port"),
             (json!({ "ports": twice }), "80/tcp is given twice"),
             (json!({ "labels": {} }), "needs a label"),
-            (
-                json!({ "publish": { "ports": [{ "port": 80, "target": 8080 }] } }),
-                "must be a port of the service",
-            ),
+            (json!({ "publish": { "ports": [{ "port": 80, "target": 8080 }] } }), "must be a port of the service"),
             (json!({ "addresses": [] }), "needs an address"),
-            (
-                json!({ "addresses": ["10.32.0.9/12", "10.32.0.8/12"] }),
-                "at most one of each",
-            ),
+            (json!({ "addresses": ["10.32.0.9/12", "10.32.0.8/12"] }), "at most one of each"),
         ] {
             let error = service(&wrong).unwrap_err().to_string();
             assert!(error.contains(said), "{wrong}: {error}");

@@ -46,19 +46,10 @@ impl Publishing {
         for service in &self.services {
             let at = service.publication().and_then(|it| it.address);
             let serves = |ingress: &&Cidr| {
-                service
-                    .spec()
-                    .addresses
-                    .iter()
-                    .any(|own| own.subnet() == ingress.subnet())
+                service.spec().addresses.iter().any(|own| own.subnet() == ingress.subnet())
                     && at.is_none_or(|at| at.is_ipv4() == ingress.addr().is_ipv4())
             };
-            ways.extend(
-                self.ingress
-                    .iter()
-                    .filter(serves)
-                    .map(|ingress| (service, at, *ingress)),
-            );
+            ways.extend(self.ingress.iter().filter(serves).map(|ingress| (service, at, *ingress)));
         }
         ways.sort_by_key(|(_, at, _)| at.is_none());
         ways
@@ -70,36 +61,18 @@ impl ServiceRules {
     /// container there, so that most networks need no table.
     #[must_use]
     pub fn on(&self, networks: &BTreeSet<Network>) -> Self {
-        let is_there = |addr: &IpAddr| {
-            networks.contains(self.elsewhere.get(addr).unwrap_or(&Network::DEFAULT))
-        };
+        let is_there = |addr: &IpAddr| networks.contains(self.elsewhere.get(addr).unwrap_or(&Network::DEFAULT));
         let trim = |container: &Arc<Container>| {
             if container.addresses.iter().all(is_there) {
                 return Some(container.clone());
             }
-            let addresses: Vec<IpAddr> = container
-                .addresses
-                .iter()
-                .copied()
-                .filter(is_there)
-                .collect();
-            (!addresses.is_empty()).then(|| {
-                Arc::new(Container {
-                    addresses,
-                    ..Container::clone(container)
-                })
-            })
+            let addresses: Vec<IpAddr> = container.addresses.iter().copied().filter(is_there).collect();
+            (!addresses.is_empty()).then(|| Arc::new(Container { addresses, ..Container::clone(container) }))
         };
-        let [reached, lost] =
-            [&self.reached, &self.lost].map(|all| all.iter().filter_map(trim).collect::<Vec<_>>());
+        let [reached, lost] = [&self.reached, &self.lost].map(|all| all.iter().filter_map(trim).collect::<Vec<_>>());
         let mut services = self.services.clone();
         if !networks.contains(&Network::DEFAULT) {
-            let labels = || {
-                reached
-                    .iter()
-                    .chain(&lost)
-                    .filter_map(|one| one.labels.as_ref())
-            };
+            let labels = || reached.iter().chain(&lost).filter_map(|one| one.labels.as_ref());
             services.retain(|service| labels().any(|labels| service.selects(labels)));
         }
         Self {

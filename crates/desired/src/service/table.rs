@@ -28,8 +28,7 @@ use weft_api::service::{Port, Protocol};
 use crate::changed::changed;
 use crate::gateway::TO_CONTAINERS;
 use crate::nft::{
-    Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Source, Table, TableId, Type,
-    Verdict, versioned,
+    Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Source, Table, TableId, Type, Verdict, versioned,
 };
 use crate::policy::Container;
 use crate::service::backends::balance;
@@ -70,14 +69,10 @@ impl Builder {
     /// The table for these inputs; none without services. One that equals the last keeps its allocation, which spares
     /// every container a comparison.
     pub fn build(&mut self, rules: &ServiceRules) -> Option<Arc<Table>> {
-        let publishes = rules
-            .host
-            .as_ref()
-            .is_some_and(|host| !host.services.is_empty());
+        let publishes = rules.host.as_ref().is_some_and(|host| !host.services.is_empty());
         // Published services are few, so their rules are always made anew.
         if self.update(rules) | publishes | mem::replace(&mut self.published, publishes) {
-            let table =
-                (publishes || !self.compiled.is_empty()).then(|| Arc::new(self.assemble(rules)));
+            let table = (publishes || !self.compiled.is_empty()).then(|| Arc::new(self.assemble(rules)));
             if self.table != table {
                 self.table = table;
             }
@@ -103,13 +98,8 @@ impl Builder {
             table.add_set(versioned("services", ip), map);
             table.add_set(versioned("addresses", ip), addresses);
             // Such a chain needs connection tracking, which the kernel enables only if a rule uses it.
-            connect.push(
-                Rule::new()
-                    .ct_new()
-                    .vmap(Field::Daddr(ip), Map::named(versioned("services", ip))),
-            );
-            let of_service =
-                Rule::new().in_set([Field::OriginalDaddr(ip)], versioned("addresses", ip));
+            connect.push(Rule::new().ct_new().vmap(Field::Daddr(ip), Map::named(versioned("services", ip))));
+            let of_service = Rule::new().in_set([Field::OriginalDaddr(ip)], versioned("addresses", ip));
             handshake.push(of_service.goto(RETRY));
         }
         let arrive = match &rules.host {
@@ -138,12 +128,7 @@ impl Builder {
         for service in &rules.services {
             let is_candidate = |container: &Arc<Container>| {
                 let labels = container.labels.as_ref();
-                labels.is_some_and(|labels| {
-                    service
-                        .backends(labels, &container.addresses)
-                        .next()
-                        .is_some()
-                })
+                labels.is_some_and(|labels| service.backends(labels, &container.addresses).next().is_some())
             };
             let (name, compiled) = old
                 .remove_entry(&service.spec().name)
@@ -175,42 +160,22 @@ impl Compiled {
         let chains = spec.addresses.iter().map(|own| {
             let ip = Ip::of(own.addr());
             let name = format!("to_{}_{}", spec.name, ip.name());
-            (
-                own.addr(),
-                name.into(),
-                Arc::new(chain(ip, &spec.ports, &backends)),
-            )
+            (own.addr(), name.into(), Arc::new(chain(ip, &spec.ports, &backends)))
         });
-        Self {
-            service: service.clone(),
-            chains: chains.collect(),
-        }
+        Self { service: service.clone(), chains: chains.collect() }
     }
 }
 
 /// The chain for a service's address of one IP version.
 fn chain(ip: Ip, ports: &[Port], backends: &[IpAddr]) -> Chain {
-    let backends: Vec<IpAddr> = backends
-        .iter()
-        .copied()
-        .filter(|addr| Ip::of(*addr) == ip)
-        .collect();
-    let spread = |port: &Port| {
-        of(port)
-            .eq(Field::Dport, port.port)
-            .dnat(ip, at_random(&backends), port.target)
-    };
+    let backends: Vec<IpAddr> = backends.iter().copied().filter(|addr| Ip::of(*addr) == ip).collect();
+    let spread = |port: &Port| of(port).eq(Field::Dport, port.port).dnat(ip, at_random(&backends), port.target);
     let spread = ports.iter().filter(|_| !backends.is_empty()).map(spread);
     Chain::new(spread.chain([Rule::new().reject_with_reset(), Rule::new().reject()]))
 }
 
 /// Adds the chains of published ports, and returns the rules that lead to them.
-fn publish(
-    table: &mut Table,
-    handshake: &mut Vec<Rule>,
-    host: &Publishing,
-    rules: &ServiceRules,
-) -> Vec<Rule> {
+fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rules: &ServiceRules) -> Vec<Rule> {
     let (mut arrive, mut leave) = (Vec::new(), Vec::new());
     for (service, at, ingress) in host.ways_in() {
         let (ip, subnet) = (Ip::of(ingress.addr()), ingress.subnet());
@@ -222,33 +187,17 @@ fn publish(
         table.add_chain(clients.clone(), admit(service, ip, name));
         let to = |rule: Rule, field: fn(Ip) -> Field| match at {
             Some(addr) => rule.eq(field(ip), addr),
-            None => rule
-                .not_in_subnet(field, subnet)
-                .not_in_subnet(field, loopback(ip)),
+            None => rule.not_in_subnet(field, subnet).not_in_subnet(field, loopback(ip)),
         };
         for port in &ports {
             let new = to(of(port).eq(Field::Dport, port.port), Field::Daddr);
             arrive.push(new.eq(Field::DaddrType, LOCAL).jump(clients.clone()));
-            let translated = to(
-                of(port)
-                    .ip(ip)
-                    .ct_dnat()
-                    .eq(Field::OriginalDport, port.port),
-                Field::OriginalDaddr,
-            );
-            leave.push(
-                translated
-                    .clone()
-                    .in_subnet(Field::Daddr, subnet)
-                    .snat(ingress.addr()),
-            );
+            let translated = to(of(port).ip(ip).ct_dnat().eq(Field::OriginalDport, port.port), Field::OriginalDaddr);
+            leave.push(translated.clone().in_subnet(Field::Daddr, subnet).snat(ingress.addr()));
             handshake.push(translated.in_subnet(Field::Saddr, subnet).goto(RETRY));
         }
     }
-    table.add_chain(
-        "leave",
-        Chain::nat(Hook::Postrouting, SOURCE_PRIORITY, leave),
-    );
+    table.add_chain("leave", Chain::nat(Hook::Postrouting, SOURCE_PRIORITY, leave));
     arrive
 }
 
@@ -264,11 +213,7 @@ fn admit(service: &Service, ip: Ip, published: Name) -> Chain {
     if subnets.is_empty() {
         clients.push(Rule::new().ip(ip));
     }
-    Chain::new(
-        clients
-            .into_iter()
-            .map(|rule| rule.set_mark_bits(TO_CONTAINERS).goto(published.clone())),
-    )
+    Chain::new(clients.into_iter().map(|rule| rule.set_mark_bits(TO_CONTAINERS).goto(published.clone())))
 }
 
 const RETRY: &str = "retry";
@@ -284,24 +229,12 @@ fn add_retry(table: &mut Table, handshake: Vec<Rule>) {
     let mut retry = Vec::new();
     for ip in Ip::ALL {
         let (set, backend) = (versioned("accepting", ip), [Field::Saddr(ip), Field::Sport]);
-        table.add_set(
-            set.clone(),
-            Set::dynamic(backend.map(Field::kind), ACCEPTING_TIMEOUT, MAX_ACCEPTING),
-        );
+        table.add_set(set.clone(), Set::dynamic(backend.map(Field::kind), ACCEPTING_TIMEOUT, MAX_ACCEPTING));
         retry.push(flags(SYN_ACK).update(set.clone(), backend));
         retry.push(flags(RST_ACK).in_set(backend, set).drop());
     }
-    let answer = Rule::new()
-        .masked_eq(Field::CtStatus, DNAT | ASSURED, DNAT)
-        .ct_reply();
-    table.add_chain(
-        "answer",
-        Chain::filter(
-            Hook::Prerouting,
-            FILTER_PRIORITY,
-            [answer.goto("handshake")],
-        ),
-    );
+    let answer = Rule::new().masked_eq(Field::CtStatus, DNAT | ASSURED, DNAT).ct_reply();
+    table.add_chain("answer", Chain::filter(Hook::Prerouting, FILTER_PRIORITY, [answer.goto("handshake")]));
     table.add_chain("handshake", Chain::new(handshake));
     table.add_chain(RETRY, Chain::new(retry));
 }

@@ -32,6 +32,5 @@ pub(super) fn separate(table: &mut Table, bridge: &str, links: &[String]) -> Vec
 
 /// Whether a link is the bridge of a network of Docker or nerdctl: `br-` and the beginning of the network's id.
 fn is_of_network(link: &str) -> bool {
-    link.strip_prefix("br-")
-        .is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
+    link.strip_prefix("br-").is_some_and(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }

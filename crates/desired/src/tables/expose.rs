@@ -75,46 +75,28 @@ pub struct Masqueraded {
 pub fn table(exposed: &Exposed, links: &[String], guard: &ForwardingGuard) -> Table {
     let mut table = Table::new(TABLE);
     let bridge = exposed.bridge.as_str();
-    let mut forward = vec![
-        Rule::new().ct_established().accept(),
-        Rule::new().ct_dnat().accept(),
-    ];
+    let mut forward = vec![Rule::new().ct_established().accept(), Rule::new().ct_dnat().accept()];
     for masqueraded in &exposed.masqueraded {
         // It would leave with the container's own address.
-        let outbound = Rule::new()
-            .ct_invalid()
-            .eq(Iifname, bridge)
-            .ne(Oifname, bridge);
+        let outbound = Rule::new().ct_invalid().eq(Iifname, bridge).ne(Oifname, bridge);
         forward.push(outbound.in_subnet(Saddr, masqueraded.cidr.subnet()).drop());
     }
     let gateways = exposed.masqueraded.iter().filter(|one| one.is_gateway);
     let subnets = gateways.map(|one| one.cidr.subnet());
     for from in subnets.clone() {
         let is_apart = |to: &Cidr| {
-            Ip::of(to.addr()) == Ip::of(from.addr())
-                && !to.contains(from.addr())
-                && !from.contains(to.addr())
+            Ip::of(to.addr()) == Ip::of(from.addr()) && !to.contains(from.addr()) && !from.contains(to.addr())
         };
         for to in subnets.clone().filter(is_apart) {
-            forward.push(
-                Rule::new()
-                    .in_subnet(Saddr, from)
-                    .in_subnet(Daddr, to)
-                    .drop(),
-            );
+            forward.push(Rule::new().in_subnet(Saddr, from).in_subnet(Daddr, to).drop());
         }
     }
     forward.extend(engine_bridges::separate(&mut table, bridge, links));
-    let control = Rule::new()
-        .eq(Iifname, bridge)
-        .tcp()
-        .eq(Dport, exposed.control_port);
+    let control = Rule::new().eq(Iifname, bridge).tcp().eq(Dport, exposed.control_port);
     // `br_netfilter` shows bridged frames here as if they came by no interface.
     let bridged = Rule::new().eq(Iif, 0_u32).ne(SaddrType, LOCAL).ret();
     let bridged = (!exposed.masqueraded.is_empty()).then_some(bridged);
-    let translated = bridged
-        .into_iter()
-        .chain(exposed.masqueraded.iter().flat_map(translate));
+    let translated = bridged.into_iter().chain(exposed.masqueraded.iter().flat_map(translate));
 
     table.add_chain("expose", Chain::nat(Hook::Postrouting, 100, translated));
     table.add_chain("input", Chain::filter(Hook::Input, -10, [control.drop()]));
@@ -133,18 +115,11 @@ fn translate(masqueraded: &Masqueraded) -> Vec<Rule> {
     };
     let outgoing = || Rule::new().in_subnet(Saddr, subnet);
     let incoming = || Rule::new().in_subnet(Daddr, subnet);
-    let mut rules = vec![
-        outgoing().in_subnet(Daddr, multicast).ret(),
-        outgoing().not_in_subnet(Daddr, subnet).masquerade(),
-    ];
+    let mut rules =
+        vec![outgoing().in_subnet(Daddr, multicast).ret(), outgoing().not_in_subnet(Daddr, subnet).masquerade()];
     if masqueraded.is_gateway {
         rules.push(incoming().ct_dnat().ne(SaddrType, LOCAL).ret());
     }
-    rules.push(
-        Rule::new()
-            .not_in_subnet(Saddr, subnet)
-            .in_subnet(Daddr, subnet)
-            .masquerade(),
-    );
+    rules.push(Rule::new().not_in_subnet(Saddr, subnet).in_subnet(Daddr, subnet).masquerade());
     rules
 }

@@ -56,9 +56,7 @@ impl HostPort {
     /// Whether it is published at this address of the host.
     pub(crate) fn is_at(&self, addr: IpAddr) -> bool {
         let ip = Ip::of(self.target.addr());
-        Ip::of(addr) == ip
-            && !unpublished(ip).contains(addr)
-            && self.addr.is_none_or(|at| at == addr)
+        Ip::of(addr) == ip && !unpublished(ip).contains(addr) && self.addr.is_none_or(|at| at == addr)
     }
 }
 
@@ -76,48 +74,24 @@ pub(super) fn add_chains(table: &mut Table, bridge: &str, ports: &[HostPort]) {
             asked = asked.eq(Daddr(ip), addr);
         }
         translate.push(asked.dnat(ip, target, port.target_port));
-        let translated = of_protocol()
-            .eq(Daddr(ip), target)
-            .eq(Dport, port.target_port)
-            .ct_dnat();
-        leave.push(
-            translated
-                .clone()
-                .in_subnet(Saddr, port.target.subnet())
-                .masquerade(),
-        );
+        let translated = of_protocol().eq(Daddr(ip), target).eq(Dport, port.target_port).ct_dnat();
+        leave.push(translated.clone().in_subnet(Saddr, port.target.subnet()).masquerade());
         leave.push(translated.eq(SaddrType, LOCAL).masquerade());
     }
     let loopback = Cidr::of(Ipv4Addr::new(127, 0, 0, 0).into(), 8);
     let connect = Ip::ALL.map(|ip| {
-        let to_host = Rule::new()
-            .not_in_subnet(Daddr, unpublished(ip))
-            .eq(DaddrType, LOCAL);
+        let to_host = Rule::new().not_in_subnet(Daddr, unpublished(ip)).eq(DaddrType, LOCAL);
         to_host.goto(TRANSLATE)
     });
     // A neighbour can send to 127.0.0.1 too, and the kernel would refuse that only after translation.
     let martian = Rule::new().in_subnet(Daddr, loopback).ret();
     let arrive = [martian].into_iter().chain(connect.clone());
-    let guard = [Saddr, Daddr].map(|field| {
-        Rule::new()
-            .eq(Iifname, bridge)
-            .in_subnet(field, loopback)
-            .drop()
-    });
+    let guard = [Saddr, Daddr].map(|field| Rule::new().eq(Iifname, bridge).in_subnet(field, loopback).drop());
     table.add_chain(TRANSLATE, Chain::new(translate));
-    table.add_chain(
-        "ports_arrive",
-        Chain::nat(Hook::Prerouting, PRIORITY, arrive),
-    );
+    table.add_chain("ports_arrive", Chain::nat(Hook::Prerouting, PRIORITY, arrive));
     table.add_chain("ports_connect", Chain::nat(Hook::Output, PRIORITY, connect));
-    table.add_chain(
-        "ports_leave",
-        Chain::nat(Hook::Postrouting, SOURCE_PRIORITY, leave),
-    );
-    table.add_chain(
-        "ports_guard",
-        Chain::filter(Hook::Prerouting, GUARD_PRIORITY, guard),
-    );
+    table.add_chain("ports_leave", Chain::nat(Hook::Postrouting, SOURCE_PRIORITY, leave));
+    table.add_chain("ports_guard", Chain::filter(Hook::Prerouting, GUARD_PRIORITY, guard));
 }
 
 const TRANSLATE: &str = "ports";

@@ -20,12 +20,8 @@ pub fn untracked(addr: Ipv4Addr, bridges: &BTreeSet<String>) -> Option<Table> {
     if bridges.is_empty() {
         return None;
     }
-    let rules = [Daddr(Ip::V4), Saddr(Ip::V4)].map(|field| {
-        Rule::new()
-            .one_of(Iifname, bridges)
-            .eq(field, addr)
-            .notrack()
-    });
+    let rules =
+        [Daddr(Ip::V4), Saddr(Ip::V4)].map(|field| Rule::new().one_of(Iifname, bridges).eq(field, addr).notrack());
     let mut table = Table::new(UNTRACKED);
     // Connections are tracked from priority -200 on.
     table.add_chain("bridged", Chain::filter(Hook::Prerouting, -300, rules));

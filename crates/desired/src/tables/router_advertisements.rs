@@ -13,12 +13,9 @@ const ROUTER_ADVERTISEMENT: u8 = 134;
 
 /// Drops them on these bridges; `None` without any.
 pub fn table<'a>(bridges: impl IntoIterator<Item = &'a str>) -> Option<Table> {
-    let rules = bridges.into_iter().map(|bridge| {
-        Rule::new()
-            .eq(Field::Iifname, bridge)
-            .eq(Field::Icmpv6Type, ROUTER_ADVERTISEMENT)
-            .drop()
-    });
+    let rules = bridges
+        .into_iter()
+        .map(|bridge| Rule::new().eq(Field::Iifname, bridge).eq(Field::Icmpv6Type, ROUTER_ADVERTISEMENT).drop());
     let chain = Chain::filter(Hook::Input, -200, rules);
     if chain.rules.is_empty() {
         return None;

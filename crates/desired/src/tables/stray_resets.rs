@@ -11,13 +11,8 @@ use crate::nft::{Chain, Field, Hook, Rule, Table};
 
 /// Adds the chain that drops such resets.
 pub(crate) fn add_chain(table: &mut Table) {
-    let reset = Rule::new()
-        .ct_invalid()
-        .masked_eq(Field::TcpFlags, RST, RST);
-    table.add_chain(
-        "stray_resets",
-        Chain::filter(Hook::Output, PRIORITY, [reset.drop()]),
-    );
+    let reset = Rule::new().ct_invalid().masked_eq(Field::TcpFlags, RST, RST);
+    table.add_chain("stray_resets", Chain::filter(Hook::Output, PRIORITY, [reset.drop()]));
 }
 
 const RST: u32 = 0x04;

@@ -62,12 +62,7 @@ impl Variant {
     pub fn all() -> impl Iterator<Item = Self> {
         [Check::Cached, Check::Prerouting, Check::Address]
             .into_iter()
-            .flat_map(|check| {
-                [true, false].map(|is_untracked| Self {
-                    check,
-                    is_untracked,
-                })
-            })
+            .flat_map(|check| [true, false].map(|is_untracked| Self { check, is_untracked }))
     }
 }
 
@@ -84,10 +79,7 @@ pub fn table(port: u16, admitted: &BTreeSet<Ipv4Addr>, variant: Variant) -> Tabl
         Check::Cached => {
             let pair = [Saddr(Ip::V4), Iif];
             let types = pair.map(|field| field.kind());
-            table.add_set(
-                "verified",
-                Set::dynamic(types, Duration::from_secs(1), 65_535),
-            );
+            table.add_set("verified", Set::dynamic(types, Duration::from_secs(1), 65_535));
             vec![
                 // It need not look at the port: what the chain does not drop, it accepts anyway.
                 Rule::new().in_set(pair, "verified").accept(),

@@ -106,18 +106,9 @@ mod tests {
     #[test]
     fn mistakes_are_explained() {
         let error = |text: &str| text.parse::<AddressSpec>().unwrap_err().to_string();
-        assert_eq!(
-            error("10.2.1.7"),
-            "10.2.1.7 has no prefix length: write 10.2.1.7/N, N being that of its subnet"
-        );
-        assert_eq!(
-            error("net:10.2.1.7/24"),
-            "10.2.1.7/24 is not a subnet: bits after the first 24 are set"
-        );
-        assert_eq!(
-            error("web"),
-            "\"web\" is not an address with a prefix length, such as 10.32.0.7/12"
-        );
+        assert_eq!(error("10.2.1.7"), "10.2.1.7 has no prefix length: write 10.2.1.7/N, N being that of its subnet");
+        assert_eq!(error("net:10.2.1.7/24"), "10.2.1.7/24 is not a subnet: bits after the first 24 are set");
+        assert_eq!(error("web"), "\"web\" is not an address with a prefix length, such as 10.32.0.7/12");
         assert!(error("10.2.1.7/33").contains("/33"));
     }
 

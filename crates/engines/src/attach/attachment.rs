@@ -8,9 +8,7 @@ use futures_util::future::{join_all, try_join_all};
 use weft_api::policy::is_health_only;
 use weft_api::types::{Bind, JoinNetwork, Network, RemoveNames};
 use weft_api::{CallError, Cidr, Client, ContainerId};
-use weft_linux::attach::{
-    AttachError as InterfaceError, AttachSpec, Attached as Interface, InterfaceView,
-};
+use weft_linux::attach::{AttachError as InterfaceError, AttachSpec, Attached as Interface, InterfaceView};
 use weft_linux::gateway_routes::{self, Routes};
 use weft_linux::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
@@ -130,9 +128,7 @@ impl<'a> Attachment<'a> {
     /// Makes the interface with the addresses that were obtained and further routes, whole or not at all. After an error
     /// [`undo`](Self::undo) is due.
     pub(crate) async fn make(&mut self, routes: Vec<Route>) -> Result<Interface, AttachError> {
-        let InterfaceRequest {
-            ns, ifname, mac, ..
-        } = &self.wanted;
+        let InterfaceRequest { ns, ifname, mac, .. } = &self.wanted;
         let views = weft_linux::attach::inspect(ns, "").await?;
         self.refuse_same_subnet(&views)?;
         let (mac, has) = plan_interface(&views, ifname, *mac)?;
@@ -158,12 +154,7 @@ impl<'a> Attachment<'a> {
         }
         // These are not undone, so they wait until nothing can fail any more.
         let fresh = self.obtained.fresh();
-        let held: Vec<Cidr> = self
-            .addresses()
-            .iter()
-            .filter(|cidr| !fresh.contains(cidr))
-            .copied()
-            .collect();
+        let held: Vec<Cidr> = self.addresses().iter().filter(|cidr| !fresh.contains(cidr)).copied().collect();
         let registered = self.register(&held).await;
         self.take_names(registered)?;
         if self.wanted.network == NetworkKey::Default {
@@ -212,10 +203,7 @@ impl<'a> Attachment<'a> {
     }
 
     /// Notes which names were registered.
-    fn take_names(
-        &mut self,
-        registered: Vec<(String, Result<(), CallError>)>,
-    ) -> Result<(), AttachError> {
+    fn take_names(&mut self, registered: Vec<(String, Result<(), CallError>)>) -> Result<(), AttachError> {
         let mut refused = None;
         for (name, done) in registered {
             match done {
@@ -243,11 +231,7 @@ impl<'a> Attachment<'a> {
         let Ok(found) = self.client.gateway_routes(self.wanted.container).await else {
             return;
         };
-        let routes: Routes = found
-            .routes
-            .iter()
-            .map(|route| (route.to, route.via))
-            .collect();
+        let routes: Routes = found.routes.iter().map(|route| (route.to, route.via)).collect();
         if !routes.is_empty() {
             if let Err(error) = gateway_routes::set(self.wanted.ns, routes).await {
                 let note = format!("the container does not use its gateway yet: {error}");
@@ -274,8 +258,7 @@ impl<'a> Attachment<'a> {
     fn refuse_same_subnet(&self, views: &[InterfaceView]) -> Result<(), AttachError> {
         let ours = views.iter().filter(|view| view.name.starts_with(IFNAME));
         let taken: Vec<Cidr> = ours.clone().flat_map(addresses_of).collect();
-        let others =
-            |view: &&InterfaceView| is_ifname(&view.name) && view.name != self.wanted.ifname;
+        let others = |view: &&InterfaceView| is_ifname(&view.name) && view.name != self.wanted.ifname;
         for view in ours.filter(others) {
             let meets = |wanted: &&Cidr| addresses_of(view).any(|there| overlap(there, **wanted));
             if let Some(wanted) = self.addresses().iter().find(meets) {
@@ -289,12 +272,7 @@ impl<'a> Attachment<'a> {
         Ok(())
     }
 
-    fn interface_spec(
-        &self,
-        mac: MacAddr,
-        is_new: bool,
-        routes: Vec<Route>,
-    ) -> Result<AttachSpec, AttachError> {
+    fn interface_spec(&self, mac: MacAddr, is_new: bool, routes: Vec<Route>) -> Result<AttachSpec, AttachError> {
         let container = self.wanted.container;
         let inode = self.wanted.ns.inode().map_err(AttachError::Namespace)?;
         Ok(AttachSpec {
@@ -337,8 +315,7 @@ impl<'a> Attachment<'a> {
             Names::AsBefore => Vec::new(),
         };
         let one = async |name: String| {
-            let add =
-                |cidr: &Cidr| add_name(self.client, self.wanted.container, &name, cidr.addr());
+            let add = |cidr: &Cidr| add_name(self.client, self.wanted.container, &name, cidr.addr());
             let done = try_join_all(addresses.iter().map(add)).await.map(drop);
             (name, done)
         };
@@ -351,17 +328,10 @@ impl<'a> Attachment<'a> {
 
     /// The container's existing names, which also apply to an additional address.
     async fn present_names(&self) -> Vec<String> {
-        let report = if self.obtained.held_any() {
-            self.client.status().await.ok()
-        } else {
-            None
-        };
+        let report = if self.obtained.held_any() { self.client.status().await.ok() } else { None };
         let own = report.iter().flat_map(own_names);
         let its = own.filter(|entry| entry.container == *self.wanted.container);
-        its.map(|entry| entry.name.clone())
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect()
+        its.map(|entry| entry.name.clone()).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Rolls back this attachment's changes and nothing else. Every step is attempted even if others fail; anything
@@ -375,8 +345,7 @@ impl<'a> Attachment<'a> {
             }
         }
         if let Some(added) = &self.added {
-            let _ =
-                weft_linux::attach::detach(wanted.ns, &wanted.ifname, Some(&pairs(added))).await;
+            let _ = weft_linux::attach::detach(wanted.ns, &wanted.ifname, Some(&pairs(added))).await;
         }
         if let Some(former) = self.former_labels.clone() {
             // Such labels would be added to the new ones instead of replacing them.
@@ -405,17 +374,13 @@ async fn join(
     }
     let used = client.networks_of(id).await?;
     let was_there = used.iter().any(|used| used.network.key == *key);
-    let network = client
-        .join_network(key, id, &JoinNetwork::default())
-        .await?;
+    let network = client.join_network(key, id, &JoinNetwork::default()).await?;
     Ok((network, !was_there))
 }
 
 /// The addresses of an interface.
 pub(crate) fn addresses_of(view: &InterfaceView) -> impl Iterator<Item = Cidr> {
-    view.addresses
-        .iter()
-        .map(|(addr, prefix)| Cidr::of(*addr, *prefix))
+    view.addresses.iter().map(|(addr, prefix)| Cidr::of(*addr, *prefix))
 }
 
 /// Addresses with their prefix lengths, as `weft_linux` takes them.
@@ -432,10 +397,7 @@ pub(crate) fn overlap(one: Cidr, other: Cidr) -> bool {
 fn free_subnet(taken: &[Cidr]) -> Cidr {
     let subnet = |n: u8| Cidr::of(Ipv4Addr::new(10, n, 0, 0).into(), 16);
     let free = |subnet: &Cidr| !taken.iter().any(|taken| overlap(*taken, *subnet));
-    (50..=250)
-        .map(subnet)
-        .find(free)
-        .unwrap_or_else(|| subnet(50))
+    (50..=250).map(subnet).find(free).unwrap_or_else(|| subnet(50))
 }
 
 /// Waits for the timeout and returns it; without one, waits forever.

@@ -13,14 +13,9 @@ pub fn bits(text: &str) -> Result<u64, AttachError> {
 /// Bits a second: `500k`, `50M`, `1G`, also `50Mbit` as `tc` has it. Not less than 8,000, below which nothing gets through.
 fn parse(text: &str) -> Option<u64> {
     let text = text.trim().to_lowercase();
-    let text = ["bit/s", "bps", "bit"]
-        .iter()
-        .find_map(|unit| text.strip_suffix(unit))
-        .unwrap_or(&text);
+    let text = ["bit/s", "bps", "bit"].iter().find_map(|unit| text.strip_suffix(unit)).unwrap_or(&text);
     let units = [('k', 1_000), ('m', 1_000_000), ('g', 1_000_000_000)];
-    let with_unit = units
-        .iter()
-        .find_map(|(unit, times)| Some((text.strip_suffix(*unit)?, *times)));
+    let with_unit = units.iter().find_map(|(unit, times)| Some((text.strip_suffix(*unit)?, *times)));
     let (number, times) = with_unit.unwrap_or((text, 1));
     let bits = number.trim().parse::<u64>().ok()?.checked_mul(times)?;
     (bits >= 8_000).then_some(bits)

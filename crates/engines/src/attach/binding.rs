@@ -32,9 +32,7 @@ pub(crate) fn plan_interface(
 pub(crate) async fn register_binding(client: &Client, binding: &Bind) -> Option<String> {
     let error = client.bind(binding).await.err()?;
     let hint = hint(&error);
-    Some(format!(
-        "other hosts do not know its MAC until it sends something: {error}{hint}"
-    ))
+    Some(format!("other hosts do not know its MAC until it sends something: {error}{hint}"))
 }
 
 /// A unique MAC: 46 random bits, locally administered and unicast.

@@ -26,17 +26,9 @@ pub(super) fn all(report: &Report) -> Attachments {
 
 /// The attachments of a target, for which [`Container::find`] has `found` this: those in its namespace, or if Docker does
 /// not know it, those with its name or id.
-pub(super) async fn of(
-    client: &Client,
-    target: &Target,
-    found: &Result<Container, FindError>,
-) -> Attachments {
+pub(super) async fn of(client: &Client, target: &Target, found: &Result<Container, FindError>) -> Attachments {
     let is_dockers = found.as_ref().is_ok_and(|found| found.docker.is_some());
-    let report = if is_dockers {
-        None
-    } else {
-        client.status().await.ok()
-    };
+    let report = if is_dockers { None } else { client.status().await.ok() };
     let Some(report) = report else {
         return Attachments::new();
     };
@@ -54,15 +46,11 @@ pub(super) async fn of(
 }
 
 fn is_called(report: &Report, id: &ContainerId, name: &str) -> bool {
-    let domain = report
-        .dns
-        .as_ref()
-        .map_or("", |dns| dns.domain.trim_matches('.'));
+    let domain = report.dns.as_ref().map_or("", |dns| dns.domain.trim_matches('.'));
     let name = name.trim_end_matches('.');
     let whole = format!("{name}.{domain}");
-    let mut names = own_names(report)
-        .filter(|record| record.container == *id)
-        .map(|record| record.name.trim_end_matches('.'));
+    let mut names =
+        own_names(report).filter(|record| record.container == *id).map(|record| record.name.trim_end_matches('.'));
     let container = id.as_str().split(':').nth(2).unwrap_or_default();
     names.any(|its| its.eq_ignore_ascii_case(name) || its.eq_ignore_ascii_case(&whole))
         || container == name
@@ -77,8 +65,7 @@ pub(super) async fn label(
     labels: &BTreeMap<String, String>,
 ) -> Result<Attached, AttachError> {
     let addresses: Vec<Cidr> = attachments.values().flatten().copied().collect();
-    let selected =
-        relabel::Selected::of(client, addresses.iter().map(|cidr| cidr.addr()).collect()).await;
+    let selected = relabel::Selected::of(client, addresses.iter().map(|cidr| cidr.addr()).collect()).await;
     let mut former = BTreeMap::new();
     for id in attachments.keys() {
         let set = client.set_labels(id, None, Some(labels.clone())).await;
@@ -86,9 +73,5 @@ pub(super) async fn label(
     }
     let mut notes = Vec::from_iter(relabel::lost_labels(target, &former, labels));
     notes.extend(selected.lost_policies(client, target).await);
-    Ok(Attached {
-        addresses,
-        names: Vec::new(),
-        notes,
-    })
+    Ok(Attached { addresses, names: Vec::new(), notes })
 }

@@ -20,11 +20,7 @@ use crate::{AddressSpec, Container, Target};
 ///
 /// # Errors
 /// The container is not found, or the router refuses. Completed steps are kept; detaching again resumes.
-pub async fn detach(
-    client: &Client,
-    target: &Target,
-    addresses: &[AddressSpec],
-) -> anyhow::Result<Vec<Cidr>> {
+pub async fn detach(client: &Client, target: &Target, addresses: &[AddressSpec]) -> anyhow::Result<Vec<Cidr>> {
     let network = client.network().await?;
     let mut taken = Vec::new();
     for container in found(client, target).await? {
@@ -49,11 +45,7 @@ async fn found(client: &Client, target: &Target) -> anyhow::Result<Vec<Container
     if ids.is_empty() {
         return Err(error.into());
     }
-    let gone = |id| Container {
-        id,
-        ns: None,
-        docker: None,
-    };
+    let gone = |id| Container { id, ns: None, docker: None };
     Ok(ids.into_iter().map(gone).collect())
 }
 
@@ -143,10 +135,7 @@ mod tests {
     }
 
     async fn attached(router: &FakeRouter, target: &Target, addresses: &[&str]) {
-        let options = AttachOptions {
-            name: Some("c1".to_owned()),
-            ..AttachOptions::default()
-        };
+        let options = AttachOptions { name: Some("c1".to_owned()), ..AttachOptions::default() };
         let done = attach(&router.client, target, &specs(addresses), &options).await;
         done.unwrap();
     }
@@ -167,9 +156,7 @@ mod tests {
             assert_eq!(binding.addresses, [cidr("10.99.0.5/24").addr()]);
 
             let error = detach(&router.client, target, &[]).await.unwrap_err();
-            let expected = format!(
-                "{target} holds no such address; it holds 10.99.0.5/24: name the one to take back"
-            );
+            let expected = format!("{target} holds no such address; it holds 10.99.0.5/24: name the one to take back");
             assert_eq!(error.to_string(), expected);
 
             let last = specs(&["10.99.0.5/24"]);
@@ -187,9 +174,7 @@ mod tests {
             let container = container();
             attached(&router, &container.target, &[]).await;
             container.end();
-            let taken = detach(&router.client, &container.target, &[])
-                .await
-                .unwrap();
+            let taken = detach(&router.client, &container.target, &[]).await.unwrap();
             assert_eq!((taken.len(), router.held()), (1, vec![]));
         });
     }
@@ -199,10 +184,7 @@ mod tests {
         let router = FakeRouter::start();
         let held = |id: &str| (ContainerId::new(id).unwrap(), vec![cidr("10.32.0.9/16")]);
         let number = 4_000_000_001_u32;
-        router
-            .books()
-            .held
-            .extend([held(&format!("pid-{number}-5")), held("pid-40-5")]);
+        router.books().held.extend([held(&format!("pid-{number}-5")), held("pid-40-5")]);
         let target = Target::Pid(number);
         assert_eq!(detach(&router.client, &target, &[]).await.unwrap().len(), 1);
         assert_eq!(router.held().len(), 1);

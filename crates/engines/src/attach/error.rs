@@ -27,9 +27,7 @@ pub enum AttachError {
     #[error("{}", missing(.0))]
     NoNamespace(PathBuf),
     /// It is this host itself.
-    #[error(
-        "{0} has the host's own network: give the host an address with `weft attach --host` instead"
-    )]
+    #[error("{0} has the host's own network: give the host an address with `weft attach --host` instead")]
     HostNetwork(Target),
     /// A network namespace, the host's or the container's, cannot be looked at.
     #[error("cannot look at a network namespace: {0}")]

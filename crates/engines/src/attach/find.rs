@@ -79,9 +79,7 @@ impl Container {
     /// Whether an id was made for a process of this number, at whatever time it ran.
     pub fn is_of_pid(id: &ContainerId, pid: u32) -> bool {
         let rest = id.as_str().strip_prefix(PID);
-        rest.and_then(|rest| rest.split_once('-'))
-            .map(|(n, _)| n)
-            .is_some_and(|n| n == pid.to_string())
+        rest.and_then(|rest| rest.split_once('-')).map(|(n, _)| n).is_some_and(|n| n == pid.to_string())
     }
 }
 
@@ -115,18 +113,10 @@ pub fn ended(id: &ContainerId) -> Option<Ended> {
 }
 
 fn by_pid(pid: u32) -> Result<Container, FindError> {
-    let stat =
-        fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|_| FindError::NoProcess(pid))?;
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|_| FindError::NoProcess(pid))?;
     let start = start_time(&stat).ok_or(FindError::NoProcess(pid))?;
-    let ns = NetNs::of_pid(pid).map_err(|source| FindError::Open {
-        target: format!("process {pid}"),
-        source,
-    })?;
-    Ok(Container {
-        id: ContainerId::new(format!("{PID}{pid}-{start}"))?,
-        ns: Some(ns),
-        docker: None,
-    })
+    let ns = NetNs::of_pid(pid).map_err(|source| FindError::Open { target: format!("process {pid}"), source })?;
+    Ok(Container { id: ContainerId::new(format!("{PID}{pid}-{start}"))?, ns: Some(ns), docker: None })
 }
 
 fn by_path(path: &Path) -> Result<Container, FindError> {
@@ -140,28 +130,17 @@ fn by_path(path: &Path) -> Result<Container, FindError> {
             return Err(FindError::Open { target, source });
         }
     };
-    Ok(Container {
-        id,
-        ns,
-        docker: None,
-    })
+    Ok(Container { id, ns, docker: None })
 }
 
 /// Finds a container of Docker's by its name or id.
 pub(crate) async fn by_docker(docker: &Docker, name: &str) -> Result<Container, FindError> {
     let found = docker.inspect(name).await?;
     let ns = match found.pid {
-        Some(pid) => Some(NetNs::of_pid(pid).map_err(|source| FindError::Open {
-            target: name.to_owned(),
-            source,
-        })?),
+        Some(pid) => Some(NetNs::of_pid(pid).map_err(|source| FindError::Open { target: name.to_owned(), source })?),
         None => None,
     };
-    Ok(Container {
-        id: found.id,
-        ns,
-        docker: Some(found.names),
-    })
+    Ok(Container { id: found.id, ns, docker: Some(found.names) })
 }
 
 /// The path with links in its directory resolved, so that `/var/run` and `/run` give one id. The last
@@ -225,11 +204,7 @@ mod tests {
         let earlier = format!("pid-{}-1", std::process::id());
         let earlier = ContainerId::new(earlier).unwrap();
         assert!(Container::of_id(&earlier, None).await.is_none());
-        assert!(
-            Container::of_id(&ContainerId::expose(), None)
-                .await
-                .is_none()
-        );
+        assert!(Container::of_id(&ContainerId::expose(), None).await.is_none());
     }
 
     #[test]

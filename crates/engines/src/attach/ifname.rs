@@ -12,9 +12,7 @@ pub(crate) fn host_ifname(id: &ContainerId, network: &NetworkKey, inode: u64) ->
     let bytes = id.as_str().bytes().chain(inode.to_be_bytes());
     let of_network = match network {
         NetworkKey::Default => String::new(),
-        key @ (NetworkKey::Name(_) | NetworkKey::Subnet(..) | NetworkKey::Swarm(_)) => {
-            key.to_string()
-        }
+        key @ (NetworkKey::Name(_) | NetworkKey::Subnet(..) | NetworkKey::Swarm(_)) => key.to_string(),
     };
     format!("{HOST_PREFIX}{}", hashed(bytes.chain(of_network.bytes())))
 }
@@ -33,8 +31,7 @@ pub fn ifname(network: &NetworkKey) -> String {
 
 /// Whether attaching makes interfaces of this name.
 pub(crate) fn is_ifname(name: &str) -> bool {
-    name.strip_prefix(IFNAME)
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
+    name.strip_prefix(IFNAME).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
 /// 36 bits of a hash, as many digits as there is room for.
@@ -63,11 +60,7 @@ mod tests {
         let name = host_ifname(&one, &net, 1);
         assert_eq!(name.len(), 15);
         assert_eq!(name, host_ifname(&one, &net, 1));
-        for another in [
-            host_ifname(&other, &net, 1),
-            host_ifname(&one, &net, 2),
-            host_ifname(&one, &blue, 1),
-        ] {
+        for another in [host_ifname(&other, &net, 1), host_ifname(&one, &net, 2), host_ifname(&one, &blue, 1)] {
             assert_ne!(name, another);
         }
     }

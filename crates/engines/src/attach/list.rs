@@ -77,10 +77,7 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
         };
         for one in attached_by_cni(&client.status().await?, attachments) {
             if own.iter().all(|other| other.mac != one.mac) {
-                own.push(Listed {
-                    container: name.clone(),
-                    ..one
-                });
+                own.push(Listed { container: name.clone(), ..one });
             }
         }
         listed.extend(own);
@@ -139,16 +136,8 @@ fn attached_by_cni(report: &Report, attached: by_cni::Attachments) -> Vec<Listed
     attached
         .into_iter()
         .filter_map(|(id, addresses)| {
-            let has = |mac: &&Mac| {
-                addresses
-                    .iter()
-                    .any(|cidr| mac.addresses.contains(&cidr.addr()))
-            };
-            Some(Listed {
-                container: id.short().to_owned(),
-                mac: report.router.macs.iter().find(has)?.mac,
-                addresses,
-            })
+            let has = |mac: &&Mac| addresses.iter().any(|cidr| mac.addresses.contains(&cidr.addr()));
+            Some(Listed { container: id.short().to_owned(), mac: report.router.macs.iter().find(has)?.mac, addresses })
         })
         .collect()
 }
@@ -185,42 +174,24 @@ mod tests {
             let router = FakeRouter::start();
             let Netns { target, .. } = &container();
             let unattached = container();
-            let options = AttachOptions {
-                name: None,
-                multicast_route: false,
-                dns: false,
-                ..AttachOptions::default()
-            };
+            let options = AttachOptions { name: None, multicast_route: false, dns: false, ..AttachOptions::default() };
             let done = attach(&router.client, target, &[], &options).await;
             let addresses = done.unwrap().addresses;
             let exposed = vec![cidr("10.32.0.200/16")];
-            router
-                .books()
-                .held
-                .insert(ContainerId::expose(), exposed.clone());
+            router.books().held.insert(ContainerId::expose(), exposed.clone());
 
             let listed = of_holders(&router.client.status().await.unwrap(), None).await;
             let [host, one] = &listed.unwrap()[..] else {
                 panic!("two are on the network");
             };
             assert_eq!(host.container, "weft:expose");
-            assert_eq!(
-                (host.mac.to_string().as_str(), &host.addresses),
-                ("02:00:00:00:00:01", &exposed)
-            );
+            assert_eq!((host.mac.to_string().as_str(), &host.addresses), ("02:00:00:00:00:01", &exposed));
             assert_eq!(one.addresses, addresses);
 
-            let listed = list(
-                &router.client,
-                &[target.clone(), unattached.target.clone()].map(Which::Container),
-            )
-            .await
-            .unwrap();
+            let listed =
+                list(&router.client, &[target.clone(), unattached.target.clone()].map(Which::Container)).await.unwrap();
             assert_eq!(listed.len(), 1);
-            assert_eq!(
-                (&listed[0].container, listed[0].mac),
-                (&target.to_string(), one.mac)
-            );
+            assert_eq!((&listed[0].container, listed[0].mac), (&target.to_string(), one.mac));
         });
     }
 }

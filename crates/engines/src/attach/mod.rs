@@ -111,11 +111,8 @@ pub async fn attach(
     options: &AttachOptions,
 ) -> Result<Attached, AttachError> {
     let found = Container::find(target).await;
-    let only_labels = AttachOptions {
-        labels: options.labels.clone(),
-        timeout: options.timeout,
-        ..AttachOptions::default()
-    };
+    let only_labels =
+        AttachOptions { labels: options.labels.clone(), timeout: options.timeout, ..AttachOptions::default() };
     if addresses.is_empty() && !options.labels.is_empty() && *options == only_labels {
         let attachments = by_cni::of(client, target, &found).await;
         if !attachments.is_empty() {
@@ -180,35 +177,19 @@ pub async fn attach_found(
         return Err(AttachError::NoDns(name.clone()));
     }
     if !options.labels.is_empty() && has_plugin_interface(ns).await {
-        let Some(health) = options
-            .labels
-            .get(HEALTH_LABEL)
-            .filter(|_| is_health_only(&options.labels))
-        else {
+        let Some(health) = options.labels.get(HEALTH_LABEL).filter(|_| is_health_only(&options.labels)) else {
             return Err(AttachError::LabelledByDocker(target.clone()));
         };
         let set = health::set_health(client, &target.to_string(), Some(health)).await?;
-        let views = weft_linux::attach::inspect(ns, IFNAME)
-            .await
-            .unwrap_or_default();
-        let own = views
-            .iter()
-            .flat_map(|view| &view.addresses)
-            .filter(|(addr, _)| set.addresses.contains(addr));
+        let views = weft_linux::attach::inspect(ns, IFNAME).await.unwrap_or_default();
+        let own = views.iter().flat_map(|view| &view.addresses).filter(|(addr, _)| set.addresses.contains(addr));
         let addresses = own.map(|(addr, prefix)| Cidr::of(*addr, *prefix)).collect();
-        return Ok(Attached {
-            addresses,
-            names: Vec::new(),
-            notes: Vec::new(),
-        });
+        return Ok(Attached { addresses, names: Vec::new(), notes: Vec::new() });
     }
     let docker = container.docker.as_ref();
     let given = || match docker.zip(network.domain.as_ref()) {
         Some((docker, domain)) => {
-            let (mut all, primary) = (
-                names::of_container(docker, domain),
-                names::primary(docker, domain),
-            );
+            let (mut all, primary) = (names::of_container(docker, domain), names::primary(docker, domain));
             all.sort_by_key(|name| Some(name) != primary.as_ref());
             all
         }
@@ -258,11 +239,7 @@ pub async fn attach_found(
         let kept = kept(&attachment, options);
         let _ = client.keep_attachment(&container.id, &kept).await;
     }
-    Ok(Attached {
-        addresses: attachment.addresses().to_vec(),
-        names: attachment.names,
-        notes: attachment.notes,
-    })
+    Ok(Attached { addresses: attachment.addresses().to_vec(), names: attachment.names, notes: attachment.notes })
 }
 
 /// Keeps other processes from attaching the same container meanwhile. The wait is bounded, since the container itself
@@ -323,10 +300,7 @@ mod tests {
     }
 
     fn named(name: Option<&str>) -> AttachOptions {
-        AttachOptions {
-            name: name.map(str::to_owned),
-            ..AttachOptions::default()
-        }
+        AttachOptions { name: name.map(str::to_owned), ..AttachOptions::default() }
     }
 
     #[test]
@@ -338,31 +312,16 @@ mod tests {
             let options = named(Some("c1"));
             let done = attach(&router.client, target, &wanted, &options).await;
             let attached = done.unwrap();
-            assert_eq!(
-                attached.addresses,
-                [cidr("10.32.0.1/16"), cidr("10.99.0.5/24")]
-            );
+            assert_eq!(attached.addresses, [cidr("10.32.0.1/16"), cidr("10.99.0.5/24")]);
             assert_eq!(on_interface(ns).await.unwrap(), attached.addresses);
             let [one, other] = ["10.32.0.1", "10.99.0.5"].map(|a| a.parse().unwrap());
-            assert_eq!(
-                router.names(),
-                [("c1".to_owned(), one), ("c1".to_owned(), other)]
-            );
+            assert_eq!(router.names(), [("c1".to_owned(), one), ("c1".to_owned(), other)]);
             let interface = &weft_linux::attach::inspect(ns, IFNAME).await.unwrap()[0];
             let [binding] = &router.bindings()[..] else {
                 panic!("{:?}", router.bindings());
             };
-            assert_eq!(
-                (binding.mac, &binding.addresses[..]),
-                (interface.mac, &[one, other][..])
-            );
-            assert!(
-                weft_linux::Netlink::new()
-                    .unwrap()
-                    .exists(&binding.port)
-                    .await
-                    .unwrap()
-            );
+            assert_eq!((binding.mac, &binding.addresses[..]), (interface.mac, &[one, other][..]));
+            assert!(weft_linux::Netlink::new().unwrap().exists(&binding.port).await.unwrap());
             let again = attach(&router.client, target, &wanted, &options).await;
             assert_eq!(again.unwrap(), attached);
             assert_eq!(router.bindings(), std::slice::from_ref(binding));
@@ -418,13 +377,7 @@ mod tests {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let Netns { target, .. } = &container();
-            let names = || {
-                router
-                    .names()
-                    .into_iter()
-                    .map(|(name, _)| name)
-                    .collect::<Vec<_>>()
-            };
+            let names = || router.names().into_iter().map(|(name, _)| name).collect::<Vec<_>>();
             let attach_as = async |name: &str| {
                 let done = attach(&router.client, target, &[], &named(Some(name))).await;
                 done.unwrap();
@@ -461,10 +414,7 @@ mod tests {
             let Netns { ns, target, .. } = &container();
             let wanted = specs(&["net:default", "10.32.7.7/16"]);
             let done = attach(&router.client, target, &wanted, &named(None)).await;
-            assert_eq!(
-                done.unwrap_err().to_string(),
-                "ip:10.32.7.7/16: host2 owns it"
-            );
+            assert_eq!(done.unwrap_err().to_string(), "ip:10.32.7.7/16: host2 owns it");
             assert_eq!((router.held(), on_interface(ns).await), (vec![], None));
         });
     }
@@ -515,10 +465,7 @@ mod tests {
             links.set_ns(IFNAME, ns).await.unwrap();
             let done = attach(&router.client, target, &[], &named(None)).await;
             assert!(matches!(done, Err(AttachError::Interface(_))), "{done:?}");
-            assert_eq!(
-                (router.held(), on_interface(ns).await),
-                (vec![], Some(vec![]))
-            );
+            assert_eq!((router.held(), on_interface(ns).await), (vec![], Some(vec![])));
         });
     }
 
@@ -545,10 +492,7 @@ mod tests {
             let Netns { target, .. } = &container();
             let done = attach(&router.client, target, &[], &named(None)).await;
             let error = done.unwrap_err().to_string();
-            assert!(
-                error.contains("address allocation is switched off"),
-                "{error}"
-            );
+            assert!(error.contains("address allocation is switched off"), "{error}");
             let done = attach(&router.client, target, &[], &named(Some("c1"))).await;
             assert!(matches!(done, Err(AttachError::NoDns(_))), "{done:?}");
         });
@@ -561,26 +505,16 @@ mod tests {
             links.add_bridge("weft-other").await.unwrap();
             let router = FakeRouter::start();
             let Netns { ns, target, .. } = &container();
-            let on_blue = AttachOptions {
-                network: NetworkKey::named("blue").unwrap(),
-                ..AttachOptions::default()
-            };
-            attach(&router.client, target, &[], &named(None))
-                .await
-                .unwrap();
+            let on_blue = AttachOptions { network: NetworkKey::named("blue").unwrap(), ..AttachOptions::default() };
+            attach(&router.client, target, &[], &named(None)).await.unwrap();
             let same = specs(&["10.32.7.7/16"]);
             let refused = attach(&router.client, target, &same, &on_blue).await;
             let message = refused.unwrap_err().to_string();
-            assert!(
-                message.contains("interface ethwe on another network"),
-                "{message}"
-            );
+            assert!(message.contains("interface ethwe on another network"), "{message}");
             assert_eq!((router.held().len(), router.books().users.len()), (1, 0));
 
             let apart = specs(&["10.50.0.7/16"]);
-            attach(&router.client, target, &apart, &on_blue)
-                .await
-                .unwrap();
+            attach(&router.client, target, &apart, &on_blue).await.unwrap();
             let views = weft_linux::attach::inspect(ns, IFNAME).await.unwrap();
             let names: Vec<_> = views.iter().map(|view| &*view.name).collect();
             assert_eq!(names, ["ethwe", "ethwe-blue"]);

@@ -28,11 +28,7 @@ pub fn of_container(docker: &DockerNames, domain: &str) -> Vec<String> {
 /// The name of [`of_container`] that a reverse lookup should give first: the host name, as Kerberos, Hadoop and the
 /// grants of databases expect, or else the container's name. It must be registered before the others.
 pub(crate) fn primary(docker: &DockerNames, domain: &str) -> Option<String> {
-    let own = DockerNames {
-        name: docker.name.clone(),
-        hostname: docker.hostname.clone(),
-        ..DockerNames::default()
-    };
+    let own = DockerNames { name: docker.name.clone(), hostname: docker.hostname.clone(), ..DockerNames::default() };
     plain(&own, domain).pop()
 }
 
@@ -46,16 +42,10 @@ pub(crate) fn claims(docker: &DockerNames, domain: &str) -> BTreeSet<Claim> {
         let (name, rest) = name.split_once('.')?;
         let after_project = name.strip_prefix(&project);
         let is_unique = after_project.is_some_and(|rest| rest.starts_with(['-', '_']));
-        (!is_unique && rest.eq_ignore_ascii_case(domain.trim_matches('.'))).then(|| Claim {
-            project: project.clone(),
-            name: name.to_owned(),
-        })
+        (!is_unique && rest.eq_ignore_ascii_case(domain.trim_matches('.')))
+            .then(|| Claim { project: project.clone(), name: name.to_owned() })
     };
-    plain(docker, domain)
-        .into_iter()
-        .filter_map(claim)
-        .chain(project_service(&docker.labels))
-        .collect()
+    plain(docker, domain).into_iter().filter_map(claim).chain(project_service(&docker.labels)).collect()
 }
 
 /// A container's fully qualified names, whatever project it is in.
@@ -63,10 +53,7 @@ fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
     let domain = domain.trim_matches('.').to_ascii_lowercase();
     let full = |name: &String| {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let label = name
-            .strip_suffix(&domain)
-            .and_then(|n| n.strip_suffix('.'))
-            .unwrap_or(&name);
+        let label = name.strip_suffix(&domain).and_then(|n| n.strip_suffix('.')).unwrap_or(&name);
         format!("{label}.{domain}")
     };
     let in_domain = |host: &&String| {
@@ -75,11 +62,7 @@ fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
     };
     let hostname = docker.hostname.iter().filter(in_domain);
     let mut names: Vec<String> = Vec::new();
-    for name in [&docker.name]
-        .into_iter()
-        .chain(hostname)
-        .chain(docker.aliases.iter().map(|(_, alias)| alias))
-    {
+    for name in [&docker.name].into_iter().chain(hostname).chain(docker.aliases.iter().map(|(_, alias)| alias)) {
         let name = full(name);
         if !names.contains(&name) {
             names.push(name);
@@ -89,9 +72,7 @@ fn plain(docker: &DockerNames, domain: &str) -> Vec<String> {
 }
 
 fn is_below(host: &str, domain: &str) -> bool {
-    host.strip_suffix(domain)
-        .and_then(|n| n.strip_suffix('.'))
-        .is_some_and(|label| !label.is_empty())
+    host.strip_suffix(domain).and_then(|n| n.strip_suffix('.')).is_some_and(|label| !label.is_empty())
 }
 
 /// Whose names, and which.
@@ -110,11 +91,7 @@ pub struct NameArgs {
 /// # Errors
 /// The container is not found or has nothing to name, or the router refuses. Records added before the failure stay.
 pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
-    let domain = client
-        .network()
-        .await?
-        .domain
-        .context("DNS is switched off on this router")?;
+    let domain = client.network().await?.domain.context("DNS is switched off on this router")?;
     let (id, docker) = match (find(args).await?, &args.container) {
         (Some(found), Some(target)) if found.ns.is_none() => {
             bail!("{target} is not running: start it, then name it")
@@ -124,9 +101,7 @@ pub async fn add(client: &Client, args: &NameArgs) -> anyhow::Result<u64> {
     };
     let own = || docker.map(|names| of_container(&names, &domain));
     let asked = args.name.clone().map(|name| vec![name]);
-    let names = asked
-        .or_else(own)
-        .context("no name is given: add `--name NAME`")?;
+    let names = asked.or_else(own).context("no name is given: add `--name NAME`")?;
     let addresses = addresses(client, &id, args).await?;
     let mut added = 0;
     for name in names {
@@ -162,19 +137,12 @@ async fn find(args: &NameArgs) -> anyhow::Result<Option<Container>> {
     }
 }
 
-async fn addresses(
-    client: &Client,
-    id: &ContainerId,
-    args: &NameArgs,
-) -> anyhow::Result<Vec<IpAddr>> {
+async fn addresses(client: &Client, id: &ContainerId, args: &NameArgs) -> anyhow::Result<Vec<IpAddr>> {
     let (Some(target), []) = (&args.container, &args.addresses[..]) else {
         return Ok(args.addresses.clone());
     };
     let held = client.addresses(id).await?;
-    ensure!(
-        !held.is_empty(),
-        "{target} holds no address: attach it first, or name addresses"
-    );
+    ensure!(!held.is_empty(), "{target} holds no address: attach it first, or name addresses");
     Ok(held.into_iter().map(weft_api::Cidr::addr).collect())
 }
 
@@ -197,9 +165,7 @@ mod tests {
             let names = DockerNames {
                 name: "web".to_owned(),
                 hostname: hostname.map(str::to_owned),
-                aliases: { aliases.iter() }
-                    .map(|alias| (String::new(), (*alias).to_owned()))
-                    .collect(),
+                aliases: { aliases.iter() }.map(|alias| (String::new(), (*alias).to_owned())).collect(),
                 ..DockerNames::default()
             };
             of_container(&names, "Weft.local.")
@@ -207,14 +173,8 @@ mod tests {
         let web = "web.weft.local";
         assert_eq!(named(None, &[]), [web]);
         assert_eq!(named(Some("www.Weft.Local."), &[]), [web, "www.weft.local"]);
-        assert_eq!(
-            named(Some("www"), &["db"]),
-            [web, "www.weft.local", "db.weft.local"]
-        );
-        assert_eq!(
-            named(Some("www.example.org"), &["web", "WEB.weft.local"]),
-            [web]
-        );
+        assert_eq!(named(Some("www"), &["db"]), [web, "www.weft.local", "db.weft.local"]);
+        assert_eq!(named(Some("www.example.org"), &["web", "WEB.weft.local"]), [web]);
         assert_eq!(named(Some(".weft.local"), &[]), [web]);
         assert_eq!(named(Some("."), &[]), [web]);
     }
@@ -237,10 +197,7 @@ mod tests {
     async fn a_container_is_named_by_what_it_holds() {
         let router = FakeRouter::start();
         let us = Target::Pid(std::process::id());
-        let args = NameArgs {
-            container: Some(us.clone()),
-            ..outside(&[], Some("us"))
-        };
+        let args = NameArgs { container: Some(us.clone()), ..outside(&[], Some("us")) };
         let error = add(&router.client, &args).await.unwrap_err();
         assert!(error.to_string().contains("holds no address"), "{error}");
         let id = Container::find(&us).await.unwrap().id;

@@ -21,9 +21,7 @@ pub enum ObtainError {
         source: CallError,
     },
     /// There is no pool to allocate from.
-    #[error(
-        "{0} cannot be allocated: address allocation is switched off, so name each address as A.B.C.D/N"
-    )]
+    #[error("{0} cannot be allocated: address allocation is switched off, so name each address as A.B.C.D/N")]
     NoAllocation(AddressSpec),
 }
 
@@ -41,20 +39,11 @@ impl<'a> Obtained<'a> {
     /// Notes what the container holds already.
     pub(crate) async fn begin(client: &'a Client, id: &'a ContainerId) -> Result<Self, CallError> {
         let before = client.addresses(id).await?;
-        Ok(Self {
-            client,
-            id,
-            before: before.into_iter().collect(),
-            all: Vec::new(),
-        })
+        Ok(Self { client, id, before: before.into_iter().collect(), all: Vec::new() })
     }
 
     /// Allocates or claims each address; none at all means one of each default subnet.
-    pub(crate) async fn obtain(
-        &mut self,
-        specs: &[AddressSpec],
-        network: &Network,
-    ) -> Result<(), ObtainError> {
+    pub(crate) async fn obtain(&mut self, specs: &[AddressSpec], network: &Network) -> Result<(), ObtainError> {
         for wanted in or_default(specs).iter().copied() {
             let failed = |source| ObtainError::Call { wanted, source };
             let subnets = match wanted {
@@ -97,11 +86,7 @@ impl<'a> Obtained<'a> {
     /// Frees the newly obtained addresses, including any that was still being allocated when we stopped waiting. An
     /// address that cannot be freed stays listed under the container's id.
     pub(crate) async fn release(&self) {
-        let held = self
-            .client
-            .addresses(self.id)
-            .await
-            .unwrap_or_else(|_| self.fresh());
+        let held = self.client.addresses(self.id).await.unwrap_or_else(|_| self.fresh());
         for cidr in held.iter().filter(|cidr| !self.before.contains(*cidr)) {
             let _ = self.client.free(self.id, cidr.addr()).await;
         }
@@ -133,10 +118,7 @@ mod tests {
     #[test]
     fn a_host_without_ipv6_asks_for_ipv4_alone() {
         let (v4, v6) = (cidr("10.32.0.0/16"), cidr("fd57:1::/64"));
-        let mut network = Network {
-            default_subnet6: Some(v6),
-            ..default_network()
-        };
+        let mut network = Network { default_subnet6: Some(v6), ..default_network() };
         assert_eq!(usable_subnets(&network, true), [v4, v6]);
         assert_eq!(usable_subnets(&network, false), [v4]);
         network.default_subnet = Some(v6);

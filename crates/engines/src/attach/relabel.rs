@@ -21,12 +21,8 @@ impl Selected {
     /// Asks the router, unless the container is not attached yet.
     pub(super) async fn observe(client: &Client, ns: &NetNs) -> Self {
         let views = weft_linux::attach::inspect(ns, IFNAME).await;
-        let addresses: Vec<IpAddr> = views
-            .iter()
-            .flatten()
-            .flat_map(|view| &view.addresses)
-            .map(|(addr, _)| *addr)
-            .collect();
+        let addresses: Vec<IpAddr> =
+            views.iter().flatten().flat_map(|view| &view.addresses).map(|(addr, _)| *addr).collect();
         Self::of(client, addresses).await
     }
 
@@ -35,10 +31,7 @@ impl Selected {
         if addresses.is_empty() {
             return Self::default();
         }
-        Self {
-            policies: selecting(client, &addresses).await.unwrap_or_default(),
-            addresses,
-        }
+        Self { policies: selecting(client, &addresses).await.unwrap_or_default(), addresses }
     }
 
     /// The note on the policies that have ceased to select the container since, if there are any.
@@ -65,11 +58,8 @@ pub(super) fn lost_labels(
     former: &BTreeMap<String, String>,
     given: &BTreeMap<String, String>,
 ) -> Option<String> {
-    let lost: Vec<String> = former
-        .iter()
-        .filter(|(k, v)| given.get(*k) != Some(v))
-        .map(|(key, value)| format!("{key}={value}"))
-        .collect();
+    let lost: Vec<String> =
+        former.iter().filter(|(k, v)| given.get(*k) != Some(v)).map(|(key, value)| format!("{key}={value}")).collect();
     (!lost.is_empty() && !is_health_only(given)).then(|| {
         format!(
             "{target} no longer has {}: --label replaces all earlier labels, so repeat those that are to stay",

@@ -53,14 +53,10 @@ impl FromStr for Target {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         if let Some(pid) = text.strip_prefix("pid:") {
             let number = pid.parse().ok().filter(|n| *n > 0);
-            return number
-                .map(Self::Pid)
-                .ok_or_else(|| ParseTargetError::Pid(pid.to_owned()));
+            return number.map(Self::Pid).ok_or_else(|| ParseTargetError::Pid(pid.to_owned()));
         }
         if let Some(ns) = text.strip_prefix("netns:") {
-            return netns_path(ns)
-                .map(Self::NetNs)
-                .ok_or_else(|| ParseTargetError::NetNs(ns.to_owned()));
+            return netns_path(ns).map(Self::NetNs).ok_or_else(|| ParseTargetError::NetNs(ns.to_owned()));
         }
         if !is_docker_name(text) {
             return Err(ParseTargetError::Name(text.to_owned()));
@@ -125,10 +121,7 @@ mod tests {
         assert_eq!(named("pid-17-4242"), Some(Target::Pid(17)));
         let path = Target::NetNs("/run/netns/c1".into());
         assert_eq!(named("netns:/run/netns/c1"), Some(path));
-        assert_eq!(
-            named("0123456789ab"),
-            Some(Target::Docker("0123456789ab".to_owned()))
-        );
+        assert_eq!(named("0123456789ab"), Some(Target::Docker("0123456789ab".to_owned())));
         assert_eq!(named(ContainerId::EXPOSE), None);
     }
 

@@ -27,11 +27,7 @@ use crate::attach::{AttachError, Attachment, InterfaceRequest, Names, addresses_
 const MIN_MTU: [u32; 2] = [68, 1280];
 
 /// Puts a container on the network. If that fails, all is as it was before.
-pub(super) async fn add(
-    client: &Client,
-    mut config: Config,
-    call: &Call,
-) -> Result<Answer, Failure> {
+pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Result<Answer, Failure> {
     let (ns, path) = namespace(call)?;
     let asking = async { tokio::try_join!(client.network(), Obtained::begin(client, &call.id)) };
     let (asked, described) = tokio::join!(asking, engine::describe(&call.container));
@@ -39,8 +35,7 @@ pub(super) async fn add(
     if !held.held_any() {
         ensure_name_is_free(&ns, call).await?;
     }
-    let described = described
-        .inspect_err(|error| note(&format!("the container's labels are unknown: {error:#}")));
+    let described = described.inspect_err(|error| note(&format!("the container's labels are unknown: {error:#}")));
     let identity = Identity::new(&config, call, described.ok());
     set_aside_impossible(&mut config, &default);
     let mac = config.mac.as_deref().or(call.arg("MAC")).map(str::parse);
@@ -61,34 +56,20 @@ pub(super) async fn add(
     };
     let mut attachment = Attachment::begin(client, wanted, held, default).await?;
     let making = async {
-        let routes = timeout(
-            ADDRESS_TIMEOUT,
-            obtain(client, &config, call, &mut attachment),
-        )
-        .await;
+        let routes = timeout(ADDRESS_TIMEOUT, obtain(client, &config, call, &mut attachment)).await;
         let routes = routes.map_err(|_| AttachError::NoAddressYet(ADDRESS_TIMEOUT))??;
         let (plain, tuned): (Vec<_>, Vec<_>) = routes
             .iter()
-            .filter_map(|route| {
-                Some((
-                    (route.dst.addr(), route.dst.prefix()),
-                    route.gw?,
-                    route.options,
-                ))
-            })
+            .filter_map(|route| Some(((route.dst.addr(), route.dst.prefix()), route.gw?, route.options)))
             .partition(|(.., options)| *options == RouteOptions::default());
-        let interface = attachment
-            .make(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect())
-            .await?;
+        let interface = attachment.make(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect()).await?;
         let tuning = Tuning {
             mtu: config.mtu,
             ingress_rate: config.ingress_rate,
             egress_rate: config.egress_rate,
             routes: tuned,
         };
-        tune(&ns, &call.ifname, &interface.host_ifname, tuning)
-            .await
-            .map_err(Failure::attaching)?;
+        tune(&ns, &call.ifname, &interface.host_ifname, tuning).await.map_err(Failure::attaching)?;
         if !config.ports.is_empty() {
             // The ports have become part of its rules.
             host::become_gateway(client, &config, attachment.addresses()).await?;
@@ -102,11 +83,9 @@ pub(super) async fn add(
     let (interface, routes) = made?;
     attachment.notes.iter().for_each(|text| note(text));
     let mut dns = config.dns;
-    if let (true, Some(resolver), Some(domain)) = (
-        dns.nameservers.is_empty(),
-        attachment.network.dns,
-        &attachment.network.domain,
-    ) {
+    if let (true, Some(resolver), Some(domain)) =
+        (dns.nameservers.is_empty(), attachment.network.dns, &attachment.network.domain)
+    {
         dns.nameservers.push(resolver.into());
         if dns.search.is_empty() {
             dns.search.push(domain.clone());
@@ -125,33 +104,22 @@ pub(super) async fn add(
 }
 
 fn namespace(call: &Call) -> Result<(NetNs, &Path), Failure> {
-    let path = call
-        .netns
-        .as_deref()
-        .ok_or_else(|| Failure::variable("CNI_NETNS", "is missing"))?;
+    let path = call.netns.as_deref().ok_or_else(|| Failure::variable("CNI_NETNS", "is missing"))?;
     let ns = NetNs::open(path);
-    let ns =
-        ns.map_err(|error| Failure::variable("CNI_NETNS", format!("{}: {error}", path.display())));
+    let ns = ns.map_err(|error| Failure::variable("CNI_NETNS", format!("{}: {error}", path.display())));
     Ok((ns?, path))
 }
 
 /// Refuses to take over an interface that is there. One that is left of this very attachment is deleted.
 async fn ensure_name_is_free(ns: &NetNs, call: &Call) -> Result<(), Failure> {
     let is_taken = async || {
-        let links = inspect(ns, &call.ifname)
-            .await
-            .map_err(Failure::attaching)?;
+        let links = inspect(ns, &call.ifname).await.map_err(Failure::attaching)?;
         Ok::<_, Failure>(links.iter().any(|link| link.name == call.ifname))
     };
     if is_taken().await? {
-        del::remove_interface(&call.id)
-            .await
-            .map_err(Failure::attaching)?;
+        del::remove_interface(&call.id).await.map_err(Failure::attaching)?;
         if is_taken().await? {
-            return Err(Failure::variable(
-                "CNI_IFNAME",
-                format!("{} exists in the container already", call.ifname),
-            ));
+            return Err(Failure::variable("CNI_IFNAME", format!("{} exists in the container already", call.ifname)));
         }
     }
     Ok(())
@@ -160,62 +128,36 @@ async fn ensure_name_is_free(ns: &NetNs, call: &Call) -> Result<(), Failure> {
 /// Moves the settings that this network cannot have to those that are not obeyed.
 fn set_aside_impossible(config: &mut Config, network: &Network) {
     let subnets = config.ranges.iter().flatten().map(|range| range.subnet);
-    let has_ipv6 = subnets
-        .chain(network.default_subnets())
-        .any(|subnet| subnet.addr().is_ipv6());
+    let has_ipv6 = subnets.chain(network.default_subnets()).any(|subnet| subnet.addr().is_ipv6());
     let (least, most) = (MIN_MTU[usize::from(has_ipv6)], u32::from(network.mtu));
-    if config
-        .mtu
-        .take_if(|mtu| !(least..=most).contains(mtu))
-        .is_some()
-    {
-        config
-            .not_obeyed
-            .push(format!("mtu (it can be from {least} to {most})"));
+    if config.mtu.take_if(|mtu| !(least..=most).contains(mtu)).is_some() {
+        config.not_obeyed.push(format!("mtu (it can be from {least} to {most})"));
     }
     if config.network != NetworkKey::Default {
         let routes = config.routes.len();
         config.routes.retain(|route| route.gw.is_some());
         if std::mem::take(&mut config.is_default_gateway) || config.routes.len() < routes {
-            config.not_obeyed.push(
-                "isDefaultGateway and routes without gw (the host is on the default network only)"
-                    .to_owned(),
-            );
+            config
+                .not_obeyed
+                .push("isDefaultGateway and routes without gw (the host is on the default network only)".to_owned());
         }
     }
     if !config.is_default_gateway && !std::mem::take(&mut config.ports).is_empty() {
-        config
-            .not_obeyed
-            .push("portMappings (they need isDefaultGateway)".to_owned());
+        config.not_obeyed.push("portMappings (they need isDefaultGateway)".to_owned());
     }
 }
 
 /// The container's labels with what else the router is to know, see [`weft_api::cni`].
-fn for_router(
-    mut labels: BTreeMap<String, String>,
-    config: &Config,
-) -> Result<BTreeMap<String, String>, Failure> {
-    let ports = config
-        .ports
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(",");
-    let count: usize = config
-        .ports
-        .iter()
-        .map(|mapping| usize::from(mapping.count))
-        .sum();
+fn for_router(mut labels: BTreeMap<String, String>, config: &Config) -> Result<BTreeMap<String, String>, Failure> {
+    let ports = config.ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let count: usize = config.ports.iter().map(|mapping| usize::from(mapping.count)).sum();
     if count > PortMapping::MAX_PORTS || PORT_MAPPINGS_LABEL.len() + ports.len() > MAX_LABEL {
         return Err(Failure::config(format!(
             "too many ports are published: a container can have {}, in about 40 ranges",
             PortMapping::MAX_PORTS
         )));
     }
-    for (label, value) in [
-        (PORT_MAPPINGS_LABEL, ports),
-        (NOT_OBEYED_LABEL, config.not_obeyed.join(", ")),
-    ] {
+    for (label, value) in [(PORT_MAPPINGS_LABEL, ports), (NOT_OBEYED_LABEL, config.not_obeyed.join(", "))] {
         labels.remove(label);
         if !value.is_empty() {
             labels.insert(label.to_owned(), value);
@@ -241,29 +183,17 @@ async fn obtain(
     if routes.iter().all(|route| route.gw.is_some()) {
         return Ok(routes);
     }
-    let known = |own: &Cidr| {
-        attachment
-            .network
-            .gateways
-            .iter()
-            .copied()
-            .find(|host| own.contains(host.addr()))
-    };
+    let known = |own: &Cidr| attachment.network.gateways.iter().copied().find(|host| own.contains(host.addr()));
     let known: Option<Vec<Cidr>> = addresses.iter().map(known).collect();
     let hosts = match known.filter(|_| config.ip_masq && config.is_default_gateway) {
         Some(hosts) => hosts,
         None => host::become_gateway(client, config, addresses).await?,
     };
     for Route { dst, gw, .. } in routes.iter_mut().filter(|route| route.gw.is_none()) {
-        *gw = hosts
-            .iter()
-            .map(|host| host.addr())
-            .find(|host| host.is_ipv4() == dst.addr().is_ipv4());
+        *gw = hosts.iter().map(|host| host.addr()).find(|host| host.is_ipv4() == dst.addr().is_ipv4());
         match gw {
             Some(gateway) => host::enable_forwarding(*gateway),
-            None => note(&format!(
-                "there is no route to {dst}: the container has no address of that family"
-            )),
+            None => note(&format!("there is no route to {dst}: the container has no address of that family")),
         }
     }
     routes.retain(|route| route.gw.is_some());
@@ -279,15 +209,8 @@ fn wanted_routes(config: &Config, addresses: &[Cidr]) -> Vec<Route> {
             IpAddr::V4(_) => Cidr::of(Ipv4Addr::UNSPECIFIED.into(), 0),
             IpAddr::V6(_) => Cidr::of(Ipv6Addr::UNSPECIFIED.into(), 0),
         };
-        if !wanted
-            .iter()
-            .any(|route| route.dst == dst && route.options.table.is_none())
-        {
-            wanted.push(Route {
-                dst,
-                gw: None,
-                options: RouteOptions::default(),
-            });
+        if !wanted.iter().any(|route| route.dst == dst && route.options.table.is_none()) {
+            wanted.push(Route { dst, gw: None, options: RouteOptions::default() });
         }
     }
     wanted
@@ -304,14 +227,10 @@ pub(super) async fn check(client: &Client, call: &Call) -> Result<(), Failure> {
     let has: Vec<Cidr> = addresses_of(&link).collect();
     let held = client.addresses(&call.id).await?;
     if let Some(lost) = held.iter().find(|cidr| !has.contains(cidr)) {
-        return Err(Failure::changed(format!(
-            "{ifname} has lost its address {lost}"
-        )));
+        return Err(Failure::changed(format!("{ifname} has lost its address {lost}")));
     }
     match has.iter().find(|cidr| !held.contains(cidr)) {
-        Some(foreign) => Err(Failure::changed(format!(
-            "{foreign} is not the container's any more"
-        ))),
+        Some(foreign) => Err(Failure::changed(format!("{foreign} is not the container's any more"))),
         None if held.is_empty() => Err(Failure::changed("the container holds no address")),
         None => Ok(()),
     }

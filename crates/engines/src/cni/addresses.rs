@@ -26,13 +26,7 @@ pub(super) async fn choose(
     if specs.is_empty() {
         for set in &config.ranges {
             specs.push(match set[..] {
-                [
-                    Range {
-                        subnet,
-                        start: None,
-                        end: None,
-                    },
-                ] => AddressSpec::Subnet(subnet),
+                [Range { subnet, start: None, end: None }] => AddressSpec::Subnet(subnet),
                 _ => AddressSpec::Exact(claim_any(client, &call.id, set).await?),
             });
         }
@@ -48,10 +42,7 @@ fn subnets(config: &Config) -> impl Iterator<Item = Cidr> {
 fn named(config: &Config, call: &Call, network: &Network) -> Result<Vec<AddressSpec>, Failure> {
     let lists = config.ips.iter().map(String::as_str).chain(call.arg("IP"));
     let mut specs = Vec::new();
-    for text in lists
-        .flat_map(|ips| ips.split(','))
-        .filter(|ip| !ip.is_empty())
-    {
+    for text in lists.flat_map(|ips| ips.split(',')).filter(|ip| !ip.is_empty()) {
         let cidr = match text.parse::<IpAddr>() {
             Ok(addr) => subnets(config)
                 .chain(network.default_subnets())
@@ -59,11 +50,8 @@ fn named(config: &Config, call: &Call, network: &Network) -> Result<Vec<AddressS
                 .map(|subnet| Cidr::of(addr, subnet.prefix())),
             Err(_) => text.parse().ok(),
         };
-        let cidr = cidr.ok_or_else(|| {
-            Failure::config(format!(
-                "{text} is not a valid address: write it as ADDRESS/N"
-            ))
-        })?;
+        let cidr =
+            cidr.ok_or_else(|| Failure::config(format!("{text} is not a valid address: write it as ADDRESS/N")))?;
         if !specs.contains(&AddressSpec::Exact(cidr)) {
             specs.push(AddressSpec::Exact(cidr));
         }
@@ -83,18 +71,14 @@ async fn claim_any(client: &Client, id: &ContainerId, set: &[Range]) -> Result<C
     // Each host begins at a place of its own, so that few claims are refused and its addresses stay together.
     let mut place = DefaultHasher::new();
     report.router.name.hash(&mut place);
-    let all = set
-        .iter()
-        .flat_map(|range| candidates(*range, place.finish()));
+    let all = set.iter().flat_map(|range| candidates(*range, place.finish()));
     for cidr in all.filter(|cidr| !taken.contains(&cidr.addr())) {
         match client.claim(id, cidr).await {
             Err(CallError::Refused { status: 409, .. }) => {}
             claimed => return Ok(claimed?),
         }
     }
-    Err(Failure::later(
-        "all addresses from rangeStart to rangeEnd are taken: widen the range, or remove containers",
-    ))
+    Err(Failure::later("all addresses from rangeStart to rangeEnd are taken: widen the range, or remove containers"))
 }
 
 /// All addresses of a range that a container can have, round from some place in it.
@@ -105,9 +89,7 @@ fn candidates(Range { subnet, start, end }: Range, place: u64) -> impl Iterator<
     };
     let base = number(subnet.subnet().addr());
     let first = start.map_or(0, number).max(base.saturating_add(1));
-    let last = end
-        .map_or(u128::MAX, number)
-        .min(base.saturating_add(subnet.size().saturating_sub(2)));
+    let last = end.map_or(u128::MAX, number).min(base.saturating_add(subnet.size().saturating_sub(2)));
     let count = last.saturating_add(1).saturating_sub(first);
     let middle = first + u128::from(place).checked_rem(count).unwrap_or(0);
     (middle..=last).chain(first..middle).map(move |n| {
@@ -129,40 +111,15 @@ mod tests {
 
     #[test]
     fn addresses_are_taken_from_wherever_an_engine_names_them() {
-        let named = |more, args| {
-            named(
-                &config(more).unwrap(),
-                &Call::with_args(args),
-                &default_network(),
-            )
-        };
+        let named = |more, args| named(&config(more).unwrap(), &Call::with_args(args), &default_network());
         for (more, args, expected) in [
             (json!({}), "IP=10.32.0.9", "10.32.0.9/16"),
-            (
-                json!({ "runtimeConfig": { "ips": ["10.32.0.9/24"] } }),
-                "",
-                "10.32.0.9/24",
-            ),
-            (
-                json!({ "args": { "cni": { "ips": ["10.32.0.9"] } } }),
-                "",
-                "10.32.0.9/16",
-            ),
-            (
-                json!({ "ipam": { "subnet": "10.50.0.0/24" } }),
-                "IP=10.50.0.7",
-                "10.50.0.7/24",
-            ),
-            (
-                json!({ "runtimeConfig": { "ips": ["10.32.0.9"] } }),
-                "IP=10.32.0.9",
-                "10.32.0.9/16",
-            ),
+            (json!({ "runtimeConfig": { "ips": ["10.32.0.9/24"] } }), "", "10.32.0.9/24"),
+            (json!({ "args": { "cni": { "ips": ["10.32.0.9"] } } }), "", "10.32.0.9/16"),
+            (json!({ "ipam": { "subnet": "10.50.0.0/24" } }), "IP=10.50.0.7", "10.50.0.7/24"),
+            (json!({ "runtimeConfig": { "ips": ["10.32.0.9"] } }), "IP=10.32.0.9", "10.32.0.9/16"),
         ] {
-            assert_eq!(
-                named(more, args).unwrap(),
-                [AddressSpec::Exact(cidr(expected))]
-            );
+            assert_eq!(named(more, args).unwrap(), [AddressSpec::Exact(cidr(expected))]);
         }
         assert_eq!(named(json!({}), "").unwrap(), []);
         assert!(named(json!({}), "IP=192.0.2.1").is_err());
@@ -172,11 +129,7 @@ mod tests {
     fn a_range_is_gone_through_once_without_the_ends_of_its_subnet() {
         let last_bytes = |start: Option<u8>, end: Option<u8>| {
             let addr = |last| IpAddr::from([10, 50, 0, last]);
-            let range = Range {
-                subnet: cidr("10.50.0.0/29"),
-                start: start.map(addr),
-                end: end.map(addr),
-            };
+            let range = Range { subnet: cidr("10.50.0.0/29"), start: start.map(addr), end: end.map(addr) };
             let all = candidates(range, 7).map(|cidr| cidr.to_string().replace("10.50.0.", ""));
             all.collect::<Vec<_>>().join(" ").replace("/29", "")
         };

@@ -28,17 +28,12 @@ impl Answer {
     /// The result in the version that was asked for, behind what plugins before this one made.
     pub(super) fn json(&self, version: &str, before: Option<Value>) -> String {
         let mut result = before.filter(Value::is_object).unwrap_or_else(|| json!({}));
-        let mut inside =
-            json!({ "name": self.ifname, "mac": self.mac.to_string(), "sandbox": self.netns });
+        let mut inside = json!({ "name": self.ifname, "mac": self.mac.to_string(), "sandbox": self.netns });
         if version == "1.1.0" {
             inside["mtu"] = json!(self.mtu);
         }
         let at = list(&result, "interfaces").len() + 1;
-        append(
-            &mut result,
-            "interfaces",
-            [json!({ "name": self.port }), inside],
-        );
+        append(&mut result, "interfaces", [json!({ "name": self.port }), inside]);
         let ips = self.addresses.iter().map(|cidr| {
             let mut ip = json!({ "address": cidr.to_string(), "interface": at });
             if let Some(gateway) = self.gateway(cidr) {
@@ -58,10 +53,7 @@ impl Answer {
                 ("mtu", options.mtu),
                 ("advmss", options.advmss),
             ];
-            for (key, value) in options
-                .into_iter()
-                .filter(|(_, value)| value.is_some() && version == "1.1.0")
-            {
+            for (key, value) in options.into_iter().filter(|(_, value)| value.is_some() && version == "1.1.0") {
                 route[key] = json!(value);
             }
             route
@@ -76,18 +68,12 @@ impl Answer {
 
     /// The gateway for an address.
     pub(super) fn gateway(&self, of: &Cidr) -> Option<IpAddr> {
-        self.routes
-            .iter()
-            .filter_map(|route| route.gw)
-            .find(|gateway| gateway.is_ipv4() == of.addr().is_ipv4())
+        self.routes.iter().filter_map(|route| route.gw).find(|gateway| gateway.is_ipv4() == of.addr().is_ipv4())
     }
 }
 
 fn list(of: &Value, name: &str) -> Vec<Value> {
-    of.get(name)
-        .and_then(Value::as_array)
-        .cloned()
-        .unwrap_or_default()
+    of.get(name).and_then(Value::as_array).cloned().unwrap_or_default()
 }
 
 fn append(to: &mut Value, name: &str, more: impl IntoIterator<Item = Value>) {

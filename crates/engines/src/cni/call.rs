@@ -39,10 +39,7 @@ impl Call {
 
     /// One of `CNI_ARGS`, unless it is empty.
     pub(super) fn arg(&self, name: &str) -> Option<&str> {
-        self.args
-            .get(name)
-            .map(String::as_str)
-            .filter(|value| !value.is_empty())
+        self.args.get(name).map(String::as_str).filter(|value| !value.is_empty())
     }
 
     #[cfg(test)]
@@ -58,20 +55,13 @@ impl Call {
 }
 
 /// The id that an attachment's addresses are filed under.
-pub(super) fn attachment_id(
-    network: &str,
-    container: &str,
-    ifname: &str,
-) -> Result<ContainerId, Failure> {
+pub(super) fn attachment_id(network: &str, container: &str, ifname: &str) -> Result<ContainerId, Failure> {
     let id = format!("{PREFIX}{network}:{container}:{ifname}");
     ContainerId::new(id).map_err(|error| Failure::variable("CNI_CONTAINERID", error))
 }
 
 pub(super) fn variable(name: &'static str) -> Result<String, Failure> {
-    env::var(name)
-        .ok()
-        .filter(|value| !value.is_empty())
-        .ok_or_else(|| Failure::variable(name, "is missing"))
+    env::var(name).ok().filter(|value| !value.is_empty()).ok_or_else(|| Failure::variable(name, "is missing"))
 }
 
 /// `IgnoreUnknown=1;K8S_POD_NAME=web`

@@ -129,35 +129,20 @@ impl Config {
     pub(super) fn parse(json: Value) -> Result<Self, Failure> {
         let socket = socket(&json);
         let Value::Object(all) = json else {
-            return Err(Failure::config(
-                "the network's configuration is no JSON object",
-            ));
+            return Err(Failure::config("the network's configuration is no JSON object"));
         };
-        let mut keys = Keys {
-            path: String::new(),
-            left: all,
-        };
+        let mut keys = Keys { path: String::new(), left: all };
         let cni_version: String = keys.demand("cniVersion")?.unwrap_or_default();
         if !VERSIONS.contains(&cni_version.as_str()) {
             return Err(Failure::version(&cni_version));
         }
-        let network = keys
-            .demand::<String>("network")?
-            .map(|name| NetworkKey::typed(&name));
+        let network = keys.demand::<String>("network")?.map(|name| NetworkKey::typed(&name));
         let mut labels: BTreeMap<String, String> = keys.take("labels").unwrap_or_default();
-        labels.extend(
-            keys.take("namespace")
-                .map(|name| (NAMESPACE_LABEL.to_owned(), name)),
-        );
+        labels.extend(keys.take("namespace").map(|name| (NAMESPACE_LABEL.to_owned(), name)));
         let mut config = Self {
             cni_version,
-            name: keys
-                .demand("name")?
-                .ok_or_else(|| Failure::config("the network has no `name`"))?,
-            network: network
-                .transpose()
-                .map_err(Failure::config)?
-                .unwrap_or(NetworkKey::Default),
+            name: keys.demand("name")?.ok_or_else(|| Failure::config("the network has no `name`"))?,
+            network: network.transpose().map_err(Failure::config)?.unwrap_or(NetworkKey::Default),
             socket,
             is_default_gateway: keys.demand("isDefaultGateway")?.unwrap_or_default(),
             ip_masq: keys.demand("ipMasq")?.unwrap_or_default(),
@@ -194,41 +179,24 @@ impl Config {
     fn read_ipam(&mut self, mut ipam: Keys) -> Result<(), Failure> {
         let kind: String = ipam.demand("type")?.unwrap_or_default();
         if !matches!(kind.as_str(), "" | "weft" | super::NAME) {
-            return Err(Failure::config(
-                "weft gives out addresses itself: leave `ipam.type` out",
-            ));
+            return Err(Failure::config("weft gives out addresses itself: leave `ipam.type` out"));
         }
         self.ranges.extend(ipam.range()?.map(|range| vec![range]));
         let subnets: Vec<Cidr> = ipam.demand("subnets")?.unwrap_or_default();
-        self.ranges.extend(subnets.into_iter().map(|subnet| {
-            vec![Range {
-                subnet,
-                start: None,
-                end: None,
-            }]
-        }));
+        self.ranges.extend(subnets.into_iter().map(|subnet| vec![Range { subnet, start: None, end: None }]));
         for set in ipam.take::<Vec<Vec<_>>>("ranges").unwrap_or_default() {
             let mut ranges = Vec::new();
             for left in set {
-                let mut keys = Keys {
-                    path: "ipam.ranges.".to_owned(),
-                    left,
-                };
+                let mut keys = Keys { path: "ipam.ranges.".to_owned(), left };
                 ranges.extend(keys.range()?);
                 self.not_obeyed.extend(keys.left_over());
             }
-            self.ranges
-                .extend(Some(ranges).filter(|ranges| !ranges.is_empty()));
+            self.ranges.extend(Some(ranges).filter(|ranges| !ranges.is_empty()));
         }
         for left in ipam.demand::<Vec<_>>("routes")?.unwrap_or_default() {
-            let mut keys = Keys {
-                path: "ipam.routes.".to_owned(),
-                left,
-            };
+            let mut keys = Keys { path: "ipam.routes.".to_owned(), left };
             self.routes.push(Route {
-                dst: keys
-                    .demand("dst")?
-                    .ok_or_else(|| Failure::config("a route has no `dst`"))?,
+                dst: keys.demand("dst")?.ok_or_else(|| Failure::config("a route has no `dst`"))?,
                 gw: keys.demand("gw")?,
                 options: RouteOptions {
                     priority: keys.take("priority"),
@@ -245,42 +213,29 @@ impl Config {
 
     /// Reads what is wanted for this container.
     fn read_container(&mut self, mut keys: Keys) -> Result<(), Failure> {
-        self.ips
-            .extend(keys.demand::<Vec<_>>("ips")?.unwrap_or_default());
+        self.ips.extend(keys.demand::<Vec<_>>("ips")?.unwrap_or_default());
         self.mac = self.mac.take().or(keys.demand("mac")?);
         // The conventions have a list; podman and CRI-O send one for each network.
         let by_network = keys.take::<BTreeMap<String, Vec<String>>>("aliases");
         let aliases = by_network.and_then(|mut all| all.remove(&self.name));
-        self.aliases
-            .extend(aliases.or_else(|| keys.take("aliases")).unwrap_or_default());
+        self.aliases.extend(aliases.or_else(|| keys.take("aliases")).unwrap_or_default());
         for Label { key, value } in keys.take::<Vec<_>>("labels").unwrap_or_default() {
             self.labels.entry(key).or_insert(value);
         }
-        if let Some(Bandwidth {
-            ingress_rate,
-            egress_rate,
-        }) = keys.take("bandwidth")
-        {
-            [self.ingress_rate, self.egress_rate] =
-                [ingress_rate, egress_rate].map(|rate| (rate > 0).then_some(rate));
+        if let Some(Bandwidth { ingress_rate, egress_rate }) = keys.take("bandwidth") {
+            [self.ingress_rate, self.egress_rate] = [ingress_rate, egress_rate].map(|rate| (rate > 0).then_some(rate));
         }
         // Kubernetes lists the ports that are not published too.
-        let ports = keys
-            .take::<Vec<Published>>("portMappings")
-            .unwrap_or_default();
+        let ports = keys.take::<Vec<Published>>("portMappings").unwrap_or_default();
         for port in ports.into_iter().filter(|port| port.host_port != 0) {
             let host_addr = Some(&port.host_ip).filter(|addr| !addr.is_empty());
-            let host_addr = host_addr
-                .map(|addr| addr.parse())
-                .transpose()
-                .map_err(Failure::config)?;
+            let host_addr = host_addr.map(|addr| addr.parse()).transpose().map_err(Failure::config)?;
             for name in port.protocol.to_ascii_lowercase().split(',') {
                 let protocol = match name {
                     "" | "tcp" => Protocol::Tcp,
                     "udp" => Protocol::Udp,
                     _ => {
-                        self.not_obeyed
-                            .push(format!("the published port {}/{name}", port.host_port));
+                        self.not_obeyed.push(format!("the published port {}/{name}", port.host_port));
                         continue;
                     }
                 };
@@ -327,10 +282,7 @@ impl Keys {
     }
 
     fn object(&mut self, key: &str) -> Self {
-        Self {
-            path: format!("{}{key}.", self.path),
-            left: self.take(key).unwrap_or_default(),
-        }
+        Self { path: format!("{}{key}.", self.path), left: self.take(key).unwrap_or_default() }
     }
 
     fn range(&mut self) -> Result<Option<Range>, Failure> {
@@ -338,14 +290,8 @@ impl Keys {
             return Ok(None);
         };
         let (start, end) = (self.take("rangeStart"), self.take("rangeEnd"));
-        match [start, end]
-            .into_iter()
-            .flatten()
-            .find(|addr| !subnet.contains(*addr))
-        {
-            Some(addr) => Err(Failure::config(format!(
-                "the range's end {addr} is not in its subnet {subnet}"
-            ))),
+        match [start, end].into_iter().flatten().find(|addr| !subnet.contains(*addr)) {
+            Some(addr) => Err(Failure::config(format!("the range's end {addr} is not in its subnet {subnet}"))),
             None => Ok(Some(Range { subnet, start, end })),
         }
     }
@@ -359,10 +305,7 @@ impl Keys {
             Value::Object(keys) => !keys.is_empty(),
             Value::Bool(true) | Value::Number(_) => true,
         };
-        self.left
-            .into_iter()
-            .filter(asks)
-            .map(move |(key, _)| format!("{}{key}", self.path))
+        self.left.into_iter().filter(asks).map(move |(key, _)| format!("{}{key}", self.path))
     }
 }
 
@@ -375,9 +318,7 @@ pub(super) mod tests {
     /// A configuration with these further keys.
     pub(in crate::cni) fn config(mut more: Value) -> Result<Config, Failure> {
         let all = json!({ "cniVersion": "1.0.0", "name": "weft", "type": "weft-cni" });
-        more.as_object_mut()
-            .unwrap()
-            .extend(all.as_object().unwrap().clone());
+        more.as_object_mut().unwrap().extend(all.as_object().unwrap().clone());
         Config::parse(more)
     }
 
@@ -421,18 +362,13 @@ pub(super) mod tests {
     #[test]
     fn aliases_and_ports_are_read_as_each_engine_writes_them() {
         for (aliases, port) in [
-            (
-                json!(["db"]),
-                json!({ "hostPort": 8053, "containerPort": 53, "protocol": "udp" }),
-            ),
+            (json!(["db"]), json!({ "hostPort": 8053, "containerPort": 53, "protocol": "udp" })),
             (
                 json!({ "weft": ["db"], "other": ["x"] }),
                 json!({ "HostPort": 8053, "ContainerPort": 53, "Protocol": "UDP", "HostIP": "" }),
             ),
         ] {
-            let read =
-                config(json!({ "runtimeConfig": { "aliases": aliases, "portMappings": [port] } }))
-                    .unwrap();
+            let read = config(json!({ "runtimeConfig": { "aliases": aliases, "portMappings": [port] } })).unwrap();
             assert_eq!(read.aliases, ["db"]);
             assert_eq!(read.ports[0].to_string(), "udp//8053/53/1");
             assert!(read.not_obeyed.is_empty());

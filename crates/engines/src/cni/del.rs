@@ -18,10 +18,7 @@ pub(super) async fn del(client: &Client, id: &ContainerId) {
     if let Err(error) = remove_interface(id).await {
         return note(&format!("{id} keeps its interface: {error}"));
     }
-    let names = RemoveNames {
-        container: Some(id.clone()),
-        ..RemoveNames::default()
-    };
+    let names = RemoveNames { container: Some(id.clone()), ..RemoveNames::default() };
     // Both wait for the disk, so together. Where names are switched off there are none to remove.
     let (_, freed) = tokio::join!(client.remove_names(&names), client.free_all(id));
     if let Some(error) = freed.err().filter(|error| !error.is_absence()) {
@@ -31,23 +28,12 @@ pub(super) async fn del(client: &Client, id: &ContainerId) {
 
 /// Removes the attachments to a network that the engine no longer lists. Go writes an empty list as `null`.
 pub(super) async fn collect(client: &Client, network: &str, config: &Value) -> Result<(), Failure> {
-    let Some(listed) = config
-        .get("cni.dev/valid-attachments")
-        .filter(|list| list.is_array() || list.is_null())
-    else {
+    let Some(listed) = config.get("cni.dev/valid-attachments").filter(|list| list.is_array() || list.is_null()) else {
         return Ok(());
     };
-    let id = |one: &Value| {
-        attachment_id(
-            network,
-            one["containerID"].as_str()?,
-            one["ifname"].as_str()?,
-        )
-        .ok()
-    };
+    let id = |one: &Value| attachment_id(network, one["containerID"].as_str()?, one["ifname"].as_str()?).ok();
     let valid: Option<Vec<ContainerId>> = listed.as_array().into_iter().flatten().map(id).collect();
-    let valid =
-        valid.ok_or_else(|| Failure::config("an attachment has no `containerID` or `ifname`"))?;
+    let valid = valid.ok_or_else(|| Failure::config("an attachment has no `containerID` or `ifname`"))?;
     let report = client.status().await?;
     let ours = format!("{PREFIX}{network}:");
     let mut held: Vec<ContainerId> = report.holders().map(|h| h.container.clone()).collect();

@@ -38,20 +38,8 @@ const PAUSE_IMAGE_LABEL: &str = "io.buildah.version";
 /// The flags by which containerd is found.
 const CONTAINERD_FLAGS: &[&str] = &["--address", "-a"];
 /// The commands of engines that attach containers. What follows may be a container's own arguments.
-const COMMANDS: &[&str] = &[
-    "run",
-    "start",
-    "restart",
-    "init",
-    "container",
-    "pod",
-    "kube",
-    "play",
-    "network",
-    "system",
-    "build",
-    "internal",
-];
+const COMMANDS: &[&str] =
+    &["run", "start", "restart", "init", "container", "pod", "kube", "play", "network", "system", "build", "internal"];
 
 type Labels = BTreeMap<String, String>;
 
@@ -99,28 +87,16 @@ struct Event {
 async fn of_podman(program: &str, line: &str, container: &str) -> anyhow::Result<Described> {
     let podman = |words: &[&str]| {
         let mut podman = Command::new(program);
-        podman
-            .arg0("podman")
-            .args(flags(line, PODMAN_FLAGS))
-            .args(words);
+        podman.arg0("podman").args(flags(line, PODMAN_FLAGS)).args(words);
         podman
     };
     let spec = ask(&mut podman(&["generate", "spec", container]), "").await;
     let mut found: Described = serde_json::from_str(&spec.context("podman generate spec")?)?;
     // `podman kube play` gives a pod's labels to all its containers but the one that has the network.
-    let has_own = found
-        .labels
-        .iter()
-        .flatten()
-        .any(|(key, _)| key != PAUSE_IMAGE_LABEL);
+    let has_own = found.labels.iter().flatten().any(|(key, _)| key != PAUSE_IMAGE_LABEL);
     if let (Some(pod), false) = (&found.pod, has_own) {
-        let mut events = podman(&[
-            "events",
-            "--stream=false",
-            "--format=json",
-            "--filter=type=container",
-            "--filter=event=create",
-        ]);
+        let mut events =
+            podman(&["events", "--stream=false", "--format=json", "--filter=type=container", "--filter=event=create"]);
         let events = ask(&mut events, pod).await.context("podman events")?;
         found.labels = Some(shared_labels(&events, container)?);
     }
@@ -130,21 +106,13 @@ async fn of_podman(program: &str, line: &str, container: &str) -> anyhow::Result
 /// The labels that all containers of a pod have, by the events of their creation. That of its `infra` comes first.
 fn shared_labels(events: &str, infra: &str) -> anyhow::Result<Labels> {
     let events = events.lines().map(serde_json::from_str);
-    let (own, others): (Vec<Event>, Vec<Event>) = events
-        .collect::<Result<Vec<Event>, _>>()?
-        .into_iter()
-        .partition(|event| event.container == infra);
-    ensure!(
-        !own.is_empty(),
-        "podman's event log does not go back to the pod's creation"
-    );
-    let shared = others
-        .into_iter()
-        .filter_map(|event| event.labels)
-        .reduce(|mut shared, next| {
-            shared.retain(|key, value| next.get(key) == Some(value));
-            shared
-        });
+    let (own, others): (Vec<Event>, Vec<Event>) =
+        events.collect::<Result<Vec<Event>, _>>()?.into_iter().partition(|event| event.container == infra);
+    ensure!(!own.is_empty(), "podman's event log does not go back to the pod's creation");
+    let shared = others.into_iter().filter_map(|event| event.labels).reduce(|mut shared, next| {
+        shared.retain(|key, value| next.get(key) == Some(value));
+        shared
+    });
     Ok(shared.unwrap_or_default())
 }
 
@@ -155,17 +123,10 @@ async fn of_containerd(program: &str, line: &str, id: &str) -> anyhow::Result<De
         let (namespace, container) = (&id[..at], &id[at + 1..]);
         let mut ctr = Command::new(program);
         ctr.args(flags(line, CONTAINERD_FLAGS));
-        let info = ask(
-            ctr.args(["--namespace", namespace, "containers", "info", container]),
-            "",
-        )
-        .await;
+        let info = ask(ctr.args(["--namespace", namespace, "containers", "info", container]), "").await;
         asked = info.and_then(|info| Ok(serde_json::from_str::<Described>(&info)?));
         if let Ok(found) = &mut asked {
-            let chosen = found
-                .labels
-                .as_ref()
-                .and_then(|labels| labels.get("nerdctl/name"));
+            let chosen = found.labels.as_ref().and_then(|labels| labels.get("nerdctl/name"));
             found.name = Some(chosen.map_or(container, String::as_str).to_owned());
             break;
         }
@@ -182,9 +143,7 @@ fn flags<'a>(line: &'a str, wanted: &[&str]) -> Vec<&'a str> {
         } else if wanted.contains(&word) {
             found.extend([word].into_iter().chain(words.next()));
         } else if word.starts_with("--transient-store")
-            || word
-                .split_once('=')
-                .is_some_and(|(flag, _)| wanted.contains(&flag))
+            || word.split_once('=').is_some_and(|(flag, _)| wanted.contains(&flag))
         {
             found.push(word);
         }
@@ -194,11 +153,7 @@ fn flags<'a>(line: &'a str, wanted: &[&str]) -> Vec<&'a str> {
 
 /// The lines with `wanted` in them that a command prints.
 async fn ask(command: &mut Command, wanted: &str) -> anyhow::Result<String> {
-    let mut child = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()?;
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let output = child.stdout.take().context("it has no output")?;
     let wanted = wanted.to_owned();
     let reading = spawn_blocking(move || {
@@ -227,10 +182,7 @@ mod tests {
         let events = r#"{"ID":"infra","Attributes":{}}
             {"ID":"one","Attributes":{"app":"shop","vendor":"a"}}
             {"ID":"two","Attributes":{"app":"shop","vendor":"b"}}"#;
-        assert_eq!(
-            shared_labels(events, "infra").unwrap(),
-            [("app".into(), "shop".into())].into()
-        );
+        assert_eq!(shared_labels(events, "infra").unwrap(), [("app".into(), "shop".into())].into());
         assert!(shared_labels(events.split_once('\n').unwrap().1, "infra").is_err());
     }
 
@@ -238,9 +190,7 @@ mod tests {
     fn only_the_engines_own_flags_are_repeated() {
         let repeated = |line: &str| flags(&line.replace(' ', "\0"), PODMAN_FLAGS).join(" ");
         assert_eq!(
-            repeated(
-                "podman --root /r --syslog --log-level info --runroot=/s run image tool --root /x"
-            ),
+            repeated("podman --root /r --syslog --log-level info --runroot=/s run image tool --root /x"),
             "--root /r --runroot=/s"
         );
         assert_eq!(repeated("podman unknown image --root /x"), "");

@@ -21,19 +21,11 @@ pub(super) struct Failure {
 
 impl Failure {
     fn new(code: u32, message: impl Display) -> Self {
-        Self {
-            code,
-            message: format!("weft: {message}"),
-            details: String::new(),
-            is_router_missing: false,
-        }
+        Self { code, message: format!("weft: {message}"), details: String::new(), is_router_missing: false }
     }
 
     pub(super) fn version(version: &str) -> Self {
-        Self::new(
-            1,
-            format!("version {version:?} of the specification is not supported"),
-        )
+        Self::new(1, format!("version {version:?} of the specification is not supported"))
     }
 
     pub(super) fn variable(name: &str, why: impl Display) -> Self {
@@ -66,11 +58,7 @@ impl Failure {
     /// The same on a node of Kubernetes, where nobody launches a router by hand.
     pub(super) fn on_node(self) -> Self {
         let why = "no router runs on this node: see `kubectl get pods -n kube-system -l app=weft -o wide`";
-        if self.is_router_missing {
-            Self::new(self.code, why)
-        } else {
-            self
-        }
+        if self.is_router_missing { Self::new(self.code, why) } else { self }
     }
 
     /// Anything that went wrong while a container was attached.
@@ -80,8 +68,7 @@ impl Failure {
 
     pub(super) fn json(&self, version: &str) -> String {
         let (code, message, details) = (self.code, &self.message, &self.details);
-        json!({ "cniVersion": version, "code": code, "msg": message, "details": details })
-            .to_string()
+        json!({ "cniVersion": version, "code": code, "msg": message, "details": details }).to_string()
     }
 }
 
@@ -99,11 +86,7 @@ impl From<AttachError> for Failure {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
-        let mut failure = if error.is_absence() {
-            Self::later(&error)
-        } else {
-            Self::attaching(&error)
-        };
+        let mut failure = if error.is_absence() { Self::later(&error) } else { Self::attaching(&error) };
         failure.is_router_missing = matches!(error, CallError::NotRunning { .. });
         failure.details = error.hint().unwrap_or_default().to_owned();
         failure

@@ -15,23 +15,14 @@ use crate::AddressSpec;
 use crate::attach::expose::{Masquerade, expose};
 
 /// Gives the host an address in the subnet of each of these, and returns them once its rules are in place.
-pub(super) async fn become_gateway(
-    client: &Client,
-    config: &Config,
-    addresses: &[Cidr],
-) -> Result<Vec<Cidr>, Failure> {
+pub(super) async fn become_gateway(client: &Client, config: &Config, addresses: &[Cidr]) -> Result<Vec<Cidr>, Failure> {
     let masquerade = match (config.ip_masq, config.is_default_gateway) {
         (true, true) => Masquerade::Containers,
         (true, false) => Masquerade::Everybody,
         (false, _) => Masquerade::Nobody,
     };
-    let subnets: Vec<_> = addresses
-        .iter()
-        .map(|cidr| AddressSpec::Subnet(cidr.subnet()))
-        .collect();
-    expose(client, &subnets, None, masquerade)
-        .await
-        .map_err(Failure::attaching)
+    let subnets: Vec<_> = addresses.iter().map(|cidr| AddressSpec::Subnet(cidr.subnet())).collect();
+    expose(client, &subnets, None, masquerade).await.map_err(Failure::attaching)
 }
 
 /// Enables forwarding for the family of `gateway`, an address of the host, and for no other.
@@ -41,9 +32,7 @@ pub(super) fn enable_forwarding(gateway: IpAddr) {
         IpAddr::V6(_) => ("IPv6", ip_forwarding::enable_ipv6()),
     };
     if let Err(error) = enabled {
-        note(&format!(
-            "the host does not forward {family} packets: {error}"
-        ));
+        note(&format!("the host does not forward {family} packets: {error}"));
     }
 }
 
@@ -65,10 +54,7 @@ pub(super) fn enable_bridge_netfilter(addresses: &[Cidr]) {
         });
         if fs::read(&switch).is_ok_and(|is| is.starts_with(b"0")) {
             if let Err(error) = fs::write(&switch, "1") {
-                note(&format!(
-                    "pods reach no service ({}): {error}",
-                    switch.display()
-                ));
+                note(&format!("pods reach no service ({}): {error}", switch.display()));
             }
         }
     }

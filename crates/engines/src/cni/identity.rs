@@ -23,14 +23,8 @@ impl Identity {
     /// `described` it, it has [`LABELS_LOST`].
     pub(super) fn new(config: &Config, call: &Call, described: Option<Described>) -> Self {
         let lost = || BTreeMap::from([(LABELS_LOST.to_owned(), String::new())]);
-        let (name, labels) = described.map_or_else(
-            || (None, lost()),
-            |it| (it.name, it.labels.unwrap_or_default()),
-        );
-        let mut identity = Self {
-            names: name.into_iter().chain(config.aliases.clone()).collect(),
-            labels,
-        };
+        let (name, labels) = described.map_or_else(|| (None, lost()), |it| (it.name, it.labels.unwrap_or_default()));
+        let mut identity = Self { names: name.into_iter().chain(config.aliases.clone()).collect(), labels };
         identity.add_allocation(call);
         identity.labels.extend(config.labels.clone());
         identity.add_pod(call);
@@ -39,8 +33,7 @@ impl Identity {
 
     /// An allocation of Nomad is `GROUP.JOB`. Its labels are the arguments in the job's `cni` block.
     fn add_allocation(&mut self, call: &Call) {
-        let (Some(job), Some(group)) = (call.arg("NOMAD_JOB_ID"), call.arg("NOMAD_GROUP_NAME"))
-        else {
+        let (Some(job), Some(group)) = (call.arg("NOMAD_JOB_ID"), call.arg("NOMAD_GROUP_NAME")) else {
             return;
         };
         // A run of a periodic or parameterized job is `JOB/periodic-1767225600`.
@@ -50,9 +43,7 @@ impl Identity {
             self.names.push(format!("{group}.{job}.{namespace}"));
             self.label(NAMESPACE_LABEL, namespace);
         }
-        let is_own = |name: &str| {
-            ["IP", "MAC"].contains(&name) || OWN_ARGS.iter().any(|own| name.starts_with(own))
-        };
+        let is_own = |name: &str| ["IP", "MAC"].contains(&name) || OWN_ARGS.iter().any(|own| name.starts_with(own));
         for (name, value) in call.args.iter().filter(|(name, _)| !is_own(name)) {
             self.label(name, value);
         }
@@ -62,19 +53,13 @@ impl Identity {
 
     /// A pod is `POD.NAMESPACE`, and the router looks up its labels by name and uid. podman gives only the name.
     fn add_pod(&mut self, call: &Call) {
-        let (pod, Some(namespace)) = (call.arg("K8S_POD_NAME"), call.arg("K8S_POD_NAMESPACE"))
-        else {
-            return self
-                .names
-                .extend(call.arg("K8S_POD_NAME").map(str::to_owned));
+        let (pod, Some(namespace)) = (call.arg("K8S_POD_NAME"), call.arg("K8S_POD_NAMESPACE")) else {
+            return self.names.extend(call.arg("K8S_POD_NAME").map(str::to_owned));
         };
-        self.names
-            .extend(pod.map(|pod| format!("{pod}.{namespace}")));
-        for (label, value) in [
-            (NAMESPACE_LABEL, Some(namespace)),
-            (POD_NAME_LABEL, pod),
-            (POD_UID_LABEL, call.arg("K8S_POD_UID")),
-        ] {
+        self.names.extend(pod.map(|pod| format!("{pod}.{namespace}")));
+        for (label, value) in
+            [(NAMESPACE_LABEL, Some(namespace)), (POD_NAME_LABEL, pod), (POD_UID_LABEL, call.arg("K8S_POD_UID"))]
+        {
             if let Some(value) = value {
                 self.label(label, value);
             }
@@ -113,21 +98,11 @@ mod tests {
 
     #[test]
     fn a_pod_is_called_by_its_namespace_too_and_a_container_by_its_aliases() {
-        let (names, labels) = identity(
-            json!({}),
-            "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0;a=b",
-            json!({}),
-        );
+        let (names, labels) = identity(json!({}), "K8S_POD_NAMESPACE=shop;K8S_POD_NAME=web-0;a=b", json!({}));
         assert_eq!(names, ["web-0.shop.weft.local."]);
-        assert_eq!(
-            labels,
-            json!({ NAMESPACE_LABEL: "shop", POD_NAME_LABEL: "web-0" })
-        );
+        assert_eq!(labels, json!({ NAMESPACE_LABEL: "shop", POD_NAME_LABEL: "web-0" }));
         let aliases = json!({ "runtimeConfig": { "aliases": ["db", "c1"] } });
-        assert_eq!(
-            identity(aliases, "K8S_POD_NAME=c1", json!({})).0,
-            ["c1", "db"]
-        );
+        assert_eq!(identity(aliases, "K8S_POD_NAME=c1", json!({})).0, ["c1", "db"]);
     }
 
     #[test]
@@ -144,18 +119,8 @@ mod tests {
     #[test]
     fn the_network_outranks_the_image_and_unknown_labels_are_not_taken_for_none() {
         let network = json!({ "namespace": "shop", "labels": { "tier": "front" } });
-        let (_, labels) = identity(
-            network,
-            "",
-            json!({ NAMESPACE_LABEL: "other", "role": "web" }),
-        );
-        assert_eq!(
-            labels,
-            json!({ NAMESPACE_LABEL: "shop", "tier": "front", "role": "web" })
-        );
-        assert_eq!(
-            identity(json!({}), "", json!(7)).1,
-            json!({ LABELS_LOST: "" })
-        );
+        let (_, labels) = identity(network, "", json!({ NAMESPACE_LABEL: "other", "role": "web" }));
+        assert_eq!(labels, json!({ NAMESPACE_LABEL: "shop", "tier": "front", "role": "web" }));
+        assert_eq!(identity(json!({}), "", json!(7)).1, json!({ LABELS_LOST: "" }));
     }
 }

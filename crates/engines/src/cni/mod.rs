@@ -51,9 +51,7 @@ pub fn run() -> ExitCode {
     let _ = weft_linux::priority::raise();
     let mut text = String::new();
     let read = std::io::stdin().take(MAX_CONFIG).read_to_string(&mut text);
-    let answer = read
-        .and_then(|_| block_on(answer_to(&text)))
-        .unwrap_or_else(|error| Err(Failure::io(&error)));
+    let answer = read.and_then(|_| block_on(answer_to(&text))).unwrap_or_else(|error| Err(Failure::io(&error)));
     let (printed, code) = match answer {
         Ok(answer) => (answer, ExitCode::SUCCESS),
         Err(failure) => (failure.json(&version_of(&text)), ExitCode::FAILURE),
@@ -66,9 +64,7 @@ pub fn run() -> ExitCode {
 /// The version an answer is to have: that of the question, if it can be read at all.
 fn version_of(text: &str) -> String {
     let question = serde_json::from_str::<Value>(text).ok();
-    question
-        .and_then(|q| Some(q.get("cniVersion")?.as_str()?.to_owned()))
-        .unwrap_or_else(|| "1.0.0".to_owned())
+    question.and_then(|q| Some(q.get("cniVersion")?.as_str()?.to_owned())).unwrap_or_else(|| "1.0.0".to_owned())
 }
 
 async fn answer_to(text: &str) -> Result<String, Failure> {

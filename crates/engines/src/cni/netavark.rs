@@ -50,12 +50,8 @@ pub fn called(words: &[OsString]) -> Option<ExitCode> {
     let answer = match words.as_slice() {
         ["info"] => Ok(json!({ "version": env!("CARGO_PKG_VERSION"), "api_version": "1.0.0" })),
         ["create"] => question().and_then(|text| create(&text)),
-        ["setup", netns] if netns.starts_with('/') => {
-            question().and_then(|text| setup(&text, netns))
-        }
-        ["teardown", netns] if netns.starts_with('/') => {
-            question().and_then(|text| teardown(&text, netns))
-        }
+        ["setup", netns] if netns.starts_with('/') => question().and_then(|text| setup(&text, netns)),
+        ["teardown", netns] if netns.starts_with('/') => question().and_then(|text| teardown(&text, netns)),
         _ => return None,
     };
     let (printed, code) = match answer {
@@ -119,10 +115,7 @@ fn teardown(text: &str, netns: &str) -> anyhow::Result<Value> {
 
 impl Question {
     fn call(&self, netns: &str) -> anyhow::Result<Call> {
-        let (network, ifname) = (
-            self.network["name"].as_str(),
-            &self.network_options.interface_name,
-        );
+        let (network, ifname) = (self.network["name"].as_str(), &self.network_options.interface_name);
         Ok(Call {
             id: attachment_id(network.unwrap_or_default(), &self.container_id, ifname)?,
             container: self.container_id.clone(),
@@ -140,12 +133,7 @@ impl Question {
             })
         };
         let ports: Vec<Value> = self.port_mappings.iter().flatten().map(port).collect();
-        let Options {
-            aliases,
-            static_ips,
-            static_mac,
-            ..
-        } = &self.network_options;
+        let Options { aliases, static_ips, static_mac, .. } = &self.network_options;
         let container = json!({ "ips": static_ips, "mac": static_mac, "aliases": aliases, "portMappings": ports });
         let mut config = config_of(&self.network, container)?;
         // All networks of a container are told its ports; one that leads out of the host publishes them.
@@ -163,7 +151,8 @@ fn config_of(network: &Value, container: Value) -> anyhow::Result<Config> {
         let lease = &subnet["lease_range"];
         json!([{ "subnet": subnet["subnet"], "rangeStart": lease["start_ip"], "rangeEnd": lease["end_ip"] }])
     };
-    let route = |route: &Value| json!({ "dst": route["destination"], "gw": route["gateway"], "priority": route["metric"] });
+    let route =
+        |route: &Value| json!({ "dst": route["destination"], "gw": route["gateway"], "priority": route["metric"] });
     let mut config = json!({
         "cniVersion": "1.0.0",
         "name": network["name"].as_str().unwrap_or_default(),
@@ -181,14 +170,8 @@ fn config_of(network: &Value, container: Value) -> anyhow::Result<Config> {
             ("weft.network", _) => config["network"] = value.clone(),
             ("weft.namespace", _) => config["namespace"] = value.clone(),
             ("weft.multicast", _) if text != "false" => {}
-            ("mtu", _) => {
-                config["mtu"] = text
-                    .parse::<u32>()
-                    .map_or_else(|_| value.clone(), Value::from)
-            }
-            ("no_default_route", _) if matches!(text, "1" | "true") => {
-                config["isDefaultGateway"] = false.into()
-            }
+            ("mtu", _) => config["mtu"] = text.parse::<u32>().map_or_else(|_| value.clone(), Value::from),
+            ("no_default_route", _) if matches!(text, "1" | "true") => config["isDefaultGateway"] = false.into(),
             _ => not_obeyed.push(format!("-o {name}")),
         }
     }
@@ -216,17 +199,10 @@ mod tests {
 
     #[test]
     fn a_network_keeps_what_podman_says_and_gets_its_addresses_from_weft() {
-        let text =
-            r#"{"name":"n","id":"1","driver":"weft","dns_enabled":true,"options":{"a":"b"}}"#;
+        let text = r#"{"name":"n","id":"1","driver":"weft","dns_enabled":true,"options":{"a":"b"}}"#;
         let made = create(text).unwrap();
-        assert_eq!(
-            (&made["name"], &made["options"]["a"]),
-            (&json!("n"), &json!("b"))
-        );
-        assert_eq!(
-            (&made["dns_enabled"], &made["ipam_options"]["driver"]),
-            (&json!(false), &json!("none"))
-        );
+        assert_eq!((&made["name"], &made["options"]["a"]), (&json!("n"), &json!("b")));
+        assert_eq!((&made["dns_enabled"], &made["ipam_options"]["driver"]), (&json!(false), &json!("none")));
         assert!(create("[]").is_err());
     }
 
@@ -240,22 +216,14 @@ mod tests {
         });
         let question: Question = serde_json::from_value(asked).unwrap();
         let ranges = question.config().unwrap().ranges;
-        assert!(
-            ranges
-                .iter()
-                .map(|set| set[0].subnet.to_string())
-                .eq(subnets)
-        );
+        assert!(ranges.iter().map(|set| set[0].subnet.to_string()).eq(subnets));
     }
 
     #[test]
     fn options_become_keys_and_the_others_are_named() {
         let options = json!({ "weft.namespace": "shop", "weft.label.tier": "db", "mtu": "1300", "isolate": "1", "weft.network": "blue" });
         let config = config_of(&json!({ "name": "n", "options": options }), json!({})).unwrap();
-        assert_eq!(
-            json!(config.labels),
-            json!({ "weft.namespace": "shop", "tier": "db" })
-        );
+        assert_eq!(json!(config.labels), json!({ "weft.namespace": "shop", "tier": "db" }));
         assert_eq!((config.mtu, config.is_default_gateway), (Some(1300), false));
         assert_eq!(config.not_obeyed, ["-o isolate"]);
     }
@@ -263,16 +231,10 @@ mod tests {
     #[test]
     fn what_a_network_would_not_have_is_refused() {
         for (wrong, named) in [
-            (
-                json!({ "options": { "weft.netwrok": "blue" } }),
-                "weft.netwrok",
-            ),
+            (json!({ "options": { "weft.netwrok": "blue" } }), "weft.netwrok"),
             (json!({ "options": { "weft.network": "a b" } }), "a b"),
             (json!({ "options": { "mtu": "big" } }), "mtu"),
-            (
-                json!({ "subnets": [{ "subnet": "10.50.0.0/16", "gateway": "10.50.0.9" }] }),
-                "--gateway",
-            ),
+            (json!({ "subnets": [{ "subnet": "10.50.0.0/16", "gateway": "10.50.0.9" }] }), "--gateway"),
         ] {
             let message = create(&wrong.to_string()).unwrap_err().to_string();
             assert!(message.contains(named), "{message}");

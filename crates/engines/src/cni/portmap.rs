@@ -28,11 +28,7 @@ pub fn run() -> ExitCode {
     };
     // A write fails only if the caller has stopped waiting.
     let _ = io::stdout().write_all(printed.as_bytes());
-    if has_succeeded {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    if has_succeeded { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// What `portmap` prints, and whether it succeeds.
@@ -42,24 +38,15 @@ fn call(config: &str) -> io::Result<(String, bool)> {
     }
     let dirs = env::var_os("CNI_PATH").unwrap_or_default();
     let dirs = env::split_paths(&dirs).chain([DEBIAN_BIN_DIR.into()]);
-    let program = dirs
-        .map(|dir| dir.join("portmap"))
-        .find(|path| path.exists());
-    let program =
-        program.ok_or_else(|| io::Error::other("there is no plugin `portmap` in CNI_PATH"))?;
-    let mut child = Command::new(program)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()?;
+    let program = dirs.map(|dir| dir.join("portmap")).find(|path| path.exists());
+    let program = program.ok_or_else(|| io::Error::other("there is no plugin `portmap` in CNI_PATH"))?;
+    let mut child = Command::new(program).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     if let Some(mut input) = child.stdin.take() {
         // If it does not read, its answer says why.
         let _ = input.write_all(in_version(config, "1.0.0").as_bytes());
     }
     let done = child.wait_with_output()?;
-    Ok((
-        String::from_utf8_lossy(&done.stdout).into_owned(),
-        done.status.success(),
-    ))
+    Ok((String::from_utf8_lossy(&done.stdout).into_owned(), done.status.success()))
 }
 
 /// A configuration or a result that says it is of another version.

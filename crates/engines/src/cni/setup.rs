@@ -51,16 +51,12 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
 
 /// Whether the files that [`install_on_node`] writes are there.
 pub fn is_on_node(bin: &Path, conf: &Path) -> bool {
-    [bin.join(NAME), bin.join(portmap::NAME), conf.join(CONF)]
-        .iter()
-        .all(|file| file.exists())
+    [bin.join(NAME), bin.join(portmap::NAME), conf.join(CONF)].iter().all(|file| file.exists())
 }
 
 /// Whether the `portmap` plugin, which provides host ports, is installed.
 fn has_portmap(bin: &Path) -> bool {
-    [bin, Path::new(DEBIAN_BIN_DIR)]
-        .into_iter()
-        .any(|dir| dir.join("portmap").exists())
+    [bin, Path::new(DEBIAN_BIN_DIR)].into_iter().any(|dir| dir.join("portmap").exists())
 }
 
 /// Takes the network away from a node. The plugin stays: engines call it for each pod that ends.
@@ -83,19 +79,8 @@ fn is_users(network: &Path) -> bool {
         Err(error) => return error.kind() == io::ErrorKind::FileTooLarge,
     };
     let found = serde_json::from_slice::<Value>(&text).unwrap_or_default();
-    let is_it = |kind| {
-        [false, true]
-            .into_iter()
-            .any(|has_portmap| found == configuration(has_portmap, kind))
-    };
-    ![
-        Kind::Host,
-        Kind::HostWithPortmap,
-        Kind::Node,
-        Kind::NodeWithoutStatus,
-    ]
-    .into_iter()
-    .any(is_it)
+    let is_it = |kind| [false, true].into_iter().any(|has_portmap| found == configuration(has_portmap, kind));
+    ![Kind::Host, Kind::HostWithPortmap, Kind::Node, Kind::NodeWithoutStatus].into_iter().any(is_it)
 }
 
 /// What the user should know of a directory of networks after setup, or after undoing it.
@@ -109,10 +94,8 @@ pub fn notes(conf: &Path) -> Vec<String> {
         ));
     }
     let files = fs::read_dir(conf).into_iter().flatten().flatten();
-    let is_network = |path: &PathBuf| {
-        path.extension()
-            .is_some_and(|end| end == "conf" || end == "conflist" || end == "json")
-    };
+    let is_network =
+        |path: &PathBuf| path.extension().is_some_and(|end| end == "conf" || end == "conflist" || end == "json");
     let mut networks: Vec<PathBuf> = files.map(|file| file.path()).filter(is_network).collect();
     networks.sort();
     match networks.as_slice() {
@@ -186,8 +169,7 @@ fn is_foreign(path: &Path) -> bool {
 /// A file cannot be removed.
 pub fn remove(bin: &Path, conf: &Path) -> io::Result<()> {
     let usual = [CONF_DIR, NOMAD_CONF_DIR].map(Path::new);
-    let is_other =
-        |dir: &&Path| *dir != conf && dir.join(CONF).exists() && !is_users(&dir.join(CONF));
+    let is_other = |dir: &&Path| *dir != conf && dir.join(CONF).exists() && !is_users(&dir.join(CONF));
     if bin != Path::new(BIN_DIR) || !usual.iter().any(is_other) {
         unlink(bin, NAME)?;
         files::remove_if_present(&bin.join(portmap::NAME))?;
@@ -233,10 +215,7 @@ fn configuration(has_portmap: bool, kind: Kind) -> Value {
         "capabilities": { "portMappings": true },
         "snat": true,
     });
-    let plugins: Vec<_> = [weft]
-        .into_iter()
-        .chain((has_portmap && kind != Kind::Host).then_some(portmap))
-        .collect();
+    let plugins: Vec<_> = [weft].into_iter().chain((has_portmap && kind != Kind::Host).then_some(portmap)).collect();
     let mut list = json!({ "cniVersion": "1.0.0", "name": "weft", "plugins": plugins });
     // Engines that know `STATUS` choose from these; the others do not know the key.
     if let (Kind::Node, Some(list)) = (kind, list.as_object_mut()) {
@@ -267,8 +246,7 @@ mod tests {
             let own = fs::metadata(env::current_exe().unwrap()).unwrap();
             let copy = fs::metadata(&program).unwrap();
             assert_eq!((copy.len(), copy.mode() & 0o777), (own.len(), 0o755));
-            let list: serde_json::Value =
-                serde_json::from_str(&fs::read_to_string(network).unwrap()).unwrap();
+            let list: serde_json::Value = serde_json::from_str(&fs::read_to_string(network).unwrap()).unwrap();
             assert_eq!(list["plugins"][0]["services"], true);
             assert_eq!(list["plugins"][1]["type"], portmap::NAME);
             let names = |dir: &Path| fs::read_dir(dir).unwrap().count();
@@ -285,8 +263,7 @@ mod tests {
         for _ in 0..2 {
             let [program, network] = install(&bin, &conf).unwrap();
             assert_eq!(fs::read_link(program).unwrap(), env::current_exe().unwrap());
-            let list: serde_json::Value =
-                serde_json::from_str(&fs::read_to_string(network).unwrap()).unwrap();
+            let list: serde_json::Value = serde_json::from_str(&fs::read_to_string(network).unwrap()).unwrap();
             assert_eq!(list["plugins"][0]["type"], NAME);
         }
         for _ in 0..2 {
@@ -299,10 +276,7 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let program = dir.path().join(DRIVER);
         fs::write(&program, "the program").unwrap();
-        for done in [
-            link(dir.path(), DRIVER).map(drop),
-            unlink(dir.path(), DRIVER),
-        ] {
+        for done in [link(dir.path(), DRIVER).map(drop), unlink(dir.path(), DRIVER)] {
             let error = done.unwrap_err().to_string();
             assert!(error.contains("choose another directory"), "{error}");
             assert_eq!(fs::read(&program).unwrap(), b"the program");
@@ -322,9 +296,7 @@ mod tests {
         fs::write(conf.join("20-other.conf"), "{}").unwrap();
         let [_, network] = install(&bin, conf).unwrap();
         assert!(notes(conf).concat().contains("no longer"));
-        let edited = fs::read_to_string(&network)
-            .unwrap()
-            .replace("true", "false");
+        let edited = fs::read_to_string(&network).unwrap().replace("true", "false");
         fs::write(&network, &edited).unwrap();
         install(&bin, conf).unwrap();
         remove(&bin, conf).unwrap();

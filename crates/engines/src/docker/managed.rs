@@ -112,12 +112,8 @@ fn libraries(maps: &str, program: &Path) -> BTreeSet<PathBuf> {
 
 /// Which of the libraries starts the program and loads the others.
 fn loader(libraries: &BTreeSet<PathBuf>) -> Option<String> {
-    let mut names = libraries
-        .iter()
-        .filter_map(|path| path.file_name()?.to_str());
-    names
-        .find(|name| name.starts_with("ld-"))
-        .map(|name| format!("/lib/{name}"))
+    let mut names = libraries.iter().filter_map(|path| path.file_name()?.to_str());
+    names.find(|name| name.starts_with("ld-")).map(|name| format!("/lib/{name}"))
 }
 
 /// What Docker is told of the plugin.
@@ -205,30 +201,16 @@ mod tests {
         });
         assert_eq!(
             entries.collect::<Vec<_>>(),
-            [
-                "config.json 644 0",
-                "rootfs 755 0",
-                "rootfs/lib 755 0",
-                "rootfs/weft 755 0"
-            ]
+            ["config.json 644 0", "rootfs 755 0", "rootfs/lib 755 0", "rootfs/weft 755 0"]
         );
     }
 
     #[test]
     fn the_plugin_has_the_libraries_the_program_has() {
         let found = libraries(MAPS, Path::new("/usr/local/bin/weft"));
-        let names: Vec<_> = found
-            .iter()
-            .map(|path| path.display().to_string())
-            .collect();
+        let names: Vec<_> = found.iter().map(|path| path.display().to_string()).collect();
         let folder = "/usr/lib/x86_64-linux-gnu";
-        assert_eq!(
-            names,
-            [
-                format!("{folder}/ld-linux-x86-64.so.2"),
-                format!("{folder}/libc.so.6")
-            ]
-        );
+        assert_eq!(names, [format!("{folder}/ld-linux-x86-64.so.2"), format!("{folder}/libc.so.6")]);
         assert_eq!(loader(&found).unwrap(), "/lib/ld-linux-x86-64.so.2");
         let alone = MAPS.lines().take(3).collect::<Vec<_>>().join("\n");
         let found = libraries(&alone, Path::new("/usr/local/bin/weft"));
@@ -250,18 +232,9 @@ mod tests {
             (mount.display().to_string(), socket.display().to_string())
         };
         let pair = |a: &str, b: &str| (a.to_owned(), b.to_owned());
-        assert_eq!(
-            at("/run/weft/weft.sock"),
-            pair("/run", "/host/weft/weft.sock")
-        );
-        assert_eq!(
-            at("/var/run/weft/w.sock"),
-            pair("/run", "/host/weft/w.sock")
-        );
+        assert_eq!(at("/run/weft/weft.sock"), pair("/run", "/host/weft/weft.sock"));
+        assert_eq!(at("/var/run/weft/w.sock"), pair("/run", "/host/weft/w.sock"));
         assert_eq!(at("/srv/w/w.sock"), pair("/srv/w", "/host/w.sock"));
-        assert_eq!(
-            at("/run/../etc/w.sock"),
-            pair("/run/../etc", "/host/w.sock")
-        );
+        assert_eq!(at("/run/../etc/w.sock"), pair("/run/../etc", "/host/w.sock"));
     }
 }

@@ -28,15 +28,10 @@ pub async fn is_asked_by(docker: &Docker, container: &str, resolver: Ipv4Addr) -
 /// Docker's own resolver passes questions on to the servers `chosen` for the container, or else to those of the `daemon`.
 fn asks(resolver: &str, resolv_conf: &str, chosen: &[String], daemon: &Value) -> bool {
     let is_passed_on = match chosen {
-        [] => daemon["dns"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|server| server == resolver),
+        [] => daemon["dns"].as_array().into_iter().flatten().any(|server| server == resolver),
         chosen => chosen.iter().any(|server| server == resolver),
     };
-    name_servers(resolv_conf)
-        .any(|server| server == resolver || (server == EMBEDDED && is_passed_on))
+    name_servers(resolv_conf).any(|server| server == resolver || (server == EMBEDDED && is_passed_on))
 }
 
 /// The start of a file that somebody may have mounted there, so it may be a pipe as well.

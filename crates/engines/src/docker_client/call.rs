@@ -76,9 +76,7 @@ impl Call<'_> {
     }
 
     /// The same where there may be no such thing.
-    pub(super) async fn find<T: DeserializeOwned + Default>(
-        self,
-    ) -> Result<Option<T>, DaemonError> {
+    pub(super) async fn find<T: DeserializeOwned + Default>(self) -> Result<Option<T>, DaemonError> {
         match self.read().await {
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
             answer => answer.map(Some),
@@ -110,9 +108,7 @@ impl Call<'_> {
 
     async fn answer(&self) -> Result<Vec<u8>, DaemonError> {
         let whole = async { self.collect(self.begin().await?).await };
-        timeout(self.timeout, whole)
-            .await
-            .map_err(|_| self.late())?
+        timeout(self.timeout, whole).await.map_err(|_| self.late())?
     }
 
     /// Sends the request; the body of the answer, unless that is an error.
@@ -149,11 +145,7 @@ impl Call<'_> {
     }
 
     async fn next_chunk(&self, body: &mut Incoming) -> Result<Option<Bytes>, DaemonError> {
-        let frame = body
-            .frame()
-            .await
-            .transpose()
-            .map_err(|error| self.daemon.broke_off(error))?;
+        let frame = body.frame().await.transpose().map_err(|error| self.daemon.broke_off(error))?;
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
@@ -190,11 +182,7 @@ impl Call<'_> {
 
 /// Percent-encodes a segment of a path, or a value in a query.
 pub(super) fn escape(text: &str) -> String {
-    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
-        .remove(b'-')
-        .remove(b'.')
-        .remove(b'_')
-        .remove(b'~');
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(text, RESERVED).to_string()
 }
 

@@ -52,22 +52,15 @@ impl DaemonError {
 impl Daemon {
     /// Opens a connection.
     pub(crate) async fn connect(&self) -> Result<UnixStream, DaemonError> {
-        UnixStream::connect(&self.0)
-            .await
-            .map_err(|error| DaemonError::Failed(unreachable(self, &error)))
+        UnixStream::connect(&self.0).await.map_err(|error| DaemonError::Failed(unreachable(self, &error)))
     }
 
     /// Sends a request and waits for the head of the answer. Dropping the answer ends the connection.
-    pub(crate) async fn send(
-        &self,
-        request: Request<Body>,
-    ) -> Result<Response<Incoming>, DaemonError> {
+    pub(crate) async fn send(&self, request: Request<Body>) -> Result<Response<Incoming>, DaemonError> {
         let stream = self.connect().await?;
         let broken = |error| self.broke_off(error);
         let mut client = http1::Builder::new();
-        let handshake = client
-            .preserve_header_case(true)
-            .handshake(TokioIo::new(stream));
+        let handshake = client.preserve_header_case(true).handshake(TokioIo::new(stream));
         let (mut sender, connection) = handshake.await.map_err(broken)?;
         tokio::spawn(async move {
             if let Err(error) = connection.with_upgrades().await {
@@ -88,14 +81,8 @@ impl FromStr for Daemon {
     type Err = DaemonError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let path = text
-            .strip_prefix("unix://")
-            .filter(|path| path.starts_with('/'));
-        let no_address = || {
-            DaemonError::Failed(format!(
-                "{text:?} is not a Docker socket address: give unix:///PATH"
-            ))
-        };
+        let path = text.strip_prefix("unix://").filter(|path| path.starts_with('/'));
+        let no_address = || DaemonError::Failed(format!("{text:?} is not a Docker socket address: give unix:///PATH"));
         path.map(|path| Self(path.into())).ok_or_else(no_address)
     }
 }
@@ -118,9 +105,7 @@ fn unreachable(daemon: &Daemon, source: &io::Error) -> String {
     if matches!(kind, ErrorKind::NotFound | ErrorKind::ConnectionRefused) {
         format!("dockerd is not running: nothing answers on {daemon}")
     } else if kind == ErrorKind::PermissionDenied {
-        format!(
-            "no permission to open {daemon}: run this as root, or as a member of the socket's group"
-        )
+        format!("no permission to open {daemon}: run this as root, or as a member of the socket's group")
     } else {
         format!("cannot reach Docker on {daemon}: {source}")
     }
@@ -128,7 +113,5 @@ fn unreachable(daemon: &Daemon, source: &io::Error) -> String {
 
 /// A body that is here already.
 pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into())
-        .map_err(|never| match never {})
-        .boxed()
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }

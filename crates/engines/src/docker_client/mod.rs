@@ -113,9 +113,7 @@ pub enum DockerError {
         socket: PathBuf,
     },
     /// The daemon is somewhere else.
-    #[error(
-        "DOCKER_HOST={0} is not a unix socket (unix:///PATH): containers can be attached on their own host only"
-    )]
+    #[error("DOCKER_HOST={0} is not a unix socket (unix:///PATH): containers can be attached on their own host only")]
     Remote(String),
     /// No such container.
     #[error("no container is called {0}: see `docker ps`")]
@@ -129,9 +127,7 @@ pub enum DockerError {
         field: &'static str,
     },
     /// A plugin cannot be ended.
-    #[error(
-        "the plugin {plugin} is in use: remove its networks first, with `docker network rm {networks}`"
-    )]
+    #[error("the plugin {plugin} is in use: remove its networks first, with `docker network rm {networks}`")]
     PluginInUse {
         /// What it is called.
         plugin: String,
@@ -165,9 +161,7 @@ impl Docker {
             let socket = socket.to_owned();
             return Err(DockerError::Absent { socket });
         }
-        let docker = Self {
-            daemon: socket.into(),
-        };
+        let docker = Self { daemon: socket.into() };
         // The socket may be there with nobody behind it.
         docker.get("/version").run().await?;
         Ok(docker)
@@ -186,19 +180,13 @@ impl Docker {
     /// There is no such container, or the daemon's answer is of no use.
     pub async fn inspect(&self, name: &str) -> Result<DockerContainer, DockerError> {
         let found = self.details(name).find().await?;
-        container(
-            name,
-            found.ok_or_else(|| DockerError::NoContainer(name.to_owned()))?,
-        )
+        container(name, found.ok_or_else(|| DockerError::NoContainer(name.to_owned()))?)
     }
 
     /// Ids of all running containers.
     pub async fn running(&self) -> Result<Vec<ContainerId>, DockerError> {
         let all: Vec<ContainerSummary> = self.get("/containers/json").read().await?;
-        all.into_iter()
-            .filter_map(|summary| summary.id)
-            .map(|id| Ok(ContainerId::new(id)?))
-            .collect()
+        all.into_iter().filter_map(|summary| summary.id).map(|id| Ok(ContainerId::new(id)?)).collect()
     }
 
     /// All containers, whether they run or not.
@@ -250,17 +238,11 @@ impl Docker {
     }
 
     /// All networks of some drivers.
-    pub(crate) async fn networks(
-        &self,
-        driver: impl Fn(&str) -> bool,
-    ) -> Result<Vec<Network>, DockerError> {
+    pub(crate) async fn networks(&self, driver: impl Fn(&str) -> bool) -> Result<Vec<Network>, DockerError> {
         self.networks_with(|network| driver(&network.driver)).await
     }
 
-    async fn networks_with(
-        &self,
-        wanted: impl Fn(&Network) -> bool,
-    ) -> Result<Vec<Network>, DockerError> {
+    async fn networks_with(&self, wanted: impl Fn(&Network) -> bool) -> Result<Vec<Network>, DockerError> {
         let mut networks: Vec<Network> = self.get("/networks").read().await?;
         networks.retain(wanted);
         Ok(networks)
@@ -275,8 +257,7 @@ impl Docker {
 
     /// The interfaces of all running containers, as far as they have a MAC.
     pub(crate) async fn running_endpoints(&self) -> Result<Vec<RunningEndpoint>, DockerError> {
-        let cidr =
-            |addr: &str, prefix: i64| Cidr::new(addr.parse().ok()?, prefix.try_into().ok()?).ok();
+        let cidr = |addr: &str, prefix: i64| Cidr::new(addr.parse().ok()?, prefix.try_into().ok()?).ok();
         let mut found = Vec::new();
         for id in self.running().await? {
             // It may have ended meanwhile.
@@ -284,10 +265,7 @@ impl Docker {
                 continue;
             };
             for end in details.network_settings.networks.into_values() {
-                let addresses = [
-                    cidr(&end.ipv4, end.ipv4_prefix),
-                    cidr(&end.ipv6, end.ipv6_prefix),
-                ];
+                let addresses = [cidr(&end.ipv4, end.ipv4_prefix), cidr(&end.ipv6, end.ipv6_prefix)];
                 if let Ok(mac) = end.mac.parse() {
                     found.push(RunningEndpoint {
                         id: end.endpoint_id,
@@ -344,12 +322,7 @@ impl Docker {
     ///
     /// # Errors
     /// The daemon does not answer, or its driver refuses.
-    pub(crate) async fn create_network(
-        &self,
-        name: &str,
-        driver: &str,
-        subnet: Cidr,
-    ) -> Result<String, DockerError> {
+    pub(crate) async fn create_network(&self, name: &str, driver: &str, subnet: Cidr) -> Result<String, DockerError> {
         let ipam = json!({ "Driver": driver, "Config": [{ "Subnet": subnet.to_string() }] });
         let network = json!({ "Name": name, "Driver": driver, "IPAM": ipam });
         let made: Network = self.post("/networks/create").json(&network).read().await?;
@@ -365,16 +338,8 @@ impl Docker {
 
     /// Takes all containers off this host's own networks of some drivers, and removes those. A swarm's networks stay.
     pub async fn remove_networks(&self, driver: impl Fn(&str) -> bool) -> Result<(), DockerError> {
-        for network in self
-            .networks_with(|it| driver(&it.driver) && it.scope != "swarm")
-            .await?
-        {
-            for container in self
-                .list("network", &network.id)
-                .await?
-                .into_iter()
-                .filter_map(|it| it.id)
-            {
+        for network in self.networks_with(|it| driver(&it.driver) && it.scope != "swarm").await? {
+            for container in self.list("network", &network.id).await?.into_iter().filter_map(|it| it.id) {
                 self.disconnect(&network.name, &container).await?;
             }
             self.remove_network(&network.id).await?;
@@ -393,8 +358,7 @@ impl Docker {
             };
             let mut details: ContainerDetails = self.details(&container).read().await?;
             let end = details.network_settings.networks.remove(name);
-            let Some(mut end) = end.filter(|end| !["", id].contains(&end.network_id.as_str()))
-            else {
+            let Some(mut end) = end.filter(|end| !["", id].contains(&end.network_id.as_str())) else {
                 continue;
             };
             self.disconnect(name, &container).await?;
@@ -434,10 +398,7 @@ impl Docker {
     /// The daemon does not answer, or the plugin does not come up.
     pub async fn enable_plugin(&self, name: &str) -> Result<(), DockerError> {
         // Docker refuses the call without a timeout.
-        let path = format!(
-            "/plugins/{}/enable?timeout={PLUGIN_START_SECONDS}",
-            escape(name)
-        );
+        let path = format!("/plugins/{}/enable?timeout={PLUGIN_START_SECONDS}", escape(name));
         Ok(self.post(&path).run().await?)
     }
 
@@ -502,10 +463,7 @@ impl Docker {
     pub(crate) async fn hosts_file(&self, name: &str) -> Result<HostsFile, DockerError> {
         let found: ContainerDetails = self.details(name).read().await?;
         if found.hosts_path.is_empty() {
-            return Err(DockerError::Incomplete {
-                name: name.to_owned(),
-                field: "path of /etc/hosts",
-            });
+            return Err(DockerError::Incomplete { name: name.to_owned(), field: "path of /etc/hosts" });
         }
         let (id, path) = (found.id, PathBuf::from(found.hosts_path));
         let is_its = !id.is_empty() && path.ancestors().skip(1).any(|dir| dir.ends_with(&id));
@@ -518,10 +476,7 @@ impl Docker {
     }
 
     /// Where a container's `resolv.conf` is on the host, and the servers that it was given with `--dns`.
-    pub(crate) async fn dns_settings(
-        &self,
-        name: &str,
-    ) -> Result<(PathBuf, Vec<String>), DockerError> {
+    pub(crate) async fn dns_settings(&self, name: &str) -> Result<(PathBuf, Vec<String>), DockerError> {
         let found: ContainerDetails = self.details(name).read().await?;
         Ok((found.resolv_conf_path, found.host_config.dns))
     }
@@ -535,8 +490,7 @@ impl Docker {
             Service {
                 running: state.running,
                 pid: u32::try_from(state.pid).ok().filter(|pid| *pid > 0),
-                has_run_before: !state.finished_at.is_empty()
-                    && !state.finished_at.starts_with(NEVER),
+                has_run_before: !state.finished_at.is_empty() && !state.finished_at.starts_with(NEVER),
                 restart: found.host_config.restart_policy.name,
                 network_mode: found.host_config.network_mode,
                 variables: found.config.env,
@@ -615,10 +569,7 @@ fn seen(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError
     };
     let endpoint = |end: EndpointSettings| {
         let addresses = [end.ipv4, end.ipv6].into_iter();
-        Endpoint {
-            id: end.endpoint_id,
-            addresses: addresses.filter_map(|addr| addr.parse().ok()).collect(),
-        }
+        Endpoint { id: end.endpoint_id, addresses: addresses.filter_map(|addr| addr.parse().ok()).collect() }
     };
     let networks = summary.network_settings.networks;
     let mut endpoints: Vec<_> = networks.into_values().map(endpoint).collect();
@@ -640,14 +591,8 @@ fn health(status: &str) -> Option<String> {
     health.contains("health").then(|| health.to_owned())
 }
 
-pub(crate) fn container(
-    name: &str,
-    found: ContainerDetails,
-) -> Result<DockerContainer, DockerError> {
-    let missing = |field| DockerError::Incomplete {
-        name: name.to_owned(),
-        field,
-    };
+pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerContainer, DockerError> {
+    let missing = |field| DockerError::Incomplete { name: name.to_owned(), field };
     if found.id.is_empty() {
         return Err(missing("id"));
     }
@@ -676,18 +621,8 @@ pub(crate) fn container(
 }
 
 /// The container events that may affect names and services.
-const EVENTS: &[&str] = &[
-    "create",
-    "start",
-    "kill",
-    "die",
-    "destroy",
-    "rename",
-    "unpause",
-    "connect",
-    "disconnect",
-    "health_status",
-];
+const EVENTS: &[&str] =
+    &["create", "start", "kill", "die", "destroy", "rename", "unpause", "connect", "disconnect", "health_status"];
 /// The error when the event stream ends.
 pub(crate) const NO_EVENTS: &str = "Docker's event stream ended";
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
@@ -744,8 +679,7 @@ fn is_given_up(found: &ContainerDetails, network: &str) -> bool {
     let error = &state.error;
     let on_ours = found.network_settings.networks.contains_key(network);
     let network_was_gone = error.starts_with("network ") && error.ends_with(" not found");
-    let because_of_us =
-        (on_ours && network_was_gone) || OUR_WORDS.iter().any(|ours| error.contains(ours));
+    let because_of_us = (on_ours && network_was_gone) || OUR_WORDS.iter().any(|ours| error.contains(ours));
     let ran = !state.started_at.is_empty() && !state.started_at.starts_with(NEVER);
     let again = RESTARTING.contains(&found.host_config.restart_policy.name.as_str());
     because_of_us && ran && again
@@ -777,14 +711,8 @@ pub struct Service {
 impl Service {
     /// The value of a variable, unless that is empty.
     pub fn variable(&self, name: &str) -> Option<&str> {
-        let mut pairs = self
-            .variables
-            .iter()
-            .filter_map(|pair| pair.split_once('='));
-        pairs
-            .find(|(known, _)| *known == name)
-            .map(|(_, value)| value)
-            .filter(|value| !value.is_empty())
+        let mut pairs = self.variables.iter().filter_map(|pair| pair.split_once('='));
+        pairs.find(|(known, _)| *known == name).map(|(_, value)| value).filter(|value| !value.is_empty())
     }
 }
 
@@ -853,10 +781,7 @@ mod tests {
         let routes = Router::new()
             .route("/version", get(|| async move { Json(version) }))
             .route("/containers/{name}/json", get(inspect))
-            .route(
-                "/containers/json",
-                get(|| async { Json(json!([{ "Id": ID }])) }),
-            );
+            .route("/containers/json", get(|| async { Json(json!([{ "Id": ID }])) }));
         let dir = TempDir::new().unwrap();
         let socket = dir.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).unwrap();
@@ -883,10 +808,7 @@ mod tests {
         };
         assert_eq!(web.names, named);
         let halted = docker.inspect("halted").await.unwrap();
-        assert_eq!(
-            (halted.pid, halted.names.hostname.as_deref()),
-            (None, Some("www"))
-        );
+        assert_eq!((halted.pid, halted.names.hostname.as_deref()), (None, Some("www")));
         assert_eq!(docker.running().await.unwrap(), [id]);
     }
 
@@ -895,10 +817,7 @@ mod tests {
         let (_dir, socket) = daemon();
         let docker = Docker::open_at(&socket).await.unwrap();
         let error = docker.inspect("wbe").await.unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "no container is called wbe: see `docker ps`"
-        );
+        assert_eq!(error.to_string(), "no container is called wbe: see `docker ps`");
     }
 
     #[tokio::test]
@@ -912,23 +831,15 @@ mod tests {
     #[test]
     fn only_local_daemons_will_do() {
         assert_eq!(socket(None).unwrap(), Path::new(DEFAULT_SOCKET));
-        assert_eq!(
-            socket(Some("unix:///x/d.sock")).unwrap(),
-            Path::new("/x/d.sock")
-        );
-        assert!(matches!(
-            socket(Some("tcp://h:2375")),
-            Err(DockerError::Remote(_))
-        ));
+        assert_eq!(socket(Some("unix:///x/d.sock")).unwrap(), Path::new("/x/d.sock"));
+        assert!(matches!(socket(Some("tcp://h:2375")), Err(DockerError::Remote(_))));
     }
 
     #[test]
     fn a_variable_is_found_unless_it_is_empty() {
         let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
-        let service = Service {
-            variables: texts(&["PATH=/bin", "WEAVE_PASSWORD=a=b", "EMPTY="]),
-            ..Service::default()
-        };
+        let service =
+            Service { variables: texts(&["PATH=/bin", "WEAVE_PASSWORD=a=b", "EMPTY="]), ..Service::default() };
         assert_eq!(service.variable("WEAVE_PASSWORD"), Some("a=b"));
         assert_eq!(service.variable("EMPTY"), None);
     }

@@ -21,9 +21,7 @@ impl DockerNames {
     /// What it is called on the network of one endpoint.
     pub(crate) fn at(&self, endpoint: &str) -> Self {
         let mut names = self.clone();
-        names
-            .aliases
-            .retain(|(at, _)| at.is_empty() || at == endpoint);
+        names.aliases.retain(|(at, _)| at.is_empty() || at == endpoint);
         names
     }
 }
@@ -62,13 +60,8 @@ impl NameSources<'_> {
 }
 
 /// What a container is called at an endpoint.
-pub(crate) fn aliases_at(
-    endpoint: String,
-    aliases: Vec<String>,
-) -> impl Iterator<Item = (String, String)> {
-    aliases
-        .into_iter()
-        .map(move |alias| (endpoint.clone(), alias))
+pub(crate) fn aliases_at(endpoint: String, aliases: Vec<String>) -> impl Iterator<Item = (String, String)> {
+    aliases.into_iter().map(move |alias| (endpoint.clone(), alias))
 }
 
 /// Whether Docker made a name up from a container's id, or there is none.
@@ -78,10 +71,7 @@ pub(crate) fn is_made_up(name: &str, id: &str) -> bool {
 
 /// The service that a container with these labels answers for in its Compose project or stack, if any.
 pub(crate) fn project_service(labels: &BTreeMap<String, String>) -> Option<Claim> {
-    Some(Claim {
-        project: project_of(labels)?,
-        name: services(labels).pop()?.to_ascii_lowercase(),
-    })
+    Some(Claim { project: project_of(labels)?, name: services(labels).pop()?.to_ascii_lowercase() })
 }
 
 /// The services that a container answers for; the last is the name that its file gives it.
@@ -93,13 +83,7 @@ fn services(labels: &BTreeMap<String, String>) -> Vec<String> {
     // `docker stack deploy shop` calls the service `web` of its file `shop_web`.
     let stack = labels.get(STACK).map(|stack| format!("{stack}_"));
     let in_stack = of_swarm.and_then(|name| name.strip_prefix(&stack?));
-    of_compose
-        .into_iter()
-        .chain(of_swarm)
-        .map(String::as_str)
-        .chain(in_stack)
-        .map(str::to_owned)
-        .collect()
+    of_compose.into_iter().chain(of_swarm).map(String::as_str).chain(in_stack).map(str::to_owned).collect()
 }
 
 /// The labels compose and a swarm put the name of a service in.
@@ -145,16 +129,11 @@ mod tests {
                 hostname: String::new(),
                 domain: String::new(),
                 aliases: Default::default(),
-                labels: labels
-                    .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
-                    .collect(),
+                labels: labels.map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
             };
             crate::attach::names::of_container(&sources.names(), "local")
         };
-        for (one_off, expected) in [
-            ("False", &["c1.local", "web.local"][..]),
-            ("True", &["c1.local"]),
-        ] {
+        for (one_off, expected) in [("False", &["c1.local", "web.local"][..]), ("True", &["c1.local"])] {
             let labels = [(COMPOSE_SERVICE, "web"), (ONE_OFF, one_off)];
             assert_eq!(names(&labels), expected);
         }

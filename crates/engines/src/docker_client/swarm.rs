@@ -11,9 +11,7 @@ use super::model::{SwarmService, Task};
 use super::{Docker, DockerError};
 
 /// The states of tasks whose addresses the swarm has released.
-const ENDED: [&str; 6] = [
-    "complete", "shutdown", "failed", "rejected", "remove", "orphaned",
-];
+const ENDED: [&str; 6] = ["complete", "shutdown", "failed", "rejected", "remove", "orphaned"];
 
 /// The subnets of some of a swarm's networks, and the addresses in use there.
 #[derive(Debug, Default)]
@@ -34,10 +32,7 @@ impl Docker {
     ///
     /// # Errors
     /// This node is no manager, or the swarm has no leader.
-    pub(crate) async fn swarm_addresses(
-        &self,
-        driver: impl Fn(&str) -> bool,
-    ) -> Result<SwarmAddresses, DockerError> {
+    pub(crate) async fn swarm_addresses(&self, driver: impl Fn(&str) -> bool) -> Result<SwarmAddresses, DockerError> {
         // A container that was run on an attachable network has a task too, which is listed only on request.
         let runtimes = json!({ "runtime": ["", "container", "attachment"] });
         let tasks = format!("/tasks?filters={}", escape(&runtimes.to_string()));
@@ -52,19 +47,12 @@ impl Docker {
             .filter(|task| !ENDED.contains(&task.status.state.as_str()))
             .flat_map(|task| &task.attachments)
             .flat_map(|attachment| &attachment.addresses);
-        let of_services = services
-            .iter()
-            .flat_map(|service| &service.endpoint.virtual_ips)
-            .map(|ip| &ip.address);
+        let of_services = services.iter().flat_map(|service| &service.endpoint.virtual_ips).map(|ip| &ip.address);
         let of_networks = configs().flat_map(|it| it.auxiliary.values().chain([&it.gateway]));
         let used = of_tasks.chain(of_services).chain(of_networks);
         Ok(SwarmAddresses {
-            subnets: configs()
-                .filter_map(|config| config.subnet.as_deref()?.parse().ok())
-                .collect(),
-            used: used
-                .filter_map(|text| text.split('/').next()?.parse().ok())
-                .collect(),
+            subnets: configs().filter_map(|config| config.subnet.as_deref()?.parse().ok()).collect(),
+            used: used.filter_map(|text| text.split('/').next()?.parse().ok()).collect(),
         })
     }
 }
@@ -77,20 +65,18 @@ mod tests {
     #[tokio::test]
     async fn only_addresses_of_ended_or_forgotten_tasks_are_unused() {
         let fake = FakeDocker::start();
-        let task = |state, addr| json!({ "Status": { "State": state }, "NetworksAttachments": [{ "Addresses": [addr] }] });
-        let config = json!({ "Subnet": "10.9.0.0/29", "Gateway": "10.9.0.1", "AuxiliaryAddresses": { "a": "10.9.0.2" } });
+        let task =
+            |state, addr| json!({ "Status": { "State": state }, "NetworksAttachments": [{ "Addresses": [addr] }] });
+        let config =
+            json!({ "Subnet": "10.9.0.0/29", "Gateway": "10.9.0.1", "AuxiliaryAddresses": { "a": "10.9.0.2" } });
         {
             let mut contents = fake.contents();
             contents.networks = vec![
                 json!({ "Driver": "ours", "Scope": "swarm", "IPAM": { "Config": [config] } }),
                 json!({ "Driver": "overlay", "Scope": "swarm", "IPAM": { "Config": [{ "Subnet": "10.9.0.8/29" }] } }),
             ];
-            contents.tasks = vec![
-                task("pending", "10.9.0.3/29"),
-                task("failed", "10.9.0.4/29"),
-            ];
-            contents.services =
-                vec![json!({ "Endpoint": { "VirtualIPs": [{ "Addr": "10.9.0.5/29" }] } })];
+            contents.tasks = vec![task("pending", "10.9.0.3/29"), task("failed", "10.9.0.4/29")];
+            contents.services = vec![json!({ "Endpoint": { "VirtualIPs": [{ "Addr": "10.9.0.5/29" }] } })];
         }
         let docker = fake.open().await;
         let swarm = docker.swarm_addresses(|it| it == "ours").await.unwrap();

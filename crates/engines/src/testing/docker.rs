@@ -20,8 +20,7 @@ use tokio::sync::mpsc;
 use crate::docker_client::Docker;
 
 /// The endpoint of each container that is on a network.
-pub(crate) const ENDPOINT: &str =
-    "cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91";
+pub(crate) const ENDPOINT: &str = "cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91aa3708f1cb91";
 
 /// What Docker has, and where it tells of events.
 #[derive(Default)]
@@ -64,11 +63,7 @@ impl FakeDocker {
         let socket = dir.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         tokio::spawn(async move { axum::serve(listener, routes).await });
-        Self {
-            contents,
-            socket,
-            _dir: dir,
-        }
+        Self { contents, socket, _dir: dir }
     }
 
     pub(crate) async fn open(&self) -> Docker {
@@ -82,11 +77,7 @@ impl FakeDocker {
     /// A container on a network of Docker's, or on none.
     pub(crate) fn put(&self, id: &'static str, name: &str, running: bool, address: &str) {
         let end = json!({ "EndpointID": ENDPOINT, "IPAddress": address, "Aliases": ["www"] });
-        let networks = if address.is_empty() {
-            json!({})
-        } else {
-            json!({ "n": end })
-        };
+        let networks = if address.is_empty() { json!({}) } else { json!({ "n": end }) };
         let container = json!({
             "Id": id, "Names": [format!("/{name}")], "Name": format!("/{name}"),
             "State": if running { "running" } else { "exited" },
@@ -111,19 +102,13 @@ impl FakeDocker {
 
 type Shared = State<Arc<Mutex<Contents>>>;
 
-async fn list(
-    State(contents): Shared,
-    Query(query): Query<BTreeMap<String, String>>,
-) -> Json<Vec<Value>> {
+async fn list(State(contents): Shared, Query(query): Query<BTreeMap<String, String>>) -> Json<Vec<Value>> {
     let filters = query.get("filters").map_or("{}", String::as_str);
     let filters: Value = serde_json::from_str(filters).unwrap();
     let network = filters["network"][0].as_str();
     let status = filters["status"][0].as_str();
     let wanted = |container: &&Value| {
-        let mut ends = container["NetworkSettings"]["Networks"]
-            .as_object()
-            .into_iter()
-            .flat_map(|ends| ends.values());
+        let mut ends = container["NetworkSettings"]["Networks"].as_object().into_iter().flat_map(|ends| ends.values());
         network.is_none_or(|network| ends.any(|end| end["NetworkID"] == network))
             && status.is_none_or(|status| container["State"] == status)
     };
@@ -177,11 +162,7 @@ async fn create_network(State(contents): Shared, Json(mut asked): Json<Value>) -
     let id = format!("made{}", contents.networks.len());
     asked["Id"] = id.clone().into();
     contents.networks.push(asked);
-    (
-        StatusCode::CREATED,
-        Json(json!({ "Id": id, "Warning": "" })),
-    )
-        .into_response()
+    (StatusCode::CREATED, Json(json!({ "Id": id, "Warning": "" }))).into_response()
 }
 
 async fn remove_network(State(contents): Shared, Path(id): Path<String>) -> StatusCode {

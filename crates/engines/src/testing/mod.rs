@@ -13,9 +13,8 @@ use tempfile::TempDir;
 use tokio::net::UnixListener;
 use weft_api::policy::SetLabels;
 use weft_api::types::{
-    AddName, AddPool, Address, Addresses, Allocate, Bind, Claim, Expose, Hide, Holders,
-    JoinNetwork, Network, NetworkUsers, Pool, RemoveNames, RemovedNames, Unbind, UsedNetwork,
-    UsedNetworks,
+    AddName, AddPool, Address, Addresses, Allocate, Bind, Claim, Expose, Hide, Holders, JoinNetwork, Network,
+    NetworkUsers, Pool, RemoveNames, RemovedNames, Unbind, UsedNetwork, UsedNetworks,
 };
 use weft_api::{Cidr, Client, ContainerId, routes};
 use weft_wire::NetworkKey;
@@ -104,11 +103,7 @@ impl FakeRouter {
         let socket = dir.path().join("weft.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         tokio::spawn(async move { axum::serve(listener, router).await });
-        Self {
-            books,
-            client: Client::new(socket),
-            _dir: dir,
-        }
+        Self { books, client: Client::new(socket), _dir: dir }
     }
 
     pub(crate) fn books(&self) -> MutexGuard<'_, Books> {
@@ -196,9 +191,11 @@ async fn status(State(books): State<Shared>) -> Response {
             "origin": "02:00:00:00:00:01", "address": name.addr })
     };
     let entries: Vec<_> = books.names.iter().map(entry).collect();
-    let dns = books.network.domain.as_ref().map(|domain| {
-        json!({ "domain": domain, "addresses": [], "upstream": [], "ttl": 1, "entries": entries })
-    });
+    let dns = books
+        .network
+        .domain
+        .as_ref()
+        .map(|domain| json!({ "domain": domain, "addresses": [], "upstream": [], "ttl": 1, "entries": entries }));
     Json(json!({
         "version": "0.1.0", "router": router, "ipam": ipam, "dns": dns,
         "network": books.network, "warnings": [],
@@ -207,13 +204,7 @@ async fn status(State(books): State<Shared>) -> Response {
 }
 
 async fn held(State(books): State<Shared>, Path(id): Path<ContainerId>) -> Json<Addresses> {
-    let cidrs = books
-        .lock()
-        .unwrap()
-        .held
-        .get(&id)
-        .cloned()
-        .unwrap_or_default();
+    let cidrs = books.lock().unwrap().held.get(&id).cloned().unwrap_or_default();
     Json(Addresses { cidrs })
 }
 
@@ -266,10 +257,7 @@ async fn join(
     Json(network_as(&books, &key))
 }
 
-async fn leave(
-    State(books): State<Shared>,
-    Path((key, user)): Path<(String, ContainerId)>,
-) -> StatusCode {
+async fn leave(State(books): State<Shared>, Path((key, user)): Path<(String, ContainerId)>) -> StatusCode {
     let key: NetworkKey = key.parse().unwrap();
     books.lock().unwrap().users.remove(&(user, key));
     StatusCode::NO_CONTENT
@@ -281,25 +269,15 @@ async fn network_users(State(books): State<Shared>) -> Json<NetworkUsers> {
     Json(NetworkUsers { users })
 }
 
-async fn networks_of(
-    State(books): State<Shared>,
-    Path(user): Path<ContainerId>,
-) -> Json<UsedNetworks> {
+async fn networks_of(State(books): State<Shared>, Path(user): Path<ContainerId>) -> Json<UsedNetworks> {
     let books = books.lock().unwrap();
     let used = books.users.iter().filter(|((by, _), _)| *by == user);
-    let networks = used.map(|((_, key), multicast)| UsedNetwork {
-        network: network_as(&books, key),
-        multicast: *multicast,
-    });
-    Json(UsedNetworks {
-        networks: networks.collect(),
-    })
+    let networks =
+        used.map(|((_, key), multicast)| UsedNetwork { network: network_as(&books, key), multicast: *multicast });
+    Json(UsedNetworks { networks: networks.collect() })
 }
 
-async fn add_pool(
-    State(books): State<Shared>,
-    Json(AddPool { subnet }): Json<AddPool>,
-) -> Json<Pool> {
+async fn add_pool(State(books): State<Shared>, Json(AddPool { subnet }): Json<AddPool>) -> Json<Pool> {
     books.lock().unwrap().pools.push(subnet);
     Json(Pool { pool: subnet })
 }
@@ -325,19 +303,12 @@ async fn claim(
     Json(Address { cidr }).into_response()
 }
 
-async fn free(
-    State(books): State<Shared>,
-    Path((id, addr)): Path<(ContainerId, IpAddr)>,
-) -> Response {
+async fn free(State(books): State<Shared>, Path((id, addr)): Path<(ContainerId, IpAddr)>) -> Response {
     let mut books = books.lock().unwrap();
     for binding in &mut books.bindings {
-        binding
-            .addresses
-            .retain(|bound| binding.container != id || *bound != addr);
+        binding.addresses.retain(|bound| binding.container != id || *bound != addr);
     }
-    books
-        .bindings
-        .retain(|binding| !binding.addresses.is_empty());
+    books.bindings.retain(|binding| !binding.addresses.is_empty());
     let held = books.held.entry(id).or_default();
     let before = held.len();
     held.retain(|cidr| cidr.addr() != addr);
@@ -373,20 +344,11 @@ async fn add_name(State(books): State<Shared>, Json(name): Json<AddName>) -> Res
     StatusCode::NO_CONTENT.into_response()
 }
 
-async fn remove_names(
-    State(books): State<Shared>,
-    Json(filter): Json<RemoveNames>,
-) -> Json<RemovedNames> {
+async fn remove_names(State(books): State<Shared>, Json(filter): Json<RemoveNames>) -> Json<RemovedNames> {
     let mut books = books.lock().unwrap();
     let stays = |name: &AddName| {
-        filter
-            .name
-            .as_ref()
-            .is_some_and(|wanted| *wanted != name.name)
-            || filter
-                .container
-                .as_ref()
-                .is_some_and(|wanted| *wanted != name.container)
+        filter.name.as_ref().is_some_and(|wanted| *wanted != name.name)
+            || filter.container.as_ref().is_some_and(|wanted| *wanted != name.container)
             || filter.addr.is_some_and(|wanted| wanted != name.addr)
     };
     books.retain_suspended_names(stays);
@@ -407,20 +369,14 @@ async fn bind(State(books): State<Shared>, Json(binding): Json<Bind>) -> Respons
     StatusCode::NO_CONTENT.into_response()
 }
 
-async fn set_labels(
-    State(books): State<Shared>,
-    Path(id): Path<ContainerId>,
-    Json(request): Json<SetLabels>,
-) {
+async fn set_labels(State(books): State<Shared>, Path(id): Path<ContainerId>, Json(request): Json<SetLabels>) {
     let request = request.engine.unwrap_or_default();
     books.lock().unwrap().labels.insert(id, request);
 }
 
 async fn unbind(State(books): State<Shared>, Json(gone): Json<Unbind>) -> StatusCode {
     let mut books = books.lock().unwrap();
-    books
-        .bindings
-        .retain(|binding| binding.container != gone.container);
+    books.bindings.retain(|binding| binding.container != gone.container);
     StatusCode::NO_CONTENT
 }
 

@@ -25,18 +25,13 @@ type Test<'a> = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()> + 'a>> + Sen
 
 fn run_boxed(test: Test<'_>) {
     if !weft_linux::has_net_admin() {
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "CI runs these tests as root"
-        );
+        assert!(std::env::var_os("CI").is_none(), "CI runs these tests as root");
         eprintln!("skipped: needs CAP_NET_ADMIN");
         return;
     }
     let host = NetNs::create().unwrap();
     let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.unwrap().block_on(async {
             let links = Netlink::new().unwrap();
             links.add_bridge("weft").await.unwrap();
@@ -62,12 +57,7 @@ pub(crate) fn container() -> Netns {
     let path = dir.path().join("c1");
     let fd = format!("/proc/self/fd/{}", ns.as_fd().as_raw_fd());
     symlink(fd, &path).unwrap();
-    Netns {
-        ns,
-        target: Target::NetNs(path.clone()),
-        path,
-        _dir: dir,
-    }
+    Netns { ns, target: Target::NetNs(path.clone()), path, _dir: dir }
 }
 
 impl Netns {

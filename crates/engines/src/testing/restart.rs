@@ -21,25 +21,16 @@ pub(crate) struct Kept {
 }
 
 pub(super) fn routes() -> Router<Shared> {
-    Router::new()
-        .route(routes::ATTACHMENTS, get(attachments).put(keep))
-        .route(routes::NAMES, delete(suspend_names))
+    Router::new().route(routes::ATTACHMENTS, get(attachments).put(keep)).route(routes::NAMES, delete(suspend_names))
 }
 
-async fn keep(
-    State(books): State<Shared>,
-    Path(id): Path<ContainerId>,
-    Json(request): Json<Attachment>,
-) -> StatusCode {
+async fn keep(State(books): State<Shared>, Path(id): Path<ContainerId>, Json(request): Json<Attachment>) -> StatusCode {
     let kept = &mut books.lock().unwrap().kept.attachments;
     kept.entry(id).or_default().push(request);
     StatusCode::NO_CONTENT
 }
 
-async fn attachments(
-    State(books): State<Shared>,
-    Path(id): Path<ContainerId>,
-) -> Json<Attachments> {
+async fn attachments(State(books): State<Shared>, Path(id): Path<ContainerId>) -> Json<Attachments> {
     let books = books.lock().unwrap();
     let mut names = books.names.iter().chain(&books.kept.names);
     Json(Attachments {

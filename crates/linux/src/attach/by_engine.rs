@@ -22,13 +22,7 @@ pub async fn expect_addresses(
     mtu: u32,
     addresses: &[(IpAddr, u8)],
 ) -> Result<(), NetlinkError> {
-    let record = Record {
-        mac,
-        addresses: addresses.to_vec(),
-        mtu,
-        is_awaited: true,
-        ..Record::default()
-    };
+    let record = Record { mac, addresses: addresses.to_vec(), mtu, is_awaited: true, ..Record::default() };
     record.write(links, link).await
 }
 

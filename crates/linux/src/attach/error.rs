@@ -26,14 +26,10 @@ pub enum AttachError {
     #[error("there is no bridge {0}: is the router running? start it with `weft launch`")]
     NoBridge(String),
     /// The host's end would have the name of another link.
-    #[error(
-        "there is a link {0} on the host already: remove it with `ip link delete {0}` if it is a leftover"
-    )]
+    #[error("there is a link {0} on the host already: remove it with `ip link delete {0}` if it is a leftover")]
     HostNameTaken(String),
     /// The container has an interface of this name that is not ours.
-    #[error(
-        "the container has an interface {ifname} that does not lead to the bridge {bridge}: remove or rename it"
-    )]
+    #[error("the container has an interface {ifname} that does not lead to the bridge {bridge}: remove or rename it")]
     Foreign {
         /// Its name.
         ifname: String,

@@ -20,18 +20,13 @@ pub(crate) async fn other_links(
     let host_id = there.namespace_id(host_ns).await?;
     let mut found = Vec::new();
     for link in links.iter().filter(|link| leads_out(link)) {
-        let address = addresses
-            .iter()
-            .find(|(index, _)| *index == link.header.index);
+        let address = addresses.iter().find(|(index, _)| *index == link.header.index);
         let Some(&(_, (addr, prefix))) = address else {
             continue;
         };
         let ends_on_host = is_kind(link, &InfoKind::Veth) && peer_namespace_of(link) == host_id;
         let end = link_at(host, peer_of(link).filter(|_| ends_on_host)).await?;
-        if end
-            .as_ref()
-            .is_some_and(|end| name_of(end).starts_with(OUR_PORTS))
-        {
+        if end.as_ref().is_some_and(|end| name_of(end).starts_with(OUR_PORTS)) {
             continue;
         }
         let bridge = link_at(host, end.as_ref().and_then(master_of)).await?;

@@ -39,15 +39,10 @@ impl Record {
     /// Reads a link's record; `None` if weft did not configure the link.
     pub(crate) fn read(link: &LinkMessage) -> Option<Self> {
         let mut words = note_at(link)?.strip_prefix(BEGIN)?.split(' ');
-        let mut record = Self {
-            mac: words.next()?.parse().ok()?,
-            ..Self::default()
-        };
+        let mut record = Self { mac: words.next()?.parse().ok()?, ..Self::default() };
         for word in words {
             record.addresses.extend(cidr(word));
-            let route = word
-                .strip_prefix(ROUTE)
-                .and_then(|word| word.split_once('>'));
+            let route = word.strip_prefix(ROUTE).and_then(|word| word.split_once('>'));
             let route = route.and_then(|(to, via)| Some((cidr(to)?, via.parse().ok()?)));
             record.routes.extend(route);
             let mtu = word.strip_prefix(MTU).and_then(|mtu| mtu.parse().ok());
@@ -110,11 +105,7 @@ fn cidr(word: &str) -> Option<(IpAddr, u8)> {
 }
 
 /// Adds an interface's new configuration to its existing record.
-pub(super) async fn add(
-    there: &Netlink,
-    mac: MacAddr,
-    spec: &AttachSpec,
-) -> Result<(), NetlinkError> {
+pub(super) async fn add(there: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Result<(), NetlinkError> {
     let before = Record::read(&there.link(&spec.ifname).await?);
     let mut record = before.unwrap_or_default();
     record.mac = mac;
@@ -132,17 +123,11 @@ pub(super) async fn add(
 }
 
 /// Removes these addresses from the record. Call this before removing them from the interface.
-pub(super) async fn strike(
-    there: &Netlink,
-    ifname: &str,
-    gone: &[(IpAddr, u8)],
-) -> Result<(), NetlinkError> {
+pub(super) async fn strike(there: &Netlink, ifname: &str, gone: &[(IpAddr, u8)]) -> Result<(), NetlinkError> {
     let Some(mut record) = Record::read(&there.link(ifname).await?) else {
         return Ok(());
     };
-    record
-        .addresses
-        .retain(|(addr, _)| !gone.iter().any(|(other, _)| other == addr));
+    record.addresses.retain(|(addr, _)| !gone.iter().any(|(other, _)| other == addr));
     record.write(there, ifname).await
 }
 
@@ -165,8 +150,7 @@ mod tests {
 
     fn read(text: &str) -> Option<Record> {
         let mut link = LinkMessage::default();
-        link.attributes
-            .push(LinkAttribute::IfAlias(text.to_owned()));
+        link.attributes.push(LinkAttribute::IfAlias(text.to_owned()));
         Record::read(&link)
     }
 
@@ -174,10 +158,7 @@ mod tests {
     fn a_record_is_read_as_it_was_written() {
         let mut record = Record {
             mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 7]),
-            addresses: vec![
-                ([10, 32, 0, 1].into(), 12),
-                ("fd00::1".parse().unwrap(), 64),
-            ],
+            addresses: vec![([10, 32, 0, 1].into(), 12), ("fd00::1".parse().unwrap(), 64)],
             multicast: true,
             dns: Some([169, 254, 67, 83].into()),
             reflect: true,
@@ -196,9 +177,6 @@ mod tests {
         }
         record.addresses = (0..64).map(|n| ([10, 32, 100, n].into(), 12)).collect();
         let long = record.text();
-        assert!(
-            long.len() <= MAX_NOTE && long.ends_with(">10.32.0.9"),
-            "{long}"
-        );
+        assert!(long.len() <= MAX_NOTE && long.ends_with(">10.32.0.9"), "{long}");
     }
 }

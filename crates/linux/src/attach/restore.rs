@@ -42,11 +42,7 @@ pub(crate) struct Restored {
 ///
 /// # Errors
 /// If the kernel refuses.
-pub(crate) async fn restore(
-    host: &Netlink,
-    there: &Netlink,
-    place: &Place,
-) -> Result<Option<Restored>, AttachError> {
+pub(crate) async fn restore(host: &Netlink, there: &Netlink, place: &Place) -> Result<Option<Restored>, AttachError> {
     let _alone = ALONE.lock().await;
     let links = there.all_links().await?;
     let Some(link) = links.iter().find(|link| link.header.index == place.index) else {
@@ -71,12 +67,7 @@ pub(crate) async fn restore(
         record.mtu = place.mtu;
         record.write(there, name_of(link)).await?;
     }
-    let look = Look {
-        there,
-        link,
-        ifname: name_of(link),
-        record: &record,
-    };
+    let look = Look { there, link, ifname: name_of(link), record: &record };
     let mut missed = look.link(place.mtu, follows).await?;
     missed.extend(look.addresses(&has).await?);
     missed.extend(look.routes().await?);
@@ -183,11 +174,7 @@ impl Look<'_> {
                 self.there.add_address(self.ifname, *addr, *prefix).await?;
                 missed.push(format!("the address {addr}/{prefix}"));
             }
-            if self
-                .there
-                .add_subnet_route(self.ifname, *addr, *prefix)
-                .await?
-            {
+            if self.there.add_subnet_route(self.ifname, *addr, *prefix).await? {
                 missed.push(format!("the route to the subnet of {addr}/{prefix}"));
             }
         }
@@ -207,9 +194,7 @@ impl Look<'_> {
         let mut missed = Vec::new();
         for (subnet, gateway) in direct.chain(routes.map(|(to, via)| (*to, Some(*via)))) {
             let leads = |route: &RouteMessage| {
-                table_of(route) == MAIN
-                    && route.header.kind == RouteType::Unicast
-                    && destination_of(route) == subnet
+                table_of(route) == MAIN && route.header.kind == RouteType::Unicast && destination_of(route) == subnet
             };
             if !there.iter().any(leads) {
                 let route = Route::new(subnet, gateway, self.link.header.index);

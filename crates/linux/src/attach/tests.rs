@@ -46,11 +46,7 @@ fn spec(number: u8, addresses: &[&str]) -> AttachSpec {
 
 async fn make_bridge(netlink: &Netlink) {
     let mac = MacAddr::from_bytes([0x7a, 0, 0, 0, 0, 9]);
-    let config = BridgeConfig {
-        name: "weft".to_owned(),
-        mac,
-        mtu: 1376,
-    };
+    let config = BridgeConfig { name: "weft".to_owned(), mac, mtu: 1376 };
     ensure_bridge(netlink, &config).await.unwrap();
 }
 
@@ -85,11 +81,7 @@ fn an_attached_container_has_what_was_asked_for() {
         let wanted = spec(1, &["10.32.0.1/12", "10.99.0.1/16", "fd00::1/64"]);
         let attached = attach(&ns, &wanted).await.unwrap();
         assert_eq!(attached.host_ifname, "weftpl1");
-        let view = InterfaceView {
-            name: "ethwe".to_owned(),
-            mac: attached.mac,
-            addresses: wanted.addresses.clone(),
-        };
+        let view = InterfaceView { name: "ethwe".to_owned(), mac: attached.mac, addresses: wanted.addresses.clone() };
         assert_eq!(inspect(&ns, "ethwe").await.unwrap(), [view]);
         let ways = routes(&ns).await;
         for way in [(MULTICAST, 4), (DNS, 32), (Ipv4Addr::new(10, 32, 0, 0), 12)] {
@@ -97,13 +89,8 @@ fn an_attached_container_has_what_was_asked_for() {
         }
         let port = netlink.link("weftpl1").await.unwrap();
         assert_eq!(mtu_of(&port), Some(1376));
-        assert_eq!(
-            master_of(&port),
-            Some(netlink.link_index("weft").await.unwrap())
-        );
-        let inside = with_netlink(&ns, async |_, there| {
-            mtu_of(&there.link("ethwe").await.unwrap())
-        });
+        assert_eq!(master_of(&port), Some(netlink.link_index("weft").await.unwrap()));
+        let inside = with_netlink(&ns, async |_, there| mtu_of(&there.link("ethwe").await.unwrap()));
         assert_eq!(inside.await.unwrap(), Some(1376));
     });
 }
@@ -115,10 +102,7 @@ fn super_frames_are_as_long_as_a_train_if_the_router_sends_them() {
         let mut longest = Vec::new();
         for (number, trains) in [(1, true), (2, false)] {
             let ns = NetNs::create().unwrap();
-            let wanted = AttachSpec {
-                trains,
-                ..spec(number, &["10.32.0.1/12"])
-            };
+            let wanted = AttachSpec { trains, ..spec(number, &["10.32.0.1/12"]) };
             attach(&ns, &wanted).await.unwrap();
             let most = with_netlink(&ns, async |_, there| {
                 let link = there.link("ethwe").await.unwrap();
@@ -137,17 +121,10 @@ fn containers_reach_each_other_at_once() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
         let (one, other) = (NetNs::create().unwrap(), NetNs::create().unwrap());
-        attach(&one, &spec(1, &["10.32.0.1/12", "fd00::1/64"]))
-            .await
-            .unwrap();
-        attach(&other, &spec(2, &["10.32.0.2/12", "fd00::2/64"]))
-            .await
-            .unwrap();
+        attach(&one, &spec(1, &["10.32.0.1/12", "fd00::1/64"])).await.unwrap();
+        attach(&other, &spec(2, &["10.32.0.2/12", "fd00::2/64"])).await.unwrap();
         let mut buf = [0; 2048];
-        for (from, to) in [
-            ("10.32.0.1:7000", "10.32.0.2:7000"),
-            ("[fd00::1]:7000", "[fd00::2]:7000"),
-        ] {
+        for (from, to) in [("10.32.0.1:7000", "10.32.0.2:7000"), ("[fd00::1]:7000", "[fd00::2]:7000")] {
             let (client, server) = (udp_in(&one, from), udp_in(&other, to));
             // As long as one frame takes, with IPv6.
             client.send_to(&[7; 1376 - 48], to).unwrap();
@@ -169,11 +146,7 @@ fn broadcast_and_multicast_leave_by_the_interface() {
         let (client, server) = (udp_in(&one, "0.0.0.0:7000"), udp_in(&other, "0.0.0.0:7000"));
         client.set_broadcast(true).unwrap();
         let group = Ipv4Addr::new(239, 1, 2, 3);
-        run_in(&other, || {
-            server.join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED)
-        })
-        .unwrap()
-        .unwrap();
+        run_in(&other, || server.join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED)).unwrap().unwrap();
         let mut buf = [0; 64];
         for to in ["10.47.255.255:7000", "239.1.2.3:7000"] {
             client.send_to(b"all", to).unwrap();
@@ -187,15 +160,10 @@ fn broadcast_and_multicast_leave_by_the_interface() {
 fn the_resolvers_address_is_reached_whatever_the_subnet() {
     testing::in_namespace(async |netlink, host| {
         make_bridge(&netlink).await;
-        dns_address(&netlink, &["weft"], DNS, &[cidr("10.32.0.0/12")])
-            .await
-            .unwrap();
+        dns_address(&netlink, &["weft"], DNS, &[cidr("10.32.0.0/12")]).await.unwrap();
         let ns = NetNs::create().unwrap();
         attach(&ns, &spec(1, &["10.33.7.1/24"])).await.unwrap();
-        let (server, client) = (
-            udp_in(&host, "169.254.67.83:53"),
-            udp_in(&ns, "0.0.0.0:7000"),
-        );
+        let (server, client) = (udp_in(&host, "169.254.67.83:53"), udp_in(&ns, "0.0.0.0:7000"));
         client.send_to(b"who", "169.254.67.83:53").unwrap();
         let mut buf = [0; 64];
         let (_, from) = server.recv_from(&mut buf).unwrap();
@@ -212,9 +180,7 @@ fn a_second_attach_only_adds_addresses() {
         make_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         let first = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
-        let again = attach(&ns, &spec(2, &["10.32.0.1/12", "10.32.0.2/12"]))
-            .await
-            .unwrap();
+        let again = attach(&ns, &spec(2, &["10.32.0.1/12", "10.32.0.2/12"])).await.unwrap();
         assert_eq!(again, first);
         assert!(!netlink.exists("weftpl2").await.unwrap());
         let view = inspect(&ns, "ethwe").await.unwrap().remove(0);
@@ -241,30 +207,19 @@ fn the_interface_goes_with_its_last_address() {
         make_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         let (first, second) = (cidr("10.32.0.1/12"), cidr("10.32.0.2/12"));
-        attach(&ns, &spec(1, &["10.32.0.1/12", "10.32.0.2/12"]))
-            .await
-            .unwrap();
+        attach(&ns, &spec(1, &["10.32.0.1/12", "10.32.0.2/12"])).await.unwrap();
         let never = cidr("10.32.0.3/12");
-        assert_eq!(
-            detach(&ns, "ethwe", Some(&[first, never])).await.unwrap(),
-            [first]
-        );
+        assert_eq!(detach(&ns, "ethwe", Some(&[first, never])).await.unwrap(), [first]);
         // The second was in the same subnet, and the routes are the interface's.
         assert_eq!(inspect(&ns, "ethwe").await.unwrap()[0].addresses, [second]);
         assert!(routes(&ns).await.contains(&(DNS, 32)));
-        assert_eq!(
-            detach(&ns, "ethwe", Some(&[second])).await.unwrap(),
-            [second]
-        );
+        assert_eq!(detach(&ns, "ethwe", Some(&[second])).await.unwrap(), [second]);
         assert_eq!(inspect(&ns, "ethwe").await.unwrap(), []);
         assert!(!netlink.exists("weftpl1").await.unwrap());
         assert_eq!(detach(&ns, "ethwe", None).await.unwrap(), []);
         attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
         assert_eq!(detach(&ns, "ethwe", None).await.unwrap(), [first]);
-        assert_eq!(
-            netlink.list_links("weftpl").await.unwrap(),
-            Vec::<String>::new()
-        );
+        assert_eq!(netlink.list_links("weftpl").await.unwrap(), Vec::<String>::new());
     });
 }
 
@@ -290,28 +245,10 @@ fn a_failed_attach_leaves_nothing_behind() {
         let error = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap_err();
         assert!(matches!(error, AttachError::NoBridge(_)), "{error}");
         make_bridge(&netlink).await;
-        let error = attach(&ns, &spec(1, &["10.32.0.1/12", "10.32.0.2/33"]))
-            .await
-            .unwrap_err();
-        assert!(
-            error
-                .to_string()
-                .starts_with("cannot add the address 10.32.0.2/33"),
-            "{error}"
-        );
-        let error = attach(
-            &ns,
-            &AttachSpec {
-                mtu: 70_000,
-                ..spec(1, &[])
-            },
-        )
-        .await
-        .unwrap_err();
-        assert!(
-            error.to_string().starts_with("cannot add the veth pair"),
-            "{error}"
-        );
+        let error = attach(&ns, &spec(1, &["10.32.0.1/12", "10.32.0.2/33"])).await.unwrap_err();
+        assert!(error.to_string().starts_with("cannot add the address 10.32.0.2/33"), "{error}");
+        let error = attach(&ns, &AttachSpec { mtu: 70_000, ..spec(1, &[]) }).await.unwrap_err();
+        assert!(error.to_string().starts_with("cannot add the veth pair"), "{error}");
         assert_eq!(netlink.list_links("").await.unwrap(), ["lo", "weft"]);
         assert_eq!(inspect(&ns, "ethwe").await.unwrap(), []);
     });
@@ -324,10 +261,7 @@ fn a_failed_second_attach_leaves_the_first() {
         let ns = NetNs::create().unwrap();
         attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
         attach(&ns, &spec(1, &["10.32.0.2/33"])).await.unwrap_err();
-        assert_eq!(
-            inspect(&ns, "ethwe").await.unwrap()[0].addresses,
-            [cidr("10.32.0.1/12")]
-        );
+        assert_eq!(inspect(&ns, "ethwe").await.unwrap()[0].addresses, [cidr("10.32.0.1/12")]);
     });
 }
 
@@ -350,14 +284,9 @@ fn interfaces_and_names_of_others_are_not_touched() {
             // As a caller does to undo a failed attach.
             assert_eq!(detach(&ns, "ethwe", None).await.unwrap(), []);
             assert_eq!(inspect(&ns, "ethwe").await.unwrap().len(), 1);
-            with_netlink(&ns, async |_, there| there.del_link("ethwe").await)
-                .await
-                .unwrap()
-                .unwrap();
+            with_netlink(&ns, async |_, there| there.del_link("ethwe").await).await.unwrap().unwrap();
         }
-        let error = attach(&host, &spec(2, &["10.32.0.1/12"]))
-            .await
-            .unwrap_err();
+        let error = attach(&host, &spec(2, &["10.32.0.1/12"])).await.unwrap_err();
         assert!(matches!(error, AttachError::HostNetwork), "{error}");
     });
 }
@@ -370,15 +299,9 @@ fn a_container_whose_bridge_went_away_is_plugged_in_again() {
         let first = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
         netlink.del_link("weft").await.unwrap();
         make_bridge(&netlink).await;
-        assert_eq!(
-            attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap(),
-            first
-        );
+        assert_eq!(attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap(), first);
         let port = netlink.link("weftpl1").await.unwrap();
-        assert_eq!(
-            master_of(&port),
-            Some(netlink.link_index("weft").await.unwrap())
-        );
+        assert_eq!(master_of(&port), Some(netlink.link_index("weft").await.unwrap()));
     });
 }
 
@@ -387,20 +310,13 @@ fn neighbours_that_knew_the_address_before_are_told() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
         let watcher = NetNs::create().unwrap();
-        attach(&watcher, &spec(1, &["10.32.0.1/12", "fd00::1/64"]))
-            .await
-            .unwrap();
+        attach(&watcher, &spec(1, &["10.32.0.1/12", "fd00::1/64"])).await.unwrap();
         let mut buf = [0; 64];
         for number in 2..5 {
             // Each comes with the addresses of the one before and a MAC of its own.
             let ns = NetNs::create().unwrap();
-            attach(&ns, &spec(number, &["10.32.0.2/12", "fd00::2/64"]))
-                .await
-                .unwrap();
-            for (from, to) in [
-                ("10.32.0.1:0", "10.32.0.2:7000"),
-                ("[fd00::1]:0", "[fd00::2]:7000"),
-            ] {
+            attach(&ns, &spec(number, &["10.32.0.2/12", "fd00::2/64"])).await.unwrap();
+            for (from, to) in [("10.32.0.1:0", "10.32.0.2:7000"), ("[fd00::1]:0", "[fd00::2]:7000")] {
                 let (client, server) = (udp_in(&watcher, from), udp_in(&ns, to));
                 client.send_to(b"you", to).unwrap();
                 server.recv(&mut buf).unwrap();
@@ -446,11 +362,7 @@ fn an_attach_given_up_is_undone_by_detach() {
             let begun = attach(&ns, &wanted);
             let _ = tokio::time::timeout(Duration::from_micros(micros), begun).await;
             detach(&ns, "ethwe", Some(&wanted.addresses)).await.unwrap();
-            assert_eq!(
-                netlink.list_links("weftpl").await.unwrap(),
-                Vec::<String>::new(),
-                "{micros}"
-            );
+            assert_eq!(netlink.list_links("weftpl").await.unwrap(), Vec::<String>::new(), "{micros}");
         }
     });
 }
@@ -462,10 +374,8 @@ fn super_frames_cross_whole() {
         make_bridge(&netlink).await;
         let far = NetNs::create().unwrap();
         // Two bridges with a TAP each stand for two hosts; a thread each way for the routers.
-        let (near_tap, far_tap) = (
-            Tap::attach("weft-tap").unwrap(),
-            run_in(&far, || Tap::attach("weft-tap")).unwrap().unwrap(),
-        );
+        let (near_tap, far_tap) =
+            (Tap::attach("weft-tap").unwrap(), run_in(&far, || Tap::attach("weft-tap")).unwrap().unwrap());
         enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();
         let (one, other) = (NetNs::create().unwrap(), NetNs::create().unwrap());
         attach(&one, &spec(1, &["10.32.0.1/12"])).await.unwrap();
@@ -480,9 +390,7 @@ fn super_frames_cross_whole() {
         })
         .unwrap();
         wait_until_forwarding(&netlink, "weft-tap").await;
-        let listener = run_in(&other, || TcpListener::bind("10.32.0.2:7000"))
-            .unwrap()
-            .unwrap();
+        let listener = run_in(&other, || TcpListener::bind("10.32.0.2:7000")).unwrap().unwrap();
         let done = AtomicBool::new(false);
         let frames = thread::scope(|scope| {
             let forth = scope.spawn(|| pass_on(&near_tap, &far_tap, &done));
@@ -495,9 +403,7 @@ fn super_frames_cross_whole() {
                 bytes
             });
             let sent: Vec<u8> = (0..2_000_000_u32).map(|n| (n * 7 / 3) as u8).collect();
-            let mut stream = run_in(&one, || TcpStream::connect("10.32.0.2:7000"))
-                .unwrap()
-                .unwrap();
+            let mut stream = run_in(&one, || TcpStream::connect("10.32.0.2:7000")).unwrap().unwrap();
             stream.write_all(&sent).unwrap();
             drop(stream);
             assert!(received.join().unwrap() == sent);
@@ -551,11 +457,7 @@ fn routes_a_note_and_reflection_come_with_the_interface() {
             ..spec(1, &["10.32.0.1/12"])
         };
         attach(&ns, &wanted).await.unwrap();
-        assert!(
-            routes(&ns)
-                .await
-                .contains(&(Ipv4Addr::new(198, 18, 0, 0), 24))
-        );
+        assert!(routes(&ns).await.contains(&(Ipv4Addr::new(198, 18, 0, 0), 24)));
         let port = netlink.link("weftpl1").await.unwrap();
         assert_eq!(note_at(&port), Some("c1"));
         assert!(info_of(&port).iter().any(|info| {

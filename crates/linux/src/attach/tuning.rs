@@ -49,35 +49,20 @@ pub async fn tune(ns: &NetNs, ifname: &str, port: &str, tuning: Tuning) -> Resul
         if let Some(mtu) = tuning.mtu {
             there.set_mtu(&ifname, mtu).await?;
         }
-        for (netlink, end, rate) in [
-            (&host, &port, tuning.ingress_rate),
-            (&there, &ifname, tuning.egress_rate),
-        ] {
+        for (netlink, end, rate) in [(&host, &port, tuning.ingress_rate), (&there, &ifname, tuning.egress_rate)] {
             if let Some(bits) = rate {
                 netlink.limit(end, bits).await?;
             }
         }
         let index = there.link_index(&ifname).await?;
         for (subnet, gateway, options) in tuning.routes {
-            let route = Route {
-                table: options.table.unwrap_or(MAIN),
-                ..Route::new(subnet, Some(gateway), index)
-            };
-            let metrics = options
-                .mtu
-                .map(RouteMetric::Mtu)
-                .into_iter()
-                .chain(options.advmss.map(RouteMetric::Advmss));
+            let route = Route { table: options.table.unwrap_or(MAIN), ..Route::new(subnet, Some(gateway), index) };
+            let metrics = options.mtu.map(RouteMetric::Mtu).into_iter().chain(options.advmss.map(RouteMetric::Advmss));
             let mut message = route.message();
-            message
-                .attributes
-                .extend(options.priority.map(RouteAttribute::Priority));
-            message
-                .attributes
-                .push(RouteAttribute::Metrics(metrics.collect()));
+            message.attributes.extend(options.priority.map(RouteAttribute::Priority));
+            message.attributes.push(RouteAttribute::Metrics(metrics.collect()));
             let added = there.handle().route().add(message).execute().await;
-            let added: Result<(), _> =
-                added.to_unless(Errno::EEXIST, || format!("add the route {route}"));
+            let added: Result<(), _> = added.to_unless(Errno::EEXIST, || format!("add the route {route}"));
             added?;
         }
         Ok(())

@@ -58,20 +58,9 @@ struct Place {
 impl Default for Inbox {
     fn default() -> Self {
         // SAFETY: all zeroes is an empty address and an empty message.
-        let (sender, message) = unsafe {
-            (
-                MaybeUninit::zeroed().assume_init(),
-                MaybeUninit::zeroed().assume_init(),
-            )
-        };
-        let place = Place {
-            sender,
-            control: Control::default(),
-            part: libc::iovec {
-                iov_base: ptr::null_mut(),
-                iov_len: 0,
-            },
-        };
+        let (sender, message) = unsafe { (MaybeUninit::zeroed().assume_init(), MaybeUninit::zeroed().assume_init()) };
+        let place =
+            Place { sender, control: Control::default(), part: libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 } };
         Self {
             room: untouched_buffer(MAX_SINGLE * ROOM),
             places: vec![place; MAX_SINGLE].into(),
@@ -98,13 +87,7 @@ impl Inbox {
         // SAFETY: the descriptor is open, there are at least as many messages as the count passed, and their buffers
         // have the stated lengths and outlive the call.
         let count = unsafe {
-            libc::recvmmsg(
-                socket.as_raw_fd(),
-                self.messages.as_mut_ptr(),
-                self.most as _,
-                flags as _,
-                ptr::null_mut(),
-            )
+            libc::recvmmsg(socket.as_raw_fd(), self.messages.as_mut_ptr(), self.most as _, flags as _, ptr::null_mut())
         };
         let Ok(count) = usize::try_from(count) else {
             let error = io::Error::last_os_error();
@@ -160,12 +143,7 @@ fn read(message: &libc::mmsghdr, place: &Place) -> io::Result<Received> {
     };
     let from = from.as_socket().ok_or(io::ErrorKind::InvalidData)?;
     let len = message.msg_len as usize;
-    let mut received = Received {
-        len,
-        size: len,
-        from: canonical(from),
-        to: None,
-    };
+    let mut received = Received { len, size: len, from: canonical(from), to: None };
     note_control(&message.msg_hdr, &mut received);
     Ok(received)
 }

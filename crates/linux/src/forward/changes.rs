@@ -87,9 +87,7 @@ impl Routing {
         let links = links.filter(|link| !link.starts_with("veth"));
         Self {
             host: Ip::ALL.map(|ip| enabled_by(ip, ALL)),
-            links: links
-                .map(|link| (enabled_by(Ip::V4, &link), link))
-                .collect(),
+            links: links.map(|link| (enabled_by(Ip::V4, &link), link)).collect(),
         }
     }
 }

@@ -11,9 +11,7 @@ pub enum ForwardError {
     )]
     NoTool,
     /// The tool cannot be run, or refused.
-    #[error(
-        "frames between containers may be dropped by the host's packet filter: `{tool}`: {said}"
-    )]
+    #[error("frames between containers may be dropped by the host's packet filter: `{tool}`: {said}")]
     Refused {
         /// Which tool.
         tool: String,

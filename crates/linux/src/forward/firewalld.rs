@@ -39,8 +39,7 @@ pub(super) fn accept(bridge: &str, refusal: &Error) -> Result<Forwarding, Forwar
         }
         None => ask(&[IN_ZONE, &format!("--add-interface={bridge}")]),
     };
-    done.map(|_| Forwarding::NowAccepted)
-        .ok_or_else(|| trouble(bridge, refusal))
+    done.map(|_| Forwarding::NowAccepted).ok_or_else(|| trouble(bridge, refusal))
 }
 
 /// Reverts that.
@@ -50,10 +49,7 @@ pub(super) fn forget(bridge: &str) {
 }
 
 fn trouble(bridge: &str, refusal: &Error) -> ForwardError {
-    ForwardError::Firewalld {
-        bridge: bridge.to_owned(),
-        said: refusal.to_string(),
-    }
+    ForwardError::Firewalld { bridge: bridge.to_owned(), said: refusal.to_string() }
 }
 
 /// What firewalld answers; none if it refuses, is not there or takes too long.

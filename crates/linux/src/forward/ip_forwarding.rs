@@ -81,10 +81,7 @@ pub fn disable() -> io::Result<()> {
 }
 
 /// What the guard of an exposed host is built from. It covers each IP version that weft or its CNI plugin may enable.
-pub(crate) async fn guard(
-    netlink: &Netlink,
-    exposed: &Exposed,
-) -> Result<ForwardingGuard, NetlinkError> {
+pub(crate) async fn guard(netlink: &Netlink, exposed: &Exposed) -> Result<ForwardingGuard, NetlinkError> {
     let mut guard = ForwardingGuard::default();
     if enabled_by(Ip::V4, ALL) != EnabledBy::Others {
         let mut exempt = BTreeSet::from_iter(links(Ip::V4));

@@ -23,18 +23,10 @@ const PORTS: &str = "weft*";
 
 /// Inserts missing rules wherever traffic could be dropped. Chains of iptables are left to iptables if it is among
 /// these filters.
-pub(super) fn accept(
-    bridge: &str,
-    passes: &[Pass],
-    others: &[Filter],
-) -> Result<Forwarding, ForwardError> {
+pub(super) fn accept(bridge: &str, passes: &[Pass], others: &[Filter]) -> Result<Forwarding, ForwardError> {
     let mut found = Forwarding::NotFiltered;
     for chain in chains(Hook::Forward)? {
-        let passes = if chain.family == Family::Bridge {
-            BRIDGED
-        } else {
-            passes
-        };
+        let passes = if chain.family == Family::Bridge { BRIDGED } else { passes };
         if passes.is_empty() || others.iter().any(|filter| belongs_to(&chain, filter)) {
             continue;
         }
@@ -53,12 +45,7 @@ pub(super) fn accept(
 }
 
 /// Keeps one of our rules in its place in a chain with these rules.
-fn keep(
-    chain: &Chain,
-    rules: &[ListedRule],
-    bridge: &str,
-    pass: Pass,
-) -> Result<Forwarding, ForwardError> {
+fn keep(chain: &Chain, rules: &[ListedRule], bridge: &str, pass: Pass) -> Result<Forwarding, ForwardError> {
     let copies: Vec<_> = copies(rules, links(chain, bridge), pass).collect();
     // firewalld rejects in the chains of its zones, so the top is all that stands for its trusted zone.
     let is_first = pass == Pass::Across
@@ -78,24 +65,15 @@ fn keep(
     if pass != Pass::From && is_kept_by_iptables(chain, rules) {
         return Err(ForwardError::NoTool);
     }
-    let position = rules
-        .get(place.end)
-        .map_or(Position::Last, |next| Position::Before(next.handle));
+    let position = rules.get(place.end).map_or(Position::Last, |next| Position::Before(next.handle));
     let inserted = insert(chain, bridge, pass, position)?;
     chain.delete(copies.iter().map(|(_, rule)| rule.handle))?;
     Ok(inserted)
 }
 
 /// The copies of one of our rules, each with its position.
-fn copies<'a>(
-    rules: &'a [ListedRule],
-    links: &'a str,
-    pass: Pass,
-) -> impl Iterator<Item = (usize, &'a ListedRule)> {
-    rules
-        .iter()
-        .enumerate()
-        .filter(move |(_, rule)| is_ours(rule, links, pass))
+fn copies<'a>(rules: &'a [ListedRule], links: &'a str, pass: Pass) -> impl Iterator<Item = (usize, &'a ListedRule)> {
+    rules.iter().enumerate().filter(move |(_, rule)| is_ours(rule, links, pass))
 }
 
 /// Whether some iptables that weft cannot run keeps this chain. It would refuse the whole table from the moment that a
@@ -114,10 +92,7 @@ fn role(chain: &Chain, rule: &ListedRule) -> Role {
     else {
         return own_role(rule);
     };
-    let target = Chain {
-        name: name.clone(),
-        ..chain.clone()
-    };
+    let target = Chain { name: name.clone(), ..chain.clone() };
     match target.rules() {
         // The operator may fill an empty chain at any moment.
         Ok(rules) if !rules.is_empty() => Role::of_jump(rules.iter().map(own_role)),
@@ -151,10 +126,7 @@ pub(super) fn remove(bridge: &str, passes: &[Pass]) {
             continue;
         };
         for rule in chain.rules().unwrap_or_default() {
-            if passes
-                .iter()
-                .any(|pass| is_ours(&rule, links(&chain, bridge), *pass))
-            {
+            if passes.iter().any(|pass| is_ours(&rule, links(&chain, bridge), *pass)) {
                 // One that went meanwhile need not be deleted.
                 let _ = chain.delete([rule.handle]);
             }
@@ -193,10 +165,7 @@ pub(super) fn bridges() -> BTreeSet<String> {
         let (Term::Iifname(name) | Term::Oifname(name)) = rule.terms.first()? else {
             return None;
         };
-        Pass::ALL
-            .into_iter()
-            .any(|pass| is_ours(&rule, name, pass))
-            .then(|| name.clone())
+        Pass::ALL.into_iter().any(|pass| is_ours(&rule, name, pass)).then(|| name.clone())
     });
     named.filter(|name| name != PORTS).collect()
 }
@@ -210,11 +179,7 @@ fn belongs_to(chain: &Chain, filter: &Filter) -> bool {
 
 /// The links that our rules for a bridge name in this chain.
 fn links<'a>(chain: &Chain, bridge: &'a str) -> &'a str {
-    if chain.family == Family::Bridge {
-        PORTS
-    } else {
-        bridge
-    }
+    if chain.family == Family::Bridge { PORTS } else { bridge }
 }
 
 /// The matches of one of our rules, as the kernel lists them.
@@ -252,12 +217,7 @@ fn rule(links: &str, pass: Pass) -> Rule {
     matched.accept()
 }
 
-fn insert(
-    chain: &Chain,
-    bridge: &str,
-    pass: Pass,
-    position: Position,
-) -> Result<Forwarding, ForwardError> {
+fn insert(chain: &Chain, bridge: &str, pass: Pass, position: Position) -> Result<Forwarding, ForwardError> {
     match chain.insert(&rule(links(chain, bridge), pass), position, COMMENT) {
         Ok(()) => Ok(Forwarding::NowAccepted),
         // It may let nobody else into its table.
@@ -274,10 +234,7 @@ fn insert(
 
 /// Whether a rule drops or rejects unconditionally.
 fn drops_all(rule: &ListedRule) -> bool {
-    matches!(
-        rule.terms.last(),
-        Some(Term::Reject | Term::Verdict(Verdict::Drop))
-    ) && is_unconditional(rule)
+    matches!(rule.terms.last(), Some(Term::Reject | Term::Verdict(Verdict::Drop))) && is_unconditional(rule)
 }
 
 /// Whether every packet gets to a rule's last term. `nft` puts a match on the protocol before some kinds of `reject`.
@@ -286,8 +243,7 @@ fn is_unconditional(rule: &ListedRule) -> bool {
         return false;
     };
     before.iter().all(|term| {
-        matches!(term, Term::Counter | Term::Log | Term::Comment)
-            || (*last == Term::Reject && *term == Term::Protocol)
+        matches!(term, Term::Counter | Term::Log | Term::Comment) || (*last == Term::Reject && *term == Term::Protocol)
     })
 }
 
@@ -315,10 +271,7 @@ mod tests {
                      chain i {{ type filter hook input priority 0; }}; \
                      chain c {{ type filter hook forward priority 0; {rule}; }}; }}"
                 );
-                assert!(
-                    Command::new("nft").arg(script).status().unwrap().success(),
-                    "{rule}"
-                );
+                assert!(Command::new("nft").arg(script).status().unwrap().success(), "{rule}");
                 let [chain] = &chains(Hook::Forward).unwrap()[..] else {
                     panic!("not one chain");
                 };

@@ -23,9 +23,7 @@ pub(crate) fn check(bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardErr
         return Ok(Forwarding::NotFiltered);
     }
     let chains = chains(Hook::Prerouting)?;
-    let chains = chains
-        .iter()
-        .filter(|chain| chain.table == firewalld::TABLE);
+    let chains = chains.iter().filter(|chain| chain.table == firewalld::TABLE);
     for chain in chains {
         if chain.rules()?.iter().any(wants_way_back) {
             return Err(ForwardError::ReversePath);
@@ -36,8 +34,7 @@ pub(crate) fn check(bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardErr
 
 /// `meta nfproto ipv6 fib saddr . mark . iif oif missing drop`
 fn wants_way_back(rule: &ListedRule) -> bool {
-    rule.terms
-        .ends_with(&[Term::NoReversePath, Term::Verdict(Verdict::Drop)])
+    rule.terms.ends_with(&[Term::NoReversePath, Term::Verdict(Verdict::Drop)])
 }
 
 /// Whether a route leads to containers at a bridge, by the kernel's list: destination and prefix length first, the link
@@ -56,8 +53,7 @@ mod tests {
 
     #[test]
     fn a_route_to_the_containers_is_told_from_those_of_every_link() {
-        let line =
-            |to: &str, link: &str| format!("{to}{:0>28} 40 0 00 0 00000100 1 0 1 {link:>8}\n", 0);
+        let line = |to: &str, link: &str| format!("{to}{:0>28} 40 0 00 0 00000100 1 0 1 {link:>8}\n", 0);
         let usual = line("fe80", "weft") + &line("ff00", "weft") + &line("fd00", "eth0");
         assert!(!is_routed(&usual, "weft"));
         assert!(is_routed(&(usual.clone() + &line("fd00", "weft")), "weft"));

@@ -31,15 +31,11 @@ fn without_a_filter_that_drops_there_is_no_rule() {
         bridged_frames_are_filtered();
         assert_eq!(found("weft"), Forwarding::NotFiltered);
         assert_eq!(sh("nft list ruleset"), "");
-        sh(
-            "nft add table inet t; nft 'add chain inet t c { type filter hook forward priority 0; policy accept; }'",
-        );
+        sh("nft add table inet t; nft 'add chain inet t c { type filter hook forward priority 0; policy accept; }'");
         let before = sh("nft -a list ruleset");
         assert_eq!(found("weft"), Forwarding::NotFiltered);
         assert_eq!(sh("nft -a list ruleset"), before);
-        sh(
-            "sysctl -q -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0",
-        );
+        sh("sysctl -q -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0");
         sh("iptables-nft -P FORWARD DROP");
         assert_eq!(found("weft"), Forwarding::NotFiltered);
     });
@@ -47,43 +43,28 @@ fn without_a_filter_that_drops_there_is_no_rule() {
 
 #[test]
 fn both_kinds_of_iptables_get_the_rule_where_docker_wants_it() {
-    for tool in [
-        "iptables-legacy",
-        "iptables-nft",
-        "ip6tables-legacy",
-        "ip6tables-nft",
-    ] {
+    for tool in ["iptables-legacy", "iptables-nft", "ip6tables-legacy", "ip6tables-nft"] {
         in_namespace(async |_, _| {
             bridged_frames_are_filtered();
-            sh(&format!(
-                "{tool} -P FORWARD DROP; {tool} -A FORWARD -i eth7 -j ACCEPT"
-            ));
+            sh(&format!("{tool} -P FORWARD DROP; {tool} -A FORWARD -i eth7 -j ACCEPT"));
             let before = sh(&format!("{tool}-save | grep -v '^#'"));
             assert_eq!(found("weft"), Forwarding::NowAccepted, "{tool}");
             assert_eq!(found("weft"), Forwarding::Accepted, "{tool}");
             assert_eq!(found("other"), Forwarding::NowAccepted, "{tool}");
             let rules = sh(&format!("{tool} -S FORWARD"));
-            assert_eq!(
-                rules.matches("--comment weft").count(),
-                2,
-                "{tool}: {rules}"
-            );
+            assert_eq!(rules.matches("--comment weft").count(), 2, "{tool}: {rules}");
             assert_eq!(bridges(), names(["other", "weft"]), "{tool}");
             remove("other");
 
             // As when Docker starts.
-            sh(&format!(
-                "{tool} -N DOCKER-USER; {tool} -A DOCKER-USER -j RETURN; {tool} -I FORWARD -j DOCKER-USER"
-            ));
+            sh(&format!("{tool} -N DOCKER-USER; {tool} -A DOCKER-USER -j RETURN; {tool} -I FORWARD -j DOCKER-USER"));
             assert_eq!(found("weft"), Forwarding::NowAccepted, "{tool}");
             let rules = sh(&format!("{tool} -S DOCKER-USER"));
             let ours = "-A DOCKER-USER -i weft -o weft -m comment --comment weft -j ACCEPT";
             assert_eq!(rules.lines().nth(1), Some(ours), "{tool}");
             assert_eq!(found("weft"), Forwarding::Accepted, "{tool}");
             remove("weft");
-            sh(&format!(
-                "{tool} -D FORWARD -j DOCKER-USER; {tool} -F DOCKER-USER; {tool} -X DOCKER-USER"
-            ));
+            sh(&format!("{tool} -D FORWARD -j DOCKER-USER; {tool} -F DOCKER-USER; {tool} -X DOCKER-USER"));
             assert_eq!(sh(&format!("{tool}-save | grep -v '^#'")), before);
         });
     }
@@ -110,19 +91,12 @@ fn iptables_accepts_routed_traffic_after_the_operators_rules() {
             assert_eq!(sh(&format!("{tool} -S DOCKER-USER")), "-N DOCKER-USER\n");
             let rest = "-A FORWARD -m comment --comment \"the rest\" -j rest\n";
             let listing = format!("{tool} -S FORWARD");
-            assert!(
-                sh(&listing).ends_with(&format!("DOCKER-USER\n{OURS}{rest}")),
-                "{}",
-                sh(&listing)
-            );
+            assert!(sh(&listing).ends_with(&format!("DOCKER-USER\n{OURS}{rest}")), "{}", sh(&listing));
 
             // The operator adds a rule behind ours, and later one that drops all before them.
             for (added, end) in [
                 ("5 -s 192.0.2.9 -j DROP", format!("-j DROP\n{OURS}{rest}")),
-                (
-                    "2 -j DROP",
-                    format!("{OURS}-A FORWARD -j DROP\n-A FORWARD -s 192.0.2.9/32 -j DROP\n{rest}"),
-                ),
+                ("2 -j DROP", format!("{OURS}-A FORWARD -j DROP\n-A FORWARD -s 192.0.2.9/32 -j DROP\n{rest}")),
             ] {
                 sh(&format!("{tool} -I FORWARD {added}"));
                 assert_eq!(accept("weft", true), Ok(Forwarding::NowAccepted), "{tool}");
@@ -164,13 +138,9 @@ fn nftables_accepts_routed_traffic_after_the_operators_rules() {
 fn rules_that_iptables_cannot_read_are_no_reason_to_add_ours_again() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
-        sh(
-            "iptables-nft -P FORWARD DROP; iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER",
-        );
+        sh("iptables-nft -P FORWARD DROP; iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER");
         let foreign = |chain| {
-            sh(&format!(
-                "nft insert rule ip filter {chain} iifname eth0 ct state new log prefix x counter"
-            ));
+            sh(&format!("nft insert rule ip filter {chain} iifname eth0 ct state new log prefix x counter"));
         };
         foreign("DOCKER-USER");
         let ours = |chain| {
@@ -230,8 +200,7 @@ fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
 fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
-        let chain =
-            "add chain inet firewalld c { type filter hook forward priority 0; policy drop; }";
+        let chain = "add chain inet firewalld c { type filter hook forward priority 0; policy drop; }";
         // A table is its owner's alone as long as the owner's socket is open.
         let mut owner = Command::new("nft")
             .arg("-i")
@@ -250,10 +219,7 @@ fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
         let there = tokio::time::timeout(Duration::from_secs(5), there).await;
         assert!(there.is_ok(), "the owner's chain is not there");
         let error = accept("weft", false).unwrap_err();
-        assert!(
-            error.to_string().contains("--add-interface=weft"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("--add-interface=weft"), "{error}");
 
         // What to do was done, and nobody here can ask firewalld.
         let zones = "add chain inet firewalld filter_FWD_trusted\nadd chain inet firewalld zones\n\
@@ -281,9 +247,7 @@ fn ipv6_packets_that_firewalld_takes_for_forged_are_told_of() {
         );
         let check = || reverse_path::check(&names(["other", "weft"]));
         assert_eq!(check(), Ok(Forwarding::NotFiltered));
-        sh(
-            "nft add rule inet firewalld p meta nfproto ipv6 fib saddr . mark . iif oif missing drop",
-        );
+        sh("nft add rule inet firewalld p meta nfproto ipv6 fib saddr . mark . iif oif missing drop");
         assert_eq!(check(), Err(ForwardError::ReversePath));
         netlink.add_bridge("weft").await.unwrap();
         netlink.set_up("weft").await.unwrap();

@@ -110,18 +110,11 @@ impl Filter {
     }
 
     /// Puts the rules in that are missing where something could be dropped, by what [`Self::forward_rules`] says.
-    pub(super) fn accept(
-        &self,
-        bridge: &str,
-        passes: &[Pass],
-        forward: &[String],
-    ) -> Result<Forwarding, ForwardError> {
+    pub(super) fn accept(&self, bridge: &str, passes: &[Pass], forward: &[String]) -> Result<Forwarding, ForwardError> {
         if forward.iter().all(|rule| rule == "-P FORWARD ACCEPT") {
             return Ok(Forwarding::NotFiltered);
         }
-        let has_docker = forward
-            .iter()
-            .any(|rule| rule == "-A FORWARD -j DOCKER-USER");
+        let has_docker = forward.iter().any(|rule| rule == "-A FORWARD -j DOCKER-USER");
         let mut found = Forwarding::Accepted;
         if passes.contains(&Pass::From) {
             found = self.accept_routed(bridge, forward)?;
@@ -166,20 +159,13 @@ impl Filter {
     }
 
     /// Leaves one copy of a rule in `FORWARD`, in its place. Returns whether that took a change.
-    fn move_into_place(
-        &self,
-        rule: &[String],
-        forward: &[String],
-        table: &[String],
-    ) -> Result<bool, ForwardError> {
+    fn move_into_place(&self, rule: &[String], forward: &[String], table: &[String]) -> Result<bool, ForwardError> {
         // The listing begins with the policy.
         let forward = forward.get(1..).unwrap_or_default();
         let roles: Vec<Role> = forward.iter().map(|rule| role(rule, table)).collect();
         let place = place(&roles);
         let line = listed(rule);
-        let copies: Vec<usize> = (0..forward.len())
-            .filter(|at| forward[*at] == line)
-            .collect();
+        let copies: Vec<usize> = (0..forward.len()).filter(|at| forward[*at] == line).collect();
         if matches!(copies[..], [only] if place.contains(&only)) {
             return Ok(false);
         }
@@ -192,10 +178,7 @@ impl Filter {
             }
         } else {
             self.delete_all(FORWARD, rule);
-            self.run_checked(
-                &["-I", FORWARD, &(place.end - earlier + 1).to_string()],
-                rule,
-            )?;
+            self.run_checked(&["-I", FORWARD, &(place.end - earlier + 1).to_string()], rule)?;
         }
         Ok(true)
     }
@@ -213,10 +196,7 @@ impl Filter {
     }
 
     fn delete_all(&self, chain: &str, rule: &[String]) {
-        while self
-            .run(&["-D", chain], rule)
-            .is_ok_and(|deleted| deleted.status.success())
-        {}
+        while self.run(&["-D", chain], rule).is_ok_and(|deleted| deleted.status.success()) {}
     }
 
     /// The rules that we put in.
@@ -255,9 +235,7 @@ fn kind_of(tool: &str) -> Option<Kind> {
     let version = String::from_utf8_lossy(&version.stdout).into_owned();
     // Before 1.8 there was nothing to tell apart.
     let nft = version.contains("nf_tables");
-    version
-        .starts_with("ip")
-        .then_some(if nft { Kind::Nft } else { Kind::Legacy })
+    version.starts_with("ip").then_some(if nft { Kind::Nft } else { Kind::Legacy })
 }
 
 /// The arguments of one of our rules, in the order in which iptables lists them.
@@ -311,17 +289,10 @@ fn unconditional_target(listed: &str) -> Option<&str> {
     let (before, _) = listed.rsplit_once(" -j ")?;
     // `-A CHAIN`, and then the matches.
     let matches = before.splitn(3, ' ').nth(2).unwrap_or_default();
-    let is_comment = matches
-        .strip_prefix("-m comment --comment ")
-        .is_some_and(|text| {
-            !text.contains(' ')
-                || (text.starts_with('"') && text.ends_with('"') && text.matches('"').count() == 2)
-        });
-    if matches.is_empty() || is_comment {
-        target(listed)
-    } else {
-        None
-    }
+    let is_comment = matches.strip_prefix("-m comment --comment ").is_some_and(|text| {
+        !text.contains(' ') || (text.starts_with('"') && text.ends_with('"') && text.matches('"').count() == 2)
+    });
+    if matches.is_empty() || is_comment { target(listed) } else { None }
 }
 
 fn target(listed: &str) -> Option<&str> {

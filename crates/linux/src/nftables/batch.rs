@@ -100,29 +100,14 @@ impl Batch {
     /// Deletes the table, whether or not it is there.
     pub(super) fn delete_table(&mut self) {
         self.reuses_names = true;
-        self.request(
-            libc::NFT_MSG_NEWTABLE,
-            CREATE,
-            Subject::Table { is_owned: false },
-            |_| {},
-        );
-        self.request(
-            libc::NFT_MSG_DELTABLE,
-            0,
-            Subject::Table { is_owned: false },
-            |_| {},
-        );
+        self.request(libc::NFT_MSG_NEWTABLE, CREATE, Subject::Table { is_owned: false }, |_| {});
+        self.request(libc::NFT_MSG_DELTABLE, 0, Subject::Table { is_owned: false }, |_| {});
     }
 
     pub(super) fn add_table(&mut self, is_owned: bool) {
-        self.request(
-            libc::NFT_MSG_NEWTABLE,
-            CREATE,
-            Subject::Table { is_owned },
-            |out| {
-                out.number(TABLE_FLAGS, if is_owned { TABLE_F_OWNER } else { 0 });
-            },
-        );
+        self.request(libc::NFT_MSG_NEWTABLE, CREATE, Subject::Table { is_owned }, |out| {
+            out.number(TABLE_FLAGS, if is_owned { TABLE_F_OWNER } else { 0 });
+        });
         self.end_group(Phase::Prepare);
     }
 
@@ -135,56 +120,33 @@ impl Batch {
             match change {
                 Change::AddChain(name, base) | Change::DeleteChain(name, base) => {
                     let is_added = matches!(change, Change::AddChain(..));
-                    if is_added {
-                        &mut new_chains
-                    } else {
-                        &mut old_chains
-                    }
-                    .insert(*name);
+                    if is_added { &mut new_chains } else { &mut old_chains }.insert(*name);
                     hooked.extend(base.map(|_| *name));
                 }
                 Change::AddSet(name, _) => new_sets.extend([*name]),
                 Change::DeleteSet(name, _) => old_sets.extend([*name]),
-                Change::FlushChain(_)
-                | Change::AddRules(..)
-                | Change::AddElements(..)
-                | Change::DeleteElements(..) => {}
+                Change::FlushChain(_) | Change::AddRules(..) | Change::AddElements(..) | Change::DeleteElements(..) => {
+                }
             }
         }
-        self.reuses_names |=
-            !new_chains.is_disjoint(&old_chains) || !new_sets.is_disjoint(&old_sets);
+        self.reuses_names |= !new_chains.is_disjoint(&old_chains) || !new_sets.is_disjoint(&old_sets);
         let phase = |is_unnoticed: bool, phase| if is_unnoticed { phase } else { Phase::Switch };
 
         for change in changes {
             match change {
                 Change::FlushChain(name) => {
-                    self.request(
-                        libc::NFT_MSG_DELRULE,
-                        0,
-                        Subject::Chain(Name::clone(name), None),
-                        |out| {
-                            out.text(RULE_CHAIN, name);
-                        },
-                    );
-                    self.end_group(phase(
-                        old_chains.contains(name) && !hooked.contains(name),
-                        Phase::CleanUp,
-                    ));
+                    self.request(libc::NFT_MSG_DELRULE, 0, Subject::Chain(Name::clone(name), None), |out| {
+                        out.text(RULE_CHAIN, name);
+                    });
+                    self.end_group(phase(old_chains.contains(name) && !hooked.contains(name), Phase::CleanUp));
                 }
                 Change::DeleteElements(name, set, keys) => {
                     let elements: Vec<_> = keys.iter().map(|key| (*key, &None)).collect();
-                    self.elements(
-                        libc::NFT_MSG_DELSETELEM,
-                        (name, None),
-                        set,
-                        &elements,
-                        Some(Phase::Switch),
-                    )?;
+                    self.elements(libc::NFT_MSG_DELSETELEM, (name, None), set, &elements, Some(Phase::Switch))?;
                 }
                 Change::DeleteSet(name, set) => {
                     // Older kernels release the chains of a deleted map only after the transaction.
-                    let flush =
-                        (set.data == Some(Type::Verdict)).then_some(libc::NFT_MSG_DELSETELEM);
+                    let flush = (set.data == Some(Type::Verdict)).then_some(libc::NFT_MSG_DELSETELEM);
                     for kind in flush.into_iter().chain([libc::NFT_MSG_DELSET]) {
                         self.request(kind, 0, Subject::Set(Name::clone(name)), |out| {
                             out.text(SET_NAME, name);
@@ -193,14 +155,9 @@ impl Batch {
                     self.end_group(Phase::CleanUp);
                 }
                 Change::DeleteChain(name, _) => {
-                    self.request(
-                        libc::NFT_MSG_DELCHAIN,
-                        0,
-                        Subject::Chain(Name::clone(name), None),
-                        |out| {
-                            out.text(CHAIN_NAME, name);
-                        },
-                    );
+                    self.request(libc::NFT_MSG_DELCHAIN, 0, Subject::Chain(Name::clone(name), None), |out| {
+                        out.text(CHAIN_NAME, name);
+                    });
                     self.end_group(Phase::CleanUp);
                 }
                 Change::AddChain(name, base) => {
@@ -214,21 +171,12 @@ impl Batch {
                 Change::AddRules(name, rules) => {
                     for rule in *rules {
                         self.add_rule(name, rule, Position::Last, &fingerprint(rule))?;
-                        self.end_group(phase(
-                            new_chains.contains(name) && !hooked.contains(name),
-                            Phase::Prepare,
-                        ));
+                        self.end_group(phase(new_chains.contains(name) && !hooked.contains(name), Phase::Prepare));
                     }
                 }
                 Change::AddElements(name, set, elements) => {
                     let phase = phase(new_sets.contains(name), Phase::Prepare);
-                    self.elements(
-                        libc::NFT_MSG_NEWSETELEM,
-                        (name, None),
-                        set,
-                        elements,
-                        Some(phase),
-                    )?;
+                    self.elements(libc::NFT_MSG_NEWSETELEM, (name, None), set, elements, Some(phase))?;
                 }
             }
         }
@@ -247,29 +195,15 @@ impl Batch {
             let name = Name::from(ANONYMOUS_SET);
             let id = self.add_set(&name, set, &Declaration::anonymous(set));
             let elements: Vec<_> = set.elements.iter().collect();
-            self.elements(
-                libc::NFT_MSG_NEWSETELEM,
-                (&name, Some(id)),
-                set,
-                &elements,
-                None,
-            )?;
+            self.elements(libc::NFT_MSG_NEWSETELEM, (&name, Some(id)), set, &elements, None)?;
         }
         if u16::try_from(compiled.expressions.len() + 4).is_err() {
-            return Err(Cause::Invalid(format!(
-                "a rule of the chain {chain} has too many matches"
-            )));
+            return Err(Cause::Invalid(format!("a rule of the chain {chain} has too many matches")));
         }
         let subject = Subject::Rule(chain.clone(), compiled.features);
-        let flags = if position == Position::Last {
-            APPEND
-        } else {
-            0
-        };
+        let flags = if position == Position::Last { APPEND } else { 0 };
         self.request(libc::NFT_MSG_NEWRULE, CREATE | flags, subject, |out| {
-            out.text(RULE_CHAIN, chain)
-                .encoded(RULE_EXPRESSIONS, &compiled.expressions)
-                .bytes(RULE_USERDATA, userdata);
+            out.text(RULE_CHAIN, chain).encoded(RULE_EXPRESSIONS, &compiled.expressions).bytes(RULE_USERDATA, userdata);
             if let Position::Before(handle) = position {
                 out.bytes(RULE_POSITION, &handle.to_be_bytes());
             }
@@ -278,48 +212,30 @@ impl Batch {
     }
 
     pub(super) fn delete_rule(&mut self, chain: &Name, handle: u64) {
-        self.request(
-            libc::NFT_MSG_DELRULE,
-            0,
-            Subject::Chain(chain.clone(), None),
-            |out| {
-                out.text(RULE_CHAIN, chain)
-                    .bytes(RULE_HANDLE, &handle.to_be_bytes());
-            },
-        );
+        self.request(libc::NFT_MSG_DELRULE, 0, Subject::Chain(chain.clone(), None), |out| {
+            out.text(RULE_CHAIN, chain).bytes(RULE_HANDLE, &handle.to_be_bytes());
+        });
         self.end_group(Phase::CleanUp);
     }
 
     fn add_chain(&mut self, name: &Name, base: Option<Base>) {
-        self.request(
-            libc::NFT_MSG_NEWCHAIN,
-            CREATE,
-            Subject::Chain(name.clone(), base),
-            |out| {
-                out.text(CHAIN_NAME, name);
-                if let Some(base) = base {
-                    out.text(CHAIN_TYPE, chain_type(base.kind))
-                        .nested(CHAIN_HOOK, |out| {
-                            out.number(HOOK_NUMBER, base.hook as u32)
-                                .number(HOOK_PRIORITY, base.priority as u32);
-                        });
-                }
-            },
-        );
+        self.request(libc::NFT_MSG_NEWCHAIN, CREATE, Subject::Chain(name.clone(), base), |out| {
+            out.text(CHAIN_NAME, name);
+            if let Some(base) = base {
+                out.text(CHAIN_TYPE, chain_type(base.kind)).nested(CHAIN_HOOK, |out| {
+                    out.number(HOOK_NUMBER, base.hook as u32).number(HOOK_PRIORITY, base.priority as u32);
+                });
+            }
+        });
     }
 
     /// Adds a set, and returns its id within the transaction.
     fn add_set(&mut self, name: &Name, set: &Set, declaration: &Declaration) -> u32 {
         let id = self.next_set_id;
         self.next_set_id += 1;
-        self.request(
-            libc::NFT_MSG_NEWSET,
-            CREATE,
-            Subject::Set(name.clone()),
-            |out| {
-                declaration.write(out.text(SET_NAME, name).number(SET_ID, id), set.data);
-            },
-        );
+        self.request(libc::NFT_MSG_NEWSET, CREATE, Subject::Set(name.clone()), |out| {
+            declaration.write(out.text(SET_NAME, name).number(SET_ID, id), set.data);
+        });
         id
     }
 
@@ -332,11 +248,7 @@ impl Batch {
         elements: &[(&Key, &Option<Data>)],
         phase: Option<Phase>,
     ) -> Result<(), Cause> {
-        let flags = if kind == libc::NFT_MSG_NEWSETELEM {
-            CREATE
-        } else {
-            0
-        };
+        let flags = if kind == libc::NFT_MSG_NEWSETELEM { CREATE } else { 0 };
         for some in elements.chunks(ELEMENTS_PER_REQUEST) {
             let mut list = Vec::new();
             for (key, data) in some {
@@ -355,17 +267,9 @@ impl Batch {
         Ok(())
     }
 
-    fn request(
-        &mut self,
-        kind: i32,
-        flags: u16,
-        subject: Subject,
-        body: impl FnOnce(&mut Writer<'_>),
-    ) {
+    fn request(&mut self, kind: i32, flags: u16, subject: Subject, body: impl FnOnce(&mut Writer<'_>)) {
         let family = family_number(self.family);
-        self.messages.message(nft(kind), flags, family, |out| {
-            body(out.text(TABLE, &self.table))
-        });
+        self.messages.message(nft(kind), flags, family, |out| body(out.text(TABLE, &self.table)));
         self.subjects.push(subject);
     }
 
@@ -385,33 +289,21 @@ impl Batch {
         if socket.reserve(all.len()) < all.len() {
             return Err(Cause::TooLarge(all.len()));
         }
-        socket
-            .validate(all)
-            .map_err(|refusal| self.explain(refusal))
+        socket.validate(all).map_err(|refusal| self.explain(refusal))
     }
 
     pub(super) fn commit_within(&self, socket: &Socket, room: usize) -> Result<u32, Cause> {
-        let commit = |requests: &[u8]| {
-            socket
-                .commit(requests)
-                .map_err(|refusal| self.explain(refusal))
-        };
+        let commit = |requests: &[u8]| socket.commit(requests).map_err(|refusal| self.explain(refusal));
         let all = &self.messages.bytes;
         if all.len() <= room {
             return commit(all).map(|()| 1);
         }
         let of = |wanted| {
-            let groups = self
-                .groups
-                .iter()
-                .filter(move |(phase, _)| *phase == wanted);
+            let groups = self.groups.iter().filter(move |(phase, _)| *phase == wanted);
             groups.map(|(_, bytes)| &all[bytes.clone()])
         };
         let switch = of(Phase::Switch).collect::<Vec<_>>().concat();
-        let pieces: Vec<&[u8]> = of(Phase::Prepare)
-            .chain([&switch[..]])
-            .chain(of(Phase::CleanUp))
-            .collect();
+        let pieces: Vec<&[u8]> = of(Phase::Prepare).chain([&switch[..]]).chain(of(Phase::CleanUp)).collect();
         if self.reuses_names || pieces.iter().any(|piece| piece.len() > room) {
             return Err(Cause::TooLarge(all.len()));
         }
@@ -428,16 +320,9 @@ impl Batch {
     }
 
     pub(super) fn explain(&self, Refusal { errno, request }: Refusal) -> Cause {
-        let (earlier, rest) = self.subjects.split_at(
-            (request as usize)
-                .saturating_sub(1)
-                .min(self.subjects.len()),
-        );
+        let (earlier, rest) = self.subjects.split_at((request as usize).saturating_sub(1).min(self.subjects.len()));
         let subject = rest.first().filter(|_| request > 0);
-        let is_lacking = matches!(
-            errno,
-            Errno::ENOENT | Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT
-        );
+        let is_lacking = matches!(errno, Errno::ENOENT | Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT);
         let family = Feature::of_family(self.family);
         let what = match subject {
             _ if errno == Errno::EPERM => return Cause::Forbidden,
@@ -446,22 +331,14 @@ impl Batch {
             }
             Some(Subject::Table { .. }) if is_lacking => return Cause::Missing(vec![family]),
             Some(Subject::Chain(_, Some(base))) if is_lacking => {
-                return Cause::Missing(vec![if base.kind == ChainType::Nat {
-                    Feature::NAT_CHAIN
-                } else {
-                    family
-                }]);
+                return Cause::Missing(vec![if base.kind == ChainType::Nat { Feature::NAT_CHAIN } else { family }]);
             }
             Some(Subject::Rule(chain, features)) => {
                 // What an earlier rule used is there.
                 let is_present = |feature: &Feature| {
                     earlier.iter().any(|subject| matches!(subject, Subject::Rule(_, used) if used.contains(feature)))
                 };
-                let mut missing: Vec<_> = features
-                    .iter()
-                    .copied()
-                    .filter(|feature| !is_present(feature))
-                    .collect();
+                let mut missing: Vec<_> = features.iter().copied().filter(|feature| !is_present(feature)).collect();
                 missing.dedup();
                 if errno == Errno::ENOENT && !missing.is_empty() {
                     return Cause::Missing(missing);
@@ -472,11 +349,7 @@ impl Batch {
             Some(Subject::Set(name)) => format!("the set {name}"),
             Some(Subject::Table { .. }) | None => "the table".to_owned(),
         };
-        if errno == Errno::EOPNOTSUPP {
-            Cause::TooOld(what)
-        } else {
-            Cause::Refused(what, errno)
-        }
+        if errno == Errno::EOPNOTSUPP { Cause::TooOld(what) } else { Cause::Refused(what, errno) }
     }
 }
 

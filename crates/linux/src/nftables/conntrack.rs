@@ -63,10 +63,7 @@ impl Usage {
         let count = setting("nf_conntrack_count").unwrap_or(0);
         let limit = setting("nf_conntrack_max").unwrap_or(0);
         let percent = (count * 100).checked_div(limit).unwrap_or(0);
-        Self {
-            percent: percent.min(100) as u8,
-            limit,
-        }
+        Self { percent: percent.min(100) as u8, limit }
     }
 
     /// The warning about the host or container that `tracker` names, if its table is nearly full.
@@ -89,11 +86,7 @@ pub(crate) fn sweep(mut is_stale: impl FnMut(&Flow) -> bool) -> Result<(), Sweep
     let socket = Socket::open()?;
     // All namespaces share one table, which a listing walks for milliseconds however few of its flows are this one's.
     match socket.ask(&request(GET_STATS, ACK, None)) {
-        Ok(stats)
-            if stats
-                .messages()
-                .any(|it| it.attributes().number(1) == Some(0)) =>
-        {
+        Ok(stats) if stats.messages().any(|it| it.attributes().number(1) == Some(0)) => {
             return Ok(());
         }
         Err(errno) if lacks_nftables(errno) => {
@@ -101,8 +94,7 @@ pub(crate) fn sweep(mut is_stale: impl FnMut(&Flow) -> bool) -> Result<(), Sweep
         }
         stats => stats?,
     };
-    let mut holds =
-        |message: Message<'_>| read(message.attributes()).is_some_and(|flow| is_stale(&flow));
+    let mut holds = |message: Message<'_>| read(message.attributes()).is_some_and(|flow| is_stale(&flow));
     let mut outcome = Ok(());
     // A host may track millions, so none is kept. The listing occupies a socket of its own meanwhile.
     Socket::open()?.list(&request(GET, DUMP, None), |listed| {
@@ -137,11 +129,7 @@ fn request(kind: u16, flags: u16, flow: Option<Message<'_>>) -> Messages {
 pub(crate) fn raise_half_closed_timeout() -> Option<u64> {
     let before = setting(HALF_CLOSED).filter(|seconds| *seconds < HALF_CLOSED_TIMEOUT)?;
     // In a pod `/proc/sys` is read-only, and kube-proxy raises it.
-    fs::write(
-        Path::new(SETTINGS).join(HALF_CLOSED),
-        HALF_CLOSED_TIMEOUT.to_string(),
-    )
-    .ok()?;
+    fs::write(Path::new(SETTINGS).join(HALF_CLOSED), HALF_CLOSED_TIMEOUT.to_string()).ok()?;
     Some(before)
 }
 
@@ -167,14 +155,7 @@ fn read(flow: Attributes<'_>) -> Option<Flow> {
         Some(state) if ENDED.contains(state) => Stage::Closed,
         _ => Stage::Open,
     };
-    Some(Flow {
-        protocol,
-        client: client.ip(),
-        asked,
-        server,
-        seen_as: seen_as.ip(),
-        stage,
-    })
+    Some(Flow { protocol, client: client.ip(), asked, server, seen_as: seen_as.ip(), stage })
 }
 
 /// The source and the destination in a tuple, with the port 0 if its protocol has none.
@@ -182,13 +163,8 @@ fn ends(tuple: Attributes<'_>) -> Option<(SocketAddr, SocketAddr)> {
     let (addresses, ports) = (tuple.get(1), tuple.get(2));
     let end = |v4, v6, port| {
         let v4 = <[u8; 4]>::try_from(addresses.get(v4).0).map(IpAddr::from);
-        let addr = v4
-            .or(<[u8; 16]>::try_from(addresses.get(v6).0).map(IpAddr::from))
-            .ok()?;
-        Some(SocketAddr::new(
-            addr,
-            ports.get(port).0.try_into().map_or(0, u16::from_be_bytes),
-        ))
+        let addr = v4.or(<[u8; 16]>::try_from(addresses.get(v6).0).map(IpAddr::from)).ok()?;
+        Some(SocketAddr::new(addr, ports.get(port).0.try_into().map_or(0, u16::from_be_bytes)))
     };
     end(1, 3, 2).zip(end(2, 4, 3))
 }

@@ -15,10 +15,7 @@ pub struct Error {
 
 impl Error {
     pub(super) fn new(table: impl fmt::Display, cause: Cause) -> Self {
-        Self {
-            table: table.to_string(),
-            cause,
-        }
+        Self { table: table.to_string(), cause }
     }
 
     /// The error of a request that only reads.
@@ -41,10 +38,7 @@ impl Error {
 
 /// Whether this is how a kernel without nftables answers: without netfilter's netlink, or without the subsystem.
 pub(super) fn lacks_nftables(errno: Errno) -> bool {
-    matches!(
-        errno,
-        Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT | Errno::EINVAL | Errno::EOPNOTSUPP
-    )
+    matches!(errno, Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT | Errno::EINVAL | Errno::EOPNOTSUPP)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,11 +62,7 @@ pub(super) enum Cause {
 }
 
 fn any_of(features: &[Feature]) -> String {
-    features
-        .iter()
-        .map(Feature::to_string)
-        .collect::<Vec<_>>()
-        .join(" or ")
+    features.iter().map(Feature::to_string).collect::<Vec<_>>().join(" or ")
 }
 
 /// An optional part of the kernel: its option without `CONFIG_`, and its module.

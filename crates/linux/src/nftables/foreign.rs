@@ -64,29 +64,15 @@ pub(crate) enum Term {
 pub(crate) fn chains(hook: Hook) -> Result<Vec<Chain>, Error> {
     let mut chains = Vec::new();
     for family in [Family::Ip, Family::Ip6, Family::Inet, Family::Bridge] {
-        let list = |socket| {
-            get(
-                &socket,
-                libc::NFT_MSG_GETCHAIN,
-                DUMP,
-                family_number(family),
-                &[],
-            )
-        };
+        let list = |socket| get(&socket, libc::NFT_MSG_GETCHAIN, DUMP, family_number(family), &[]);
         let answer = match Socket::open().and_then(list) {
             Err(errno) if lacks_nftables(errno) => break,
-            answer => answer
-                .map_err(|errno| Error::unreadable(format!("of the family {family}"), errno))?,
+            answer => answer.map_err(|errno| Error::unreadable(format!("of the family {family}"), errno))?,
         };
         for chain in answer.messages().map(|message| message.attributes()) {
             if base(chain).is_some_and(|base| (base.kind, base.hook) == (ChainType::Filter, hook)) {
                 let (table, name) = (chain.text(TABLE), chain.text(CHAIN_NAME).into());
-                chains.push(Chain {
-                    family,
-                    table,
-                    name,
-                    drops: drops(chain),
-                });
+                chains.push(Chain { family, table, name, drops: drops(chain) });
             }
         }
     }
@@ -105,27 +91,15 @@ impl Chain {
     }
 
     /// Adds a rule.
-    pub(crate) fn insert(
-        &self,
-        rule: &Rule,
-        position: Position,
-        comment: &str,
-    ) -> Result<(), Error> {
-        let userdata = [
-            &[COMMENT, comment.len() as u8 + 1],
-            comment.as_bytes(),
-            &[0],
-        ]
-        .concat();
+    pub(crate) fn insert(&self, rule: &Rule, position: Position, comment: &str) -> Result<(), Error> {
+        let userdata = [&[COMMENT, comment.len() as u8 + 1], comment.as_bytes(), &[0]].concat();
         self.change(|batch| batch.add_rule(&self.name, rule, position, &userdata))
     }
 
     /// Deletes rules by their handles.
     pub(crate) fn delete(&self, handles: impl IntoIterator<Item = u64>) -> Result<(), Error> {
         self.change(|batch| {
-            handles
-                .into_iter()
-                .for_each(|handle| batch.delete_rule(&self.name, handle));
+            handles.into_iter().for_each(|handle| batch.delete_rule(&self.name, handle));
             Ok(())
         })
     }
@@ -142,22 +116,9 @@ impl Chain {
     }
 
     fn list(&self, names: &[&str]) -> Result<Vec<ListedRule>, Error> {
-        let list = |socket| {
-            get(
-                &socket,
-                libc::NFT_MSG_GETRULE,
-                DUMP,
-                family_number(self.family),
-                names,
-            )
-        };
-        let answer = Socket::open()
-            .and_then(list)
-            .map_err(|errno| self.unreadable(errno))?;
-        Ok(answer
-            .messages()
-            .map(|message| read_rule(message.attributes()))
-            .collect())
+        let list = |socket| get(&socket, libc::NFT_MSG_GETRULE, DUMP, family_number(self.family), names);
+        let answer = Socket::open().and_then(list).map_err(|errno| self.unreadable(errno))?;
+        Ok(answer.messages().map(|message| read_rule(message.attributes())).collect())
     }
 
     fn unreadable(&self, errno: Errno) -> Error {
@@ -167,31 +128,20 @@ impl Chain {
 
 fn read_rule(rule: Attributes<'_>) -> ListedRule {
     let expressions = rule.get(RULE_EXPRESSIONS).iter();
-    let mut expressions = expressions
-        .map(|(_, expression)| (expression.text(1), expression.get(2)))
-        .peekable();
+    let mut expressions = expressions.map(|(_, expression)| (expression.text(1), expression.get(2))).peekable();
     let mut terms = Vec::new();
     while let Some((name, data)) = expressions.next() {
         if name == "ct" && expressions.next_if(|(name, _)| name == "bitwise").is_some() {
             expressions.next_if(|(name, _)| name == "cmp");
         }
-        let equal = expressions
-            .next_if(|(name, cmp)| name == "cmp" && cmp.number(2) == Some(libc::NFT_CMP_EQ as u32));
-        terms.push(read_term(
-            &name,
-            data,
-            equal.map(|(_, cmp)| read_value(cmp.get(3))),
-        ));
+        let equal = expressions.next_if(|(name, cmp)| name == "cmp" && cmp.number(2) == Some(libc::NFT_CMP_EQ as u32));
+        terms.push(read_term(&name, data, equal.map(|(_, cmp)| read_value(cmp.get(3)))));
     }
     let comment = match rule.get(RULE_USERDATA).0 {
         [COMMENT, _, comment @ ..] => Some(text(comment)),
         _ => None,
     };
-    ListedRule {
-        handle: rule.long(RULE_HANDLE).unwrap_or(0),
-        comment,
-        terms,
-    }
+    ListedRule { handle: rule.long(RULE_HANDLE).unwrap_or(0), comment, terms }
 }
 
 /// Reads an expression, together with the value that its result must equal.
@@ -202,14 +152,11 @@ fn read_term(name: &str, data: Attributes<'_>, equal: Option<&[u8]>) -> Term {
         ("meta", Some(value)) => match data.number(2).map(|key| key as i32) {
             Some(libc::NFT_META_IIFNAME) => Term::Iifname(interface(value)),
             Some(libc::NFT_META_OIFNAME) => Term::Oifname(interface(value)),
-            Some(libc::NFT_META_NFPROTO | libc::NFT_META_PROTOCOL | libc::NFT_META_L4PROTO) => {
-                Term::Protocol
-            }
+            Some(libc::NFT_META_NFPROTO | libc::NFT_META_PROTOCOL | libc::NFT_META_L4PROTO) => Term::Protocol,
             _ => Term::Other,
         },
         ("fib", Some(value))
-            if data.number(3).unwrap_or(0) & REVERSE_PATH == REVERSE_PATH
-                && value.iter().all(|byte| *byte == 0) =>
+            if data.number(3).unwrap_or(0) & REVERSE_PATH == REVERSE_PATH && value.iter().all(|byte| *byte == 0) =>
         {
             Term::NoReversePath
         }

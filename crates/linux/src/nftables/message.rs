@@ -39,17 +39,10 @@ pub(super) struct Messages {
 
 impl Messages {
     /// Appends a request with the attributes that `body` writes.
-    pub(super) fn message(
-        &mut self,
-        kind: u16,
-        flags: u16,
-        family: u8,
-        body: impl FnOnce(&mut Writer<'_>),
-    ) {
+    pub(super) fn message(&mut self, kind: u16, flags: u16, family: u8, body: impl FnOnce(&mut Writer<'_>)) {
         self.count += 1;
         let start = self.bytes.len();
-        self.bytes
-            .extend(header(kind, flags, self.count, [family, 0, 0, 0]));
+        self.bytes.extend(header(kind, flags, self.count, [family, 0, 0, 0]));
         body(&mut Writer(&mut self.bytes));
         let length = (self.bytes.len() - start) as u32;
         self.bytes[start..start + 4].copy_from_slice(&length.to_ne_bytes());
@@ -59,8 +52,7 @@ impl Messages {
 /// The messages that begin and end a transaction; their number is 0.
 pub(super) fn batch_marks() -> [Vec<u8>; 2] {
     let general = [0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8];
-    [libc::NFNL_MSG_BATCH_BEGIN, libc::NFNL_MSG_BATCH_END]
-        .map(|kind| header(kind as u16, 0, 0, general))
+    [libc::NFNL_MSG_BATCH_BEGIN, libc::NFNL_MSG_BATCH_END].map(|kind| header(kind as u16, 0, 0, general))
 }
 
 fn header(kind: u16, flags: u16, sequence: u32, general: [u8; GENERAL]) -> Vec<u8> {
@@ -144,11 +136,7 @@ impl<'a> Message<'a> {
     /// The error number, or 0, of a message that ends an answer.
     pub(super) fn status(self) -> Option<i32> {
         let is_last = matches!(self.kind.into(), libc::NLMSG_ERROR | libc::NLMSG_DONE);
-        is_last.then(|| {
-            array(self.payload, 0)
-                .map_or(0, i32::from_ne_bytes)
-                .saturating_neg()
-        })
+        is_last.then(|| array(self.payload, 0).map_or(0, i32::from_ne_bytes).saturating_neg())
     }
 
     pub(super) fn family(self) -> u8 {

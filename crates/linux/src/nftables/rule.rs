@@ -6,9 +6,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use nix::libc;
-use weft_desired::nft::{
-    Data, Family, Field, Ip, Map, Rule, Set, Source, Step, Test, Type, Value, protocol,
-};
+use weft_desired::nft::{Data, Family, Field, Ip, Map, Rule, Set, Source, Step, Test, Type, Value, protocol};
 
 use super::error::{Cause, Feature};
 use super::message::Writer;
@@ -82,32 +80,16 @@ impl Compiled {
     fn step(&mut self, step: &Step) -> Result<(), Cause> {
         match step {
             Step::Ip(ip) => self.require_ip(*ip),
-            Step::Match {
-                field,
-                test,
-                is_negated,
-            } => self.test(*field, test, *is_negated)?,
-            Step::Lookup {
-                key,
-                set,
-                is_negated,
-            } => {
+            Step::Match { field, test, is_negated } => self.test(*field, test, *is_negated)?,
+            Step::Lookup { key, set, is_negated } => {
                 self.load(key);
                 self.lookup((set, None), None, *is_negated);
             }
-            Step::Record {
-                key,
-                set,
-                refreshes,
-                counts,
-            } => {
+            Step::Record { key, set, refreshes, counts } => {
                 self.load(key);
-                self.features
-                    .extend(Feature::of_expression("counter").filter(|_| *counts));
+                self.features.extend(Feature::of_expression("counter").filter(|_| *counts));
                 self.expression("dynset", |out| {
-                    out.text(1, set)
-                        .number(3, u32::from(*refreshes))
-                        .number(4, REGISTER);
+                    out.text(1, set).number(3, u32::from(*refreshes)).number(4, REGISTER);
                     if *counts {
                         out.nested(7, |out| {
                             out.text(1, "counter").encoded(2, &[]);
@@ -118,10 +100,7 @@ impl Compiled {
             Step::Assign(field, source) => {
                 self.source(field.kind(), source)?;
                 if *field == Field::Priority {
-                    self.numbers(
-                        "meta",
-                        &[(2, libc::NFT_META_PRIORITY as u32), (3, REGISTER)],
-                    );
+                    self.numbers("meta", &[(2, libc::NFT_META_PRIORITY as u32), (3, REGISTER)]);
                 } else if *field == Field::Mark {
                     self.numbers("meta", &[(2, libc::NFT_META_MARK as u32), (3, REGISTER)]);
                 } else {
@@ -140,14 +119,7 @@ impl Compiled {
             Step::Snat(addr) => {
                 let ip = Ip::of(*addr);
                 self.source(Type::Addr(ip), &(*addr).into())?;
-                self.numbers(
-                    "nat",
-                    &[
-                        (1, libc::NFT_NAT_SNAT as u32),
-                        (2, nfproto(ip).into()),
-                        (3, REGISTER),
-                    ],
-                );
+                self.numbers("nat", &[(1, libc::NFT_NAT_SNAT as u32), (2, nfproto(ip).into()), (3, REGISTER)]);
             }
             Step::Dnat { ip, addr, port } => {
                 self.source(Type::Addr(*ip), addr)?;
@@ -163,10 +135,7 @@ impl Compiled {
                     ],
                 );
             }
-            Step::Reject => self.reject(
-                libc::NFT_REJECT_ICMPX_UNREACH,
-                libc::NFT_REJECT_ICMPX_PORT_UNREACH,
-            ),
+            Step::Reject => self.reject(libc::NFT_REJECT_ICMPX_UNREACH, libc::NFT_REJECT_ICMPX_PORT_UNREACH),
             Step::RejectWithReset => {
                 self.require_transport(protocol::TCP);
                 self.reject(libc::NFT_REJECT_TCP_RST, 0);
@@ -180,11 +149,7 @@ impl Compiled {
 
     fn test(&mut self, field: Field, test: &Test, is_negated: bool) -> Result<(), Cause> {
         let kind = field.kind();
-        let operator = if is_negated {
-            libc::NFT_CMP_NEQ
-        } else {
-            libc::NFT_CMP_EQ
-        };
+        let operator = if is_negated { libc::NFT_CMP_NEQ } else { libc::NFT_CMP_EQ };
         self.load(&[field]);
         match test {
             Test::Equal(value) => {
@@ -220,21 +185,13 @@ impl Compiled {
         // The kernel compares bytes, so the highest must come first.
         if is_in_host_order(kind) {
             let hton = libc::NFT_BYTEORDER_HTON as u32;
-            self.numbers(
-                "byteorder",
-                &[(1, REGISTER), (2, REGISTER), (3, hton), (4, 4), (5, 4)],
-            );
+            self.numbers("byteorder", &[(1, REGISTER), (2, REGISTER), (3, hton), (4, 4), (5, 4)]);
         }
         let bound = |number: u32| encode(Type::Bytes(length(kind) as u8), &number.into());
         let (from, to) = (bound(first)?, bound(last)?);
         if is_negated {
             self.expression("range", |out| {
-                write_value(
-                    out.number(1, REGISTER)
-                        .number(2, libc::NFT_RANGE_NEQ as u32),
-                    3,
-                    &from,
-                );
+                write_value(out.number(1, REGISTER).number(2, libc::NFT_RANGE_NEQ as u32), 3, &from);
                 write_value(out, 4, &to);
             });
             return Ok(());
@@ -266,12 +223,7 @@ impl Compiled {
         const NETWORK: i32 = libc::NFT_PAYLOAD_NETWORK_HEADER;
         const TRANSPORT: i32 = libc::NFT_PAYLOAD_TRANSPORT_HEADER;
         let length = length(field.kind());
-        let payload = |base: i32, offset| {
-            (
-                "payload",
-                vec![(2, base as u32), (3, offset), (4, length as u32)],
-            )
-        };
+        let payload = |base: i32, offset| ("payload", vec![(2, base as u32), (3, offset), (4, length as u32)]);
         let keyed = |name, key: i32| (name, vec![(2, key as u32)]);
         let fib = |result, flags| ("fib", vec![(2, result), (3, flags)]);
         let (name, mut attributes) = match field {
@@ -312,16 +264,10 @@ impl Compiled {
             Field::SaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_SADDR),
             Field::DaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_DADDR),
             Field::ReversePath => fib(FIB_RESULT_OIF, FIB_SADDR | FIB_IIF | FIB_PRESENT),
-            Field::Random(modulus) => (
-                "numgen",
-                vec![(2, modulus), (3, libc::NFT_NG_RANDOM as u32)],
-            ),
+            Field::Random(modulus) => ("numgen", vec![(2, modulus), (3, libc::NFT_NG_RANDOM as u32)]),
             Field::Ip6FragOff => {
                 return self.expression("exthdr", |out| {
-                    out.number(1, register)
-                        .bytes(2, &[libc::IPPROTO_FRAGMENT as u8])
-                        .number(3, 2)
-                        .number(4, 2);
+                    out.number(1, register).bytes(2, &[libc::IPPROTO_FRAGMENT as u8]).number(3, 2).number(4, 2);
                 });
             }
             Field::Zero(_) => return self.immediate(register, &vec![0; length]),
@@ -333,9 +279,7 @@ impl Compiled {
     /// Loads an address or a port of the packet's connection, as its packets of one direction have it.
     fn tuple(&mut self, register: u32, direction: u8, key: u32) {
         self.expression("ct", |out| {
-            out.number(1, register)
-                .number(2, key)
-                .bytes(3, &[direction]);
+            out.number(1, register).number(2, key).bytes(3, &[direction]);
         });
     }
 
@@ -345,9 +289,7 @@ impl Compiled {
             Field::Saddr(ip) | Field::Daddr(ip) => self.require_ip(ip),
             Field::IpFragOff => self.require_ip(Ip::V4),
             Field::Ip6FragOff => self.require_untagged(Ip::V6),
-            Field::ArpSaddrIp | Field::ArpSaddrEther => {
-                self.require_ether_type(libc::ETH_P_ARP as u16)
-            }
+            Field::ArpSaddrIp | Field::ArpSaddrEther => self.require_ether_type(libc::ETH_P_ARP as u16),
             Field::TcpFlags => self.require_transport(protocol::TCP),
             Field::IcmpType => {
                 self.require_untagged(Ip::V4);
@@ -368,12 +310,8 @@ impl Compiled {
         }
         match (self.family, ip) {
             (Family::Ip, Ip::V4) | (Family::Ip6, Ip::V6) => {}
-            (Family::Bridge, _) => {
-                self.meta_is(libc::NFT_META_PROTOCOL, &ether_type(ip).to_be_bytes())
-            }
-            (Family::Ip | Family::Ip6 | Family::Inet, _) => {
-                self.meta_is(libc::NFT_META_NFPROTO, &[nfproto(ip)])
-            }
+            (Family::Bridge, _) => self.meta_is(libc::NFT_META_PROTOCOL, &ether_type(ip).to_be_bytes()),
+            (Family::Ip | Family::Ip6 | Family::Inet, _) => self.meta_is(libc::NFT_META_NFPROTO, &[nfproto(ip)]),
         }
     }
 
@@ -447,9 +385,7 @@ impl Compiled {
     }
 
     fn compare(&mut self, operator: i32, value: &[u8]) {
-        self.expression("cmp", |out| {
-            write_value(out.number(1, REGISTER).number(2, operator as u32), 3, value)
-        });
+        self.expression("cmp", |out| write_value(out.number(1, REGISTER).number(2, operator as u32), 3, value));
     }
 
     fn mask(&mut self, mask: &[u8]) {
@@ -459,18 +395,14 @@ impl Compiled {
     /// Replaces the value in [`REGISTER`] by `value & mask ^ xor`.
     fn bitwise(&mut self, mask: &[u8], xor: &[u8]) {
         self.expression("bitwise", |out| {
-            out.number(1, REGISTER)
-                .number(2, REGISTER)
-                .number(3, mask.len() as u32);
+            out.number(1, REGISTER).number(2, REGISTER).number(3, mask.len() as u32);
             write_value(out, 4, mask);
             write_value(out, 5, xor);
         });
     }
 
     fn immediate(&mut self, register: u32, value: &[u8]) {
-        self.expression("immediate", |out| {
-            write_value(out.number(1, register), 2, value)
-        });
+        self.expression("immediate", |out| write_value(out.number(1, register), 2, value));
     }
 
     fn reject(&mut self, kind: i32, code: i32) {

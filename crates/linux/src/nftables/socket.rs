@@ -8,8 +8,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, getsockname,
-    getsockopt, recv, sendmsg, setsockopt, socket, sockopt,
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, getsockname, getsockopt, recv,
+    sendmsg, setsockopt, socket, sockopt,
 };
 
 use super::message::{Message, Messages, batch_marks};
@@ -56,21 +56,14 @@ impl Socket {
     /// A socket that receives the notices of some groups, each a bit.
     pub(super) fn subscribed(groups: u32) -> Result<Self, Errno> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-        let fd = socket(
-            AddressFamily::Netlink,
-            SockType::Raw,
-            flags,
-            SockProtocol::NetlinkNetFilter,
-        )?;
+        let fd = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkNetFilter)?;
         bind(fd.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
         Ok(Self(fd))
     }
 
     /// The number by which notices name this socket.
     pub(super) fn port(&self) -> Option<u32> {
-        getsockname::<NetlinkAddr>(self.0.as_raw_fd())
-            .ok()
-            .map(|addr| addr.pid())
+        getsockname::<NetlinkAddr>(self.0.as_raw_fd()).ok().map(|addr| addr.pid())
     }
 
     /// Sends one request, which asks for a listing or an acknowledgement, and returns the whole answer.
@@ -78,8 +71,7 @@ impl Socket {
         for _ in 0..LISTING_ATTEMPTS {
             let mut answer = Answer::default();
             self.exchange(request, |datagram| answer.0.extend_from_slice(datagram))?;
-            let is_torn = Message::all(&answer.0)
-                .any(|message| message.flags & libc::NLM_F_DUMP_INTR as u16 != 0);
+            let is_torn = Message::all(&answer.0).any(|message| message.flags & libc::NLM_F_DUMP_INTR as u16 != 0);
             if !is_torn {
                 return Ok(answer);
             }
@@ -88,11 +80,7 @@ impl Socket {
     }
 
     /// Asks for a listing that may be too long to hold, and passes on each message as it comes.
-    pub(super) fn list(
-        &self,
-        request: &Messages,
-        mut each: impl FnMut(Message<'_>),
-    ) -> Result<(), Errno> {
+    pub(super) fn list(&self, request: &Messages, mut each: impl FnMut(Message<'_>)) -> Result<(), Errno> {
         self.exchange(request, |datagram| contents(datagram).for_each(&mut each))
     }
 
@@ -114,11 +102,7 @@ impl Socket {
     /// Makes room for a transaction of this many bytes, and returns how many fit. Only the host's root may exceed
     /// `net.core.wmem_max`.
     pub(super) fn reserve(&self, bytes: usize) -> usize {
-        let room = || {
-            getsockopt(&self.0, sockopt::SndBuf)
-                .unwrap_or(0)
-                .saturating_sub(OVERHEAD)
-        };
+        let room = || getsockopt(&self.0, sockopt::SndBuf).unwrap_or(0).saturating_sub(OVERHEAD);
         let wanted = bytes + OVERHEAD;
         if room() < bytes && setsockopt(&self.0, sockopt::SndBufForce, &wanted).is_err() {
             // The result shows in the room.
@@ -147,10 +131,7 @@ impl Socket {
         let received = self.receive(|datagram| {
             first = first.or(Message::all(datagram).find_map(|message| {
                 let errno = Errno::from_raw(message.status().filter(|status| *status != 0)?);
-                Some(Refusal {
-                    errno,
-                    request: message.sequence,
-                })
+                Some(Refusal { errno, request: message.sequence })
             }));
         });
         first.map_or(received.map_err(whole), Err)

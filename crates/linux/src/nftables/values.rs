@@ -77,10 +77,7 @@ pub(super) const fn length(kind: Type) -> usize {
 }
 
 pub(super) const fn is_in_host_order(kind: Type) -> bool {
-    matches!(
-        kind,
-        Type::Integer | Type::Mark | Type::Ifindex | Type::Classid | Type::Ifname
-    )
+    matches!(kind, Type::Integer | Type::Mark | Type::Ifindex | Type::Classid | Type::Ifname)
 }
 
 pub(super) fn encode(kind: Type, value: &Value) -> Result<Vec<u8>, Cause> {
@@ -100,9 +97,7 @@ pub(super) fn encode(kind: Type, value: &Value) -> Result<Vec<u8>, Cause> {
         bytes.resize(length, 0);
     }
     if bytes.len() != length {
-        return Err(Cause::Invalid(format!(
-            "{value:?} is not of the type {kind:?}"
-        )));
+        return Err(Cause::Invalid(format!("{value:?} is not of the type {kind:?}")));
     }
     Ok(bytes)
 }
@@ -114,9 +109,7 @@ fn decode(kind: Type, bytes: &[u8]) -> Option<Value> {
         Type::Addr(Ip::V6) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).into(),
         Type::Mac => MacAddr::from_bytes(bytes.try_into().ok()?).into(),
         Type::Ifname => text(bytes).into(),
-        Type::Integer | Type::Mark | Type::Ifindex | Type::Classid => {
-            u32::from_ne_bytes(bytes.try_into().ok()?).into()
-        }
+        Type::Integer | Type::Mark | Type::Ifindex | Type::Classid => u32::from_ne_bytes(bytes.try_into().ok()?).into(),
         Type::EtherType | Type::Port => u16::from_be_bytes(bytes.try_into().ok()?).into(),
         Type::Protocol | Type::IcmpType | Type::Icmpv6Type => (*bytes.first()?).into(),
         Type::Bytes(_) | Type::Verdict => return None,
@@ -126,9 +119,7 @@ fn decode(kind: Type, bytes: &[u8]) -> Option<Value> {
 /// The bytes of a key. In a concatenation each part fills whole registers.
 pub(super) fn encode_key(types: &[Type], key: &[Value]) -> Result<Vec<u8>, Cause> {
     if types.len() != key.len() {
-        return Err(Cause::Invalid(format!(
-            "{key:?} is not of the type {types:?}"
-        )));
+        return Err(Cause::Invalid(format!("{key:?} is not of the type {types:?}")));
     }
     let mut bytes = Vec::new();
     for (kind, value) in types.iter().zip(key) {
@@ -144,9 +135,7 @@ pub(super) fn decode_key(types: &[Type], key: Attributes<'_>) -> Option<Key> {
     let mut bytes = read_value(key);
     let parts = types.iter().map(|kind| {
         let value = decode(*kind, bytes);
-        bytes = bytes
-            .get(length(*kind).next_multiple_of(4)..)
-            .unwrap_or_default();
+        bytes = bytes.get(length(*kind).next_multiple_of(4)..).unwrap_or_default();
         value
     });
     parts.collect()
@@ -217,34 +206,19 @@ impl Declaration {
     pub(super) fn of(set: &Set) -> Self {
         let (key_length, key_order) = match set.key[..] {
             [kind] => (length(kind), byte_order(kind)),
-            _ => (
-                set.key
-                    .iter()
-                    .map(|kind| length(*kind).next_multiple_of(4))
-                    .sum(),
-                0,
-            ),
+            _ => (set.key.iter().map(|kind| length(*kind).next_multiple_of(4)).sum(), 0),
         };
         // The byte orders of key and data are all that `nft` needs to print a set. Its other notes differ between
         // versions, and older ones crash on those of newer ones.
         let note = |kind: u8, order: u32| [&[kind, 4][..], &order.to_ne_bytes()].concat();
         let mut userdata = note(0, key_order);
-        userdata.extend(
-            set.data
-                .into_iter()
-                .flat_map(|kind| note(1, byte_order(kind))),
-        );
+        userdata.extend(set.data.into_iter().flat_map(|kind| note(1, byte_order(kind))));
         Self {
             flags: set.data.map_or(0, |_| MAP) | set.dynamic.map_or(0, |_| DYNAMIC),
-            key_type: set
-                .key
-                .iter()
-                .fold(0, |all, kind| (all << TYPE_BITS) | layout(*kind).0),
+            key_type: set.key.iter().fold(0, |all, kind| (all << TYPE_BITS) | layout(*kind).0),
             key_length: key_length as u32,
             data_type: set.data.map(|kind| layout(kind).0),
-            timeout_ms: set
-                .dynamic
-                .map(|dynamic| dynamic.timeout.as_millis() as u64),
+            timeout_ms: set.dynamic.map(|dynamic| dynamic.timeout.as_millis() as u64),
             size: set.dynamic.map(|dynamic| dynamic.size),
             userdata,
         }
@@ -253,11 +227,7 @@ impl Declaration {
     /// The declaration of a set that belongs to one rule.
     pub(super) fn anonymous(set: &Set) -> Self {
         let named = Self::of(set);
-        Self {
-            flags: named.flags | ANONYMOUS | CONSTANT,
-            size: Some(set.elements.len() as u32),
-            ..named
-        }
+        Self { flags: named.flags | ANONYMOUS | CONSTANT, size: Some(set.elements.len() as u32), ..named }
     }
 
     pub(super) fn read(set: Attributes<'_>) -> Self {
@@ -279,8 +249,7 @@ impl Declaration {
             .number(SET_KEY_LEN, self.key_length)
             .bytes(SET_USERDATA, &self.userdata);
         if let Some((number, length)) = data.map(layout) {
-            out.number(SET_DATA_TYPE, number)
-                .number(SET_DATA_LEN, length as u32);
+            out.number(SET_DATA_TYPE, number).number(SET_DATA_LEN, length as u32);
         }
         if let Some(timeout) = self.timeout_ms {
             out.bytes(SET_TIMEOUT, &timeout.to_be_bytes());
@@ -311,13 +280,8 @@ impl Declaration {
 
     /// The types of the key's parts; `None` if one is not among weft's.
     pub(super) fn key(&self) -> Option<Vec<Type>> {
-        let parts = (0..u32::BITS.div_ceil(TYPE_BITS))
-            .rev()
-            .map(|at| self.key_type >> (at * TYPE_BITS));
-        parts
-            .filter(|rest| *rest != 0)
-            .map(|rest| named_type(rest % (1 << TYPE_BITS)))
-            .collect()
+        let parts = (0..u32::BITS.div_ceil(TYPE_BITS)).rev().map(|at| self.key_type >> (at * TYPE_BITS));
+        parts.filter(|rest| *rest != 0).map(|rest| named_type(rest % (1 << TYPE_BITS))).collect()
     }
 
     pub(super) fn data(&self) -> Option<Type> {
@@ -326,9 +290,7 @@ impl Declaration {
 }
 
 fn named_type(number: u32) -> Option<Type> {
-    NAMED_TYPES
-        .into_iter()
-        .find(|kind| layout(*kind).0 == number)
+    NAMED_TYPES.into_iter().find(|kind| layout(*kind).0 == number)
 }
 
 /// `enum byteorder` of `nft`.

@@ -27,11 +27,7 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn new(table: TableId) -> Result<Self, Errno> {
-        Ok(Self {
-            socket: Socket::subscribed(NFTABLES_GROUP)?,
-            table,
-            is_touched: false,
-        })
+        Ok(Self { socket: Socket::subscribed(NFTABLES_GROUP)?, table, is_touched: false })
     }
 
     /// Whether the table may have changed since the last call.

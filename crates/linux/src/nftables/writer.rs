@@ -48,24 +48,14 @@ impl TableWriter {
     /// A writer that holds nothing open, so that it does not keep a container's namespace alive. It reads the table
     /// again after any other transaction in the namespace.
     pub fn new(id: TableId) -> Self {
-        Self {
-            id,
-            written: None,
-            verified_at: None,
-            watch: None,
-            owner: None,
-        }
+        Self { id, written: None, verified_at: None, watch: None, owner: None }
     }
 
     /// A writer that subscribes to the changes in this thread's namespace, and reads the table again only after
     /// another program has touched it.
     pub fn watching(id: TableId) -> Self {
-        let watch = Watch::new(id)
-            .inspect_err(|error| debug!(%error, "changes of nftables are detected late"));
-        Self {
-            watch: watch.ok(),
-            ..Self::new(id)
-        }
+        let watch = Watch::new(id).inspect_err(|error| debug!(%error, "changes of nftables are detected late"));
+        Self { watch: watch.ok(), ..Self::new(id) }
     }
 
     /// Waits until another program may have touched the table since the last [`Self::sync`]; for ever unless the writer
@@ -89,11 +79,7 @@ impl TableWriter {
     ///
     /// # Errors
     /// As [`Self::sync`].
-    pub fn sync_shared(
-        &mut self,
-        table: Option<&Arc<Table>>,
-        batches: &Batches,
-    ) -> Result<Synced, Error> {
+    pub fn sync_shared(&mut self, table: Option<&Arc<Table>>, batches: &Batches) -> Result<Synced, Error> {
         let verified_at = self.verified_at.take();
         let is_touched = self.watch.as_mut().map(Watch::take);
         let was_owner = self.owner.is_some();
@@ -102,22 +88,12 @@ impl TableWriter {
             socket => socket.map_err(|errno| self.unreadable(errno))?,
         };
         let synced = match table {
-            Some(table) => listing::generation(&socket)
-                .map_err(|errno| self.unreadable(errno))
-                .and_then(|generation| {
-                    let is_verified =
-                        verified_at.is_some_and(|at| is_touched.map_or(at == generation, |is| !is));
-                    self.write(
-                        &Run {
-                            socket: &socket,
-                            generation,
-                            is_verified,
-                            was_owner,
-                            batches,
-                        },
-                        table,
-                    )
-                }),
+            Some(table) => {
+                listing::generation(&socket).map_err(|errno| self.unreadable(errno)).and_then(|generation| {
+                    let is_verified = verified_at.is_some_and(|at| is_touched.map_or(at == generation, |is| !is));
+                    self.write(&Run { socket: &socket, generation, is_verified, was_owner, batches }, table)
+                })
+            }
             None => self.remove(&socket),
         };
         if self.written.as_ref().is_some_and(|table| table.is_owned) {
@@ -136,34 +112,21 @@ impl TableWriter {
         if is_there {
             let mut batch = Batch::new(self.id.family, self.id.name);
             batch.delete_table();
-            batch
-                .commit(socket)
-                .map_err(|cause| Error::new(self.id, cause))?;
+            batch.commit(socket).map_err(|cause| Error::new(self.id, cause))?;
             if let Some(watch) = &mut self.watch {
                 watch.skip_own(socket, || false);
             }
         }
         self.written = None;
-        Ok(if is_there {
-            Synced::Updated
-        } else {
-            Synced::Unchanged
-        })
+        Ok(if is_there { Synced::Updated } else { Synced::Unchanged })
     }
 
     fn write(&mut self, run: &Run<'_>, table: &Arc<Table>) -> Result<Synced, Error> {
-        let flags =
-            listing::table_flags(run.socket, self.id).map_err(|errno| self.unreadable(errno))?;
+        let flags = listing::table_flags(run.socket, self.id).map_err(|errno| self.unreadable(errno))?;
         let wanted_flags = if table.is_owned { TABLE_F_OWNER } else { 0 };
         let can_stay = flags == Some(wanted_flags) && table.is_owned == run.was_owner;
         let commit = |batch: Result<Arc<Batch>, Cause>| {
-            batch.and_then(|batch| {
-                if batch.is_empty() {
-                    Ok(0)
-                } else {
-                    batch.commit(run.socket)
-                }
-            })
+            batch.and_then(|batch| if batch.is_empty() { Ok(0) } else { batch.commit(run.socket) })
         };
 
         let mut is_tampered = self.written.is_some() && !can_stay;
@@ -172,20 +135,13 @@ impl TableWriter {
             outcome = Some(commit(run.batches.between(None, table)));
         } else if can_stay {
             if let Some(written) = self.written.as_ref().filter(|_| run.is_verified) {
-                outcome = commit(run.batches.between(Some(written), table))
-                    .ok()
-                    .map(Ok);
+                outcome = commit(run.batches.between(Some(written), table)).ok().map(Ok);
             }
             if outcome.is_none() {
-                let listing =
-                    Listing::read(run.socket, self.id).map_err(|errno| self.unreadable(errno))?;
+                let listing = Listing::read(run.socket, self.id).map_err(|errno| self.unreadable(errno))?;
                 let written = self.written.as_deref();
-                is_tampered = written
-                    .is_some_and(|old| !diff(&listing.compared_with(old, written), old).is_empty());
-                outcome = Some(commit(encode(
-                    Start::From(&listing.compared_with(table, written)),
-                    table,
-                )));
+                is_tampered = written.is_some_and(|old| !diff(&listing.compared_with(old, written), old).is_empty());
+                outcome = Some(commit(encode(Start::From(&listing.compared_with(table, written)), table)));
             }
         }
         let transactions = match outcome {
@@ -201,9 +157,7 @@ impl TableWriter {
 
         let generation = run.generation.wrapping_add(transactions);
         if let Some(watch) = self.watch.as_mut().filter(|_| transactions > 0) {
-            watch.skip_own(run.socket, || {
-                listing::generation(run.socket) == Ok(generation)
-            });
+            watch.skip_own(run.socket, || listing::generation(run.socket) == Ok(generation));
         }
         (self.written, self.verified_at) = (Some(table.clone()), Some(generation));
         Ok(match (transactions, is_tampered) {
@@ -224,9 +178,7 @@ impl TableWriter {
 /// It would refuse.
 pub fn validate(table: &Table) -> Result<(), Error> {
     let socket = Socket::open().map_err(|errno| Error::unreadable(table.id, errno))?;
-    encode(Start::Replace, table)
-        .and_then(|batch| batch.validate(&socket))
-        .map_err(|cause| Error::new(table.id, cause))
+    encode(Start::Replace, table).and_then(|batch| batch.validate(&socket)).map_err(|cause| Error::new(table.id, cause))
 }
 
 /// The circumstances of one run.
@@ -281,31 +233,20 @@ struct Encoded {
 }
 
 impl Batches {
-    fn between(
-        &self,
-        before: Option<&Arc<Table>>,
-        after: &Arc<Table>,
-    ) -> Result<Arc<Batch>, Cause> {
+    fn between(&self, before: Option<&Arc<Table>>, after: &Arc<Table>) -> Result<Arc<Batch>, Cause> {
         let mut encoded = self.encoded.lock().unwrap_or_else(PoisonError::into_inner);
         let known = encoded.iter().find(|known| {
-            known.before.as_ref().map(Arc::as_ptr) == before.map(Arc::as_ptr)
-                && Arc::ptr_eq(&known.after, after)
+            known.before.as_ref().map(Arc::as_ptr) == before.map(Arc::as_ptr) && Arc::ptr_eq(&known.after, after)
         });
         if let Some(known) = known {
             return Ok(known.batch.clone());
         }
         let batch = match before {
-            Some(before) if Arc::ptr_eq(before, after) => {
-                Arc::new(Batch::new(after.id.family, after.id.name))
-            }
+            Some(before) if Arc::ptr_eq(before, after) => Arc::new(Batch::new(after.id.family, after.id.name)),
             Some(before) => encode(Start::From(before), after)?,
             None => encode(Start::Absent, after)?,
         };
-        encoded.push(Encoded {
-            before: before.cloned(),
-            after: after.clone(),
-            batch: batch.clone(),
-        });
+        encoded.push(Encoded { before: before.cloned(), after: after.clone(), batch: batch.clone() });
         Ok(batch)
     }
 

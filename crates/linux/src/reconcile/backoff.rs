@@ -25,13 +25,9 @@ impl RepairBackoff {
 
     /// Notes a repair, successful or not.
     pub(super) fn note(&mut self, thing: &str, now: Instant) {
-        self.mended
-            .retain(|_, mended| now < mended.last + pause(mended.times) + FORGOTTEN_AFTER);
+        self.mended.retain(|_, mended| now < mended.last + pause(mended.times) + FORGOTTEN_AFTER);
         let mended = self.mended.entry(thing.to_owned());
-        let mended = mended.or_insert(Mended {
-            times: 0,
-            last: now,
-        });
+        let mended = mended.or_insert(Mended { times: 0, last: now });
         mended.times = mended.times.saturating_add(1);
         mended.last = now;
     }

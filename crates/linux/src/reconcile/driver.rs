@@ -52,12 +52,7 @@ pub(super) struct Pace {
 impl Pace {
     /// Runs at this interval, and at once when disturbed.
     pub(super) const fn every(interval: Duration) -> Self {
-        Self {
-            interval,
-            retry: interval,
-            settle: Duration::ZERO,
-            rest: Duration::ZERO..=Duration::ZERO,
-        }
+        Self { interval, retry: interval, settle: Duration::ZERO, rest: Duration::ZERO..=Duration::ZERO }
     }
 }
 
@@ -76,10 +71,7 @@ impl Outcome {
     /// An outcome with these troubles of the part as a whole.
     pub(super) fn of(whys: impl IntoIterator<Item = impl ToString>) -> Self {
         let trouble = whys.into_iter().map(|why| trouble(Subject::Host, &why));
-        Self {
-            trouble: trouble.collect(),
-            ..Self::default()
-        }
+        Self { trouble: trouble.collect(), ..Self::default() }
     }
 }
 
@@ -122,11 +114,7 @@ pub(super) async fn drive<R: Reconcile>(
             let rest = (begun.elapsed() * 4).clamp(*pace.rest.start(), *pace.rest.end());
             rested = Instant::now() + rest;
         }
-        let pause = if outcome.trouble.is_empty() {
-            pace.interval
-        } else {
-            pace.retry
-        };
+        let pause = if outcome.trouble.is_empty() { pace.interval } else { pace.retry };
         let next = outcome.next.unwrap_or_else(|| Instant::now() + pause);
 
         outcome.trouble.sort_unstable();
@@ -139,11 +127,7 @@ pub(super) async fn drive<R: Reconcile>(
             }
             (reported_version, reported_trouble) = (version, outcome.trouble.clone());
             if let Some(part) = part {
-                let applied = Applied {
-                    part,
-                    version,
-                    trouble: outcome.trouble,
-                };
+                let applied = Applied { part, version, trouble: outcome.trouble };
                 reports.send(Report::Applied(applied)).await;
             }
         }
@@ -206,10 +190,7 @@ mod tests {
         async fn reconcile(&mut self, spec: &Versioned<Self::Spec>) -> Outcome {
             self.runs.borrow_mut().push(self.start.elapsed().as_secs());
             sleep(Duration::from_secs(1)).await;
-            Outcome {
-                is_deferred: self.is_deferred.get(),
-                ..Outcome::of(**spec)
-            }
+            Outcome { is_deferred: self.is_deferred.get(), ..Outcome::of(**spec) }
         }
 
         async fn disturbed(&mut self) {
@@ -221,12 +202,7 @@ mod tests {
     async fn versions_run_at_once_and_disturbances_after_a_pause() {
         let (start, runs) = (Instant::now(), RefCell::default());
         let (disturbance, is_deferred) = (Notify::new(), Cell::new(false));
-        let mut timed = Timed {
-            start,
-            runs: &runs,
-            disturbance: &disturbance,
-            is_deferred: &is_deferred,
-        };
+        let mut timed = Timed { start, runs: &runs, disturbance: &disturbance, is_deferred: &is_deferred };
         let (sender, mut received) = mpsc::channel(16);
         let (specs, watched) = watch::channel(Versioned::<Option<&str>>::default());
         let at = |second| sleep_until(start + Duration::from_secs(second));

@@ -64,10 +64,8 @@ pub(super) struct FastDatapath {
 
 impl Reconcile for FastDatapath {
     type Spec = desired::FastDatapath;
-    const PACE: Pace = Pace {
-        rest: Duration::from_millis(100)..=Duration::from_millis(100),
-        ..Pace::every(Duration::from_secs(60))
-    };
+    const PACE: Pace =
+        Pace { rest: Duration::from_millis(100)..=Duration::from_millis(100), ..Pace::every(Duration::from_secs(60)) };
 
     async fn reconcile(&mut self, spec: &Versioned<Self::Spec>) -> Outcome {
         self.links.drain();
@@ -115,27 +113,18 @@ impl Reconcile for FastDatapath {
 
 impl FastDatapath {
     pub(super) fn new(
-        Context {
-            config,
-            netlink,
-            reports,
-        }: Context,
+        Context { config, netlink, reports }: Context,
         published: watch::Sender<Versioned<Option<Device>>>,
     ) -> Self {
         Self {
             netlink,
             reports,
-            config: VxlanConfig {
-                name: config.vxlan.clone(),
-                network: Network::DEFAULT,
-                port: config.vxlan_port,
-            },
+            config: VxlanConfig { name: config.vxlan.clone(), network: Network::DEFAULT, port: config.vxlan_port },
             bridge: config.links.bridge.clone(),
             published,
             device: None,
             listener: JoinSet::new(),
-            links: Notices::listen(SockProtocol::NetlinkRoute, RTMGRP_LINK as u32)
-                .unwrap_or_default(),
+            links: Notices::listen(SockProtocol::NetlinkRoute, RTMGRP_LINK as u32).unwrap_or_default(),
             guard: TableWriter::watching(vxlan_guard::TABLE),
             variant: None,
             is_in_use: false,
@@ -147,10 +136,7 @@ impl FastDatapath {
     /// Takes over what an earlier run left. An error says why it cannot stay.
     async fn adopt(&mut self, is_enabled: bool) -> Result<(), Box<dyn Error>> {
         let name = &self.config.name;
-        self.is_in_use = matches!(
-            ownership::is_ours(&self.netlink, name).await,
-            Ok(Some(true))
-        );
+        self.is_in_use = matches!(ownership::is_ours(&self.netlink, name).await, Ok(Some(true)));
         if !self.is_in_use {
             return Ok(());
         }
@@ -180,11 +166,9 @@ impl FastDatapath {
     async fn open(&mut self, admitted: BTreeSet<Ipv4Addr>) -> Result<(), Box<dyn Error>> {
         self.is_in_use = true;
         let guarded = self.write_guard(&admitted);
-        guarded
-            .map_err(|error| format!("the VXLAN port cannot be closed to non-members: {error}"))?;
+        guarded.map_err(|error| format!("the VXLAN port cannot be closed to non-members: {error}"))?;
         let index = vxlan::index_if_up(&self.netlink, &self.config.name).await?;
-        let is_intact =
-            |device: &&mut Device| Some(device.index) == index && !self.listener.is_empty();
+        let is_intact = |device: &&mut Device| Some(device.index) == index && !self.listener.is_empty();
         if let Some(device) = self.device.as_mut().filter(is_intact) {
             device.admitted = admitted;
             return Ok(());
@@ -194,27 +178,20 @@ impl FastDatapath {
         let receiver = PacketReceiver::open(bridge, PROBE_ETHERTYPE);
         let receiver = receiver.map_err(|error| format!("cannot listen on the bridge: {error}"))?;
         self.listener = JoinSet::from_iter([listen(receiver, self.reports.clone())]);
-        self.device = Some(Device {
-            index,
-            opened: Instant::now(),
-            admitted,
-        });
+        self.device = Some(Device { index, opened: Instant::now(), admitted });
         Ok(())
     }
 
     fn write_guard(&mut self, admitted: &BTreeSet<Ipv4Addr>) -> Result<(), nftables::Error> {
         let mut result = Ok(());
-        for variant in Variant::all()
-            .filter(|variant| self.variant.is_none_or(|known| known == *variant))
-            .collect::<Vec<_>>()
+        for variant in
+            Variant::all().filter(|variant| self.variant.is_none_or(|known| known == *variant)).collect::<Vec<_>>()
         {
             let table = Arc::new(vxlan_guard::table(self.config.port, admitted, variant));
             match self.guard.sync(Some(&table)) {
                 Ok(synced) => {
                     if synced == Synced::Repaired {
-                        warn!(
-                            "the firewall rules of the VXLAN port were removed: they are restored"
-                        );
+                        warn!("the firewall rules of the VXLAN port were removed: they are restored");
                     }
                     if self.variant.replace(variant).is_none() && variant.check == Check::Address {
                         info!(

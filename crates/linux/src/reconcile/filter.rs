@@ -57,9 +57,7 @@ impl Reconcile for Filter {
         let exposing = match &spec.exposed {
             Some(exposed) => self.expose(exposed).await,
             // The table may also be left from an earlier run, or come from a saved rule set.
-            None if before.exposed.is_some() || nftables::exists(expose::TABLE) => {
-                self.hide(&spec.bridges)
-            }
+            None if before.exposed.is_some() || nftables::exists(expose::TABLE) => self.hide(&spec.bridges),
             None => Ok(Forwarding::NotFiltered),
         };
         if exposing == Ok(Forwarding::NowAccepted) {
@@ -75,9 +73,8 @@ impl Reconcile for Filter {
         }
         if let Some(exposed) = spec.exposed.as_ref().or(before.exposed.as_ref()) {
             // Only behind the table's guard.
-            let is_needed = exposing.is_ok()
-                && spec.exposed.is_some()
-                && exposed.ports.iter().any(HostPort::is_on_loopback);
+            let is_needed =
+                exposing.is_ok() && spec.exposed.is_some() && exposed.ports.iter().any(HostPort::is_on_loopback);
             results.push(self.route_loopback(&exposed.bridge, is_needed));
         }
         for bridge in &spec.bridges {
@@ -88,24 +85,17 @@ impl Reconcile for Filter {
         if spec.has_ipv6 {
             results.push(forward::check_reverse_path(&spec.bridges));
         }
-        let passing = results
-            .into_iter()
-            .fold(Ok(Forwarding::NotFiltered), forward::both);
-        let has_changed =
-            exposing == Ok(Forwarding::NowAccepted) || passing == Ok(Forwarding::NowAccepted);
+        let passing = results.into_iter().fold(Ok(Forwarding::NotFiltered), forward::both);
+        let has_changed = exposing == Ok(Forwarding::NowAccepted) || passing == Ok(Forwarding::NowAccepted);
         let mut outcome = Outcome::of(passing.err());
         if has_changed {
             info!("the host's packet filter lets frames pass");
             // A flush of the legacy filter would restore the state that was noted, and go unseen.
             outcome.next = Some(Instant::now() + *Self::PACE.rest.start());
         }
-        outcome
-            .trouble
-            .extend(exposing.err().map(|why| trouble(Subject::Exposed, &why)));
+        outcome.trouble.extend(exposing.err().map(|why| trouble(Subject::Exposed, &why)));
         if spec.needs_bridge_netfilter && !Path::new("/proc/sys/net/bridge").exists() {
-            outcome
-                .trouble
-                .push(trouble(Subject::Host, &NO_BRIDGE_NETFILTER));
+            outcome.trouble.push(trouble(Subject::Host, &NO_BRIDGE_NETFILTER));
         }
         outcome
     }
@@ -136,12 +126,8 @@ impl Filter {
         let table = expose::table(exposed, &ip_forwarding::links(Ip::V4), &guard);
         match sync(&mut self.expose, Some(table)) {
             // There is nothing to translate, and hardly ever an engine's bridge to keep apart.
-            Err(error) if error.is_unsupported() && exposed.masqueraded.is_empty() => {
-                Ok(Forwarding::NotFiltered)
-            }
-            synced => {
-                synced.map_err(|error| ForwardError::Exposed(format!("cannot masquerade: {error}")))
-            }
+            Err(error) if error.is_unsupported() && exposed.masqueraded.is_empty() => Ok(Forwarding::NotFiltered),
+            synced => synced.map_err(|error| ForwardError::Exposed(format!("cannot masquerade: {error}"))),
         }
     }
 
@@ -155,29 +141,19 @@ impl Filter {
     }
 
     /// Lets the host reach its containers' published ports at 127.0.0.1. What somebody else has switched on stays.
-    fn route_loopback(
-        &mut self,
-        bridge: &str,
-        is_needed: bool,
-    ) -> Result<Forwarding, ForwardError> {
+    fn route_loopback(&mut self, bridge: &str, is_needed: bool) -> Result<Forwarding, ForwardError> {
         if std::mem::replace(&mut self.routes_loopback, is_needed) || is_needed {
             ip_forwarding::route_loopback(bridge, is_needed).map_err(|error| {
-                ForwardError::Exposed(format!(
-                    "published ports do not answer at 127.0.0.1: {error}"
-                ))
+                ForwardError::Exposed(format!("published ports do not answer at 127.0.0.1: {error}"))
             })?;
         }
         Ok(Forwarding::NotFiltered)
     }
 
     /// Prevents containers from becoming the host's IPv6 router.
-    fn block_router_advertisements(
-        &mut self,
-        spec: &HostFilter,
-    ) -> Result<Forwarding, ForwardError> {
+    fn block_router_advertisements(&mut self, spec: &HostFilter) -> Result<Forwarding, ForwardError> {
         let bridges = spec.bridges.iter().map(String::as_str);
-        let table =
-            router_advertisements::table(bridges.filter(|name| routers::ignore(name).is_err()));
+        let table = router_advertisements::table(bridges.filter(|name| routers::ignore(name).is_err()));
         sync(&mut self.routers, table).map_err(|error| ForwardError::Routers(error.to_string()))
     }
 }
@@ -193,10 +169,7 @@ fn sync(writer: &mut TableWriter, table: Option<Table>) -> Result<Forwarding, nf
 
 /// Enables IPv4 forwarding for masqueraded traffic, and extends it to new links if a gateway or CNI has enabled it.
 fn enable_forwarding(exposed: &Exposed) -> Result<Forwarding, ForwardError> {
-    let masquerades = exposed
-        .masqueraded
-        .iter()
-        .any(|subnet| subnet.cidr.addr().is_ipv4());
+    let masquerades = exposed.masqueraded.iter().any(|subnet| subnet.cidr.addr().is_ipv4());
     if masquerades || ip_forwarding::enabled_by(Ip::V4, &exposed.bridge) == EnabledBy::Weft {
         ip_forwarding::enable_ipv4().map_err(|error| ForwardError::Switched(error.to_string()))?;
     }

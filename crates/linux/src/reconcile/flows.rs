@@ -15,11 +15,7 @@ use crate::nftables::conntrack::{self, SweepError, Usage};
 
 /// When flows are compared after a change. Containers' routes and neighbours' ARP caches follow it seconds later, and
 /// until then their packets make stale flows anew.
-const SWEEPS: [Duration; 3] = [
-    Duration::from_secs(1),
-    Duration::from_secs(3),
-    Duration::from_secs(8),
-];
+const SWEEPS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(8)];
 /// The shortest time between two comparisons: a host may track millions.
 const REST: Duration = Duration::from_millis(500);
 /// When flows are compared again after a failure, and after a success without a change.
@@ -62,9 +58,11 @@ impl Flows {
 
     /// Deletes the stale flows.
     async fn sweep(&self, spec: &HostFlows) -> Result<(), String> {
-        let own = self.netlink.all_addresses().await.map_err(|error| {
-            format!("UDP flows keep translations that are out of date: {error}")
-        })?;
+        let own = self
+            .netlink
+            .all_addresses()
+            .await
+            .map_err(|error| format!("UDP flows keep translations that are out of date: {error}"))?;
         let own = own.into_iter().map(|(addr, _)| addr).collect();
         match conntrack::sweep(spec.judge(&own)) {
             Err(SweepError::NoNetlink) if !spec.can_go_stale() => Ok(()),
@@ -93,28 +91,17 @@ impl Reconcile for Flows {
             }
             self.failure = self.sweep(spec).await.err();
             self.rested = Instant::now() + REST.max(begun.elapsed() * 4);
-            let pause = if self.failure.is_some() {
-                RETRY
-            } else {
-                ROUTINE
-            };
+            let pause = if self.failure.is_some() { RETRY } else { ROUTINE };
             let mut later = SWEEPS.into_iter().map(|delay| self.changed.1 + delay);
             self.next_sweep = later.find(|at| *at > begun).unwrap_or(begun + pause);
         }
         let usage = Usage::read();
         if std::mem::replace(&mut self.reported, usage.percent) != usage.percent {
-            self.reports
-                .send(Report::Tracking(Tracker::Host, usage.percent))
-                .await;
+            self.reports.send(Report::Tracking(Tracker::Host, usage.percent)).await;
         }
         Outcome {
             next: Some(self.next_sweep.min(Instant::now() + COUNT_INTERVAL)),
-            ..Outcome::of(
-                self.failure
-                    .clone()
-                    .into_iter()
-                    .chain(usage.warning("this host")),
-            )
+            ..Outcome::of(self.failure.clone().into_iter().chain(usage.warning("this host")))
         }
     }
 

@@ -29,20 +29,12 @@ impl LinkCache {
         let notices = Notices::listen(SockProtocol::NetlinkRoute, (groups | RTMGRP_LINK) as u32)
             .inspect_err(|error| debug!(%error, "changes of links are detected late"))
             .unwrap_or_default();
-        Self {
-            links: BTreeMap::new(),
-            notices,
-            stale: BTreeSet::new(),
-            listed: None,
-            max_age,
-        }
+        Self { links: BTreeMap::new(), notices, stale: BTreeSet::new(), listed: None, max_age }
     }
 
     /// Brings the copy up to date; returns whether that took a list of all links.
     pub(super) async fn refresh(&mut self, netlink: &Netlink) -> Result<bool, NetlinkError> {
-        let is_complete = self
-            .notices
-            .read(|notice| self.stale.extend(link_of(notice)));
+        let is_complete = self.notices.read(|notice| self.stale.extend(link_of(notice)));
         let stale = std::mem::take(&mut self.stale);
         // It stays unset after an error.
         let listed = self.listed.take().filter(|at| at.elapsed() < self.max_age);

@@ -29,20 +29,12 @@ impl Reconcile for Listeners {
                 .inspect_err(|error| debug!(%error, "the host's listening sockets cannot be read"))
                 .unwrap_or_default();
             for service in published.iter() {
-                for Port { port, .. } in service
-                    .published_ports()
-                    .filter(|port| port.protocol == protocol)
-                {
-                    if listeners
-                        .iter()
-                        .any(|at| at.port() == port && is_reachable(*at))
-                    {
+                for Port { port, .. } in service.published_ports().filter(|port| port.protocol == protocol) {
+                    if listeners.iter().any(|at| at.port() == port && is_reachable(*at)) {
                         let why = format!(
                             "a program listens on {port}/{protocol} and gets no new connections from outside: publish another port, or leave this host out with --publish-host"
                         );
-                        outcome
-                            .trouble
-                            .push(trouble(Subject::Object(service.spec().name.clone()), &why));
+                        outcome.trouble.push(trouble(Subject::Object(service.spec().name.clone()), &why));
                     }
                 }
             }

@@ -141,10 +141,7 @@ impl Reconcile for Macs {
             }
         }
         self.look_up(pending.lookups).await;
-        Outcome {
-            next: Some(self.next_check),
-            ..Outcome::default()
-        }
+        Outcome { next: Some(self.next_check), ..Outcome::default() }
     }
 
     async fn disturbed(&mut self) {
@@ -159,11 +156,7 @@ impl Reconcile for Macs {
 
 impl Macs {
     pub(super) fn new(
-        Context {
-            config,
-            netlink,
-            reports,
-        }: Context,
+        Context { config, netlink, reports }: Context,
         queue: Arc<FdbQueue>,
         devices: watch::Receiver<Versioned<Option<Device>>>,
     ) -> Self {
@@ -190,9 +183,7 @@ impl Macs {
 
     fn mark(&mut self, key: Key) {
         let is_pinned = match self.placements.get(&key) {
-            Some(Placement::Router { is_pinned, .. } | Placement::Vxlan { is_pinned, .. }) => {
-                *is_pinned
-            }
+            Some(Placement::Router { is_pinned, .. } | Placement::Vxlan { is_pinned, .. }) => *is_pinned,
             Some(Placement::Learned) | None => false,
         };
         self.dirty.insert((!is_pinned, key));
@@ -219,16 +210,14 @@ impl Macs {
             }
             let until = Instant::now() + INHERITED_LIFETIME;
             let macs = self.vxlan.placed.iter();
-            self.leftovers
-                .extend(macs.map(|mac| ((NetworkKey::Default, *mac), until)));
+            self.leftovers.extend(macs.map(|mac| ((NetworkKey::Default, *mac), until)));
         }
         for (network, switch) in switches.iter() {
             let resets = before.get(network).map(|switch| switch.resets);
             if resets.is_none() {
                 let until = Instant::now() + LEFTOVER_LIFETIME;
                 let macs = fdb::fdb_dump_extern(&self.netlink, &switch.tap).await;
-                let macs =
-                    macs.inspect_err(|error| debug!(%error, "cannot read a bridge's entries"));
+                let macs = macs.inspect_err(|error| debug!(%error, "cannot read a bridge's entries"));
                 for mac in macs.unwrap_or_default() {
                     self.leftovers.insert((network.clone(), mac), until);
                 }
@@ -249,20 +238,14 @@ impl Macs {
         }
         let before = std::mem::replace(&mut vxlan.device, device.clone());
         let is_admitted = |host| device.iter().any(|device| device.admitted.contains(host));
-        let barred = vxlan
-            .probed
-            .iter()
-            .filter(|(_, (host, _))| !is_admitted(host));
+        let barred = vxlan.probed.iter().filter(|(_, (host, _))| !is_admitted(host));
         for mac in barred.map(|(mac, _)| *mac).collect::<Vec<_>>() {
             vxlan.probed.remove(&mac);
             if let Err(error) = vxlan.forget(&self.netlink, mac).await {
                 debug!(%mac, %error, "a MAC cannot be removed from the VXLAN");
             }
         }
-        if device
-            .iter()
-            .all(|device| device.index != vxlan.inherited.0)
-        {
+        if device.iter().all(|device| device.index != vxlan.inherited.0) {
             vxlan.inherited.1.clear();
         }
         let opened = |device: &Option<Device>| device.as_ref().map(|device| device.opened);
@@ -304,12 +287,10 @@ impl Macs {
         let placement = self.placements.get(key).copied();
         let at_router = match placement.unwrap_or(Placement::Learned) {
             Placement::Learned => fdb::fdb_del(netlink, *mac, &switch.tap).await,
-            Placement::Router {
-                may_adopt: true, ..
-            } if is_default && self.vxlan.inherited.1.contains(mac) => return Ok(()),
-            Placement::Router { is_pinned, .. } => {
-                direct(netlink, *mac, &switch.tap, is_pinned).await
+            Placement::Router { may_adopt: true, .. } if is_default && self.vxlan.inherited.1.contains(mac) => {
+                return Ok(());
             }
+            Placement::Router { is_pinned, .. } => direct(netlink, *mac, &switch.tap, is_pinned).await,
             Placement::Vxlan { to, is_pinned } => {
                 if is_default && self.vxlan.device.is_some() {
                     match self.vxlan.place(netlink, *mac, to, is_pinned).await {
@@ -332,11 +313,7 @@ impl Macs {
         let mut learned = BTreeMap::new();
         for (network, mac) in keys {
             let mut port = None;
-            if let Some(bridge) = self
-                .switches
-                .get(&network)
-                .map(|switch| &switch.bridge.name)
-            {
+            if let Some(bridge) = self.switches.get(&network).map(|switch| &switch.bridge.name) {
                 port = match fdb::fdb_find(&self.netlink, bridge, mac).await {
                     Ok(Some(Known::Learned(port) | Known::Kept(port))) => Some(port),
                     Err(error) if fdb::has_no_find(&error) => {
@@ -358,8 +335,7 @@ impl Vxlan {
     /// Notes what an earlier run placed.
     async fn inherit(&mut self, netlink: &Netlink) -> Result<(), NetlinkError> {
         if let Some(link) = netlink.find_link(&self.name).await?.filter(is_marked) {
-            self.placed
-                .extend(fdb::fdb_dump_extern(netlink, &self.name).await?);
+            self.placed.extend(fdb::fdb_dump_extern(netlink, &self.name).await?);
             self.inherited = (link.header.index, self.placed.clone());
         }
         Ok(())
@@ -395,13 +371,7 @@ impl Vxlan {
         vxlan::forget(netlink, &self.name, mac).await
     }
 
-    async fn probe(
-        &mut self,
-        netlink: &Netlink,
-        bridge: MacAddr,
-        to: Destination,
-        frame: &[u8],
-    ) -> io::Result<()> {
+    async fn probe(&mut self, netlink: &Netlink, bridge: MacAddr, to: Destination, frame: &[u8]) -> io::Result<()> {
         let Some(device) = &*self.device else {
             return Ok(());
         };
@@ -416,12 +386,7 @@ impl Vxlan {
 }
 
 /// Has the bridge send a MAC's frames to a port. Unless it is pinned, one frame from a local container diverts them.
-async fn direct(
-    netlink: &Netlink,
-    mac: MacAddr,
-    port: &str,
-    is_pinned: bool,
-) -> Result<(), NetlinkError> {
+async fn direct(netlink: &Netlink, mac: MacAddr, port: &str, is_pinned: bool) -> Result<(), NetlinkError> {
     fdb::fdb_replace(netlink, mac, port).await?;
     if is_pinned {
         fdb::fdb_pin(netlink, mac, port).await?;

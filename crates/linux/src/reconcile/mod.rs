@@ -43,9 +43,7 @@ use tracing::{debug, warn};
 use weft_api::Cidr;
 use weft_desired::nft::TableId;
 use weft_desired::tables::{expose, router_advertisements, vxlan_guard};
-use weft_desired::{
-    Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service,
-};
+use weft_desired::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
 use crate::bridge::BridgeError;
@@ -168,21 +166,14 @@ impl Kernel {
     /// # Errors
     /// Something essential to forwarding is unavailable: there is no TUN device, permission is denied, or another
     /// router uses the TAP.
-    pub async fn start(
-        config: KernelConfig,
-        mut inherited: BTreeMap<NetworkKey, Tap>,
-    ) -> Result<Started, StartError> {
+    pub async fn start(config: KernelConfig, mut inherited: BTreeMap<NetworkKey, Tap>) -> Result<Started, StartError> {
         let netlink = Netlink::new()?;
         let default = Switch::new(&config, &NetworkKey::Default, &config.links);
         let tap = inherited.remove(&NetworkKey::Default).map(Arc::new);
         let tap = default.bring_up(&netlink, config.tap_queues, tap).await?;
-        let taps = inherited
-            .into_iter()
-            .map(|(key, tap)| (key, Arc::new(tap)))
-            .collect();
+        let taps = inherited.into_iter().map(|(key, tap)| (key, Arc::new(tap))).collect();
         let ports = netlink.list_links(config.port_prefix).await;
-        let ports = ports
-            .inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
+        let ports = ports.inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
         let addresses = links::host_addresses(&netlink).await.unwrap_or_default();
         let (sender, reports) = mpsc::channel(MAX_REPORTS);
         Ok(Started {
@@ -216,43 +207,19 @@ impl Kernel {
         let (ranges, bridges) = (kernel.feed(|all| &all.ranges), switches.clone());
         let links = |context| Links::new(context, ranges, publish_switches, publish_taps);
         let containers = |context| Containers::new(context, bridges);
-        kernel
-            .start_part(Part::Links, |all| &all.links, links)
-            .await?;
-        kernel
-            .start_part(Part::Containers, |all| &all.containers, containers)
-            .await?;
+        kernel.start_part(Part::Links, |all| &all.links, links).await?;
+        kernel.start_part(Part::Containers, |all| &all.containers, containers).await?;
         let [by_gateways, by_filter, rewritten] = [(); 3].map(|()| kernel.rewritten.clone());
         let gateways = |context| Gateways::new(context, by_gateways);
-        kernel
-            .start_part(Part::Gateways, |all| &all.gateways, gateways)
-            .await?;
+        kernel.start_part(Part::Gateways, |all| &all.gateways, gateways).await?;
         let flows = |context| Flows::new(context, rewritten);
-        kernel
-            .start_part(Part::Flows, |all| &all.flows, flows)
-            .await?;
-        kernel
-            .start_part(Part::Ranges, |all| &all.ranges, Ranges)
-            .await?;
-        kernel
-            .start_part(Part::Listeners, |all| &all.listeners, |_| Listeners)
-            .await?;
-        kernel
-            .start_part(
-                Part::Filter,
-                |all| &all.filter,
-                |context| Filter::new(context.netlink, by_filter),
-            )
-            .await?;
-        kernel
-            .start_table(Part::Policies, |all| &all.policies)
-            .await?;
-        kernel
-            .start_table(Part::Services, |all| &all.services)
-            .await?;
-        kernel
-            .start_table(Part::GatewayRules, |all| &all.gateway_rules)
-            .await?;
+        kernel.start_part(Part::Flows, |all| &all.flows, flows).await?;
+        kernel.start_part(Part::Ranges, |all| &all.ranges, Ranges).await?;
+        kernel.start_part(Part::Listeners, |all| &all.listeners, |_| Listeners).await?;
+        kernel.start_part(Part::Filter, |all| &all.filter, |context| Filter::new(context.netlink, by_filter)).await?;
+        kernel.start_table(Part::Policies, |all| &all.policies).await?;
+        kernel.start_table(Part::Services, |all| &all.services).await?;
+        kernel.start_table(Part::GatewayRules, |all| &all.gateway_rules).await?;
 
         let queue = kernel.queue.clone();
         let macs = async move |context: Context| {
@@ -262,9 +229,7 @@ impl Kernel {
         };
         kernel.spawn("Macs", macs).await?;
         let fast_datapath = |context| FastDatapath::new(context, publish_device);
-        kernel
-            .start_part(Part::FastDatapath, |all| &all.fast_datapath, fast_datapath)
-            .await?;
+        kernel.start_part(Part::FastDatapath, |all| &all.fast_datapath, fast_datapath).await?;
         Ok(kernel)
     }
 
@@ -274,10 +239,7 @@ impl Kernel {
         field: fn(&Desired) -> &Versioned<R>,
     ) -> Result<(), StartError> {
         let rewritten = self.rewritten.clone();
-        self.start_part(part, field, |context| {
-            HostTable::new(rewritten, context.config.host_timeout.clone())
-        })
-        .await
+        self.start_part(part, field, |context| HostTable::new(rewritten, context.config.host_timeout.clone())).await
     }
 
     async fn start_part<R: Reconcile<Spec: Default + Send + Sync + 'static>>(
@@ -298,11 +260,7 @@ impl Kernel {
     }
 
     /// Runs something on a thread of its own, which is in the caller's network namespace.
-    async fn spawn(
-        &self,
-        name: &str,
-        run: impl AsyncFnOnce(Context) + Send + 'static,
-    ) -> Result<(), StartError> {
+    async fn spawn(&self, name: &str, run: impl AsyncFnOnce(Context) + Send + 'static) -> Result<(), StartError> {
         let (config, reports) = (self.config.clone(), self.reports.clone());
         let running = self.running.subscribe();
         let (started, failure) = oneshot::channel();
@@ -312,14 +270,7 @@ impl Kernel {
             let prepare = || {
                 let runtime = executor::new().map_err(StartError::Thread)?;
                 let netlink = runtime.block_on(async { Netlink::new() })?;
-                Ok((
-                    runtime,
-                    Context {
-                        config,
-                        netlink,
-                        reports,
-                    },
-                ))
+                Ok((runtime, Context { config, netlink, reports }))
             };
             match prepare() {
                 Ok((runtime, context)) => {
@@ -385,24 +336,17 @@ impl Kernel {
     pub async fn stop(&mut self) {
         self.feeds.clear();
         if timeout(STOP_TIMEOUT, self.running.closed()).await.is_err() {
-            warn!(
-                "the kernel or a firewall tool is slow: a change of links or rules may be unfinished"
-            );
+            warn!("the kernel or a firewall tool is slow: a change of links or rules may be unfinished");
         }
     }
 }
 
 /// Removes weft's tables from the containers behind these ports, as far as they are found.
 pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>) {
-    for (_, location) in netns_lookup::behind(netlink, ports)
-        .await
-        .unwrap_or_default()
-    {
+    for (_, location) in netns_lookup::behind(netlink, ports).await.unwrap_or_default() {
         if let Some(ns) = location.open() {
             // A container that cannot be entered keeps a table that leads nowhere.
-            let _ = run_in(&ns, || {
-                [service::TABLE, gateway::replies::TABLE].map(nftables::delete_table)
-            });
+            let _ = run_in(&ns, || [service::TABLE, gateway::replies::TABLE].map(nftables::delete_table));
         }
     }
 }
@@ -433,14 +377,8 @@ fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
 }
 
 /// The driver's tables on the host, but for the interlock, which ends with the router.
-const TABLES: [TableId; 6] = [
-    vxlan_guard::TABLE,
-    expose::TABLE,
-    router_advertisements::TABLE,
-    policy::TABLE,
-    gateway::TABLE,
-    service::TABLE,
-];
+const TABLES: [TableId; 6] =
+    [vxlan_guard::TABLE, expose::TABLE, router_advertisements::TABLE, policy::TABLE, gateway::TABLE, service::TABLE];
 /// The most reports that wait to be read.
 const MAX_REPORTS: usize = 256;
 /// How long a stopping router waits for the parts: less than its successor waits for the lock.

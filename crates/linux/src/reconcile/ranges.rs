@@ -21,9 +21,7 @@ impl Reconcile for Ranges {
     const PACE: Pace = Pace::every(Duration::from_secs(15));
 
     async fn reconcile(&mut self, ranges: &Versioned<Vec<Cidr>>) -> Outcome {
-        let Context {
-            config, netlink, ..
-        } = &self.0;
+        let Context { config, netlink, .. } = &self.0;
         let (begun, mut overlaps) = (Instant::now(), Vec::new());
         for range in ranges.iter() {
             let pool = (range.addr(), range.prefix());
@@ -36,9 +34,6 @@ impl Reconcile for Ranges {
         }
         // A very large routing table takes a while to read.
         let pause = Self::PACE.interval.max(begun.elapsed() * 100);
-        Outcome {
-            next: Some(Instant::now() + pause),
-            ..Outcome::of(overlaps)
-        }
+        Outcome { next: Some(Instant::now() + pause), ..Outcome::of(overlaps) }
     }
 }

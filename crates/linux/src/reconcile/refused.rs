@@ -23,10 +23,7 @@ pub(super) struct Refused<R: Rules> {
 
 impl<R: Rules> Default for Refused<R> {
     fn default() -> Self {
-        Self {
-            objects: Vec::new(),
-            retry_at: Instant::now(),
-        }
+        Self { objects: Vec::new(), retry_at: Instant::now() }
     }
 }
 
@@ -48,8 +45,7 @@ impl<R: Rules> Refused<R> {
         let before = self.objects.len();
         let present = rules.objects();
         let is_due = self.retry_at <= Instant::now();
-        self.objects
-            .retain(|(object, _)| !is_due && present.contains(object));
+        self.objects.retain(|(object, _)| !is_due && present.contains(object));
         self.objects.len() != before
     }
 
@@ -83,9 +79,7 @@ impl<R: Rules> Refused<R> {
 
     /// The trouble of each refused object.
     pub(super) fn troubles(&self) -> impl Iterator<Item = Trouble> {
-        self.objects
-            .iter()
-            .map(|(object, error)| trouble(Subject::Object(R::name(object)), error))
+        self.objects.iter().map(|(object, error)| trouble(Subject::Object(R::name(object)), error))
     }
 
     fn contains(&self, object: &Arc<R::Object>) -> bool {

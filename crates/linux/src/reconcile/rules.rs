@@ -73,11 +73,7 @@ impl Rules for ServiceRules {
     fn objects(&self) -> Vec<Arc<Service>> {
         let published = self.host.iter().flat_map(|host| &host.services);
         let only_published = published.filter(|service| !self.services.contains(service));
-        self.services
-            .iter()
-            .chain(only_published)
-            .cloned()
-            .collect()
+        self.services.iter().chain(only_published).cloned().collect()
     }
 
     fn name(service: &Service) -> String {
@@ -85,11 +81,7 @@ impl Rules for ServiceRules {
     }
 
     fn close(&mut self, is_chosen: impl Fn(&Arc<Service>) -> bool) {
-        for service in self
-            .services
-            .iter_mut()
-            .filter(|service| is_chosen(service))
-        {
+        for service in self.services.iter_mut().filter(|service| is_chosen(service)) {
             *service = Arc::new(service.to_closed());
         }
         if let Some(host) = &mut self.host {

@@ -61,10 +61,7 @@ impl<R: Rules> Reconcile for HostTable<R> {
 
     async fn reconcile(&mut self, rules: &Versioned<R>) -> Outcome {
         if self.built.0 == 0 && !rules.is_complete() && nftables::exists(R::TABLE) {
-            return Outcome {
-                is_deferred: true,
-                ..Outcome::default()
-            };
+            return Outcome { is_deferred: true, ..Outcome::default() };
         }
         if self.refused.expire(rules) || self.built.0 != rules.version() {
             self.build(rules);
@@ -79,10 +76,7 @@ impl<R: Rules> Reconcile for HostTable<R> {
         }
         let table = self.built.1.as_ref();
         if matches!(synced, Ok(Synced::Repaired)) {
-            info!(
-                "another program changed the nftables table {}: rewriting it",
-                R::TABLE
-            );
+            info!("another program changed the nftables table {}: rewriting it", R::TABLE);
         }
         if R::TABLE != policy::TABLE && matches!(synced, Ok(Synced::Updated | Synced::Repaired)) {
             self.rewritten.notify_one();

@@ -24,8 +24,7 @@ pub struct Redirection(ResolverTable);
 impl Redirection {
     /// Begins without any.
     pub fn start() -> Self {
-        let harm =
-            "containers that ask for names at another address of this host may get no answers";
+        let harm = "containers that ask for names at another address of this host may get no answers";
         Self(ResolverTable::new(REDIRECTED, harm))
     }
 
@@ -55,10 +54,7 @@ impl Redirection {
 }
 
 /// Those of these addresses that a bridge of this host has.
-async fn at_bridges(
-    netlink: &Netlink,
-    asked: &[SocketAddr],
-) -> Result<Vec<SocketAddr>, NetlinkError> {
+async fn at_bridges(netlink: &Netlink, asked: &[SocketAddr]) -> Result<Vec<SocketAddr>, NetlinkError> {
     if asked.is_empty() {
         return Ok(Vec::new());
     }

@@ -106,12 +106,7 @@ impl Station {
                 there.announce(INSIDE, mac).await?;
             }
             let index = here.link_index(&link).await?;
-            let station = Self {
-                side,
-                addr,
-                link,
-                index,
-            };
+            let station = Self { side, addr, link, index };
             Ok((station, sockets))
         })
         .await?
@@ -119,32 +114,18 @@ impl Station {
 
     /// The station behind this link, whose sockets a predecessor has passed on. Unless they `are_wanted`, and its
     /// MTU is still the bridge's, it is removed to make room for a new one.
-    pub async fn inherit(
-        netlink: &Netlink,
-        link: &str,
-        side: Side,
-        addr: Ipv4Addr,
-        are_wanted: bool,
-    ) -> Option<Self> {
+    pub async fn inherit(netlink: &Netlink, link: &str, side: Side, addr: Ipv4Addr, are_wanted: bool) -> Option<Self> {
         let found = netlink.link(link).await.ok()?;
         let fits = match &side {
             Side::Host => true,
-            Side::Bridge(bridge) => netlink
-                .link(bridge)
-                .await
-                .is_ok_and(|bridge| mtu_of(&bridge) == mtu_of(&found)),
+            Side::Bridge(bridge) => netlink.link(bridge).await.is_ok_and(|bridge| mtu_of(&bridge) == mtu_of(&found)),
         };
         if !fits || !are_wanted {
             // Otherwise it goes with the predecessor.
             let _ = netlink.del_link(link).await;
             return None;
         }
-        Some(Self {
-            side,
-            addr,
-            link: link.to_owned(),
-            index: found.header.index,
-        })
+        Some(Self { side, addr, link: link.to_owned(), index: found.header.index })
     }
 
     /// The name of the host's end of its link.
@@ -162,9 +143,7 @@ impl Station {
             return false;
         }
         match &self.side {
-            Side::Host => {
-                source_towards(self.addr).is_ok_and(|source| source == host_beside(self.addr))
-            }
+            Side::Host => source_towards(self.addr).is_ok_and(|source| source == host_beside(self.addr)),
             Side::Bridge(bridge) => {
                 let bridge = netlink.link_index(bridge).await;
                 bridge.is_ok_and(|bridge| is_port(&link, bridge, false))
@@ -192,13 +171,7 @@ async fn lead_to_host(
 }
 
 /// The MTU is the bridge's: a longer frame would not reach its other ports.
-async fn plug_in(
-    here: &Netlink,
-    link: &str,
-    there: &Netlink,
-    bridge: &str,
-    mac: MacAddr,
-) -> Result<(), NetlinkError> {
+async fn plug_in(here: &Netlink, link: &str, there: &Netlink, bridge: &str, mac: MacAddr) -> Result<(), NetlinkError> {
     if let Some(mtu) = mtu_of(&here.link(bridge).await?) {
         here.set_mtu(link, mtu).await?;
         there.set_mtu(INSIDE, mtu).await?;
@@ -284,18 +257,12 @@ mod tests {
     fn containers_at_the_bridge_reach_their_station_until_it_is_cut_off() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
-            netlink
-                .add_route((DNS.into(), 32), None, "ethwe")
-                .await
-                .unwrap();
+            netlink.add_route((DNS.into(), 32), None, "ethwe").await.unwrap();
             let side = Side::Bridge("weft".to_owned());
             let opened = Station::open(side, DNS, MAC, listen).await;
             let (station, server) = opened.unwrap();
             talk(&server, &UdpSocket::bind((CONTAINER, 0)).unwrap());
-            assert_eq!(
-                mtu_of(&netlink.link(&station.link).await.unwrap()),
-                Some(1376)
-            );
+            assert_eq!(mtu_of(&netlink.link(&station.link).await.unwrap()), Some(1376));
             assert!(station.is_reachable(&netlink).await);
             for (harm, is_harm) in [("state 0", true), ("state 3", false), ("flood off", true)] {
                 let words = format!("link set dev {} {harm}", station.link);

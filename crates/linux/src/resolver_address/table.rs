@@ -22,20 +22,12 @@ pub(super) struct ResolverTable {
 
 impl ResolverTable {
     pub(super) const fn new(id: TableId, harm: &'static str) -> Self {
-        Self {
-            id,
-            harm,
-            writer: None,
-            logged: None,
-        }
+        Self { id, harm, writer: None, logged: None }
     }
 
     /// Makes the kernel hold this table, or none.
     pub(super) async fn sync(&mut self, table: Option<Table>) {
-        let mut writer = self
-            .writer
-            .take()
-            .unwrap_or_else(|| TableWriter::watching(self.id));
+        let mut writer = self.writer.take().unwrap_or_else(|| TableWriter::watching(self.id));
         let run = spawn_blocking(move || (writer.sync(table.map(Arc::new).as_ref()), writer));
         let Ok((synced, writer)) = run.await else {
             return;

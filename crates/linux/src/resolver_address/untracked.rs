@@ -21,17 +21,12 @@ impl Untracked {
     /// Begins, for a resolver with this address that is at no bridge yet.
     pub fn start(addr: Ipv4Addr) -> Self {
         let harm = "containers whose addresses this host translates may get no DNS answers";
-        Self {
-            addr,
-            table: ResolverTable::new(UNTRACKED, harm),
-        }
+        Self { addr, table: ResolverTable::new(UNTRACKED, harm) }
     }
 
     /// Sets the bridges that the resolver is on. Call this periodically, since bridge filtering may be enabled later.
     pub async fn set(&mut self, bridges: &BTreeSet<String>) {
-        self.table
-            .sync(untracked(self.addr, bridges).filter(|_| is_filtered()))
-            .await;
+        self.table.sync(untracked(self.addr, bridges).filter(|_| is_filtered())).await;
     }
 
     /// Waits until another program may have changed the table, so that it should be set again.

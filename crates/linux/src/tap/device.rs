@@ -18,12 +18,7 @@ pub(super) const SINGLE_QUEUE: c_int = libc::IFF_TAP | libc::IFF_NO_PI | libc::I
 /// The same, with a queue for each descriptor.
 pub(super) const MULTI_QUEUE: c_int = SINGLE_QUEUE | libc::IFF_MULTI_QUEUE;
 /// A device can only be attached to with the one of these that it was created with.
-pub(super) const KINDS: [c_int; 4] = [
-    SINGLE_QUEUE,
-    MULTI_QUEUE,
-    libc::IFF_TUN,
-    libc::IFF_TUN | libc::IFF_MULTI_QUEUE,
-];
+pub(super) const KINDS: [c_int; 4] = [SINGLE_QUEUE, MULTI_QUEUE, libc::IFF_TUN, libc::IFF_TUN | libc::IFF_MULTI_QUEUE];
 
 /// While the device's queue is full, frames wait in its qdisc instead of being dropped, and there they count against
 /// their senders' socket buffers. A kernel that does not know this flag ignores it.
@@ -71,9 +66,7 @@ pub(super) fn flags(file: &File) -> io::Result<c_int> {
 
 /// The name that a device has.
 pub(super) fn name(file: &File) -> io::Result<String> {
-    let name = request(file, libc::TUNGETIFF, "", 0)?
-        .ifr_name
-        .map(|byte| byte as u8);
+    let name = request(file, libc::TUNGETIFF, "", 0)?.ifr_name.map(|byte| byte as u8);
     let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
     Ok(String::from_utf8_lossy(name).into_owned())
 }

@@ -21,10 +21,7 @@ pub struct Queue {
 
 impl Queue {
     pub(super) fn new(file: File) -> Self {
-        Self {
-            file,
-            polled: false,
-        }
+        Self { file, polled: false }
     }
 
     /// A queue that another process has opened and is reading.
@@ -94,10 +91,7 @@ impl Queue {
     }
 
     fn read_now(&self, buf: &mut [u8]) -> io::Result<usize> {
-        let part = libc::iovec {
-            iov_base: buf.as_mut_ptr().cast(),
-            iov_len: buf.len(),
-        };
+        let part = libc::iovec { iov_base: buf.as_mut_ptr().cast(), iov_len: buf.len() };
         let fd = self.file.as_raw_fd();
         // SAFETY: the descriptor is open, and the one part is a buffer that outlives the call.
         let len = unsafe { libc::preadv2(fd, &raw const part, 1, -1, libc::RWF_NOWAIT) };

@@ -180,9 +180,7 @@ fn datagram(port: u8, is_answer: bool) -> Vec<u8> {
     let (from, to) = if is_answer { (2, 1) } else { (1, 2) };
     let (source, destination) = if is_answer { (53, port) } else { (port, 53) };
     let ethernet = [2, 0, 0, 0, 0, to, 2, 0, 0, 0, 0, from, 8, 0];
-    let mut ip = [
-        0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, 10, 0, 0, from, 10, 0, 0, to,
-    ];
+    let mut ip = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, 10, 0, 0, from, 10, 0, 0, to];
     // A bridge that filters looks at the checksum.
     ip[10..12].copy_from_slice(&[0x66, 0xcf]);
     [&ethernet[..], &ip, &[0, source, 0, destination, 0, 8, 0, 0]].concat()
@@ -196,9 +194,7 @@ fn flows_are_spread_over_the_queues_and_stay_there_when_they_are_answered() {
         for _ in ["as attached first", "as attached again"] {
             plug_in(&netlink, &["weft-tap", "other"]).await;
             let queue_of = |port| {
-                other
-                    .send(&[0; HEADER_LEN], &datagram(port, false))
-                    .unwrap();
+                other.send(&[0; HEADER_LEN], &datagram(port, false)).unwrap();
                 let has_it = |queue: &Queue| queue.recv_now(&mut [0; 128]).unwrap().is_some();
                 let deadline = Instant::now() + Duration::from_secs(5);
                 let looks = iter::repeat_with(|| tap.queues().iter().position(has_it));
@@ -221,9 +217,7 @@ fn flows_are_spread_over_the_queues_and_stay_there_when_they_are_answered() {
 /// Calls of `read` that this thread has made, by what the kernel counts. To ask costs some, too, always as many.
 fn reads() -> u32 {
     let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
-    let mut reads = counts
-        .lines()
-        .filter_map(|line| line.strip_prefix("syscr: "));
+    let mut reads = counts.lines().filter_map(|line| line.strip_prefix("syscr: "));
     reads.next().unwrap().parse().unwrap()
 }
 
@@ -236,8 +230,7 @@ fn is_asleep(thread: Pid) -> bool {
 #[test]
 fn the_older_way_waits_for_a_frame_and_reads_once() {
     testing::in_namespace(async |netlink, _| {
-        let [one, other] =
-            ["one", "other"].map(|name| Tap::attach(name).unwrap().older_way().unwrap());
+        let [one, other] = ["one", "other"].map(|name| Tap::attach(name).unwrap().older_way().unwrap());
         lan(&netlink).await;
         plug_in(&netlink, &["one", "other"]).await;
         let (tell, told) = mpsc::channel();

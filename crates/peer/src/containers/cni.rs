@@ -29,11 +29,7 @@ impl Attaching {
         for saved in &state.bindings {
             ids.remove(saved.container.as_str());
         }
-        Self(
-            ids.into_iter()
-                .map(|id| (id.to_owned(), now + ATTACH_TIMEOUT))
-                .collect(),
-        )
+        Self(ids.into_iter().map(|id| (id.to_owned(), now + ATTACH_TIMEOUT)).collect())
     }
 
     /// A container asks for an address.
@@ -53,10 +49,7 @@ impl Attaching {
 fn holders(mesh: &Mesh) -> BTreeSet<&str> {
     let holders = mesh.ipam.holders().map(|(id, ..)| id.as_str());
     let named = mesh.names().own().map(|record| record.container.as_str());
-    holders
-        .chain(named)
-        .filter(|id| id.starts_with(PREFIX))
-        .collect()
+    holders.chain(named).filter(|id| id.starts_with(PREFIX)).collect()
 }
 
 impl Containers {
@@ -74,10 +67,7 @@ impl Containers {
         let mut ids = holders(mesh);
         // The kernel is asked too, since an interface is no longer registered once another has its MAC.
         let registered = self.interfaces.iter().map(|one| &one.container);
-        for alive in registered
-            .chain(&ports.containers)
-            .chain(self.attaching.0.keys())
-        {
+        for alive in registered.chain(&ports.containers).chain(self.attaching.0.keys()) {
             ids.remove(alive.as_str());
         }
         ids.into_iter().map(str::to_owned).collect()
@@ -86,10 +76,7 @@ impl Containers {
     /// The host's ports that lead to attachments in subnets where it has these addresses.
     pub(crate) fn host_ports(&self, exposed: &BTreeSet<Cidr>) -> Vec<HostPort> {
         let mut all = Vec::new();
-        for (interface, labels) in self
-            .attachments()
-            .filter(|(one, _)| one.is_on_default_network())
-        {
+        for (interface, labels) in self.attachments().filter(|(one, _)| one.is_on_default_network()) {
             let text = labels.get(PORT_MAPPINGS_LABEL).map_or("", String::as_str);
             let targets = interface.addresses.iter().filter_map(|addr| {
                 let host = exposed.iter().find(|host| host.contains(*addr))?;
@@ -97,21 +84,17 @@ impl Containers {
             });
             for target in targets {
                 let is_of_family = |mapping: &PortMapping| {
-                    mapping
-                        .host_addr
-                        .is_none_or(|addr| addr.is_ipv4() == target.addr().is_ipv4())
+                    mapping.host_addr.is_none_or(|addr| addr.is_ipv4() == target.addr().is_ipv4())
                 };
-                let ports = PortMapping::parse_all(text)
-                    .filter(is_of_family)
-                    .flat_map(|mapping| {
-                        mapping.ports().map(move |(port, target_port)| HostPort {
-                            protocol: mapping.protocol,
-                            addr: mapping.host_addr.filter(|addr| !addr.is_unspecified()),
-                            port,
-                            target,
-                            target_port,
-                        })
-                    });
+                let ports = PortMapping::parse_all(text).filter(is_of_family).flat_map(|mapping| {
+                    mapping.ports().map(move |(port, target_port)| HostPort {
+                        protocol: mapping.protocol,
+                        addr: mapping.host_addr.filter(|addr| !addr.is_unspecified()),
+                        port,
+                        target,
+                        target_port,
+                    })
+                });
                 all.extend(ports.take(PortMapping::MAX_PORTS));
             }
         }
@@ -126,17 +109,11 @@ impl Containers {
                 "these settings of the container network {network} are not obeyed: {keys}; correct or remove them, and restart its containers"
             ))
         });
-        warnings
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .take(MAX_WARNINGS)
+        warnings.collect::<BTreeSet<_>>().into_iter().take(MAX_WARNINGS)
     }
 
     fn attachments(&self) -> impl Iterator<Item = (&Interface, &Labels)> {
-        let attachments = self
-            .interfaces
-            .iter()
-            .filter(|one| one.container.starts_with(PREFIX));
+        let attachments = self.interfaces.iter().filter(|one| one.container.starts_with(PREFIX));
         attachments.filter_map(|one| Some((one, self.engine_labels(&one.container)?)))
     }
 }

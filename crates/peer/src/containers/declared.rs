@@ -54,33 +54,19 @@ type Declarer<'a> = (&'a Labels, &'a [IpAddr]);
 impl Declared {
     pub(crate) fn new(saved: &BTreeMap<String, Vec<Cidr>>, now: Instant) -> Self {
         let restore = |(name, cidrs): (&String, &Vec<Cidr>)| {
-            (
-                name.clone(),
-                Addresses {
-                    cidrs: cidrs.clone(),
-                    is_local: true,
-                    seen: now,
-                },
-            )
+            (name.clone(), Addresses { cidrs: cidrs.clone(), is_local: true, seen: now })
         };
-        Self {
-            addresses: saved.iter().map(restore).collect(),
-            ..Self::default()
-        }
+        Self { addresses: saved.iter().map(restore).collect(), ..Self::default() }
     }
 
     pub(crate) fn saved(&self) -> BTreeMap<String, Vec<Cidr>> {
         let local = self.addresses.iter().filter(|(_, it)| it.is_local);
-        local
-            .map(|(name, it)| (name.clone(), it.cidrs.clone()))
-            .collect()
+        local.map(|(name, it)| (name.clone(), it.cidrs.clone())).collect()
     }
 
     /// The addresses that no container may get, each with its service.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (&String, Cidr)> {
-        self.addresses
-            .iter()
-            .flat_map(|(name, it)| it.cidrs.iter().map(move |cidr| (name, *cidr)))
+        self.addresses.iter().flat_map(|(name, it)| it.cidrs.iter().map(move |cidr| (name, *cidr)))
     }
 
     /// Derives the services anew, but for those that an operator has `added`; returns whether they have changed.
@@ -93,9 +79,7 @@ impl Declared {
     ) -> bool {
         let mut by_name = BTreeMap::<&String, [Vec<Declarer<'_>>; 2]>::new();
         for (side, containers) in [local, remote].into_iter().enumerate() {
-            for (labels, addresses) in
-                containers.filter_map(|one| Some((one.labels.as_ref()?, &one.addresses[..])))
-            {
+            for (labels, addresses) in containers.filter_map(|one| Some((one.labels.as_ref()?, &one.addresses[..]))) {
                 if let Some(name) = labels.get(NAME_LABEL).filter(|name| !added(name)) {
                     by_name.entry(name).or_default()[side].push((labels, addresses));
                 }
@@ -110,15 +94,12 @@ impl Declared {
         for (name, [local, remote]) in by_name {
             let mut trouble = None;
             let room = self.addresses.len() < MAX_SERVICES || self.addresses.contains_key(name);
-            let derived =
-                room.then(|| self.derive(name, [&local, &remote], allocator, now, &mut trouble));
+            let derived = room.then(|| self.derive(name, [&local, &remote], allocator, now, &mut trouble));
             services.extend(derived.flatten().map(Arc::new));
-            let trouble = trouble
-                .or_else(|| (!room).then(|| format!("more than {MAX_SERVICES} are declared")));
+            let trouble = trouble.or_else(|| (!room).then(|| format!("more than {MAX_SERVICES} are declared")));
             let trouble = trouble.filter(|_| !local.is_empty() && warnings.len() < MAX_WARNINGS);
-            warnings.extend(trouble.map(|why| {
-                format!("the service {name:?}, which a container's labels declare: {why}")
-            }));
+            warnings
+                .extend(trouble.map(|why| format!("the service {name:?}, which a container's labels declare: {why}")));
         }
         self.warnings = warnings;
         let has_changed = services != self.services;
@@ -145,60 +126,31 @@ impl Declared {
         }
         let (ports, mut definition) = definitions.iter().min_by_key(|(ports, _)| *ports)?.clone();
         if definitions.iter().any(|(_, other)| *other != definition) {
-            *trouble = Some(format!(
-                "its containers differ in {PORTS_LABEL}, and {} counts",
-                ports?
-            ));
+            *trouble = Some(format!("its containers differ in {PORTS_LABEL}, and {} counts", ports?));
         }
-        let published = remote
-            .iter()
-            .filter_map(|(labels, _)| parse_list(labels.get(ADDRESSES_LABEL)?).ok());
+        let published = remote.iter().filter_map(|(labels, _)| parse_list(labels.get(ADDRESSES_LABEL)?).ok());
         let known = self.addresses.get(name);
         let own = known.filter(|it| it.is_local).map(|it| it.cidrs.clone());
         let agreed = published.chain(own).min();
-        let cidrs = match agreed.or_else(|| {
-            known
-                .filter(|_| !local.is_empty())
-                .map(|it| it.cidrs.clone())
-        }) {
+        let cidrs = match agreed.or_else(|| known.filter(|_| !local.is_empty()).map(|it| it.cidrs.clone())) {
             Some(cidrs) => cidrs,
             None => {
-                let subnets = subnets(local, allocator)
-                    .map_err(|why| *trouble = Some(why))
-                    .ok()?;
-                let obtained: Vec<_> = subnets
-                    .into_iter()
-                    .map(|subnet| allocator.obtain(name, subnet))
-                    .collect();
+                let subnets = subnets(local, allocator).map_err(|why| *trouble = Some(why)).ok()?;
+                let obtained: Vec<_> = subnets.into_iter().map(|subnet| allocator.obtain(name, subnet)).collect();
                 obtained.into_iter().collect::<Option<_>>()?
             }
         };
         definition.service.addresses.clone_from(&cidrs);
         let service = Service::new(definition).ok()?;
-        self.addresses.insert(
-            name.to_owned(),
-            Addresses {
-                cidrs,
-                is_local: !local.is_empty(),
-                seen: now,
-            },
-        );
+        self.addresses.insert(name.to_owned(), Addresses { cidrs, is_local: !local.is_empty(), seen: now });
         Some(service)
     }
 
     /// The labels by which other peers learn of the service that a local container with these labels declares.
     pub(super) fn published(&self, labels: &Labels) -> Option<[(String, String); 2]> {
         let name = labels.get(NAME_LABEL)?;
-        let place = self
-            .services
-            .binary_search_by(|service| service.spec().name.cmp(name))
-            .ok()?;
-        let addresses: Vec<String> = self.services[place]
-            .spec()
-            .addresses
-            .iter()
-            .map(Cidr::to_string)
-            .collect();
+        let place = self.services.binary_search_by(|service| service.spec().name.cmp(name)).ok()?;
+        let addresses: Vec<String> = self.services[place].spec().addresses.iter().map(Cidr::to_string).collect();
         Some([
             (PORTS_LABEL.to_owned(), labels.get(PORTS_LABEL)?.clone()),
             (ADDRESSES_LABEL.to_owned(), addresses.join(",")),
@@ -208,9 +160,7 @@ impl Declared {
 
 /// The service that a container declares, without addresses.
 fn definition(name: &str, labels: &Labels) -> Result<api::Definition, String> {
-    let ports = labels
-        .get(PORTS_LABEL)
-        .ok_or_else(|| format!("give them {PORTS_LABEL} too, such as 80:8080"))?;
+    let ports = labels.get(PORTS_LABEL).ok_or_else(|| format!("give them {PORTS_LABEL} too, such as 80:8080"))?;
     let definition = api::Definition::from(api::Service {
         name: name.to_owned(),
         ports: parse_list(ports)?,
@@ -225,31 +175,20 @@ fn definition(name: &str, labels: &Labels) -> Result<api::Definition, String> {
 fn subnets(local: &[Declarer<'_>], allocator: &impl Allocator) -> Result<Vec<Cidr>, String> {
     let mut subnets = Vec::new();
     for (labels, addresses) in local {
-        let chosen: Option<Vec<Cidr>> = labels
-            .get(SUBNET_LABEL)
-            .map(|text| parse_list(text))
-            .transpose()?;
-        let held = addresses
-            .iter()
-            .filter_map(|addr| allocator.subnet_of(*addr));
-        subnets.extend(
-            held.filter(|subnet| chosen.as_ref().is_none_or(|chosen| chosen.contains(subnet))),
-        );
+        let chosen: Option<Vec<Cidr>> = labels.get(SUBNET_LABEL).map(|text| parse_list(text)).transpose()?;
+        let held = addresses.iter().filter_map(|addr| allocator.subnet_of(*addr));
+        subnets.extend(held.filter(|subnet| chosen.as_ref().is_none_or(|chosen| chosen.contains(subnet))));
     }
     subnets.sort_unstable();
     subnets.dedup_by_key(|subnet| subnet.addr().is_ipv4());
     if subnets.is_empty() {
-        return Err(format!(
-            "the container has no address from weft's ranges, or none in its {SUBNET_LABEL}"
-        ));
+        return Err(format!("the container has no address from weft's ranges, or none in its {SUBNET_LABEL}"));
     }
     Ok(subnets)
 }
 
 fn parse_list<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<Vec<T>, String> {
-    weft_api::values::listed(text)
-        .map(|item| item.parse().map_err(|error: T::Err| error.to_string()))
-        .collect()
+    weft_api::values::listed(text).map(|item| item.parse().map_err(|error: T::Err| error.to_string())).collect()
 }
 
 #[cfg(test)]
@@ -270,15 +209,10 @@ mod tests {
     }
 
     fn container(ports: &str, addresses: Option<&str>) -> Arc<Container> {
-        let labels = [(NAME_LABEL, "web"), (PORTS_LABEL, ports)]
-            .into_iter()
-            .chain(addresses.map(|it| (ADDRESSES_LABEL, it)));
+        let labels =
+            [(NAME_LABEL, "web"), (PORTS_LABEL, ports)].into_iter().chain(addresses.map(|it| (ADDRESSES_LABEL, it)));
         Arc::new(Container {
-            labels: Some(
-                labels
-                    .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                    .collect(),
-            ),
+            labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()),
             addresses: vec![[10, 32, 0, 1].into()],
             port: None,
         })
@@ -289,17 +223,10 @@ mod tests {
         let (mut declared, start) = (Declared::default(), crate::Now::for_test().instant);
         let mut address = |seconds, local: &[Arc<Container>], remote: &[Arc<Container>], free| {
             let now = start + Duration::from_secs(seconds);
-            declared.review(
-                [&mut local.iter(), &mut remote.iter()],
-                |_| false,
-                &mut Fixed(free),
-                now,
-            );
+            declared.review([&mut local.iter(), &mut remote.iter()], |_| false, &mut Fixed(free), now);
             Some(declared.services.first()?.spec().addresses[0].to_string())
         };
-        let (own, other) = ([container("80", None)], |address| {
-            [container("80", Some(address))]
-        });
+        let (own, other) = ([container("80", None)], |address| [container("80", Some(address))]);
         let [low, middle, high] = ["10.32.0.4/12", "10.32.0.5/12", "10.32.0.6/12"];
         assert_eq!(address(0, &own, &[], middle).unwrap(), middle);
         assert_eq!(address(1, &own, &other(high), low).unwrap(), middle);
@@ -307,33 +234,17 @@ mod tests {
         assert_eq!(address(3, &[], &[], high), None);
         assert_eq!(address(30, &own, &[], high).unwrap(), low);
         assert_eq!(address(100, &[], &[], high), None);
-        assert_eq!(
-            address(101, &own, &other(high), low).unwrap(),
-            high,
-            "a newcomer adopts"
-        );
+        assert_eq!(address(101, &own, &other(high), low).unwrap(), high, "a newcomer adopts");
     }
 
     #[test]
     fn what_is_wrong_with_a_declaration_is_said() {
-        for (ports, services, said) in [
-            (&["http"][..], 0, "not a service port"),
-            (&["81", "80"], 1, "80 counts"),
-        ] {
+        for (ports, services, said) in [(&["http"][..], 0, "not a service port"), (&["81", "80"], 1, "80 counts")] {
             let (mut declared, now) = (Declared::default(), crate::Now::for_test().instant);
             let local: Vec<_> = ports.iter().map(|ports| container(ports, None)).collect();
-            declared.review(
-                [&mut local.iter(), &mut [].iter()],
-                |_| false,
-                &mut Fixed("10.32.0.9/12"),
-                now,
-            );
+            declared.review([&mut local.iter(), &mut [].iter()], |_| false, &mut Fixed("10.32.0.9/12"), now);
             assert_eq!(declared.services.len(), services);
-            assert!(
-                declared.warnings[0].contains(said),
-                "{:?}",
-                declared.warnings
-            );
+            assert!(declared.warnings[0].contains(said), "{:?}", declared.warnings);
         }
     }
 }

@@ -62,24 +62,16 @@ impl Interface {
     }
 
     /// Policies apply to an interface even if there is no room for its MAC.
-    fn register(
-        &mut self,
-        networks: &Networks,
-        mesh: &mut Mesh,
-        now: Instant,
-    ) -> Result<(), Failure> {
-        let key = networks
-            .number(&self.network)
-            .map(|number| (number, self.mac));
+    fn register(&mut self, networks: &Networks, mesh: &mut Mesh, now: Instant) -> Result<(), Failure> {
+        let key = networks.number(&self.network).map(|number| (number, self.mac));
         if let Some(old) = std::mem::replace(&mut self.key, key).filter(|old| Some(*old) != key) {
             mesh.unregister_mac(old, now);
         }
-        let registered = key.map_or(Ok(()), |key| {
-            mesh.register_mac(key, self.addresses.clone(), now)
-        });
+        let registered = key.map_or(Ok(()), |key| mesh.register_mac(key, self.addresses.clone(), now));
         registered.map_err(|full| {
-            Failure::unavailable(full)
-                .hint("it can be reached all the same, once it has sent something; detach containers that are not needed")
+            Failure::unavailable(full).hint(
+                "it can be reached all the same, once it has sent something; detach containers that are not needed",
+            )
         })
     }
 }
@@ -98,19 +90,10 @@ impl Interfaces {
                 expected: None,
             })
         };
-        let existing = saved
-            .iter()
-            .filter(|saved| ports.is_none_or(|ports| ports.contains(&saved.port)));
+        let existing = saved.iter().filter(|saved| ports.is_none_or(|ports| ports.contains(&saved.port)));
         let all: Vec<Interface> = existing.filter_map(restore).collect();
-        let changed = all
-            .iter()
-            .map(|interface| interface.container.clone())
-            .collect();
-        Self {
-            all,
-            ports: None,
-            changed,
-        }
+        let changed = all.iter().map(|interface| interface.container.clone()).collect();
+        Self { all, ports: None, changed }
     }
 
     /// The ports that are registered and have not been seen yet.
@@ -148,8 +131,7 @@ impl Interfaces {
 
     /// The interfaces of one container.
     pub(crate) fn of(&self, container: &str) -> impl Iterator<Item = &Interface> {
-        self.iter()
-            .filter(move |interface| interface.container == container)
+        self.iter().filter(move |interface| interface.container == container)
     }
 
     /// The interface that this one is under another container id, if any.
@@ -158,10 +140,7 @@ impl Interfaces {
             old.container != new.container.as_str()
                 && old.mac == new.mac
                 && !old.addresses.is_empty()
-                && old
-                    .addresses
-                    .iter()
-                    .all(|addr| new.addresses.contains(addr))
+                && old.addresses.iter().all(|addr| new.addresses.contains(addr))
         })
     }
 
@@ -175,11 +154,7 @@ impl Interfaces {
         now: Instant,
     ) -> Result<(), Failure> {
         // The MAC stays registered meanwhile.
-        let key = self
-            .all
-            .iter_mut()
-            .find(|old| old.mac == new.mac)
-            .and_then(|old| old.key.take());
+        let key = self.all.iter_mut().find(|old| old.mac == new.mac).and_then(|old| old.key.take());
         self.retain(mesh, now, |old| old.mac != new.mac && old.port != new.port);
         let mut interface = Interface {
             container: new.container.to_string(),
@@ -197,16 +172,8 @@ impl Interfaces {
     }
 
     /// Removes an address from a container's interface, and the interface with its last address.
-    pub(crate) fn remove_address(
-        &mut self,
-        container: &str,
-        addr: IpAddr,
-        mesh: &mut Mesh,
-        now: Instant,
-    ) {
-        let has_it = |interface: &Interface| {
-            interface.container == container && interface.addresses.contains(&addr)
-        };
+    pub(crate) fn remove_address(&mut self, container: &str, addr: IpAddr, mesh: &mut Mesh, now: Instant) {
+        let has_it = |interface: &Interface| interface.container == container && interface.addresses.contains(&addr);
         self.retain(mesh, now, |interface| {
             !has_it(interface) || interface.addresses.iter().any(|other| *other != addr)
         });
@@ -221,12 +188,7 @@ impl Interfaces {
     }
 
     /// Removes the interfaces that `stays` rejects.
-    pub(crate) fn retain(
-        &mut self,
-        mesh: &mut Mesh,
-        now: Instant,
-        stays: impl Fn(&Interface) -> bool,
-    ) {
+    pub(crate) fn retain(&mut self, mesh: &mut Mesh, now: Instant, stays: impl Fn(&Interface) -> bool) {
         self.all.retain(|interface| {
             if stays(interface) {
                 return true;
@@ -245,10 +207,7 @@ impl Interfaces {
         for interface in &mut self.all {
             if interface.key.map(|(number, _)| number) != networks.number(&interface.network) {
                 if let Err(failure) = interface.register(networks, mesh, now) {
-                    warn!(
-                        why = failure.error,
-                        "other peers do not know a container's MAC"
-                    );
+                    warn!(why = failure.error, "other peers do not know a container's MAC");
                 }
             }
         }
@@ -256,10 +215,7 @@ impl Interfaces {
 
     /// Takes the kernel's list of ports; returns whether others pass BIG TCP than before.
     pub(crate) fn handle_ports(&mut self, ports: Ports, mesh: &mut Mesh, now: Instant) -> bool {
-        let is_new = self
-            .ports
-            .as_ref()
-            .is_none_or(|before| before.big_tcp != ports.big_tcp);
+        let is_new = self.ports.as_ref().is_none_or(|before| before.big_tcp != ports.big_tcp);
         self.ports = Some(ports);
         self.expire(mesh, now);
         is_new
@@ -274,8 +230,7 @@ impl Interfaces {
             // An older list may show an earlier link of the same name.
             expected.take_if(|(since, version)| {
                 ports.version >= *version
-                    && (ports.present.contains(port)
-                        || now.saturating_duration_since(*since) >= ATTACH_TIMEOUT)
+                    && (ports.present.contains(port) || now.saturating_duration_since(*since) >= ATTACH_TIMEOUT)
             });
         }
         self.retain(mesh, now, |Interface { port, expected, .. }| {
@@ -286,11 +241,7 @@ impl Interfaces {
 
     /// The interfaces whose ports pass BIG TCP packets whole.
     pub(crate) fn with_big_tcp(&self) -> impl Iterator<Item = &Interface> {
-        self.iter().filter(|interface| {
-            self.ports
-                .as_ref()
-                .is_some_and(|ports| ports.big_tcp.contains(&interface.port))
-        })
+        self.iter().filter(|interface| self.ports.as_ref().is_some_and(|ports| ports.big_tcp.contains(&interface.port)))
     }
 
     pub(super) fn take_changed(&mut self) -> BTreeSet<String> {
@@ -304,10 +255,7 @@ pub(super) fn check(new: &api::Bind) -> Result<(), Failure> {
         return Err(Failure::bad(format!("no link is called {:?}", new.port)));
     }
     if new.mac.is_multicast() || new.mac == MacAddr::from_bytes([0; 6]) {
-        return Err(Failure::bad(format!(
-            "no interface has the MAC {}",
-            new.mac
-        )));
+        return Err(Failure::bad(format!("no interface has the MAC {}", new.mac)));
     }
     let (count, most) = (new.addresses.len(), api::Bind::MAX_ADDRESSES);
     if count > most {

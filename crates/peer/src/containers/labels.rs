@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
-use weft_api::policy::{
-    LABELS_LOST, MAX_LABELS, NAMESPACE_LABEL, SetLabels, is_health_only, selectable,
-};
+use weft_api::policy::{LABELS_LOST, MAX_LABELS, NAMESPACE_LABEL, SetLabels, is_health_only, selectable};
 use weft_api::project::project_of;
 use weft_api::service::HEALTH_LABEL;
 use weft_api::types::{ENDPOINT_PREFIX, is_engine_id};
@@ -34,10 +32,7 @@ struct Known {
 impl KnownLabels {
     /// Restores the labels of the last run.
     pub(super) fn new(state: &Sections, now: Instant) -> Self {
-        let ids = state
-            .operator_labels
-            .keys()
-            .chain(state.engine_labels.keys());
+        let ids = state.operator_labels.keys().chain(state.engine_labels.keys());
         let known = ids.map(|id| {
             let known = Known {
                 engine: state.engine_labels.get(id).cloned(),
@@ -50,22 +45,13 @@ impl KnownLabels {
     }
 
     /// Applies reported labels; returns whether anything changed.
-    pub(super) fn set(
-        &mut self,
-        container: &ContainerId,
-        reported: SetLabels,
-        now: Instant,
-    ) -> bool {
+    pub(super) fn set(&mut self, container: &ContainerId, reported: SetLabels, now: Instant) -> bool {
         let SetLabels { engine, operator } = reported;
         if engine.is_none() && operator.is_none() {
             return false;
         }
         let known = self.0.entry(container.as_str().to_owned());
-        let known = known.or_insert(Known {
-            engine: None,
-            operator: Labels::new(),
-            since: now,
-        });
+        let known = known.or_insert(Known { engine: None, operator: Labels::new(), since: now });
         known.since = now;
         let mut engine = engine.map(selectable).or_else(|| known.engine.clone());
         let is_relabelled = operator.as_ref().is_some_and(|all| !is_health_only(all));
@@ -74,9 +60,7 @@ impl KnownLabels {
         }
         let operator = match operator {
             None => known.operator.clone(),
-            Some(health) if is_health_only(&health) => {
-                known.operator.clone().into_iter().chain(health).collect()
-            }
+            Some(health) if is_health_only(&health) => known.operator.clone().into_iter().chain(health).collect(),
             Some(all) => all,
         };
         let has_changed = known.engine != engine || known.operator != operator;
@@ -86,16 +70,8 @@ impl KnownLabels {
 
     /// Sets or removes the operator's word on a container's health.
     pub(super) fn set_health(&mut self, container: &str, health: Option<&String>, now: Instant) {
-        let unknown = Known {
-            engine: None,
-            operator: Labels::new(),
-            since: now,
-        };
-        let operator = &mut self
-            .0
-            .entry(container.to_owned())
-            .or_insert(unknown)
-            .operator;
+        let unknown = Known { engine: None, operator: Labels::new(), since: now };
+        let operator = &mut self.0.entry(container.to_owned()).or_insert(unknown).operator;
         operator.remove(HEALTH_LABEL);
         operator.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.clone())));
     }
@@ -134,8 +110,7 @@ impl KnownLabels {
     }
 
     fn are_lost(&self, container: &str) -> bool {
-        self.of_engine(container)
-            .is_some_and(|labels| labels.contains_key(LABELS_LOST))
+        self.of_engine(container).is_some_and(|labels| labels.contains_key(LABELS_LOST))
     }
 
     fn has_too_many(&self, container: &str) -> bool {
@@ -157,17 +132,13 @@ impl KnownLabels {
         }
         let labels = self.of(container)?;
         let error = PolicyId::new(namespace(&labels), "any").err()?;
-        Some(format!(
-            "is in a namespace that no policy can isolate: correct its label {NAMESPACE_LABEL}, as {error}"
-        ))
+        Some(format!("is in a namespace that no policy can isolate: correct its label {NAMESPACE_LABEL}, as {error}"))
     }
 
     /// Those that an operator gave a container.
     pub(super) fn of_operator(&self, container: &str) -> Labels {
         let known = self.0.get(container);
-        known
-            .map(|known| known.operator.clone())
-            .unwrap_or_default()
+        known.map(|known| known.operator.clone()).unwrap_or_default()
     }
 
     /// Forgets those of a container that is off the network.
@@ -192,9 +163,7 @@ impl KnownLabels {
                 operator.insert(id.clone(), known.operator.clone());
             }
             let is_saved = |labels: &&Labels| {
-                has_policies
-                    || project_of(labels).is_some()
-                    || !(labels.is_empty() || is_reported_again(id))
+                has_policies || project_of(labels).is_some() || !(labels.is_empty() || is_reported_again(id))
             };
             if let Some(labels) = known.engine.as_ref().filter(is_saved) {
                 engine.insert(id.clone(), labels.clone());
@@ -234,9 +203,7 @@ mod tests {
             assert_eq!(known.of(id.as_str()), Some(labels("operator")));
         }
         let of = |ids: &[&str], value| -> BTreeMap<String, Labels> {
-            ids.iter()
-                .map(|id| ((*id).to_owned(), labels(value)))
-                .collect()
+            ids.iter().map(|id| ((*id).to_owned(), labels(value))).collect()
         };
         let [operator, engine] = known.saved(false);
         assert_eq!(operator, of(&[POD, &docker], "operator"));
@@ -254,11 +221,7 @@ mod tests {
 
     fn set(known: &mut KnownLabels, engine: Option<Labels>, operator: Option<Labels>) {
         let id = ContainerId::new(POD).unwrap();
-        known.set(
-            &id,
-            SetLabels { engine, operator },
-            crate::Now::for_test().instant,
-        );
+        known.set(&id, SetLabels { engine, operator }, crate::Now::for_test().instant);
     }
 
     #[test]
@@ -276,10 +239,8 @@ mod tests {
     #[test]
     fn all_labels_count_or_none_does() {
         let mut known = KnownLabels::default();
-        let mut many: Labels = (1..MAX_LABELS)
-            .map(|number| (format!("a{number}"), String::new()))
-            .chain(labels("db"))
-            .collect();
+        let mut many: Labels =
+            (1..MAX_LABELS).map(|number| (format!("a{number}"), String::new())).chain(labels("db")).collect();
         set(&mut known, Some(many.clone()), None);
         assert_eq!(known.of(POD).as_ref(), Some(&many));
         assert_eq!(known.trouble(POD), None);

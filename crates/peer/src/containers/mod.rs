@@ -66,12 +66,7 @@ pub(crate) struct Containers {
 
 impl Containers {
     /// Restores the containers of the last run. `ports` are those that exist, if that is known.
-    pub(crate) fn new(
-        state: &Sections,
-        ports: Option<&BTreeSet<String>>,
-        mesh: &Mesh,
-        now: Instant,
-    ) -> Self {
+    pub(crate) fn new(state: &Sections, ports: Option<&BTreeSet<String>>, mesh: &Mesh, now: Instant) -> Self {
         Self {
             attaching: Attaching::new(state, mesh, now),
             interfaces: Interfaces::new(&state.bindings, ports),
@@ -105,28 +100,19 @@ impl Containers {
     ) -> Result<(), Failure> {
         interfaces::check(&new)?;
         if networks.number(&new.network).is_none() {
-            return Err(Failure::missing(format!(
-                "this host is not in the network {}",
-                new.network
-            )));
+            return Err(Failure::missing(format!("this host is not in the network {}", new.network)));
         }
         // Attached again under another id, a container keeps its port and its labels, and so its policies.
         if let Some(former) = self.interfaces.renamed(&new) {
             new.port.clone_from(&former.port);
-            self.labels
-                .inherit(&former.container, new.container.as_str(), now);
+            self.labels.inherit(&former.container, new.container.as_str(), now);
         }
         self.attaching.end(new.container.as_str());
         self.interfaces.add(new, version, networks, mesh, now)
     }
 
     /// Updates the labels of a local container; returns its previous operator labels.
-    pub(crate) fn set_labels(
-        &mut self,
-        container: &ContainerId,
-        labels: SetLabels,
-        now: Instant,
-    ) -> FormerLabels {
+    pub(crate) fn set_labels(&mut self, container: &ContainerId, labels: SetLabels, now: Instant) -> FormerLabels {
         let operator = self.labels.of_operator(container.as_str());
         if self.labels.set(container, labels, now) {
             self.changed.insert(container.to_string());
@@ -160,37 +146,23 @@ impl Containers {
     /// Forgets what is known of containers that are gone.
     pub(crate) fn expire(&mut self, mesh: &mut Mesh, now: Instant) {
         self.interfaces.expire(mesh, now);
-        let bound: BTreeSet<&str> = self
-            .interfaces
-            .iter()
-            .map(|interface| interface.container.as_str())
-            .collect();
-        self.labels
-            .retain(now, |id| bound.contains(id) || mesh.holds_address(id));
+        let bound: BTreeSet<&str> = self.interfaces.iter().map(|interface| interface.container.as_str()).collect();
+        self.labels.retain(now, |id| bound.contains(id) || mesh.holds_address(id));
         self.restarts.retain(|id, _| mesh.holds_address(id));
     }
 
     pub(crate) fn set_other_links(&mut self, links: BTreeMap<String, Vec<OtherLink>>) {
-        let changed = self
-            .interfaces
-            .iter()
-            .filter(|one| links.get(&one.port) != self.other_links.get(&one.port));
-        self.changed
-            .extend(changed.map(|interface| interface.container.clone()));
+        let changed = self.interfaces.iter().filter(|one| links.get(&one.port) != self.other_links.get(&one.port));
+        self.changed.extend(changed.map(|interface| interface.container.clone()));
         self.other_links = links;
     }
 
     /// Sets or removes a container that another peer publishes.
     pub(crate) fn set_remote(&mut self, peer: PeerName, id: String, entry: Option<ContainerEntry>) {
         match entry {
-            Some(ContainerEntry { labels, addresses }) => self.remote.insert(
-                (peer, id),
-                Arc::new(Container {
-                    labels: Some(labels),
-                    addresses,
-                    port: None,
-                }),
-            ),
+            Some(ContainerEntry { labels, addresses }) => {
+                self.remote.insert((peer, id), Arc::new(Container { labels: Some(labels), addresses, port: None }))
+            }
             None => self.remote.remove(&(peer, id)),
         };
     }
@@ -205,11 +177,7 @@ impl Containers {
         let mut ids = self.interfaces.take_changed();
         ids.append(&mut self.changed);
         for id in &ids {
-            let built: Vec<_> = self
-                .interfaces
-                .of(id)
-                .map(|interface| Arc::new(self.build(interface)))
-                .collect();
+            let built: Vec<_> = self.interfaces.of(id).map(|interface| Arc::new(self.build(interface))).collect();
             if built.is_empty() {
                 self.local.remove(id);
             } else if self.local.get(id) != Some(&built) {
@@ -226,15 +194,7 @@ impl Containers {
         allocator: &mut impl Allocator,
         now: Instant,
     ) -> bool {
-        self.declared.review(
-            [
-                &mut self.local.values().flatten(),
-                &mut self.remote.values(),
-            ],
-            added,
-            allocator,
-            now,
-        )
+        self.declared.review([&mut self.local.values().flatten(), &mut self.remote.values()], added, allocator, now)
     }
 
     /// Publishes these local containers, or `all` if the selectors have changed.
@@ -249,27 +209,16 @@ impl Containers {
         if all {
             ids.extend(self.local.keys().cloned());
         }
-        let filter = (!ids.is_empty())
-            .then(|| selectors.filter(&self.wanted))
-            .flatten();
+        let filter = (!ids.is_empty()).then(|| selectors.filter(&self.wanted)).flatten();
         for id in ids {
-            let entry =
-                filter
-                    .as_ref()
-                    .zip(self.local.get(&id))
-                    .and_then(|(filter, interfaces)| {
-                        let addresses = interfaces
-                            .iter()
-                            .flat_map(|one| one.addresses.iter().copied());
-                        let own = interfaces.first()?.labels.as_ref()?;
-                        let mut labels = filter.apply(own);
-                        labels.remove(ADDRESSES_LABEL);
-                        labels.extend(self.declared.published(own).into_iter().flatten());
-                        Some(ContainerEntry {
-                            labels,
-                            addresses: addresses.take(Binding::MAX_ADDRESSES).collect(),
-                        })
-                    });
+            let entry = filter.as_ref().zip(self.local.get(&id)).and_then(|(filter, interfaces)| {
+                let addresses = interfaces.iter().flat_map(|one| one.addresses.iter().copied());
+                let own = interfaces.first()?.labels.as_ref()?;
+                let mut labels = filter.apply(own);
+                labels.remove(ADDRESSES_LABEL);
+                labels.extend(self.declared.published(own).into_iter().flatten());
+                Some(ContainerEntry { labels, addresses: addresses.take(Binding::MAX_ADDRESSES).collect() })
+            });
             match entry {
                 Some(entry) => mesh.publish(Entry::Container(id, entry), now),
                 None => mesh.withdraw(&Topic::Container(id), now),
@@ -284,21 +233,12 @@ impl Containers {
             // An image has no say in it.
             labels.remove(OTHER_NETWORKS_LABEL);
             if let Some(links) = self.other_links.get(&interface.port) {
-                let networks: Vec<_> = links
-                    .iter()
-                    .map(|link| OtherNetwork::new(link.network.clone(), link.address))
-                    .collect();
-                labels.insert(
-                    OTHER_NETWORKS_LABEL.to_owned(),
-                    serde_json::to_string(&networks).unwrap_or_default(),
-                );
+                let networks: Vec<_> =
+                    links.iter().map(|link| OtherNetwork::new(link.network.clone(), link.address)).collect();
+                labels.insert(OTHER_NETWORKS_LABEL.to_owned(), serde_json::to_string(&networks).unwrap_or_default());
             }
         }
-        Container {
-            labels,
-            addresses: interface.addresses.clone(),
-            port: Some(interface.port.clone()),
-        }
+        Container { labels, addresses: interface.addresses.clone(), port: Some(interface.port.clone()) }
     }
 
     /// This host's containers, one for each interface.
@@ -308,9 +248,7 @@ impl Containers {
 
     /// The containers of other hosts, each with its peer.
     pub(crate) fn remote(&self) -> impl Iterator<Item = (PeerName, &Arc<Container>)> {
-        self.remote
-            .iter()
-            .map(|((peer, _), container)| (*peer, container))
+        self.remote.iter().map(|((peer, _), container)| (*peer, container))
     }
 
     /// The containers of all hosts.
@@ -319,34 +257,19 @@ impl Containers {
     }
 
     /// The local containers whose Compose project decides what some names mean, by their addresses.
-    pub(crate) fn clients(
-        &mut self,
-        mesh: &Mesh,
-        domain: &Domain,
-        now: Instant,
-    ) -> BTreeMap<IpAddr, Client> {
+    pub(crate) fn clients(&mut self, mesh: &Mesh, domain: &Domain, now: Instant) -> BTreeMap<IpAddr, Client> {
         let mut local = BTreeMap::new();
-        for Interface {
-            container,
-            addresses,
-            ..
-        } in self.interfaces.iter()
-        {
+        for Interface { container, addresses, .. } in self.interfaces.iter() {
             let membership = match self.labels.of_engine(container) {
                 Some(labels) => project_of(labels).map(Membership::Project),
-                None => self
-                    .labels
-                    .are_awaited(container)
-                    .then_some(Membership::Unknown),
+                None => self.labels.are_awaited(container).then_some(Membership::Unknown),
             };
             if let Some(membership) = membership {
                 local.extend(addresses.iter().map(|addr| (*addr, membership.clone())));
             }
         }
-        let is_reachable =
-            |peer| peer == mesh.name() || mesh.router().routes().control.contains_key(&peer);
-        self.projects
-            .update(local, (mesh.names(), domain), is_reachable, now)
+        let is_reachable = |peer| peer == mesh.name() || mesh.router().routes().control.contains_key(&peer);
+        self.projects.update(local, (mesh.names(), domain), is_reachable, now)
     }
 
     /// Whether [`Self::clients`] can change by time alone.
@@ -362,27 +285,16 @@ impl Containers {
         }
         let unmatched = self.interfaces.iter().filter_map(|interface| {
             let trouble = self.labels.trouble(&interface.container)?;
-            Some(format!(
-                "the container at {} {trouble}",
-                interface.addresses.first()?
-            ))
+            Some(format!("the container at {} {trouble}", interface.addresses.first()?))
         });
         let bypasses = self.local().filter_map(|container| {
             let labels = container.labels.as_ref()?;
             let bypass = Bypass::of(&container.addresses, labels)?;
-            let selecting = selectors
-                .policies
-                .iter()
-                .filter(|policy| policy.isolates() && policy.selects(labels, namespaces));
-            let has_egress = selecting
-                .map(|policy| policy.restricts(Direction::Egress))
-                .max()?;
+            let selecting =
+                selectors.policies.iter().filter(|policy| policy.isolates() && policy.selects(labels, namespaces));
+            let has_egress = selecting.map(|policy| policy.restricts(Direction::Egress)).max()?;
             Some(bypass.round(has_egress)?.to_string())
         });
-        unmatched
-            .take(MAX_WARNINGS)
-            .chain(bypasses.take(MAX_WARNINGS))
-            .chain(self.not_obeyed())
-            .collect()
+        unmatched.take(MAX_WARNINGS).chain(bypasses.take(MAX_WARNINGS)).chain(self.not_obeyed()).collect()
     }
 }

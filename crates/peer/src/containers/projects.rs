@@ -61,8 +61,7 @@ impl Projects {
             }
             now.saturating_duration_since(*held) < CLAIM_LINGER
         });
-        self.unknown
-            .retain(|addr, _| local.get(addr) == Some(&Membership::Unknown));
+        self.unknown.retain(|addr, _| local.get(addr) == Some(&Membership::Unknown));
         if local.is_empty() {
             return BTreeMap::new();
         }

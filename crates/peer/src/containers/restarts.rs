@@ -22,10 +22,7 @@ pub(crate) struct Restarts {
 
 impl Restarts {
     pub(crate) fn new(state: &Sections) -> Self {
-        Self {
-            attachments: state.attachments.clone(),
-            suspended: state.suspended_names.clone(),
-        }
+        Self { attachments: state.attachments.clone(), suspended: state.suspended_names.clone() }
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
@@ -60,48 +57,30 @@ impl Restarts {
     /// How a container was attached, and whether it has names.
     pub(crate) fn attachments(&self, container: &str, names: &NameTable) -> api::Attachments {
         api::Attachments {
-            attachments: self
-                .attachments
-                .get(container)
-                .into_iter()
-                .flatten()
-                .filter_map(attachment)
-                .collect(),
-            has_names: self
-                .suspended
-                .iter()
-                .any(|name| name.container == container)
+            attachments: self.attachments.get(container).into_iter().flatten().filter_map(attachment).collect(),
+            has_names: self.suspended.iter().any(|name| name.container == container)
                 || names.own().any(|record| record.container == container),
         }
     }
 
     /// Remembers a container's names, except those `of_engine`, which it gets anyway.
     pub(crate) fn suspend(&mut self, container: &str, of_engine: &[String], names: &NameTable) {
-        let is_of_engine = |name: &Name| {
-            of_engine
-                .iter()
-                .any(|other| other == name.as_str().trim_end_matches('.'))
-        };
-        let own = names
-            .own_primary_first()
-            .filter(|record| record.container == container && !is_of_engine(&record.name));
+        let is_of_engine = |name: &Name| of_engine.iter().any(|other| other == name.as_str().trim_end_matches('.'));
+        let own =
+            names.own_primary_first().filter(|record| record.container == container && !is_of_engine(&record.name));
         self.suspended.extend(own.map(NameState::from));
     }
 
     /// Takes the suspended names that match.
     pub(crate) fn take_names(&mut self, filter: &Filter) -> Vec<NameState> {
-        let (taken, others) = self
-            .suspended
-            .drain(..)
-            .partition(|name| matches(filter, name));
+        let (taken, others) = self.suspended.drain(..).partition(|name| matches(filter, name));
         self.suspended = others;
         taken
     }
 
     /// Forgets all but the addresses that containers still hold.
     pub(crate) fn retain(&mut self, holds: impl Fn(&str, IpAddr) -> bool) {
-        self.suspended
-            .retain(|name| holds(&name.container, name.addr));
+        self.suspended.retain(|name| holds(&name.container, name.addr));
         self.attachments.retain(|container, all| {
             all.retain_mut(|one| {
                 one.addresses.retain(|addr| holds(container, *addr));
@@ -154,20 +133,11 @@ mod tests {
         let saved = |restarts: &Restarts| restarts.attachments("c1", &names).attachments;
         restarts.record("c1", on(&NetworkKey::Default, &[1]));
         assert!(restarts.attachments.is_empty());
-        let limited = api::Attachment {
-            bandwidth: Some(8000),
-            ..on(&blue, &[2, 3])
-        };
+        let limited = api::Attachment { bandwidth: Some(8000), ..on(&blue, &[2, 3]) };
         restarts.record("c1", limited.clone());
         restarts.record("c1", limited.clone());
         assert_eq!(saved(&restarts), [limited]);
-        restarts.record(
-            "c1",
-            api::Attachment {
-                multicast_route: false,
-                ..on(&blue, &[3])
-            },
-        );
+        restarts.record("c1", api::Attachment { multicast_route: false, ..on(&blue, &[3]) });
         let [first, second] = &saved(&restarts)[..] else {
             panic!("{:?}", saved(&restarts));
         };
@@ -182,20 +152,10 @@ mod tests {
     #[test]
     fn a_suspended_name_goes_with_its_address() {
         let [gone, held] = [1, 2].map(|last| IpAddr::from([10, 50, 0, last]));
-        let name = |addr| NameState {
-            name: "web.weft.local.".to_owned(),
-            container: "c1".to_owned(),
-            addr,
-        };
-        let mut restarts = Restarts {
-            suspended: vec![name(gone), name(held)],
-            ..Restarts::default()
-        };
+        let name = |addr| NameState { name: "web.weft.local.".to_owned(), container: "c1".to_owned(), addr };
+        let mut restarts = Restarts { suspended: vec![name(gone), name(held)], ..Restarts::default() };
         restarts.retain(|_, addr| addr != gone);
-        let of_address = |addr| Filter {
-            addr: Some(addr),
-            ..Filter::default()
-        };
+        let of_address = |addr| Filter { addr: Some(addr), ..Filter::default() };
         assert_eq!(restarts.take_names(&of_address(gone)), []);
         assert_eq!(restarts.take_names(&of_address(held)), [name(held)]);
     }

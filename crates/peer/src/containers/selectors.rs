@@ -50,26 +50,13 @@ impl Selectors {
         let mut keys = label_keys(policies());
         keys.extend((!self.policies.is_empty()).then_some(OTHER_NETWORKS_LABEL));
         keys.extend((!self.services.is_empty()).then_some(HEALTH_LABEL));
-        let of_gateways = self
-            .gateways
-            .iter()
-            .flat_map(|gateway| gateway.spec().labels.keys());
-        let of_services = self
-            .services
-            .iter()
-            .flat_map(|service| service.spec().labels.keys());
+        let of_gateways = self.gateways.iter().flat_map(|gateway| gateway.spec().labels.keys());
+        let of_services = self.services.iter().flat_map(|service| service.spec().labels.keys());
         let of_dry_runs = wanted.keys.values().flat_map(|wanted| &wanted.0);
-        keys.extend(
-            of_gateways
-                .chain(of_services)
-                .chain(of_dry_runs)
-                .map(String::as_str),
-        );
+        keys.extend(of_gateways.chain(of_services).chain(of_dry_runs).map(String::as_str));
         // A gateway for all containers asks for no label, but for their addresses.
-        (!keys.is_empty() || !self.gateways.is_empty()).then(|| LabelFilter {
-            keys,
-            negated: NegatedKeys::of(policies()),
-        })
+        (!keys.is_empty() || !self.gateways.is_empty())
+            .then(|| LabelFilter { keys, negated: NegatedKeys::of(policies()) })
     }
 }
 

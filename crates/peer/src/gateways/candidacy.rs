@@ -50,11 +50,7 @@ pub(super) struct Candidacy {
 impl Candidacy {
     /// Continues where a predecessor was.
     pub(super) fn resume(is_ready: bool, carries: bool, now: Instant) -> Self {
-        Self {
-            ready_from: is_ready.then_some(now),
-            before: None,
-            carries,
-        }
+        Self { ready_from: is_ready.then_some(now), before: None, carries }
     }
 
     /// Reviews all candidates; returns whether this host carries the gateway from now on.
@@ -63,11 +59,8 @@ impl Candidacy {
         self.ready_from = own.can.then(|| self.ready_from.unwrap_or(now + wait));
         let counts = |rival: &&Rival| rival.is_ready || rival.can && !self.carries;
         let first = rivals.iter().filter(counts).map(|rival| rival.rank).min();
-        let gave_up = |(rank, _): &(Rank, Instant)| {
-            rivals
-                .iter()
-                .any(|r| r.rank.1 == rank.1 && (!r.can || r.rank != *rank))
-        };
+        let gave_up =
+            |(rank, _): &(Rank, Instant)| rivals.iter().any(|r| r.rank.1 == rank.1 && (!r.can || r.rank != *rank));
         self.before = match first.filter(|first| *first < own.rank) {
             Some(first) => Some((first, now + HOLD)),
             None => self.before.filter(|before| !gave_up(before)),
@@ -104,19 +97,11 @@ mod tests {
 
     fn own(place: usize) -> Own {
         let (can, has) = (true, false);
-        Own {
-            rank: rank(place),
-            can,
-            has,
-        }
+        Own { rank: rank(place), can, has }
     }
 
     fn rival(place: usize, is_ready: bool) -> Rival {
-        Rival {
-            rank: rank(place),
-            can: true,
-            is_ready,
-        }
+        Rival { rank: rank(place), can: true, is_ready }
     }
 
     fn start() -> Instant {
@@ -138,10 +123,7 @@ mod tests {
         assert!(second.review(own(1), &[rival(0, false)], at(12_000)));
         assert!(!second.review(own(1), &[rival(0, true)], at(13_000)));
         // It says that it cannot.
-        let unable = Rival {
-            can: false,
-            ..rival(0, false)
-        };
+        let unable = Rival { can: false, ..rival(0, false) };
         assert!(second.review(own(1), &[unable], at(13_100)));
     }
 
@@ -161,17 +143,11 @@ mod tests {
         let at = |ms| begin + Duration::from_millis(ms);
         assert!(!first.review(own(0), &[rival(1, true)], at(0)));
         assert!(first.review(own(0), &[rival(1, true)], at(2000)));
-        let unable = Own {
-            can: false,
-            ..own(0)
-        };
+        let unable = Own { can: false, ..own(0) };
         assert!(!first.review(unable, &[], at(2500)) && !first.is_ready(at(9000)));
         assert!(!first.review(own(0), &[], at(3000)));
 
-        let has = Own {
-            has: true,
-            ..own(0)
-        };
+        let has = Own { has: true, ..own(0) };
         assert!(Candidacy::default().review(has, &[], begin));
     }
 }

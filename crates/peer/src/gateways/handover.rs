@@ -43,10 +43,7 @@ impl Gateways {
                 since: gateway.since,
                 ..Local::default()
             };
-            let status = GatewayStatus {
-                trouble: gateway.trouble,
-                has_address: gateway.is_active,
-            };
+            let status = GatewayStatus { trouble: gateway.trouble, has_address: gateway.is_active };
             gateways.local.insert(name.clone(), local);
             gateways.status.insert(name, status);
         }

@@ -27,8 +27,7 @@ impl Holder {
         others: impl Iterator<Item = &'a CarrierEntry>,
         now: Instant,
     ) {
-        let is_conflict =
-            |why: Option<&str>| why.is_some_and(|why| why.starts_with(GatewayStatus::IN_USE));
+        let is_conflict = |why: Option<&str>| why.is_some_and(|why| why.starts_with(GatewayStatus::IN_USE));
         let (mut is_carried, mut is_suspect) = (false, is_conflict(own));
         for other in others {
             is_carried |= other.carries;
@@ -36,10 +35,7 @@ impl Holder {
         }
         self.carried_since = is_carried.then(|| self.carried_since.unwrap_or(now));
         // A host that was cut off finds the address in use by the one that has taken over.
-        if self
-            .carried_since
-            .is_some_and(|since| !is_suspect || since + PROBE_TIME <= now)
-        {
+        if self.carried_since.is_some_and(|since| !is_suspect || since + PROBE_TIME <= now) {
             self.rival_until = Some(now + LINGER_TIME);
         } else if is_suspect {
             self.rival_until = None;
@@ -60,21 +56,13 @@ mod tests {
         let (mut holder, start) = (Holder::default(), crate::Now::for_test().instant);
         let mut may_be_rival = |seconds, own, carries| {
             let now = start + Duration::from_secs(seconds);
-            let other = CarrierEntry {
-                ready: true,
-                carries,
-                since: 0,
-                trouble: None,
-            };
+            let other = CarrierEntry { ready: true, carries, since: 0, trouble: None };
             holder.review(own, [&other].into_iter(), now);
             holder.may_be_rival(now)
         };
         let conflict = Some(GatewayStatus::IN_USE);
         assert!(!may_be_rival(0, None, false));
-        assert!(
-            !may_be_rival(1, conflict, true),
-            "the other one is still asking"
-        );
+        assert!(!may_be_rival(1, conflict, true), "the other one is still asking");
         assert!(may_be_rival(6, conflict, true));
         assert!(may_be_rival(20, None, false), "its address lingers");
         assert!(!may_be_rival(21, None, false));

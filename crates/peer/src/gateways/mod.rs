@@ -95,14 +95,7 @@ impl Gateways {
     }
 
     /// Decides which of `all` gateways this host carries, and publishes that. `yields` is [`crate::Rule::Ranks`].
-    pub(crate) fn review(
-        &mut self,
-        all: &[Arc<Gateway>],
-        kernel: &Kernel,
-        yields: bool,
-        mesh: &mut Mesh,
-        now: Now,
-    ) {
+    pub(crate) fn review(&mut self, all: &[Arc<Gateway>], kernel: &Kernel, yields: bool, mesh: &mut Mesh, now: Now) {
         let mut before = std::mem::take(&mut self.local);
         for gateway in all {
             let name = &gateway.spec().name;
@@ -115,31 +108,19 @@ impl Gateways {
             let Some(rank) = ranked(gateway, mesh.name(), trouble.as_deref(), mesh) else {
                 continue;
             };
-            let mut local = Local {
-                trouble,
-                ..before.remove(name).unwrap_or_default()
-            };
+            let mut local = Local { trouble, ..before.remove(name).unwrap_or_default() };
             let own = Own {
                 rank,
                 can: status.is_some() && is_able(local.trouble.as_deref()),
                 // Nobody is waited for to give an ingress address up.
                 has: gateway.is_ingress() || status.is_some_and(|status| status.has_address),
             };
-            let rivals = if yields {
-                self.rivals(gateway, mesh)
-            } else {
-                Vec::new()
-            };
+            let rivals = if yields { self.rivals(gateway, mesh) } else { Vec::new() };
             local.review(gateway, own, &rivals, kernel, now);
             let others = self.within_reach(gateway, mesh).map(|(_, entry)| entry);
-            local
-                .holder
-                .review(local.trouble.as_deref(), others, now.instant);
+            local.holder.review(local.trouble.as_deref(), others, now.instant);
             if status.is_some() && !gateway.is_ingress() {
-                mesh.publish(
-                    Entry::Carrier(name.clone(), local.entry(now.instant)),
-                    now.instant,
-                );
+                mesh.publish(Entry::Carrier(name.clone(), local.entry(now.instant)), now.instant);
             }
             self.local.insert(name.clone(), local);
         }
@@ -152,10 +133,7 @@ impl Gateways {
     /// Probes the peers that carry gateways frequently, so that their failure is noticed within seconds.
     fn watch_carriers(&self, mesh: &mut Mesh, now: Instant) {
         let entries = self.remote.values().flatten();
-        let carriers: BTreeSet<PeerName> = entries
-            .filter(|(_, entry)| entry.carries)
-            .map(|(peer, _)| *peer)
-            .collect();
+        let carriers: BTreeSet<PeerName> = entries.filter(|(_, entry)| entry.carries).map(|(peer, _)| *peer).collect();
         for peer in carriers {
             mesh.router.watch_closely(peer, now);
             if self.is_candidate() {
@@ -180,16 +158,10 @@ impl Gateways {
         self.within_reach(gateway, mesh).filter_map(rival).collect()
     }
 
-    fn within_reach(
-        &self,
-        gateway: &Gateway,
-        mesh: &Mesh,
-    ) -> impl Iterator<Item = (PeerName, &CarrierEntry)> {
+    fn within_reach(&self, gateway: &Gateway, mesh: &Mesh) -> impl Iterator<Item = (PeerName, &CarrierEntry)> {
         let entries = self.remote.get(&gateway.spec().name).into_iter().flatten();
         let routes = &mesh.router().routes().unicast;
-        entries
-            .filter(|(peer, _)| routes.contains_key(peer))
-            .map(|(peer, entry)| (*peer, entry))
+        entries.filter(|(peer, _)| routes.contains_key(peer)).map(|(peer, entry)| (*peer, entry))
     }
 
     /// Whether this host may carry any gateway.
@@ -199,9 +171,7 @@ impl Gateways {
 
     /// Whether this host is to have a gateway's addresses.
     pub(crate) fn is_active(&self, gateway: &Gateway) -> bool {
-        self.local
-            .get(&gateway.spec().name)
-            .is_some_and(|local| local.is_active)
+        self.local.get(&gateway.spec().name).is_some_and(|local| local.is_active)
     }
 
     /// Why this host cannot carry a gateway, if so.
@@ -236,44 +206,26 @@ impl Gateways {
     pub(crate) fn with_uplink(&self, all: &[Arc<Gateway>]) -> Vec<Arc<Gateway>> {
         let has_uplink = |name: &String| {
             self.local.contains_key(name)
-                && self
-                    .status
-                    .get(name)
-                    .is_none_or(|status| is_able(status.trouble.as_deref()))
+                && self.status.get(name).is_none_or(|status| is_able(status.trouble.as_deref()))
         };
-        all.iter()
-            .filter(|gateway| has_uplink(&gateway.spec().name))
-            .cloned()
-            .collect()
+        all.iter().filter(|gateway| has_uplink(&gateway.spec().name)).cloned().collect()
     }
 
     /// Who carries a gateway, as far as this host is concerned.
     pub(crate) fn carrier(&self, gateway: &Gateway, mesh: &Mesh) -> Option<api::Carrier> {
-        let own = self
-            .local
-            .get(&gateway.spec().name)
-            .filter(|local| local.candidacy.carries());
-        let others = self
-            .within_reach(gateway, mesh)
-            .filter(|(_, entry)| entry.carries);
+        let own = self.local.get(&gateway.spec().name).filter(|local| local.candidacy.carries());
+        let others = self.within_reach(gateway, mesh).filter(|(_, entry)| entry.carries);
         let (Rank(_, peer), since) = others
             .map(|(peer, entry)| (peer, entry.since))
             .chain(own.map(|local| (mesh.name(), local.since)))
             .filter_map(|(peer, since)| Some((gateway.rank(peer, mesh.nickname(peer))?, since)))
             .min()?;
-        Some(api::Carrier {
-            peer,
-            nickname: mesh.nickname(peer).to_owned(),
-            since,
-        })
+        Some(api::Carrier { peer, nickname: mesh.nickname(peer).to_owned(), since })
     }
 
     /// What is wrong with a gateway.
     pub(crate) fn trouble(&self, gateway: &Gateway, mesh: &Mesh) -> Vec<String> {
-        let (spec, carrier) = (
-            gateway.spec(),
-            self.carrier(gateway, mesh).map(|carrier| carrier.peer),
-        );
+        let (spec, carrier) = (gateway.spec(), self.carrier(gateway, mesh).map(|carrier| carrier.peer));
         let is_carried = carrier.is_some();
         let mut trouble = Vec::new();
         if !is_carried {
@@ -281,22 +233,13 @@ impl Gateways {
         }
         // If any host may carry it, most do not need to be able to.
         if !is_carried || !spec.hosts.is_empty() {
-            let own = self
-                .local
-                .get(&spec.name)
-                .map(|local| (mesh.name(), &local.trouble));
-            let others = self
-                .within_reach(gateway, mesh)
-                .map(|(peer, entry)| (peer, &entry.trouble));
+            let own = self.local.get(&spec.name).map(|local| (mesh.name(), &local.trouble));
+            let others = self.within_reach(gateway, mesh).map(|(peer, entry)| (peer, &entry.trouble));
             let all: Vec<_> = own.into_iter().chain(others).collect();
             // Where all go by their default routes, that is the way.
-            let has_better = all
-                .iter()
-                .any(|(peer, why)| Some(*peer) == carrier && why.is_none());
+            let has_better = all.iter().any(|(peer, why)| Some(*peer) == carrier && why.is_none());
             let unable = |(peer, why): (PeerName, &Option<String>)| {
-                let why = why
-                    .as_deref()
-                    .filter(|why| has_better || !is_able(Some(why)))?;
+                let why = why.as_deref().filter(|why| has_better || !is_able(Some(why)))?;
                 Some(format!("{} cannot carry it: {why}", mesh.nickname(peer)))
             };
             trouble.extend(all.into_iter().filter_map(unable).take(MAX_NAMED));
@@ -313,12 +256,8 @@ pub(crate) fn missing_hosts(hosts: &[String], mesh: &Mesh) -> Vec<String> {
         .iter()
         .find(|(name, nickname)| *nickname == host || name.to_string() == *host)
     {
-        None => Some(format!(
-            "no host {host} is known: `weft host list` lists the known hosts"
-        )),
-        Some((name, _)) => {
-            (mesh.reach(*name) == Reach::Unreachable).then(|| format!("{host} is not connected"))
-        }
+        None => Some(format!("no host {host} is known: `weft host list` lists the known hosts")),
+        Some((name, _)) => (mesh.reach(*name) == Reach::Unreachable).then(|| format!("{host} is not connected")),
     };
     hosts.iter().filter_map(missing).collect()
 }
@@ -331,23 +270,12 @@ fn is_able(trouble: Option<&str>) -> bool {
 /// A host's rank, with the last resorts behind all others.
 fn ranked(gateway: &Gateway, peer: PeerName, trouble: Option<&str>, mesh: &Mesh) -> Option<Rank> {
     let Rank(place, peer) = gateway.rank(peer, mesh.nickname(peer))?;
-    let behind = if trouble == Some(GatewayStatus::LAST_RESORT) {
-        gateway.spec().hosts.len() + 1
-    } else {
-        0
-    };
+    let behind = if trouble == Some(GatewayStatus::LAST_RESORT) { gateway.spec().hosts.len() + 1 } else { 0 };
     Some(Rank(place + behind, peer))
 }
 
 impl Local {
-    fn review(
-        &mut self,
-        gateway: &Arc<Gateway>,
-        own: Own,
-        rivals: &[(Rival, u64)],
-        kernel: &Kernel,
-        now: Now,
-    ) {
+    fn review(&mut self, gateway: &Arc<Gateway>, own: Own, rivals: &[(Rival, u64)], kernel: &Kernel, now: Now) {
         let carried = self.candidacy.carries();
         let candidates: Vec<Rival> = rivals.iter().map(|(rival, _)| *rival).collect();
         let carries = self.candidacy.review(own, &candidates, now.instant);
@@ -360,23 +288,15 @@ impl Local {
             self.announced_until = Some(now.instant + ANNOUNCE_TIME);
         }
         if carries != carried {
-            info!(
-                gateway = gateway.spec().name,
-                carries, "this host's role has changed"
-            );
+            info!(gateway = gateway.spec().name, carries, "this host's role has changed");
             self.since = now.unix_seconds();
         }
         // A gateway does not wait for the rules of each container that comes.
         let table = &kernel.desired.gateway_rules;
         let first = self.rules.take().filter(|(_, ruled)| ruled == gateway);
-        self.rules = table
-            .gateways
-            .contains(gateway)
-            .then(|| first.unwrap_or_else(|| (table.version(), gateway.clone())));
-        let is_ruled = self
-            .rules
-            .as_ref()
-            .is_some_and(|(version, _)| kernel.has_applied(Part::GatewayRules, *version));
+        self.rules =
+            table.gateways.contains(gateway).then(|| first.unwrap_or_else(|| (table.version(), gateway.clone())));
+        let is_ruled = self.rules.as_ref().is_some_and(|(version, _)| kernel.has_applied(Part::GatewayRules, *version));
         self.is_active = carries && (self.is_active || is_ruled);
     }
 
@@ -392,22 +312,10 @@ impl Local {
 }
 
 /// The gateway routes for a container with these labels and addresses; of two gateways to one subnet, the first by name wins.
-pub(crate) fn routes(
-    all: &[Arc<Gateway>],
-    labels: Option<&Labels>,
-    addresses: &[IpAddr],
-) -> BTreeMap<Cidr, IpAddr> {
+pub(crate) fn routes(all: &[Arc<Gateway>], labels: Option<&Labels>, addresses: &[IpAddr]) -> BTreeMap<Cidr, IpAddr> {
     let mut routes = BTreeMap::new();
-    for gateway in all
-        .iter()
-        .filter(|gateway| labels.is_some_and(|labels| gateway.user(labels, addresses).is_some()))
-    {
-        for (to, inner) in gateway
-            .spec()
-            .to
-            .iter()
-            .filter_map(|to| Some((*to, gateway.inner()?)))
-        {
+    for gateway in all.iter().filter(|gateway| labels.is_some_and(|labels| gateway.user(labels, addresses).is_some())) {
+        for (to, inner) in gateway.spec().to.iter().filter_map(|to| Some((*to, gateway.inner()?))) {
             routes.entry(to).or_insert(inner.addr());
         }
     }
@@ -415,43 +323,21 @@ pub(crate) fn routes(
 }
 
 /// Refuses an outer address at which some host is connected to, or that a service and something else would share.
-pub(crate) fn ensure_free_address(
-    gateway: &Gateway,
-    objects: &Objects,
-    mesh: &Mesh,
-) -> Result<(), Failure> {
-    let floating = objects
-        .all::<Service>()
-        .filter_map(|it| Gateway::floating(&it.spec().name, it.publication()?));
-    let gateways = objects
-        .all::<Gateway>()
-        .filter(|_| gateway.inner().is_none());
-    let mut others = floating
-        .map(Arc::new)
-        .chain(gateways)
-        .filter(|other| other.spec().name != gateway.spec().name);
-    if let Some(other) = others.find(|other| {
-        other
-            .spec()
-            .address
-            .is_some_and(|addr| Some(addr) == gateway.spec().address)
-    }) {
-        let error = format!(
-            "{} has this address already",
-            other.spec().name.replace(':', " ")
-        );
+pub(crate) fn ensure_free_address(gateway: &Gateway, objects: &Objects, mesh: &Mesh) -> Result<(), Failure> {
+    let floating = objects.all::<Service>().filter_map(|it| Gateway::floating(&it.spec().name, it.publication()?));
+    let gateways = objects.all::<Gateway>().filter(|_| gateway.inner().is_none());
+    let mut others = floating.map(Arc::new).chain(gateways).filter(|other| other.spec().name != gateway.spec().name);
+    if let Some(other) =
+        others.find(|other| other.spec().address.is_some_and(|addr| Some(addr) == gateway.spec().address))
+    {
+        let error = format!("{} has this address already", other.spec().name.replace(':', " "));
         return Err(Failure::taken(error).hint("choose a free address of the hosts' LAN"));
     }
     let links = mesh.links();
-    let mut all = links
-        .published()
-        .chain(links.info().keys().flat_map(|peer| links.of(*peer)));
+    let mut all = links.published().chain(links.info().keys().flat_map(|peer| links.of(*peer)));
     match all.find(|(_, link)| Some(link.address.ip().to_canonical()) == gateway.spec().address) {
-        Some((owner, _)) => Err(Failure::taken(format!(
-            "the host {} has this address itself",
-            mesh.nickname(owner)
-        ))
-        .hint("choose a free address of the hosts' LAN")),
+        Some((owner, _)) => Err(Failure::taken(format!("the host {} has this address itself", mesh.nickname(owner)))
+            .hint("choose a free address of the hosts' LAN")),
         None => Ok(()),
     }
 }

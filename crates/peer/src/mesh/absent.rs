@@ -45,11 +45,7 @@ struct Dead {
 
 impl Absent {
     pub(super) fn new(now: Instant) -> Self {
-        Self {
-            started: Some(now),
-            dead: BTreeMap::new(),
-            accounted: BTreeSet::new(),
-        }
+        Self { started: Some(now), dead: BTreeMap::new(), accounted: BTreeSet::new() }
     }
 }
 
@@ -98,44 +94,29 @@ impl Mesh {
         absent.accounted.retain(|peer| links.knows(*peer));
         let is_replaced = |peer: &PeerName| {
             let nickname = links.former().get(peer).filter(|_| !links.knows(*peer));
-            links
-                .info()
-                .values()
-                .any(|info| Some(&info.nickname) == nickname)
+            links.info().values().any(|info| Some(&info.nickname) == nickname)
         };
         absent.dead.retain(|peer, dead| {
-            dead.is_missed &=
-                !owners.contains(peer) && now < dead.since + MEMORY && !is_replaced(peer);
+            dead.is_missed &= !owners.contains(peer) && now < dead.since + MEMORY && !is_replaced(peer);
             !routes.contains_key(peer) && (dead.is_missed || owners.contains(peer))
         });
 
         let is_missed = |peer: &PeerName| !absent.accounted.contains(peer);
-        let is_new =
-            |peer: &PeerName| !routes.contains_key(peer) && !absent.dead.contains_key(peer);
+        let is_new = |peer: &PeerName| !routes.contains_key(peer) && !absent.dead.contains_key(peer);
         let new = links.info().keys().copied().filter(is_new);
         let new = new.filter(|peer| owners.contains(peer) || is_missed(peer));
-        let new: BTreeSet<PeerName> = new
-            .take(MAX_PEERS.saturating_sub(absent.dead.len()))
-            .collect();
+        let new: BTreeSet<PeerName> = new.take(MAX_PEERS.saturating_sub(absent.dead.len())).collect();
         if new.is_empty() {
             return;
         }
         let kept: usize = absent.dead.values().map(|dead| dead.names.len()).sum();
         let mut names = BTreeMap::<PeerName, Vec<Record>>::new();
-        for record in self
-            .names
-            .of_origins(&new)
-            .into_iter()
-            .take(MAX_NAMES.saturating_sub(kept))
-        {
+        for record in self.names.of_origins(&new).into_iter().take(MAX_NAMES.saturating_sub(kept)) {
             names.entry(record.origin).or_default().push(record.clone());
         }
         for peer in new {
-            let dead = Dead {
-                since: now,
-                is_missed: is_missed(&peer),
-                names: names.remove(&peer).unwrap_or_default().into(),
-            };
+            let dead =
+                Dead { since: now, is_missed: is_missed(&peer), names: names.remove(&peer).unwrap_or_default().into() };
             absent.dead.insert(peer, dead);
         }
     }

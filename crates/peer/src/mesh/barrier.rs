@@ -71,11 +71,7 @@ impl Mesh {
 
     fn catch_up_relayed(&mut self) {
         let is_behind = |barrier: &Barrier| barrier.rules == Rules::CatchingUp;
-        if self
-            .barriers
-            .values()
-            .any(|b| is_behind(b) && !b.is_relayed)
-        {
+        if self.barriers.values().any(|b| is_behind(b) && !b.is_relayed) {
             return;
         }
         for (peer, barrier) in self.barriers.iter_mut().filter(|(_, b)| is_behind(b)) {

@@ -20,14 +20,8 @@ impl Mesh {
     }
 
     /// Sets what router and gossip sign with and judge by. The two differ only where the simulation breaks a rule.
-    pub(crate) fn set_member(
-        &mut self,
-        of_router: Arc<Member>,
-        of_gossip: Arc<Member>,
-        now: Instant,
-    ) {
-        self.router
-            .forget_peers(&of_router.authority.all_revoked(), now);
+    pub(crate) fn set_member(&mut self, of_router: Arc<Member>, of_gossip: Arc<Member>, now: Instant) {
+        self.router.forget_peers(&of_router.authority.all_revoked(), now);
         self.router.set_member(of_router, now);
         self.gossip.set_member(of_gossip.clone(), now);
         self.member = Some(of_gossip);

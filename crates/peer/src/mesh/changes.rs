@@ -42,19 +42,13 @@ impl Mesh {
                     self.ipam.handle_digest(peer, pool, digest, now);
                 }
             }
-            Entry::Name {
-                fqdn,
-                container,
-                addr,
-                primary,
-            } => self.on_name(peer, &fqdn, container, addr, primary),
+            Entry::Name { fqdn, container, addr, primary } => self.on_name(peer, &fqdn, container, addr, primary),
             Entry::Mac(network, mac, binding) => {
                 self.on_binding(peer, (network, mac), &binding, now);
             }
             Entry::RelayKeys(keys) => self.on_relay_keys(peer, Some(keys)),
             Entry::Certificate(ref certificate) => {
-                self.router
-                    .handle_certificate(peer, Some((**certificate).clone()));
+                self.router.handle_certificate(peer, Some((**certificate).clone()));
                 self.events.push_back(Event::Published(peer, entry));
             }
             Entry::Network(_)
@@ -81,15 +75,8 @@ impl Mesh {
                     self.ipam.handle_digest_gone(peer, pool);
                 }
             }
-            Entry::Name {
-                fqdn,
-                container,
-                addr,
-                ..
-            } => self.on_name_gone(peer, &fqdn, &container, addr),
-            Entry::Mac(network, mac, _) => {
-                self.withdraw_mac((network, mac), Location::Peer(peer), now)
-            }
+            Entry::Name { fqdn, container, addr, .. } => self.on_name_gone(peer, &fqdn, &container, addr),
+            Entry::Mac(network, mac, _) => self.withdraw_mac((network, mac), Location::Peer(peer), now),
             Entry::RelayKeys(_) => self.on_relay_keys(peer, None),
             Entry::Certificate(_) => self.router.handle_certificate(peer, None),
             Entry::Network(_)

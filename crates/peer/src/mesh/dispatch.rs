@@ -49,11 +49,9 @@ impl Mesh {
             }
             RouterEvent::Established { .. } => self.is_forwarding_stale = true,
             RouterEvent::Remote { .. } => self.publish_links(now),
-            RouterEvent::TargetsChanged
-            | RouterEvent::Refused {
-                reason: RefusalReason::OwnAddress,
-                ..
-            } => self.count_targets(now),
+            RouterEvent::TargetsChanged | RouterEvent::Refused { reason: RefusalReason::OwnAddress, .. } => {
+                self.count_targets(now)
+            }
             RouterEvent::Dial { .. }
             | RouterEvent::Application(_)
             | RouterEvent::Adopt(_)

@@ -120,13 +120,8 @@ impl Mesh {
     /// Publishes what changed of our own connections.
     pub(crate) fn publish_links(&mut self, now: Instant) {
         let ports = &self.links.ports;
-        let links = self
-            .router
-            .published_links(|peer| ports.get(&peer).copied());
-        let links: BTreeMap<_, _> = links
-            .into_iter()
-            .map(|(to, l)| (to, as_published(l)))
-            .collect();
+        let links = self.router.published_links(|peer| ports.get(&peer).copied());
+        let links: BTreeMap<_, _> = links.into_iter().map(|(to, l)| (to, as_published(l))).collect();
         let old = std::mem::replace(&mut self.links.published, links.clone());
         for peer in old.keys().filter(|peer| !links.contains_key(peer)) {
             self.gossip.withdraw(&Topic::Link(*peer), now);
@@ -178,11 +173,7 @@ impl Mesh {
         if !self.links.info.contains_key(&peer) {
             return;
         }
-        let state = |link: &Link| LinkState {
-            established: link.established,
-            relayed: link.relayed,
-            cost: link.cost,
-        };
+        let state = |link: &Link| LinkState { established: link.established, relayed: link.relayed, cost: link.cost };
         let links = self.links.of(peer);
         let links = links.map(|(to, link)| (to, state(link))).collect();
         self.router.handle_links(peer, links, now);
@@ -201,10 +192,7 @@ impl Mesh {
             &self.links.subnets,
         );
         let datagrams = self.links.remote.datagrams(peer);
-        let info = weft_router::PeerInfo {
-            addresses,
-            datagrams,
-        };
+        let info = weft_router::PeerInfo { addresses, datagrams };
         self.router.handle_peer_info(peer, info, now);
     }
 }

@@ -66,12 +66,7 @@ impl Mesh {
     ///
     /// # Errors
     /// There are too many; the container is still reachable once it has sent a frame.
-    pub(crate) fn register_mac(
-        &mut self,
-        key: Key,
-        addresses: Vec<IpAddr>,
-        now: Instant,
-    ) -> Result<(), Full> {
+    pub(crate) fn register_mac(&mut self, key: Key, addresses: Vec<IpAddr>, now: Instant) -> Result<(), Full> {
         let ((network, mac), at) = (key, Location::Local);
         self.macs.local.register(key, addresses.clone())?;
         let table = &mut self.macs.table;
@@ -106,14 +101,8 @@ impl Mesh {
             return;
         }
         match event {
-            local::Event::Publish {
-                key,
-                kind,
-                addresses,
-            } => self.gossip_entry(&entry(key, kind, &addresses), now),
-            local::Event::Withdraw {
-                key: (network, mac),
-            } => self.gossip.withdraw(&Topic::Mac(network, mac), now),
+            local::Event::Publish { key, kind, addresses } => self.gossip_entry(&entry(key, kind, &addresses), now),
+            local::Event::Withdraw { key: (network, mac) } => self.gossip.withdraw(&Topic::Mac(network, mac), now),
         }
     }
 
@@ -188,9 +177,6 @@ impl Mesh {
 }
 
 fn entry((network, mac): Key, kind: Kind, addresses: &[IpAddr]) -> Entry {
-    let binding = Binding {
-        registered: kind == Kind::Registered,
-        addresses: addresses.to_vec(),
-    };
+    let binding = Binding { registered: kind == Kind::Registered, addresses: addresses.to_vec() };
     Entry::Mac(network, mac, binding)
 }

@@ -215,12 +215,7 @@ impl Mesh {
 
     /// Withdraws the entries on some topics.
     pub(crate) fn withdraw_where(&mut self, is_withdrawn: impl Fn(&Topic) -> bool, now: Instant) {
-        let topics: Vec<Topic> = self
-            .published
-            .keys()
-            .filter(|topic| is_withdrawn(topic))
-            .cloned()
-            .collect();
+        let topics: Vec<Topic> = self.published.keys().filter(|topic| is_withdrawn(topic)).cloned().collect();
         for topic in &topics {
             self.withdraw(topic, now);
         }

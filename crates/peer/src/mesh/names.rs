@@ -25,13 +25,7 @@ impl Mesh {
     ///
     /// # Errors
     /// There are too many names already.
-    pub(crate) fn add_name(
-        &mut self,
-        name: Name,
-        container: &str,
-        addr: IpAddr,
-        now: Instant,
-    ) -> Result<(), AddError> {
+    pub(crate) fn add_name(&mut self, name: Name, container: &str, addr: IpAddr, now: Instant) -> Result<(), AddError> {
         if let Some(record) = self.names.add_own(name, container, addr)? {
             self.gossip_entry(&entry(&record, &self.names), now);
             self.own_names_changed();
@@ -43,8 +37,7 @@ impl Mesh {
     pub(crate) fn remove_names(&mut self, filter: &Filter, now: Instant) -> usize {
         let removed = self.names.remove_own(filter);
         for record in &removed {
-            self.gossip
-                .withdraw(&entry(record, &self.names).topic(), now);
+            self.gossip.withdraw(&entry(record, &self.names).topic(), now);
         }
         if !removed.is_empty() {
             self.own_names_changed();
@@ -54,10 +47,7 @@ impl Mesh {
 
     /// Removes all names of a local container.
     pub(crate) fn remove_names_of(&mut self, container: &str, now: Instant) {
-        let filter = Filter {
-            container: Some(container.to_owned()),
-            ..Filter::default()
-        };
+        let filter = Filter { container: Some(container.to_owned()), ..Filter::default() };
         self.remove_names(&filter, now);
     }
 
@@ -66,23 +56,11 @@ impl Mesh {
         self.events.push_back(Event::OwnNames);
     }
 
-    pub(crate) fn on_name(
-        &mut self,
-        origin: PeerName,
-        fqdn: &str,
-        container: String,
-        addr: IpAddr,
-        primary: bool,
-    ) {
+    pub(crate) fn on_name(&mut self, origin: PeerName, fqdn: &str, container: String, addr: IpAddr, primary: bool) {
         let Some(name) = self.name_in_domain(origin, fqdn) else {
             return;
         };
-        let record = Record {
-            name,
-            container,
-            origin,
-            addr,
-        };
+        let record = Record { name, container, origin, addr };
         match self.names.set(record.clone()) {
             Ok(is_new) => {
                 self.have_names_changed |= is_new | self.names.set_primary(&record, primary);
@@ -91,13 +69,7 @@ impl Mesh {
         }
     }
 
-    pub(crate) fn on_name_gone(
-        &mut self,
-        origin: PeerName,
-        fqdn: &str,
-        container: &str,
-        addr: IpAddr,
-    ) {
+    pub(crate) fn on_name_gone(&mut self, origin: PeerName, fqdn: &str, container: &str, addr: IpAddr) {
         if let Some(name) = self.name_in_domain(origin, fqdn) {
             self.have_names_changed |= self.names.unset(origin, &name, container, addr);
         }

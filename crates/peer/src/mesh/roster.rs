@@ -38,10 +38,7 @@ impl Mesh {
 
     /// Whether a local container holds any address.
     pub(crate) fn holds_address(&self, container: &str) -> bool {
-        !self
-            .ipam
-            .lookup(&weft_ipam::ContainerId::new(container))
-            .is_empty()
+        !self.ipam.lookup(&weft_ipam::ContainerId::new(container)).is_empty()
     }
 
     /// The nickname that a peer publishes; empty if it publishes none.
@@ -49,10 +46,7 @@ impl Mesh {
         if peer == self.name() {
             return self.info().nickname.as_str();
         }
-        self.links
-            .info()
-            .get(&peer)
-            .map_or("", |info| info.nickname.as_str())
+        self.links.info().get(&peer).map_or("", |info| info.nickname.as_str())
     }
 
     /// The nicknames of current and former peers, including this one.
@@ -78,23 +72,16 @@ impl Mesh {
     /// The nicknames of these peers, or the names of those that have none.
     pub(crate) fn display_names(&self, peers: impl Iterator<Item = PeerName>) -> Vec<String> {
         let nicknames = self.nicknames();
-        peers
-            .map(|peer| nicknames.get(&peer).cloned().unwrap_or(peer.to_string()))
-            .collect()
+        peers.map(|peer| nicknames.get(&peer).cloned().unwrap_or(peer.to_string())).collect()
     }
 
     /// The other hosts with these names or nicknames. One that is mistyped would leave the host that was meant inside.
     pub(crate) fn hosts_to_revoke(&self, hosts: &[String]) -> Result<BTreeSet<PeerName>, Failure> {
-        let gone: BTreeSet<PeerName> = hosts
-            .iter()
-            .map(|host| self.find_peer(host))
-            .collect::<Result<_, _>>()?;
+        let gone: BTreeSet<PeerName> = hosts.iter().map(|host| self.find_peer(host)).collect::<Result<_, _>>()?;
         let mut known = self.address_owners();
         known.extend(self.nicknames().into_keys());
         // A certificate outlasts all that others know of its host.
-        let stranger = gone
-            .iter()
-            .find(|peer| !known.contains(peer) && self.member.is_none());
+        let stranger = gone.iter().find(|peer| !known.contains(peer) && self.member.is_none());
         if let Some(stranger) = stranger {
             let error = format!("there is no host {stranger}: nobody was shut out");
             return Err(Failure::missing(error).hint("`weft host list` lists the existing ones"));
@@ -113,12 +100,9 @@ impl Mesh {
         let former = former.filter(|(peer, _)| down.contains(peer));
         let known = self.links.info().iter();
         let known = known.map(|(peer, info)| (peer, &info.nickname));
-        let named = former
-            .chain(known)
-            .filter(|(_, nickname)| nickname.as_str() == text);
-        let (alive, dead): (Vec<PeerName>, Vec<_>) = named
-            .map(|(peer, _)| *peer)
-            .partition(|peer| reachable.contains(peer));
+        let named = former.chain(known).filter(|(_, nickname)| nickname.as_str() == text);
+        let (alive, dead): (Vec<PeerName>, Vec<_>) =
+            named.map(|(peer, _)| *peer).partition(|peer| reachable.contains(peer));
         match (dead.as_slice(), alive.as_slice()) {
             ([peer], _) | ([], [peer]) if text.parse::<PeerName>().is_err() => Ok(*peer),
             _ => self.find_peer(text),
@@ -130,23 +114,13 @@ impl Mesh {
         if let Ok(name) = text.parse() {
             return Ok(name);
         }
-        let mut found = self
-            .nicknames()
-            .into_iter()
-            .filter(|(_, nickname)| nickname == text);
+        let mut found = self.nicknames().into_iter().filter(|(_, nickname)| nickname == text);
         match (found.next(), found.next()) {
             (Some((name, _)), None) => Ok(name),
-            (None, _) => Err(
-                Failure::missing(format!("no peer is called {text:?}")).hint(
-                    "`weft host list` lists the hosts; an id like 3a:01:02:03:04:05 always works",
-                ),
-            ),
-            (Some((one, _)), Some((other, _))) => Err(Failure::bad(format!(
-                "several peers are called {text:?}"
-            ))
-            .hint(format!(
-                "give its id instead, such as {one} or {other}: `weft host list --json` has all"
-            ))),
+            (None, _) => Err(Failure::missing(format!("no peer is called {text:?}"))
+                .hint("`weft host list` lists the hosts; an id like 3a:01:02:03:04:05 always works")),
+            (Some((one, _)), Some((other, _))) => Err(Failure::bad(format!("several peers are called {text:?}"))
+                .hint(format!("give its id instead, such as {one} or {other}: `weft host list --json` has all"))),
         }
     }
 }

@@ -64,12 +64,7 @@ pub(crate) struct Runs {
 
 impl Runs {
     pub(crate) fn new(now: Instant) -> Self {
-        Self {
-            latest: u64::MAX,
-            duplicate: None,
-            unconfirmed: BTreeSet::new(),
-            renewed: now,
-        }
+        Self { latest: u64::MAX, duplicate: None, unconfirmed: BTreeSet::new(), renewed: now }
     }
 
     /// Confirms a peer; returns whether it was known from before gossip restarted.
@@ -94,12 +89,8 @@ impl Mesh {
     pub(crate) fn on_duplicate(&mut self, generation: u64, other: &PeerInfo, now: Instant) {
         let us = &self.settings.info;
         let is_ours = (us.started, us.uid) < (other.started, other.uid);
-        let found = Duplicate {
-            seen: now,
-            generation,
-            who: format!("{} (run {})", other.nickname, other.uid),
-            is_ours,
-        };
+        let found =
+            Duplicate { seen: now, generation, who: format!("{} (run {})", other.nickname, other.uid), is_ours };
         let known = self.runs.duplicate.as_ref();
         if known.is_none_or(|known| known.who != found.who) {
             error!(name = %self.settings.name, "{}", found.warning());
@@ -117,17 +108,13 @@ impl Mesh {
 
     /// Other peers know a departed run of ours with a higher number, so they treat our entries as outdated.
     pub(crate) fn on_outrun(&mut self, generation: u64, now: Instant) {
-        info!(
-            generation,
-            "other peers know a later run of this peer: starting a newer one"
-        );
+        info!(generation, "other peers know a later run of this peer: starting a newer one");
         self.renew(generation, now);
     }
 
     /// Expires the duplicate. If it started first and is now gone, this router takes over the name.
     pub(crate) fn end_duplicate(&mut self, now: Instant) {
-        let gone =
-            |other: &mut Duplicate| now.saturating_duration_since(other.seen) > DUPLICATE_TIMEOUT;
+        let gone = |other: &mut Duplicate| now.saturating_duration_since(other.seen) > DUPLICATE_TIMEOUT;
         let Some(other) = self.runs.duplicate.take_if(gone) else {
             return;
         };
@@ -150,13 +137,7 @@ impl Mesh {
     pub(crate) fn renew(&mut self, above: u64, now: Instant) {
         let generation = above.max(self.settings.generation).saturating_add(1);
         self.settings.generation = generation;
-        match begin_gossip(
-            &self.settings,
-            &self.published,
-            &self.names,
-            &self.macs,
-            now,
-        ) {
+        match begin_gossip(&self.settings, &self.published, &self.names, &self.macs, now) {
             Ok(gossip) => self.gossip = gossip,
             Err(error) => return error!(%error, "gossip cannot be restarted"),
         }

@@ -22,8 +22,7 @@ pub(crate) struct TargetCount {
 impl TargetCount {
     /// The number of other peers, if it has changed.
     fn count(&mut self, us: PeerName, targets: &[TargetStatus]) -> Option<usize> {
-        self.ours
-            .retain(|ours| targets.iter().any(|t| t.target == *ours));
+        self.ours.retain(|ours| targets.iter().any(|t| t.target == *ours));
         for status in targets {
             match status.state {
                 TargetState::Suspended => self.ours.insert(status.target.clone()),

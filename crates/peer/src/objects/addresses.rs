@@ -46,33 +46,18 @@ impl Reservations {
         now: Instant,
     ) -> Option<Cidr> {
         let id = ContainerId::new(&holder);
-        let mut held = ipam
-            .lookup(&id)
-            .into_iter()
-            .map(|(addr, prefix)| convert::cidr(addr, prefix));
+        let mut held = ipam.lookup(&id).into_iter().map(|(addr, prefix)| convert::cidr(addr, prefix));
         let held = held.find(|held| held.subnet() == subnet);
-        if let (None, Entry::Vacant(unasked), Ok(subnet)) = (
-            held,
-            self.asked.entry((holder, subnet)),
-            convert::subnet(subnet),
-        ) {
-            ipam.allocate(
-                *unasked.insert(RequestId(outbox.ticket().0)),
-                id,
-                Some(subnet),
-                now,
-            );
+        if let (None, Entry::Vacant(unasked), Ok(subnet)) =
+            (held, self.asked.entry((holder, subnet)), convert::subnet(subnet))
+        {
+            ipam.allocate(*unasked.insert(RequestId(outbox.ticket().0)), id, Some(subnet), now);
         }
         held
     }
 
     /// Frees the addresses that objects have given up, so that they can be asked for again at once.
-    pub(crate) fn follow(
-        &mut self,
-        of_objects: BTreeSet<(String, Cidr)>,
-        ipam: &mut Pools,
-        now: Instant,
-    ) {
+    pub(crate) fn follow(&mut self, of_objects: BTreeSet<(String, Cidr)>, ipam: &mut Pools, now: Instant) {
         for (id, cidr) in self.of_objects.difference(&of_objects) {
             // Most are held by other peers.
             let _ = ipam.free(&ContainerId::new(id), cidr.addr().into(), now);
@@ -91,9 +76,8 @@ impl Reservations {
         for request in std::mem::take(&mut self.asked).into_values() {
             ipam.cancel(request);
         }
-        let wanted: BTreeMap<(String, Addr), u8> = wanted
-            .map(|(holder, cidr)| ((holder, cidr.addr().into()), cidr.prefix()))
-            .collect();
+        let wanted: BTreeMap<(String, Addr), u8> =
+            wanted.map(|(holder, cidr)| ((holder, cidr.addr().into()), cidr.prefix())).collect();
         let orphans: BTreeSet<(String, Addr)> = ipam
             .holders()
             .filter(|(id, ..)| is_holder(id.as_str()))

@@ -153,10 +153,7 @@ impl Objects {
         }
         for set in &self.sets {
             if let Some(own) = self.own.get_mut(set.kind.label()) {
-                own.retain(|id, own| {
-                    set.get(id)
-                        .is_some_and(|stored| stored.revision.since >= own.since)
-                });
+                own.retain(|id, own| set.get(id).is_some_and(|stored| stored.revision.since >= own.since));
             }
         }
     }
@@ -167,9 +164,7 @@ impl Objects {
 
     /// The objects of a kind in the order of their ids, each with the time when it was applied, in Unix seconds.
     pub(crate) fn dated<T: Object>(&self) -> impl Iterator<Item = (Arc<T>, u64)> {
-        self.set(T::KIND)
-            .iter()
-            .filter_map(|(_, stored)| Some((downcast(stored)?, stored.revision.since)))
+        self.set(T::KIND).iter().filter_map(|(_, stored)| Some((downcast(stored)?, stored.revision.since)))
     }
 
     /// The objects of a kind, in the order of their ids.
@@ -188,14 +183,11 @@ impl Objects {
 
     /// All revisions in force, tombstones included.
     pub(crate) fn revisions(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
-        self.stored()
-            .map(|(kind, id, stored)| (kind, id, &stored.revision))
+        self.stored().map(|(kind, id, stored)| (kind, id, &stored.revision))
     }
 
     fn stored(&self) -> impl Iterator<Item = (Kind, &String, &Stored)> {
-        self.sets
-            .iter()
-            .flat_map(|set| set.iter().map(|(id, stored)| (set.kind, id, stored)))
+        self.sets.iter().flat_map(|set| set.iter().map(|(id, stored)| (set.kind, id, stored)))
     }
 
     /// The addresses of all objects, each with the id under which it is held.
@@ -216,13 +208,8 @@ impl Objects {
             let revision = revision.map_err(|error| Failure::bad(format!("{id}: {error}")))?;
             let revision = revision.map(|it| self.sign(T::KIND, &id, it)).transpose()?;
             // What another command has staged may yet fail, so this one brings it along.
-            let is_staged =
-                || set.get(&id).map(Stored::saved) != self.set(T::KIND).get(&id).map(Stored::saved);
-            let staged = || {
-                set.get(&id)
-                    .filter(|_| is_staged())
-                    .map(|stored| stored.revision.clone())
-            };
+            let is_staged = || set.get(&id).map(Stored::saved) != self.set(T::KIND).get(&id).map(Stored::saved);
+            let staged = || set.get(&id).filter(|_| is_staged()).map(|stored| stored.revision.clone());
             if let Some(revision) = revision.or_else(staged) {
                 set.merge(&id, revision.clone());
                 revisions.push((id, revision));
@@ -238,10 +225,7 @@ impl Objects {
         let removal = known.and_then(|id| {
             let is_tombstone = set.get(&id).is_some_and(|stored| stored.object.is_none());
             let exists = !is_tombstone || set.undecodable().any(|other| *other == id);
-            let revision = set
-                .revise(&id, None, now.unix_seconds())
-                .ok()?
-                .filter(|_| exists)?;
+            let revision = set.revise(&id, None, now.unix_seconds()).ok()?.filter(|_| exists)?;
             Some((id, revision))
         });
         let removal = removal.ok_or_else(|| {
@@ -249,8 +233,7 @@ impl Objects {
                 Kind::Policy | Kind::Gateway | Kind::Service => format!("weft {kind} list"),
                 Kind::Decree | Kind::Revocation | Kind::Invitation => "weft admin show".to_owned(),
             };
-            Failure::missing(format!("there is no {kind} {id}"))
-                .hint(format!("`{list}` lists the existing ones"))
+            Failure::missing(format!("there is no {kind} {id}")).hint(format!("`{list}` lists the existing ones"))
         })?;
         let (id, revision) = removal;
         let revision = self.sign(kind, &id, revision)?;
@@ -267,12 +250,10 @@ impl Objects {
     }
 
     fn staged_revisions(&self, kind: Kind) -> impl Iterator<Item = &(String, Revision)> {
-        self.staged
-            .iter()
-            .flat_map(move |transaction| match &transaction.edit {
-                Edit::Revisions(of, revisions) if *of == kind => revisions.as_slice(),
-                Edit::Revisions(..) | Edit::Password(_) | Edit::Trust(_) => &[],
-            })
+        self.staged.iter().flat_map(move |transaction| match &transaction.edit {
+            Edit::Revisions(of, revisions) if *of == kind => revisions.as_slice(),
+            Edit::Revisions(..) | Edit::Password(_) | Edit::Trust(_) => &[],
+        })
     }
 
     /// Applying an object again is how an operator confirms the revision that has won.
@@ -296,14 +277,10 @@ impl Objects {
 
     /// This host's place in the network as it will be once all staged commands are in force.
     pub(crate) fn staged_trust(&self) -> Option<&TrustState> {
-        let staged = self
-            .staged
-            .iter()
-            .rev()
-            .find_map(|transaction| match &transaction.edit {
-                Edit::Trust(trust) => Some(&**trust),
-                Edit::Revisions(..) | Edit::Password(_) => None,
-            });
+        let staged = self.staged.iter().rev().find_map(|transaction| match &transaction.edit {
+            Edit::Trust(trust) => Some(&**trust),
+            Edit::Revisions(..) | Edit::Password(_) => None,
+        });
         staged.or(self.trust.as_ref())
     }
 
@@ -312,16 +289,9 @@ impl Objects {
         let mut changes = self.own.clone();
         for kind in Kind::ALL {
             let mut staged = self.staged_revisions(kind).peekable();
-            let saved = if staged.peek().is_some() {
-                self.with_staged(kind).saved()
-            } else {
-                self.set(kind).saved()
-            };
+            let saved = if staged.peek().is_some() { self.with_staged(kind).saved() } else { self.set(kind).saved() };
             for (id, revision) in staged {
-                changes
-                    .entry(kind.label().to_owned())
-                    .or_default()
-                    .insert(id.clone(), set::saved(revision));
+                changes.entry(kind.label().to_owned()).or_default().insert(id.clone(), set::saved(revision));
             }
             if !saved.is_empty() {
                 sections.objects.insert(kind, saved);
@@ -336,10 +306,7 @@ impl Objects {
         }
         sections.passwords = passwords.shared();
         sections.trust = self.staged_trust().cloned();
-        History {
-            passwords: passwords.history().clone(),
-            changes,
-        }
+        History { passwords: passwords.history().clone(), changes }
     }
 
     /// A write has begun, with all that is staged.
@@ -351,10 +318,7 @@ impl Objects {
 
     /// A write has ended: puts its edits into force, or drops them with the `outcome`'s failure.
     pub(crate) fn handle_saved(&mut self, outcome: &Result<(), Failure>) -> Vec<Committed> {
-        let (written, staged) = self
-            .staged
-            .drain(..)
-            .partition(|transaction| transaction.is_submitted);
+        let (written, staged) = self.staged.drain(..).partition(|transaction| transaction.is_submitted);
         self.staged = staged;
         let finish = |transaction: Transaction| {
             let result = outcome.clone().and_then(|()| self.commit(transaction.edit));
@@ -378,10 +342,7 @@ impl Objects {
             info!(%kind, id, "{}", if revision.manifest.is_some() { "applied" } else { "removed" });
             own.insert(id.clone(), set::saved(&revision));
             set.merge(&id, revision.clone());
-            if set
-                .get(&id)
-                .is_some_and(|stored| stored.revision.version() > revision.version())
-            {
+            if set.get(&id).is_some_and(|stored| stored.revision.version() > revision.version()) {
                 warn!("{}", overruled(kind, &id));
                 self.overruled.insert((kind, id.clone()));
             }
@@ -396,10 +357,7 @@ impl Objects {
     pub(crate) fn handle_timeout(&mut self, now: Now) -> Vec<Committed> {
         let mut failed = Vec::new();
         self.staged.retain_mut(|transaction| {
-            let Some(ticket) = transaction
-                .ticket
-                .take_if(|_| transaction.deadline <= now.instant)
-            else {
+            let Some(ticket) = transaction.ticket.take_if(|_| transaction.deadline <= now.instant) else {
                 return true;
             };
             let outcome = if transaction.is_submitted {
@@ -407,14 +365,8 @@ impl Objects {
             } else {
                 "nothing was changed"
             };
-            let error = format!(
-                "the state's disk has not answered for {} s; {outcome}",
-                COMMIT_TIMEOUT.as_secs()
-            );
-            failed.push((
-                ticket,
-                Err(Failure::unavailable(error).hint("run the command on another host")),
-            ));
+            let error = format!("the state's disk has not answered for {} s; {outcome}", COMMIT_TIMEOUT.as_secs());
+            failed.push((ticket, Err(Failure::unavailable(error).hint("run the command on another host"))));
             transaction.is_submitted
         });
         failed
@@ -429,28 +381,16 @@ impl Objects {
     }
 
     /// Another peer publishes a revision.
-    pub(crate) fn handle_published(
-        &mut self,
-        peer: PeerName,
-        kind: Kind,
-        id: String,
-        revision: Revision,
-        now: Now,
-    ) {
+    pub(crate) fn handle_published(&mut self, peer: PeerName, kind: Kind, id: String, revision: Revision, now: Now) {
         if !self.is_authentic(kind, &id, &revision) {
             debug!(%peer, %kind, id, "a revision without an admin's signature is ignored");
             return self.handle_withdrawn(peer, kind, id);
         }
         let set = &mut self.sets[kind as usize];
-        if revision.since > horizon(now.unix_seconds())
-            || (set.canonical_id)(&id).as_ref() != Some(&id)
-        {
+        if revision.since > horizon(now.unix_seconds()) || (set.canonical_id)(&id).as_ref() != Some(&id) {
             return;
         }
-        self.publishers
-            .entry(kind)
-            .or_default()
-            .insert(peer, &id, &revision, set.max());
+        self.publishers.entry(kind).or_default().insert(peer, &id, &revision, set.max());
         let own = self.own.get(kind.label()).and_then(|own| own.get(&id));
         let was_own = own.is_some() && set.get(&id).map(Stored::saved).as_ref() == own;
         let merged = set.merge(&id, revision);
@@ -481,8 +421,7 @@ impl Objects {
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.passwords.forget(peer);
         for (kind, publishers) in &mut self.publishers {
-            self.unpublished
-                .extend(publishers.forget(peer).map(|id| (*kind, id)));
+            self.unpublished.extend(publishers.forget(peer).map(|id| (*kind, id)));
         }
     }
 
@@ -496,8 +435,7 @@ impl Objects {
         for (kind, id) in std::mem::take(&mut self.unpublished) {
             let publishers = self.publishers.get(&kind);
             let is_ours = |stored: &&Stored| {
-                stored.is_confirmed()
-                    && publishers.is_none_or(|others| others.needs(mesh.name(), &id, stored.digest))
+                stored.is_confirmed() && publishers.is_none_or(|others| others.needs(mesh.name(), &id, stored.digest))
             };
             match self.set(kind).get(&id).filter(is_ours) {
                 Some(stored) => mesh.publish(Entry::Shared(kind, id, stored.revision.clone()), now),
@@ -513,10 +451,7 @@ impl Objects {
     }
 
     fn touch_all(&mut self) {
-        let all: Vec<_> = self
-            .stored()
-            .map(|(kind, id, _)| (kind, id.clone()))
-            .collect();
+        let all: Vec<_> = self.stored().map(|(kind, id, _)| (kind, id.clone())).collect();
         self.unpublished.extend(all);
         self.has_changed = true;
     }
@@ -539,11 +474,7 @@ impl Objects {
             if let Some(own) = self.own.get(kind.label()) {
                 set.load(own);
             }
-            dropped.extend(
-                set.drop_provisional()
-                    .iter()
-                    .map(|id| format!("{kind} {id}")),
-            );
+            dropped.extend(set.drop_provisional().iter().map(|id| format!("{kind} {id}")));
         }
         self.touch_all();
         dropped
@@ -555,32 +486,21 @@ impl Objects {
 
     /// How many revisions there are, without provisional ones.
     pub(crate) fn count_confirmed(&self) -> usize {
-        self.stored()
-            .filter(|(.., stored)| stored.is_confirmed())
-            .count()
+        self.stored().filter(|(.., stored)| stored.is_confirmed()).count()
     }
 
     /// Adds all revisions to a checksum. A manifest's text is not the same on all hosts, but its JSON is.
     pub(crate) fn hash(&self, hasher: &mut impl Hasher) {
         for (kind, id, stored) in self.stored() {
             let saved = stored.saved();
-            (
-                kind.label(),
-                id,
-                saved.since,
-                saved.manifest.map(|json| json.to_string()),
-            )
-                .hash(hasher);
+            (kind.label(), id, saved.since, saved.manifest.map(|json| json.to_string())).hash(hasher);
         }
     }
 
     /// Where this host's objects are not what their authors meant, or not those of other hosts.
     pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<String> {
         let lost = self.overruled.iter().map(|(kind, id)| overruled(*kind, id));
-        let unread = self
-            .sets
-            .iter()
-            .flat_map(|set| set.undecodable().map(|id| undecodable(set.kind, id)));
+        let unread = self.sets.iter().flat_map(|set| set.undecodable().map(|id| undecodable(set.kind, id)));
         let foreign = self.publishers.iter().flat_map(|(kind, publishers)| {
             let unknown = publishers.objects().filter(|(_, id)| !self.set(*kind).knows(id));
             unknown.map(move |(peer, id)| {
@@ -590,10 +510,7 @@ impl Objects {
                 )
             })
         });
-        lost.take(MAX_WARNINGS)
-            .chain(unread.take(MAX_WARNINGS))
-            .chain(foreign.take(MAX_WARNINGS))
-            .collect()
+        lost.take(MAX_WARNINGS).chain(unread.take(MAX_WARNINGS)).chain(foreign.take(MAX_WARNINGS)).collect()
     }
 }
 
@@ -603,9 +520,7 @@ impl Edit {
         let Self::Revisions(kind, revisions) = self else {
             return Vec::new();
         };
-        let existing = revisions
-            .iter()
-            .filter(|(_, revision)| revision.manifest.is_some());
+        let existing = revisions.iter().filter(|(_, revision)| revision.manifest.is_some());
         existing.map(|(id, _)| format!("{kind} {id}")).collect()
     }
 

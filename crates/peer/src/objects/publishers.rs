@@ -27,13 +27,7 @@ impl Publishers {
         let published = self.0.entry(peer).or_default();
         if published.len() < max || published.contains_key(id) {
             let (digest, is_tombstone) = (digest(revision), revision.manifest.is_none());
-            published.insert(
-                id.to_owned(),
-                Published {
-                    digest,
-                    is_tombstone,
-                },
-            );
+            published.insert(id.to_owned(), Published { digest, is_tombstone });
         }
     }
 
@@ -50,22 +44,14 @@ impl Publishers {
 
     /// Whether the peer `own` has to publish the revision with this digest.
     pub(super) fn needs(&self, own: PeerName, id: &str, digest: u64) -> bool {
-        let lower = self
-            .0
-            .range(..own)
-            .filter_map(|(_, published)| published.get(id));
-        lower
-            .filter(|published| published.digest == digest)
-            .nth(PUBLISHERS - 1)
-            .is_none()
+        let lower = self.0.range(..own).filter_map(|(_, published)| published.get(id));
+        lower.filter(|published| published.digest == digest).nth(PUBLISHERS - 1).is_none()
     }
 
     /// The objects that peers publish, without tombstones.
     pub(super) fn objects(&self) -> impl Iterator<Item = (PeerName, &String)> {
         self.0.iter().flat_map(|(peer, published)| {
-            let objects = published
-                .iter()
-                .filter(|(_, published)| !published.is_tombstone);
+            let objects = published.iter().filter(|(_, published)| !published.is_tombstone);
             objects.map(|(id, _)| (*peer, id))
         })
     }
@@ -79,22 +65,13 @@ mod tests {
     fn the_lowest_three_publish_and_the_next_takes_over() {
         let peer = |number| PeerName::from_bytes([2, 0, 0, 0, 0, number]);
         let tombstone = Revision::default();
-        let revision = Revision {
-            manifest: Some("a".into()),
-            ..Revision::default()
-        };
-        let needs =
-            |publishers: &Publishers, own| publishers.needs(peer(own), "p", digest(&revision));
+        let revision = Revision { manifest: Some("a".into()), ..Revision::default() };
+        let needs = |publishers: &Publishers, own| publishers.needs(peer(own), "p", digest(&revision));
         let mut publishers = Publishers::default();
         for number in 1..=4 {
             assert!(needs(&publishers, 9));
             // Another revision of the same second is not this one.
-            publishers.insert(
-                peer(number),
-                "p",
-                if number == 1 { &tombstone } else { &revision },
-                8,
-            );
+            publishers.insert(peer(number), "p", if number == 1 { &tombstone } else { &revision }, 8);
         }
         assert!(!needs(&publishers, 9) && needs(&publishers, 3));
         assert!(publishers.forget(peer(2)).eq(["p"]));

@@ -21,14 +21,8 @@ impl Object for Service {
 
     fn encode(&self) -> String {
         // Every field can be represented in JSON.
-        let definition = Definition {
-            service: self.spec().clone(),
-            publish: self.publication().cloned(),
-        };
-        let whole = WithOptions {
-            options: self.options().clone(),
-            service: definition,
-        };
+        let definition = Definition { service: self.spec().clone(), publish: self.publication().cloned() };
+        let whole = WithOptions { options: self.options().clone(), service: definition };
         serde_json::to_string(&whole).unwrap_or_default()
     }
 
@@ -44,66 +38,39 @@ impl Object for Service {
 
 /// Refuses a service that would take the address of another.
 pub(crate) fn ensure_own_address(service: &Service, all: &[Arc<Service>]) -> Result<(), Failure> {
-    let before = all
-        .iter()
-        .find(|other| other.spec().name == service.spec().name);
-    for other in all
-        .iter()
-        .filter(|other| other.spec().name != service.spec().name)
-    {
+    let before = all.iter().find(|other| other.spec().name == service.spec().name);
+    for other in all.iter().filter(|other| other.spec().name != service.spec().name) {
         // Networks that were joined may both have one. Whoever has it already keeps it.
-        let had_it = before
-            .as_ref()
-            .is_some_and(|before| before.shares(other).is_some());
+        let had_it = before.as_ref().is_some_and(|before| before.shares(other).is_some());
         if let Some(addr) = service.shares(other).filter(|_| !had_it) {
             let error = format!("{addr} is the address of the service {}", other.spec().name);
-            return Err(
-                Failure::taken(error).hint("leave out --address, and the service gets a free one")
-            );
+            return Err(Failure::taken(error).hint("leave out --address, and the service gets a free one"));
         }
     }
     Ok(())
 }
 
 /// Refuses a service that would publish the router's port, or one that another publishes at the same place.
-pub(crate) fn ensure_own_ports(
-    service: &Service,
-    objects: &Objects,
-    router_port: u16,
-) -> Result<(), Failure> {
+pub(crate) fn ensure_own_ports(service: &Service, objects: &Objects, router_port: u16) -> Result<(), Failure> {
     let Some(own) = service.publication() else {
         return Ok(());
     };
     if own.address.is_none() && own.ports.iter().any(|port| port.port == router_port) {
-        return Err(
-            Failure::taken(format!("{router_port} is the routers' port")).hint("publish another"),
-        );
+        return Err(Failure::taken(format!("{router_port} is the routers' port")).hint("publish another"));
     }
-    for other in objects
-        .all::<Service>()
-        .filter(|other| other.spec().name != service.spec().name)
-    {
-        let (Some(its), name) = (
-            other
-                .publication()
-                .filter(|its| its.address.or(own.address).is_none()),
-            &other.spec().name,
-        ) else {
+    for other in objects.all::<Service>().filter(|other| other.spec().name != service.spec().name) {
+        let (Some(its), name) =
+            (other.publication().filter(|its| its.address.or(own.address).is_none()), &other.spec().name)
+        else {
             continue;
         };
-        let share_hosts = own.hosts.is_empty()
-            || its.hosts.is_empty()
-            || own.hosts.iter().any(|host| its.hosts.contains(host));
+        let share_hosts =
+            own.hosts.is_empty() || its.hosts.is_empty() || own.hosts.iter().any(|host| its.hosts.contains(host));
         let mut ports = own.ports.iter().filter(|_| share_hosts);
-        if let Some(port) = ports.find(|port| {
-            its.ports
-                .iter()
-                .any(|it| (it.protocol, it.port) == (port.protocol, port.port))
-        }) {
-            let error = format!(
-                "the service {name} publishes {}/{} already",
-                port.port, port.protocol
-            );
+        if let Some(port) =
+            ports.find(|port| its.ports.iter().any(|it| (it.protocol, it.port) == (port.protocol, port.port)))
+        {
+            let error = format!("the service {name} publishes {}/{} already", port.port, port.protocol);
             return Err(Failure::taken(error).hint("publish another port, or on other hosts"));
         }
     }
@@ -114,15 +81,7 @@ pub(crate) fn ensure_own_ports(
 pub(crate) fn names(all: &[Arc<Service>], domain: &Domain) -> FixedNames {
     let names = all.iter().filter_map(|service| {
         let name = Name::new(&service.spec().name, domain).ok()?;
-        Some((
-            name,
-            service
-                .spec()
-                .addresses
-                .iter()
-                .map(|cidr| cidr.addr())
-                .collect(),
-        ))
+        Some((name, service.spec().addresses.iter().map(|cidr| cidr.addr()).collect()))
     });
     names.collect()
 }

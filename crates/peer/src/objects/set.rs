@@ -78,13 +78,7 @@ impl Set {
         let decode = |manifest: &str| {
             let object = T::decode(manifest)?;
             let (id, addresses) = (object.id(), object.addresses());
-            Some((
-                id,
-                Decoded {
-                    value: Arc::new(object),
-                    addresses,
-                },
-            ))
+            Some((id, Decoded { value: Arc::new(object), addresses }))
         };
         Self {
             kind: T::KIND,
@@ -99,23 +93,15 @@ impl Set {
     /// The revision that gives an object this manifest, or removes it; `None` if it is so already.
     ///
     /// It is later than the one that it replaces or evicts, so that all peers accept it whatever their clocks showed.
-    pub(super) fn revise(
-        &self,
-        id: &str,
-        manifest: Option<String>,
-        now: u64,
-    ) -> Result<Option<Revision>, Rejected> {
+    pub(super) fn revise(&self, id: &str, manifest: Option<String>, now: u64) -> Result<Option<Revision>, Rejected> {
         manifest.as_deref().map_or(Ok(()), check_length)?;
         let (known, undecodable) = (self.entries.get(id), self.undecodable.get(id));
-        let is_same =
-            |known: &Stored| known.is_confirmed() && known.json == json(manifest.as_deref());
+        let is_same = |known: &Stored| known.is_confirmed() && known.json == json(manifest.as_deref());
         if undecodable.is_none() && known.is_some_and(is_same) {
             return Ok(None);
         }
         let evicted = match known {
-            None if self.entries.len() >= self.max => {
-                self.oldest_tombstone().ok_or(Rejected::Full(self.max))?.1
-            }
+            None if self.entries.len() >= self.max => self.oldest_tombstone().ok_or(Rejected::Full(self.max))?.1,
             None | Some(_) => PROVISIONAL,
         };
         let before = undecodable.or(known.map(|known| &known.revision));
@@ -139,13 +125,8 @@ impl Set {
         }
         let json = json(revision.manifest.as_deref());
         let is_same = known.is_some_and(|known| known.json == json);
-        let is_lost =
-            |known: &Stored| known.is_confirmed() && revision.overlooks(known.revision.since);
-        let merged = if !is_same && known.is_some_and(is_lost) {
-            Merged::Overruled
-        } else {
-            Merged::Replaced
-        };
+        let is_lost = |known: &Stored| known.is_confirmed() && revision.overlooks(known.revision.since);
+        let merged = if !is_same && known.is_some_and(is_lost) { Merged::Overruled } else { Merged::Replaced };
         let object = match revision.manifest.as_deref().map(self.decode) {
             None => None,
             Some(Some((decoded_id, object))) if decoded_id == id => Some(object),
@@ -155,23 +136,11 @@ impl Set {
         if known.is_none() && !self.make_room(revision.since) {
             return Merged::Ignored;
         }
-        if self
-            .undecodable
-            .get(id)
-            .is_some_and(|other| other.version() < revision.version())
-        {
+        if self.undecodable.get(id).is_some_and(|other| other.version() < revision.version()) {
             self.undecodable.remove(id);
         }
         let digest = digest(&revision);
-        self.entries.insert(
-            id.to_owned(),
-            Stored {
-                revision,
-                digest,
-                json,
-                object,
-            },
-        );
+        self.entries.insert(id.to_owned(), Stored { revision, digest, json, object });
         merged
     }
 
@@ -192,17 +161,12 @@ impl Set {
         if self.entries.len() < self.max {
             return true;
         }
-        let oldest = self
-            .oldest_tombstone()
-            .filter(|(_, removed)| *removed < since);
+        let oldest = self.oldest_tombstone().filter(|(_, removed)| *removed < since);
         oldest.is_some_and(|(id, _)| self.entries.remove(&id).is_some())
     }
 
     fn oldest_tombstone(&self) -> Option<(String, u64)> {
-        let tombstones = self
-            .entries
-            .iter()
-            .filter(|(_, stored)| stored.object.is_none());
+        let tombstones = self.entries.iter().filter(|(_, stored)| stored.object.is_none());
         let (id, oldest) = tombstones.min_by_key(|(_, stored)| stored.revision.since)?;
         Some((id.clone(), oldest.revision.since))
     }
@@ -224,23 +188,13 @@ impl Set {
 
     /// The revisions for the state file, which has room for one of each object: a readable one, if there is any.
     pub(super) fn saved(&self) -> BTreeMap<String, SharedState> {
-        let undecodable = self
-            .undecodable
-            .iter()
-            .map(|(id, revision)| (id.clone(), saved(revision)));
-        undecodable
-            .chain(
-                self.entries
-                    .iter()
-                    .map(|(id, stored)| (id.clone(), stored.saved())),
-            )
-            .collect()
+        let undecodable = self.undecodable.iter().map(|(id, revision)| (id.clone(), saved(revision)));
+        undecodable.chain(self.entries.iter().map(|(id, stored)| (id.clone(), stored.saved()))).collect()
     }
 
     /// Makes all revisions provisional but the trusted ones: they stay in force, are not published, and give way to any other.
     pub(super) fn distrust(&mut self, is_trusted: impl Fn(&str, SharedState) -> bool) {
-        self.undecodable
-            .retain(|id, revision| is_trusted(id, saved(revision)));
+        self.undecodable.retain(|id, revision| is_trusted(id, saved(revision)));
         for (id, stored) in &mut self.entries {
             if !is_trusted(id, stored.saved()) {
                 stored.revision.since = PROVISIONAL;
@@ -253,9 +207,7 @@ impl Set {
 
     /// Forgets the provisional revisions; returns the ids of the objects among them.
     pub(super) fn drop_provisional(&mut self) -> Vec<String> {
-        let dropped = self
-            .iter()
-            .filter(|(_, stored)| !stored.is_confirmed() && stored.object.is_some());
+        let dropped = self.iter().filter(|(_, stored)| !stored.is_confirmed() && stored.object.is_some());
         let dropped = dropped.map(|(id, _)| id.clone()).collect();
         self.entries.retain(|_, stored| stored.is_confirmed());
         dropped
@@ -359,12 +311,7 @@ mod tests {
     }
 
     fn revision(since: u64, manifest: Option<&str>) -> Revision {
-        Revision {
-            since,
-            manifest: manifest.map(Arc::from),
-            after: Vec::new(),
-            signature: None,
-        }
+        Revision { since, manifest: manifest.map(Arc::from), after: Vec::new(), signature: None }
     }
 
     #[test]
@@ -411,10 +358,7 @@ mod tests {
         }
         ours.distrust(|id, _| id == "own");
         assert_eq!(manifest(&ours, "foreign"), Some("foreign=b"));
-        assert_eq!(
-            ours.merge("changed", revision(1, Some("changed=a"))),
-            Merged::Replaced
-        );
+        assert_eq!(ours.merge("changed", revision(1, Some("changed=a"))), Merged::Replaced);
         assert_eq!(ours.drop_provisional(), ["foreign"]);
         assert_eq!(ours.iter().count(), 2);
     }
@@ -424,10 +368,7 @@ mod tests {
         let mut ours = Set::of::<Setting>();
         set(&mut ours, "p", Some("a"), 100);
         assert_eq!(ours.merge("p", revision(200, Some("q=a"))), Merged::Ignored);
-        assert_eq!(
-            ours.merge("p", revision(200, Some("of a later release"))),
-            Merged::Undecodable
-        );
+        assert_eq!(ours.merge("p", revision(200, Some("of a later release"))), Merged::Undecodable);
         assert_eq!(manifest(&ours, "p"), Some("p=a"));
         assert!(ours.undecodable().eq(["p"]));
         assert_eq!(set(&mut ours, "p", Some("a"), 150).since, 201);
@@ -441,23 +382,14 @@ mod tests {
             set(&mut ours, &format!("p{number}"), Some("a"), 1);
         }
         let more = Some("more=a".to_owned());
-        assert_eq!(
-            ours.revise("more", more, 2),
-            Err(Rejected::Full(Setting::MAX))
-        );
+        assert_eq!(ours.revise("more", more, 2), Err(Rejected::Full(Setting::MAX)));
         set(&mut ours, "p7", None, 3);
         // Others have room for it as well, whatever the clock shows here.
         let mut other = ours.clone();
-        assert_eq!(
-            other.merge("more", set(&mut ours, "more", Some("a"), 2)),
-            Merged::Replaced
-        );
+        assert_eq!(other.merge("more", set(&mut ours, "more", Some("a"), 2)), Merged::Replaced);
         assert_eq!(ours.iter().count(), Setting::MAX);
         let long = Some("a".repeat(6000));
-        assert!(matches!(
-            ours.revise("p0", long, 9),
-            Err(Rejected::TooLong(_))
-        ));
+        assert!(matches!(ours.revise("p0", long, 9), Err(Rejected::TooLong(_))));
     }
 
     proptest! {

@@ -6,9 +6,7 @@
 use std::sync::Arc;
 
 use weft_gossip::{Kind, Revision};
-use weft_trust::{
-    Admin, AdminSignature, Digest, Hasher, Member, Purpose, Rank, Signer, Verify, assume,
-};
+use weft_trust::{Admin, AdminSignature, Digest, Hasher, Member, Purpose, Rank, Signer, Verify, assume};
 
 use super::set::{Stored, json};
 use super::{Edit, Objects};
@@ -25,20 +23,9 @@ pub(crate) struct Signing {
 
 impl Signing {
     fn digest(&self, kind: Kind, id: &str, revision: &Revision) -> Digest {
-        let since = if self.broken == Some(Rule::SignedTimes) {
-            0
-        } else {
-            revision.since
-        };
-        let hasher = Hasher::new(Purpose::Object)
-            .bytes(kind.label())
-            .bytes(id)
-            .number(since);
-        revision
-            .manifest
-            .iter()
-            .fold(hasher, |hasher, text| hasher.bytes(&**text))
-            .finish()
+        let since = if self.broken == Some(Rule::SignedTimes) { 0 } else { revision.since };
+        let hasher = Hasher::new(Purpose::Object).bytes(kind.label()).bytes(id).number(since);
+        revision.manifest.iter().fold(hasher, |hasher, text| hasher.bytes(&**text)).finish()
     }
 
     fn sign(&self, kind: Kind, id: &str, mut revision: Revision) -> Result<Revision, Failure> {
@@ -48,18 +35,8 @@ impl Signing {
         Ok(revision)
     }
 
-    fn counts(
-        &self,
-        kind: Kind,
-        signature: Option<&AdminSignature>,
-        digest: &Digest,
-        verify: Verify,
-    ) -> bool {
-        let needed = if kind == Kind::Decree {
-            Rank::NetworkKey
-        } else {
-            Rank::Host
-        };
+    fn counts(&self, kind: Kind, signature: Option<&AdminSignature>, digest: &Digest, verify: Verify) -> bool {
+        let needed = if kind == Kind::Decree { Rank::NetworkKey } else { Rank::Host };
         let rank = signature.map(|it| self.member.authority.check_signature(it, digest, verify));
         rank.is_some_and(|rank| rank.is_ok_and(|rank| rank >= needed))
     }
@@ -77,12 +54,7 @@ impl Signing {
 
 impl Objects {
     /// Signs a revision, if this network needs that.
-    pub(super) fn sign(
-        &self,
-        kind: Kind,
-        id: &str,
-        revision: Revision,
-    ) -> Result<Revision, Failure> {
+    pub(super) fn sign(&self, kind: Kind, id: &str, revision: Revision) -> Result<Revision, Failure> {
         match &self.signing {
             Some(signing) => signing.sign(kind, id, revision),
             // The conversion may end as soon as that certificate is published, without a change that is saved after it.
@@ -93,46 +65,23 @@ impl Objects {
 
     /// Whether a revision that a peer publishes may count.
     pub(super) fn is_authentic(&self, kind: Kind, id: &str, revision: &Revision) -> bool {
-        let Some(signing) = self
-            .signing
-            .as_ref()
-            .filter(|signing| signing.is_needed(kind))
-        else {
+        let Some(signing) = self.signing.as_ref().filter(|signing| signing.is_needed(kind)) else {
             return !is_of_trust(kind) || self.signing.is_some();
         };
-        let is_stored = self
-            .set(kind)
-            .get(id)
-            .is_some_and(|stored| stored.revision == *revision);
-        let verify = if is_stored {
-            assume
-        } else {
-            signing.member.verify
-        };
-        signing.counts(
-            kind,
-            revision.signature.as_deref(),
-            &signing.digest(kind, id, revision),
-            verify,
-        )
+        let is_stored = self.set(kind).get(id).is_some_and(|stored| stored.revision == *revision);
+        let verify = if is_stored { assume } else { signing.member.verify };
+        signing.counts(kind, revision.signature.as_deref(), &signing.digest(kind, id, revision), verify)
     }
 
     /// Signs and judges by this from now on. The revisions whose signatures no longer count become provisional; returns
     /// whether there are any.
     pub(crate) fn set_signing(&mut self, signing: Signing) -> bool {
         let is_void = |kind, stored: &Stored| {
-            signing.is_needed(kind)
-                && !signing.still_counts(kind, stored.revision.signature.as_deref())
+            signing.is_needed(kind) && !signing.still_counts(kind, stored.revision.signature.as_deref())
         };
-        let has_void = self
-            .stored()
-            .any(|(kind, _, stored)| stored.is_confirmed() && is_void(kind, stored));
+        let has_void = self.stored().any(|(kind, _, stored)| stored.is_confirmed() && is_void(kind, stored));
         if has_void {
-            for set in self
-                .sets
-                .iter_mut()
-                .filter(|set| signing.is_needed(set.kind))
-            {
+            for set in self.sets.iter_mut().filter(|set| signing.is_needed(set.kind)) {
                 let kind = set.kind;
                 set.distrust(|_, saved| signing.still_counts(kind, saved.signature.as_deref()));
             }
@@ -146,24 +95,14 @@ impl Objects {
 
     /// Signs anew the revisions whose signer is selected; `None` stands for those without a signature that counts.
     /// Invitations are left to lapse.
-    pub(crate) fn reissue(
-        &self,
-        is_selected: impl Fn(Option<&Signer>) -> bool,
-    ) -> Result<Vec<Edit>, Failure> {
+    pub(crate) fn reissue(&self, is_selected: impl Fn(Option<&Signer>) -> bool) -> Result<Vec<Edit>, Failure> {
         let Some(signing) = &self.signing else {
             return Ok(Vec::new());
         };
         let mut edits = Vec::new();
-        for kind in Kind::ALL
-            .into_iter()
-            .filter(|kind| *kind != Kind::Invitation)
-        {
+        for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::Invitation) {
             let mut revisions = Vec::new();
-            for (id, stored) in self
-                .with_staged(kind)
-                .iter()
-                .filter(|(_, stored)| stored.is_confirmed())
-            {
+            for (id, stored) in self.with_staged(kind).iter().filter(|(_, stored)| stored.is_confirmed()) {
                 let signature = stored.revision.signature.as_deref();
                 let signature = signature.filter(|it| signing.still_counts(kind, Some(it)));
                 if is_selected(signature.map(|it| &it.signer)) {
@@ -184,6 +123,7 @@ const fn is_of_trust(kind: Kind) -> bool {
 
 /// The refusal of a command that only an admin may give.
 pub(crate) fn no_admin() -> Failure {
-    Failure::taken("this host is no admin of the network")
-        .hint("run it on an admin host, see `weft admin show`, or lend this one the network key: `weft admin unlock FILE`")
+    Failure::taken("this host is no admin of the network").hint(
+        "run it on an admin host, see `weft admin show`, or lend this one the network key: `weft admin unlock FILE`",
+    )
 }

@@ -31,11 +31,7 @@ fn stage(objects: &mut Objects, names: &[&str], now: Now) {
 /// Writes what is staged; returns whether each command succeeded.
 fn write(objects: &mut Objects, outcome: &Result<(), Failure>) -> Vec<bool> {
     objects.handle_submitted();
-    objects
-        .handle_saved(outcome)
-        .iter()
-        .map(|(_, result)| result.is_ok())
-        .collect()
+    objects.handle_saved(outcome).iter().map(|(_, result)| result.is_ok()).collect()
 }
 
 fn ids(objects: &Objects) -> Vec<String> {
@@ -48,10 +44,7 @@ fn an_edit_is_in_force_only_after_its_write_and_a_failed_one_leaves_nothing() {
     stage(&mut objects, &["a"], now);
     assert_eq!(ids(&objects), [""; 0]);
     assert_eq!(ids(&start(&saved(&objects))), ["default/a"]);
-    assert_eq!(
-        write(&mut objects, &Err(Failure::unavailable("full"))),
-        [false]
-    );
+    assert_eq!(write(&mut objects, &Err(Failure::unavailable("full"))), [false]);
     assert_eq!(ids(&objects), [""; 0]);
     assert_eq!(ids(&start(&saved(&objects))), [""; 0]);
 
@@ -67,12 +60,7 @@ fn a_command_that_repeats_a_staged_one_does_not_fail_with_it() {
     stage(&mut objects, &["a"], now);
     objects.handle_submitted();
     stage(&mut objects, &["a"], now);
-    assert_eq!(
-        objects
-            .handle_saved(&Err(Failure::unavailable("full")))
-            .len(),
-        1
-    );
+    assert_eq!(objects.handle_saved(&Err(Failure::unavailable("full"))).len(), 1);
     assert_eq!(write(&mut objects, &Ok(())), [true]);
     assert_eq!(ids(&objects), ["default/a"]);
 }
@@ -84,14 +72,8 @@ fn a_command_that_outwaits_the_disk_says_whether_its_change_may_come() {
     objects.handle_submitted();
     stage(&mut objects, &["queued"], now);
     let failed = objects.handle_timeout(now + COMMIT_TIMEOUT);
-    let errors: Vec<String> = failed
-        .into_iter()
-        .map(|(_, result)| result.unwrap_err().error)
-        .collect();
-    assert!(
-        errors[0].contains("will be if") && errors[1].contains("nothing was changed"),
-        "{errors:?}"
-    );
+    let errors: Vec<String> = failed.into_iter().map(|(_, result)| result.unwrap_err().error).collect();
+    assert!(errors[0].contains("will be if") && errors[1].contains("nothing was changed"), "{errors:?}");
     assert!(objects.handle_saved(&Ok(())).is_empty());
     assert_eq!(ids(&objects), ["default/submitted"]);
 }
@@ -101,16 +83,8 @@ fn a_change_made_here_outlives_its_removal_by_a_distrusted_peer() {
     let (mut objects, now) = (start(&State::default()), Now::for_test());
     stage(&mut objects, &["a", "b"], now);
     write(&mut objects, &Ok(()));
-    for (id, manifest) in [
-        ("default/b", None),
-        ("default/c", Some(policy("c").encode().into())),
-    ] {
-        let revision = Revision {
-            since: now.unix_seconds() + 9,
-            manifest,
-            after: Vec::new(),
-            signature: None,
-        };
+    for (id, manifest) in [("default/b", None), ("default/c", Some(policy("c").encode().into()))] {
+        let revision = Revision { since: now.unix_seconds() + 9, manifest, after: Vec::new(), signature: None };
         objects.handle_published(PEER, Kind::Policy, id.to_owned(), revision, now);
     }
     objects.distrust();
@@ -150,10 +124,7 @@ fn gossip_of_release_0_2_0_is_read_whole_and_written_the_same() {
                 Kind::Service => rewritten::<Service>,
                 Kind::Decree | Kind::Revocation | Kind::Invitation => panic!("{key}"),
             };
-            revision.manifest = revision
-                .manifest
-                .take()
-                .map(|manifest| rewrite(id, &manifest).into());
+            revision.manifest = revision.manifest.take().map(|manifest| rewrite(id, &manifest).into());
         }
         assert_eq!(entry.encode(), Ok((key.to_owned(), value.to_owned())));
         kinds.extend(key.split('/').next());
@@ -167,20 +138,11 @@ fn objects_in_a_state_of_release_0_2_0_are_in_force_and_saved_the_same() {
     let file: serde_json::Value =
         serde_json::from_str(include_str!("../../../../src/state/released-0.2.0.json")).unwrap();
     let mut state = State::default();
-    for (kind, section) in Kind::ALL
-        .into_iter()
-        .zip(["policies", "gateways", "services"])
-    {
-        state
-            .sections
-            .objects
-            .insert(kind, serde_json::from_value(file[section].clone()).unwrap());
+    for (kind, section) in Kind::ALL.into_iter().zip(["policies", "gateways", "services"]) {
+        state.sections.objects.insert(kind, serde_json::from_value(file[section].clone()).unwrap());
     }
     let objects = start(&state);
-    assert_eq!(
-        objects.count_confirmed(),
-        state.sections.objects.values().flatten().count()
-    );
+    assert_eq!(objects.count_confirmed(), state.sections.objects.values().flatten().count());
     assert!(objects.stored().all(|(.., stored)| stored.object.is_some()));
     assert_eq!(saved(&objects).sections, state.sections);
 }

@@ -91,10 +91,7 @@ impl Disk {
     pub(crate) fn poll_write(&mut self, now: Now) -> Option<Changes> {
         if let Some(since) = self.writing {
             if now.since(since) >= WRITE_TIMEOUT && self.failure.is_none() {
-                self.fail(format!(
-                    "the disk has not answered for {} s",
-                    WRITE_TIMEOUT.as_secs()
-                ));
+                self.fail(format!("the disk has not answered for {} s", WRITE_TIMEOUT.as_secs()));
             }
             return None;
         }
@@ -125,10 +122,7 @@ impl Disk {
 
     fn fail(&mut self, why: String) {
         if self.failure.as_ref() != Some(&why) {
-            error!(
-                why,
-                "the state cannot be written: no address is given out until it can"
-            );
+            error!(why, "the state cannot be written: no address is given out until it can");
         }
         self.failure = Some(why);
     }
@@ -164,8 +158,7 @@ impl Disk {
 
     /// Refuses a command before it changes anything, if the last write failed.
     pub(crate) fn ensure_writable(&self) -> Result<(), Failure> {
-        self.failure()
-            .map_or(Ok(()), |why| Err(refusal(why, "nothing was changed")))
+        self.failure().map_or(Ok(()), |why| Err(refusal(why, "nothing was changed")))
     }
 }
 

@@ -88,13 +88,7 @@ struct Awaited {
 
 impl Outbox {
     pub(crate) fn new(disk: Disk) -> Self {
-        Self {
-            disk,
-            messages: VecDeque::new(),
-            bytes: 0,
-            replies: Vec::new(),
-            tickets: 0,
-        }
+        Self { disk, messages: VecDeque::new(), bytes: 0, replies: Vec::new(), tickets: 0 }
     }
 
     /// A ticket for a new command.
@@ -105,29 +99,20 @@ impl Outbox {
 
     /// Holds a reply until all that has changed by the end of this round is saved and enforced.
     pub(crate) fn hold(&mut self, ticket: Ticket, answer: Answer, save: Save, enforce: Enforce) {
-        self.replies.push(Reply {
-            ticket,
-            answer,
-            save,
-            enforce,
-            awaited: None,
-        });
+        self.replies.push(Reply { ticket, answer, save, enforce, awaited: None });
     }
 
     /// Holds an allocator's message until the pools are on the disk as they are now.
     pub(crate) fn hold_message(&mut self, message: AddressMessage) {
         if self.bytes + message.bytes.len() <= MAX_BYTES {
             self.bytes += message.bytes.len();
-            self.messages
-                .push_back((self.disk.last_pool_change(), message));
+            self.messages.push_back((self.disk.last_pool_change(), message));
         }
     }
 
     /// The next message that may leave.
     pub(crate) fn poll_message(&mut self) -> Option<AddressMessage> {
-        self.messages
-            .front()
-            .filter(|(change, _)| self.disk.has_saved(*change))?;
+        self.messages.front().filter(|(change, _)| self.disk.has_saved(*change))?;
         let (_, message) = self.messages.pop_front()?;
         self.bytes -= message.bytes.len();
         Some(message)
@@ -136,25 +121,16 @@ impl Outbox {
     /// Drops the messages for some peers.
     pub(crate) fn drop_messages(&mut self, is_dropped: impl Fn(PeerName) -> bool) {
         self.messages.retain(|(_, message)| !is_dropped(message.to));
-        self.bytes = self
-            .messages
-            .iter()
-            .map(|(_, message)| message.bytes.len())
-            .sum();
+        self.bytes = self.messages.iter().map(|(_, message)| message.bytes.len()).sum();
     }
 
     /// Drops the reply to a caller that has gone away, if it may wait without end.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
-        self.replies
-            .retain(|reply| reply.ticket != ticket || !matches!(reply.save, Save::Address(_)));
+        self.replies.retain(|reply| reply.ticket != ticket || !matches!(reply.save, Save::Address(_)));
     }
 
     /// Ends a round; returns the replies that are due.
-    pub(crate) fn poll_replies(
-        &mut self,
-        kernel: &Kernel,
-        now: Now,
-    ) -> Vec<(Ticket, Result<Answer, Failure>)> {
+    pub(crate) fn poll_replies(&mut self, kernel: &Kernel, now: Now) -> Vec<(Ticket, Result<Answer, Failure>)> {
         let mut due = Vec::new();
         for mut reply in std::mem::take(&mut self.replies) {
             match reply.outcome(&self.disk, kernel, now) {
@@ -167,15 +143,9 @@ impl Outbox {
 
     /// When something times out next.
     pub(crate) fn poll_timeout(&self, now: Now) -> Option<Instant> {
-        let since = self
-            .replies
-            .iter()
-            .filter_map(|reply| Some(reply.awaited.as_ref()?.since));
+        let since = self.replies.iter().filter_map(|reply| Some(reply.awaited.as_ref()?.since));
         let timeouts = since.flat_map(|since| [since + DISK_TIMEOUT, since + KERNEL_TIMEOUT]);
-        timeouts
-            .filter(|at| *at > now.instant)
-            .chain(self.disk.poll_timeout())
-            .min()
+        timeouts.filter(|at| *at > now.instant).chain(self.disk.poll_timeout()).min()
     }
 
     /// The containers whose addresses are waiting for the disk.
@@ -214,20 +184,12 @@ impl Reply {
             _ => return None,
         };
         let versions = &awaited.versions;
-        let trouble = if versions
-            .iter()
-            .all(|(part, version)| kernel.has_applied(*part, *version))
-        {
+        let trouble = if versions.iter().all(|(part, version)| kernel.has_applied(*part, *version)) {
             let subject = self.enforce.subject();
-            versions
-                .iter()
-                .find_map(|(part, _)| kernel.trouble(*part, &subject))
-                .map(str::to_owned)
+            versions.iter().find_map(|(part, _)| kernel.trouble(*part, &subject)).map(str::to_owned)
         } else if waited >= KERNEL_TIMEOUT {
             let seconds = KERNEL_TIMEOUT.as_secs();
-            Some(format!(
-                "the host's packet filter has taken more than {seconds} s to change"
-            ))
+            Some(format!("the host's packet filter has taken more than {seconds} s to change"))
         } else {
             return None;
         };
@@ -256,9 +218,7 @@ impl Enforce {
     fn failure(self, why: &str) -> Failure {
         match self {
             Self::No | Self::Exposure | Self::Removal => Failure::unavailable(why),
-            Self::Policies => {
-                Failure::unavailable(format!("this host cannot enforce policies: {why}"))
-            }
+            Self::Policies => Failure::unavailable(format!("this host cannot enforce policies: {why}")),
             Self::SharedPolicies => Failure::unavailable(format!(
                 "the change is stored and passed on, but this host cannot enforce policies: {why}; `weft check` tells whether the other hosts can"
             )),
@@ -292,21 +252,14 @@ mod tests {
 
     /// The replies that are due, each with whether it is a success.
     fn replies(outbox: &mut Outbox, kernel: &Kernel, now: Now) -> Vec<(Ticket, bool)> {
-        outbox
-            .poll_replies(kernel, now)
-            .into_iter()
-            .map(|(ticket, result)| (ticket, result.is_ok()))
-            .collect()
+        outbox.poll_replies(kernel, now).into_iter().map(|(ticket, result)| (ticket, result.is_ok())).collect()
     }
 
     #[test]
     fn messages_and_replies_leave_once_their_own_change_is_saved() {
         let (now, kernel) = (Now::for_test(), Kernel::default());
         let mut outbox = outbox(now);
-        let message = |byte| AddressMessage {
-            to: PEER,
-            bytes: vec![byte],
-        };
+        let message = |byte| AddressMessage { to: PEER, bytes: vec![byte] };
         change(&mut outbox, now);
         outbox.hold_message(message(1));
         change(&mut outbox, now);
@@ -338,10 +291,7 @@ mod tests {
         assert_eq!(replies(&mut outbox, &kernel, now), []);
         outbox.disk.handle_saved(Err("full".to_owned()), now);
         assert_eq!(replies(&mut outbox, &kernel, now), [(release, true)]);
-        assert_eq!(
-            replies(&mut outbox, &kernel, now + DISK_TIMEOUT),
-            [(name, false)]
-        );
+        assert_eq!(replies(&mut outbox, &kernel, now + DISK_TIMEOUT), [(name, false)]);
         assert!(outbox.waiting_containers().eq([&container]));
     }
 
@@ -350,21 +300,14 @@ mod tests {
         let (now, mut kernel) = (Now::for_test(), Kernel::default());
         let mut outbox = outbox(now);
         kernel.desired.policies.set(Default::default());
-        let refused = vec![Trouble {
-            subject: Subject::Host,
-            why: "no module".to_owned(),
-        }];
+        let refused = vec![Trouble { subject: Subject::Host, why: "no module".to_owned() }];
         for trouble in [Vec::new(), refused] {
             kernel.desired.policies.touch();
             let ticket = hold(&mut outbox, Save::No, Enforce::Policies);
             assert_eq!(replies(&mut outbox, &kernel, now), []);
             let (part, is_ok) = (Part::Policies, trouble.is_empty());
             let version = kernel.desired.version(part);
-            kernel.handle_applied(Applied {
-                part,
-                version,
-                trouble,
-            });
+            kernel.handle_applied(Applied { part, version, trouble });
             assert_eq!(replies(&mut outbox, &kernel, now), [(ticket, is_ok)]);
         }
     }

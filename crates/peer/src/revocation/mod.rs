@@ -111,12 +111,7 @@ pub(crate) struct Membership<'a> {
 
 impl Membership<'_> {
     /// Revokes hosts by name or nickname, and switches all others to this password.
-    pub(crate) fn revoke(
-        &mut self,
-        hosts: &[String],
-        psk: &Psk,
-        force: bool,
-    ) -> Result<api::Revoked, Failure> {
+    pub(crate) fn revoke(&mut self, hosts: &[String], psk: &Psk, force: bool) -> Result<api::Revoked, Failure> {
         let us = self.mesh.name();
         let gone = self.mesh.hosts_to_revoke(hosts)?;
         let id = psk.id().to_string();
@@ -137,10 +132,7 @@ impl Membership<'_> {
         let mut staying = self.mesh.reachable();
         staying.retain(|peer| !gone.contains(peer) && !left_out.contains(peer));
         staying.insert(us);
-        let revoked = api::Revoked {
-            id,
-            hosts: staying.len(),
-        };
+        let revoked = api::Revoked { id, hosts: staying.len() };
         let revocation = Revocation {
             key: hex(psk.bytes()),
             since: self.now.unix_seconds(),
@@ -165,13 +157,8 @@ impl Membership<'_> {
         let now = self.now.instant;
         match revocation.meaning(&psk.id().to_string(), &self.objects.passwords) {
             Meaning::News => {
-                let has_changed = self
-                    .rejoining
-                    .last_change
-                    .is_some_and(|at| self.now.since(at) < MAX_DELAY);
-                let differing = revocation
-                    .snapshot
-                    .filter(|theirs| has_changed && *theirs != self.snapshot());
+                let has_changed = self.rejoining.last_change.is_some_and(|at| self.now.since(at) < MAX_DELAY);
+                let differing = revocation.snapshot.filter(|theirs| has_changed && *theirs != self.snapshot());
                 self.follow(&psk, &revocation);
                 if let Some(theirs) = differing {
                     self.rejoin(Some(theirs.revisions));
@@ -189,29 +176,16 @@ impl Membership<'_> {
 
     /// Whether others can take this host's objects and rings for the network's. A link is established only with equal rings.
     fn is_up_to_date(&self) -> bool {
-        !self.is_rejoining()
-            && self
-                .mesh
-                .router
-                .own_links()
-                .values()
-                .any(|link| link.established)
+        !self.is_rejoining() && self.mesh.router.own_links().values().any(|link| link.established)
     }
 
     fn snapshot(&self) -> Snapshot {
         let mut hasher = DefaultHasher::new();
         self.objects.hash(&mut hasher);
         // Hosts differ in which pool is their default one, and so comes first.
-        let rings = self
-            .mesh
-            .ipam
-            .iter()
-            .map(|pool| format!("{} {}", pool.pool(), pool.digest()));
+        let rings = self.mesh.ipam.iter().map(|pool| format!("{} {}", pool.pool(), pool.digest()));
         rings.collect::<BTreeSet<_>>().hash(&mut hasher);
-        Snapshot {
-            revisions: self.objects.count_confirmed(),
-            digest: hasher.finish(),
-        }
+        Snapshot { revisions: self.objects.count_confirmed(), digest: hasher.finish() }
     }
 
     /// The order matters: see the module's description.
@@ -232,28 +206,18 @@ impl Membership<'_> {
                 }
             }
         }
-        let removed = revocation
-            .removed
-            .iter()
-            .filter_map(|id| Some(PasswordId::parse(id)?.to_string()));
+        let removed = revocation.removed.iter().filter_map(|id| Some(PasswordId::parse(id)?.to_string()));
         let since = revocation.since.min(horizon(self.now.unix_seconds()));
-        self.objects
-            .passwords
-            .replace(removed.collect(), psk, since);
+        self.objects.passwords.replace(removed.collect(), psk, since);
         password::publish(&self.objects.passwords, self.mesh, now);
     }
 
     /// Reachable hosts that should stay but could not be notified or told apart.
     fn cannot_follow(&self, gone: &BTreeSet<PeerName>) -> BTreeSet<PeerName> {
         let info = self.mesh.links().info();
-        let is_old = |peer: &PeerName| {
-            info.get(peer)
-                .is_some_and(|info| !is_understood_by(&info.version))
-        };
+        let is_old = |peer: &PeerName| info.get(peer).is_some_and(|info| !is_understood_by(&info.version));
         let old = self.mesh.reachable().into_iter().filter(is_old);
-        old.chain(self.mesh.router.unproven())
-            .filter(|peer| !gone.contains(peer))
-            .collect()
+        old.chain(self.mesh.router.unproven()).filter(|peer| !gone.contains(peer)).collect()
     }
 }
 

@@ -86,18 +86,8 @@ impl Membership<'_> {
         };
         let body = [header(STANDING, 0), text].concat();
         // It holds keys, so it must not be routed to a peer whose connection a revocation has just ended.
-        for peer in self
-            .mesh
-            .router
-            .connected()
-            .into_iter()
-            .filter(|peer| to.contains(peer))
-        {
-            if let Err(error) = self
-                .mesh
-                .router
-                .send_urgent(peer, body.clone(), self.now.instant)
-            {
+        for peer in self.mesh.router.connected().into_iter().filter(|peer| to.contains(peer)) {
+            if let Err(error) = self.mesh.router.send_urgent(peer, body.clone(), self.now.instant) {
                 debug!(%peer, %error, "standing not sent");
             }
         }
@@ -116,9 +106,7 @@ impl Membership<'_> {
         match Standing::of(&self.objects.passwords).compare(&message.standing) {
             Some(Ordering::Less) => {
                 info!(peer = %from, "the network has revoked hosts without this one: its state is taken over");
-                self.objects
-                    .passwords
-                    .adopt(from, &message.standing.passwords);
+                self.objects.passwords.adopt(from, &message.standing.passwords);
                 password::publish(&self.objects.passwords, self.mesh, now);
                 self.rejoin(message.revisions);
                 let neighbours = self.rejoining.neighbours.clone();
@@ -160,11 +148,7 @@ impl Membership<'_> {
     /// Drops the provisional objects once the network's have arrived, and returns a warning if there were any. Catching
     /// up may not bring them all: their publishers may have just left.
     pub(crate) fn finish_rejoining(&mut self) -> Option<String> {
-        let is_complete = || {
-            self.rejoining
-                .expected
-                .is_some_and(|all| self.objects.count_confirmed() >= all)
-        };
+        let is_complete = || self.rejoining.expected.is_some_and(|all| self.objects.count_confirmed() >= all);
         if !self.rejoining.is_caught_up || !self.is_rejoining() || !is_complete() {
             return None;
         }

@@ -18,10 +18,7 @@ pub(super) struct Standing {
 
 impl Standing {
     pub(super) fn of(passwords: &Passwords) -> Self {
-        Self {
-            passwords: passwords.all().clone(),
-            former: passwords.former(),
-        }
+        Self { passwords: passwords.all().clone(), former: passwords.former() }
     }
 
     /// `Less` if this host has missed a revocation that the other knows of. `None` if they have no valid password in
@@ -102,20 +99,11 @@ mod tests {
             // Its last run was of an earlier release, or it is new and has met one of the above.
             member("new"),
         ];
-        let mut cases: Vec<_> = once
-            .into_iter()
-            .map(|host| (host, network.clone()))
-            .collect();
-        for later in [
-            revoked(network.clone(), "newer", 200),
-            rotated(network.clone(), "new", "newer", 200),
-        ] {
+        let mut cases: Vec<_> = once.into_iter().map(|host| (host, network.clone())).collect();
+        for later in [revoked(network.clone(), "newer", 200), rotated(network.clone(), "new", "newer", 200)] {
             cases.push((relaunched(&away, "newer"), later));
         }
-        cases.push((
-            relaunched(&network, "newer"),
-            revoked(network, "newer", 200),
-        ));
+        cases.push((relaunched(&network, "newer"), revoked(network, "newer", 200)));
         for (case, (mut host, network)) in cases.into_iter().enumerate() {
             assert_eq!(compare(&host, &network), Some(Ordering::Less), "{case}");
             let neighbour = host.clone();
@@ -137,15 +125,9 @@ mod tests {
             (relaunched(&network, "newer"), launched("newer")),
             // A rotation, all within a second.
             (relaunched(&old, "new"), rotated(old, "old", "new", 100)),
-            (
-                relaunched(&network, "newer"),
-                rotated(network.clone(), "new", "newer", 200),
-            ),
+            (relaunched(&network, "newer"), rotated(network.clone(), "new", "newer", 200)),
             (relaunched(&network, "old"), network.clone()),
-            (
-                relaunched(&relaunched(&network, "nwe"), "new"),
-                network.clone(),
-            ),
+            (relaunched(&relaunched(&network, "nwe"), "new"), network.clone()),
             // Two networks become one.
             (relaunched(&member("other"), "new"), network.clone()),
             (joining, network),

@@ -12,10 +12,7 @@ use weft_ipam::Cidr;
 const MAX_NAMED: usize = 8;
 
 /// One warning for each default range of `peers` that is foreign to a host launched with the ranges `ours`.
-pub(super) fn warnings<'a>(
-    ours: &[Cidr],
-    peers: impl Iterator<Item = &'a PeerInfo>,
-) -> Vec<String> {
+pub(super) fn warnings<'a>(ours: &[Cidr], peers: impl Iterator<Item = &'a PeerInfo>) -> Vec<String> {
     let mut foreign = BTreeMap::<(Cidr, Cidr), Vec<&str>>::new();
     for peer in peers {
         let ranges = peer.ranges.iter();
@@ -58,11 +55,7 @@ mod tests {
         let cidr = |text: &str| text.parse::<Cidr>().unwrap();
         for (ours, theirs, own) in [
             ("10.32.0.0/12", "10.48.0.0/12", Some("10.32.0.0/12")),
-            (
-                "10.32.0.0/12 fd57:1::/64",
-                "fd57:2::/64",
-                Some("fd57:1::/64"),
-            ),
+            ("10.32.0.0/12 fd57:1::/64", "fd57:2::/64", Some("fd57:1::/64")),
             ("10.32.0.0/12", "10.32.0.0/12", None),
             ("10.32.0.0/12", "10.40.0.0/16", None),
             ("10.32.0.0/12 10.48.0.0/12", "10.48.0.0/12", None),

@@ -43,10 +43,7 @@ impl Peer {
         let host = |peer: PeerName| {
             let nickname = nicknames.get(&peer).cloned();
             let is_down = mesh.reach(peer) == Reach::Unreachable;
-            (
-                peer,
-                (nickname.unwrap_or_else(|| peer.to_string()), is_down),
-            )
+            (peer, (nickname.unwrap_or_else(|| peer.to_string()), is_down))
         };
         let down = mesh.down().into_iter();
         Directory {
@@ -55,10 +52,7 @@ impl Peer {
             last_names: down.filter_map(|peer| mesh.last_names(peer)).collect(),
             suffix: self.name_suffix(),
             bindings: mesh.macs().bindings().view(),
-            networks: numbers
-                .keys()
-                .filter_map(|key| Some((numbers.number(key)?, key.clone())))
-                .collect(),
+            networks: numbers.keys().filter_map(|key| Some((numbers.number(key)?, key.clone()))).collect(),
             hosts: mesh.other_hosts().into_iter().map(host).collect(),
         }
     }
@@ -80,10 +74,7 @@ impl Peer {
         let shorten = |mut container: Container| {
             let labels = container.labels.iter().flatten();
             let texts = labels.flat_map(|(key, value)| [key, value]);
-            let size: usize = texts
-                .chain(&container.names)
-                .map(|text| text.len() + 3)
-                .sum();
+            let size: usize = texts.chain(&container.names).map(|text| text.len() + 3).sum();
             if told + size > MAX_TOLD {
                 container.labels = None;
                 container.names.truncate(1);
@@ -125,8 +116,7 @@ impl Peer {
 
     fn name_suffix(&self) -> String {
         let dns = self.config.dns.as_ref();
-        dns.map(|dns| format!(".{}", dns.domain))
-            .unwrap_or_default()
+        dns.map(|dns| format!(".{}", dns.domain)).unwrap_or_default()
     }
 }
 
@@ -159,8 +149,7 @@ impl Directory {
         records.extend(self.last_names.iter().flat_map(|names| names.iter()));
         let mut found = BTreeMap::new();
         for record in records {
-            let is_container =
-                record.addr != CLAIM_ADDRESS && !record.container.starts_with(NOT_A_CONTAINER);
+            let is_container = record.addr != CLAIM_ADDRESS && !record.container.starts_with(NOT_A_CONTAINER);
             let host = self.hosts.get(&record.origin).filter(|_| is_container);
             let id = ContainerId::new(record.container.as_str());
             let (Some((host, down)), Ok(id)) = (host, id) else {
@@ -174,11 +163,7 @@ impl Directory {
                 names: Vec::new(),
                 id,
                 addresses: Vec::new(),
-                network: self
-                    .networks
-                    .get(&network)
-                    .cloned()
-                    .unwrap_or(NetworkKey::Default),
+                network: self.networks.get(&network).cloned().unwrap_or(NetworkKey::Default),
                 peer: record.origin,
                 host: host.clone(),
                 down: *down,

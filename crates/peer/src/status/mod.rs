@@ -22,9 +22,7 @@ use weft_wire::{Network, NetworkKey, PeerName};
 
 pub use self::directory::Directory;
 pub use self::report::Counters;
-pub use self::views::{
-    GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView,
-};
+pub use self::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};
 pub(crate) use self::warnings::Warnings;
 use crate::objects::password;
 use crate::{Config, Failure, Key, Mesh, Object, Peer, convert, gateways};
@@ -57,8 +55,7 @@ impl Peer {
 
     /// Whether a name that is unknown may be known in a moment: this run has just begun, and expects peers.
     pub fn awaits_names(&self) -> bool {
-        let expects_peers =
-            || !self.upkeep.neighbours.is_empty() || !self.mesh.router.targets().is_empty();
+        let expects_peers = || !self.upkeep.neighbours.is_empty() || !self.mesh.router.targets().is_empty();
         self.derived.awaits_names() && expects_peers()
     }
 
@@ -79,12 +76,7 @@ impl Peer {
 
     /// A service, whether it was added or is declared.
     pub fn service(&self, name: &str) -> Option<std::sync::Arc<Service>> {
-        self.derived
-            .selectors
-            .services
-            .iter()
-            .find(|service| service.spec().name == name)
-            .cloned()
+        self.derived.selectors.services.iter().find(|service| service.spec().name == name).cloned()
     }
 
     /// The revisions of all objects, tombstones included.
@@ -107,11 +99,8 @@ impl Peer {
     /// The addresses that a name stands for.
     pub fn find_name(&self, text: &str) -> Result<api::Found, Failure> {
         let name = self.parse_name(text)?;
-        let addresses = self
-            .derived
-            .service_names
-            .lookup(&name)
-            .map_or_else(|| self.mesh.names().lookup(&name), <[_]>::to_vec);
+        let addresses =
+            self.derived.service_names.lookup(&name).map_or_else(|| self.mesh.names().lookup(&name), <[_]>::to_vec);
         if addresses.is_empty() {
             return Err(Failure::missing(format!("no container is called {name}")));
         }
@@ -125,16 +114,8 @@ impl Peer {
 
     /// The local containers that hold an address.
     pub fn holders(&self, addr: IpAddr) -> api::Holders {
-        let holders = self
-            .mesh
-            .ipam()
-            .holders()
-            .filter(|(_, held, _)| IpAddr::from(*held) == addr);
-        api::Holders {
-            containers: holders
-                .filter_map(|(id, ..)| ContainerId::new(id.as_str()).ok())
-                .collect(),
-        }
+        let holders = self.mesh.ipam().holders().filter(|(_, held, _)| IpAddr::from(*held) == addr);
+        api::Holders { containers: holders.filter_map(|(id, ..)| ContainerId::new(id.as_str()).ok()).collect() }
     }
 
     /// Addresses that our containers must not send from, because others hold them after two rings met. They are sorted.
@@ -150,11 +131,7 @@ impl Peer {
         let (nicknames, numbers) = (self.mesh.nicknames(), self.networks.numbers());
         let mut places = Vec::new();
         for key in std::iter::once(&NetworkKey::Default).chain(numbers.keys()) {
-            for (location, mac) in self
-                .mesh
-                .macs()
-                .bindings()
-                .holders(numbers.number(key).unwrap_or_default(), address)
+            for (location, mac) in self.mesh.macs().bindings().holders(numbers.number(key).unwrap_or_default(), address)
             {
                 let peer = location.peer().unwrap_or(self.mesh.name());
                 places.push(Place {
@@ -175,11 +152,8 @@ impl Peer {
     pub fn network(&self) -> api::Network {
         let (ipam, dns) = (&self.config.ipam, self.config.dns.as_ref());
         let mut subnets = ipam.default_subnets.iter().map(convert::api_cidr);
-        let is_forwarding = self.kernel.is_current(Part::Filter)
-            && self
-                .kernel
-                .trouble(Part::Filter, &Subject::Exposed)
-                .is_none();
+        let is_forwarding =
+            self.kernel.is_current(Part::Filter) && self.kernel.trouble(Part::Filter, &Subject::Exposed).is_none();
         api::Network {
             key: NetworkKey::Default,
             number: 0,
@@ -214,30 +188,17 @@ impl Peer {
 
     /// The networks that a container uses.
     pub fn networks_of(&self, container: &ContainerId) -> api::UsedNetworks {
-        let used = self
-            .networks
-            .users()
-            .filter(|(_, user, _)| *user == container.as_str());
+        let used = self.networks.users().filter(|(_, user, _)| *user == container.as_str());
         let networks = used.filter_map(|(key, _, how)| {
-            Some(api::UsedNetwork {
-                network: self.network_of(key).ok()?,
-                multicast: how.multicast,
-            })
+            Some(api::UsedNetwork { network: self.network_of(key).ok()?, multicast: how.multicast })
         });
-        api::UsedNetworks {
-            networks: networks.collect(),
-        }
+        api::UsedNetworks { networks: networks.collect() }
     }
 
     /// All local users of networks.
     pub fn network_users(&self) -> api::NetworkUsers {
         let users: BTreeSet<&String> = self.networks.users().map(|(_, user, _)| user).collect();
-        api::NetworkUsers {
-            users: users
-                .into_iter()
-                .filter_map(|user| ContainerId::new(user).ok())
-                .collect(),
-        }
+        api::NetworkUsers { users: users.into_iter().filter_map(|user| ContainerId::new(user).ok()).collect() }
     }
 
     /// The networks that this host has, each with its number and its bridge; the default one first.
@@ -252,76 +213,44 @@ impl Peer {
 
     /// The registered MACs and addresses of local containers that may get TCP packets of more than 64 KiB.
     pub fn big_tcp_interfaces(&self) -> impl Iterator<Item = (Key, &[IpAddr])> {
-        let interfaces = self
-            .containers
-            .interfaces
-            .with_big_tcp()
-            .filter(|_| self.config.mesh.big_tcp);
+        let interfaces = self.containers.interfaces.with_big_tcp().filter(|_| self.config.mesh.big_tcp);
         interfaces.filter_map(|interface| Some((interface.key?, interface.addresses.as_slice())))
     }
 
     /// The local containers with an interface, each with the labels that its engine has reported.
     pub fn engine_labels(&self) -> impl Iterator<Item = (&str, &Labels)> {
-        let containers = self
-            .containers
-            .interfaces
-            .iter()
-            .map(|interface| interface.container.as_str());
-        containers
-            .filter_map(|container| Some((container, self.containers.engine_labels(container)?)))
+        let containers = self.containers.interfaces.iter().map(|interface| interface.container.as_str());
+        containers.filter_map(|container| Some((container, self.containers.engine_labels(container)?)))
     }
 
     /// How a container was attached.
     pub fn attachments(&self, container: &ContainerId) -> restart::Attachments {
-        self.containers
-            .restarts
-            .attachments(container.as_str(), self.mesh.names())
+        self.containers.restarts.attachments(container.as_str(), self.mesh.names())
     }
 
     /// The routes that a local container gets through gateways.
     pub fn gateway_routes(&self, container: &ContainerId) -> gateway::GatewayRoutes {
-        let interfaces = self
-            .containers
-            .interfaces
-            .of(container.as_str())
-            .filter(|one| one.is_on_default_network());
-        let addresses: Vec<IpAddr> = interfaces
-            .flat_map(|interface| interface.addresses.clone())
-            .collect();
+        let interfaces = self.containers.interfaces.of(container.as_str()).filter(|one| one.is_on_default_network());
+        let addresses: Vec<IpAddr> = interfaces.flat_map(|interface| interface.addresses.clone()).collect();
         let labels = self.containers.labels(container.as_str());
-        let routes = gateways::routes(
-            &self.derived.selectors.gateways,
-            labels.as_ref(),
-            &addresses,
-        );
+        let routes = gateways::routes(&self.derived.selectors.gateways, labels.as_ref(), &addresses);
         gateway::GatewayRoutes {
-            routes: routes
-                .into_iter()
-                .map(|(to, via)| gateway::GatewayRoute { to, via })
-                .collect(),
+            routes: routes.into_iter().map(|(to, via)| gateway::GatewayRoute { to, via }).collect(),
         }
     }
 
     /// The peer that carries a gateway, as far as this host is concerned.
     pub fn carrier(&self, gateway: &str) -> Option<PeerName> {
-        Some(
-            self.gateways
-                .carrier(&*self.objects.get(gateway)?, &self.mesh)?
-                .peer,
-        )
+        Some(self.gateways.carrier(&*self.objects.get(gateway)?, &self.mesh)?.peer)
     }
 
     /// Whether a local container has the table of services, if there are any, as of this `version` of the desired containers.
     pub fn reaches_services(&self, container: &ContainerId, version: u64) -> bool {
         let mut interfaces = self.containers.interfaces.of(container.as_str());
-        let has_table = |port: &String| {
-            self.kernel
-                .trouble(Part::Containers, &Subject::Services(port.clone()))
-                .is_none()
-        };
+        let has_table =
+            |port: &String| self.kernel.trouble(Part::Containers, &Subject::Services(port.clone())).is_none();
         self.derived.selectors.services.is_empty()
-            || interfaces.all(|interface| {
-                self.kernel.has_applied(Part::Containers, version) && has_table(&interface.port)
-            })
+            || interfaces
+                .all(|interface| self.kernel.has_applied(Part::Containers, version) && has_table(&interface.port))
     }
 }

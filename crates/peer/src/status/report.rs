@@ -27,37 +27,23 @@ impl Peer {
     pub fn report(&self, now: Now) -> Report {
         let (ipam, nicknames) = (self.mesh.ipam(), self.mesh.nicknames());
         let default = ipam.default_allocator();
-        let further = ipam
-            .iter()
-            .filter(|pool| Some(pool.pool()) != default.map(|default| default.pool()));
-        let unlabelled = self
-            .containers
-            .interfaces
-            .iter()
-            .filter(|one| self.containers.labels(&one.container).is_none());
+        let further = ipam.iter().filter(|pool| Some(pool.pool()) != default.map(|default| default.pool()));
+        let unlabelled =
+            self.containers.interfaces.iter().filter(|one| self.containers.labels(&one.container).is_none());
         let mut report = Report {
             version: self.config.version.to_owned(),
             router: self.router_report(now),
             ipam: default.map(|pool| convert::ipam(pool, &nicknames)),
-            pools: further
-                .map(|pool| convert::ipam(pool, &nicknames))
-                .collect(),
+            pools: further.map(|pool| convert::ipam(pool, &nicknames)).collect(),
             dns: self.dns_report(),
             network: self.network(),
             copied_state: self.config.copied_state.clone(),
             networks: self.networks.report(),
             policies: self.derived.selectors.policies.len(),
-            unlabelled: unlabelled
-                .map(|interface| interface.container.clone())
-                .collect(),
+            unlabelled: unlabelled.map(|interface| interface.container.clone()).collect(),
             kubernetes: self.cluster.report(),
             // Missing connections come first.
-            warnings: [
-                self.missing_hosts(now),
-                Vec::from_iter(self.without_udp()),
-                self.own_warnings(now),
-            ]
-            .concat(),
+            warnings: [self.missing_hosts(now), Vec::from_iter(self.without_udp()), self.own_warnings(now)].concat(),
         };
         if let Some(why) = self.outbox.disk.failure() {
             self.blame_disk(&mut report, why);
@@ -67,10 +53,7 @@ impl Peer {
 
     /// What the metrics have beside the report and the mesh.
     pub fn counters(&self) -> Counters {
-        Counters {
-            terminations: self.upkeep.terminations,
-            datapath_changes: self.datapaths.changes(),
-        }
+        Counters { terminations: self.upkeep.terminations, datapath_changes: self.datapaths.changes() }
     }
 
     /// Marks waiting requests as blocked by the disk. Other peers cannot help then, and removing them would do harm.
@@ -83,15 +66,11 @@ impl Peer {
             }
         }
         if let Some(pool) = &mut report.ipam {
-            pool.pending.extend(
-                self.outbox
-                    .waiting_containers()
-                    .map(|container| out::Pending {
-                        container: container.clone(),
-                        wants: "an address".to_owned(),
-                        waits_for: waits_for.clone(),
-                    }),
-            );
+            pool.pending.extend(self.outbox.waiting_containers().map(|container| out::Pending {
+                container: container.clone(),
+                wants: "an address".to_owned(),
+                waits_for: waits_for.clone(),
+            }));
         }
     }
 
@@ -101,11 +80,7 @@ impl Peer {
             return cached;
         }
         let (nicknames, connections) = (self.mesh.nicknames(), self.connections(now));
-        let pending = self
-            .mesh
-            .ipam()
-            .iter()
-            .flat_map(|pool| convert::ipam(pool, &nicknames).pending);
+        let pending = self.mesh.ipam().iter().flat_map(|pool| convert::ipam(pool, &nicknames).pending);
         let host = Host {
             name: self.mesh.name(),
             nickname: self.mesh.info().nickname.to_string(),
@@ -118,44 +93,25 @@ impl Peer {
             pending: pending.take(MAX_LISTED).collect(),
             targets: self.targets(&connections).take(MAX_LISTED).collect(),
             connections: connections.into_iter().take(MAX_LISTED).collect(),
-            warnings: self
-                .own_warnings(now)
-                .into_iter()
-                .take(MAX_LISTED)
-                .collect(),
+            warnings: self.own_warnings(now).into_iter().take(MAX_LISTED).collect(),
         };
         self.surveys.set_description(host, now)
     }
 
     fn router_report(&self, now: Now) -> out::Router {
-        let (config, routes, connections) = (
-            &self.config.mesh,
-            self.mesh.router().routes(),
-            self.connections(now),
-        );
+        let (config, routes, connections) = (&self.config.mesh, self.mesh.router().routes(), self.connections(now));
         let target_status: Vec<_> = self.targets(&connections).collect();
         let peers = self.peers();
         out::Router {
             protocol: format!("weft {}", weft_wire::control::PROTOCOL),
             name: self.mesh.name(),
             nickname: self.mesh.info().nickname.to_string(),
-            encryption: if config.password {
-                out::Encryption::Enabled
-            } else {
-                out::Encryption::Open
-            },
-            certificates: self
-                .mesh
-                .router()
-                .member()
-                .is_some_and(|member| member.is_enforced),
+            encryption: if config.password { out::Encryption::Enabled } else { out::Encryption::Open },
+            certificates: self.mesh.router().member().is_some_and(|member| member.is_enforced),
             discovery: config.discovery,
             cluster: config.cluster.clone(),
             port: config.port,
-            targets: target_status
-                .iter()
-                .map(|status| status.target.clone())
-                .collect(),
+            targets: target_status.iter().map(|status| status.target.clone()).collect(),
             target_status,
             connections,
             down: self.down(&peers),
@@ -169,10 +125,7 @@ impl Peer {
             flood_routes: routes
                 .flood()
                 .iter()
-                .map(|(&origin, via)| out::FloodRoute {
-                    origin,
-                    via: via.clone(),
-                })
+                .map(|(&origin, via)| out::FloodRoute { origin, via: via.clone() })
                 .collect(),
             macs: self.macs(now),
             drops: Default::default(),
@@ -181,25 +134,16 @@ impl Peer {
 
     /// What became of each address that is dialled.
     fn targets(&self, connections: &[out::Connection]) -> impl Iterator<Item = out::TargetStatus> {
-        self.mesh
-            .router()
-            .targets()
-            .into_iter()
-            .map(|target| convert::target(target, &self.reasons(), connections))
+        self.mesh.router().targets().into_iter().map(|target| convert::target(target, &self.reasons(), connections))
     }
 
     pub(super) fn connections(&self, now: Now) -> Vec<out::Connection> {
         let connections = self.mesh.router().connections().into_iter();
-        connections
-            .map(|status| convert::connection(status, &self.reasons(), now.instant))
-            .collect()
+        connections.map(|status| convert::connection(status, &self.reasons(), now.instant)).collect()
     }
 
     fn reasons(&self) -> Reasons {
-        Reasons {
-            port: self.config.mesh.port,
-            password: self.config.mesh.password,
-        }
+        Reasons { port: self.config.mesh.port, password: self.config.mesh.password }
     }
 
     fn peers(&self) -> Vec<out::Peer> {
@@ -244,10 +188,7 @@ impl Peer {
             down.remove(&peer.name);
         }
         let nicknames = self.mesh.nicknames();
-        let host = |name| out::Down {
-            name,
-            nickname: nicknames.get(&name).cloned().unwrap_or_default(),
-        };
+        let host = |name| out::Down { name, nickname: nicknames.get(&name).cloned().unwrap_or_default() };
         down.into_iter().map(host).collect()
     }
 
@@ -264,10 +205,7 @@ impl Peer {
                     Some(Kind::Learned) => out::Known::Told,
                     None => out::Known::Seen,
                 },
-                addresses: macs
-                    .bindings()
-                    .addresses(entry.network, entry.mac, entry.location)
-                    .collect(),
+                addresses: macs.bindings().addresses(entry.network, entry.mac, entry.location).collect(),
                 age_s: now.since(entry.last_seen).as_secs(),
             }
         };

@@ -93,11 +93,7 @@ pub struct ServiceState {
 impl Peer {
     /// A snapshot of the policies.
     pub fn policy_view(&self) -> PolicyView {
-        let applied = self.objects.dated().map(|(policy, since)| PolicyInForce {
-            policy,
-            since,
-            source: Source::Weft,
-        });
+        let applied = self.objects.dated().map(|(policy, since)| PolicyInForce { policy, since, source: Source::Weft });
         let of_cluster = self.cluster.policies().iter().map(|one| PolicyInForce {
             policy: one.policy.clone(),
             since: one.since,
@@ -122,23 +118,16 @@ impl Peer {
             gateway,
             since,
         };
-        GatewayView {
-            gateways: self.objects.dated().map(state).collect(),
-            containers: self.containers.all(),
-        }
+        GatewayView { gateways: self.objects.dated().map(state).collect(), containers: self.containers.all() }
     }
 
     /// A snapshot of the services.
     pub fn service_view(&self) -> ServiceView {
-        let since: BTreeMap<_, _> = self
-            .objects
-            .dated::<Service>()
-            .map(|(it, since)| (it.spec().name.clone(), since))
-            .collect();
+        let since: BTreeMap<_, _> =
+            self.objects.dated::<Service>().map(|(it, since)| (it.spec().name.clone(), since)).collect();
         let state = |service: Arc<Service>| ServiceState {
             since: since.get(&service.spec().name).copied(),
-            carrier: floating(&service)
-                .and_then(|floating| self.gateways.carrier(&floating, &self.mesh)),
+            carrier: floating(&service).and_then(|floating| self.gateways.carrier(&floating, &self.mesh)),
             trouble: self.trouble_of_service(&service),
             service,
         };
@@ -156,16 +145,8 @@ impl Peer {
         }
         let closed: Vec<_> = self.kernel.object_troubles(Part::Policies).collect();
         let (_, why) = closed.first()?;
-        let names: Vec<&str> = closed
-            .iter()
-            .take(MAX_NAMED)
-            .map(|(name, _)| *name)
-            .collect();
-        let more = if closed.len() > MAX_NAMED {
-            ", and more"
-        } else {
-            ""
-        };
+        let names: Vec<&str> = closed.iter().take(MAX_NAMED).map(|(name, _)| *name).collect();
+        let more = if closed.len() > MAX_NAMED { ", and more" } else { "" };
         Some(format!(
             "these policies allow nothing on this host until they are changed or its kernel takes them: {}{more} ({why})",
             names.join(", ")
@@ -179,9 +160,7 @@ impl Peer {
         }
         let own = self.kernel.trouble(Part::Services, &Subject::Host);
         let own = own.map(|why| format!("this host itself does not reach services: {why}"));
-        self.container_trouble(Subject::Services, "does not reach services")
-            .chain(own)
-            .collect()
+        self.container_trouble(Subject::Services, "does not reach services").chain(own).collect()
     }
 
     /// The kernel's trouble of one kind with containers, each with its `consequence`.
@@ -190,17 +169,9 @@ impl Peer {
         subject: fn(String) -> Subject,
         consequence: &str,
     ) -> impl Iterator<Item = String> {
-        self.containers
-            .interfaces
-            .iter()
-            .filter_map(move |interface| {
-                let why = self
-                    .kernel
-                    .trouble(Part::Containers, &subject(interface.port.clone()))?;
-                Some(format!(
-                    "the container {} {consequence}: {why}",
-                    interface.container
-                ))
-            })
+        self.containers.interfaces.iter().filter_map(move |interface| {
+            let why = self.kernel.trouble(Part::Containers, &subject(interface.port.clone()))?;
+            Some(format!("the container {} {consequence}: {why}", interface.container))
+        })
     }
 }

@@ -46,21 +46,12 @@ impl Warnings {
     }
 
     /// Logs that a container's name is refused, unless that was logged lately.
-    pub(crate) fn log_refused_name(
-        &mut self,
-        container: &ContainerId,
-        name: &str,
-        failure: &Failure,
-    ) {
+    pub(crate) fn log_refused_name(&mut self, container: &ContainerId, name: &str, failure: &Failure) {
         if self.refused_names.len() >= MAX_REMEMBERED {
             self.refused_names.clear();
         }
         if self.refused_names.insert(name.to_owned()) {
-            warn!(
-                container = container.short(),
-                why = failure.error,
-                "cannot register one of a container's names"
-            );
+            warn!(container = container.short(), why = failure.error, "cannot register one of a container's names");
         }
     }
 
@@ -93,18 +84,13 @@ impl Peer {
         if self.mesh.ipam().iter().any(|pool| !pool.status().leased) {
             return Some("no lease: too few electors acknowledge what this host owns".to_owned());
         }
-        self.lost_peers(now)
-            .into_iter()
-            .next()
-            .filter(|why| why == ALONE && !self.cluster.is_only_node())
+        self.lost_peers(now).into_iter().next().filter(|why| why == ALONE && !self.cluster.is_only_node())
     }
 
     /// Neighbours that UDP does not reach.
     pub(super) fn without_udp(&self) -> Option<String> {
         let connections = self.mesh.router().connections().into_iter();
-        let peers = connections
-            .filter(|one| one.is_over_tcp)
-            .filter_map(|one| Some(one.peer?.0));
+        let peers = connections.filter(|one| one.is_over_tcp).filter_map(|one| Some(one.peer?.0));
         let hosts = self.mesh.display_names(peers.take(MAX_NAMED));
         (!hosts.is_empty()).then(|| {
             format!(
@@ -119,20 +105,15 @@ impl Peer {
     pub(super) fn missing_hosts(&self, now: Now) -> Vec<String> {
         let mut warnings = self.lost_peers(now);
         let mut down = self.mesh.display_names(self.mesh.down().into_iter());
-        down.retain(|host| {
-            !warnings
-                .iter()
-                .any(|lost| lost.starts_with(&format!("{host} ")))
-        });
+        down.retain(|host| !warnings.iter().any(|lost| lost.starts_with(&format!("{host} "))));
         down.sort();
         let more = down.split_off(down.len().min(MAX_NAMED)).len();
-        warnings.extend(down.iter().map(|host| {
-            format!(
-                "{host} is down or unreachable; if it is permanently gone: weft host remove {host}"
-            )
-        }));
-        warnings
-            .extend((more > 0).then(|| format!("so are {more} more: `weft host list` names them")));
+        warnings.extend(
+            down.iter().map(|host| {
+                format!("{host} is down or unreachable; if it is permanently gone: weft host remove {host}")
+            }),
+        );
+        warnings.extend((more > 0).then(|| format!("so are {more} more: `weft host list` names them")));
         warnings
     }
 
@@ -141,9 +122,7 @@ impl Peer {
         let (connections, targets) = (self.connections(now), self.mesh.router().targets());
         let mut lost = BTreeMap::new();
         for connection in &connections {
-            let target = targets
-                .iter()
-                .find(|status| status.target.to_string() == connection.address);
+            let target = targets.iter().find(|status| status.target.to_string() == connection.address);
             let is_us = target.is_some_and(|status| status.state == TargetState::Suspended);
             let peer = connection.peer.or(target.and_then(|status| status.peer));
             let is_reached = peer.is_some_and(|peer| self.mesh.reach(peer) != Reach::Unreachable);
@@ -158,87 +137,45 @@ impl Peer {
                 ConnectionState::Pending
                 | ConnectionState::Retrying
                 | ConnectionState::Failed
-                | ConnectionState::Connecting => {
-                    Some(&connection.info).filter(|info| !info.is_empty())
-                }
+                | ConnectionState::Connecting => Some(&connection.info).filter(|info| !info.is_empty()),
             };
             if let Some(why) = why.filter(|_| is_ours && !is_us && !is_reached) {
-                lost.insert(
-                    connection.nickname.as_ref().unwrap_or(&connection.address),
-                    why,
-                );
+                lost.insert(connection.nickname.as_ref().unwrap_or(&connection.address), why);
             }
         }
-        let is_alone = !lost.is_empty()
-            && connections
-                .iter()
-                .all(|one| one.state != ConnectionState::Established);
-        let lost = lost
-            .into_iter()
-            .take(MAX_NAMED)
-            .map(|(who, why)| format!("{who} is not connected: {why}"));
-        is_alone
-            .then(|| ALONE.to_owned())
-            .into_iter()
-            .chain(lost)
-            .collect()
+        let is_alone = !lost.is_empty() && connections.iter().all(|one| one.state != ConnectionState::Established);
+        let lost = lost.into_iter().take(MAX_NAMED).map(|(who, why)| format!("{who} is not connected: {why}"));
+        is_alone.then(|| ALONE.to_owned()).into_iter().chain(lost).collect()
     }
 
     /// Warnings about this host, other than missing connections.
     pub(super) fn own_warnings(&self, now: Now) -> Vec<String> {
         let (mesh, selectors) = (&self.mesh, &self.derived.selectors);
         let mut warnings = self.warnings.lasting.clone();
-        for part in [
-            Part::Filter,
-            Part::Links,
-            Part::Containers,
-            Part::Flows,
-            Part::Ranges,
-        ] {
-            let troubles = self
-                .kernel
-                .troubles(part)
-                .iter()
-                .filter(|one| matches!(one.subject, Subject::Host | Subject::Exposed));
+        for part in [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges] {
+            let troubles =
+                self.kernel.troubles(part).iter().filter(|one| matches!(one.subject, Subject::Host | Subject::Exposed));
             warnings.extend(troubles.map(|trouble| trouble.why.clone()));
         }
         warnings.dedup();
         warnings.extend(self.hosts_in_exposed_subnets(now));
         warnings.extend(self.policy_trouble());
         warnings.extend(self.objects.warnings(mesh));
-        warnings.extend(
-            self.containers
-                .warnings(selectors, &self.cluster.namespaces()),
-        );
-        warnings.extend(
-            self.config
-                .dns
-                .as_ref()
-                .and_then(|dns| projects::warning(mesh.names(), &dns.domain)),
-        );
+        warnings.extend(self.containers.warnings(selectors, &self.cluster.namespaces()));
+        warnings.extend(self.config.dns.as_ref().and_then(|dns| projects::warning(mesh.names(), &dns.domain)));
         warnings.extend(self.cluster.warnings(now));
         for gateway in &selectors.gateways {
             let trouble = self.gateways.trouble(gateway, mesh).join("; ");
-            warnings.extend(
-                (!trouble.is_empty())
-                    .then(|| format!("gateway {}: {trouble}", gateway.spec().name)),
-            );
+            warnings.extend((!trouble.is_empty()).then(|| format!("gateway {}: {trouble}", gateway.spec().name)));
         }
         warnings.extend(self.container_trouble(Subject::Routes, "does not use its gateway"));
-        warnings.extend(
-            selectors
-                .services
-                .iter()
-                .filter_map(|service| overshadowed(service, selectors.services.iter())),
-        );
+        warnings
+            .extend(selectors.services.iter().filter_map(|service| overshadowed(service, selectors.services.iter())));
         warnings.extend(self.service_trouble());
         warnings.extend_from_slice(&self.containers.declared.warnings);
         for service in &selectors.services {
             let trouble = self.trouble_of_service(service).join("; ");
-            warnings.extend(
-                (!trouble.is_empty())
-                    .then(|| format!("service {}: {trouble}", service.spec().name)),
-            );
+            warnings.extend((!trouble.is_empty()).then(|| format!("service {}: {trouble}", service.spec().name)));
         }
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
         warnings.extend((!self.config.mesh.password).then(|| OPEN_WARNING.to_owned()));
@@ -250,9 +187,10 @@ impl Peer {
         }));
         warnings.extend(mesh.duplicate().map(Duplicate::warning));
         warnings.extend(
-            self.outbox.disk.failure().map(|why| {
-                format!("the state cannot be written, so no address is given out: {why}")
-            }),
+            self.outbox
+                .disk
+                .failure()
+                .map(|why| format!("the state cannot be written, so no address is given out: {why}")),
         );
         warnings.extend(self.mesh_warnings(now));
         warnings
@@ -297,10 +235,7 @@ impl Peer {
                 info.nickname, info.mtu, config.mtu
             ));
         }
-        warnings.extend(default_ranges::warnings(
-            &self.config.ipam.pools,
-            peers.values(),
-        ));
+        warnings.extend(default_ranges::warnings(&self.config.ipam.pools, peers.values()));
         for conflict in mesh.ipam().iter().flat_map(Allocator::conflicts) {
             warnings.push(format!(
                 "{} is cut off: {} belongs to a container of {}; `weft network ranges` has the command that gives it a new address",
@@ -327,9 +262,6 @@ mod tests {
             warnings.log_refused_name(&container, &number.to_string(), &Failure::bad("too long"));
             warnings.add(number.to_string());
         }
-        assert!(
-            warnings.refused_names.len() <= MAX_REMEMBERED
-                && warnings.lasting.len() <= MAX_REMEMBERED
-        );
+        assert!(warnings.refused_names.len() <= MAX_REMEMBERED && warnings.lasting.len() <= MAX_REMEMBERED);
     }
 }

@@ -26,19 +26,12 @@ use crate::{Failure, Now, Peer};
 impl Peer {
     /// Whether no other host is or was known, and anybody may join.
     pub fn is_alone_and_open(&self) -> bool {
-        !self.config.mesh.password
-            && self.other_hosts().is_empty()
-            && self.mesh.router.targets().is_empty()
+        !self.config.mesh.password && self.other_hosts().is_empty() && self.mesh.router.targets().is_empty()
     }
 
     fn other_hosts(&self) -> Vec<PeerName> {
         let mut known = self.mesh.address_owners();
-        known.extend(
-            self.mesh
-                .nicknames()
-                .into_keys()
-                .filter(|peer| self.mesh.links().knows(*peer)),
-        );
+        known.extend(self.mesh.nicknames().into_keys().filter(|peer| self.mesh.links().knows(*peer)));
         known.extend(self.mesh.router.connected());
         known.remove(&self.mesh.name());
         known.into_iter().collect()
@@ -51,15 +44,13 @@ impl Peer {
             None => self.founding(force, secrets)?,
             Some(mut state) if !self.requires_certificates() && state.network_key.is_some() => {
                 let awaited = if force { self.awaited() } else { Vec::new() };
-                state
-                    .converting
-                    .iter_mut()
-                    .for_each(|all| all.retain(|it| !awaited.contains(&it.subject.name)));
+                state.converting.iter_mut().for_each(|all| all.retain(|it| !awaited.contains(&it.subject.name)));
                 state
             }
             Some(_) => {
-                return Err(Failure::taken("this network has certificates already")
-                    .hint("`weft admin show` lists its admins"));
+                return Err(
+                    Failure::taken("this network has certificates already").hint("`weft admin show` lists its admins")
+                );
             }
         };
         Ok(self.stage(Edit::Trust(state.into()), now).with(()))
@@ -76,20 +67,12 @@ impl Peer {
             let subject = self.mesh.links().info().get(peer)?.subject.as_deref()?;
             (subject.name == *peer && reachable.contains(peer)).then_some(*subject)
         };
-        let left_out = self.mesh.display_names(
-            others
-                .iter()
-                .copied()
-                .filter(|peer| subject(peer).is_none()),
-        );
+        let left_out = self.mesh.display_names(others.iter().copied().filter(|peer| subject(peer).is_none()));
         if !force && !left_out.is_empty() {
-            let error = format!(
-                "these hosts are down, or their weft is too old for certificates: {}",
-                left_out.join(", ")
-            );
-            return Err(Failure::taken(error).hint(
-                "start or upgrade them; with --force they are shut out until you invite them",
-            ));
+            let error =
+                format!("these hosts are down, or their weft is too old for certificates: {}", left_out.join(", "));
+            return Err(Failure::taken(error)
+                .hint("start or upgrade them; with --force they are shut out until you invite them"));
         }
         let key = SigningKey::derive(secret);
         let admin = Admin::network_key(key.clone());
@@ -97,32 +80,19 @@ impl Peer {
         Ok(TrustState {
             network_keys: [key.public()].into(),
             certificate: certify(self.trust.subject),
-            psks: if self.config.mesh.password {
-                self.password_keys()
-            } else {
-                vec![hex(psk)]
-            },
+            psks: if self.config.mesh.password { self.password_keys() } else { vec![hex(psk)] },
             network_key: Some(hex(secret)),
             converting: Some(others.iter().filter_map(subject).map(certify).collect()),
         })
     }
 
     fn password_keys(&self) -> Vec<String> {
-        self.objects
-            .passwords
-            .keys()
-            .iter()
-            .map(|psk| hex(psk.bytes()))
-            .collect()
+        self.objects.passwords.keys().iter().map(|psk| hex(psk.bytes())).collect()
     }
 
     /// The hosts that have yet to publish the certificate that this one has made for them.
     pub(super) fn awaited(&self) -> Vec<PeerName> {
-        let granted = self
-            .objects
-            .trust
-            .iter()
-            .flat_map(|state| state.converting.iter().flatten());
+        let granted = self.objects.trust.iter().flat_map(|state| state.converting.iter().flatten());
         let published = self.mesh.router.certificates();
         let awaited = granted.filter(|it| published.get(&it.subject.name) != Some(it));
         awaited.map(|it| it.subject.name).collect()
@@ -133,47 +103,28 @@ impl Peer {
         let Some(key) = network_key(&grant) else {
             return;
         };
-        let authority = Authority {
-            network_keys: [key].into(),
-            ..Default::default()
-        };
-        let is_ours = grant.subject == self.trust.subject
-            && authority.check(&grant, self.config.verify).is_ok();
-        if is_ours
-            && self
-                .trust
-                .grant
-                .as_ref()
-                .and_then(network_key)
-                .is_none_or(|other| key < other)
-        {
+        let authority = Authority { network_keys: [key].into(), ..Default::default() };
+        let is_ours = grant.subject == self.trust.subject && authority.check(&grant, self.config.verify).is_ok();
+        if is_ours && self.trust.grant.as_ref().and_then(network_key).is_none_or(|other| key < other) {
             self.trust.grant = Some(grant);
         }
     }
 
     /// Takes the next step, if there is one. Returns whether something is to be saved.
     pub(crate) fn advance_conversion(&mut self, now: Now) -> bool {
-        let granted = self
-            .objects
-            .trust
-            .iter()
-            .flat_map(|state| state.converting.iter().flatten());
+        let granted = self.objects.trust.iter().flat_map(|state| state.converting.iter().flatten());
         for certificate in granted {
-            self.mesh
-                .publish(Entry::Grant(certificate.clone().into()), now.instant);
+            self.mesh.publish(Entry::Grant(certificate.clone().into()), now.instant);
         }
         if self.objects.has_staged() || self.outbox.disk.ensure_writable().is_err() {
             return false;
         }
         let edits = self.next_edits(now).unwrap_or_default();
         if edits.iter().any(|edit| matches!(edit, Edit::Trust(_))) {
-            self.mesh
-                .withdraw_where(|topic| matches!(topic, Topic::Grant(_)), now.instant);
+            self.mesh.withdraw_where(|topic| matches!(topic, Topic::Grant(_)), now.instant);
         }
         let has_edits = !edits.is_empty();
-        edits
-            .into_iter()
-            .for_each(|edit| self.objects.stage(None, edit, now));
+        edits.into_iter().for_each(|edit| self.objects.stage(None, edit, now));
         has_edits
     }
 
@@ -182,22 +133,11 @@ impl Peer {
         let state = self.objects.trust.as_ref();
         if self.requires_certificates() {
             let unfinished = state.filter(|state| state.converting.is_some());
-            return unfinished.map_or(Ok(Vec::new()), |state| {
-                save(TrustState {
-                    converting: None,
-                    ..state.clone()
-                })
-            });
+            return unfinished.map_or(Ok(Vec::new()), |state| save(TrustState { converting: None, ..state.clone() }));
         }
-        let offer = self
-            .trust
-            .grant
-            .as_ref()
-            .and_then(|grant| Some((network_key(grant)?, grant)));
+        let offer = self.trust.grant.as_ref().and_then(|grant| Some((network_key(grant)?, grant)));
         let is_better = |key| state.is_none_or(|state| state.network_keys.first() > Some(&key));
-        if let Some((key, grant)) =
-            offer.filter(|(key, _)| self.config.mesh.password && is_better(*key))
-        {
+        if let Some((key, grant)) = offer.filter(|(key, _)| self.config.mesh.password && is_better(*key)) {
             return save(TrustState {
                 network_keys: [key].into(),
                 certificate: grant.clone(),

@@ -32,17 +32,12 @@ fn all(objects: &Objects) -> impl Iterator<Item = (Arc<Invitation>, u64)> {
 
 /// The keys of their handshakes.
 pub(super) fn keys(objects: &Objects) -> BTreeMap<InvitationId, Psk> {
-    all(objects)
-        .filter_map(|(it, _)| Some((it.id, key_from_hex(&it.psk)?)))
-        .collect()
+    all(objects).filter_map(|(it, _)| Some((it.id, key_from_hex(&it.psk)?))).collect()
 }
 
 /// Those that can still be redeemed.
 pub(super) fn list(objects: &Objects, now: Now) -> Vec<api::Invitation> {
-    all(objects)
-        .filter(|(it, _)| is_open(it, now))
-        .map(|(it, _)| describe(&it))
-        .collect()
+    all(objects).filter(|(it, _)| is_open(it, now)).map(|(it, _)| describe(&it)).collect()
 }
 
 fn is_open(invitation: &Invitation, now: Now) -> bool {
@@ -50,21 +45,12 @@ fn is_open(invitation: &Invitation, now: Now) -> bool {
 }
 
 fn describe(invitation: &Invitation) -> api::Invitation {
-    api::Invitation {
-        id: invitation.id(),
-        expires: invitation.expires,
-        reusable: invitation.issuer.is_none(),
-    }
+    api::Invitation { id: invitation.id(), expires: invitation.expires, reusable: invitation.issuer.is_none() }
 }
 
 impl Peer {
     /// Makes an invitation with this random `secret`.
-    pub fn invite(
-        &mut self,
-        request: &api::Invite,
-        secret: [u8; 32],
-        now: Now,
-    ) -> Outcome<api::Invited> {
+    pub fn invite(&mut self, request: &api::Invite, secret: [u8; 32], now: Now) -> Outcome<api::Invited> {
         let token = Token {
             network: weft_trust::Fingerprint::of(&self.trust_state()?.network_keys),
             secret: secret.into(),
@@ -81,22 +67,15 @@ impl Peer {
         };
         let edit = self.objects.apply(std::slice::from_ref(&invitation), now)?;
         // Those that serve no more are kept for their reasons, as long as half of the room is free.
-        let mut spent: Vec<_> = all(&self.objects)
-            .filter(|(it, _)| !is_open(it, now))
-            .collect();
+        let mut spent: Vec<_> = all(&self.objects).filter(|(it, _)| !is_open(it, now)).collect();
         spent.sort_by_key(|(_, since)| *since);
-        let excess = all(&self.objects)
-            .count()
-            .saturating_sub(Invitation::MAX / 2);
+        let excess = all(&self.objects).count().saturating_sub(Invitation::MAX / 2);
         for (old, _) in spent.into_iter().take(excess) {
             if let Ok(removal) = self.objects.remove(Kind::Invitation, &old.id(), now) {
                 self.objects.stage(None, removal, now);
             }
         }
-        let invited = api::Invited {
-            invitation: describe(&invitation),
-            token: token.reveal(),
-        };
+        let invited = api::Invited { invitation: describe(&invitation), token: token.reveal() };
         Ok(self.stage(edit, now).with(invited))
     }
 
@@ -106,29 +85,16 @@ impl Peer {
         let mut addresses: Vec<String> = mesh.advertised.iter().map(ToString::to_string).collect();
         for text in &request.addresses {
             let target: Target = text.parse().map_err(Failure::bad)?;
-            addresses.push(
-                Target {
-                    port: target.port.or(Some(mesh.port)),
-                    ..target
-                }
-                .to_string(),
-            );
+            addresses.push(Target { port: target.port.or(Some(mesh.port)), ..target }.to_string());
         }
         addresses.truncate(MAX_ADDRESSES / 2);
-        let admins: Vec<_> = self
-            .trust
-            .member
-            .iter()
-            .flat_map(|member| member.authority.admins())
-            .collect();
+        let admins: Vec<_> = self.trust.member.iter().flat_map(|member| member.authority.admins()).collect();
         let links = self.mesh.links().published();
-        let of_admins =
-            links.filter(|(peer, link)| request.reusable && !link.relayed && admins.contains(peer));
+        let of_admins = links.filter(|(peer, link)| request.reusable && !link.relayed && admins.contains(peer));
         addresses.extend(of_admins.map(|(_, link)| link.address.to_string()));
         addresses.truncate(MAX_ADDRESSES);
         if addresses.is_empty() {
-            return Err(Failure::bad("no address of this host is known")
-                .hint("name one: `weft invite --address HOST`"));
+            return Err(Failure::bad("no address of this host is known").hint("name one: `weft invite --address HOST`"));
         }
         Ok(addresses)
     }
@@ -139,14 +105,7 @@ impl Peer {
         let answer = match self.redeem(application, now) {
             Ok((welcome, Some(edit))) => {
                 let ticket = self.stage(edit, now);
-                self.trust.applicants.insert(
-                    ticket,
-                    Applicant {
-                        conn,
-                        invitation,
-                        welcome,
-                    },
-                );
+                self.trust.applicants.insert(ticket, Applicant { conn, invitation, welcome });
                 return;
             }
             Ok((welcome, None)) => Ok(welcome),
@@ -156,36 +115,21 @@ impl Peer {
     }
 
     /// Answers the applicant that waits for this write, if it is one's; returns whether it is.
-    pub(crate) fn answer_applicant<T>(
-        &mut self,
-        ticket: Ticket,
-        written: &Result<T, Failure>,
-        now: Now,
-    ) -> bool {
+    pub(crate) fn answer_applicant<T>(&mut self, ticket: Ticket, written: &Result<T, Failure>, now: Now) -> bool {
         let Some(Applicant { conn, welcome, .. }) = self.trust.applicants.remove(&ticket) else {
             return false;
         };
-        let answer = written
-            .as_ref()
-            .map(|_| welcome)
-            .map_err(|failure| failure.error.clone());
+        let answer = written.as_ref().map(|_| welcome).map_err(|failure| failure.error.clone());
         self.mesh.router.answer_applicant(conn, answer, now.instant);
         true
     }
 
     /// The answer, and what must be saved before it is given; or why there is none.
-    fn redeem(
-        &self,
-        application: &Application,
-        now: Now,
-    ) -> Result<(Vec<u8>, Option<Edit>), String> {
+    fn redeem(&self, application: &Application, now: Now) -> Result<(Vec<u8>, Option<Edit>), String> {
         let state = self.trust_state().map_err(|failure| failure.error)?;
         let mut known = all(&self.objects).map(|(it, _)| it);
-        let invitation = known
-            .find(|it| it.id == application.invitation)
-            .ok_or("the invitation was cancelled")?;
-        let subject =
-            read_application(application, &invitation.key).ok_or("the invitation was altered")?;
+        let invitation = known.find(|it| it.id == application.invitation).ok_or("the invitation was cancelled")?;
+        let subject = read_application(application, &invitation.key).ok_or("the invitation was altered")?;
         self.check_invitation(&invitation, &subject, now)?;
         let us = self.mesh.nickname(self.mesh.name());
         let admin = self
@@ -193,14 +137,8 @@ impl Peer {
             .admin(state)
             .ok_or_else(|| format!("{us} cannot redeem the invitation: {}", no_admin().error))?;
         self.check_name(&subject)?;
-        let used = Invitation {
-            used_by: invitation.issuer.map(|_| subject),
-            ..(*invitation).clone()
-        };
-        let edit = self
-            .objects
-            .apply(&[used], now)
-            .map_err(|failure| failure.error)?;
+        let used = Invitation { used_by: invitation.issuer.map(|_| subject), ..(*invitation).clone() };
+        let edit = self.objects.apply(&[used], now).map_err(|failure| failure.error)?;
         let mut settings = self.mesh.router.settings().values.clone();
         settings.insert("cluster".to_owned(), self.config.mesh.cluster.clone());
         settings.insert("port".to_owned(), self.config.mesh.port.to_string());
@@ -211,23 +149,11 @@ impl Peer {
             settings,
         };
         info!(host = %subject.name, invitation = %invitation.id, "a host has redeemed an invitation");
-        Ok((
-            welcome.sign(&admin),
-            Some(edit).filter(|edit| !edit.is_empty()),
-        ))
+        Ok((welcome.sign(&admin), Some(edit).filter(|edit| !edit.is_empty())))
     }
 
-    fn check_invitation(
-        &self,
-        invitation: &Invitation,
-        subject: &Subject,
-        now: Now,
-    ) -> Result<(), String> {
-        let is_underway = self
-            .trust
-            .applicants
-            .values()
-            .any(|other| other.invitation == invitation.id);
+    fn check_invitation(&self, invitation: &Invitation, subject: &Subject, now: Now) -> Result<(), String> {
+        let is_underway = self.trust.applicants.values().any(|other| other.invitation == invitation.id);
         if let Some(other) = invitation.used_by.filter(|other| other != subject) {
             let other = self.mesh.display_names([other.name].into_iter()).concat();
             return Err(format!("the invitation was used already, by {other}"));
@@ -238,30 +164,22 @@ impl Peer {
         match invitation.issuer {
             Some(issuer) if issuer != self.mesh.name() => {
                 let issuer = self.mesh.display_names([issuer].into_iter()).concat();
-                Err(format!(
-                    "only {issuer} redeems this invitation, so that it serves once"
-                ))
+                Err(format!("only {issuer} redeems this invitation, so that it serves once"))
             }
-            Some(_) if is_underway => {
-                Err("the invitation is being used by another host".to_owned())
-            }
+            Some(_) if is_underway => Err("the invitation is being used by another host".to_owned()),
             Some(_) | None => Ok(()),
         }
     }
 
     /// A name is 46 bits of a key's hash, so another key with the same name can be found.
     fn check_name(&self, subject: &Subject) -> Result<(), String> {
-        let is_revoked = self
-            .trust
-            .member
-            .iter()
-            .any(|member| member.authority.all_revoked().contains(&subject.name));
-        let is_taken = self
-            .certificates()
-            .any(|it| it.subject.name == subject.name && it.subject != *subject);
+        let is_revoked = self.trust.member.iter().any(|member| member.authority.all_revoked().contains(&subject.name));
+        let is_taken = self.certificates().any(|it| it.subject.name == subject.name && it.subject != *subject);
         match (is_revoked, is_taken) {
             (false, false) => Ok(()),
-            (true, _) => Err("this host was revoked: `weft reset` gives it a new identity, with which it can join".to_owned()),
+            (true, _) => {
+                Err("this host was revoked: `weft reset` gives it a new identity, with which it can join".to_owned())
+            }
             (_, true) => Err("another host has this one's name: `weft reset` gives it a new one".to_owned()),
         }
     }

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use weft_router::{Applicant, Application, Identity};
 use weft_trust::{
-    Admin, AdminSignature, Authority, Binary, Certificate, Digest, Fingerprint, Hasher, PublicKey,
-    Purpose, Signature, Subject, Token, verify,
+    Admin, AdminSignature, Authority, Binary, Certificate, Digest, Fingerprint, Hasher, PublicKey, Purpose, Signature,
+    Subject, Token, verify,
 };
 use weft_wire::codec::{Reader, Writer};
 use weft_wire::control::{Refusal, RefusalReason};
@@ -54,11 +54,7 @@ impl Joining {
         let subject = super::subject(identity, identity.peer_name());
         let signature = token.key().sign(&application_digest(&subject));
         let application = [subject.emit(), signature.emit()].concat();
-        Self {
-            applicant: Applicant::new(identity.clone(), token, application, seed),
-            subject,
-            network: token.network,
-        }
+        Self { applicant: Applicant::new(identity.clone(), token, application, seed), subject, network: token.network }
     }
 
     /// Bytes to be written to the stream.
@@ -71,17 +67,9 @@ impl Joining {
     /// # Errors
     /// The other side has refused, or is no admin of the token's network.
     pub fn handle_bytes(&mut self, bytes: &[u8]) -> Result<Option<Joined>, Refusal> {
-        let other_network = || {
-            Refusal::new(
-                RefusalReason::OtherCluster,
-                "the invitation is for another network",
-            )
-        };
+        let other_network = || Refusal::new(RefusalReason::OtherCluster, "the invitation is for another network");
         match self.applicant.handle_bytes(bytes) {
-            Ok(Some(answer)) => self
-                .read_welcome(&answer)
-                .map(Some)
-                .ok_or_else(other_network),
+            Ok(Some(answer)) => self.read_welcome(&answer).map(Some).ok_or_else(other_network),
             Ok(None) => Ok(None),
             // So says release 0.2.0 too, in other words.
             Err(refusal) if refusal.reason == RefusalReason::OtherCluster => Err(other_network()),
@@ -92,28 +80,12 @@ impl Joining {
     fn read_welcome(&self, answer: &[u8]) -> Option<Joined> {
         let mut reader = Reader::new(answer);
         let (signature, text) = (AdminSignature::read(&mut reader).ok()?, reader.rest());
-        let Welcome {
-            network_keys,
-            certificate,
-            psks,
-            settings,
-        } = serde_json::from_slice(text).ok()?;
-        let authority = Authority {
-            network_keys,
-            ..Authority::default()
-        };
-        authority
-            .check_signature(&signature, &welcome_digest(text), verify)
-            .ok()?;
-        let is_ours =
-            authority.fingerprint() == self.network && certificate.subject == self.subject;
-        let trust = TrustState {
-            network_keys: authority.network_keys,
-            certificate,
-            psks,
-            network_key: None,
-            converting: None,
-        };
+        let Welcome { network_keys, certificate, psks, settings } = serde_json::from_slice(text).ok()?;
+        let authority = Authority { network_keys, ..Authority::default() };
+        authority.check_signature(&signature, &welcome_digest(text), verify).ok()?;
+        let is_ours = authority.fingerprint() == self.network && certificate.subject == self.subject;
+        let trust =
+            TrustState { network_keys: authority.network_keys, certificate, psks, network_key: None, converting: None };
         is_ours.then_some(Joined { trust, settings })
     }
 }
@@ -132,19 +104,14 @@ impl Welcome {
 /// The host that applies, if it has the invitation with this key and is at the other end of the connection.
 pub(super) fn read_application(application: &Application, key: &PublicKey) -> Option<Subject> {
     let mut reader = Reader::new(&application.body);
-    let (subject, signature) = (
-        Subject::read(&mut reader).ok()?,
-        Signature::read(&mut reader).ok()?,
-    );
-    let is_its = subject.static_key == application.static_key
-        && subject.name == weft_router::name_of_key(&subject.static_key);
+    let (subject, signature) = (Subject::read(&mut reader).ok()?, Signature::read(&mut reader).ok()?);
+    let is_its =
+        subject.static_key == application.static_key && subject.name == weft_router::name_of_key(&subject.static_key);
     (is_its && verify(key, &application_digest(&subject), &signature)).then_some(subject)
 }
 
 fn application_digest(subject: &Subject) -> Digest {
-    Hasher::new(Purpose::Application)
-        .bytes(subject.emit())
-        .finish()
+    Hasher::new(Purpose::Application).bytes(subject.emit()).finish()
 }
 
 fn welcome_digest(text: &[u8]) -> Digest {

@@ -81,21 +81,14 @@ impl Trust {
 
     /// The network key, if this host has it now.
     fn network_key(&self, state: &TrustState) -> Option<Admin> {
-        let saved = || {
-            Some(SigningKey::derive(&*unhex_key(
-                state.network_key.as_ref()?,
-            )?))
-        };
+        let saved = || Some(SigningKey::derive(&*unhex_key(state.network_key.as_ref()?)?));
         let lent = self.lent.as_ref().map(|(key, _)| key.clone());
         lent.or_else(saved).map(Admin::network_key)
     }
 
     /// The most that this host can sign as.
     fn admin(&self, state: &TrustState) -> Option<Admin> {
-        let own = self
-            .member
-            .as_ref()
-            .filter(|member| member.certificate.role == Role::Admin);
+        let own = self.member.as_ref().filter(|member| member.certificate.role == Role::Admin);
         let own = own.map(|member| Admin::host(member.key.clone(), member.certificate.clone()));
         self.network_key(state).or(own)
     }
@@ -103,20 +96,12 @@ impl Trust {
 
 /// What the certificate of a host with this identity names.
 pub(crate) fn subject(identity: &Identity, name: PeerName) -> Subject {
-    Subject {
-        name,
-        static_key: *identity.public(),
-        signing_key: SigningKey::derive(identity.secret()).public(),
-    }
+    Subject { name, static_key: *identity.public(), signing_key: SigningKey::derive(identity.secret()).public() }
 }
 
 /// The keys of the network's handshakes.
 pub(crate) fn psks(state: &TrustState) -> Vec<Psk> {
-    state
-        .psks
-        .iter()
-        .filter_map(|key| key_from_hex(key))
-        .collect()
+    state.psks.iter().filter_map(|key| key_from_hex(key)).collect()
 }
 
 /// What the objects say of hosts, and whether they have a charter.
@@ -145,24 +130,16 @@ impl Peer {
 
     /// Whether hosts need a certificate to be admitted.
     pub fn requires_certificates(&self) -> bool {
-        self.trust
-            .member
-            .as_ref()
-            .is_some_and(|member| member.is_enforced)
+        self.trust.member.as_ref().is_some_and(|member| member.is_enforced)
     }
 
     /// This host's place in the network, for a command that needs certificates to be in force.
     fn trust_state(&self) -> Result<&TrustState, Failure> {
         match self.objects.staged_trust() {
             Some(state) if self.requires_certificates() => Ok(state),
-            Some(_) => Err(Failure::unavailable(
-                "the network is still being converted to certificates",
-            )
-            .hint(
-                "`weft admin show` on the host that has begun it names the hosts that it waits for",
-            )),
-            None => Err(Failure::missing("this network has no certificates")
-                .hint("`weft admin init` converts it")),
+            Some(_) => Err(Failure::unavailable("the network is still being converted to certificates")
+                .hint("`weft admin show` on the host that has begun it names the hosts that it waits for")),
+            None => Err(Failure::missing("this network has no certificates").hint("`weft admin init` converts it")),
         }
     }
 
@@ -188,9 +165,7 @@ impl Peer {
             admin: self.trust.admin(&state),
             broken: self.config.broken,
         });
-        let has_new_keys = before
-            .as_ref()
-            .is_none_or(|it| it.authority.network_keys != state.network_keys);
+        let has_new_keys = before.as_ref().is_none_or(|it| it.authority.network_keys != state.network_keys);
         if has_void || has_new_keys {
             self.mesh.repeat_objects();
         }
@@ -204,43 +179,30 @@ impl Peer {
         };
         if !before.is_some_and(is_same) {
             let but = |rule| {
-                Arc::new(Member {
-                    is_enforced: member.is_enforced && self.config.keeps(rule),
-                    ..(*member).clone()
-                })
+                Arc::new(Member { is_enforced: member.is_enforced && self.config.keeps(rule), ..(*member).clone() })
             };
-            self.mesh
-                .set_member(but(Rule::Certificates), but(Rule::Seals), now.instant);
+            self.mesh.set_member(but(Rule::Certificates), but(Rule::Seals), now.instant);
         }
-        self.mesh
-            .router
-            .set_invitations(invitations::keys(&self.objects));
+        self.mesh.router.set_invitations(invitations::keys(&self.objects));
     }
 
     /// Drops the objects that a revoked admin has changed last, unless they were signed anew. Call every few seconds.
     pub(crate) fn drop_void_objects(&mut self, now: Instant) {
-        let can_wait = self.requires_certificates()
-            && self.objects.has_provisional()
-            && !self.mesh.router.neighbours().is_empty();
+        let can_wait =
+            self.requires_certificates() && self.objects.has_provisional() && !self.mesh.router.neighbours().is_empty();
         let since = self.trust.awaits_replacements.take().unwrap_or(now);
         if can_wait && now < since + REPLACEMENT_TIMEOUT {
             self.trust.awaits_replacements = Some(since);
         } else if can_wait {
             let dropped = self.objects.drop_provisional().join(", ");
-            warn!(
-                dropped,
-                "objects without the signature of a present admin were dropped"
-            );
+            warn!(dropped, "objects without the signature of a present admin were dropped");
         }
     }
 
     /// What is wrong with this host's place in the network.
     pub(crate) fn trust_warning(&self) -> Option<String> {
         let member = self.trust.member.as_ref()?;
-        if let Err(why) = member
-            .authority
-            .check(&member.certificate, weft_trust::assume)
-        {
+        if let Err(why) = member.authority.check(&member.certificate, weft_trust::assume) {
             return Some(format!(
                 "this host's certificate does not count, for {why}: `weft invite` on an admin host prints how to get another"
             ));

@@ -17,11 +17,7 @@ enum Outcome {
 
 /// Each case has a name and a script that prints the file, with the password in `$P`.
 const CASES: &[(&str, &str, Outcome)] = &[
-    (
-        "export",
-        r#"echo "export WEFT_PASSWORD=$P""#,
-        Outcome::Runs(""),
-    ),
+    ("export", r#"echo "export WEFT_PASSWORD=$P""#, Outcome::Runs("")),
     (
         "a byte order mark",
         r"printf '\357\273\277WEFT_PASSWORD=%s\nWEFT_ARGS=h2\n' $P",
@@ -32,16 +28,8 @@ const CASES: &[(&str, &str, Outcome)] = &[
         r"printf 'WEFT_NICKNAME=K\344se\nWEFT_PASSWORD=%s\nWEFT_ARGS=h2\n' $P",
         Outcome::Runs("weft status targets | grep -x h2; weft status | grep Käse"),
     ),
-    (
-        "a misspelt name",
-        "echo WEFT_PASSWD=$P",
-        Outcome::Refused("/etc/default/weft:1: "),
-    ),
-    (
-        "an unquoted backslash",
-        r"printf '\nWEFT_PASSWORD=%s\\x\n' $P",
-        Outcome::Refused("/etc/default/weft:2: "),
-    ),
+    ("a misspelt name", "echo WEFT_PASSWD=$P", Outcome::Refused("/etc/default/weft:1: ")),
+    ("an unquoted backslash", r"printf '\nWEFT_PASSWORD=%s\\x\n' $P", Outcome::Refused("/etc/default/weft:2: ")),
     (
         "an unclosed quote",
         r#"printf "WEFT_ARGS='h2 h3\nWEFT_PASSWORD=%s\n" $P"#,
@@ -62,11 +50,7 @@ const CASES: &[(&str, &str, Outcome)] = &[
         r"printf 'WEFT_PASSWORD=%s\nWEFT_MTUU=1300\n' $P",
         Outcome::Runs("weft status | grep '/etc/default/weft:2: WEFT_MTUU .* WEFT_MTU is'"),
     ),
-    (
-        "a wrong value",
-        r"printf 'WEFT_PASSWORD=%s\nWEFT_MTU=9\n' $P",
-        Outcome::Refused("/etc/default/weft:2: "),
-    ),
+    ("a wrong value", r"printf 'WEFT_PASSWORD=%s\nWEFT_MTU=9\n' $P", Outcome::Refused("/etc/default/weft:2: ")),
     (
         "a link that leads nowhere",
         "ln -sf /nowhere /etc/default/weft",
@@ -77,8 +61,7 @@ const CASES: &[(&str, &str, Outcome)] = &[
 /// How many of the first [`CASES`] are repeated with a unit that has systemd read the file, as earlier releases' do.
 const WITH_EARLIER_UNIT: usize = 6;
 
-const FORGET: &str =
-    "systemctl stop weft; rm -rf /var/lib/weft /run/weft/weft.containers /etc/default/weft";
+const FORGET: &str = "systemctl stop weft; rm -rf /var/lib/weft /run/weft/weft.containers /etc/default/weft";
 const PASSWORD_ID: &str = "weft password list | cut -d' ' -f1";
 
 /// Tries all cases on a machine that has the program.
@@ -113,11 +96,7 @@ pub(super) fn run(machine: &Machine<'_>) -> Result<(), String> {
 }
 
 /// Starts the service for the first time with the file of a case. `id` is that of the right password.
-fn try_case(
-    machine: &Machine<'_>,
-    (name, file, outcome): &(&str, &str, Outcome),
-    id: &str,
-) -> Result<(), String> {
+fn try_case(machine: &Machine<'_>, (name, file, outcome): &(&str, &str, Outcome), id: &str) -> Result<(), String> {
     let look = match outcome {
         Outcome::Runs(more) => {
             format!("systemctl start weft; [ \"$({PASSWORD_ID})\" = {id} ]\n{more}")
@@ -143,9 +122,7 @@ fn try_case(
 
 /// However the service is started, `pgrep` finds its three processes, and systemd finds none left over.
 fn follow_processes(machine: &Machine<'_>, id: &str) -> Result<(), String> {
-    machine.sh(&format!(
-        "{FORGET}; echo WEFT_PASSWORD={PASSWORD} >/etc/default/weft"
-    ))?;
+    machine.sh(&format!("{FORGET}; echo WEFT_PASSWORD={PASSWORD} >/etc/default/weft"))?;
     let look = "pgrep -x weft | grep -x $(systemctl show -P MainPID weft)
         for role in plugin proxy; do
             grep /weft-$role- /proc/$(pgrep -ax weft | awk \"/ $role / { print \\$1 }\")/cgroup

@@ -30,11 +30,7 @@ pub(super) fn make(suites: &[&str]) -> Result<(), String> {
 pub(super) fn image(suite: &str) -> Result<Image, String> {
     let folder = debian::cache("machines")?;
     let part = |what: &str| folder.join(format!("{suite}-{RECIPE}.{what}"));
-    let image = Image {
-        disk: part("disk"),
-        kernel: part("kernel"),
-        initrd: part("initrd"),
-    };
+    let image = Image { disk: part("disk"), kernel: part("kernel"), initrd: part("initrd") };
     if image.disk.exists() {
         return Ok(image);
     }
@@ -42,9 +38,7 @@ pub(super) fn image(suite: &str) -> Result<Image, String> {
     let root = part("root");
     // What an earlier run did not finish.
     let _ = fs::remove_dir_all(&root);
-    let made = install(suite, &root)
-        .and_then(|()| set_up(&root))
-        .and_then(|()| pack(&root, &image));
+    let made = install(suite, &root).and_then(|()| set_up(&root)).and_then(|()| pack(&root, &image));
     let removed = fs::remove_dir_all(&root).map_err(failed_at(&root));
     made.and(removed).map(|()| image)
 }
@@ -86,28 +80,17 @@ fn set_up(root: &Path) -> Result<(), String> {
     let public = fs::read_to_string(&public).map_err(failed_at(&public))?;
     write("root/.ssh/authorized_keys", &public)?;
     let hosts = (1..=9).map(|n| format!("{} h{n}\n", address(n)));
-    write(
-        "etc/hosts",
-        &format!("127.0.0.1 localhost\n{}", hosts.collect::<String>()),
-    )?;
+    write("etc/hosts", &format!("127.0.0.1 localhost\n{}", hosts.collect::<String>()))?;
     for number in 1..=9 {
         let (address, mac) = (address(number), mac(number));
-        let network = format!(
-            "[Match]\nMACAddress={mac}\n[Network]\nAddress={address}/24\nGateway=10.99.0.254\n"
-        );
+        let network = format!("[Match]\nMACAddress={mac}\n[Network]\nAddress={address}/24\nGateway=10.99.0.254\n");
         write(&format!("etc/systemd/network/h{number}.network"), &network)?;
     }
     write("etc/resolv.conf", "")?;
     // Each machine gets one of its own when it is first started.
     write("etc/machine-id", "")?;
-    write(
-        "etc/initramfs-tools/modules",
-        "virtio_pci\nvirtio_blk\next4\n",
-    )?;
-    write(
-        "etc/initramfs-tools/conf.d/small",
-        "MODULES=list\nCOMPRESS=gzip\n",
-    )?;
+    write("etc/initramfs-tools/modules", "virtio_pci\nvirtio_blk\next4\n")?;
+    write("etc/initramfs-tools/conf.d/small", "MODULES=list\nCOMPRESS=gzip\n")?;
     let mut enter = Command::new("chroot");
     enter.arg(root).args(["sh", "-ec", INITRD]);
     finish(&mut enter).map(drop)
@@ -129,17 +112,14 @@ fn pack(root: &Path, image: &Image) -> Result<(), String> {
         fs::copy(&from, to).map_err(failed_at(to))?;
     }
     let new = image.disk.with_extension("new");
-    fs::File::create(&new)
-        .and_then(|file| file.set_len(DISK))
-        .map_err(failed_at(&new))?;
+    fs::File::create(&new).and_then(|file| file.set_len(DISK)).map_err(failed_at(&new))?;
     let mut format = Command::new("mkfs.ext4");
     finish(format.args(["-q", "-F", "-d"]).arg(root).arg(&new))?;
     fs::rename(&new, &image.disk).map_err(failed_at(&image.disk))
 }
 
 /// Of the two programs that Debian's kernels bring to make an initrd, dracut has made one for any machine by then.
-const INITRD: &str =
-    "systemctl enable systemd-networkd; command -v dracut || update-initramfs -u -k all";
+const INITRD: &str = "systemctl enable systemd-networkd; command -v dracut || update-initramfs -u -k all";
 /// To be raised when anything here changes that is in the images.
 const RECIPE: u32 = 2;
 /// Bytes of the disk; what is not used takes no room.

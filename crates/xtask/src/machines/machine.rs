@@ -122,10 +122,7 @@ impl<'a> Machine<'a> {
         self.address = address(number);
         // A port that an earlier process left is not there any more when it has ended.
         let _ = finish(&mut self.lan.inside(&format!("ip link del {name}")));
-        for line in [
-            format!("ip tuntap add {name} mode tap"),
-            format!("ip link set {name} master lan up"),
-        ] {
+        for line in [format!("ip tuntap add {name} mode tap"), format!("ip link set {name} master lan up")] {
             finish(&mut self.lan.inside(&line))?;
         }
         let (disk, console) = (self.file("disk"), self.file("console"));
@@ -147,15 +144,12 @@ impl<'a> Machine<'a> {
         ));
         machine.args([
             "-append",
-            &format!("root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 systemd.hostname={name} {kernel}"),
+            &format!(
+                "root=/dev/vda rw console=ttyS0 quiet mitigations=off net.ifnames=0 systemd.hostname={name} {kernel}"
+            ),
         ]);
-        machine
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        let process = machine
-            .spawn()
-            .map_err(|e| format!("{}: {e}", words(&machine)))?;
+        machine.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        let process = machine.spawn().map_err(|e| format!("{}: {e}", words(&machine)))?;
         self.process = Some(process);
         Ok(())
     }
@@ -205,19 +199,14 @@ impl<'a> Machine<'a> {
         let mut command = self.lan.inside("timeout 300 ssh");
         self.connect(&mut command);
         command.arg(format!("root@{}", self.address)).arg("sh -e");
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let failed = |why: String| format!("{} ({}): {why}", self.name, self.suite);
         let mut child = command.spawn().map_err(|e| failed(e.to_string()))?;
         if let Some(mut input) = child.stdin.take() {
             // One that ends early says why itself.
             let _ = input.write_all(script.as_bytes());
         }
-        let output = child
-            .wait_with_output()
-            .map_err(|e| failed(e.to_string()))?;
+        let output = child.wait_with_output().map_err(|e| failed(e.to_string()))?;
         let printed = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         if output.status.success() {
             return Ok(printed);
@@ -281,10 +270,7 @@ impl<'a> Machine<'a> {
                 Ok(_) => return Ok(()),
                 Err(why) if begin.elapsed() > within => {
                     let seconds = within.as_secs();
-                    return Err(format!(
-                        "{}: not within {seconds} s: {what}; at last: {why}",
-                        self.name
-                    ));
+                    return Err(format!("{}: not within {seconds} s: {what}; at last: {why}", self.name));
                 }
                 Err(_) => thread::sleep(POLL_INTERVAL),
             }

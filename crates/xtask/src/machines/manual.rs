@@ -13,9 +13,7 @@ impl Manual {
         let mut all = Vec::new();
         for page in ["docs/install.md", "docs/docker.md"] {
             let path = project().join(page);
-            all.extend(blocks(
-                &fs::read_to_string(&path).map_err(failed_at(&path))?,
-            ));
+            all.extend(blocks(&fs::read_to_string(&path).map_err(failed_at(&path))?));
         }
         Ok(Self(all))
     }

@@ -63,10 +63,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
             return Err(why);
         }
     }
-    println!(
-        "machines: {} passed, 0 failed",
-        options.alone.len() + options.steps.len()
-    );
+    println!("machines: {} passed, 0 failed", options.alone.len() + options.steps.len());
     Ok(())
 }
 
@@ -123,22 +120,14 @@ impl<'a> Options<'a> {
                 _ => return Err(format!("what is {arg}? See cargo xtask")),
             }
         }
-        let usual = if short {
-            "bookworm,trixie"
-        } else {
-            "bookworm,trixie,sid"
-        };
+        let usual = if short { "bookworm,trixie" } else { "bookworm,trixie,sid" };
         let mut steps: Vec<&Step> = STEPS.iter().filter(|step| step.always || !short).collect();
         if let Some(chosen) = chosen {
             // Nothing can happen to what is not installed.
             steps = vec![&STEPS[0]];
             for number in chosen.split(',') {
                 let last = STEPS.len();
-                let at = number
-                    .parse()
-                    .ok()
-                    .filter(|n: &usize| *n >= 2)
-                    .map(|n| n - 1);
+                let at = number.parse().ok().filter(|n: &usize| *n >= 2).map(|n| n - 1);
                 let unknown = || format!("--steps takes numbers from 2 to {last}, not {number:?}");
                 steps.push(at.and_then(|at| STEPS.get(at)).ok_or_else(unknown)?);
             }
@@ -150,19 +139,9 @@ impl<'a> Options<'a> {
         }
         let suites: Vec<&str> = suites.unwrap_or(usual).split(',').collect();
         if suites.len() < 2 && !images {
-            return Err(format!(
-                "a network takes at least two machines, such as {usual}"
-            ));
+            return Err(format!("a network takes at least two machines, such as {usual}"));
         }
-        Ok(Self {
-            short,
-            alone,
-            hold,
-            images,
-            upgrades,
-            steps,
-            suites,
-        })
+        Ok(Self { short, alone, hold, images, upgrades, steps, suites })
     }
 }
 
@@ -175,11 +154,7 @@ struct Step {
 }
 
 const STEPS: &[Step] = &[
-    Step {
-        name: "service and Docker by the manual",
-        always: true,
-        work: |site| site.install(),
-    },
+    Step { name: "service and Docker by the manual", always: true, work: |site| site.install() },
     Step {
         name: "the service is restarted on all machines",
         always: true,
@@ -190,31 +165,15 @@ const STEPS: &[Step] = &[
         always: false,
         work: |site| site.sh_on_all("systemctl restart docker"),
     },
-    Step {
-        name: "a machine is rebooted",
-        always: false,
-        work: |site| site.reboot(),
-    },
-    Step {
-        name: "the subnet is trusted for a while",
-        always: false,
-        work: |site| site.trust(),
-    },
-    Step {
-        name: "a firewall denies what comes in",
-        always: true,
-        work: |site| site.firewall(),
-    },
+    Step { name: "a machine is rebooted", always: false, work: |site| site.reboot() },
+    Step { name: "the subnet is trusted for a while", always: false, work: |site| site.trust() },
+    Step { name: "a firewall denies what comes in", always: true, work: |site| site.firewall() },
     Step {
         name: "the power fails, and one machine is back before the others",
         always: true,
         work: |site| site.power_cut(),
     },
-    Step {
-        name: "a machine gets another address",
-        always: false,
-        work: |site| site.renumber(),
-    },
+    Step { name: "a machine gets another address", always: false, work: |site| site.renumber() },
     Step {
         name: "the package takes the place of what was installed by hand, and the machines are rebooted",
         always: false,
@@ -225,21 +184,9 @@ const STEPS: &[Step] = &[
         always: false,
         work: |site| site.upgrade_package(),
     },
-    Step {
-        name: "the image by the manual takes the service's place",
-        always: false,
-        work: |site| site.image(),
-    },
-    Step {
-        name: "the release's image takes that one's place",
-        always: false,
-        work: |site| site.released_image(),
-    },
-    Step {
-        name: "a policy shuts all containers for a while",
-        always: true,
-        work: |site| site.policy(),
-    },
+    Step { name: "the image by the manual takes the service's place", always: false, work: |site| site.image() },
+    Step { name: "the release's image takes that one's place", always: false, work: |site| site.released_image() },
+    Step { name: "a policy shuts all containers for a while", always: true, work: |site| site.policy() },
 ];
 
 /// All machines, and what is on them.
@@ -254,16 +201,11 @@ struct Site<'a> {
 impl<'a> Site<'a> {
     fn new(lan: &'a Lan, suites: &[&str], weft: &Path, least: f64) -> Result<Self, String> {
         image::make(suites)?;
-        let machines = suites
-            .iter()
-            .enumerate()
-            .map(|(at, suite)| Machine::new(lan, at + 1, suite));
+        let machines = suites.iter().enumerate().map(|(at, suite)| Machine::new(lan, at + 1, suite));
         let mut site = Self {
             machines: machines.collect::<Result<_, _>>()?,
             manual: Manual::read()?,
-            password: finish(Command::new(weft).arg("password"))?
-                .trim()
-                .to_owned(),
+            password: finish(Command::new(weft).arg("password"))?.trim().to_owned(),
             least,
         };
         site.start(0..suites.len())?;
@@ -278,9 +220,7 @@ impl<'a> Site<'a> {
     fn take(&mut self, step: &Step) -> Result<(), String> {
         let begin = Instant::now();
         (step.work)(self).map_err(|why| format!("{}: {why}", step.name))?;
-        let found = self
-            .check()
-            .map_err(|why| format!("after \"{}\": {why}", step.name))?;
+        let found = self.check().map_err(|why| format!("after \"{}\": {why}", step.name))?;
         let seconds = begin.elapsed().as_secs_f64();
         println!("== {}: {found} ({seconds:.0} s)", step.name);
         Ok(())
@@ -292,17 +232,12 @@ impl<'a> Site<'a> {
         for machine in &self.machines {
             println!("  {}", machine.look_in());
         }
-        io::stdin()
-            .read_line(&mut String::new())
-            .map_err(|e| e.to_string())?;
+        io::stdin().read_line(&mut String::new()).map_err(|e| e.to_string())?;
         Ok(())
     }
 
     /// Does something on all machines at once, and returns the first error.
-    fn on_all<R: Send>(
-        &self,
-        work: impl Fn(&Machine<'a>) -> Result<R, String> + Sync,
-    ) -> Result<(), String> {
+    fn on_all<R: Send>(&self, work: impl Fn(&Machine<'a>) -> Result<R, String> + Sync) -> Result<(), String> {
         in_parallel(&self.machines, work).map(drop)
     }
 
@@ -315,9 +250,7 @@ impl<'a> Site<'a> {
         for machine in &mut self.machines[which.clone()] {
             machine.switch_on(Clock::Host)?;
         }
-        self.machines[which]
-            .iter()
-            .try_for_each(Machine::wait_until_up)
+        self.machines[which].iter().try_for_each(Machine::wait_until_up)
     }
 
     /// What a reader has before the first command of the manual: the built project, and an image called `alpine`.
@@ -342,14 +275,8 @@ impl<'a> Site<'a> {
     fn by_manual(&self, machine: &Machine<'_>, with: &str) -> Result<String, String> {
         let number = machine.number;
         let commands = self.manual.commands(with)?;
-        let commands = commands
-            .replace("HOST1", "h1")
-            .replace("HOST2", "h2")
-            .replace("app01", &format!("app{number}"));
-        machine.sh(&format!(
-            "cd weft; export WEFT_PASSWORD={}\n{commands}",
-            self.password
-        ))
+        let commands = commands.replace("HOST1", "h1").replace("HOST2", "h2").replace("app01", &format!("app{number}"));
+        machine.sh(&format!("cd weft; export WEFT_PASSWORD={}\n{commands}", self.password))
     }
 
     fn install(&mut self) -> Result<(), String> {
@@ -362,7 +289,9 @@ impl<'a> Site<'a> {
             let number = machine.number;
             // What people rely on after a reboot.
             machine.sh(&format!("docker update --restart=always app{number}"))?;
-            machine.sh(&format!("docker run -d --restart=always --net weft $(weft dns-args) --name db{number} alpine tail -f /dev/null"))
+            machine.sh(&format!(
+                "docker run -d --restart=always --net weft $(weft dns-args) --name db{number} alpine tail -f /dev/null"
+            ))
         })
     }
 
@@ -374,9 +303,7 @@ impl<'a> Site<'a> {
 
     /// Each kernel has to carry frames by VXLAN, and to check the reverse path of their senders.
     fn trust(&mut self) -> Result<(), String> {
-        self.sh_on_all(
-            "echo WEFT_TRUSTED_SUBNETS=10.99.0.0/24 >>/etc/default/weft; systemctl restart weft",
-        )?;
+        self.sh_on_all("echo WEFT_TRUSTED_SUBNETS=10.99.0.0/24 >>/etc/default/weft; systemctl restart weft")?;
         let look = "weft status connections | grep 'unencrypted fastdp' && nft list table inet weft | grep 'fib saddr'";
         self.on_all(|machine| machine.wait("the fast datapath is guarded", BOOTED, look))?;
         self.check()?;
@@ -430,9 +357,7 @@ impl<'a> Site<'a> {
     /// Every container runs and reaches every other one by name, and frames flow; in words.
     fn check(&self) -> Result<String, String> {
         let numbers = 1..=self.machines.len();
-        let names: Vec<String> = numbers
-            .flat_map(|n| [format!("db{n}"), format!("app{n}")])
-            .collect();
+        let names: Vec<String> = numbers.flat_map(|n| [format!("db{n}"), format!("app{n}")]).collect();
         let names = names.join(" ");
         self.on_all(|machine| {
             let number = machine.number;
@@ -444,18 +369,13 @@ impl<'a> Site<'a> {
             );
             machine.wait("all containers reach each other by name", SOON, &look)
         })?;
-        let address = self.machines[1].sh(
-            "docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' db2",
-        )?;
+        let address =
+            self.machines[1].sh("docker inspect -f '{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' db2")?;
         let begin = Instant::now();
         loop {
             // One right after the other: how fast emulated machines are depends on what else runs.
             let plain = rate(&self.machines, "", &self.machines[1].address)?;
-            let rate = rate(
-                &self.machines,
-                "nsenter -n -t $(docker inspect -f {{.State.Pid}} db$N)",
-                &address,
-            )?;
+            let rate = rate(&self.machines, "nsenter -n -t $(docker inspect -f {{.State.Pid}} db$N)", &address)?;
             let found = format!("{rate:.1} Mbit/s of {plain:.0} without weft");
             if rate >= plain * self.least {
                 return Ok(found);

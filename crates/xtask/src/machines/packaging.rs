@@ -29,23 +29,13 @@ impl Site<'_> {
         last.put(&image::router(&program()?)?, "weft/image.tar")?;
         last.sh("docker rm -f weft && iptables -F DOCKER-USER")?;
         let commands = self.manual.commands(RUN_IMAGE)?.replace("HOST1", "h1");
-        let load = concat!(
-            "docker load -i image.tar && docker tag weft:",
-            env!("CARGO_PKG_VERSION"),
-            " weft"
-        );
+        let load = concat!("docker load -i image.tar && docker tag weft:", env!("CARGO_PKG_VERSION"), " weft");
         let commands = commands.replace("docker build -t weft .", load);
-        last.sh(&format!(
-            "cd weft; export WEFT_PASSWORD={}; {commands}",
-            self.password
-        ))?;
+        last.sh(&format!("cd weft; export WEFT_PASSWORD={}; {commands}", self.password))?;
         let has_rule = "iptables -S DOCKER-USER | grep -w weft";
         last.wait("weft's rule is back", BOOTED, has_rule)?;
         let bytes = last.sh("docker save weft | wc -c; docker save weft | gzip | wc -c")?;
-        println!(
-            "== its bytes, plain and compressed: {}",
-            bytes.replace('\n', " ")
-        );
+        println!("== its bytes, plain and compressed: {}", bytes.replace('\n', " "));
         Ok(())
     }
 
@@ -55,11 +45,8 @@ impl Site<'_> {
         self.on_all(|machine| {
             machine.put(&package, "weft.deb")?;
             let printed = machine.sh(INSTALL)?;
-            let advice = printed
-                .lines()
-                .find_map(|line| line.split_once("until you run: "));
-            let (_, advice) =
-                advice.ok_or_else(|| format!("it does not say what to do:\n{printed}"))?;
+            let advice = printed.lines().find_map(|line| line.split_once("until you run: "));
+            let (_, advice) = advice.ok_or_else(|| format!("it does not say what to do:\n{printed}"))?;
             machine.sh(advice).map(drop)
         })?;
         for at in 0..self.machines.len() {

@@ -18,19 +18,11 @@ pub(super) fn run(count: usize) -> Result<(), String> {
     machine.switch_on(Clock::Instructions)?;
     let folder = lan.folder.join("upgrades");
     let packages = later_versions(&package, count, &folder)?;
-    finish(
-        Command::new("strip")
-            .arg("-o")
-            .arg(folder.join("netns"))
-            .arg(helper),
-    )?;
+    finish(Command::new("strip").arg("-o").arg(folder.join("netns")).arg(helper))?;
     machine.wait_until_up()?;
     machine.put(&folder, "")?;
     machine.put(&project().join("tests/release/upgrades.sh"), "upgrades/")?;
-    machine.run(&format!(
-        "cd upgrades && ./upgrades.sh ./netns {}",
-        packages.join(" ")
-    ))?;
+    machine.run(&format!("cd upgrades && ./upgrades.sh ./netns {}", packages.join(" ")))?;
     println!("machines: {count} upgrades passed, 0 failed");
     Ok(())
 }
@@ -38,30 +30,17 @@ pub(super) fn run(count: usize) -> Result<(), String> {
 /// Fills a folder with the package and `count` ever newer copies of it, and returns their paths within it.
 fn later_versions(package: &Path, count: usize, folder: &Path) -> Result<Vec<String>, String> {
     let root = folder.with_extension("root");
-    finish(
-        Command::new("dpkg-deb")
-            .arg("--raw-extract")
-            .arg(package)
-            .arg(&root),
-    )?;
+    finish(Command::new("dpkg-deb").arg("--raw-extract").arg(package).arg(&root))?;
     fs::create_dir_all(folder).map_err(failed_at(folder))?;
     let file = root.join("DEBIAN/control");
     let control = fs::read_to_string(&file).map_err(failed_at(&file))?;
     let version = concat!("Version: ", env!("CARGO_PKG_VERSION"));
     let build = |number| {
         let name = format!("./{number}.deb");
-        write_file(
-            &file,
-            control.replace(version, &format!("{version}.{number}")),
-        )?;
+        write_file(&file, control.replace(version, &format!("{version}.{number}")))?;
         // An emulated processor takes long to unpack xz.
         let mut build = Command::new("dpkg-deb");
-        finish(
-            build
-                .args(["-Zgzip", "-z1", "--build"])
-                .arg(&root)
-                .arg(folder.join(&name)),
-        )?;
+        finish(build.args(["-Zgzip", "-z1", "--build"]).arg(&root).arg(folder.join(&name)))?;
         Ok(name)
     };
     (0..=count).map(build).collect()

@@ -24,18 +24,8 @@ pub(super) enum Load {
     RoundTrip,
 }
 
-const fn case(
-    name: &'static str,
-    load: Load,
-    has_offloads: bool,
-    drops: Option<&'static str>,
-) -> Case {
-    Case {
-        name,
-        load,
-        has_offloads,
-        drops,
-    }
+const fn case(name: &'static str, load: Load, has_offloads: bool, drops: Option<&'static str>) -> Case {
+    Case { name, load, has_offloads, drops }
 }
 
 /// The last one leaves the contenders without UDP.
@@ -44,19 +34,9 @@ pub(super) const CASES: [Case; 10] = [
     case("4 streams", Load::Streams(4), true, None),
     case("64-byte UDP, 1000/s", Load::SmallPackets, true, None),
     case("round trip, µs", Load::RoundTrip, true, None),
-    case(
-        "no offloads: 1 stream, Gbit/s",
-        Load::Streams(1),
-        false,
-        None,
-    ),
+    case("no offloads: 1 stream, Gbit/s", Load::Streams(1), false, None),
     case("no offloads: 4 streams", Load::Streams(4), false, None),
-    case(
-        "no offloads: 64-byte UDP, 1000/s",
-        Load::SmallPackets,
-        false,
-        None,
-    ),
+    case("no offloads: 64-byte UDP, 1000/s", Load::SmallPackets, false, None),
     case("no offloads: round trip, µs", Load::RoundTrip, false, None),
     case(
         "0.2 Gbit/s for each UDP flow: 8 streams",
@@ -64,12 +44,7 @@ pub(super) const CASES: [Case; 10] = [
         true,
         Some("meter flows { udp sport . udp dport limit rate over 25000000 bytes/second }"),
     ),
-    case(
-        "UDP blocked: 1 stream",
-        Load::Streams(1),
-        true,
-        Some("meta l4proto udp"),
-    ),
+    case("UDP blocked: 1 stream", Load::Streams(1), true, Some("meta l4proto udp")),
 ];
 
 const SECONDS: u8 = 3;
@@ -77,19 +52,13 @@ const SECONDS: u8 = 3;
 impl Case {
     /// `None` if the containers do not reach each other.
     pub(super) fn measure(&self, hosts: &mut Hosts) -> Result<Option<f64>, String> {
-        let (on, off) = if self.has_offloads {
-            ("on", "off")
-        } else {
-            ("off", "on")
-        };
+        let (on, off) = if self.has_offloads { ("on", "off") } else { ("off", "on") };
         hosts.run_on_both(&format!("ethtool -K u0 tso {on} gso {on} tx-udp-segmentation {on} tx-udp_tnl-segmentation {on} tx-udp_tnl-csum-segmentation {on} gro {off}"))?;
         let Some(drops) = self.drops else {
             return self.load.measure(hosts).map(Some);
         };
         let chain = "chain in { type filter hook prerouting priority -400;";
-        hosts.run_on_both(&format!(
-            "nft 'table inet bench {{ {chain} iifname u0 {drops} drop; }}; }}'"
-        ))?;
+        hosts.run_on_both(&format!("nft 'table inet bench {{ {chain} iifname u0 {drops} drop; }}; }}'"))?;
         let value = hosts.are_joined(8).then(|| self.load.measure(hosts));
         hosts.run_on_both("nft delete table inet bench")?;
         value.transpose()
@@ -113,13 +82,8 @@ impl Load {
                 // A second server finds the port taken, and ends.
                 hosts.spawn("c2", "sockperf server -p 11111")?;
                 hosts.wait("c2", "ss -Hlun | grep -q :11111")?;
-                let report = hosts.run(
-                    "c1",
-                    "sockperf ping-pong -i 10.32.0.2 -p 11111 -t 1 -m 64 --full-rtt",
-                )?;
-                let median = report
-                    .lines()
-                    .find(|line| line.contains("percentile 50.000"));
+                let report = hosts.run("c1", "sockperf ping-pong -i 10.32.0.2 -p 11111 -t 1 -m 64 --full-rtt")?;
+                let median = report.lines().find(|line| line.contains("percentile 50.000"));
                 let median = median.and_then(|line| line.rsplit(' ').next()?.parse().ok());
                 median.ok_or_else(|| format!("sockperf says no median:\n{report}"))
             }
@@ -132,12 +96,8 @@ fn iperf(hosts: &mut Hosts, options: &str) -> Result<Value, String> {
     hosts.wait("c2", "! ss -Hltn | grep -q :5201")?;
     hosts.spawn("c2", "iperf3 -s -1")?;
     hosts.wait("c2", "ss -Hltn | grep -q :5201")?;
-    let report = hosts.run(
-        "c1",
-        &format!("timeout 60 iperf3 -J -t{SECONDS} -c 10.32.0.2 {options}"),
-    )?;
-    let mut report: Value =
-        serde_json::from_str(&report).map_err(|error| format!("iperf3: {error}"))?;
+    let report = hosts.run("c1", &format!("timeout 60 iperf3 -J -t{SECONDS} -c 10.32.0.2 {options}"))?;
+    let mut report: Value = serde_json::from_str(&report).map_err(|error| format!("iperf3: {error}"))?;
     match report["error"].as_str() {
         Some(error) => Err(format!("iperf3: {error}")),
         None => Ok(report["end"].take()),
@@ -145,7 +105,5 @@ fn iperf(hosts: &mut Hosts, options: &str) -> Result<Value, String> {
 }
 
 fn number(value: &Value) -> Result<f64, String> {
-    value
-        .as_f64()
-        .ok_or_else(|| format!("iperf3 says {value} in place of a number"))
+    value.as_f64().ok_or_else(|| format!("iperf3 says {value} in place of a number"))
 }

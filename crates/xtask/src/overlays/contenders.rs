@@ -17,36 +17,20 @@ pub(super) struct Contender {
 }
 
 pub(super) const CONTENDERS: [Contender; 6] = [
-    Contender {
-        name: "weft",
-        is_there: |_| true,
-        set_up: |hosts, programs| weft(hosts, &programs.weft, ""),
-    },
+    Contender { name: "weft", is_there: |_| true, set_up: |hosts, programs| weft(hosts, &programs.weft, "") },
     Contender {
         name: "weft, last release",
         is_there: |programs| programs.released.exists(),
         set_up: |hosts, programs| weft(hosts, &programs.released, ""),
     },
-    Contender {
-        name: "wireguard-go",
-        is_there: Programs::has_peers,
-        set_up: wireguard,
-    },
-    Contender {
-        name: "nebula",
-        is_there: Programs::has_peers,
-        set_up: nebula,
-    },
+    Contender { name: "wireguard-go", is_there: Programs::has_peers, set_up: wireguard },
+    Contender { name: "nebula", is_there: Programs::has_peers, set_up: nebula },
     Contender {
         name: "trusted subnet",
         is_there: |_| true,
         set_up: |hosts, programs| weft(hosts, &programs.weft, "--trusted-subnets 192.168.99.0/24"),
     },
-    Contender {
-        name: "kernel VXLAN",
-        is_there: |_| true,
-        set_up: |hosts, _| vxlan(hosts),
-    },
+    Contender { name: "kernel VXLAN", is_there: |_| true, set_up: |hosts, _| vxlan(hosts) },
 ];
 
 /// Where the contenders' programs are.
@@ -83,32 +67,15 @@ impl Programs {
 fn weft(hosts: &mut Hosts, program: &Path, flags: &str) -> Result<(), String> {
     let weft = |n| format!("{} --socket $PWD/{n}.sock", program.display());
     for (n, _) in SIDES {
-        let own =
-            format!("--nickname host{n} --state-dir $PWD/state{n} --no-plugin --no-proxy {flags}");
-        let launch = format!(
-            "{} launch --foreground --password a-benchmark-password {own} 192.168.99.1",
-            weft(n)
-        );
+        let own = format!("--nickname host{n} --state-dir $PWD/state{n} --no-plugin --no-proxy {flags}");
+        let launch = format!("{} launch --foreground --password a-benchmark-password {own} 192.168.99.1", weft(n));
         hosts.spawn(&format!("host{n}"), &launch)?;
     }
-    let ready = if flags.is_empty() {
-        "established"
-    } else {
-        "established.*fastdp"
-    };
+    let ready = if flags.is_empty() { "established" } else { "established.*fastdp" };
     for (n, _) in SIDES {
         let (host, container) = (format!("host{n}"), namespace(&format!("c{n}")));
-        hosts.wait(
-            &host,
-            &format!(
-                "{} status connections | grep -v 'no fastdp' | grep -q '{ready}'",
-                weft(n)
-            ),
-        )?;
-        hosts.run(
-            &host,
-            &format!("{} attach 10.32.0.{n}/24 netns:{container}", weft(n)),
-        )?;
+        hosts.wait(&host, &format!("{} status connections | grep -v 'no fastdp' | grep -q '{ready}'", weft(n)))?;
+        hosts.run(&host, &format!("{} attach 10.32.0.{n}/24 netns:{container}", weft(n)))?;
     }
     Ok(())
 }
@@ -145,15 +112,9 @@ fn wireguard(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
         let socket = PathBuf::from(format!("/var/run/wireguard/{link}.sock"));
         // One that was killed in an earlier round has left its socket.
         let _ = std::fs::remove_file(&socket);
-        hosts.spawn(
-            &host,
-            &format!("{}/wireguard-go -f {link}", programs.peers.display()),
-        )?;
+        hosts.spawn(&host, &format!("{}/wireguard-go -f {link}", programs.peers.display()))?;
         hosts.wait(&host, &format!("test -S {}", socket.display()))?;
-        let ([private, _], [_, public]) = (
-            WIREGUARD_KEYS[usize::from(n - 1)],
-            WIREGUARD_KEYS[usize::from(other - 1)],
-        );
+        let ([private, _], [_, public]) = (WIREGUARD_KEYS[usize::from(n - 1)], WIREGUARD_KEYS[usize::from(other - 1)]);
         let settings = format!(
             "set=1\nprivate_key={private}\nlisten_port=51820\npublic_key={public}\nendpoint=192.168.99.{other}:51820\nallowed_ip=10.32.0.0/24\n\n"
         );
@@ -174,10 +135,7 @@ fn nebula(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
     hosts.run("host1", &format!("{programs}/nebula-cert ca -name bench"))?;
     for (n, other) in SIDES {
         let host = format!("host{n}");
-        hosts.run(
-            &host,
-            &format!("{programs}/nebula-cert sign -name {n} -ip 10.32.0.{n}/24"),
-        )?;
+        hosts.run(&host, &format!("{programs}/nebula-cert sign -name {n} -ip 10.32.0.{n}/24"))?;
         let any = "[{port: any, proto: any, host: any}]";
         let settings = format!(
             "pki: {{ca: ca.crt, cert: {n}.crt, key: {n}.key}}
@@ -198,10 +156,7 @@ firewall: {{outbound: {any}, inbound: {any}}}
 /// Moves a tunnel's device into the container. That spares it the bridge and the veth that the others pass.
 fn give_to_container(hosts: &Hosts, n: u8, link: &str) -> Result<(), String> {
     let container = namespace(&format!("c{n}"));
-    hosts.run(
-        &format!("host{n}"),
-        &format!("ip link set {link} netns {container}"),
-    )?;
+    hosts.run(&format!("host{n}"), &format!("ip link set {link} netns {container}"))?;
     address(hosts, n, link, 1420)
 }
 

@@ -32,26 +32,14 @@ impl Hosts {
     pub(super) fn new() -> Result<Self, String> {
         let folder = std::env::temp_dir().join(namespace("files"));
         fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
-        let hosts = Self {
-            folder,
-            daemons: Vec::new(),
-        };
+        let hosts = Self { folder, daemons: Vec::new() };
         for place in PLACES {
             finish(Command::new("ip").args(["netns", "add", &namespace(place)]))?;
             hosts.run(place, SETTINGS)?;
         }
-        hosts.run(
-            "host1",
-            &format!(
-                "ip link add u0 type veth peer name u0 netns {}",
-                namespace("host2")
-            ),
-        )?;
+        hosts.run("host1", &format!("ip link add u0 type veth peer name u0 netns {}", namespace("host2")))?;
         for (n, _) in SIDES {
-            hosts.run(
-                &format!("host{n}"),
-                &format!("ip addr add 192.168.99.{n}/24 dev u0; ip link set u0 up"),
-            )?;
+            hosts.run(&format!("host{n}"), &format!("ip addr add 192.168.99.{n}/24 dev u0; ip link set u0 up"))?;
         }
         Ok(hosts)
     }
@@ -63,17 +51,14 @@ impl Hosts {
 
     /// The same on both hosts.
     pub(super) fn run_on_both(&self, script: &str) -> Result<(), String> {
-        SIDES
-            .iter()
-            .try_for_each(|(n, _)| self.run(&format!("host{n}"), script).map(drop))
+        SIDES.iter().try_for_each(|(n, _)| self.run(&format!("host{n}"), script).map(drop))
     }
 
     /// Starts a program that runs until the hosts go.
     pub(super) fn spawn(&mut self, place: &str, program: &str) -> Result<(), String> {
         let mut command = self.command(place, &format!("exec {program}"));
         let daemon = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        self.daemons
-            .push(daemon.map_err(|error| format!("{program}: {error}"))?);
+        self.daemons.push(daemon.map_err(|error| format!("{program}: {error}"))?);
         Ok(())
     }
 

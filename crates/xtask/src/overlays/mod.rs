@@ -18,9 +18,7 @@ type Row = (&'static str, Vec<Option<f64>>);
 
 /// Measures those contenders that can be had and have `filter` in their names, and writes a table and a chart.
 pub(crate) fn measure(rounds: &str, filter: &str) -> Result<(), String> {
-    let rounds: usize = rounds
-        .parse()
-        .map_err(|_| format!("{rounds} is not a number of rounds"))?;
+    let rounds: usize = rounds.parse().map_err(|_| format!("{rounds} is not a number of rounds"))?;
     needs_namespaces()?;
     install_packages(&[
         ("iperf3", "iperf3"),
@@ -29,12 +27,8 @@ pub(crate) fn measure(rounds: &str, filter: &str) -> Result<(), String> {
         ("ping", "iputils-ping"),
     ])?;
     let programs = Programs::get()?;
-    let chosen = CONTENDERS
-        .iter()
-        .filter(|one| one.name.contains(filter) && (one.is_there)(&programs));
-    let mut results: Vec<_> = chosen
-        .map(|one| (one, vec![Vec::new(); CASES.len()]))
-        .collect();
+    let chosen = CONTENDERS.iter().filter(|one| one.name.contains(filter) && (one.is_there)(&programs));
+    let mut results: Vec<_> = chosen.map(|one| (one, vec![Vec::new(); CASES.len()])).collect();
     for round in 1..=rounds {
         for (contender, by_case) in &mut results {
             let mut hosts = Hosts::new()?;
@@ -52,16 +46,10 @@ pub(crate) fn measure(rounds: &str, filter: &str) -> Result<(), String> {
         }
     }
     let medians = |by_case: Vec<Vec<f64>>| by_case.into_iter().map(median).collect();
-    let rows: Vec<Row> = results
-        .into_iter()
-        .map(|(one, all)| (one.name, medians(all)))
-        .collect();
+    let rows: Vec<Row> = results.into_iter().map(|(one, all)| (one.name, medians(all))).collect();
     let (folder, table) = (built("bench")?, report::table(&rows));
     write_file(&folder.join("performance.md"), &table)?;
     write_file(&folder.join("performance.svg"), report::chart(&rows))?;
-    println!(
-        "\n{table}\nThe table and a chart are in {}",
-        folder.display()
-    );
+    println!("\n{table}\nThe table and a chart are in {}", folder.display());
     Ok(())
 }

@@ -19,8 +19,7 @@ pub(super) fn table(rows: &[Row]) -> String {
         let cells: Vec<_> = rows.iter().map(cell).collect();
         format!("| {first} | {} |\n", cells.join(" | "))
     };
-    let mut table =
-        line("", &|(name, _)| (*name).to_owned()) + &line("---", &|_| "---:".to_owned());
+    let mut table = line("", &|(name, _)| (*name).to_owned()) + &line("---", &|_| "---:".to_owned());
     for (at, case) in CASES.iter().enumerate() {
         table += &line(case.name, &|(_, values)| figure(values[at]));
     }
@@ -34,32 +33,18 @@ const LINE: usize = 20;
 
 /// A panel of bars for each case with streams, two abreast.
 pub(super) fn chart(rows: &[Row]) -> String {
-    let cases = CASES
-        .iter()
-        .enumerate()
-        .filter(|(_, case)| matches!(case.load, Load::Streams(_)));
+    let cases = CASES.iter().enumerate().filter(|(_, case)| matches!(case.load, Load::Streams(_)));
     let panel_height = (rows.len() + 2) * LINE;
     let (mut shapes, mut height) = (String::new(), 0);
     for (panel, (at, case)) in cases.enumerate() {
-        let (left, top) = (
-            10 + panel % 2 * PANEL_WIDTH,
-            LINE + panel / 2 * panel_height,
-        );
+        let (left, top) = (10 + panel % 2 * PANEL_WIDTH, LINE + panel / 2 * panel_height);
         let title = case.name.trim_end_matches(", Gbit/s");
-        shapes +=
-            &format!("<text x='{left}' y='{top}' font-weight='bold'>{title}, Gbit/s</text>\n");
-        let most = rows
-            .iter()
-            .filter_map(|(_, values)| values[at])
-            .fold(f64::MIN_POSITIVE, f64::max);
+        shapes += &format!("<text x='{left}' y='{top}' font-weight='bold'>{title}, Gbit/s</text>\n");
+        let most = rows.iter().filter_map(|(_, values)| values[at]).fold(f64::MIN_POSITIVE, f64::max);
         for ((name, values), line) in rows.iter().zip(1..) {
             let (x, y) = (left + LABEL_WIDTH, top + line * LINE);
             let width = (values[at].unwrap_or(0.0) / most * LONGEST_BAR) as usize;
-            let colour = if *name == "weft" {
-                "#1f6feb"
-            } else {
-                "#a8b1bb"
-            };
+            let colour = if *name == "weft" { "#1f6feb" } else { "#a8b1bb" };
             shapes += &format!(
                 "<text x='{left}' y='{y}'>{name}</text><rect x='{x}' y='{}' width='{width}' height='14' fill='{colour}'/><text x='{}' y='{y}'>{}</text>\n",
                 y - 12,

@@ -20,32 +20,16 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Builds the release, and installs and runs its parts if `tries`.
 pub(crate) fn build(tries: bool) -> Result<(), String> {
     let folder = fresh("dist")?;
-    let programs = Platform::ALL
-        .iter()
-        .map(|platform| platform.program())
-        .collect::<Result<Vec<_>, _>>()?;
+    let programs = Platform::ALL.iter().map(|platform| platform.program()).collect::<Result<Vec<_>, _>>()?;
     for program in &programs {
         archive(program)?;
         package::deb(program)?;
         package::rpm(program)?;
         image::router(program)?;
     }
-    finish(
-        Command::new(chart::helm()?)
-            .arg("package")
-            .arg(project().join(chart::CHART))
-            .current_dir(&folder),
-    )?;
-    copy(
-        &project().join("dist/kubernetes.yaml"),
-        &folder.join("kubernetes.yaml"),
-        0o644,
-    )?;
-    let sums = finish(
-        Command::new("sh")
-            .args(["-c", "sha256sum -- *"])
-            .current_dir(&folder),
-    )?;
+    finish(Command::new(chart::helm()?).arg("package").arg(project().join(chart::CHART)).current_dir(&folder))?;
+    copy(&project().join("dist/kubernetes.yaml"), &folder.join("kubernetes.yaml"), 0o644)?;
+    let sums = finish(Command::new("sh").args(["-c", "sha256sum -- *"]).current_dir(&folder))?;
     write_file(&folder.join("SHA256SUMS"), &sums)?;
     print!("release: in target/dist\n{sums}");
     if tries { trial::run(&folder) } else { Ok(()) }
@@ -55,19 +39,8 @@ pub(crate) fn build(tries: bool) -> Result<(), String> {
 fn archive(program: &Program) -> Result<(), String> {
     let folder = fresh("stage/archive")?;
     copy(&program.file, &folder.join("weft"), 0o755)?;
-    write(
-        &folder.join("NOTICES"),
-        notices::of(program.platform)?,
-        0o644,
-    )?;
-    tar(
-        &folder,
-        &["-z", "weft", "NOTICES"],
-        &output(&format!(
-            "weft-{VERSION}-{}.tar.gz",
-            program.platform.machine
-        ))?,
-    )
+    write(&folder.join("NOTICES"), notices::of(program.platform)?, 0o644)?;
+    tar(&folder, &["-z", "weft", "NOTICES"], &output(&format!("weft-{VERSION}-{}.tar.gz", program.platform.machine))?)
 }
 
 /// Where a part of the release goes.
@@ -88,16 +61,7 @@ fn fresh(name: &str) -> Result<PathBuf, String> {
 /// An archive that depends on nothing but the files' contents and modes.
 fn tar(folder: &Path, args: &[&str], to: &Path) -> Result<(), String> {
     let mut tar = Command::new("tar");
-    tar.args([
-        "-c",
-        "--sort=name",
-        "--mtime=@0",
-        "--owner=0",
-        "--group=0",
-        "--numeric-owner",
-        "-f",
-    ])
-    .arg(to);
+    tar.args(["-c", "--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner", "-f"]).arg(to);
     finish(tar.arg("-C").arg(folder).args(args)).map(drop)
 }
 

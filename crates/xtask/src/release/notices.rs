@@ -37,40 +37,18 @@ Copyright (c) The Rust Project Contributors, under the Apache License 2.0.
     let mut texts: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (text, whose) in [
         (project().join("LICENSE"), "weft"),
-        (
-            "/usr/share/common-licenses/LGPL-2.1".into(),
-            "GNU C Library",
-        ),
-        (
-            Path::new("/usr/share/doc")
-                .join(platform.libc())
-                .join("copyright"),
-            "GNU C Library",
-        ),
+        ("/usr/share/common-licenses/LGPL-2.1".into(), "GNU C Library"),
+        (Path::new("/usr/share/doc").join(platform.libc()).join("copyright"), "GNU C Library"),
     ] {
-        texts
-            .entry(read(&text)?)
-            .or_default()
-            .insert(whose.to_owned());
+        texts.entry(read(&text)?).or_default().insert(whose.to_owned());
     }
     for package in crates(platform)? {
         let field = |key: &str| package[key].as_str().unwrap_or_default();
-        let name = format!(
-            "{} {} ({})",
-            field("name"),
-            field("version"),
-            field("license")
-        );
+        let name = format!("{} {} ({})", field("name"), field("version"), field("license"));
         let files = licences(&Path::new(field("manifest_path")).with_file_name(""));
-        let mut found = files
-            .iter()
-            .map(|file| read(file))
-            .collect::<Result<Vec<_>, _>>()?;
+        let mut found = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
         if found.is_empty() {
-            found.push(format!(
-                "It has no text of its licence. Its authors are {}.\n",
-                package["authors"]
-            ));
+            found.push(format!("It has no text of its licence. Its authors are {}.\n", package["authors"]));
         }
         for text in found {
             texts.entry(text).or_default().insert(name.clone());
@@ -86,22 +64,13 @@ Copyright (c) The Rust Project Contributors, under the Apache License 2.0.
 fn crates(platform: Platform) -> Result<Vec<Value>, String> {
     let cargo = |args: String| finish(command("cargo").args(args.split(' ')).arg("--locked"));
     let target = platform.target();
-    let tree = cargo(format!(
-        "tree --package weft --edges normal,no-proc-macro --prefix none --target {target}"
-    ))?;
-    let linked: BTreeSet<&str> = tree
-        .lines()
-        .map(|line| line.trim_end_matches(" (*)"))
-        .collect();
-    let metadata = cargo(format!(
-        "metadata --format-version 1 --filter-platform {target}"
-    ))?;
-    let metadata: Value =
-        serde_json::from_str(&metadata).map_err(|e| format!("cargo metadata: {e}"))?;
+    let tree = cargo(format!("tree --package weft --edges normal,no-proc-macro --prefix none --target {target}"))?;
+    let linked: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
+    let metadata = cargo(format!("metadata --format-version 1 --filter-platform {target}"))?;
+    let metadata: Value = serde_json::from_str(&metadata).map_err(|e| format!("cargo metadata: {e}"))?;
     let packages = metadata["packages"].as_array().into_iter().flatten();
     let is_linked = |package: &&Value| {
-        let [name, version] =
-            ["name", "version"].map(|key| package[key].as_str().unwrap_or_default());
+        let [name, version] = ["name", "version"].map(|key| package[key].as_str().unwrap_or_default());
         linked.contains(format!("{name} v{version}").as_str())
     };
     Ok(packages.filter(is_linked).cloned().collect())
@@ -111,16 +80,10 @@ fn crates(platform: Platform) -> Result<Vec<Value>, String> {
 fn licences(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        let (path, name) = (
-            entry.path(),
-            entry.file_name().to_string_lossy().to_uppercase(),
-        );
+        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().to_uppercase());
         if path.is_dir() {
             found.extend(licences(&path));
-        } else if ["LICEN", "COPYING", "COPYRIGHT", "NOTICE"]
-            .iter()
-            .any(|word| name.starts_with(word))
-        {
+        } else if ["LICEN", "COPYING", "COPYRIGHT", "NOTICE"].iter().any(|word| name.starts_with(word)) {
             found.push(path);
         }
     }

@@ -19,11 +19,7 @@ pub(crate) fn deb(program: &Program) -> Result<PathBuf, String> {
         ("prerm", "DEBIAN/prerm", 0o755),
         ("postrm", "DEBIAN/postrm", 0o755),
         ("default", "usr/share/weft/default", 0o644),
-        (
-            "lintian-overrides",
-            "usr/share/lintian/overrides/weft",
-            0o644,
-        ),
+        ("lintian-overrides", "usr/share/lintian/overrides/weft", 0o644),
     ] {
         copy(&debian.join(from), &root.join(to), mode)?;
     }
@@ -38,12 +34,7 @@ pub(crate) fn deb(program: &Program) -> Result<PathBuf, String> {
     write(&root.join("DEBIAN/control"), control, 0o644)?;
     let name = format!("weft_{VERSION}_{architecture}.deb");
     let mut build = Command::new("dpkg-deb");
-    finish(
-        build
-            .args(["--root-owner-group", "--build"])
-            .arg(&root)
-            .arg(output(&name)?),
-    )?;
+    finish(build.args(["--root-owner-group", "--build"]).arg(&root).arg(output(&name)?))?;
     println!("deb: target/dist/{name}");
     output(&name)
 }
@@ -54,24 +45,13 @@ pub(crate) fn rpm(program: &Program) -> Result<PathBuf, String> {
     let (top, machine) = (fresh("stage/rpm")?, program.platform.machine);
     let root = top.join("SOURCES/root");
     lay_out(program, &root, "site-functions")?;
-    copy(
-        &project().join("dist/debian/default"),
-        &root.join("etc/default/weft"),
-        0o600,
-    )?;
+    copy(&project().join("dist/debian/default"), &root.join("etc/default/weft"), 0o600)?;
     let mut build = Command::new("rpmbuild");
     build.args(["-bb", "--quiet", "--target", machine]);
-    build.args([
-        format!("-D_topdir {}", top.display()),
-        format!("-Dweft_version {VERSION}"),
-    ]);
+    build.args([format!("-D_topdir {}", top.display()), format!("-Dweft_version {VERSION}")]);
     finish(build.arg(project().join("dist/weft.spec")))?;
     let name = format!("weft-{VERSION}-1.{machine}.rpm");
-    copy(
-        &top.join("RPMS").join(machine).join(&name),
-        &output(&name)?,
-        0o644,
-    )?;
+    copy(&top.join("RPMS").join(machine).join(&name), &output(&name)?, 0o644)?;
     println!("rpm: target/dist/{name}");
     output(&name)
 }
@@ -80,22 +60,10 @@ pub(crate) fn rpm(program: &Program) -> Result<PathBuf, String> {
 fn lay_out(program: &Program, root: &Path, zsh: &str) -> Result<(), String> {
     let share = root.join("usr/share");
     copy(&program.file, &root.join("usr/bin/weft"), 0o755)?;
-    copy(
-        &project().join("README.md"),
-        &share.join("doc/weft/README.md"),
-        0o644,
-    )?;
-    write(
-        &share.join("doc/weft/copyright"),
-        notices::of(program.platform)?,
-        0o644,
-    )?;
+    copy(&project().join("README.md"), &share.join("doc/weft/README.md"), 0o644)?;
+    write(&share.join("doc/weft/copyright"), notices::of(program.platform)?, 0o644)?;
     let unit = read(&project().join("dist/weft.service"))?.replace("/usr/local/bin/", "/usr/bin/");
-    write(
-        &root.join("usr/lib/systemd/system/weft.service"),
-        unit,
-        0o644,
-    )?;
+    write(&root.join("usr/lib/systemd/system/weft.service"), unit, 0o644)?;
     // What the program says of its own commands comes from the one that runs here.
     let runs = Platform::host()?.program()?.file;
     for (shell, to) in [
@@ -103,11 +71,7 @@ fn lay_out(program: &Program, root: &Path, zsh: &str) -> Result<(), String> {
         ("zsh", &format!("zsh/{zsh}/_weft")),
         ("fish", "fish/vendor_completions.d/weft.fish"),
     ] {
-        write(
-            &share.join(to),
-            finish(Command::new(&runs).args(["completion", shell]))?,
-            0o644,
-        )?;
+        write(&share.join(to), finish(Command::new(&runs).args(["completion", shell]))?, 0o644)?;
     }
     let pages = share.join("man/man1");
     finish(Command::new(&runs).arg("man-pages").arg(&pages))?;

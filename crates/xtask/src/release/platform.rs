@@ -29,24 +29,13 @@ const CROSS_RUST: &str = "1.94";
 
 impl Platform {
     pub(super) const ALL: [Self; 2] = [
-        Self {
-            machine: "x86_64",
-            architecture: "amd64",
-            cross: ["gcc-x86-64-linux-gnu", "libc6-dev-amd64-cross"],
-        },
-        Self {
-            machine: "aarch64",
-            architecture: "arm64",
-            cross: ["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"],
-        },
+        Self { machine: "x86_64", architecture: "amd64", cross: ["gcc-x86-64-linux-gnu", "libc6-dev-amd64-cross"] },
+        Self { machine: "aarch64", architecture: "arm64", cross: ["gcc-aarch64-linux-gnu", "libc6-dev-arm64-cross"] },
     ];
 
     /// This machine's.
     pub(crate) fn host() -> Result<Self, String> {
-        Self::ALL
-            .into_iter()
-            .find(|platform| platform.is_host())
-            .ok_or(format!("there is no release for {ARCH}"))
+        Self::ALL.into_iter().find(|platform| platform.is_host()).ok_or(format!("there is no release for {ARCH}"))
     }
 
     fn is_host(self) -> bool {
@@ -60,11 +49,7 @@ impl Platform {
 
     /// Debian's package whose C library is linked in.
     pub(super) fn libc(self) -> &'static str {
-        if self.is_host() {
-            "libc6-dev"
-        } else {
-            self.cross[1]
-        }
+        if self.is_host() { "libc6-dev" } else { self.cross[1] }
     }
 
     /// Builds the program, which needs no library.
@@ -72,39 +57,22 @@ impl Platform {
         let target = self.target();
         // Frame pointers let profilers walk the stack.
         let flags = "-C target-feature=+crt-static -C force-frame-pointers=yes -C strip=symbols";
-        let mut build = cargo(
-            "build",
-            &format!("build --release --locked --bin weft --target {target}"),
-        )
-        .env("RUSTFLAGS", flags);
+        let mut build =
+            cargo("build", &format!("build --release --locked --bin weft --target {target}")).env("RUSTFLAGS", flags);
         if !self.is_host() {
-            let (gcc, libc) = (
-                format!("{}-linux-gnu-gcc", self.machine),
-                format!("/usr/{}-linux-gnu/lib/libc.a", self.machine),
-            );
+            let (gcc, libc) =
+                (format!("{}-linux-gnu-gcc", self.machine), format!("/usr/{}-linux-gnu/lib/libc.a", self.machine));
             install_packages(&[(&gcc, self.cross[0]), (&libc, self.cross[1])])?;
-            let packages = [
-                "rust".to_owned(),
-                format!("rust-std-{target}"),
-                format!("rust-std-{ARCH}-unknown-linux-gnu"),
-            ];
+            let packages =
+                ["rust".to_owned(), format!("rust-std-{target}"), format!("rust-std-{ARCH}-unknown-linux-gnu")];
             let [rust, theirs, ours] = packages.map(|package| format!("{package}={CROSS_RUST}"));
             // Without conda's own C compiler.
-            let programs = conda::programs(
-                &format!("rust-{}", self.machine),
-                &["--no-deps", &rust, &theirs, &ours],
-            )?;
-            let linker = format!(
-                "CARGO_TARGET_{}_LINKER",
-                target.to_uppercase().replace('-', "_")
-            );
+            let programs = conda::programs(&format!("rust-{}", self.machine), &["--no-deps", &rust, &theirs, &ours])?;
+            let linker = format!("CARGO_TARGET_{}_LINKER", target.to_uppercase().replace('-', "_"));
             build = build.env("RUSTC", programs.join("rustc")).env(&linker, gcc);
         }
         build.run()?;
         println!("dist: target/{target}/release/weft");
-        Ok(Program {
-            platform: self,
-            file: built(&format!("{target}/release/weft"))?,
-        })
+        Ok(Program { platform: self, file: built(&format!("{target}/release/weft"))? })
     }
 }

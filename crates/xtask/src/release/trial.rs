@@ -14,26 +14,12 @@ pub(super) fn run(dist: &Path) -> Result<(), String> {
         ("cpio", "cpio"),
         ("ping", "iputils-ping"),
     ])?;
-    let debs = ["amd64", "arm64"]
-        .map(|architecture| dist.join(format!("weft_{VERSION}_{architecture}.deb")));
-    Step::new("lintian", "lintian")
-        .args(["--allow-root", "--fail-on=error"])
-        .args(debs)
-        .run()?;
+    let debs = ["amd64", "arm64"].map(|architecture| dist.join(format!("weft_{VERSION}_{architecture}.deb")));
+    Step::new("lintian", "lintian").args(["--allow-root", "--fail-on=error"]).args(debs).run()?;
     let rpm = dist.join(format!("weft-{VERSION}-1.x86_64.rpm"));
-    Step::new("the rpm", "tests/release/rpm.sh")
-        .args([rpm])
-        .run()?;
+    Step::new("the rpm", "tests/release/rpm.sh").args([rpm]).run()?;
     let machine = debian::cache("arm64-machine")?;
-    debian::unpack_whole_for(
-        "arm64",
-        "bookworm",
-        &["linux-image-cloud-arm64", "busybox-static"],
-        &machine,
-    )?;
-    let [x86, arm] =
-        ["x86_64", "aarch64"].map(|machine| dist.join(format!("weft-{VERSION}-{machine}.tar.gz")));
-    Step::new("arm64 beside x86-64", "tests/release/arm64.sh")
-        .args([machine, x86, arm])
-        .run()
+    debian::unpack_whole_for("arm64", "bookworm", &["linux-image-cloud-arm64", "busybox-static"], &machine)?;
+    let [x86, arm] = ["x86_64", "aarch64"].map(|machine| dist.join(format!("weft-{VERSION}-{machine}.tar.gz")));
+    Step::new("arm64 beside x86-64", "tests/release/arm64.sh").args([machine, x86, arm]).run()
 }

@@ -40,11 +40,7 @@ pub(crate) struct Election {
 
 impl Election {
     pub(crate) fn new(acceptor: Acceptor<Decree>) -> Self {
-        Self {
-            proposer: Proposer::new(&acceptor),
-            acceptor,
-            abstained: BTreeSet::new(),
-        }
+        Self { proposer: Proposer::new(&acceptor), acceptor, abstained: BTreeSet::new() }
     }
 
     /// Starts the next attempt if it is due, or goes on with the current one. Returns the decree if one is
@@ -57,10 +53,7 @@ impl Election {
         now: Instant,
     ) -> Option<Decree> {
         if self.proposer.is_due(now) {
-            if let Some(ballot) =
-                self.proposer
-                    .prepare(participants.us, &mut self.acceptor, rng, now)
-            {
+            if let Some(ballot) = self.proposer.prepare(participants.us, &mut self.acceptor, rng, now) {
                 let prepare = |peer: &PeerName| (*peer, Message::Prepare { ballot });
                 out.extend(participants.reachable.iter().map(prepare));
             }
@@ -87,17 +80,9 @@ impl Election {
     }
 
     /// A peer accepted our decree; returns the decree if that chooses it.
-    pub(crate) fn handle_accepted(
-        &mut self,
-        from: PeerName,
-        ballot: Ballot,
-        quorum: usize,
-    ) -> Option<Decree> {
+    pub(crate) fn handle_accepted(&mut self, from: PeerName, ballot: Ballot, quorum: usize) -> Option<Decree> {
         let counts = self.proposer.handle_accepted(from, ballot);
-        self.proposer
-            .chosen(|accepted| accepted.len() >= quorum)
-            .filter(|_| counts)
-            .cloned()
+        self.proposer.chosen(|accepted| accepted.len() >= quorum).filter(|_| counts).cloned()
     }
 
     /// Proposes a decree once there are enough promises; returns it if our own vote chooses it.
@@ -111,12 +96,7 @@ impl Election {
         let abstained = &self.abstained;
         let (ballot, promises) = self.proposer.promises(
             participants.quorum,
-            |promises| {
-                participants
-                    .reachable
-                    .difference(abstained)
-                    .all(|peer| promises.contains_key(peer))
-            },
+            |promises| participants.reachable.difference(abstained).all(|peer| promises.contains_key(peer)),
             now,
         )?;
         let decree = accepted_before(promises).cloned().unwrap_or_else(|| {
@@ -176,9 +156,7 @@ mod tests {
             Self {
                 rng: ChaCha20Rng::seed_from_u64(seed),
                 now: start(),
-                peers: (0..PEERS)
-                    .map(|_| Election::new(Acceptor::default()))
-                    .collect(),
+                peers: (0..PEERS).map(|_| Election::new(Acceptor::default())).collect(),
                 wire: Vec::new(),
                 chosen: Vec::new(),
             }
@@ -203,11 +181,7 @@ mod tests {
         fn advance(&mut self, n: usize) {
             let us = peer(u8::try_from(n).unwrap());
             let reachable = (0..PEERS).map(peer).filter(|p| *p != us).collect();
-            let participants = Participants {
-                us,
-                reachable: &reachable,
-                quorum: 3,
-            };
+            let participants = Participants { us, reachable: &reachable, quorum: 3 };
             let mut out = Outbox::new();
             let chosen = self.peers[n].step(participants, &mut self.rng, &mut out, self.now);
             self.chosen.extend(chosen);
@@ -283,24 +257,12 @@ mod tests {
     #[test]
     fn a_lower_ballot_is_refused_with_the_one_that_stands() {
         let mut election = Election::new(Acceptor::default());
-        let ballot = |round| Ballot {
-            round,
-            proposer: peer(1),
-        };
+        let ballot = |round| Ballot { round, proposer: peer(1) };
         election.handle_prepare(ballot(5));
-        let outbid = Message::Outbid {
-            ballot: ballot(4),
-            promised: ballot(5),
-        };
+        let outbid = Message::Outbid { ballot: ballot(4), promised: ballot(5) };
         assert_eq!(election.handle_prepare(ballot(4)), outbid);
-        let decree = Decree {
-            bits: Digest(1),
-            founders: BTreeSet::from([peer(1)]),
-        };
+        let decree = Decree { bits: Digest(1), founders: BTreeSet::from([peer(1)]) };
         assert_eq!(election.handle_accept(ballot(4), &decree), outbid);
-        assert_eq!(
-            election.handle_accept(ballot(5), &decree),
-            Message::Accepted { ballot: ballot(5) }
-        );
+        assert_eq!(election.handle_accept(ballot(5), &decree), Message::Accepted { ballot: ballot(5) });
     }
 }

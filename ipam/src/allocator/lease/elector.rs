@@ -93,13 +93,7 @@ impl Allocator {
     }
 
     /// A peer renews its lease.
-    pub(crate) fn handle_renewal(
-        &mut self,
-        from: PeerName,
-        id: RingId,
-        renewal: RenewLease,
-        now: Instant,
-    ) {
+    pub(crate) fn handle_renewal(&mut self, from: PeerName, id: RingId, renewal: RenewLease, now: Instant) {
         let Some(ring) = self.ring_with(id) else {
             return self.send_ring(from, 0);
         };
@@ -115,10 +109,7 @@ impl Allocator {
         let nonce = renewal.nonce;
         let message = if self.may_acknowledge(from, ring) {
             let wants_addresses = self.note_renewal(from, renewal, now);
-            ElectorMessage::Acked {
-                nonce,
-                wants_addresses,
-            }
+            ElectorMessage::Acked { nonce, wants_addresses }
         } else {
             ElectorMessage::Refused { nonce }
         };
@@ -141,11 +132,7 @@ impl Allocator {
 
     /// The decisions that we voted for or oppose, and whose outcome we do not know.
     pub(crate) fn decisions_under_way(&self) -> impl Iterator<Item = &Decision> {
-        self.renewals
-            .opposed
-            .iter()
-            .map(|opposed| &opposed.decision)
-            .chain(self.takeover.accepted())
+        self.renewals.opposed.iter().map(|opposed| &opposed.decision).chain(self.takeover.accepted())
     }
 
     /// Records a renewal; returns whether the peer should report the addresses it has in use.
@@ -175,19 +162,11 @@ impl Allocator {
         if !self.has_ring(id) {
             return;
         }
-        let others = self
-            .renewals
-            .by_peer
-            .iter()
-            .filter(|(peer, _)| **peer != from);
+        let others = self.renewals.by_peer.iter().filter(|(peer, _)| **peer != from);
         let known: usize = others.map(|(_, record)| record.used.len()).sum();
         if let Some(record) = self.renewals.by_peer.get_mut(&from) {
             record.mark = mark;
-            record.used = if known + addrs.len() <= MAX_USED {
-                addrs
-            } else {
-                Vec::new()
-            };
+            record.used = if known + addrs.len() <= MAX_USED { addrs } else { Vec::new() };
         }
     }
 
@@ -212,8 +191,8 @@ impl Allocator {
             .by_peer
             .iter()
             .filter(|(peer, record)| {
-                let lasting = uptime.saturating_sub(record.first) >= probation
-                    && uptime.saturating_sub(record.last) < probation;
+                let lasting =
+                    uptime.saturating_sub(record.first) >= probation && uptime.saturating_sub(record.last) < probation;
                 let able = self.is_live(**peer) && owners.contains_key(*peer);
                 record.willing && lasting && able && !electors.contains(*peer)
             })
@@ -224,11 +203,7 @@ impl Allocator {
     /// When the next peer out of reach will have been silent for long enough to be taken over.
     pub(crate) fn next_silence(&self, ring: &Ring, now: Instant) -> Option<Instant> {
         let missing = self.missing(ring).into_iter();
-        missing
-            .map(|peer| self.until_takeover(peer, now))
-            .filter(|left| !left.is_zero())
-            .min()
-            .map(|left| now + left)
+        missing.map(|peer| self.until_takeover(peer, now)).filter(|left| !left.is_zero()).min().map(|left| now + left)
     }
 
     /// Owners and electors out of reach.

@@ -38,21 +38,13 @@ impl Net {
             targets: count - 1,
             shared: false,
             // Days pass here, and renewing leases would be nearly all the work.
-            times: Times {
-                ack: Duration::from_secs(120),
-                ..Times::DEFAULT
-            },
+            times: Times { ack: Duration::from_secs(120), ..Times::DEFAULT },
             rules: Rules::KEPT,
             uptime: Duration::ZERO,
         };
         let peers = (0..count).map(|n| Pools::new(pools(n), Vec::new(), [n as u8; 32], now));
-        let mut net = Self {
-            peers: peers.map(Result::unwrap).collect(),
-            now,
-            requests: 0,
-            answers: BTreeMap::new(),
-            old: None,
-        };
+        let mut net =
+            Self { peers: peers.map(Result::unwrap).collect(), now, requests: 0, answers: BTreeMap::new(), old: None };
         for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
             if a != b {
                 net.peers[a].handle_connected(name(b), now);
@@ -80,9 +72,7 @@ impl Net {
     }
 
     fn deliver(&mut self) {
-        while let Some((from, event)) =
-            (0..self.peers.len()).find_map(|n| Some((n, self.peers[n].poll_event()?)))
-        {
+        while let Some((from, event)) = (0..self.peers.len()).find_map(|n| Some((n, self.peers[n].poll_event()?))) {
             let others = (0..self.peers.len()).filter(|n| *n != from);
             match event {
                 Event::Send { to, bytes } => {
@@ -91,9 +81,7 @@ impl Net {
                     let was_asked = crate::allocator::retire::is_about_retiring(&bytes);
                     if self.old == Some(to) && was_asked {
                         // It takes the message for a question about a ring that it does not have.
-                        peer.allocators
-                            .values_mut()
-                            .for_each(|a| a.retiring.allowed = false);
+                        peer.allocators.values_mut().for_each(|a| a.retiring.allowed = false);
                     }
                     peer.handle_message(name(from), &bytes, self.now).unwrap();
                 }
@@ -156,11 +144,7 @@ fn a_range_goes_from_all_peers_a_day_after_it_was_used_last() {
     assert_eq!(net.with(range), 3, "not so soon");
     net.run(HOUR * 10);
     assert_eq!(net.with(range), 0);
-    assert_eq!(
-        net.with(cidr("10.32.0.0/12")),
-        3,
-        "what was asked for at the start stays"
-    );
+    assert_eq!(net.with(cidr("10.32.0.0/12")), 3, "what was asked for at the start stays");
     net.start(2, "db", range);
     assert_eq!(net.with(range), 3, "and it can be had again");
 }
@@ -170,28 +154,16 @@ fn a_range_that_nobody_needs_is_removed_at_once_on_request() {
     let (mut net, pool) = (Net::of(3), cidr("172.30.0.0/24"));
     let addr = net.start(1, "web", pool);
     let by = ContainerId::new("web");
-    assert_eq!(
-        net.remove(1, pool),
-        Err(RemovePoolError::InUse { pool, addr, by }.into())
-    );
+    assert_eq!(net.remove(1, pool), Err(RemovePoolError::InUse { pool, addr, by }.into()));
     let peer = name(1);
-    assert_eq!(
-        net.remove(0, pool),
-        Err(RemovePoolError::Kept { pool, peer }.into())
-    );
+    assert_eq!(net.remove(0, pool), Err(RemovePoolError::Kept { pool, peer }.into()));
     assert_eq!(net.with(pool), 3);
     net.stop(1, "web");
     assert_eq!(net.remove(0, pool), Ok(Answer::Removed));
     assert_eq!(net.with(pool), 0);
-    assert_eq!(
-        net.remove(0, pool),
-        Err(RemovePoolError::Unknown { pool }.into())
-    );
+    assert_eq!(net.remove(0, pool), Err(RemovePoolError::Unknown { pool }.into()));
     let pool = cidr("10.32.0.0/12");
-    assert_eq!(
-        net.remove(0, pool),
-        Err(RemovePoolError::Configured { pool }.into())
-    );
+    assert_eq!(net.remove(0, pool), Err(RemovePoolError::Configured { pool }.into()));
 }
 
 #[test]
@@ -202,10 +174,7 @@ fn a_range_that_a_container_waits_for_is_not_removed() {
     }
     let late = ContainerId::new("late");
     net.peers[1].allocate(RequestId(99), late, Some(pool), net.now);
-    assert_eq!(
-        net.remove(1, pool),
-        Err(RemovePoolError::Awaited { pool }.into())
-    );
+    assert_eq!(net.remove(1, pool), Err(RemovePoolError::Awaited { pool }.into()));
 }
 
 #[test]

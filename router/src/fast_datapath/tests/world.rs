@@ -75,10 +75,7 @@ impl World {
         self.connected = true;
         self.acks.clear();
         self.update();
-        self.hear(FastDatapathMessage::Open {
-            port: PORT,
-            key: KEY,
-        });
+        self.hear(FastDatapathMessage::Open { port: PORT, key: KEY });
     }
 
     pub(super) fn break_off(&mut self, broke: bool) {
@@ -88,8 +85,7 @@ impl World {
     }
 
     pub(super) fn update(&mut self) {
-        self.fast
-            .update(&self.conditions, &self.support, &mut self.rng, self.now);
+        self.fast.update(&self.conditions, &self.support, &mut self.rng, self.now);
         self.work();
     }
 
@@ -121,10 +117,7 @@ impl World {
     }
 
     pub(super) fn take_probe(&mut self, addr: Ipv4Addr, port: u16, frame: &[u8]) {
-        assert_eq!(
-            (Some(IpAddr::from(addr)), port),
-            (self.conditions.addr, PORT)
-        );
+        assert_eq!((Some(IpAddr::from(addr)), port), (self.conditions.addr, PORT));
         assert_eq!(frame.len(), usize::from(MTU) + 14);
         assert_eq!(frame[..6], PEER.to_bytes());
         let (probe, tag) = VxlanProbe::parse(frame).unwrap();
@@ -134,8 +127,7 @@ impl World {
         self.sent += 1;
         let lost = self.loses.is_some_and(|every| self.sent % every == 0);
         if self.in_use && !lost {
-            self.acks
-                .push_back((self.now + Duration::from_millis(10), probe.number));
+            self.acks.push_back((self.now + Duration::from_millis(10), probe.number));
         }
     }
 
@@ -143,13 +135,9 @@ impl World {
         let end = self.now + Duration::from_millis(ms);
         loop {
             let answer = self.acks.front().map(|(at, _)| *at);
-            let next = [self.fast.poll_timeout(), answer]
-                .into_iter()
-                .flatten()
-                .min();
+            let next = [self.fast.poll_timeout(), answer].into_iter().flatten().min();
             // What is over is taken away, and has nothing more to do.
-            let Some(next) = next.filter(|next| *next <= end && !self.fast.is_over(self.now))
-            else {
+            let Some(next) = next.filter(|next| *next <= end && !self.fast.is_over(self.now)) else {
                 break;
             };
             self.now = self.now.max(next);
@@ -166,10 +154,7 @@ impl World {
     }
 
     pub(super) fn by_kernel(&self) -> bool {
-        let kernel = Datapath::Kernel {
-            addr: HOST,
-            port: PORT,
-        };
+        let kernel = Datapath::Kernel { addr: HOST, port: PORT };
         self.carried.last().is_some_and(|(_, last)| *last == kernel)
     }
 

@@ -43,13 +43,7 @@ impl Bindings {
     /// Records that `mac` at this location has exactly these addresses. Returns how many were
     /// rejected, because of a limit or because no single host can have them. We do not answer requests
     /// for those.
-    pub fn bind(
-        &mut self,
-        network: Network,
-        mac: MacAddr,
-        location: Location,
-        addresses: &[IpAddr],
-    ) -> usize {
+    pub fn bind(&mut self, network: Network, mac: MacAddr, location: Location, addresses: &[IpAddr]) -> usize {
         self.unbind(network, mac, location);
         let mut taken = BTreeSet::new();
         for addr in addresses.iter().filter(|addr| is_of_one_host(**addr)) {
@@ -88,17 +82,9 @@ impl Bindings {
     /// Removes all bindings of a peer; returns whether there were any.
     pub fn remove_peer(&mut self, peer: PeerName) -> bool {
         let gone = Location::Peer(peer);
-        let first = (
-            gone,
-            Network::from_bytes([0; 3]),
-            MacAddr::from_bytes([0; 6]),
-        );
-        let keys: Vec<_> = self
-            .addresses
-            .range(first..)
-            .map(|(key, _)| *key)
-            .take_while(|(location, ..)| *location == gone)
-            .collect();
+        let first = (gone, Network::from_bytes([0; 3]), MacAddr::from_bytes([0; 6]));
+        let keys: Vec<_> =
+            self.addresses.range(first..).map(|(key, _)| *key).take_while(|(location, ..)| *location == gone).collect();
         for (location, network, mac) in &keys {
             self.unbind(*network, *mac, *location);
         }
@@ -106,33 +92,18 @@ impl Bindings {
     }
 
     /// The addresses of `mac` in this place, in order.
-    pub fn addresses(
-        &self,
-        network: Network,
-        mac: MacAddr,
-        location: Location,
-    ) -> impl Iterator<Item = IpAddr> {
-        self.addresses
-            .get(&(location, network, mac))
-            .into_iter()
-            .flatten()
-            .copied()
+    pub fn addresses(&self, network: Network, mac: MacAddr, location: Location) -> impl Iterator<Item = IpAddr> {
+        self.addresses.get(&(location, network, mac)).into_iter().flatten().copied()
     }
 
     /// All who have an address in a network.
     pub fn holders(&self, network: Network, addr: IpAddr) -> impl Iterator<Item = Holder> {
-        self.holders
-            .get(&(network, addr))
-            .into_iter()
-            .flatten()
-            .copied()
+        self.holders.get(&(network, addr)).into_iter().flatten().copied()
     }
 
     /// The table as it is now, for the threads.
     pub fn view(&self) -> BindingView {
-        BindingView {
-            sole: self.sole.clone(),
-        }
+        BindingView { sole: self.sole.clone() }
     }
 
     fn len(&self) -> usize {
@@ -222,8 +193,7 @@ pub fn answer(
         return None;
     }
     let question = Question::parse(frame)?;
-    let not_ours_to_say =
-        |addr: IpAddr| addr == view.dns || view.conflicts.binary_search(&addr).is_ok();
+    let not_ours_to_say = |addr: IpAddr| addr == view.dns || view.conflicts.binary_search(&addr).is_ok();
     if not_ours_to_say(question.asker()) || not_ours_to_say(question.target()) {
         return None;
     }
@@ -284,16 +254,8 @@ mod tests {
     #[test]
     fn addresses_of_no_single_host_and_too_many_are_left_out() {
         let mut table = Bindings::default();
-        let odd = [
-            "0.0.0.0",
-            "224.0.0.1",
-            "255.255.255.255",
-            "127.0.0.1",
-            "::",
-            "::1",
-            "ff02::1",
-        ]
-        .map(|addr| addr.parse().unwrap());
+        let odd = ["0.0.0.0", "224.0.0.1", "255.255.255.255", "127.0.0.1", "::", "::1", "ff02::1"]
+            .map(|addr| addr.parse().unwrap());
         assert_eq!(table.bind(NET, mac(1), at(1), &odd), odd.len());
         let many: Vec<_> = (0..=MAX_ADDRESSES_PER_LOCATION).map(ip).collect();
         assert_eq!(table.bind(NET, mac(1), at(1), &many), 1);
@@ -321,16 +283,7 @@ mod tests {
         let disputed = world.ask(ip(1), ip(6));
         let silenced = world.ask(ip(6), ip(2));
         let resolver = world.ask(ip(1), DNS.into());
-        let asks = [
-            unknown,
-            ours,
-            local,
-            unreachable,
-            moved,
-            disputed,
-            silenced,
-            resolver,
-        ];
+        let asks = [unknown, ours, local, unreachable, moved, disputed, silenced, resolver];
         assert_eq!(asks, [None; 8]);
     }
 
@@ -344,13 +297,7 @@ mod tests {
     impl World {
         fn new() -> Self {
             let (mut bindings, mut macs) = (Bindings::default(), MacTable::default());
-            let places = [
-                (2, at(1)),
-                (3, Location::Local),
-                (4, at(4)),
-                (5, at(1)),
-                (6, at(1)),
-            ];
+            let places = [(2, at(1)), (3, Location::Local), (4, at(4)), (5, at(1)), (6, at(1))];
             for (n, location) in places {
                 bindings.bind(NET, mac(n), location, &[ip(n)]);
                 let seen = if n == 5 { at(2) } else { location };
@@ -376,12 +323,7 @@ mod tests {
                 &target.octets(),
             ];
             let bytes = parts.concat();
-            let view = View {
-                us: peer(0),
-                macs: &self.macs,
-                dns: DNS,
-                conflicts: &[ip(6)],
-            };
+            let view = View { us: peer(0), macs: &self.macs, dns: DNS, conflicts: &[ip(6)] };
             let frame = Frame::new_checked(&bytes).unwrap();
             answer(&frame, NET, &self.bindings, &view, |at| at != peer(4))
         }
@@ -428,10 +370,7 @@ mod tests {
     const OTHER_NET: Network = Network::from_bytes([0, 0, 1]);
     const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "an Instant comes from nowhere else"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "an Instant comes from nowhere else")]
     fn start() -> Instant {
         Instant::now()
     }

@@ -106,11 +106,7 @@ impl LocalMacs {
         // What was learned is said anew, so it is not withdrawn.
         self.unlearn(key);
         self.registered.insert(key, addresses.clone());
-        self.events.push_back(Event::Publish {
-            key,
-            kind: Kind::Registered,
-            addresses,
-        });
+        self.events.push_back(Event::Publish { key, kind: Kind::Registered, addresses });
         Ok(())
     }
 
@@ -126,9 +122,7 @@ impl LocalMacs {
         let is_here = at == Some(Location::Local) && !self.registered.contains_key(&key);
         if is_here {
             let until = now + PUBLISH_DELAY;
-            self.learned
-                .entry(key)
-                .or_insert(Learned::Waiting { until });
+            self.learned.entry(key).or_insert(Learned::Waiting { until });
         } else if let Some(Learned::Published { .. }) = self.unlearn(key) {
             self.events.push_back(Event::Withdraw { key });
         }
@@ -152,32 +146,22 @@ impl LocalMacs {
         self.next = Some(now + LOOKUP_INTERVAL);
         let mut due: Vec<(Instant, Key)> = self.waiting().filter(|(at, _)| *at <= now).collect();
         due.sort_unstable();
-        due.into_iter()
-            .take(MAX_LOOKUPS)
-            .map(|(_, key)| key)
-            .collect()
+        due.into_iter().take(MAX_LOOKUPS).map(|(_, key)| key).collect()
     }
 
     /// Publishes a MAC that has waited long enough, if it is behind one of the host's ports.
     pub fn handle_port(&mut self, key: Key, port: Option<Port>, now: Instant) {
-        let is_due =
-            |learned: &Learned| matches!(learned, Learned::Waiting { until } if *until <= now);
+        let is_due = |learned: &Learned| matches!(learned, Learned::Waiting { until } if *until <= now);
         if !self.learned.get(&key).is_some_and(is_due) {
             return;
         }
         let next = match port.filter(|port| self.has_room(*port)) {
             Some(port) => {
                 *self.published_at.entry(port).or_default() += 1;
-                self.events.push_back(Event::Publish {
-                    key,
-                    kind: Kind::Learned,
-                    addresses: Vec::new(),
-                });
+                self.events.push_back(Event::Publish { key, kind: Kind::Learned, addresses: Vec::new() });
                 Learned::Published { port }
             }
-            None => Learned::Waiting {
-                until: now + RETRY_DELAY,
-            },
+            None => Learned::Waiting { until: now + RETRY_DELAY },
         };
         self.learned.insert(key, next);
     }
@@ -190,8 +174,7 @@ impl LocalMacs {
     /// All that is published, in the words of [`Event::Publish`].
     pub fn published(&self) -> impl Iterator<Item = (Key, Kind, &[IpAddr])> {
         let registered = self.registered.iter();
-        let registered =
-            registered.map(|(key, addresses)| (*key, Kind::Registered, addresses.as_slice()));
+        let registered = registered.map(|(key, addresses)| (*key, Kind::Registered, addresses.as_slice()));
         let learned = self.learned.iter().filter_map(|(key, learned)| {
             let published = matches!(learned, Learned::Published { .. });
             published.then_some((*key, Kind::Learned, &[] as &[IpAddr]))
@@ -200,12 +183,10 @@ impl LocalMacs {
     }
 
     fn waiting(&self) -> impl Iterator<Item = (Instant, Key)> {
-        self.learned
-            .iter()
-            .filter_map(|(key, learned)| match learned {
-                Learned::Waiting { until } => Some((*until, *key)),
-                Learned::Published { .. } => None,
-            })
+        self.learned.iter().filter_map(|(key, learned)| match learned {
+            Learned::Waiting { until } => Some((*until, *key)),
+            Learned::Published { .. } => None,
+        })
     }
 
     fn has_room(&self, port: Port) -> bool {
@@ -253,10 +234,7 @@ mod tests {
         local_macs.register(key(1), vec![ip(1)]).unwrap();
         local_macs.register(key(1), vec![ip(1)]).unwrap();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
-        assert_eq!(
-            drain_events(&mut local_macs),
-            [publish(1, Kind::Registered, &[ip(1)])]
-        );
+        assert_eq!(drain_events(&mut local_macs), [publish(1, Kind::Registered, &[ip(1)])]);
         assert_eq!(local_macs.poll_timeout(), None);
         local_macs.register(key(1), vec![ip(1), ip(2)]).unwrap();
         let both = publish(1, Kind::Registered, &[ip(1), ip(2)]);
@@ -271,18 +249,11 @@ mod tests {
         let mut local_macs = LocalMacs::default();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
         assert!(!local_macs.is_due(start() + PUBLISH_DELAY / 2));
-        answer(
-            &mut local_macs,
-            &ports(&[(1, 7)]),
-            start() + PUBLISH_DELAY / 2,
-        );
+        answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY / 2);
         assert_eq!(drain_events(&mut local_macs), []);
         assert!(local_macs.is_due(start() + PUBLISH_DELAY));
         answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
-        assert_eq!(
-            drain_events(&mut local_macs),
-            [publish(1, Kind::Learned, &[])]
-        );
+        assert_eq!(drain_events(&mut local_macs), [publish(1, Kind::Learned, &[])]);
         assert_eq!(local_macs.poll_timeout(), None);
         local_macs.handle_placed(key(1), None, start() + PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), [withdraw(1)]);
@@ -308,10 +279,7 @@ mod tests {
         let again = start() + PUBLISH_DELAY + RETRY_DELAY;
         assert_eq!(local_macs.poll_timeout().unwrap().0, again);
         answer(&mut local_macs, &ports(&[(1, 7)]), again);
-        assert_eq!(
-            drain_events(&mut local_macs),
-            [publish(1, Kind::Learned, &[])]
-        );
+        assert_eq!(drain_events(&mut local_macs), [publish(1, Kind::Learned, &[])]);
     }
 
     #[test]
@@ -320,10 +288,7 @@ mod tests {
         local_macs.handle_placed(key(1), Some(Location::Local), start());
         answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
         local_macs.register(key(1), vec![ip(1)]).unwrap();
-        let expected = [
-            publish(1, Kind::Learned, &[]),
-            publish(1, Kind::Registered, &[ip(1)]),
-        ];
+        let expected = [publish(1, Kind::Learned, &[]), publish(1, Kind::Registered, &[ip(1)])];
         assert_eq!(drain_events(&mut local_macs), expected);
         local_macs.check();
     }
@@ -357,22 +322,10 @@ mod tests {
         local_macs.handle_placed(key(count), Some(Location::Local), start());
         at.push((count, 8));
         answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY);
-        assert_eq!(
-            drain_events(&mut local_macs).len(),
-            1,
-            "another port has room"
-        );
+        assert_eq!(drain_events(&mut local_macs).len(), 1, "another port has room");
         local_macs.handle_placed(key(0), None, start() + PUBLISH_DELAY);
-        answer(
-            &mut local_macs,
-            &ports(&at),
-            start() + PUBLISH_DELAY + RETRY_DELAY,
-        );
-        assert_eq!(
-            drain_events(&mut local_macs).len(),
-            2,
-            "one goes, one comes"
-        );
+        answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY + RETRY_DELAY);
+        assert_eq!(drain_events(&mut local_macs).len(), 2, "one goes, one comes");
         local_macs.check();
     }
 
@@ -389,10 +342,7 @@ mod tests {
         for n in 0..MAX_REGISTERED {
             local_macs.register(key(n), Vec::new()).unwrap();
         }
-        assert_eq!(
-            local_macs.register(key(MAX_REGISTERED), Vec::new()),
-            Err(Full)
-        );
+        assert_eq!(local_macs.register(key(MAX_REGISTERED), Vec::new()), Err(Full));
         local_macs.register(key(0), vec![ip(1)]).unwrap();
         local_macs.check();
     }
@@ -412,10 +362,7 @@ mod tests {
             for key in asked {
                 local_macs.handle_port(key, Some(Port(round)), now);
             }
-            assert_eq!(
-                drain_events(&mut local_macs).len(),
-                MAX_LEARNED_PER_PORT.min(MAX_LOOKUPS)
-            );
+            assert_eq!(drain_events(&mut local_macs).len(), MAX_LEARNED_PER_PORT.min(MAX_LOOKUPS));
             now += LOOKUP_INTERVAL;
         }
         assert!(!local_macs.is_due(now));
@@ -499,11 +446,7 @@ mod tests {
     }
 
     fn publish(n: usize, kind: Kind, addresses: &[IpAddr]) -> Event {
-        Event::Publish {
-            key: key(n),
-            kind,
-            addresses: addresses.to_vec(),
-        }
+        Event::Publish { key: key(n), kind, addresses: addresses.to_vec() }
     }
 
     fn withdraw(n: usize) -> Event {
@@ -527,10 +470,7 @@ mod tests {
         Location::Peer(PeerName::from_bytes([2, 1, 0, 0, 0, 1]))
     }
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "an Instant comes from nowhere else"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "an Instant comes from nowhere else")]
     fn start() -> Instant {
         static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
         *START.get_or_init(Instant::now)

@@ -131,13 +131,7 @@ struct Place {
 
 impl MacTable {
     /// Notes that `mac` has sent from `location`.
-    pub fn learn(
-        &mut self,
-        network: Network,
-        mac: MacAddr,
-        location: Location,
-        now: Instant,
-    ) -> Learned {
+    pub fn learn(&mut self, network: Network, mac: MacAddr, location: Location, now: Instant) -> Learned {
         if mac.is_multicast() {
             return Learned::Group;
         }
@@ -163,22 +157,14 @@ impl MacTable {
 
     /// Records a claim that `mac` is at `location`, replacing any earlier claim for that pair. The
     /// claim lasts until [`Self::withdraw`].
-    pub fn claim(
-        &mut self,
-        network: Network,
-        mac: MacAddr,
-        location: Location,
-        kind: Kind,
-        now: Instant,
-    ) -> Learned {
+    pub fn claim(&mut self, network: Network, mac: MacAddr, location: Location, kind: Kind, now: Instant) -> Learned {
         if mac.is_multicast() {
             return Learned::Group;
         }
         let key = (network, mac);
         let before = self.lookup(network, mac);
         let known = self.claim_of(key, location);
-        let crowded =
-            known.is_none() && count_of(&self.claimed, location) >= MAX_CLAIMS_PER_LOCATION;
+        let crowded = known.is_none() && count_of(&self.claimed, location) >= MAX_CLAIMS_PER_LOCATION;
         if crowded || before.is_none() && self.len() >= MAX_MACS {
             return Learned::Full;
         }
@@ -202,12 +188,7 @@ impl MacTable {
 
     /// Withdraws the claim that `mac` is at `location`. Returns its new location if that changes
     /// it.
-    pub fn withdraw(
-        &mut self,
-        network: Network,
-        mac: MacAddr,
-        location: Location,
-    ) -> Option<Placed> {
+    pub fn withdraw(&mut self, network: Network, mac: MacAddr, location: Location) -> Option<Placed> {
         let key = (network, mac);
         self.claim_of(key, location)?;
         let was = self.places.get(&key)?.location;
@@ -229,12 +210,8 @@ impl MacTable {
     /// Removes all MACs and claims of `peer`; returns their new locations, in order.
     pub fn remove_peer(&mut self, peer: PeerName) -> Vec<Placed> {
         let gone = Location::Peer(peer);
-        let claimed: Vec<Key> = self
-            .claims
-            .iter()
-            .filter(|(_, claims)| claims.contains_key(&gone))
-            .map(|(key, _)| *key)
-            .collect();
+        let claimed: Vec<Key> =
+            self.claims.iter().filter(|(_, claims)| claims.contains_key(&gone)).map(|(key, _)| *key).collect();
         let mut placed: BTreeMap<Key, Option<Location>> = claimed
             .into_iter()
             .filter_map(|(network, mac)| self.withdraw(network, mac, gone))
@@ -243,10 +220,7 @@ impl MacTable {
         for key in self.keys_of(|_, place, _| place.location == gone) {
             placed.insert(key, self.leave(key));
         }
-        placed
-            .into_iter()
-            .map(|((network, mac), at)| (network, mac, at))
-            .collect()
+        placed.into_iter().map(|((network, mac), at)| (network, mac, at)).collect()
     }
 
     /// Collects what the views have seen since the last call, and removes what nobody has seen for
@@ -259,8 +233,7 @@ impl MacTable {
             }
         }
         self.keys_of(|key, place, seen| {
-            now.saturating_duration_since(seen) >= MAX_AGE
-                && self.claim_of(key, place.location).is_none()
+            now.saturating_duration_since(seen) >= MAX_AGE && self.claim_of(key, place.location).is_none()
         })
         .into_iter()
         .map(|key| (key.0, key.1, self.leave(key)))
@@ -297,9 +270,7 @@ impl MacTable {
 
     /// The table as it is now, for the threads.
     pub fn view(&self) -> MacView {
-        MacView {
-            places: self.places.clone(),
-        }
+        MacView { places: self.places.clone() }
     }
 
     fn len(&self) -> usize {
@@ -312,9 +283,7 @@ impl MacTable {
 
     fn registered_at(&self, key: Key) -> impl Iterator<Item = Location> {
         let claims = self.claims.get(&key).into_iter().flatten();
-        claims
-            .filter(|(_, kind)| **kind == Kind::Registered)
-            .map(|(location, _)| *location)
+        claims.filter(|(_, kind)| **kind == Kind::Registered).map(|(location, _)| *location)
     }
 
     /// Where a MAC is by what is claimed, if nothing counts more than that it was, or is said to be,
@@ -322,9 +291,7 @@ impl MacTable {
     fn choose(&self, key: Key, hint: Option<Location>) -> Option<Location> {
         let mut registered = self.registered_at(key).peekable();
         if let Some(first) = registered.peek().copied() {
-            return hint
-                .filter(|hint| registered.any(|at| at == *hint))
-                .or(Some(first));
+            return hint.filter(|hint| registered.any(|at| at == *hint)).or(Some(first));
         }
         let claimed = || self.claims.get(&key)?.keys().next().copied();
         hint.or_else(claimed)
@@ -333,11 +300,7 @@ impl MacTable {
     fn keys_of(&self, wanted: impl Fn(Key, &Place, Instant) -> bool) -> Vec<Key> {
         self.last_seen
             .iter()
-            .filter(|(key, last_seen)| {
-                self.places
-                    .get(key)
-                    .is_some_and(|place| wanted(**key, place, **last_seen))
-            })
+            .filter(|(key, last_seen)| self.places.get(key).is_some_and(|place| wanted(**key, place, **last_seen)))
             .map(|(key, _)| *key)
             .collect()
     }
@@ -360,11 +323,7 @@ impl MacTable {
         let mut registered = self.registered_at(key);
         let settled = registered.next() == Some(location) && registered.next().is_none();
         drop(registered);
-        let place = Place {
-            location,
-            settled,
-            seen: Arc::default(),
-        };
+        let place = Place { location, settled, seen: Arc::default() };
         Arc::make_mut(&mut self.places).insert(key, place);
     }
 
@@ -614,10 +573,7 @@ mod tests {
             let learned = table.learn(NET, mac(n), at(n / MAX_MACS_PER_LOCATION), start());
             assert_eq!(learned, Learned::New);
         }
-        assert_eq!(
-            table.learn(NET, mac(MAX_MACS), at(99), start()),
-            Learned::Full
-        );
+        assert_eq!(table.learn(NET, mac(MAX_MACS), at(99), start()), Learned::Full);
         let moved = Learned::Moved { from: at(0) };
         assert_eq!(table.learn(NET, mac(0), at(99), start()), moved);
         table.check();
@@ -660,8 +616,7 @@ mod tests {
     #[test]
     fn what_others_learned_counts_less_than_what_is_seen() {
         let mut table = MacTable::default();
-        let learned =
-            |table: &mut MacTable, n| table.claim(NET, mac(1), at(n), Kind::Learned, start());
+        let learned = |table: &mut MacTable, n| table.claim(NET, mac(1), at(n), Kind::Learned, start());
         assert_eq!(learned(&mut table, 1), Learned::New);
         assert_eq!(learned(&mut table, 2), Learned::Kept { at: at(1) });
         let seen = table.learn(NET, mac(1), Location::Local, start());
@@ -687,10 +642,7 @@ mod tests {
         assert_eq!(claimed, Learned::Full);
         assert_eq!(table.learn(NET, next, at(1), start()), Learned::New);
         table.check();
-        assert_eq!(
-            table.remove_peer(peer(1)).len(),
-            MAX_CLAIMS_PER_LOCATION + 1
-        );
+        assert_eq!(table.remove_peer(peer(1)).len(), MAX_CLAIMS_PER_LOCATION + 1);
         assert!(table.len() == 0);
     }
 
@@ -769,10 +721,7 @@ mod tests {
 
     const NET: Network = Network::DEFAULT;
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "an Instant comes from nowhere else"
-    )]
+    #[expect(clippy::disallowed_methods, reason = "an Instant comes from nowhere else")]
     fn start() -> Instant {
         static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
         *START.get_or_init(Instant::now)

@@ -14,9 +14,7 @@ use std::net::Ipv4Addr;
 use weft_wire::MacAddr;
 use weft_wire::frame::ETHERNET_HEADER;
 
-use super::flow::{
-    MAX_SUPER_FRAME, PSH, TCP_FLAGS, V4_LEN, Version, finish_super_frame, is_same_flow, put, quad,
-};
+use super::flow::{MAX_SUPER_FRAME, PSH, TCP_FLAGS, V4_LEN, Version, finish_super_frame, is_same_flow, put, quad};
 use super::shape::Shape;
 use super::{Coalesced, VnetHeader};
 
@@ -42,11 +40,7 @@ impl<'a> BigPacket<'a> {
     pub fn new(first: Coalesced<'a>) -> Option<Self> {
         let shape = Shape::of(first.header, first.frame)?;
         let fits = shape.layout.version == Version::V4 && shape.layout.network == ETHERNET_HEADER;
-        fits.then_some(Self {
-            shape,
-            parts: [first; MAX_PARTS],
-            count: 1,
-        })
+        fits.then_some(Self { shape, parts: [first; MAX_PARTS], count: 1 })
     }
 
     /// The interface and the address that it is sent to.
@@ -58,17 +52,13 @@ impl<'a> BigPacket<'a> {
 
     /// Whether both have the same addresses and ports.
     pub fn is_same_flow(&self, other: &Self) -> bool {
-        is_same_flow(
-            (self.parts[0].frame, &self.shape.layout),
-            (other.parts[0].frame, &other.shape.layout),
-        )
+        is_same_flow((self.parts[0].frame, &self.shape.layout), (other.parts[0].frame, &other.shape.layout))
     }
 
     /// Appends the parts of `next` if they continue the stream and there is room; returns whether it did.
     pub fn append(&mut self, next: &Self) -> bool {
         let is_continued = |last: &Coalesced<'_>| {
-            self.shape.ends_with_full_segment(last.frame.len())
-                && self.shape.continues(last.frame, next.parts[0].frame)
+            self.shape.ends_with_full_segment(last.frame.len()) && self.shape.continues(last.frame, next.parts[0].frame)
         };
         let continues = next.shape == self.shape && self.parts().last().is_some_and(is_continued);
         let end = self.count + next.count;
@@ -125,10 +115,7 @@ mod tests {
         let next = |len: &usize| {
             let byte = |n: usize| (flow.sequence.wrapping_add(n as u32) % 251) as u8;
             let payload = (0..*len).map(byte).collect();
-            let part = Packet {
-                payload,
-                ..flow.clone()
-            };
+            let part = Packet { payload, ..flow.clone() };
             flow.sequence = flow.sequence.wrapping_add(*len as u32);
             flow.id = flow.id.wrapping_add(len.div_ceil(SIZE.into()) as u16);
             part
@@ -137,30 +124,20 @@ mod tests {
     }
 
     fn part((header, frame): &(VnetHeader, Vec<u8>)) -> Coalesced<'_> {
-        Coalesced {
-            header: *header,
-            frame,
-            frames: 1,
-        }
+        Coalesced { header: *header, frame, frames: 1 }
     }
 
     /// How many of these make the first packet, and its bytes for the TAP.
     fn joined(packets: &[Packet]) -> Option<(usize, Vec<u8>)> {
         let frames: Vec<_> = packets.iter().map(|one| one.left_undone(SIZE)).collect();
         let mut big = BigPacket::new(part(&frames[0]))?;
-        let _ = frames[1..]
-            .iter()
-            .all(|next| BigPacket::new(part(next)).is_some_and(|next| big.append(&next)));
+        let _ = frames[1..].iter().all(|next| BigPacket::new(part(next)).is_some_and(|next| big.append(&next)));
         Some((big.parts().len(), big.write_with(|slices| slices.concat())))
     }
 
     #[test]
     fn a_packet_ends_when_it_is_full_or_after_a_short_segment() {
-        for (lens, expected) in [
-            (&[64_000; 5][..], 4),
-            (&[20_000, 20_001, 20_000], 2),
-            (&[20_500, 20_000], 1),
-        ] {
+        for (lens, expected) in [(&[64_000; 5][..], 4), (&[20_000, 20_001, 20_000], 2), (&[20_500, 20_000], 1)] {
             let (count, _) = joined(&stream(Packet::tcp(0), lens)).unwrap();
             assert_eq!(count, expected, "{lens:?}");
         }

@@ -9,8 +9,8 @@
 //! corrupt. Unfinished checksums are left to the kernel.
 
 use super::flow::{
-    DONT_FRAGMENT, Layout, MAX_SUPER_FRAME, PSH, Protocol, TCP_FLAGS, Version, coalescible,
-    finish_super_frame, has_same_headers, pair, put, quad,
+    DONT_FRAGMENT, Layout, MAX_SUPER_FRAME, PSH, Protocol, TCP_FLAGS, Version, coalescible, finish_super_frame,
+    has_same_headers, pair, put, quad,
 };
 use super::{Partial, VnetHeader};
 
@@ -53,29 +53,13 @@ struct Run {
 impl Coalescer {
     /// Nothing yet. `udp` says whether the kernel segments UDP super-frames.
     pub fn new(udp: bool) -> Self {
-        Self {
-            buffer: vec![0; MAX_SUPER_FRAME].into(),
-            run: None,
-            udp,
-        }
+        Self { buffer: vec![0; MAX_SUPER_FRAME].into(), run: None, udp }
     }
 
     /// Takes a frame, and where its checksum is if that is unfinished. Whatever cannot wait for more goes to
     /// `sink` at once, in order.
-    pub fn push(
-        &mut self,
-        frame: &[u8],
-        unfinished: Option<Partial>,
-        mut sink: impl FnMut(Coalesced<'_>),
-    ) {
-        let single = Coalesced {
-            header: VnetHeader {
-                checksum: unfinished,
-                segments: None,
-            },
-            frame,
-            frames: 1,
-        };
+    pub fn push(&mut self, frame: &[u8], unfinished: Option<Partial>, mut sink: impl FnMut(Coalesced<'_>)) {
+        let single = Coalesced { header: VnetHeader { checksum: unfinished, segments: None }, frame, frames: 1 };
         let layout = coalescible(frame, unfinished.is_some());
         let Some(layout) = layout.filter(|l| self.udp || l.protocol == Protocol::Tcp) else {
             self.flush(&mut sink);
@@ -111,22 +95,13 @@ impl Coalescer {
             return;
         };
         let header = run.finish(frame);
-        sink(Coalesced {
-            header,
-            frame,
-            frames: run.frames,
-        });
+        sink(Coalesced { header, frame, frames: run.frames });
     }
 }
 
 impl Run {
     /// `None` if nothing may follow the frame.
-    fn begin(
-        buffer: &mut [u8],
-        frame: &[u8],
-        layout: Layout,
-        unfinished: Option<Partial>,
-    ) -> Option<Self> {
+    fn begin(buffer: &mut [u8], frame: &[u8], layout: Layout, unfinished: Option<Partial>) -> Option<Self> {
         if pushes(frame, &layout) {
             return None;
         }
@@ -157,8 +132,7 @@ impl Run {
             && self.frames < most
             && has_same_headers(run, frame, layout)
             && (layout.version == Version::V6 || self.counts_on(run, frame))
-            && (layout.protocol == Protocol::Udp
-                || quad(frame, layout.transport + 4) == Some(self.sequence))
+            && (layout.protocol == Protocol::Udp || quad(frame, layout.transport + 4) == Some(self.sequence))
     }
 
     /// Whether the identification goes on as segmentation would count it: by one. For packets that may not
@@ -167,10 +141,7 @@ impl Run {
         let network = self.layout.network;
         match self.step_to(run, frame) {
             Some(1) => self.step != Some(0),
-            Some(0) => {
-                self.step != Some(1)
-                    && pair(frame, network + 6).is_some_and(|word| word & DONT_FRAGMENT != 0)
-            }
+            Some(0) => self.step != Some(1) && pair(frame, network + 6).is_some_and(|word| word & DONT_FRAGMENT != 0),
             Some(_) | None => false,
         }
     }
@@ -209,10 +180,7 @@ impl Run {
     /// Makes the headers those of the super-frame; a single frame stays as it came.
     fn finish(&self, frame: &mut [u8]) -> VnetHeader {
         if self.frames == 1 {
-            return VnetHeader {
-                checksum: self.unfinished,
-                segments: None,
-            };
+            return VnetHeader { checksum: self.unfinished, segments: None };
         }
         finish_super_frame(frame, self.len, &self.layout, self.size)
     }

@@ -63,10 +63,7 @@ pub fn checksum_place(frame: &[u8]) -> Option<Partial> {
     };
     let start = network + transport;
     pair(frame, start + usize::from(offset))?;
-    Some(Partial {
-        start: u16::try_from(start).ok()?,
-        offset,
-    })
+    Some(Partial { start: u16::try_from(start).ok()?, offset })
 }
 
 /// A number that all frames of one TCP or UDP flow have in common; `None` for other frames. The ports of UDP do not
@@ -83,10 +80,7 @@ pub(crate) fn flow_hash(frame: &[u8]) -> Option<u8> {
         UDP | IPV6_FRAGMENT => None,
         _ => return None,
     };
-    let words = addresses
-        .chunks(4)
-        .filter_map(|word| quad(word, 0))
-        .chain(ports);
+    let words = addresses.chunks(4).filter_map(|word| quad(word, 0)).chain(ports);
     // Fibonacci hashing, whose highest bits depend on all others.
     let mix = |hash: u32, word: u32| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9);
     let [highest, ..] = words.fold(0_u32, mix).to_be_bytes();
@@ -109,17 +103,9 @@ pub(super) fn coalescible(frame: &[u8], unfinished: bool) -> Option<Layout> {
         UDP => (Protocol::Udp, plain_udp(segment)?),
         _ => return None,
     };
-    let layout = Layout {
-        version,
-        protocol,
-        network,
-        transport: network + transport,
-        payload: network + transport + headers,
-    };
-    let is_whole = unfinished
-        || pseudo_header(frame, &layout, segment.len())?
-            .bytes(segment)
-            .is_whole();
+    let layout =
+        Layout { version, protocol, network, transport: network + transport, payload: network + transport + headers };
+    let is_whole = unfinished || pseudo_header(frame, &layout, segment.len())?.bytes(segment).is_whole();
     (headers < segment.len() && is_whole).then_some(layout)
 }
 
@@ -137,9 +123,7 @@ pub(super) fn has_same_headers(one: &[u8], other: &[u8], layout: &Layout) -> boo
     same(0, network)
         && match layout.version {
             Version::V4 => {
-                same(network, network + 2)
-                    && same(network + 6, network + 10)
-                    && same(network + 12, network + 20)
+                same(network, network + 2) && same(network + 6, network + 10) && same(network + 12, network + 20)
             }
             Version::V6 => same(network, network + 4) && same(network + 6, network + 40),
         }
@@ -157,12 +141,7 @@ pub(super) fn has_same_headers(one: &[u8], other: &[u8], layout: &Layout) -> boo
 
 /// Writes the lengths and checksums into the headers of a super-frame of `len` bytes, whose segments have `size` bytes of
 /// payload. Only TCP over IPv4 may exceed 64 KiB.
-pub(super) fn finish_super_frame(
-    frame: &mut [u8],
-    len: usize,
-    layout: &Layout,
-    size: usize,
-) -> VnetHeader {
+pub(super) fn finish_super_frame(frame: &mut [u8], len: usize, layout: &Layout, size: usize) -> VnetHeader {
     let transport = layout.transport;
     finish_network(frame, len, layout.network, layout.version);
     let segment = len - transport;
@@ -178,15 +157,8 @@ pub(super) fn finish_super_frame(
         put(frame, transport + usize::from(offset), &pseudo.folded());
     }
     VnetHeader {
-        checksum: Some(Partial {
-            start: transport as u16,
-            offset,
-        }),
-        segments: Some(Segments {
-            kind,
-            headers: layout.payload as u16,
-            size: size as u16,
-        }),
+        checksum: Some(Partial { start: transport as u16, offset }),
+        segments: Some(Segments { kind, headers: layout.payload as u16, size: size as u16 }),
     }
 }
 
@@ -206,12 +178,7 @@ fn pseudo_header(frame: &[u8], layout: &Layout, len: usize) -> Option<Sum> {
         Protocol::Udp => UDP,
     };
     let len = u32::try_from(len).ok()?;
-    Some(
-        Sum::default()
-            .bytes(addresses)
-            .word(protocol.into())
-            .bytes(&len.to_be_bytes()),
-    )
+    Some(Sum::default().bytes(addresses).word(protocol.into()).bytes(&len.to_be_bytes()))
 }
 
 /// No options, no fragment, right length, right checksum.

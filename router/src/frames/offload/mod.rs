@@ -102,34 +102,20 @@ impl VnetHeader {
             other => Some(Kind::Other(other)),
         };
         Self {
-            checksum: (flags & NEEDS_CHECKSUM != 0).then_some(Partial {
-                start: word([c0, c1]),
-                offset: word([o0, o1]),
-            }),
-            segments: kind.map(|kind| Segments {
-                kind,
-                headers: word([h0, h1]),
-                size: word([s0, s1]),
-            }),
+            checksum: (flags & NEEDS_CHECKSUM != 0)
+                .then_some(Partial { start: word([c0, c1]), offset: word([o0, o1]) }),
+            segments: kind.map(|kind| Segments { kind, headers: word([h0, h1]), size: word([s0, s1]) }),
         }
     }
 
     /// The header's bytes.
     pub fn emit(self) -> [u8; Self::LEN] {
         let (flags, [c0, c1], [o0, o1]) = match self.checksum {
-            Some(at) => (
-                NEEDS_CHECKSUM,
-                at.start.to_ne_bytes(),
-                at.offset.to_ne_bytes(),
-            ),
+            Some(at) => (NEEDS_CHECKSUM, at.start.to_ne_bytes(), at.offset.to_ne_bytes()),
             None => (0, [0; 2], [0; 2]),
         };
         let (kind, [h0, h1], [s0, s1]) = match self.segments {
-            Some(Segments {
-                kind,
-                headers,
-                size,
-            }) => (kind.number(), headers.to_ne_bytes(), size.to_ne_bytes()),
+            Some(Segments { kind, headers, size }) => (kind.number(), headers.to_ne_bytes(), size.to_ne_bytes()),
             None => (0, [0; 2], [0; 2]),
         };
         [flags, kind, h0, h1, s0, s1, c0, c1, o0, o1]
@@ -182,16 +168,9 @@ mod tests {
         bytes[6..8].copy_from_slice(&34_u16.to_ne_bytes());
         bytes[8..10].copy_from_slice(&16_u16.to_ne_bytes());
         let header = VnetHeader::parse(&bytes);
-        let segments = Segments {
-            kind: Kind::Tcp4,
-            headers: 66,
-            size: 1310,
-        };
+        let segments = Segments { kind: Kind::Tcp4, headers: 66, size: 1310 };
         assert_eq!(header.segments, Some(segments));
-        let partial = Partial {
-            start: 34,
-            offset: 16,
-        };
+        let partial = Partial { start: 34, offset: 16 };
         assert_eq!(header.checksum, Some(partial));
     }
 }

@@ -66,20 +66,11 @@ impl Resegmenter {
             held: None,
             patience: 0,
         };
-        Self {
-            slots: std::array::from_fn(slot),
-            bulk: BulkFlows::default(),
-            segments,
-        }
+        Self { slots: std::array::from_fn(slot), bulk: BulkFlows::default(), segments }
     }
 
     /// Takes a padded frame. Those that cannot grow any more go to `sink`, padded too.
-    pub fn push(
-        &mut self,
-        header: VnetHeader,
-        padded: &mut [u8],
-        mut sink: impl FnMut(VnetHeader, &mut [u8]),
-    ) {
+    pub fn push(&mut self, header: VnetHeader, padded: &mut [u8], mut sink: impl FnMut(VnetHeader, &mut [u8])) {
         let frame = unpadded(padded);
         let Some(shape) = Shape::of(header, frame) else {
             self.flush(&mut sink);
@@ -139,11 +130,7 @@ impl BulkFlows {
 
     /// How many frames may overtake a super-frame that begins with this sequence number.
     fn patience(&self, sequence: Option<u32>) -> u8 {
-        if self.0.contains(&sequence) {
-            PATIENCE
-        } else {
-            0
-        }
+        if self.0.contains(&sequence) { PATIENCE } else { 0 }
     }
 }
 
@@ -170,9 +157,7 @@ impl Slot {
     }
 
     fn holds_flow(&self, shape: Shape, frame: &[u8]) -> bool {
-        self.held.is_some_and(|(held, _)| {
-            is_same_flow((self.frame(), &held.layout), (frame, &shape.layout))
-        })
+        self.held.is_some_and(|(held, _)| is_same_flow((self.frame(), &held.layout), (frame, &shape.layout)))
     }
 
     fn frame(&self) -> &[u8] {
@@ -188,12 +173,7 @@ impl Slot {
     /// Appends a frame's payload from an offset on, as far as it fits a length of `full`. Returns the new length, and the
     /// offset of what is left.
     fn append(&mut self, shape: Shape, frame: &[u8], from: usize, full: usize) -> (usize, usize) {
-        let Layout {
-            network,
-            transport,
-            payload,
-            ..
-        } = shape.layout;
+        let Layout { network, transport, payload, .. } = shape.layout;
         let held = self.padded.get_mut(HEADROOM..).unwrap_or_default();
         let len = self.held.map_or(payload, |(_, len)| len);
         let to = frame.len().min(from + full - len);
@@ -251,29 +231,20 @@ mod tests {
     /// The next write of a flow, which then stands after it.
     fn write(flow: &mut Packet, len: usize) -> Packet {
         let byte = |n| flow.sequence.wrapping_add(n as u32).wrapping_mul(0x9e37) as u8;
-        let written = Packet {
-            payload: (0..len).map(byte).collect(),
-            ..flow.clone()
-        };
+        let written = Packet { payload: (0..len).map(byte).collect(), ..flow.clone() };
         flow.sequence = flow.sequence.wrapping_add(len as u32);
         flow.id = flow.id.wrapping_add(len.div_ceil(SIZE.into()) as u16);
         written
     }
 
     fn flow(port: u8) -> Packet {
-        Packet {
-            ports: [0, port, 0, 80],
-            sequence: (u32::from(port) << 24).wrapping_sub(100),
-            ..Packet::tcp(0)
-        }
+        Packet { ports: [0, port, 0, 80], sequence: (u32::from(port) << 24).wrapping_sub(100), ..Packet::tcp(0) }
     }
 
     fn undone(packets: &[Packet]) -> Vec<SuperFrame> {
         let undone = |packet: &Packet| {
             let (mut header, frame) = packet.left_undone(SIZE);
-            header
-                .segments
-                .take_if(|_| packet.payload.len() <= SIZE.into());
+            header.segments.take_if(|_| packet.payload.len() <= SIZE.into());
             (header, frame)
         };
         packets.iter().map(undone).collect()
@@ -289,10 +260,7 @@ mod tests {
     #[test]
     fn super_frames_are_filled_up() {
         for (writes, expected) in [
-            (
-                &[1000, 1000, 200, 1000, 1000, 200][..],
-                &[1000, 1000, 1000, 1000, 400][..],
-            ),
+            (&[1000, 1000, 200, 1000, 1000, 200][..], &[1000, 1000, 1000, 1000, 400][..]),
             (&[200, 300, 500, 200], &[1000, 200]),
             // No segment follows a short one.
             (&[200, 250, 200], &[450, 200]),
@@ -312,9 +280,7 @@ mod tests {
     /// As [`payloads`], for writes of several flows: a port and a length each.
     fn in_turns(writes: impl IntoIterator<Item = (usize, usize)>) -> Vec<usize> {
         let mut flows: Vec<_> = (0..=FLOWS as u8).map(flow).collect();
-        let writes = writes
-            .into_iter()
-            .map(|(port, len)| write(&mut flows[port], len));
+        let writes = writes.into_iter().map(|(port, len)| write(&mut flows[port], len));
         payloads(&writes.collect::<Vec<_>>())
     }
 
@@ -353,10 +319,7 @@ mod tests {
     #[test]
     fn no_super_frame_is_longer_than_a_packet_may_be() {
         // IPv6 has no identification, which would depend on the size of the segments.
-        let mut flow = Packet {
-            v6: true,
-            ..flow(1)
-        };
+        let mut flow = Packet { v6: true, ..flow(1) };
         let writes = [40_000, 40_000].map(|len| write(&mut flow, len).left_undone(1000));
         let out = regrouped(writes.to_vec(), |_| usize::MAX);
         let lens: Vec<_> = out.iter().map(|(_, frame)| frame.len()).collect();

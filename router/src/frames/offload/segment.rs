@@ -8,8 +8,8 @@ use thiserror::Error;
 
 use super::checksum::Sum;
 use super::flow::{
-    CWR, FIN, PSH, Protocol, TCP_CHECKSUM, TCP_FLAGS, TCP_LEN, UDP_CHECKSUM, UDP_LEN, V4_LEN,
-    V6_LEN, Version, checksum_place, finish_network, network, pair, put, quad,
+    CWR, FIN, PSH, Protocol, TCP_CHECKSUM, TCP_FLAGS, TCP_LEN, UDP_CHECKSUM, UDP_LEN, V4_LEN, V6_LEN, Version,
+    checksum_place, finish_network, network, pair, put, quad,
 };
 use super::{Kind, Partial, Segments, VnetHeader};
 
@@ -95,13 +95,7 @@ impl<'a> Segmenter<'a> {
             }
             (Some(_), None) => return Err(SegmentError::Checksum),
         };
-        Ok(Self {
-            frame,
-            work,
-            next: 0,
-            frames,
-            unfinished: false,
-        })
+        Ok(Self { frame, work, next: 0, frames, unfinished: false })
     }
 
     /// Leaves unfinished checksums as they are if the receiver can locate them
@@ -130,10 +124,7 @@ impl<'a> Segmenter<'a> {
     /// before the first frame is written.
     pub fn fit(&mut self, longest: usize) {
         if let Work::Segments(plan) = &mut self.work {
-            if plan.payload + plan.size > longest
-                && plan.protocol == Protocol::Tcp
-                && longest > plan.payload
-            {
+            if plan.payload + plan.size > longest && plan.protocol == Protocol::Tcp && longest > plan.payload {
                 let size = longest - plan.payload;
                 let smaller = Plan { size, ..*plan };
                 let frames = smaller.frames(self.frame);
@@ -215,8 +206,7 @@ impl Plan {
         };
         // What is written into 16 bits: each packet's length.
         let longest = payload - network + size.min(frame.len().saturating_sub(payload));
-        let fits =
-            fits && headers >= least && payload <= frame.len() && transport >= network + V4_LEN;
+        let fits = fits && headers >= least && payload <= frame.len() && transport >= network + V4_LEN;
         if !fits || size == 0 || longest > usize::from(u16::MAX) {
             return Err(SegmentError::Headers);
         }
@@ -262,10 +252,7 @@ impl Plan {
         }
         // The field holds the pseudo-header's sum, which has the length of the whole in it.
         let given = out.get(self.checksum..).and_then(<[u8]>::first_chunk::<2>);
-        Sum::default()
-            .pair(given.copied().unwrap_or_default())
-            .less(self.segment)
-            .word(len)
+        Sum::default().pair(given.copied().unwrap_or_default()).less(self.segment).word(len)
     }
 
     /// Sequence number and flags: what ends the data stands on the last frame, CWR on the first.
@@ -287,11 +274,7 @@ impl Plan {
 
 /// Zero means "none" to UDP and the same as all ones to arithmetic.
 fn never_zero(checksum: [u8; 2]) -> [u8; 2] {
-    if checksum == [0; 2] {
-        [0xff; 2]
-    } else {
-        checksum
-    }
+    if checksum == [0; 2] { [0xff; 2] } else { checksum }
 }
 
 #[cfg(test)]
@@ -398,24 +381,15 @@ mod tests {
     #[test]
     fn a_checksum_the_other_end_would_not_find_is_made() {
         let (header, frame) = Packet::tcp(100).left_undone(0);
-        let single = VnetHeader {
-            segments: None,
-            ..header
-        };
+        let single = VnetHeader { segments: None, ..header };
         // Somewhere else than TCP has it; in a fragment; in a protocol that has none.
-        let elsewhere = VnetHeader {
-            checksum: header.checksum.map(|at| Partial { offset: 6, ..at }),
-            ..single
-        };
+        let elsewhere = VnetHeader { checksum: header.checksum.map(|at| Partial { offset: 6, ..at }), ..single };
         let (mut fragment, mut other) = (frame.clone(), frame.clone());
         fragment[20] |= 0x20;
         other[23] = 47;
-        for (header, frame) in [
-            (elsewhere, &frame),
-            (single, &fragment),
-            (single, &other),
-            (VnetHeader::default(), &frame),
-        ] {
+        for (header, frame) in
+            [(elsewhere, &frame), (single, &fragment), (single, &other), (VnetHeader::default(), &frame)]
+        {
             assert!(!Segmenter::new(header, frame).unwrap().leave_unfinished());
         }
         assert!(Segmenter::new(single, &frame).unwrap().leave_unfinished());
@@ -436,15 +410,9 @@ mod tests {
 
     #[test]
     fn flags_stand_where_they_belong() {
-        let packet = Packet {
-            flags: FIN | PSH | CWR | 0x10,
-            ..Packet::tcp(3000)
-        };
+        let packet = Packet { flags: FIN | PSH | CWR | 0x10, ..Packet::tcp(3000) };
         let (header, frame) = packet.left_undone(1000);
-        let flags: Vec<u8> = frames(header, &frame)
-            .iter()
-            .map(|frame| frame[14 + 20 + TCP_FLAGS])
-            .collect();
+        let flags: Vec<u8> = frames(header, &frame).iter().map(|frame| frame[14 + 20 + TCP_FLAGS]).collect();
         assert_eq!(flags, [CWR | 0x10, 0x10, FIN | PSH | 0x10]);
     }
 
@@ -452,35 +420,17 @@ mod tests {
     fn a_super_frame_without_what_it_takes_is_refused() {
         let (header, frame) = Packet::tcp(3000).left_undone(1000);
         let segments = header.segments.unwrap();
-        let with = |segments| VnetHeader {
-            segments: Some(segments),
-            ..header
-        };
+        let with = |segments| VnetHeader { segments: Some(segments), ..header };
         let error = |header| Segmenter::new(header, &frame).unwrap_err();
-        let bare = VnetHeader {
-            checksum: None,
-            ..header
-        };
+        let bare = VnetHeader { checksum: None, ..header };
         assert_eq!(error(bare), SegmentError::Checksum);
-        let none = with(Segments {
-            size: 0,
-            ..segments
-        });
+        let none = with(Segments { size: 0, ..segments });
         assert_eq!(error(none), SegmentError::Headers);
         for kind in [Kind::Tcp6, Kind::Other(3)] {
-            assert_eq!(
-                error(with(Segments { kind, ..segments })),
-                SegmentError::Kind
-            );
+            assert_eq!(error(with(Segments { kind, ..segments })), SegmentError::Kind);
         }
-        let udp = with(Segments {
-            kind: Kind::Udp,
-            ..segments
-        });
+        let udp = with(Segments { kind: Kind::Udp, ..segments });
         assert_eq!(error(udp), SegmentError::Checksum);
-        assert_eq!(
-            Segmenter::new(header, &frame[..50]).unwrap_err(),
-            SegmentError::Headers
-        );
+        assert_eq!(Segmenter::new(header, &frame[..50]).unwrap_err(), SegmentError::Headers);
     }
 }

@@ -1,8 +1,7 @@
 //! How a TCP super-frame is made of segments, and whether another one continues it.
 
 use super::flow::{
-    Layout, MAX_SUPER_FRAME, Protocol, Version, checksum_place, coalescible, has_same_headers,
-    pair, quad,
+    Layout, MAX_SUPER_FRAME, Protocol, Version, checksum_place, coalescible, has_same_headers, pair, quad,
 };
 use super::{VnetHeader, payload_size};
 
@@ -55,9 +54,7 @@ impl Shape {
 
     /// The sequence number and the IPv4 identification of the segment that begins at this offset.
     pub(super) fn numbers(self, frame: &[u8], at: usize) -> (Option<u32>, Option<u16>) {
-        let Layout {
-            network, transport, ..
-        } = self.layout;
+        let Layout { network, transport, .. } = self.layout;
         let before = at - self.layout.payload;
         let sequence = quad(frame, transport + 4);
         let id = pair(frame, network + 4).filter(|_| self.layout.version == Version::V4);

@@ -10,8 +10,8 @@ use super::{Kind, Segmenter, Segments, VnetHeader};
 pub fn payload_size(header: VnetHeader, frame: &[u8]) -> Option<u16> {
     let segments = header.segments?;
     let again = super_frame_header(frame, segments.size)?;
-    let is_same = again.checksum == header.checksum
-        && again.segments.map(|segments| segments.kind) == Some(segments.kind);
+    let is_same =
+        again.checksum == header.checksum && again.segments.map(|segments| segments.kind) == Some(segments.kind);
     is_same.then_some(segments.size)
 }
 

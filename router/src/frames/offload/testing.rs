@@ -49,11 +49,7 @@ impl Packet {
     }
 
     pub(super) fn udp(len: usize) -> Self {
-        Self {
-            udp: true,
-            options: Vec::new(),
-            ..Self::tcp(len)
-        }
+        Self { udp: true, options: Vec::new(), ..Self::tcp(len) }
     }
 
     fn network(&self) -> usize {
@@ -84,10 +80,7 @@ impl Packet {
         let at = self.transport() + self.field();
         frame[at..at + 2].copy_from_slice(&naive_sum(&pseudo).to_be_bytes());
         let header = VnetHeader {
-            checksum: Some(Partial {
-                start: self.transport() as u16,
-                offset: self.field() as u16,
-            }),
+            checksum: Some(Partial { start: self.transport() as u16, offset: self.field() as u16 }),
             segments: Some(Segments {
                 kind: match (self.udp, self.v6) {
                     (true, _) => Kind::Udp,
@@ -120,12 +113,7 @@ impl Packet {
         let len = (segment.len() as u16).to_be_bytes();
         let (header, addresses) = self.network_header(protocol, segment.len());
         let mut frame = vec![2, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 2];
-        for tag in [[0x88, 0xa8, 0, 5], [0x81, 0, 0x20, 6]]
-            .iter()
-            .rev()
-            .take(self.tags)
-            .rev()
-        {
+        for tag in [[0x88, 0xa8, 0, 5], [0x81, 0, 0x20, 6]].iter().rev().take(self.tags).rev() {
             frame.extend(tag);
         }
         frame.extend(if self.v6 { [0x86, 0xdd] } else { [8, 0] });
@@ -245,9 +233,7 @@ pub(super) fn packet(len: Range<usize>) -> impl Strategy<Value = Packet> {
                 flags,
                 window: transport.3,
                 options: if udp { Vec::new() } else { options },
-                payload: (0..len)
-                    .map(|n| seed[n % 32].wrapping_add((n / 32) as u8))
-                    .collect(),
+                payload: (0..len).map(|n| seed[n % 32].wrapping_add((n / 32) as u8)).collect(),
             }
         },
     )

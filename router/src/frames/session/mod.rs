@@ -57,11 +57,7 @@ pub struct SendSession {
 impl SendSession {
     /// A session whose receiver knows it as `receiver`. The key must never have been used before.
     pub fn new(suite: Suite, key: &[u8; 32], receiver: ReceiverIndex) -> Self {
-        Self {
-            key: transport::Key::new(suite, key),
-            receiver,
-            next: AtomicU64::new(0),
-        }
+        Self { key: transport::Key::new(suite, key), receiver, next: AtomicU64::new(0) }
     }
 
     /// Makes a packet of `datagram`, which holds a message between `HEADER_LEN` bytes of room for the
@@ -79,13 +75,8 @@ impl SendSession {
         if counter >= REJECT_AFTER {
             return Err(DropReason::SessionExpired);
         }
-        let header = Header {
-            receiver: self.receiver,
-            counter: Counter(counter),
-        };
-        self.key
-            .seal(header, datagram)
-            .map_err(|_| DropReason::MalformedFrame)
+        let header = Header { receiver: self.receiver, counter: Counter(counter) };
+        self.key.seal(header, datagram).map_err(|_| DropReason::MalformedFrame)
     }
 
     /// Gives the session away, with the number that its receiver knows it by. From here on it seals nothing, in
@@ -119,10 +110,7 @@ pub struct RecvSession {
 impl RecvSession {
     /// A session that has received nothing.
     pub fn new(suite: Suite, key: &[u8; 32]) -> Self {
-        Self {
-            key: transport::Key::new(suite, key),
-            window: ReplayWindow::new(),
-        }
+        Self { key: transport::Key::new(suite, key), window: ReplayWindow::new() }
     }
 
     /// The session for a successor, which refuses packets that are late as well as those that were received.
@@ -132,10 +120,7 @@ impl RecvSession {
 
     /// Continues a session that was handed over; `None` if its key is none.
     pub fn resume(handed: &HandedSession) -> Option<Self> {
-        Some(Self {
-            window: ReplayWindow::starting_at(handed.next),
-            ..Self::new(handed.suite, &handed.key.key()?)
-        })
+        Some(Self { window: ReplayWindow::starting_at(handed.next), ..Self::new(handed.suite, &handed.key.key()?) })
     }
 
     /// How many packets the peer has sent, judging by the newest one that arrived.
@@ -167,20 +152,13 @@ impl RecvSession {
     ///
     /// # Errors
     /// The same as for that method.
-    pub fn open_sealed<'a>(
-        &mut self,
-        header: Header,
-        sealed: &'a mut [u8],
-    ) -> Result<&'a [u8], DropReason> {
+    pub fn open_sealed<'a>(&mut self, header: Header, sealed: &'a mut [u8]) -> Result<&'a [u8], DropReason> {
         let counter = header.counter;
         if counter.0 >= REJECT_AFTER {
             return Err(DropReason::SessionExpired);
         }
         self.window.check(counter)?;
-        let message = self
-            .key
-            .open(header, sealed)
-            .map_err(|_| DropReason::Forged)?;
+        let message = self.key.open(header, sealed).map_err(|_| DropReason::Forged)?;
         self.window.mark(counter)?;
         Ok(message)
     }
@@ -253,10 +231,7 @@ mod tests {
         let (send, mut receive) = pair();
         let honest = packet(&send, b"first");
         let mut forged = honest.clone();
-        let far = Header {
-            receiver: RECEIVER,
-            counter: Counter(REJECT_AFTER - 1),
-        };
+        let far = Header { receiver: RECEIVER, counter: Counter(REJECT_AFTER - 1) };
         forged[..HEADER_LEN].copy_from_slice(&far.emit());
         assert_eq!(receive.open(&mut forged), Err(DropReason::Forged));
         let mut changed = honest.clone();
@@ -277,10 +252,7 @@ mod tests {
     #[test]
     fn a_counter_that_no_peer_seals_is_not_opened() {
         let (_, mut receive) = pair();
-        let header = Header {
-            receiver: RECEIVER,
-            counter: Counter(REJECT_AFTER),
-        };
+        let header = Header { receiver: RECEIVER, counter: Counter(REJECT_AFTER) };
         let mut datagram = header.emit().to_vec();
         datagram.extend([0; 20]);
         assert_eq!(receive.open(&mut datagram), Err(DropReason::SessionExpired));
@@ -306,11 +278,7 @@ mod tests {
                     scope.spawn(move || (0..500).map(|_| seal()).collect::<Vec<_>>())
                 })
                 .collect();
-            workers
-                .into_iter()
-                .map(|worker| worker.join().unwrap())
-                .collect::<Vec<_>>()
-                .concat()
+            workers.into_iter().map(|worker| worker.join().unwrap()).collect::<Vec<_>>().concat()
         });
         let different: BTreeSet<_> = counters.into_iter().collect();
         assert_eq!(different.len(), 2000);
@@ -348,10 +316,7 @@ mod tests {
 
     fn pair() -> (SendSession, RecvSession) {
         let suite = Suite::Aes256Gcm;
-        (
-            SendSession::new(suite, &KEY, RECEIVER),
-            RecvSession::new(suite, &KEY),
-        )
+        (SendSession::new(suite, &KEY, RECEIVER), RecvSession::new(suite, &KEY))
     }
 
     fn packet(send: &SendSession, message: &[u8]) -> Vec<u8> {

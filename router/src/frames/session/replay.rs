@@ -28,10 +28,7 @@ impl ReplayWindow {
 
     /// A window that has seen nothing.
     pub fn new() -> Self {
-        Self {
-            newest: None,
-            ring: Box::new([0; WORDS as usize]),
-        }
+        Self { newest: None, ring: Box::new([0; WORDS as usize]) }
     }
 
     /// A window that has seen all counters below `next`.

@@ -51,11 +51,7 @@ impl Key {
             Suite::Aegis256X2 => Cipher::AegisX2,
         };
         let bytes = Box::new(Zeroizing::new(*key));
-        Self {
-            suite,
-            bytes,
-            cipher,
-        }
+        Self { suite, bytes, cipher }
     }
 
     /// The key for a successor, with the first counter that is unused.
@@ -66,57 +62,38 @@ impl Key {
 
     /// Writes `header`, seals what stands between it and the last 16 bytes, writes the tag there.
     pub(super) fn seal(&self, header: Header, datagram: &mut [u8]) -> Result<(), Unsealable> {
-        let (head, sealed) = datagram
-            .split_first_chunk_mut::<HEADER_LEN>()
-            .ok_or(Unsealable)?;
+        let (head, sealed) = datagram.split_first_chunk_mut::<HEADER_LEN>().ok_or(Unsealable)?;
         let (message, tag_room) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
         *head = header.emit();
-        *tag_room =
-            match &self.cipher {
-                Cipher::Scheduled(key) => {
-                    let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
-                    let tag = key
-                        .seal_in_place_separate_tag(nonce, Aad::from(&*head), message)
-                        .map_err(|_| Unsealable)?;
-                    tag.as_ref().try_into().map_err(|_| Unsealable)?
-                }
-                Cipher::Aegis => Aegis256::new(&self.bytes, &nonce(header.counter))
-                    .encrypt_in_place(message, head),
-                Cipher::AegisX2 => Aegis256X2::new(&self.bytes, &nonce(header.counter))
-                    .encrypt_in_place(message, head),
-            };
+        *tag_room = match &self.cipher {
+            Cipher::Scheduled(key) => {
+                let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
+                let tag = key.seal_in_place_separate_tag(nonce, Aad::from(&*head), message).map_err(|_| Unsealable)?;
+                tag.as_ref().try_into().map_err(|_| Unsealable)?
+            }
+            Cipher::Aegis => Aegis256::new(&self.bytes, &nonce(header.counter)).encrypt_in_place(message, head),
+            Cipher::AegisX2 => Aegis256X2::new(&self.bytes, &nonce(header.counter)).encrypt_in_place(message, head),
+        };
         Ok(())
     }
 
     /// Opens the bytes after this header and returns the message. On failure their contents are unspecified.
-    pub(super) fn open<'a>(
-        &self,
-        header: Header,
-        sealed: &'a mut [u8],
-    ) -> Result<&'a [u8], Unsealable> {
+    pub(super) fn open<'a>(&self, header: Header, sealed: &'a mut [u8]) -> Result<&'a [u8], Unsealable> {
         let head = header.emit();
         match &self.cipher {
             Cipher::Scheduled(key) => {
                 let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
-                key.open_in_place(nonce, Aad::from(&head), sealed)
-                    .map(|message| &*message)
-                    .map_err(|_| Unsealable)
+                key.open_in_place(nonce, Aad::from(&head), sealed).map(|message| &*message).map_err(|_| Unsealable)
             }
             Cipher::Aegis => {
                 let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
                 let cipher = Aegis256::<TAG_LEN>::new(&self.bytes, &nonce(header.counter));
-                cipher
-                    .decrypt_in_place(message, tag, &head)
-                    .map(|()| &*message)
-                    .map_err(|_| Unsealable)
+                cipher.decrypt_in_place(message, tag, &head).map(|()| &*message).map_err(|_| Unsealable)
             }
             Cipher::AegisX2 => {
                 let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
                 let cipher = Aegis256X2::<TAG_LEN>::new(&self.bytes, &nonce(header.counter));
-                cipher
-                    .decrypt_in_place(message, tag, &head)
-                    .map(|()| &*message)
-                    .map_err(|_| Unsealable)
+                cipher.decrypt_in_place(message, tag, &head).map(|()| &*message).map_err(|_| Unsealable)
             }
         }
     }
@@ -201,13 +178,7 @@ mod tests {
         nonce[..3].copy_from_slice(&[0x10, 0x00, 0x02]);
         let tag: [u8; 16] = Aegis256::new(&key, &nonce).encrypt_in_place(&mut message, &[]);
         let sealed = [message, tag].map(u128::from_be_bytes);
-        assert_eq!(
-            sealed,
-            [
-                0x754f_c3d8_c973_246d_cc6d_7414_12a4_b236,
-                0x3fe9_1994_768b_332e_d7f5_70a1_9ec5_896e
-            ]
-        );
+        assert_eq!(sealed, [0x754f_c3d8_c973_246d_cc6d_7414_12a4_b236, 0x3fe9_1994_768b_332e_d7f5_70a1_9ec5_896e]);
     }
 
     #[test]
@@ -231,11 +202,8 @@ mod tests {
     fn the_packet_is_the_one_another_implementation_makes() {
         // Made from the same key, nonce and header with OpenSSL, that of AEGIS-256 with a program written after its RFC:
         // were both of our ends to change alike, it would show.
-        let made = [
-            (Suite::ChaCha20Poly1305, CHACHA_SEALED),
-            (Suite::Aes256Gcm, AES_SEALED),
-            (Suite::Aegis256, AEGIS_SEALED),
-        ];
+        let made =
+            [(Suite::ChaCha20Poly1305, CHACHA_SEALED), (Suite::Aes256Gcm, AES_SEALED), (Suite::Aegis256, AEGIS_SEALED)];
         for (suite, expected) in made {
             let mut sealed = room_for(b"weft");
             assert!(Key::new(suite, &[7; 32]).seal(HEADER, &mut sealed).is_ok());
@@ -243,21 +211,18 @@ mod tests {
         }
     }
 
-    const HEADER: Header = Header {
-        receiver: ReceiverIndex(3),
-        counter: Counter(5),
-    };
+    const HEADER: Header = Header { receiver: ReceiverIndex(3), counter: Counter(5) };
     const CHACHA_SEALED: [u8; 20] = [
-        0x64, 0xc4, 0xf0, 0xe6, 0xaf, 0xfc, 0xd8, 0x78, 0x39, 0xbc, 0x7a, 0x27, 0x3c, 0xa2, 0xbc,
-        0xe3, 0x99, 0xd9, 0xad, 0x9f,
+        0x64, 0xc4, 0xf0, 0xe6, 0xaf, 0xfc, 0xd8, 0x78, 0x39, 0xbc, 0x7a, 0x27, 0x3c, 0xa2, 0xbc, 0xe3, 0x99, 0xd9,
+        0xad, 0x9f,
     ];
     const AES_SEALED: [u8; 20] = [
-        0xd3, 0xc7, 0xfa, 0x73, 0x4e, 0x17, 0xd7, 0x5b, 0xfc, 0x29, 0x4f, 0x07, 0x21, 0xb5, 0xb6,
-        0xaa, 0xd5, 0xa6, 0x42, 0x61,
+        0xd3, 0xc7, 0xfa, 0x73, 0x4e, 0x17, 0xd7, 0x5b, 0xfc, 0x29, 0x4f, 0x07, 0x21, 0xb5, 0xb6, 0xaa, 0xd5, 0xa6,
+        0x42, 0x61,
     ];
     const AEGIS_SEALED: [u8; 20] = [
-        0xe6, 0x95, 0x9b, 0x6a, 0xfc, 0xea, 0x01, 0x24, 0xa0, 0xe2, 0x64, 0xf9, 0xb8, 0xb1, 0xe2,
-        0x55, 0x60, 0xe5, 0x91, 0xc6,
+        0xe6, 0x95, 0x9b, 0x6a, 0xfc, 0xea, 0x01, 0x24, 0xa0, 0xe2, 0x64, 0xf9, 0xb8, 0xb1, 0xe2, 0x55, 0x60, 0xe5,
+        0x91, 0xc6,
     ];
 
     fn open<'a>(key: &Key, datagram: &'a mut [u8]) -> Result<&'a [u8], Unsealable> {

@@ -15,10 +15,7 @@ fn one_connect_makes_an_established_connection_both_ends_agree_on() {
     net.run_secs(1);
     assert!(net.established(0, 1));
     let ours = &net.statuses(0)[0];
-    assert_eq!(
-        (ours.state, ours.outbound),
-        (ConnectionState::Established, true)
-    );
+    assert_eq!((ours.state, ours.outbound), (ConnectionState::Established, true));
     assert_eq!(ours.address(), "10.0.0.2:6783");
     assert_eq!(ours.peer.as_ref().unwrap().1.as_str(), "n1");
     assert_eq!(ours.rtt, Some(Duration::from_millis(20)));
@@ -26,10 +23,7 @@ fn one_connect_makes_an_established_connection_both_ends_agree_on() {
     assert!(!net.statuses(1)[0].outbound);
     let targets = net.nodes[0].router.targets();
     assert_eq!(targets[0].state, TargetState::Connected);
-    assert_eq!(
-        net.nodes[0].router.routes().unicast[&net.nodes[1].name],
-        net.nodes[1].name
-    );
+    assert_eq!(net.nodes[0].router.routes().unicast[&net.nodes[1].name], net.nodes[1].name);
 }
 
 #[test]
@@ -77,12 +71,7 @@ fn a_second_name_of_the_same_peer_rests_while_the_first_is_connected() {
     net.run_secs(120);
     assert!(net.established(0, 1));
     assert_eq!((net.dials(0), net.pipes()), (2, 2));
-    let states: Vec<_> = net.nodes[0]
-        .router
-        .targets()
-        .iter()
-        .map(|t| t.state)
-        .collect();
+    let states: Vec<_> = net.nodes[0].router.targets().iter().map(|t| t.state).collect();
     assert_eq!(states, [TargetState::Connected; 2]);
     assert_eq!(net.statuses(0).len(), 1);
 }
@@ -99,17 +88,10 @@ fn a_wrong_password_shows_on_both_ends_and_does_not_bring_silence() {
     );
     assert!(dialled.retry_at.is_some());
     let accepted = net.failure(1);
-    assert_eq!(
-        accepted.info,
-        "wrong password: the two passwords differ; both ends need the same --password"
-    );
+    assert_eq!(accepted.info, "wrong password: the two passwords differ; both ends need the same --password");
     assert!(!accepted.outbound);
     net.run_secs(600);
-    assert!(
-        net.failure(0).info.starts_with("wrong password (peer says"),
-        "{}",
-        net.failure(0).info
-    );
+    assert!(net.failure(0).info.starts_with("wrong password (peer says"), "{}", net.failure(0).info);
     assert!((5..=16).contains(&net.dials(0)), "{}", net.dials(0));
     assert_eq!(net.pipes(), 0);
 }
@@ -122,27 +104,12 @@ fn whoever_tries_passwords_is_not_answered_for_a_while() {
         net.connect(0, "n1");
         net.run_secs(1);
     }
-    assert!(
-        net.failure(0)
-            .info
-            .contains("not answering after wrong passwords"),
-        "{}",
-        net.failure(0).info
-    );
-    assert!(
-        refusals(&net.nodes[1])
-            .last()
-            .unwrap()
-            .contains("10.0.0.1 is not answered for 30 s")
-    );
+    assert!(net.failure(0).info.contains("not answering after wrong passwords"), "{}", net.failure(0).info);
+    assert!(refusals(&net.nodes[1]).last().unwrap().contains("10.0.0.1 is not answered for 30 s"));
     net.run_secs(31);
     net.connect(0, "n1");
     net.run_secs(1);
-    assert!(
-        net.failure(0).info.starts_with("wrong password"),
-        "{}",
-        net.failure(0).info
-    );
+    assert!(net.failure(0).info.starts_with("wrong password"), "{}", net.failure(0).info);
 }
 
 #[test]
@@ -150,14 +117,7 @@ fn once_the_password_is_right_the_failure_is_forgotten() {
     let mut net = Net::new([with_password(0, "one"), with_password(1, "two")]);
     net.connect(0, "n1");
     net.run_secs(1);
-    net.restart(
-        0,
-        Config {
-            uid: PeerUid(7),
-            ..with_password(0, "two")
-        },
-        false,
-    );
+    net.restart(0, Config { uid: PeerUid(7), ..with_password(0, "two") }, false);
     net.connect(0, "n1");
     net.run_secs(1);
     assert!(net.established(0, 1));
@@ -166,23 +126,13 @@ fn once_the_password_is_right_the_failure_is_forgotten() {
 
 #[test]
 fn clusters_and_one_sided_passwords_are_told_apart_on_both_ends() {
-    let other = Config {
-        cluster: "other".to_owned(),
-        ..config(1)
-    };
-    for (config1, words) in [
-        (other, "other cluster"),
-        (with_password(1, "two"), "password on one side only"),
-    ] {
+    let other = Config { cluster: "other".to_owned(), ..config(1) };
+    for (config1, words) in [(other, "other cluster"), (with_password(1, "two"), "password on one side only")] {
         let mut net = Net::new([config(0), config1]);
         net.connect(0, "n1");
         net.run_secs(1);
         for n in 0..2 {
-            assert!(
-                net.failure(n).info.starts_with(words),
-                "{}",
-                net.failure(n).info
-            );
+            assert!(net.failure(n).info.starts_with(words), "{}", net.failure(n).info);
         }
         net.run_secs(60);
         assert!(!net.established(0, 1));
@@ -191,25 +141,16 @@ fn clusters_and_one_sided_passwords_are_told_apart_on_both_ends() {
 
 #[test]
 fn pools_that_overlap_are_refused_and_pools_apart_are_not() {
-    let with_pools = |pools: &[&str]| Config {
-        pools: pools.iter().map(|pool| (*pool).to_owned()).collect(),
-        ..config(1)
-    };
+    let with_pools =
+        |pools: &[&str]| Config { pools: pools.iter().map(|pool| (*pool).to_owned()).collect(), ..config(1) };
     let mut net = Net::new([config(0), with_pools(&["10.40.0.0/16"])]);
     net.connect(0, "n1");
     net.run_secs(1);
     for n in 0..2 {
         let info = net.failure(n).info;
-        assert!(
-            info.starts_with("address ranges differ") && info.contains("10.40.0.0/16"),
-            "{info}"
-        );
+        assert!(info.starts_with("address ranges differ") && info.contains("10.40.0.0/16"), "{info}");
     }
-    for apart in [
-        &[][..],
-        &["10.32.0.0/12", "172.30.0.0/16"],
-        &["10.48.0.0/12"],
-    ] {
+    for apart in [&[][..], &["10.32.0.0/12", "172.30.0.0/16"], &["10.48.0.0/12"]] {
         let mut net = Net::new([config(0), with_pools(apart)]);
         net.connect(0, "n1");
         net.run_secs(1);
@@ -219,10 +160,7 @@ fn pools_that_overlap_are_refused_and_pools_apart_are_not() {
 
 #[test]
 fn a_name_given_twice_is_refused_while_the_first_lives() {
-    let namesake = Config {
-        name: config(1).name,
-        ..config(2)
-    };
+    let namesake = Config { name: config(1).name, ..config(2) };
     let mut net = Net::new([config(0), config(1), namesake]);
     net.connect(1, "n0");
     net.run_secs(1);
@@ -231,48 +169,24 @@ fn a_name_given_twice_is_refused_while_the_first_lives() {
     assert!(net.established(0, 1));
     assert_eq!(net.disconnects(0), 0);
     let info = net.failure(2).info;
-    assert!(
-        info.starts_with("name clash (peer says: with 10.0.0.2:"),
-        "{info}"
-    );
-    assert!(
-        net.failure(0)
-            .info
-            .starts_with("name clash: with 10.0.0.2:")
-    );
+    assert!(info.starts_with("name clash (peer says: with 10.0.0.2:"), "{info}");
+    assert!(net.failure(0).info.starts_with("name clash: with 10.0.0.2:"));
 }
 
 #[test]
 fn a_peer_with_our_own_name_is_refused() {
-    let mut net = Net::new([
-        config(0),
-        Config {
-            name: config(0).name,
-            ..config(1)
-        },
-    ]);
+    let mut net = Net::new([config(0), Config { name: config(0).name, ..config(1) }]);
     net.connect(0, "n1");
     net.run_secs(1);
-    assert!(
-        net.failure(0).info.starts_with("name clash"),
-        "{}",
-        net.failure(0).info
-    );
-    assert!(
-        net.failure(1).info.starts_with("name clash"),
-        "{}",
-        net.failure(1).info
-    );
+    assert!(net.failure(0).info.starts_with("name clash"), "{}", net.failure(0).info);
+    assert!(net.failure(1).info.starts_with("name clash"), "{}", net.failure(1).info);
 }
 
 #[test]
 fn of_two_clones_the_one_that_started_first_keeps_its_connections() {
     for (earlier, later) in [(1, 2), (2, 1)] {
-        let run = |n: usize| Config {
-            uid: PeerUid(n as u64),
-            started: if n == earlier { 1000 } else { 2000 },
-            ..config(1)
-        };
+        let run =
+            |n: usize| Config { uid: PeerUid(n as u64), started: if n == earlier { 1000 } else { 2000 }, ..config(1) };
         let mut net = Net::new([config(0), run(1), run(2)]);
         net.connect(1, "n0");
         net.run_secs(2);
@@ -286,37 +200,19 @@ fn of_two_clones_the_one_that_started_first_keeps_its_connections() {
         net.run_secs(300);
         assert_eq!(net.statuses(earlier)[0].state, ConnectionState::Established);
         let connected = net.count(later, |e| matches!(e, Event::Connected { .. }));
-        assert_eq!(
-            connected,
-            usize::from(later == 1),
-            "nobody is told it was connected who was not"
-        );
+        assert_eq!(connected, usize::from(later == 1), "nobody is told it was connected who was not");
         let changes = net.disconnects(0);
-        assert_eq!(
-            changes,
-            usize::from(later == 1),
-            "it settles at once and for good"
-        );
+        assert_eq!(changes, usize::from(later == 1), "it settles at once and for good");
     }
 }
 
 #[test]
 fn two_clones_refuse_each_other() {
-    let mut net = Net::new([
-        config(0),
-        Config {
-            uid: PeerUid(9),
-            ..config(0)
-        },
-    ]);
+    let mut net = Net::new([config(0), Config { uid: PeerUid(9), ..config(0) }]);
     net.connect(0, "n1");
     net.run_secs(1);
     for n in 0..2 {
-        assert!(
-            net.failure(n).info.contains("reset --identity"),
-            "{}",
-            net.failure(n).info
-        );
+        assert!(net.failure(n).info.contains("reset --identity"), "{}", net.failure(n).info);
     }
 }
 
@@ -331,26 +227,16 @@ fn an_address_that_leads_to_ourselves_is_kept_and_dialled_once_a_minute() {
     let dials = net.dials(0);
     assert!((8..=10).contains(&dials), "{dials}");
     let failure = net.failure(0);
-    assert!(
-        failure.info.starts_with("cannot connect to ourselves"),
-        "{}",
-        failure.info
-    );
+    assert!(failure.info.starts_with("cannot connect to ourselves"), "{}", failure.info);
     assert_eq!(failure.retry_at, None);
-    assert_eq!(
-        net.nodes[0].router.targets()[0].state,
-        TargetState::Suspended
-    );
+    assert_eq!(net.nodes[0].router.targets()[0].state, TargetState::Suspended);
     net.connect(0, "n0");
     assert_eq!(net.dials(0), dials + 1);
 }
 
 #[test]
 fn a_connection_over_the_limit_is_refused_and_those_there_stay() {
-    let limited = Config {
-        conn_limit: 1,
-        ..config(0)
-    };
+    let limited = Config { conn_limit: 1, ..config(0) };
     let mut net = Net::new([limited, config(1), config(2)]);
     net.connect(1, "n0");
     net.run_secs(1);
@@ -359,13 +245,7 @@ fn a_connection_over_the_limit_is_refused_and_those_there_stay() {
     net.run_secs(60);
     assert!(net.established(0, 1));
     assert!(!net.established(0, 2));
-    assert!(
-        net.failure(2)
-            .info
-            .starts_with("connection limit reached (peer says"),
-        "{}",
-        net.failure(2).info
-    );
+    assert!(net.failure(2).info.starts_with("connection limit reached (peer says"), "{}", net.failure(2).info);
     assert_eq!(net.dials(0), 0, "no use in dialling what would be refused");
     // Its place is free again when the first one goes.
     net.nodes[1].router.shutdown(net.now);
@@ -380,14 +260,7 @@ fn a_restarted_peer_whose_end_was_seen_is_back_at_its_first_dial() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
     net.run_secs(120);
-    net.restart(
-        1,
-        Config {
-            uid: PeerUid(999),
-            ..config(1)
-        },
-        false,
-    );
+    net.restart(1, Config { uid: PeerUid(999), ..config(1) }, false);
     net.run_secs(3);
     assert!(net.established(0, 1));
     assert_eq!(net.disconnects(0), 1);
@@ -400,15 +273,7 @@ fn a_restarted_peer_whose_end_was_not_seen_is_let_in_when_the_old_run_keeps_sile
         net.connect(0, "n1");
         net.run_secs(62);
         // The clock of the machine went back: it must not matter.
-        net.restart(
-            1,
-            Config {
-                uid: PeerUid(1),
-                started: 5,
-                ..config(1)
-            },
-            true,
-        );
+        net.restart(1, Config { uid: PeerUid(1), started: 5, ..config(1) }, true);
         net.run(Duration::from_millis(500));
         net.connect(1, "n0");
         if dialler == 0 {
@@ -443,9 +308,7 @@ fn forgetting_stops_dialling_and_leaves_connections_alone() {
     net.connect(0, "n2");
     net.run_secs(5);
     assert!(net.failure(0).info.starts_with("no answer from n2"));
-    net.nodes[0]
-        .router
-        .forget(&[target("n1"), target("n2")], net.now);
+    net.nodes[0].router.forget(&[target("n1"), target("n2")], net.now);
     net.work(0);
     assert!(net.nodes[0].router.targets().is_empty());
     let dials = net.dials(0);
@@ -463,13 +326,7 @@ fn replacing_targets_drops_the_others() {
     net.nodes[0].router.connect(&[target("n2")], true, net.now);
     net.work(0);
     let targets = net.nodes[0].router.targets();
-    assert_eq!(
-        targets
-            .iter()
-            .map(|t| t.target.to_string())
-            .collect::<Vec<_>>(),
-        ["n2"]
-    );
+    assert_eq!(targets.iter().map(|t| t.target.to_string()).collect::<Vec<_>>(), ["n2"]);
     net.run_secs(5);
     assert!(!net.established(0, 1), "its dial was under way");
     assert!(net.established(0, 2));
@@ -489,11 +346,7 @@ fn a_flood_of_connections_from_one_host_does_not_keep_others_out() {
     net.run_secs(1);
     assert!(net.established(0, 1));
     net.run_secs(15);
-    assert_eq!(
-        net.statuses(1).len(),
-        1,
-        "those that said nothing are gone without a trace"
-    );
+    assert_eq!(net.statuses(1).len(), 1, "those that said nothing are gone without a trace");
 }
 
 #[test]
@@ -518,22 +371,14 @@ fn discovery_connects_everybody_with_everybody_once() {
 fn an_address_that_leads_to_another_peer_is_no_dead_end() {
     let mut net = Net::of(3);
     let (one, two) = (net.nodes[1].addr, net.nodes[2].addr);
-    let info = PeerInfo {
-        addresses: vec![one, two],
-        datagrams: Vec::new(),
-    };
+    let info = PeerInfo { addresses: vec![one, two], datagrams: Vec::new() };
     for connected in [false, true] {
         // First the wrong address makes a connection, then it finds one that is there.
         let (peer, now) = (net.nodes[2].name, net.now);
-        net.nodes[0]
-            .router
-            .handle_peer_info(peer, info.clone(), now);
+        net.nodes[0].router.handle_peer_info(peer, info.clone(), now);
         net.work(0);
         net.run_secs(30);
-        assert!(
-            net.established(0, 1) && net.established(0, 2),
-            "{connected}"
-        );
+        assert!(net.established(0, 1) && net.established(0, 2), "{connected}");
         net.nodes[0].router.handle_peer_gone(peer, net.now);
         net.cut.insert((0, 2));
         net.run_secs(30);
@@ -544,20 +389,14 @@ fn an_address_that_leads_to_another_peer_is_no_dead_end() {
 
 #[test]
 fn discovery_keeps_to_the_limit_and_can_be_switched_off() {
-    let limited = |n| Config {
-        conn_limit: 2,
-        ..config(n)
-    };
+    let limited = |n| Config { conn_limit: 2, ..config(n) };
     let mut net = Net::new([limited(0), config(1), config(2), config(3)]);
     net.gossip_addresses();
     net.run_secs(100);
     assert_eq!(net.nodes[0].router.connected().len(), 2);
     assert!(net.established(1, 2) && net.established(2, 3) && net.established(1, 3));
 
-    let mut net = Net::new((0..3).map(|n| Config {
-        discovery: false,
-        ..config(n)
-    }));
+    let mut net = Net::new((0..3).map(|n| Config { discovery: false, ..config(n) }));
     net.gossip_addresses();
     net.run_secs(100);
     assert_eq!(net.pipes(), 0);
@@ -569,10 +408,7 @@ fn refusals_are_counted_by_their_reason() {
     net.connect(0, "n1");
     net.run_secs(1);
     let wrong = |by: bool| move |event: &Event| matches!(event, Event::Refused { reason: RefusalReason::WrongPassword, by_peer, .. } if *by_peer == by);
-    assert_eq!(
-        (net.count(0, wrong(true)), net.count(1, wrong(false))),
-        (1, 1)
-    );
+    assert_eq!((net.count(0, wrong(true)), net.count(1, wrong(false))), (1, 1));
 }
 
 #[test]
@@ -592,10 +428,7 @@ fn a_wrong_password_is_no_complaint_once_the_two_are_connected() {
 }
 
 fn with_password(n: u8, password: &str) -> Config {
-    Config {
-        psks: psk(password).into_iter().collect(),
-        ..config(n)
-    }
+    Config { psks: psk(password).into_iter().collect(), ..config(n) }
 }
 
 fn key(n: u8) -> [u8; 32] {

@@ -6,10 +6,7 @@ use super::net::{Net, config};
 use crate::{Config, Datapath, DatapathStatus, Event, FastDatapathEvent};
 
 fn trusting(n: u8) -> Config {
-    Config {
-        trusted: vec!["10.0.0.0/24".parse().unwrap()],
-        ..config(n)
-    }
+    Config { trusted: vec!["10.0.0.0/24".parse().unwrap()], ..config(n) }
 }
 
 fn net(configs: impl IntoIterator<Item = Config>) -> Net {
@@ -45,10 +42,7 @@ fn datapath_status(net: &Net, n: usize) -> DatapathStatus {
 #[test]
 fn kernels_carry_frames_between_trusting_peers_and_the_status_says_so() {
     let net = up();
-    assert_eq!(
-        (datapath_status(&net, 0), datapath_status(&net, 1)),
-        (DatapathStatus::Kernel, DatapathStatus::Kernel)
-    );
+    assert_eq!((datapath_status(&net, 0), datapath_status(&net, 1)), (DatapathStatus::Kernel, DatapathStatus::Kernel));
 }
 
 #[test]
@@ -90,19 +84,11 @@ fn one_way_may_be_shut_and_the_other_not() {
 #[test]
 fn who_cannot_keep_strangers_out_says_so_at_the_other_end() {
     let mut net = up();
-    net.nodes[1]
-        .router
-        .set_fast_datapath(Err("no nft".to_owned()), net.now);
+    net.nodes[1].router.set_fast_datapath(Err("no nft".to_owned()), net.now);
     net.work(1);
     net.run_secs(1);
-    assert_eq!(
-        datapath_status(&net, 0),
-        DatapathStatus::Sealed(Some("peer says: no nft".to_owned()))
-    );
-    assert_eq!(
-        datapath_status(&net, 1),
-        DatapathStatus::Sealed(Some("no nft".to_owned()))
-    );
+    assert_eq!(datapath_status(&net, 0), DatapathStatus::Sealed(Some("peer says: no nft".to_owned())));
+    assert_eq!(datapath_status(&net, 1), DatapathStatus::Sealed(Some("no nft".to_owned())));
     assert!(net.nodes[1].admitted.is_empty());
     net.nodes[1].router.set_fast_datapath(Ok(6784), net.now);
     net.work(1);

@@ -18,10 +18,7 @@ fn pair(shut: Lanes) -> Net {
 /// Node 0 sends frames of all flows for so many seconds.
 fn send(net: &mut Net, secs: u64) {
     let conn = *net.nodes[0].router.conns.peers.values().next().unwrap();
-    let usage = Usage {
-        lanes: Lanes::FURTHER,
-        ..Usage::default()
-    };
+    let usage = Usage { lanes: Lanes::FURTHER, ..Usage::default() };
     for _ in 0..2 * secs {
         net.nodes[0].router.handle_traffic(conn, usage, net.now);
         net.work(0);
@@ -30,10 +27,7 @@ fn send(net: &mut Net, secs: u64) {
 }
 
 fn probes(net: &Net) -> usize {
-    net.count(
-        0,
-        |event| matches!(event, Event::SendProbe { probe, .. } if probe.lane != Lane::MAIN),
-    )
+    net.count(0, |event| matches!(event, Event::SendProbe { probe, .. } if probe.lane != Lane::MAIN))
 }
 
 #[test]
@@ -48,10 +42,7 @@ fn lanes_are_open_before_any_frame_and_cost_nothing_at_rest() {
 fn behind_a_firewall_that_passes_one_flow_no_other_is_ever_used() {
     let mut net = pair(Lanes::FURTHER);
     send(&mut net, 600);
-    assert_eq!(
-        net.count(0, |event| matches!(event, Event::Lanes { .. })),
-        0
-    );
+    assert_eq!(net.count(0, |event| matches!(event, Event::Lanes { .. })), 0);
     assert!(probes(&net) < 1000, "{}", probes(&net));
 }
 

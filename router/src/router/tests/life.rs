@@ -19,10 +19,7 @@ fn frames_wait_for_the_barrier() {
     net.connect(0, "n1");
     net.run_secs(120);
     assert!(!net.established(0, 1));
-    assert_eq!(
-        net.statuses(0)[0].info,
-        "waiting for equal address rings and policies"
-    );
+    assert_eq!(net.statuses(0)[0].info, "waiting for equal address rings and policies");
     assert_eq!(net.nodes[0].router.connected().len(), 1);
     let (a, b) = (net.nodes[0].name, net.nodes[1].name);
     net.nodes[0].router.set_synced(b, net.now);
@@ -40,10 +37,7 @@ fn frames_wait_for_the_barrier() {
 fn all_are_told_of_a_connection_once_it_is_established_or_a_second_old() {
     let reported = |net: &Net| {
         let links = net.nodes[0].router.published_links(|_| Some(6783));
-        links
-            .into_values()
-            .map(|link| link.state.established)
-            .collect::<Vec<_>>()
+        links.into_values().map(|link| link.state.established).collect::<Vec<_>>()
     };
     let changes = |net: &Net| net.count(0, |event| matches!(event, Event::LinksChanged));
 
@@ -77,17 +71,11 @@ fn without_udp_or_a_data_stream_a_connection_fails_on_both_ends_with_the_port_to
     net.udp_shut.insert(1);
     net.connect(0, "n1");
     net.run_secs(2);
-    assert_eq!(
-        net.statuses(0)[0].info,
-        "waiting for a UDP heartbeat from port 6783"
-    );
+    assert_eq!(net.statuses(0)[0].info, "waiting for a UDP heartbeat from port 6783");
     net.run_secs(29);
     for n in 0..2 {
         let info = net.failure(n).info;
-        assert!(
-            info.starts_with("no UDP heartbeat") && info.contains("is UDP port 6783 open?"),
-            "{info}"
-        );
+        assert!(info.starts_with("no UDP heartbeat") && info.contains("is UDP port 6783 open?"), "{info}");
     }
     net.udp_shut.clear();
     net.run_secs(10);
@@ -119,11 +107,7 @@ fn tcp_silence_ends_a_connection_and_it_comes_back() {
     net.run_secs(26);
     assert!(!net.established(0, 1));
     assert_eq!((net.disconnects(0), net.disconnects(1)), (1, 1));
-    assert!(
-        net.failure(1)
-            .info
-            .starts_with("nothing was received over TCP for 20 s")
-    );
+    assert!(net.failure(1).info.starts_with("nothing was received over TCP for 20 s"));
     net.cut.clear();
     net.run_secs(15);
     assert!(net.established(0, 1));
@@ -140,10 +124,7 @@ fn a_cut_is_noticed_within_seconds_when_frames_are_sent() {
     while net.established(0, 1) {
         // As the caller does it: every 500 ms.
         net.run(Duration::from_millis(500));
-        let usage = crate::Usage {
-            is_unanswered: true,
-            ..Default::default()
-        };
+        let usage = crate::Usage { is_unanswered: true, ..Default::default() };
         net.nodes[0].router.handle_traffic(conn, usage, net.now);
         net.work(0);
         assert!(net.now - cut < Duration::from_secs(4));
@@ -172,13 +153,7 @@ fn the_first_key_comes_before_the_limit_and_later_ones_bring_it() {
 fn all_that_is_of_use_is_known_to_pass_when_the_first_frame_may_be_sent() {
     let mut net = Net::of(2);
     net.connect(0, "n1");
-    while !net.nodes[0]
-        .router
-        .conns
-        .links
-        .values()
-        .any(Link::is_established)
-    {
+    while !net.nodes[0].router.conns.links.values().any(Link::is_established) {
         net.run(Duration::from_millis(1));
     }
     assert_eq!(net.statuses(0)[0].mtu, Some(1376));
@@ -224,10 +199,7 @@ fn keys_change_every_two_minutes_without_losing_a_datagram() {
         let retired = net.count(n, |e| matches!(e, Event::RetireReceive { .. }));
         assert!((8..=11).contains(&offered), "{offered}");
         assert!((8..=11).contains(&taken), "{taken}");
-        assert!(
-            (offered - 2..offered).contains(&retired),
-            "{retired} of {offered}"
-        );
+        assert!((offered - 2..offered).contains(&retired), "{retired} of {offered}");
     }
     assert_eq!(net.lost_keys, 0);
     assert_eq!((net.disconnects(0), net.disconnects(1)), (0, 0));
@@ -248,10 +220,7 @@ fn a_worn_out_sending_key_is_replaced_by_the_peer() {
     }
     net.run_secs(1);
     assert_eq!(keys(&net), before + 1);
-    assert_eq!(
-        net.count(0, |e| matches!(e, Event::InstallReceive { .. })),
-        2
-    );
+    assert_eq!(net.count(0, |e| matches!(e, Event::InstallReceive { .. })), 2);
 }
 
 #[test]
@@ -262,17 +231,13 @@ fn frames_are_sealed_with_a_cipher_that_both_ends_take() {
         (&[Suite::Aegis256, Suite::Aes256Gcm], Suite::Aes256Gcm),
         (&[Suite::Aegis256], Suite::Aegis256),
     ] {
-        let with = |n, ciphers: &[Suite]| Config {
-            ciphers: ciphers.to_vec(),
-            ..config(n)
-        };
+        let with = |n, ciphers: &[Suite]| Config { ciphers: ciphers.to_vec(), ..config(n) };
         let mut net = Net::new([with(0, &Suite::ALL), with(1, ciphers)]);
         net.connect(0, "n1");
         net.run_secs(1);
         for n in 0..2 {
             assert_eq!(net.statuses(n)[0].suite, Some(suite));
-            let other =
-                |e: &Event| matches!(e, Event::InstallSend { key, .. } if key.suite != suite);
+            let other = |e: &Event| matches!(e, Event::InstallSend { key, .. } if key.suite != suite);
             assert_eq!(net.count(n, other), 0);
         }
     }
@@ -286,13 +251,7 @@ fn datagrams_follow_a_peer_whose_address_changes() {
     let moved: SocketAddr = "198.51.100.9:1234".parse().unwrap();
     net.nodes[1].udp_from = moved;
     net.run_secs(6);
-    assert_eq!(
-        net.count(
-            0,
-            |e| matches!(e, Event::Remote { addr, .. } if *addr == moved)
-        ),
-        1
-    );
+    assert_eq!(net.count(0, |e| matches!(e, Event::Remote { addr, .. } if *addr == moved)), 1);
     net.run_secs(60);
     assert!(net.established(0, 1));
     assert_eq!(net.disconnects(0), 0);
@@ -303,17 +262,11 @@ fn messages_reach_a_peer_over_those_in_between() {
     let mut net = line_of_three();
     let (a, c) = (net.nodes[0].name, net.nodes[2].name);
     assert!(!net.established(0, 2));
-    net.nodes[0]
-        .router
-        .send(c, b"hello".to_vec(), net.now)
-        .unwrap();
+    net.nodes[0].router.send(c, b"hello".to_vec(), net.now).unwrap();
     net.work(0);
     net.run_secs(1);
     let body = b"hello".to_vec();
-    assert_eq!(
-        net.nodes[2].log.last(),
-        Some(&Event::Message { from: a, body })
-    );
+    assert_eq!(net.nodes[2].log.last(), Some(&Event::Message { from: a, body }));
     assert_eq!(net.count(1, |e| matches!(e, Event::Message { .. })), 0);
 }
 
@@ -324,14 +277,8 @@ fn a_message_to_a_connected_peer_does_not_wait_for_the_barrier() {
     net.connect(0, "n1");
     net.run_secs(1);
     let b = net.nodes[1].name;
-    net.nodes[0]
-        .router
-        .send(b, b"ring?".to_vec(), net.now)
-        .unwrap();
-    net.nodes[0]
-        .router
-        .send_gossip(b, b"syn".to_vec(), net.now)
-        .unwrap();
+    net.nodes[0].router.send(b, b"ring?".to_vec(), net.now).unwrap();
+    net.nodes[0].router.send_gossip(b, b"syn".to_vec(), net.now).unwrap();
     net.work(0);
     net.run_secs(1);
     assert_eq!(net.count(1, |e| matches!(e, Event::Message { .. })), 1);
@@ -344,19 +291,9 @@ fn what_cannot_be_sent_is_said_at_once() {
     let (b, c, now) = (net.nodes[1].name, net.nodes[2].name, net.now);
     let nobody = config(9).name;
     let router = &mut net.nodes[0].router;
-    assert_eq!(
-        router.send(nobody, vec![], now),
-        Err(SendError::NoRoute(nobody))
-    );
-    assert_eq!(
-        router.send(b, vec![0; 1 << 20], now),
-        Err(SendError::TooLong(1 << 20))
-    );
-    assert_eq!(
-        router.send_gossip(c, vec![], now),
-        Err(SendError::NoRoute(c)),
-        "gossip is for neighbours"
-    );
+    assert_eq!(router.send(nobody, vec![], now), Err(SendError::NoRoute(nobody)));
+    assert_eq!(router.send(b, vec![0; 1 << 20], now), Err(SendError::TooLong(1 << 20)));
+    assert_eq!(router.send_gossip(c, vec![], now), Err(SendError::NoRoute(c)), "gossip is for neighbours");
     assert_eq!(router.send(b, vec![0; (1 << 20) - 14 - 65], now), Ok(()));
     net.work(0);
     net.run_secs(1);
@@ -379,11 +316,7 @@ fn a_message_does_not_go_round_for_ever_when_views_differ() {
     net.nodes[0].router.send(c, vec![7; 1000], now).unwrap();
     net.work(0);
     net.run_secs(1);
-    assert!(
-        net.trace.len() - before < 5 * 1100,
-        "{} bytes",
-        net.trace.len() - before
-    );
+    assert!(net.trace.len() - before < 5 * 1100, "{} bytes", net.trace.len() - before);
 }
 
 #[test]
@@ -397,11 +330,7 @@ fn when_a_router_stops_its_neighbours_know_at_once() {
     net.nodes[1].alive = false;
     net.run(Duration::from_millis(50));
     assert_eq!(net.disconnects(0), 1);
-    assert!(
-        net.failure(0).info.starts_with("stopping (peer says"),
-        "{}",
-        net.failure(0).info
-    );
+    assert!(net.failure(0).info.starts_with("stopping (peer says"), "{}", net.failure(0).info);
     assert_eq!(net.pipes(), 0);
     let from = "192.0.2.1:5000".parse().unwrap();
     assert_eq!(net.nodes[1].router.handle_accepted(from, net.now), None);
@@ -457,20 +386,13 @@ fn at_rest_a_router_wakes_a_few_times_in_a_second_and_says_why() {
     net.run_secs(60);
     let mut reasons = BTreeSet::new();
     let (mut woken, end) = (0, net.now + Duration::from_secs(300));
-    while let Some((at, why)) = net.nodes[0]
-        .router
-        .poll_timeout()
-        .filter(|(at, _)| *at < end)
-    {
+    while let Some((at, why)) = net.nodes[0].router.poll_timeout().filter(|(at, _)| *at < end) {
         reasons.insert(why);
         woken += 1;
         net.run(at - net.now);
     }
     assert!(woken < 300 * 3, "{woken} times for {reasons:?}");
-    assert!(
-        reasons.contains("control heartbeat") && reasons.contains("rekey"),
-        "{reasons:?}"
-    );
+    assert!(reasons.contains("control heartbeat") && reasons.contains("rekey"), "{reasons:?}");
 }
 
 proptest! {
@@ -560,17 +482,9 @@ impl Happening {
                 net.udp_shut.insert(node);
             }
             Self::Reset(node) => net.reset_one_end(node),
-            Self::Restart {
-                node,
-                silently,
-                clock,
-            } => {
+            Self::Restart { node, silently, clock } => {
                 let number = u8::try_from(node).unwrap();
-                let run = Config {
-                    uid: PeerUid(1000 + n),
-                    started: clock,
-                    ..config(number)
-                };
+                let run = Config { uid: PeerUid(1000 + n), started: clock, ..config(number) };
                 net.restart(node, run, silently);
             }
         }

@@ -27,19 +27,14 @@ impl Router {
         let ups: Vec<&Up> = self.conns.links.values().filter_map(Link::up).collect();
         assert_eq!(ups.len(), self.conns.peers.len());
         for link in self.conns.links.values() {
-            let waits_for = link
-                .waits_for()
-                .map(|over| self.conns.links.get(&over).is_some());
+            let waits_for = link.waits_for().map(|over| self.conns.links.get(&over).is_some());
             assert_ne!(waits_for, Some(false), "it waits for what is gone");
         }
         let due = self.conns.links.values().map(|link| link.poll_timeout().0);
         let first = self.conns.links.poll_timeout().map(|(at, _)| at);
         assert_eq!(due.min(), first, "the order is that of the connections");
-        let streams = self
-            .conns
-            .links
-            .iter()
-            .filter_map(|(conn, link)| Some((link.up()?.fallback.stream.as_ref()?.id, *conn)));
+        let streams =
+            self.conns.links.iter().filter_map(|(conn, link)| Some((link.up()?.fallback.stream.as_ref()?.id, *conn)));
         assert_eq!(streams.collect::<BTreeMap<_, _>>(), self.conns.streams);
         assert!(self.conns.released.is_empty());
         assert!(!self.links_changed);

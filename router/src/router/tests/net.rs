@@ -13,8 +13,8 @@ use weft_wire::packet::ReceiverIndex;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
 use crate::{
-    Config, ConnId, ConnectionState, ConnectionStatus, Datapath, Event, FastDatapathEvent,
-    Identity, Psk, Router, Target,
+    Config, ConnId, ConnectionState, ConnectionStatus, Datapath, Event, FastDatapathEvent, Identity, Psk, Router,
+    Target,
 };
 
 pub(super) const LATENCY: Duration = Duration::from_millis(10);
@@ -78,10 +78,7 @@ enum Delivery {
     Datagram(SessionKey, SocketAddr, Asked),
     VxlanProbe(Vec<u8>),
     Synced(PeerName),
-    Links(
-        PeerName,
-        BTreeMap<PeerName, crate::routing::topology::LinkState>,
-    ),
+    Links(PeerName, BTreeMap<PeerName, crate::routing::topology::LinkState>),
 }
 
 /// What datagrams carry here.
@@ -175,12 +172,7 @@ impl Net {
 
     /// Stops a node as if its power failed, and starts another run of it.
     pub(super) fn restart(&mut self, n: usize, config: Config, silently: bool) {
-        let pipes: Vec<_> = self
-            .pipes
-            .keys()
-            .filter(|(node, _)| *node == n)
-            .copied()
-            .collect();
+        let pipes: Vec<_> = self.pipes.keys().filter(|(node, _)| *node == n).copied().collect();
         for end in pipes {
             let Some(other) = self.pipes.remove(&end) else {
                 continue;
@@ -206,9 +198,7 @@ impl Net {
     }
 
     pub(super) fn connect(&mut self, from: usize, to: &str) {
-        self.nodes[from]
-            .router
-            .connect(&[target(to)], false, self.now);
+        self.nodes[from].router.connect(&[target(to)], false, self.now);
         self.work(from);
     }
 
@@ -218,12 +208,7 @@ impl Net {
         let (mut at, mut times) = (self.now, 0);
         while let Some(next) = self.next_time().filter(|next| *next <= end) {
             times = if next == at { times + 1 } else { 0 };
-            assert!(
-                times < 20_000,
-                "busy at {:?}: {:?}",
-                next - self.start,
-                self.reasons()
-            );
+            assert!(times < 20_000, "busy at {:?}: {:?}", next - self.start, self.reasons());
             at = next;
             self.now = self.now.max(next);
             self.step();
@@ -236,17 +221,8 @@ impl Net {
     }
 
     pub(super) fn established(&self, a: usize, b: usize) -> bool {
-        let half = |a: usize, b: usize| {
-            self.nodes[a]
-                .router
-                .neighbours()
-                .contains(&self.nodes[b].name)
-        };
-        assert_eq!(
-            half(a, b),
-            half(b, a),
-            "one end says so and the other does not"
-        );
+        let half = |a: usize, b: usize| self.nodes[a].router.neighbours().contains(&self.nodes[b].name);
+        assert_eq!(half(a, b), half(b, a), "one end says so and the other does not");
         half(a, b)
     }
 
@@ -282,29 +258,17 @@ impl Net {
 
     /// Puts bytes on a random end of a stream.
     pub(super) fn inject(&mut self, pick: usize, bytes: Vec<u8>) {
-        if let Some((node, conn)) = self
-            .pipes
-            .keys()
-            .nth(pick % self.pipes.len().max(1))
-            .copied()
-        {
+        if let Some((node, conn)) = self.pipes.keys().nth(pick % self.pipes.len().max(1)).copied() {
             self.deliver(node, Delivery::Bytes(conn, bytes));
         }
     }
 
     /// Tells every node where every other one listens, as gossip would.
     pub(super) fn gossip_addresses(&mut self) {
-        let all: Vec<_> = self
-            .nodes
-            .iter()
-            .map(|node| (node.name, node.addr))
-            .collect();
+        let all: Vec<_> = self.nodes.iter().map(|node| (node.name, node.addr)).collect();
         for n in 0..self.nodes.len() {
             for (name, addr) in &all {
-                let info = crate::PeerInfo {
-                    addresses: vec![*addr],
-                    datagrams: Vec::new(),
-                };
+                let info = crate::PeerInfo { addresses: vec![*addr], datagrams: Vec::new() };
                 self.nodes[n].router.handle_peer_info(*name, info, self.now);
             }
             self.work(n);
@@ -321,20 +285,13 @@ impl Net {
     }
 
     fn reasons(&self) -> Vec<Option<(Instant, &'static str)>> {
-        self.nodes
-            .iter()
-            .map(|node| node.router.poll_timeout())
-            .collect()
+        self.nodes.iter().map(|node| node.router.poll_timeout()).collect()
     }
 
     fn next_time(&self) -> Option<Instant> {
         let queued = self.queue.keys().next().map(|(at, _)| *at);
         let alive = self.nodes.iter().filter(|node| node.alive);
-        alive
-            .filter_map(|node| node.router.poll_timeout())
-            .map(|(at, _)| at)
-            .chain(queued)
-            .min()
+        alive.filter_map(|node| node.router.poll_timeout()).map(|(at, _)| at).chain(queued).min()
     }
 
     fn step(&mut self) {
@@ -345,11 +302,7 @@ impl Net {
                 self.work(n);
             }
         }
-        while let Some(entry) = self
-            .queue
-            .first_entry()
-            .filter(|entry| entry.key().0 <= self.now)
-        {
+        while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= self.now) {
             let (n, delivery) = entry.remove();
             if self.nodes[n].alive {
                 self.take(n, delivery);
@@ -360,16 +313,12 @@ impl Net {
 
     fn take(&mut self, n: usize, delivery: Delivery) {
         let now = self.now;
-        let Node {
-            router, receiving, ..
-        } = &mut self.nodes[n];
+        let Node { router, receiving, .. } = &mut self.nodes[n];
         match delivery {
             Delivery::Dialed(conn, remote) => router.handle_dialed(conn, remote, now),
             Delivery::DialFailed(conn, why) => router.handle_dial_failed(conn, why, now),
             Delivery::Bytes(conn, bytes) => router.handle_bytes(conn, &bytes, now),
-            Delivery::Closed(conn) => {
-                router.handle_closed(conn, "closed by the other side".to_owned(), now)
-            }
+            Delivery::Closed(conn) => router.handle_closed(conn, "closed by the other side".to_owned(), now),
             Delivery::Datagram(key, from, asked) => match receiving.get(&key.receiver) {
                 Some((conn, held)) if *held == key => {
                     let conn = *conn;
@@ -418,27 +367,17 @@ impl Net {
             Event::Dial { conn, target } => self.dial(n, conn, &target),
             Event::Transmit { conn, bytes } => {
                 self.trace.extend(&bytes);
-                if let Some((to, conn)) = self
-                    .pipes
-                    .get(&(n, conn))
-                    .copied()
-                    .filter(|(to, _)| !self.is_cut(n, *to))
-                {
+                if let Some((to, conn)) = self.pipes.get(&(n, conn)).copied().filter(|(to, _)| !self.is_cut(n, *to)) {
                     self.deliver(to, Delivery::Bytes(conn, bytes));
                 }
             }
             Event::Close { conn } => {
-                let other = self
-                    .pipes
-                    .remove(&(n, conn))
-                    .filter(|(to, _)| !self.is_cut(n, *to));
+                let other = self.pipes.remove(&(n, conn)).filter(|(to, _)| !self.is_cut(n, *to));
                 if let Some((to, conn)) = other.filter(|other| self.pipes.remove(other).is_some()) {
                     self.deliver(to, Delivery::Closed(conn));
                 }
             }
-            Event::InstallSend {
-                conn, key, remote, ..
-            } => {
+            Event::InstallSend { conn, key, remote, .. } => {
                 self.nodes[n].sending.insert(conn, (key, remote));
             }
             Event::InstallReceive { conn, key, .. } => {
@@ -453,14 +392,8 @@ impl Net {
                     *remote = addr;
                 }
             }
-            Event::SendHeartbeat { conn, heartbeat } => {
-                self.ask(n, conn, Asked::Heartbeat(heartbeat))
-            }
-            Event::PunchHole {
-                conn,
-                to,
-                heartbeat,
-            } => self.ask_at(n, conn, to, Asked::Heartbeat(heartbeat)),
+            Event::SendHeartbeat { conn, heartbeat } => self.ask(n, conn, Asked::Heartbeat(heartbeat)),
+            Event::PunchHole { conn, to, heartbeat } => self.ask_at(n, conn, to, Asked::Heartbeat(heartbeat)),
             Event::SendProbe { conn, probe } => self.ask(n, conn, Asked::Probe(probe)),
             // No data stream gets through here; the simulation has them.
             Event::Limit { .. } | Event::InstallStream { .. } | Event::Carrier { .. } => {}
@@ -492,25 +425,14 @@ impl Net {
     fn dial(&mut self, n: usize, conn: ConnId, target: &Target) {
         let port = target.port.unwrap_or(6783);
         let host = target.host.as_str();
-        let at = |node: &Node| {
-            host.parse::<IpAddr>().is_ok_and(|ip| ip == node.addr.ip()) && port == node.addr.port()
-        };
+        let at = |node: &Node| host.parse::<IpAddr>().is_ok_and(|ip| ip == node.addr.ip()) && port == node.addr.port();
         let named = host.strip_prefix('n').and_then(|m| m.parse().ok());
-        let to = named
-            .filter(|m| *m < self.nodes.len())
-            .or_else(|| self.nodes.iter().position(at));
-        let open =
-            |to: &usize| !self.is_cut(n, *to) && !self.natted.contains(to) && self.nodes[*to].alive;
+        let to = named.filter(|m| *m < self.nodes.len()).or_else(|| self.nodes.iter().position(at));
+        let open = |to: &usize| !self.is_cut(n, *to) && !self.natted.contains(to) && self.nodes[*to].alive;
         let Some(to) = to.filter(open) else {
-            return self.deliver(
-                n,
-                Delivery::DialFailed(conn, format!("no answer from {target}")),
-            );
+            return self.deliver(n, Delivery::DialFailed(conn, format!("no answer from {target}")));
         };
-        let from = SocketAddr::new(
-            self.nodes[n].addr.ip(),
-            40_000 + u16::try_from(conn.0 % 20_000).unwrap(),
-        );
+        let from = SocketAddr::new(self.nodes[n].addr.ip(), 40_000 + u16::try_from(conn.0 % 20_000).unwrap());
         let accepted = self.nodes[to].router.handle_accepted(from, self.now);
         let remote = self.nodes[to].addr;
         self.deliver(n, Delivery::Dialed(conn, remote));
@@ -543,9 +465,7 @@ impl Net {
         let to = nodes.position(|to| to.addr == remote || to.udp_from == remote);
         let fits = match asked {
             Asked::Heartbeat(_) => true,
-            Asked::Probe(probe) => {
-                probe.reply || (probe.size <= self.carries && !self.lanes_shut.contains(probe.lane))
-            }
+            Asked::Probe(probe) => probe.reply || (probe.size <= self.carries && !self.lanes_shut.contains(probe.lane)),
         };
         let open = |to: &usize| fits && !self.is_cut(n, *to) && !self.udp_shut.contains(to);
         if let Some(to) = to.filter(open) {
@@ -605,8 +525,7 @@ impl Net {
 
     fn deliver(&mut self, to: usize, delivery: Delivery) {
         self.sent += 1;
-        self.queue
-            .insert((self.now + LATENCY, self.sent), (to, delivery));
+        self.queue.insert((self.now + LATENCY, self.sent), (to, delivery));
     }
 }
 

@@ -31,13 +31,7 @@ fn who_is_not_kept_is_out_under_whatever_name_and_the_others_notice_nothing() {
         router.keep_only(&staying, now);
         router.forget_peers(&gone, now);
         router.set_passwords(new_password());
-        assert_eq!(
-            router.connected(),
-            [*staying
-                .iter()
-                .find(|peer| **peer != router.config.name)
-                .unwrap()]
-        );
+        assert_eq!(router.connected(), [*staying.iter().find(|peer| **peer != router.config.name).unwrap()]);
         net.work(n);
     }
     // With another key and name it is nobody else to the others.
@@ -45,28 +39,16 @@ fn who_is_not_kept_is_out_under_whatever_name_and_the_others_notice_nothing() {
     net.connect(other, "n0");
     net.run_secs(300);
     assert!(net.established(0, 1));
-    assert_eq!(
-        net.statuses(0).iter().filter(|c| c.peer.is_some()).count(),
-        1
-    );
+    assert_eq!(net.statuses(0).iter().filter(|c| c.peer.is_some()).count(), 1);
     for n in [2, other] {
         assert!(net.nodes[n].router.connected().is_empty());
     }
-    assert!(
-        net.nodes[0]
-            .router
-            .targets()
-            .iter()
-            .all(|t| t.peer != gone.first().copied())
-    );
+    assert!(net.nodes[0].router.targets().iter().all(|t| t.peer != gone.first().copied()));
 }
 
 #[test]
 fn a_name_that_is_not_made_from_the_key_proves_nothing() {
-    let named = Config {
-        name: "02:00:00:00:00:01".parse().unwrap(),
-        ..with_password(1)
-    };
+    let named = Config { name: "02:00:00:00:00:01".parse().unwrap(), ..with_password(1) };
     let mut net = Net::new([with_password(0), named]);
     net.connect(0, "n1");
     net.run_secs(5);

@@ -15,51 +15,28 @@ const RELAY: usize = 2;
 /// Three members that are not connected, and know each other's certificates.
 fn members() -> Net {
     let (mut net, network_key) = (Net::of(3), SigningKey::derive(&[9; 32]));
-    let authority = Authority {
-        network_keys: [network_key.public()].into(),
-        ..Authority::default()
-    };
+    let authority = Authority { network_keys: [network_key.public()].into(), ..Authority::default() };
     let admin = Admin::network_key(network_key);
     for n in 0..3 {
         let (config, key) = (config(n), SigningKey::derive(&[n; 32]));
-        let subject = Subject {
-            name: config.name,
-            static_key: *config.identity.public(),
-            signing_key: key.public(),
-        };
+        let subject = Subject { name: config.name, static_key: *config.identity.public(), signing_key: key.public() };
         let certificate = admin.certify(subject, Role::Member);
         for node in &mut net.nodes {
-            node.router
-                .handle_certificate(config.name, Some(certificate.clone()));
+            node.router.handle_certificate(config.name, Some(certificate.clone()));
         }
-        let member = Member {
-            key,
-            certificate,
-            authority: authority.clone(),
-            is_enforced: true,
-            verify,
-        };
-        net.nodes[usize::from(n)]
-            .router
-            .set_member(Arc::new(member), net.now);
+        let member = Member { key, certificate, authority: authority.clone(), is_enforced: true, verify };
+        net.nodes[usize::from(n)].router.set_member(Arc::new(member), net.now);
     }
     net
 }
 
 fn signed(net: &Net, by: usize, to: usize) -> Vec<u8> {
-    net.nodes[by]
-        .router
-        .sign(net.nodes[to].name, b"mine".to_vec())
+    net.nodes[by].router.sign(net.nodes[to].name, b"mine".to_vec())
 }
 
 /// What the destination makes of a message that the relay passes on in the source's name.
 fn relayed(net: &Net, body: Vec<u8>) -> Option<Vec<u8>> {
-    let routed = Routed {
-        source: net.nodes[SOURCE].name,
-        destination: net.nodes[DESTINATION].name,
-        hops: 1,
-        body,
-    };
+    let routed = Routed { source: net.nodes[SOURCE].name, destination: net.nodes[DESTINATION].name, hops: 1, body };
     net.nodes[DESTINATION].router.authenticate(routed, false)
 }
 
@@ -84,8 +61,6 @@ fn a_relay_cannot_forge_redirect_or_change_a_message() {
 fn a_message_of_a_peer_without_a_certificate_is_dropped() {
     let mut net = members();
     let source = net.nodes[SOURCE].name;
-    net.nodes[DESTINATION]
-        .router
-        .handle_certificate(source, None);
+    net.nodes[DESTINATION].router.handle_certificate(source, None);
     assert_eq!(relayed(&net, signed(&net, SOURCE, DESTINATION)), None);
 }

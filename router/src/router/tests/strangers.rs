@@ -14,12 +14,7 @@ use crate::{ConnId, Event, Router, SendError, TargetState};
 
 #[test]
 fn nothing_is_listened_to_before_hello() {
-    for early in [
-        Control::Heartbeat,
-        Control::Ready(true),
-        key(1),
-        Control::Gossip(vec![1]),
-    ] {
+    for early in [Control::Heartbeat, Control::Ready(true), key(1), Control::Gossip(vec![1])] {
         let mut pair = Pair::accepted();
         pair.send_control(&early);
         assert_eq!(pair.refused(), Some(RefusalReason::Protocol), "{early:?}");
@@ -46,19 +41,13 @@ fn a_flood_of_keys_is_not_answered_by_a_flood() {
     for n in 0..1000 {
         pair.send_control(&key(n));
     }
-    let offers = pair
-        .received
-        .iter()
-        .filter(|received| matches!(received, Control::Key(_)));
+    let offers = pair.received.iter().filter(|received| matches!(received, Control::Key(_)));
     assert_eq!(offers.count(), 1);
     pair.now += Duration::from_secs(10);
     for n in 0..1000 {
         pair.send_control(&key(n));
     }
-    let offers = pair
-        .received
-        .iter()
-        .filter(|received| matches!(received, Control::Key(_)));
+    let offers = pair.received.iter().filter(|received| matches!(received, Control::Key(_)));
     assert_eq!(offers.count(), 2);
 }
 
@@ -69,12 +58,7 @@ fn ready_alone_establishes_nothing() {
     pair.send_control(&Control::Ready(true));
     pair.send_control(&Control::Ready(true));
     assert!(pair.router.neighbours().is_empty());
-    assert!(
-        !pair
-            .events
-            .iter()
-            .any(|e| matches!(e, Event::Established { .. }))
-    );
+    assert!(!pair.events.iter().any(|e| matches!(e, Event::Established { .. })));
 }
 
 #[test]
@@ -82,12 +66,7 @@ fn a_question_is_answered_before_the_next_is_looked_at() {
     let mut pair = Pair::greeted();
     let (us, them, now) = (config(0).name, config(1).name, pair.now);
     for _ in 0..10 {
-        let question = Routed {
-            source: them,
-            destination: us,
-            hops: 0,
-            body: vec![1],
-        };
+        let question = Routed { source: them, destination: us, hops: 0, body: vec![1] };
         pair.peer.send(&Control::Routed(question)).unwrap();
     }
     let bytes = pair.peer.take_output();
@@ -112,10 +91,7 @@ fn however_much_is_asked_in_a_peers_name_its_queue_does_not_overflow() {
     let answer = vec![7; 30_000];
     let taken = (0..1000).filter(|_| pair.router.send(them, answer.clone(), now).is_ok());
     assert!((100..150).contains(&taken.count()));
-    assert_eq!(
-        pair.router.send(them, answer.clone(), now),
-        Err(SendError::Busy(them))
-    );
+    assert_eq!(pair.router.send(them, answer.clone(), now), Err(SendError::Busy(them)));
     assert_eq!(pair.router.send_urgent(them, answer.clone(), now), Ok(()));
     now += Duration::from_secs(1);
     assert_eq!(pair.router.send(them, answer, now), Ok(()));
@@ -125,26 +101,11 @@ fn however_much_is_asked_in_a_peers_name_its_queue_does_not_overflow() {
 fn messages_that_lead_nowhere_or_come_back_are_dropped() {
     let mut pair = Pair::greeted();
     let (us, them, nobody) = (config(0).name, config(1).name, config(9).name);
-    for (source, destination, hops) in [
-        (them, nobody, 16),
-        (us, them, 16),
-        (nobody, them, 0),
-        (nobody, them, 16),
-    ] {
+    for (source, destination, hops) in [(them, nobody, 16), (us, them, 16), (nobody, them, 0), (nobody, them, 16)] {
         let body = vec![1];
-        pair.send_control(&Control::Routed(Routed {
-            source,
-            destination,
-            hops,
-            body,
-        }));
+        pair.send_control(&Control::Routed(Routed { source, destination, hops, body }));
     }
-    assert!(
-        !pair
-            .received
-            .iter()
-            .any(|received| matches!(received, Control::Routed(_)))
-    );
+    assert!(!pair.received.iter().any(|received| matches!(received, Control::Routed(_))));
     assert!(pair.is_connected());
 }
 
@@ -160,10 +121,7 @@ fn words_in_clear_from_somebody_in_between_cannot_retire_a_target() {
     pair.router.handle_bytes(pair.conn, &forged, pair.now);
     let status = &pair.router.targets()[0];
     assert_eq!(status.state, TargetState::Waiting);
-    assert_eq!(
-        status.last_error.as_deref(),
-        Some("cannot connect to ourselves (peer says: forged)")
-    );
+    assert_eq!(status.last_error.as_deref(), Some("cannot connect to ourselves (peer says: forged)"));
 }
 
 #[test]
@@ -171,44 +129,29 @@ fn a_peer_is_told_why_before_its_stream_is_closed() {
     let mut pair = Pair::greeted();
     pair.events.clear();
     pair.send_control(&Control::Hello(hello()));
-    assert!(
-        pair.events
-            .iter()
-            .any(|e| matches!(e, Event::Transmit { .. }))
-    );
+    assert!(pair.events.iter().any(|e| matches!(e, Event::Transmit { .. })));
     assert!(!pair.events.iter().any(|e| matches!(e, Event::Close { .. })));
     pair.now += Duration::from_secs(2);
     pair.router.handle_timeout(pair.now);
     pair.carry();
-    assert_eq!(
-        pair.events
-            .iter()
-            .filter(|e| matches!(e, Event::Close { .. }))
-            .count(),
-        1
-    );
+    assert_eq!(pair.events.iter().filter(|e| matches!(e, Event::Close { .. })).count(), 1);
 }
 
 #[test]
 fn datagrams_go_to_the_port_a_peer_listens_on_unless_another_one_was_dialled() {
     let received = SocketAddr::new(addr().ip(), 6783);
-    for (mut pair, expected) in [
-        (Pair::accepted(), received),
-        (Pair::dialled("host1"), received),
-        (Pair::dialled("host1:40000"), addr()),
-    ] {
+    for (mut pair, expected) in
+        [(Pair::accepted(), received), (Pair::dialled("host1"), received), (Pair::dialled("host1:40000"), addr())]
+    {
         for _ in 0..3 {
             pair.carry();
         }
         pair.send_control(&Control::Hello(hello()));
         pair.send_control(&key(1));
-        let mut installed = pair.events.iter().filter_map(|event| {
-            if let Event::InstallSend { remote, .. } = event {
-                Some(*remote)
-            } else {
-                None
-            }
-        });
+        let mut installed = pair
+            .events
+            .iter()
+            .filter_map(|event| if let Event::InstallSend { remote, .. } = event { Some(*remote) } else { None });
         assert_eq!(installed.next(), Some(expected));
     }
 }
@@ -218,10 +161,7 @@ fn a_key_given_to_the_node_does_not_show_in_its_log() {
     let mut pair = Pair::greeted();
     pair.send_control(&key(1));
     let shown = format!("{:?}", pair.events);
-    assert!(
-        shown.contains("InstallSend") && !shown.contains("9, 9, 9, 9"),
-        "{shown}"
-    );
+    assert!(shown.contains("InstallSend") && !shown.contains("9, 9, 9, 9"), "{shown}");
 }
 
 /// A router, and the other end of one of its connections in our hands.
@@ -259,9 +199,7 @@ impl Pair {
 
     /// The router was dialled and the handshake is done.
     fn accepted() -> Self {
-        let mut pair = Self::new(Side::Initiator, |router, now| {
-            router.handle_accepted(addr(), now).unwrap()
-        });
+        let mut pair = Self::new(Side::Initiator, |router, now| router.handle_accepted(addr(), now).unwrap());
         for _ in 0..3 {
             pair.carry();
         }
@@ -314,11 +252,7 @@ impl Pair {
     }
 
     fn refused(&self) -> Option<RefusalReason> {
-        if let Some(Control::Refusal(refusal)) = self.received.last() {
-            Some(refusal.reason)
-        } else {
-            None
-        }
+        if let Some(Control::Refusal(refusal)) = self.received.last() { Some(refusal.reason) } else { None }
     }
 
     fn is_connected(&self) -> bool {
@@ -331,11 +265,7 @@ fn hello() -> Hello {
 }
 
 fn key(n: u32) -> Control {
-    Control::Key(SessionKey {
-        receiver: ReceiverIndex(n),
-        suite: Suite::ChaCha20Poly1305,
-        key: [9; 32],
-    })
+    Control::Key(SessionKey { receiver: ReceiverIndex(n), suite: Suite::ChaCha20Poly1305, key: [9; 32] })
 }
 
 fn addr() -> SocketAddr {

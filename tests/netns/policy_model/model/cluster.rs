@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::{
-    Dice, EGRESS, INGRESS, KEYS, NAMESPACE_NAME, NAMESPACES, PORT_NAME, PROTOCOLS, Peer, Pod, Port,
-    Rule, Selector, VALUES,
+    Dice, EGRESS, INGRESS, KEYS, NAMESPACE_NAME, NAMESPACES, PORT_NAME, PROTOCOLS, Peer, Pod, Port, Rule, Selector,
+    VALUES,
 };
 
 pub(super) const ADMIN: &str = "Admin";
@@ -29,10 +29,7 @@ pub(super) fn verdict(
     direction: usize,
     matches: impl Fn(&Rule) -> bool,
 ) -> Option<bool> {
-    let mut asked: Vec<_> = all
-        .iter()
-        .filter(|policy| policy.tier == tier && policy.selects(pod))
-        .collect();
+    let mut asked: Vec<_> = all.iter().filter(|policy| policy.tier == tier && policy.selects(pod)).collect();
     asked.sort_by_key(|policy| policy.priority);
     let mut rules = asked.iter().flat_map(|policy| &policy.rules[direction]);
     let (action, _) = rules.find(|(_, rule)| matches(rule))?;
@@ -41,8 +38,7 @@ pub(super) fn verdict(
 
 impl ClusterPolicy {
     fn selects(&self, pod: &Pod) -> bool {
-        self.namespaces
-            .matches(&[(NAMESPACE_NAME, pod.namespace)].into())
+        self.namespaces.matches(&[(NAMESPACE_NAME, pod.namespace)].into())
             && self.pods.iter().all(|pods| pods.matches(&pod.labels))
     }
 
@@ -78,10 +74,7 @@ fn pods(namespaces: &Selector, pods: Option<&Selector>) -> Value {
 
 fn peer(peer: &Peer) -> Value {
     match peer {
-        Peer::Pods {
-            namespaces,
-            pods: of,
-        } => pods(namespaces.as_ref().unwrap(), of.as_ref()),
+        Peer::Pods { namespaces, pods: of } => pods(namespaces.as_ref().unwrap(), of.as_ref()),
         Peer::Block { cidr, .. } => json!({ "networks": [cidr.text()] }),
     }
 }
@@ -102,19 +95,13 @@ fn protocols(ports: &[(&str, Port)]) -> Value {
 impl Dice {
     /// The API leaves the order of equal priorities open, so policies of different `number` get different ones.
     pub(in super::super) fn cluster_policy(&mut self, number: usize) -> ClusterPolicy {
-        let rule = |dice: &mut Self, direction| {
-            (
-                dice.pick(&["Accept", "Deny", "Pass"]),
-                dice.cluster_rule(direction),
-            )
-        };
+        let rule = |dice: &mut Self, direction| (dice.pick(&["Accept", "Deny", "Pass"]), dice.cluster_rule(direction));
         ClusterPolicy {
             tier: self.pick(&[ADMIN, BASELINE]),
             priority: self.below(100) * 10 + number,
             namespaces: self.selector(&[NAMESPACE_NAME], &NAMESPACES),
             pods: (self.below(2) == 0).then(|| self.selector(&KEYS, &VALUES)),
-            rules: [INGRESS, EGRESS]
-                .map(|direction| self.some(&[0, 1, 2, 3], |dice| rule(dice, direction))),
+            rules: [INGRESS, EGRESS].map(|direction| self.some(&[0, 1, 2, 3], |dice| rule(dice, direction))),
         }
     }
 
@@ -125,17 +112,10 @@ impl Dice {
             Peer::Block { except, .. } => direction == EGRESS && except.is_empty(),
         };
         let mut rules = std::iter::repeat_with(|| self.rule());
-        let mut rule = rules
-            .find(|rule| !rule.peers.is_empty() && rule.peers.iter().all(can_say))
-            .unwrap();
+        let mut rule = rules.find(|rule| !rule.peers.is_empty() && rule.peers.iter().all(can_say)).unwrap();
         // A name is given without a protocol.
-        if rule
-            .ports
-            .iter()
-            .any(|(_, port)| matches!(port, Port::Named))
-        {
-            rule.ports
-                .extend(PROTOCOLS.map(|protocol| (protocol, Port::Named)));
+        if rule.ports.iter().any(|(_, port)| matches!(port, Port::Named)) {
+            rule.ports.extend(PROTOCOLS.map(|protocol| (protocol, Port::Named)));
         }
         rule
     }

@@ -8,18 +8,10 @@ use crate::probes::PORTS;
 impl Policy {
     /// The largest policies of each shape that `is_accepted` takes. Each lets all pods be reached, or reach others, except
     /// from or at `excepted`, which comes last in its list.
-    pub(in super::super) fn largest(
-        excepted: [IpAddr; 2],
-        is_accepted: impl Fn(&Self) -> bool,
-    ) -> Vec<Self> {
-        let shapes: [fn([IpAddr; 2], u16) -> Rule; 3] =
-            [many_ipv4_exceptions, many_ipv6_exceptions, many_pairs];
+    pub(in super::super) fn largest(excepted: [IpAddr; 2], is_accepted: impl Fn(&Self) -> bool) -> Vec<Self> {
+        let shapes: [fn([IpAddr; 2], u16) -> Rule; 3] = [many_ipv4_exceptions, many_ipv6_exceptions, many_pairs];
         let mut largest = Vec::new();
-        for (shape, direction) in
-            shapes
-                .into_iter()
-                .zip([super::INGRESS, super::EGRESS, super::INGRESS])
-        {
+        for (shape, direction) in shapes.into_iter().zip([super::INGRESS, super::EGRESS, super::INGRESS]) {
             let growing = (1..).map(|size| Self::with_rule(direction, shape(excepted, size)));
             largest.push(growing.take_while(&is_accepted).last().unwrap());
         }
@@ -29,10 +21,7 @@ impl Policy {
     fn with_rule(direction: usize, rule: Rule) -> Self {
         let mut policy = Self {
             namespace: "default",
-            selector: Selector {
-                labels: [].into(),
-                expressions: Vec::new(),
-            },
+            selector: Selector { labels: [].into(), expressions: Vec::new() },
             types: [false; 2],
             rules: Default::default(),
         };
@@ -52,14 +41,9 @@ fn many_ipv6_exceptions([_, excepted]: [IpAddr; 2], size: u16) -> Rule {
 }
 
 fn all_except(unused: impl Iterator<Item = Cidr>, excepted: IpAddr) -> Rule {
-    let block = Peer::Block {
-        cidr: Cidr::around(excepted, 128),
-        except: unused.chain([Cidr::around(excepted, 0)]).collect(),
-    };
-    Rule {
-        peers: vec![block],
-        ports: Vec::new(),
-    }
+    let block =
+        Peer::Block { cidr: Cidr::around(excepted, 128), except: unused.chain([Cidr::around(excepted, 0)]).collect() };
+    Rule { peers: vec![block], ports: Vec::new() }
 }
 
 /// As many peers as ports. Only the last pair concerns the pods: it admits `peer` at one port.
@@ -67,12 +51,7 @@ fn many_pairs([peer, _]: [IpAddr; 2], size: u16) -> Rule {
     let subnets = (0..size).map(unused_ipv4).chain([Cidr::around(peer, 0)]);
     let ports = (1..=size).chain([PORTS[0]]);
     Rule {
-        peers: subnets
-            .map(|cidr| Peer::Block {
-                cidr,
-                except: Vec::new(),
-            })
-            .collect(),
+        peers: subnets.map(|cidr| Peer::Block { cidr, except: Vec::new() }).collect(),
         ports: ports.map(|port| ("UDP", Port::Number(port))).collect(),
     }
 }

@@ -11,12 +11,7 @@ use crate::output::joined;
 
 /// Fills in the values of a report.
 pub(super) fn fill(nodes: &[Node], report: &Value) -> Result<String, TemplateError> {
-    let mut scope = Scope {
-        report,
-        here: vec![report.clone()],
-        variables: Vec::new(),
-        out: String::new(),
-    };
+    let mut scope = Scope { report, here: vec![report.clone()], variables: Vec::new(), out: String::new() };
     scope.nodes(nodes)?;
     Ok(scope.out)
 }
@@ -58,15 +53,12 @@ impl Scope<'_> {
             return self.nodes(&block.otherwise);
         }
         let items = match (block.kind, value) {
-            (Kind::Range, Value::Array(items)) => items
-                .into_iter()
-                .enumerate()
-                .map(|(at, item)| (at.into(), item))
-                .collect(),
-            (Kind::Range, Value::Object(fields)) => fields
-                .into_iter()
-                .map(|(name, item)| (name.into(), item))
-                .collect(),
+            (Kind::Range, Value::Array(items)) => {
+                items.into_iter().enumerate().map(|(at, item)| (at.into(), item)).collect()
+            }
+            (Kind::Range, Value::Object(fields)) => {
+                fields.into_iter().map(|(name, item)| (name.into(), item)).collect()
+            }
             (Kind::Range, _) => return Err(wrong(&block.over, "this is not a list")),
             (Kind::If | Kind::With, value) => vec![(Value::Null, value)],
         };
@@ -93,21 +85,13 @@ impl Scope<'_> {
     fn pipeline(&self, pipeline: &Pipeline) -> Result<Value, TemplateError> {
         let mut before = None;
         for command in &pipeline.commands {
-            let (first, arguments) = command
-                .split_first()
-                .ok_or_else(|| wrong(pipeline, "nothing is said"))?;
-            let mut arguments = arguments
-                .iter()
-                .map(|term| self.term(term, pipeline))
-                .collect::<Result<Vec<_>, _>>()?;
+            let (first, arguments) = command.split_first().ok_or_else(|| wrong(pipeline, "nothing is said"))?;
+            let mut arguments =
+                arguments.iter().map(|term| self.term(term, pipeline)).collect::<Result<Vec<_>, _>>()?;
             arguments.extend(before.take());
             before = Some(match first {
-                Term::Function(name) => {
-                    call(name, &arguments).map_err(|why| wrong(pipeline, why))?
-                }
-                Term::Literal(_) | Term::Path(..) if arguments.is_empty() => {
-                    self.term(first, pipeline)?
-                }
+                Term::Function(name) => call(name, &arguments).map_err(|why| wrong(pipeline, why))?,
+                Term::Literal(_) | Term::Path(..) if arguments.is_empty() => self.term(first, pipeline)?,
                 Term::Literal(_) | Term::Path(..) => {
                     return Err(wrong(pipeline, "only a function has arguments"));
                 }
@@ -262,12 +246,7 @@ fn formatted(format: &str, values: &[Value]) -> String {
         }
         let flags: String = from_fn(|| chars.next_if(|c| "-+# 0".contains(*c))).collect();
         let width: String = from_fn(|| chars.next_if(|c| matches!(c, '0'..='9' | '.'))).collect();
-        let width = width
-            .split('.')
-            .next()
-            .and_then(|w| w.parse().ok())
-            .unwrap_or(0)
-            .min(MAX_WIDTH);
+        let width = width.split('.').next().and_then(|w| w.parse().ok()).unwrap_or(0).min(MAX_WIDTH);
         let text = match chars.next() {
             Some('%') => {
                 out.push('%');

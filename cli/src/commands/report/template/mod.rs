@@ -85,31 +85,16 @@ mod tests {
             ("{{json .ipam.owners}}", r#"[{"addresses":7}]"#),
             ("{{.ipam.owners | json}}", r#"[{"addresses":7}]"#),
             ("{{range .ipam.owners}}<{{.Addresses}}>{{end}}", "<7>"),
-            (
-                "{{range $i, $o := .ipam.owners}}{{$i}}={{$o.addresses}} of {{$.Router.Port}}{{end}}",
-                "0=7 of 6783",
-            ),
+            ("{{range $i, $o := .ipam.owners}}{{$i}}={{$o.addresses}} of {{$.Router.Port}}{{end}}", "0=7 of 6783"),
             ("{{range .dns}}x{{else}}none{{end}}", "none"),
-            (
-                "{{if .dns}}on{{else if .ipam}}addresses{{else}}off{{end}}",
-                "addresses",
-            ),
+            ("{{if .dns}}on{{else if .ipam}}addresses{{else}}off{{end}}", "addresses"),
             ("{{if and .ipam (not .dns)}}yes{{end}}", "yes"),
             ("{{with .router}}{{.name}}{{end}}", "02:00:00:00:00:01"),
             ("{{(index .ipam.owners 0).addresses}}", "7"),
-            (
-                "{{if eq .router.nickname \"host2\" `host1`}}ours{{end}}",
-                "ours",
-            ),
+            ("{{if eq .router.nickname \"host2\" `host1`}}ours{{end}}", "ours"),
             ("{{if gt .router.port 1024}}high{{end}}", "high"),
-            (
-                "{{$p := .router.port}}{{printf \"%-6v|%s|%05d\" $p .router.nickname 7}}",
-                "6783  |host1|00007",
-            ),
-            (
-                "a {{- /* nothing */ -}} b {{print 1 2}}{{println \"x\" 3}}",
-                "ab 1 2x 3\n",
-            ),
+            ("{{$p := .router.port}}{{printf \"%-6v|%s|%05d\" $p .router.nickname 7}}", "6783  |host1|00007"),
+            ("a {{- /* nothing */ -}} b {{print 1 2}}{{println \"x\" 3}}", "ab 1 2x 3\n"),
             ("{{\"}}\"}}", "}}"),
         ] {
             assert_eq!(filled(template).as_deref(), Ok(expected), "{template}");
@@ -159,9 +144,6 @@ mod tests {
             filled("{{router.port.x}}").unwrap_err(),
             "in the format, {{router.port.x}} leads nowhere: router.port has no parts, it is 6783"
         );
-        assert_eq!(
-            filled("x {{router").unwrap_err(),
-            "in the format, the {{ before \"router\" is never closed by }}"
-        );
+        assert_eq!(filled("x {{router").unwrap_err(), "in the format, the {{ before \"router\" is never closed by }}");
     }
 }

@@ -9,10 +9,8 @@ use super::TemplateError;
 /// How deep blocks and parentheses may be nested.
 const MAX_DEPTH: usize = 50;
 /// What can be called; see `eval.rs`.
-const FUNCTIONS: &[&str] = &[
-    "and", "eq", "ge", "gt", "index", "json", "le", "len", "lt", "ne", "not", "or", "print",
-    "printf", "println",
-];
+const FUNCTIONS: &[&str] =
+    &["and", "eq", "ge", "gt", "index", "json", "le", "len", "lt", "ne", "not", "or", "print", "printf", "println"];
 
 /// A part of a template.
 #[derive(Debug, Clone, PartialEq)]
@@ -74,10 +72,9 @@ pub(super) fn parse(template: &str) -> Result<Vec<Node>, TemplateError> {
     let nodes = parser.nodes()?;
     match parser.parts.next() {
         None => Ok(nodes),
-        Some(Part::Text(text) | Part::Action(text)) => Err(TemplateError::Action(
-            text,
-            "there is no block that it belongs to",
-        )),
+        Some(Part::Text(text) | Part::Action(text)) => {
+            Err(TemplateError::Action(text, "there is no block that it belongs to"))
+        }
     }
 }
 
@@ -183,9 +180,7 @@ impl Parser {
         let body = self.nodes()?;
         let is_end = |part| matches!(part, Some(Part::Action(end)) if end == "end");
         let (otherwise, is_closed) = match self.parts.next() {
-            Some(Part::Action(other)) if other == "else" => {
-                (self.nodes()?, is_end(self.parts.next()))
-            }
+            Some(Part::Action(other)) if other == "else" => (self.nodes()?, is_end(self.parts.next())),
             // The rest is a nested block that shares the same `end`.
             Some(Part::Action(other)) if other.starts_with("else if") => {
                 let condition = other.get("else if".len()..).unwrap_or_default();
@@ -197,13 +192,7 @@ impl Parser {
             return Err(error(action, "its {{end}} is missing"));
         }
         self.depth -= 1;
-        Ok(Node::Block(Block {
-            kind,
-            names,
-            over,
-            body,
-            otherwise,
-        }))
+        Ok(Node::Block(Block { kind, names, over, body, otherwise }))
     }
 
     /// `$a, $b := pipeline`, or a pipeline alone.
@@ -241,8 +230,7 @@ impl Parser {
                         return Err(error(text, "a parenthesis is never closed"));
                     }
                     self.depth -= 1;
-                    let dotted =
-                        |token: &Token| matches!(token, Token::Word(word) if word.starts_with('.'));
+                    let dotted = |token: &Token| matches!(token, Token::Word(word) if word.starts_with('.'));
                     let steps = match tokens.next_if(dotted) {
                         Some(Token::Word(word)) => steps(&word),
                         Some(Token::Quoted(_) | Token::Mark(_)) | None => Vec::new(),
@@ -260,10 +248,7 @@ impl Parser {
         if commands.iter().any(Vec::is_empty) {
             return Err(error(text, "nothing is said"));
         }
-        Ok(Pipeline {
-            commands,
-            text: text.to_owned(),
-        })
+        Ok(Pipeline { commands, text: text.to_owned() })
     }
 
     fn enter(&mut self, action: &str) -> Result<(), TemplateError> {
@@ -313,10 +298,7 @@ fn word(word: &str) -> Term {
 }
 
 fn steps(path: &str) -> Vec<String> {
-    path.split('.')
-        .filter(|step| !step.is_empty())
-        .map(str::to_owned)
-        .collect()
+    path.split('.').filter(|step| !step.is_empty()).map(str::to_owned).collect()
 }
 
 #[derive(Debug, PartialEq)]

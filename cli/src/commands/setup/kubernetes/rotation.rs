@@ -26,12 +26,7 @@ pub(super) struct Rotation {
 
 impl Rotation {
     pub(super) fn new(file: PathBuf) -> Self {
-        Self {
-            file,
-            due: Instant::now(),
-            added: None,
-            reported: String::new(),
-        }
+        Self { file, due: Instant::now(), added: None, reported: String::new() }
     }
 
     /// Takes the next step, if one is due.
@@ -40,29 +35,16 @@ impl Rotation {
             return;
         }
         self.due = Instant::now() + INTERVAL;
-        let why = self
-            .step(&caller.client)
-            .await
-            .err()
-            .map(|error| error.to_string())
-            .unwrap_or_default();
+        let why = self.step(&caller.client).await.err().map(|error| error.to_string()).unwrap_or_default();
         if !why.is_empty() && why != self.reported {
-            caller.output.note(&format!(
-                "the Secret's password is not the only one yet: {why}"
-            ));
+            caller.output.note(&format!("the Secret's password is not the only one yet: {why}"));
         }
         self.reported = why;
     }
 
     async fn step(&mut self, client: &Client) -> anyhow::Result<()> {
-        let password = AddPassword {
-            password: read_password(&self.file)?.as_str().to_owned(),
-        };
-        if self
-            .added
-            .as_ref()
-            .is_none_or(|(added, _)| *added != password)
-        {
+        let password = AddPassword { password: read_password(&self.file)?.as_str().to_owned() };
+        if self.added.as_ref().is_none_or(|(added, _)| *added != password) {
             let id = client.add_password(&password).await?;
             self.added = Some((password, Some(id)));
         }
@@ -71,19 +53,13 @@ impl Rotation {
         };
         let all = client.passwords().await?;
         // A newer one has replaced it otherwise, which this node's copy of the Secret will show.
-        if let Some(ours) = all
-            .passwords
-            .iter()
-            .find(|one| Some(&one.id) == unfinished.as_ref())
-        {
+        if let Some(ours) = all.passwords.iter().find(|one| Some(&one.id) == unfinished.as_ref()) {
             for older in all.passwords.iter().filter(|one| one.since < ours.since) {
                 if let Some(missed) = Missed::find(client).await.except_departed().summary() {
                     anyhow::bail!("{missed}");
                 }
                 anyhow::ensure!(ours.hosts == all.hosts, "not all hosts accept it yet");
-                client
-                    .remove_password(&older.id, RemovePassword { force: false })
-                    .await?;
+                client.remove_password(&older.id, RemovePassword { force: false }).await?;
             }
         }
         *unfinished = None;

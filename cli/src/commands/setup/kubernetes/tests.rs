@@ -14,17 +14,11 @@ use crate::commands::setup::{SetupArgs, SetupCommand};
 const MANIFEST: &str = include_str!("../../../../../dist/kubernetes.yaml");
 
 fn objects() -> Vec<Value> {
-    documents::parse("kubernetes.yaml", MANIFEST)
-        .unwrap()
-        .into_iter()
-        .map(|document| document.value)
-        .collect()
+    documents::parse("kubernetes.yaml", MANIFEST).unwrap().into_iter().map(|document| document.value).collect()
 }
 
 fn object(kind: &str) -> Value {
-    let mut objects = objects()
-        .into_iter()
-        .filter(|object| object["kind"] == kind);
+    let mut objects = objects().into_iter().filter(|object| object["kind"] == kind);
     let object = objects.next().unwrap();
     assert!(objects.next().is_none(), "there are two of {kind}");
     object
@@ -36,21 +30,11 @@ fn pod() -> Value {
 
 fn container(name: &str) -> Value {
     let containers = pod()["containers"].take();
-    containers
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|container| container["name"] == name)
-        .unwrap()
-        .clone()
+    containers.as_array().unwrap().iter().find(|container| container["name"] == name).unwrap().clone()
 }
 
 fn texts(list: &Value) -> Vec<&str> {
-    list.as_array()
-        .unwrap()
-        .iter()
-        .map(|text| text.as_str().unwrap())
-        .collect()
+    list.as_array().unwrap().iter().map(|text| text.as_str().unwrap()).collect()
 }
 
 /// What `weft launch` is told by its words and its environment; values that only the cluster knows are left out.
@@ -58,17 +42,11 @@ fn texts(list: &Value) -> Vec<&str> {
 fn the_router_understands_all_it_is_told() {
     let router = container("weft");
     let command = LaunchArgs::augment_args(Command::new("launch"));
-    let mut words: Vec<String> = texts(&router["args"])
-        .into_iter()
-        .map(str::to_owned)
-        .collect();
+    let mut words: Vec<String> = texts(&router["args"]).into_iter().map(str::to_owned).collect();
     for variable in router["env"].as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
         let reads = |arg: &&Arg| arg.get_env().is_some_and(|env| env == name);
-        let arg = command
-            .get_arguments()
-            .find(reads)
-            .unwrap_or_else(|| panic!("no option reads {name}"));
+        let arg = command.get_arguments().find(reads).unwrap_or_else(|| panic!("no option reads {name}"));
         let flag = format!("--{}", arg.get_long().unwrap());
         match variable["value"].as_str() {
             Some(value) if arg.get_action().takes_values() => words.push(format!("{flag}={value}")),
@@ -85,10 +63,7 @@ fn the_router_understands_all_it_is_told() {
         assert_eq!(router[probe]["httpGet"]["port"], page.port());
     }
     assert_eq!(object("Service")["spec"]["ports"][0]["port"], page.port());
-    assert_mounted(
-        &router,
-        &[args.host.state_dir.as_path(), Path::new("/run/weft")],
-    );
+    assert_mounted(&router, &[args.host.state_dir.as_path(), Path::new("/run/weft")]);
 }
 
 #[test]
@@ -104,10 +79,7 @@ fn the_installer_writes_to_the_host() {
         panic!("it does not run `weft setup kubernetes`");
     };
     assert!(args.stay);
-    assert_mounted(
-        &installer,
-        &[&args.bin_dir, &args.conf_dir, Path::new("/run/weft")],
-    );
+    assert_mounted(&installer, &[&args.bin_dir, &args.conf_dir, Path::new("/run/weft")]);
 }
 
 /// These folders are the host's own, at the same place.
@@ -116,13 +88,9 @@ fn assert_mounted(container: &Value, folders: &[&Path]) {
     for folder in folders {
         let folder = folder.to_str().unwrap();
         let mut mounts = mounts.iter().filter(|mount| mount["mountPath"] == folder);
-        let mount = mounts
-            .next()
-            .unwrap_or_else(|| panic!("{folder} is not mounted"));
+        let mount = mounts.next().unwrap_or_else(|| panic!("{folder} is not mounted"));
         let volumes = pod["volumes"].as_array().unwrap();
-        let volume = volumes
-            .iter()
-            .find(|volume| volume["name"] == mount["name"]);
+        let volume = volumes.iter().find(|volume| volume["name"] == mount["name"]);
         assert_eq!(volume.unwrap()["hostPath"]["path"], folder);
     }
 }
@@ -131,31 +99,13 @@ fn assert_mounted(container: &Value, folders: &[&Path]) {
 fn the_account_has_the_rights_that_are_used_and_no_others() {
     let role = object("ClusterRole");
     let rules = role["rules"].as_array().unwrap().iter();
-    let (watched, others): (Vec<_>, Vec<_>) =
-        rules.partition(|rule| rule["verbs"] == json!(["get", "list", "watch"]));
+    let (watched, others): (Vec<_>, Vec<_>) = rules.partition(|rule| rule["verbs"] == json!(["get", "list", "watch"]));
     let resources = |rules: &[&Value]| -> BTreeSet<String> {
-        rules
-            .iter()
-            .flat_map(|rule| texts(&rule["resources"]))
-            .map(str::to_owned)
-            .collect()
+        rules.iter().flat_map(|rule| texts(&rule["resources"])).map(str::to_owned).collect()
     };
-    let used = [
-        Node::PATH,
-        Pod::PATH,
-        Namespace::PATH,
-        NetworkPolicy::PATH,
-        ClusterNetworkPolicy::PATH,
-    ];
-    assert_eq!(
-        resources(&watched),
-        used.map(|path| path.rsplit('/').next().unwrap().to_owned())
-            .into()
-    );
-    assert_eq!(
-        resources(&others),
-        ["configmaps", "nodes/status"].map(str::to_owned).into()
-    );
+    let used = [Node::PATH, Pod::PATH, Namespace::PATH, NetworkPolicy::PATH, ClusterNetworkPolicy::PATH];
+    assert_eq!(resources(&watched), used.map(|path| path.rsplit('/').next().unwrap().to_owned()).into());
+    assert_eq!(resources(&others), ["configmaps", "nodes/status"].map(str::to_owned).into());
     let (account, binding) = (object("ServiceAccount"), object("ClusterRoleBinding"));
     assert_eq!(binding["roleRef"]["name"], role["metadata"]["name"]);
     for part in ["name", "namespace"] {

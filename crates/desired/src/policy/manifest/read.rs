@@ -4,8 +4,8 @@
 
 use super::values::{cidr, number, number_or_name, protocol};
 use super::{
-    Body, ClusterSpec, Direction, EgressRule, IngressRule, IpBlock, KIND, Number, Peer, Policy,
-    Port, Spec, VERSION, cluster,
+    Body, ClusterSpec, Direction, EgressRule, IngressRule, IpBlock, KIND, Number, Peer, Policy, Port, Spec, VERSION,
+    cluster,
 };
 use crate::policy::field::{Field, Origin, Read};
 use crate::policy::id::PolicyId;
@@ -14,8 +14,7 @@ use crate::policy::selector::{DEFAULT_NAMESPACE, Selector};
 pub(super) fn policy(manifest: &Field<'_>) -> Read<Policy> {
     // The fields of another kind are unknown too, but that is not the cause.
     let is_of_cluster = is_of_cluster(manifest)?;
-    let [_, _, metadata, spec, status] =
-        manifest.fields(["apiVersion", "kind", "metadata", "spec", "status"])?;
+    let [_, _, metadata, spec, status] = manifest.fields(["apiVersion", "kind", "metadata", "spec", "status"])?;
     status.fields(["conditions"])?;
     let id = id(&metadata)?;
     if is_of_cluster {
@@ -27,8 +26,7 @@ pub(super) fn policy(manifest: &Field<'_>) -> Read<Policy> {
     if spec.value.is_null() {
         return Err(spec.expected("a mapping with a podSelector"));
     }
-    let [pod_selector, types, ingress, egress] =
-        spec.fields(["podSelector", "policyTypes", "ingress", "egress"])?;
+    let [pod_selector, types, ingress, egress] = spec.fields(["podSelector", "policyTypes", "ingress", "egress"])?;
     let types = types.optional(directions)?;
     // To Kubernetes an empty list is an absent one. Only a dry run tells its peers to isolate nothing.
     let is_trial = id.is_trial() && manifest.origin == Origin::Stored;
@@ -38,10 +36,7 @@ pub(super) fn policy(manifest: &Field<'_>) -> Read<Policy> {
         ingress: ingress.optional(|rules| rules.list(ingress_rule))?,
         egress: egress.optional(|rules| rules.list(egress_rule))?,
     };
-    Ok(Policy {
-        id,
-        body: Body::Namespace(spec),
-    })
+    Ok(Policy { id, body: Body::Namespace(spec) })
 }
 
 /// Which of the two kinds of policy a manifest is.
@@ -92,40 +87,29 @@ fn id(metadata: &Field<'_>) -> Read<PolicyId> {
     let in_default = in_default.map_err(|error| name.error(error))?;
     match namespace.optional(Field::text)? {
         None => Ok(in_default),
-        Some("") => Err(namespace.error(format!(
-            "the namespace is empty: name one, or leave the field out for `{DEFAULT_NAMESPACE}`"
-        ))),
+        Some("") => Err(namespace
+            .error(format!("the namespace is empty: name one, or leave the field out for `{DEFAULT_NAMESPACE}`"))),
         Some(text) => PolicyId::new(text, in_default.name()).map_err(|e| namespace.error(e)),
     }
 }
 
 pub(super) fn directions(types: &Field<'_>) -> Read<Vec<Direction>> {
-    let known = [
-        ("Ingress", Direction::Ingress),
-        ("Egress", Direction::Egress),
-    ];
+    let known = [("Ingress", Direction::Ingress), ("Egress", Direction::Egress)];
     types.list(|direction| direction.keyword(&known))
 }
 
 fn ingress_rule(rule: &Field<'_>) -> Read<IngressRule> {
     let [from, ports] = rule.fields(["from", "ports"])?;
-    Ok(IngressRule {
-        from: from.list(peer)?,
-        ports: ports.list(port)?,
-    })
+    Ok(IngressRule { from: from.list(peer)?, ports: ports.list(port)? })
 }
 
 fn egress_rule(rule: &Field<'_>) -> Read<EgressRule> {
     let [to, ports] = rule.fields(["to", "ports"])?;
-    Ok(EgressRule {
-        to: to.list(peer)?,
-        ports: ports.list(port)?,
-    })
+    Ok(EgressRule { to: to.list(peer)?, ports: ports.list(port)? })
 }
 
 fn peer(field: &Field<'_>) -> Read<Peer> {
-    let [pods, namespaces, block] =
-        field.fields(["podSelector", "namespaceSelector", "ipBlock"])?;
+    let [pods, namespaces, block] = field.fields(["podSelector", "namespaceSelector", "ipBlock"])?;
     let peer = Peer {
         pod_selector: pods.optional(Selector::read)?,
         namespace_selector: namespaces.optional(Selector::read)?,
@@ -133,12 +117,10 @@ fn peer(field: &Field<'_>) -> Read<Peer> {
     };
     let selects = peer.pod_selector.is_some() || peer.namespace_selector.is_some();
     match (selects, peer.ip_block.is_some()) {
-        (false, false) => Err(field.error(
-            "a rule names an empty peer: give it a podSelector, a namespaceSelector or an ipBlock",
-        )),
-        (true, true) => {
-            Err(field.error("a peer has both an ipBlock and a selector: write them as two peers"))
+        (false, false) => {
+            Err(field.error("a rule names an empty peer: give it a podSelector, a namespaceSelector or an ipBlock"))
         }
+        (true, true) => Err(field.error("a peer has both an ipBlock and a selector: write them as two peers")),
         (true, false) | (false, true) => Ok(peer),
     }
 }
@@ -153,26 +135,20 @@ fn ip_block(block: &Field<'_>) -> Read<IpBlock> {
         }
         Ok(part)
     })?;
-    Ok(IpBlock {
-        cidr: whole,
-        except,
-    })
+    Ok(IpBlock { cidr: whole, except })
 }
 
 fn port(field: &Field<'_>) -> Read<Port> {
     let [of, first, last] = field.fields(["protocol", "port", "endPort"])?;
-    let port = Port {
-        protocol: protocol(&of)?,
-        port: first.optional(number_or_name)?,
-        end_port: last.optional(number)?,
-    };
+    let port =
+        Port { protocol: protocol(&of)?, port: first.optional(number_or_name)?, end_port: last.optional(number)? };
     match (&port.port, port.end_port) {
         (Some(Number::Number(first)), Some(end)) if end < *first => {
             Err(last.error(format!("the endPort {end} is before the port {first}")))
         }
-        (Some(Number::Name(_)) | None, Some(end)) => Err(last.error(format!(
-            "the endPort {end} needs a port with a number before it"
-        ))),
+        (Some(Number::Name(_)) | None, Some(end)) => {
+            Err(last.error(format!("the endPort {end} needs a port with a number before it")))
+        }
         _ => Ok(port),
     }
 }

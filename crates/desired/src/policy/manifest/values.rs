@@ -12,36 +12,19 @@ pub(super) fn cidr(field: &Field<'_>) -> Read<Cidr> {
     let padded = || {
         let (addr, prefix) = text.split_once('/')?;
         let bytes: Option<Vec<u8>> = addr.split('.').map(|byte| byte.parse().ok()).collect();
-        Cidr::new(
-            <[u8; 4]>::try_from(bytes?).ok()?.into(),
-            prefix.parse().ok()?,
-        )
-        .ok()
+        Cidr::new(<[u8; 4]>::try_from(bytes?).ok()?.into(), prefix.parse().ok()?).ok()
     };
-    let read: Cidr = text
-        .parse()
-        .or_else(|error| padded().ok_or_else(|| field.error(error)))?;
-    Ok(
-        match (
-            read.addr().to_canonical(),
-            read.prefix().checked_sub(MAPPED),
-        ) {
-            (addr, Some(prefix)) if addr.is_ipv4() => Cidr::of(addr, prefix),
-            _ => read,
-        },
-    )
+    let read: Cidr = text.parse().or_else(|error| padded().ok_or_else(|| field.error(error)))?;
+    Ok(match (read.addr().to_canonical(), read.prefix().checked_sub(MAPPED)) {
+        (addr, Some(prefix)) if addr.is_ipv4() => Cidr::of(addr, prefix),
+        _ => read,
+    })
 }
 
 /// TCP if it is absent.
 pub(super) fn protocol(field: &Field<'_>) -> Read<Protocol> {
-    let known = [
-        ("TCP", Protocol::Tcp),
-        ("UDP", Protocol::Udp),
-        ("SCTP", Protocol::Sctp),
-    ];
-    Ok(field
-        .optional(|field| field.keyword(&known))?
-        .unwrap_or_default())
+    let known = [("TCP", Protocol::Tcp), ("UDP", Protocol::Udp), ("SCTP", Protocol::Sctp)];
+    Ok(field.optional(|field| field.keyword(&known))?.unwrap_or_default())
 }
 
 pub(super) fn number_or_name(field: &Field<'_>) -> Read<Number> {
@@ -62,20 +45,15 @@ pub(super) fn number(field: &Field<'_>) -> Read<u16> {
         Some(text) => text.trim().parse().ok(),
         None => field.value.as_u64().and_then(|n| n.try_into().ok()),
     };
-    number.filter(|number| *number > 0).ok_or_else(|| {
-        field.error(format!(
-            "{} is not a port: write a whole number from 1 to 65535",
-            field.value
-        ))
-    })
+    number
+        .filter(|number| *number > 0)
+        .ok_or_else(|| field.error(format!("{} is not a port: write a whole number from 1 to 65535", field.value)))
 }
 
 /// RFC 6335, section 5.1.
 fn is_port_name(name: &str) -> bool {
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    (1..=15).contains(&name.len())
-        && name.chars().all(fits)
-        && name.contains(|c: char| c.is_ascii_lowercase())
+    (1..=15).contains(&name.len()) && name.chars().all(fits) && name.contains(|c: char| c.is_ascii_lowercase())
 }
 
 #[cfg(test)]

@@ -33,18 +33,8 @@ pub(super) struct Allowed {
 
 impl Allowed {
     /// Names the chains after `label`, which no other policy has.
-    pub(super) fn new(
-        label: &str,
-        policy: &Policy,
-        direction: Direction,
-        hasher: &RandomState,
-    ) -> Self {
-        let mut compiler = Compiler {
-            policy,
-            hasher,
-            exceptions: BTreeMap::new(),
-            queries: BTreeMap::new(),
-        };
+    pub(super) fn new(label: &str, policy: &Policy, direction: Direction, hasher: &RandomState) -> Self {
+        let mut compiler = Compiler { policy, hasher, exceptions: BTreeMap::new(), queries: BTreeMap::new() };
         let mut chains = BTreeMap::new();
         for way in [false, true].map(|is_reply| Way::new(direction, is_reply)) {
             let name = if label.len() <= MAX_LABEL {
@@ -57,11 +47,7 @@ impl Allowed {
                 chains.insert(way, (name.into(), Arc::new(Chain::new(rules))));
             }
         }
-        Self {
-            chains,
-            exceptions: compiler.exceptions,
-            queries: compiler.queries,
-        }
+        Self { chains, exceptions: compiler.exceptions, queries: compiler.queries }
     }
 }
 
@@ -75,15 +61,10 @@ struct Compiler<'a> {
 impl Compiler<'_> {
     fn rules(&mut self, way: Way) -> Vec<Rule> {
         let mut rules = Vec::new();
-        for PolicyRule {
-            action,
-            peers,
-            ports,
-        } in self.policy.rules(way.direction)
-        {
+        for PolicyRule { action, peers, ports } in self.policy.rules(way.direction) {
             // A TCP segment is never judged as a reply.
-            let ports = any_if_empty(ports)
-                .filter(|port| !way.is_reply || port.is_none_or(|p| p.protocol != Protocol::Tcp));
+            let ports =
+                any_if_empty(ports).filter(|port| !way.is_reply || port.is_none_or(|p| p.protocol != Protocol::Tcp));
             for port in ports {
                 for peer in any_if_empty(peers) {
                     for ip in versions(peer, port, way) {
@@ -113,15 +94,10 @@ impl Compiler<'_> {
             (Some(Number::Number(number)), None) => rule.eq(field, *number),
             (Some(Number::Number(first)), Some(last)) => rule.in_range(field, *first..=last),
             (Some(Number::Name(name)), _) => {
-                let name = PortName {
-                    name: name.clone(),
-                    protocol: port.protocol,
-                };
+                let name = PortName { name: name.clone(), protocol: port.protocol };
                 // The listener defines the name: the peer for egress, and the container itself for ingress.
                 let (listener, query) = match (way.direction, ip) {
-                    (Direction::Egress, Some(ip)) => {
-                        (way.peer()(ip), Query::PortByAddress(name, ip))
-                    }
+                    (Direction::Egress, Some(ip)) => (way.peer()(ip), Query::PortByAddress(name, ip)),
                     _ => (way.interface(), Query::PortByInterface(name)),
                 };
                 rule.in_set([listener, field], self.set(query))
@@ -129,13 +105,7 @@ impl Compiler<'_> {
         }
     }
 
-    fn match_peer(
-        &mut self,
-        rule: Rule,
-        peer: Option<(&Peer, Ip)>,
-        way: Way,
-        action: Action,
-    ) -> Rule {
+    fn match_peer(&mut self, rule: Rule, peer: Option<(&Peer, Ip)>, way: Way, action: Action) -> Rule {
         let Some((peer, ip)) = peer else {
             return rule;
         };
@@ -151,25 +121,16 @@ impl Compiler<'_> {
     fn accept(&mut self, rule: Rule, peer: Option<&Peer>, way: Way) -> Rule {
         let block = peer.and_then(|peer| peer.ip_block.as_ref());
         match block {
-            Some(IpBlock { except, .. }) if !except.is_empty() => {
-                rule.jump(self.except(except, way))
-            }
+            Some(IpBlock { except, .. }) if !except.is_empty() => rule.jump(self.except(except, way)),
             Some(_) | None => rule.goto(way.pass()),
         }
     }
 
     /// Adds the chain that passes packets unless their peer is in one of these subnets, and returns its name.
     fn except(&mut self, subnets: &[Cidr], way: Way) -> Name {
-        let name: Name = format!(
-            "{}_except_{:016x}",
-            way.name(),
-            self.hasher.hash_one(subnets)
-        )
-        .into();
+        let name: Name = format!("{}_except_{:016x}", way.name(), self.hasher.hash_one(subnets)).into();
         self.exceptions.entry(name.clone()).or_insert_with(|| {
-            let excepted = subnets
-                .iter()
-                .map(|subnet| Rule::new().in_subnet(way.peer(), subnet.subnet()).ret());
+            let excepted = subnets.iter().map(|subnet| Rule::new().in_subnet(way.peer(), subnet.subnet()).ret());
             Arc::new(Chain::new(excepted.chain([Rule::new().goto(way.pass())])))
         });
         name
@@ -184,10 +145,7 @@ impl Compiler<'_> {
 
 /// The items of a rule's list, or a single `None`, which stands for any, if it has none.
 fn any_if_empty<T>(items: &[T]) -> impl Iterator<Item = Option<&T>> {
-    items
-        .iter()
-        .map(Some)
-        .chain(items.is_empty().then_some(None))
+    items.iter().map(Some).chain(items.is_empty().then_some(None))
 }
 
 /// The IP versions that need a rule each for a peer and a port; a single `None` if no address is read.

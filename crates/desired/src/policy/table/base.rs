@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::blocks::{Rules, drop_counters, types};
 use super::{TABLE, Way, spoofing};
 use crate::nft::Field::{
-    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifname,
-    Priority, Saddr, Skuid, Sport,
+    self, Daddr, Dport, EtherType, IcmpType, Icmpv6Type, Iifname, IpFragOff, L4proto, Oifname, Priority, Saddr, Skuid,
+    Sport,
 };
 use crate::nft::protocol::{ICMP, ICMPV6, SCTP, TCP, UDP};
 use crate::nft::{Chain, Hook, Ip, Map, Rule, Set, Table, Type, versioned};
@@ -76,10 +76,7 @@ pub(super) fn table() -> Table {
 pub(super) fn add_host_addresses(table: &mut Table, addresses: &BTreeSet<IpAddr>) {
     for ip in Ip::ALL {
         let own = addresses.iter().copied().filter(|addr| Ip::of(*addr) == ip);
-        table.add_set(
-            versioned(HOST, ip),
-            Set::new([Type::Addr(ip)]).with_keys(own),
-        );
+        table.add_set(versioned(HOST, ip), Set::new([Type::Addr(ip)]).with_keys(own));
     }
 }
 
@@ -97,9 +94,7 @@ fn prerouting() -> Chain {
         .rule(Rule::new().one_of(L4proto, UNTRACKED).accept());
     for ip in Ip::ALL {
         let record = Rule::new().update(versioned(UNTRANSLATED, ip), reverse_flow(ip));
-        rules = rules
-            .rule(judge_reply(Direction::Ingress, ip))
-            .rule(record.accept());
+        rules = rules.rule(judge_reply(Direction::Ingress, ip)).rule(record.accept());
     }
     rules.hooked(Hook::Prerouting, -200)
 }
@@ -113,11 +108,7 @@ fn add_egress_hooks(table: &mut Table) {
 
     let input = Rules::default()
         .rule(Rule::new().jump("begin_egress"))
-        .per_ip(|ip| {
-            Rule::new()
-                .in_set([Daddr(ip)], versioned(HOST, ip))
-                .accept()
-        })
+        .per_ip(|ip| Rule::new().in_set([Daddr(ip)], versioned(HOST, ip)).accept())
         .rule(Rule::new().goto("judge_egress"));
     table.add_chain("input_egress", input.hooked(Hook::Input, -202));
 
@@ -146,12 +137,7 @@ fn add_ingress_hooks(table: &mut Table) {
     let output = Rules::default()
         .rule(Rule::new().jump("begin_ingress"))
         // Only packets from a socket of this host have a user; forwarded ones may be masqueraded.
-        .per_ip(|ip| {
-            Rule::new()
-                .in_set([Saddr(ip)], versioned(HOST, ip))
-                .in_range(Skuid, 0..=u32::MAX)
-                .accept()
-        })
+        .per_ip(|ip| Rule::new().in_set([Saddr(ip)], versioned(HOST, ip)).in_range(Skuid, 0..=u32::MAX).accept())
         .rule(tracked().jump("reply_in"))
         .per_ip(|ip| {
             Rule::new()
@@ -190,9 +176,7 @@ fn judge(rules: Rules, direction: Direction) -> Rules {
 /// Hands a reply to a recorded flow of this direction to the chain of its port.
 fn judge_reply(direction: Direction, ip: Ip) -> Rule {
     let way = Way::new(direction, true);
-    Rule::new()
-        .in_set(flow(ip), versioned(replies(direction), ip))
-        .vmap(way.interface(), Map::named(way.name()))
+    Rule::new().in_set(flow(ip), versioned(replies(direction), ip)).vmap(way.interface(), Map::named(way.name()))
 }
 
 /// Records the flow of an allowed packet, and accepts it. A rule ends where a set is full, so the last one accepts, too.
@@ -218,10 +202,7 @@ fn pass(direction: Direction) -> Chain {
             Direction::Ingress => rules.rule(midstream).rule(record.accept()),
             Direction::Egress => {
                 let record_sender = Rule::new().update(versioned(SENDERS, ip), sender(ip));
-                rules
-                    .rule(midstream)
-                    .rule(record)
-                    .rule(record_sender.accept())
+                rules.rule(midstream).rule(record).rule(record_sender.accept())
             }
         };
     }
@@ -246,10 +227,7 @@ fn known() -> Chain {
     /// Echo reply, destination unreachable, time exceeded and parameter problem.
     const ICMP_ANSWERS: [u8; 4] = [0, 3, 11, 12];
     // No later rule matches these datagrams, which are most of what comes here.
-    let datagram = Rule::new()
-        .udp()
-        .eq(EtherType, IP[0])
-        .masked_eq(IpFragOff, 0x1fff, 0);
+    let datagram = Rule::new().udp().eq(EtherType, IP[0]).masked_eq(IpFragOff, 0x1fff, 0);
     Rules::default()
         .rule(datagram.ret())
         .rule(Rule::new().eq(EtherType, ARP).accept())
@@ -265,8 +243,7 @@ const ICMP_ECHO_REQUEST: u8 = 8;
 const ICMPV6_ECHO_REQUEST: u8 = 128;
 
 fn deny() -> Chain {
-    let count =
-        |rule: Rule, ip, port| rule.update_counting(versioned(DENIED, ip), attempt(ip, port));
+    let count = |rule: Rule, ip, port| rule.update_counting(versioned(DENIED, ip), attempt(ip, port));
     Rules::default()
         .per_ip(|ip| count(Rule::new().one_of(L4proto, [TCP, UDP, SCTP]), ip, Dport))
         .per_ip(|ip| {
@@ -282,11 +259,7 @@ fn deny() -> Chain {
 
 /// Ends a rule by denying its packets. Only requests are counted.
 pub(super) fn denial(rule: Rule, way: Way) -> Rule {
-    if way.is_reply {
-        rule.drop()
-    } else {
-        rule.goto(DENY)
-    }
+    if way.is_reply { rule.drop() } else { rule.goto(DENY) }
 }
 
 fn from_container() -> Rule {

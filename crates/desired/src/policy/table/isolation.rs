@@ -45,15 +45,11 @@ impl Isolation {
     pub(super) fn update(&mut self, rules: &PolicyRules, hasher: &RandomState) {
         let mut changed = self.update_policies(&rules.policies);
         if mem::replace(&mut self.namespaces, rules.namespaces.clone()) != rules.namespaces {
-            let of_cluster = self
-                .labelled
-                .iter()
-                .filter(|(_, policy)| policy.id.is_of_cluster());
+            let of_cluster = self.labelled.iter().filter(|(_, policy)| policy.id.is_of_cluster());
             changed.extend(of_cluster.map(|(label, _)| label.clone()));
         }
         if self.update_containers(&rules.containers, &changed) || !changed.is_empty() {
-            self.allowed
-                .retain(|(label, _), _| !changed.contains(label));
+            self.allowed.retain(|(label, _), _| !changed.contains(label));
             self.link(hasher);
         }
         self.update_midstream(&rules.host);
@@ -96,11 +92,7 @@ impl Isolation {
 
     /// Tries all policies on the containers that changed, and the `changed` policies on the others. Returns whether any
     /// container changed.
-    fn update_containers(
-        &mut self,
-        containers: &[Arc<Container>],
-        changed: &BTreeSet<Label>,
-    ) -> bool {
+    fn update_containers(&mut self, containers: &[Arc<Container>], changed: &BTreeSet<Label>) -> bool {
         let mut old = mem::take(&mut self.local);
         let mut has_changed = false;
         for container in containers {
@@ -115,9 +107,7 @@ impl Isolation {
             let policies = match old.remove(port).filter(|old| old.container == *container) {
                 Some(Local { mut policies, .. }) => {
                     policies.retain(|label| !changed.contains(label));
-                    let changed = changed
-                        .iter()
-                        .filter_map(|one| self.labelled.get_key_value(one));
+                    let changed = changed.iter().filter_map(|one| self.labelled.get_key_value(one));
                     policies.extend(changed.filter(selects).map(label));
                     policies
                 }
@@ -127,13 +117,7 @@ impl Isolation {
                 }
             };
             let container = container.clone();
-            self.local.insert(
-                port.clone(),
-                Local {
-                    container,
-                    policies,
-                },
-            );
+            self.local.insert(port.clone(), Local { container, policies });
         }
         has_changed || !old.is_empty()
     }
@@ -143,26 +127,16 @@ impl Isolation {
     fn isolating(&self, local: &Local, direction: Direction) -> Option<Vec<Label>> {
         let isolates = |policy: &Arc<Policy>| policy.restricts(direction);
         if local.container.labels.is_none() {
-            return self
-                .policies
-                .iter()
-                .any(|policy| policy.restricts_unlabelled(direction))
-                .then(Vec::new);
+            return self.policies.iter().any(|policy| policy.restricts_unlabelled(direction)).then(Vec::new);
         }
-        let mut labels: Vec<Label> = local
-            .policies
-            .iter()
-            .filter(|label| self.labelled.get(*label).is_some_and(isolates))
-            .cloned()
-            .collect();
+        let mut labels: Vec<Label> =
+            local.policies.iter().filter(|label| self.labelled.get(*label).is_some_and(isolates)).cloned().collect();
         labels.sort_by_key(|label| self.rank(label));
         (!labels.is_empty()).then_some(labels)
     }
 
     fn rank(&self, label: &Label) -> (Tier, u64) {
-        self.labelled
-            .get(label)
-            .map_or((Tier::Namespace, 0), |policy| policy.rank())
+        self.labelled.get(label).map_or((Tier::Namespace, 0), |policy| policy.rank())
     }
 
     /// Leads each isolated port to the chains of its policies, and keeps only the policies that some port needs.
@@ -171,64 +145,38 @@ impl Isolation {
         let mut groups: BTreeMap<_, Vec<&String>> = BTreeMap::new();
         let (mut isolated, mut isolated_egress) = (Vec::new(), Vec::new());
         for (port, local) in &self.local {
-            let [ingress, egress] =
-                Direction::ALL.map(|direction| self.isolating(local, direction));
+            let [ingress, egress] = Direction::ALL.map(|direction| self.isolating(local, direction));
             if ingress.is_none() && egress.is_none() {
                 continue;
             }
             isolated.push(port);
             isolated_egress.extend(egress.is_some().then_some(port));
-            groups
-                .entry((Direction::Ingress, ingress))
-                .or_default()
-                .push(port);
-            groups
-                .entry((Direction::Egress, egress))
-                .or_default()
-                .push(port);
+            groups.entry((Direction::Ingress, ingress)).or_default().push(port);
+            groups.entry((Direction::Egress, egress)).or_default().push(port);
         }
 
         let mut compiled = mem::take(&mut self.allowed);
         for (direction, labels) in groups.keys() {
-            for (label, policy) in labels
-                .iter()
-                .flatten()
-                .filter_map(|l| self.labelled.get_key_value(l))
-            {
-                self.allowed
-                    .entry((label.clone(), *direction))
-                    .or_insert_with_key(|key| {
-                        let compile = || Allowed::new(label, policy, *direction, hasher);
-                        compiled.remove(key).unwrap_or_else(compile)
-                    });
+            for (label, policy) in labels.iter().flatten().filter_map(|l| self.labelled.get_key_value(l)) {
+                self.allowed.entry((label.clone(), *direction)).or_insert_with_key(|key| {
+                    let compile = || Allowed::new(label, policy, *direction, hasher);
+                    compiled.remove(key).unwrap_or_else(compile)
+                });
             }
         }
-        let of_namespaces = self
-            .allowed
-            .iter()
-            .filter(|((label, _), _)| self.rank(label).0 == Tier::Namespace);
-        let mut chains: BTreeMap<_, _> = of_namespaces
-            .flat_map(|(_, one)| one.chains.values().cloned())
-            .collect();
+        let of_namespaces = self.allowed.iter().filter(|((label, _), _)| self.rank(label).0 == Tier::Namespace);
+        let mut chains: BTreeMap<_, _> = of_namespaces.flat_map(|(_, one)| one.chains.values().cloned()).collect();
         for allowed in self.allowed.values() {
             chains.extend(allowed.exceptions.clone());
         }
-        self.queries = self
-            .allowed
-            .values()
-            .flat_map(|one| one.queries.clone())
-            .collect();
+        self.queries = self.allowed.values().flat_map(|one| one.queries.clone()).collect();
 
         for way in Way::ALL {
             let mut map = Set::map([Type::Ifname], Type::Verdict);
-            for ((_, labels), ports) in groups
-                .iter()
-                .filter(|((direction, _), _)| *direction == way.direction)
-            {
-                let target = labels.as_ref().map_or_else(
-                    || way.pass(),
-                    |labels| self.add_chain(&mut chains, labels, way, hasher),
-                );
+            for ((_, labels), ports) in groups.iter().filter(|((direction, _), _)| *direction == way.direction) {
+                let target = labels
+                    .as_ref()
+                    .map_or_else(|| way.pass(), |labels| self.add_chain(&mut chains, labels, way, hasher));
                 for port in ports {
                     map.insert_data([(*port).into()], Verdict::Goto(target.clone()));
                 }
@@ -236,8 +184,7 @@ impl Isolation {
             self.sets.insert(way.name().into(), Arc::new(map));
         }
         self.chains = chains;
-        self.was_up
-            .retain(|port, _| isolated.binary_search(&port).is_ok());
+        self.was_up.retain(|port, _| isolated.binary_search(&port).is_ok());
         for (name, ports) in [(ISOLATED, isolated), (ISOLATED_EGRESS, isolated_egress)] {
             let set = Set::new([Type::Ifname]).with_keys(ports);
             self.sets.insert(name.into(), Arc::new(set));
@@ -260,16 +207,9 @@ impl Isolation {
         // A container without policies here is one whose labels are unknown.
         let mut is_closed = labels.is_empty();
         for tier in labels.chunk_by(|one, next| self.rank(one).0 == self.rank(next).0) {
-            let own = tier.iter().filter_map(|label| {
-                self.allowed
-                    .get(&(label.clone(), way.direction))?
-                    .chains
-                    .get(&way)
-            });
-            if tier
-                .iter()
-                .any(|label| self.rank(label).0 == Tier::Namespace)
-            {
+            let own =
+                tier.iter().filter_map(|label| self.allowed.get(&(label.clone(), way.direction))?.chains.get(&way));
+            if tier.iter().any(|label| self.rank(label).0 == Tier::Namespace) {
                 rules.extend(own.map(|(name, _)| Rule::new().jump(name.clone())));
                 is_closed = true;
                 break;
@@ -278,11 +218,7 @@ impl Isolation {
             chains.insert(name("tier_", tier), Arc::new(joined));
             rules.push(Rule::new().jump(name("tier_", tier)));
         }
-        rules.push(if is_closed {
-            denial(Rule::new(), way)
-        } else {
-            Rule::new().goto(way.pass())
-        });
+        rules.push(if is_closed { denial(Rule::new(), way) } else { Rule::new().goto(way.pass()) });
         chains.insert(name("", labels), Arc::new(Chain::new(rules)));
         name("", labels)
     }
@@ -297,11 +233,7 @@ impl Isolation {
             if !isolated.is_some_and(|set| set.elements.contains_key(&key)) {
                 continue;
             }
-            if *self
-                .was_up
-                .entry(interface.port.clone())
-                .or_insert(interface.is_up)
-            {
+            if *self.was_up.entry(interface.port.clone()).or_insert(interface.is_up) {
                 midstream.insert(key);
             } else if interface.is_up {
                 midstream.initial.insert(key);

@@ -68,13 +68,12 @@ impl Query {
         };
         let number = |port: &PortName| named_port(labels, &port.name, port.protocol);
         match self {
-            Self::Peers(selector, ip) => addresses(*ip)
-                .filter(|_| selector.selects(labels, namespaces))
-                .map(|addr| vec![addr])
-                .collect(),
-            Self::PortByAddress(port, ip) => addresses(*ip)
-                .filter_map(|addr| Some(vec![addr, number(port)?.into()]))
-                .collect(),
+            Self::Peers(selector, ip) => {
+                addresses(*ip).filter(|_| selector.selects(labels, namespaces)).map(|addr| vec![addr]).collect()
+            }
+            Self::PortByAddress(port, ip) => {
+                addresses(*ip).filter_map(|addr| Some(vec![addr, number(port)?.into()])).collect()
+            }
             Self::PortByInterface(port) => container
                 .port
                 .iter()

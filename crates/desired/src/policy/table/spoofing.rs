@@ -13,8 +13,8 @@ use super::Interface;
 use super::blocks::{Rules, drop_counters, types};
 use crate::PolicyRules;
 use crate::nft::Field::{
-    self, ArpSaddrEther, ArpSaddrIp, Daddr, EtherDaddr, EtherSaddr, EtherType, Icmpv6Type, Iifname,
-    NdTarget, Oifname, Priority, Saddr, VlanTag,
+    self, ArpSaddrEther, ArpSaddrIp, Daddr, EtherDaddr, EtherSaddr, EtherType, Icmpv6Type, Iifname, NdTarget, Oifname,
+    Priority, Saddr, VlanTag,
 };
 use crate::nft::{Chain, Ip, Map, Rule, Set, Source, Table, Type, Verdict, versioned};
 
@@ -78,22 +78,14 @@ pub(super) fn add_chains(table: &mut Table) {
 
     let no_address = Field::Zero(Type::Addr(Ip::V4));
     for (name, claimed) in [("spoofed_arp", ArpSaddrIp), ("spoofed", no_address)] {
-        table.add_chain(
-            name,
-            Chain::new([count(Ip::V4, claimed), Rule::new().drop()]),
-        );
+        table.add_chain(name, Chain::new([count(Ip::V4, claimed), Rule::new().drop()]));
     }
 }
 
 fn check_source() -> Chain {
-    let foreign_mac = |field| {
-        Rule::new()
-            .not_in_set([Iifname, field], OWN_MAC)
-            .in_set([field], REGISTERED_MAC)
-    };
+    let foreign_mac = |field| Rule::new().not_in_set([Iifname, field], OWN_MAC).in_set([field], REGISTERED_MAC);
     let foreign = |rule: Rule, ip, field| {
-        rule.not_in_set([Iifname, field], versioned(OWN, ip))
-            .in_set([field], versioned(REGISTERED, ip))
+        rule.not_in_set([Iifname, field], versioned(OWN, ip)).in_set([field], versioned(REGISTERED, ip))
     };
     // Receivers ignore a tag of VLAN 0, which would hide the addresses behind it from these rules.
     let vlan_0 = |kind| Rule::new().eq(EtherType, kind).masked_eq(VlanTag, 0xfff, 0);
@@ -103,11 +95,7 @@ fn check_source() -> Chain {
         .rule(vlan_0(VLAN_TYPES[0]).goto("spoofed"))
         .rule(vlan_0(VLAN_TYPES[1]).goto("spoofed"))
         // No later rule matches these packets, which are most of what comes here.
-        .rule(
-            Rule::new()
-                .in_set([Iifname, Saddr(Ip::V4)], versioned(OWN, Ip::V4))
-                .ret(),
-        )
+        .rule(Rule::new().in_set([Iifname, Saddr(Ip::V4)], versioned(OWN, Ip::V4)).ret())
         .rule(foreign(Rule::new(), Ip::V4, ArpSaddrIp).goto("spoofed_arp"))
         .rule(foreign_mac(ArpSaddrEther).goto("spoofed"))
         .rule(advertisement.jump(CHECK_TARGET))
@@ -144,10 +132,7 @@ pub(super) fn add_own(table: &mut Table, interfaces: &[Interface], hasher: &Rand
     for ip in Ip::ALL {
         let mut own = Set::new([Type::Ifname, Type::Addr(ip)]);
         for interface in interfaces {
-            let of_container = addresses
-                .get(interface.container.as_str())
-                .into_iter()
-                .flatten();
+            let of_container = addresses.get(interface.container.as_str()).into_iter().flatten();
             for addr in of_container.filter(|addr| Ip::of(**addr) == ip) {
                 own.insert([(&interface.port).into(), (*addr).into()]);
             }
@@ -161,27 +146,16 @@ pub(super) fn add_own(table: &mut Table, interfaces: &[Interface], hasher: &Rand
 ///
 /// They and [`REGISTERED_TARGETS`] repeat what the sets hold, because `nft` cannot load a saved rule that looks
 /// [`NdTarget`] up in a named set.
-fn add_own_targets(
-    table: &mut Table,
-    interfaces: &[Interface],
-    addresses: &BTreeMap<&str, Vec<IpAddr>>,
-) {
+fn add_own_targets(table: &mut Table, interfaces: &[Interface], addresses: &BTreeMap<&str, Vec<IpAddr>>) {
     let otherwise = Rule::new().goto(REGISTERED_TARGETS);
     let mut ports = Set::map([Type::Ifname], Type::Verdict);
     for interface in interfaces {
-        let own = addresses
-            .get(interface.container.as_str())
-            .into_iter()
-            .flatten()
-            .filter(|addr| addr.is_ipv6());
+        let own = addresses.get(interface.container.as_str()).into_iter().flatten().filter(|addr| addr.is_ipv6());
         let mut chain = Chain::new(own.map(|addr| Rule::new().eq(NdTarget, *addr).ret()));
         if !chain.rules.is_empty() {
             chain.rules.push(otherwise.clone());
             let name = format!("{OWN_TARGETS}/{}", interface.port);
-            ports.insert_data(
-                [(&interface.port).into()],
-                Verdict::Goto(name.as_str().into()),
-            );
+            ports.insert_data([(&interface.port).into()], Verdict::Goto(name.as_str().into()));
             table.add_chain(name, chain);
         }
     }
@@ -200,20 +174,12 @@ pub(super) fn add_registered(table: &mut Table, rules: &PolicyRules) {
     // The MAC table lacks contested addresses, and those of hosts that do not publish their MACs.
     let published = rules.containers.iter().flat_map(|one| &one.addresses);
     let local = host.interfaces.iter().flat_map(|one| &one.addresses);
-    let all: BTreeSet<IpAddr> = published
-        .chain(local)
-        .chain(&host.known_addresses)
-        .copied()
-        .collect();
+    let all: BTreeSet<IpAddr> = published.chain(local).chain(&host.known_addresses).copied().collect();
     for ip in Ip::ALL {
         let registered = all.iter().copied().filter(|addr| Ip::of(*addr) == ip);
-        table.add_set(
-            versioned(REGISTERED, ip),
-            Set::new([Type::Addr(ip)]).with_keys(registered),
-        );
+        table.add_set(versioned(REGISTERED, ip), Set::new([Type::Addr(ip)]).with_keys(registered));
     }
     let targets: Vec<IpAddr> = all.into_iter().filter(IpAddr::is_ipv6).collect();
-    let spoofed =
-        (!targets.is_empty()).then(|| Rule::new().one_of(NdTarget, targets).goto("spoofed"));
+    let spoofed = (!targets.is_empty()).then(|| Rule::new().one_of(NdTarget, targets).goto("spoofed"));
     table.add_chain(REGISTERED_TARGETS, Chain::new(spoofed));
 }

@@ -12,18 +12,13 @@ use crate::nft::{Change, Data, Rule, Step, Test, Value, Verdict, diff};
 use crate::policy::{self, Labels, Packet, Policy, Protocol, compile, denied};
 
 fn labels(text: &str) -> Labels {
-    let pairs = text
-        .split_whitespace()
-        .filter_map(|pair| pair.split_once('='));
+    let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
     pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
 }
 
 fn addresses(n: u16) -> [IpAddr; 2] {
     let [high, low] = n.to_be_bytes();
-    [
-        [10, 32, high, low].into(),
-        [0xfd57, 0, 0, 0, 0, 0, 0, n].into(),
-    ]
+    [[10, 32, high, low].into(), [0xfd57, 0, 0, 0, 0, 0, 0, n].into()]
 }
 
 fn container(n: u16, text: Option<&str>, is_local: bool) -> Arc<Container> {
@@ -44,18 +39,10 @@ fn app(name: &str) -> Json {
 }
 
 fn inputs(policies: Vec<Arc<Policy>>, containers: Vec<Arc<Container>>) -> PolicyRules {
-    let mut rules = PolicyRules {
-        policies,
-        containers,
-        ..PolicyRules::default()
-    };
+    let mut rules = PolicyRules { policies, containers, ..PolicyRules::default() };
     let interfaces = rules.containers.iter().filter_map(|container| {
         let port = container.port.clone()?;
-        let [high, low] = port
-            .strip_prefix("weftpl")?
-            .parse::<u16>()
-            .ok()?
-            .to_be_bytes();
+        let [high, low] = port.strip_prefix("weftpl")?.parse::<u16>().ok()?.to_be_bytes();
         Some(Interface {
             container: port.clone(),
             port,
@@ -81,38 +68,25 @@ fn cost(before: &Table, after: &Table) -> (usize, usize) {
         | Change::AddSet(..) => (1, 0),
     };
     let changes = diff(before, after);
-    changes
-        .iter()
-        .map(size)
-        .fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
+    changes.iter().map(size).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1))
 }
 
 #[test]
 fn a_change_costs_the_same_however_many_policies_and_containers_there_are() {
     for count in [3, 500] {
         let allowing = |n: u16, port: u16| {
-            let from = [app(&format!("a{}", n + 1)), app("monitor")]
-                .map(|one| json!({ "podSelector": one }));
+            let from = [app(&format!("a{}", n + 1)), app("monitor")].map(|one| json!({ "podSelector": one }));
             let ingress = json!([{ "from": from, "ports": [{ "port": port }] }]);
             let spec = json!({ "podSelector": app(&format!("a{n}")), "ingress": ingress });
             policy("default", &format!("p{n}"), &spec)
         };
         let mut policies: Vec<_> = (0..count).map(|n| allowing(n, 80)).collect();
-        let mut containers: Vec<_> = (0..count)
-            .map(|n| container(n, Some(&format!("app=a{n}")), true))
-            .collect();
+        let mut containers: Vec<_> = (0..count).map(|n| container(n, Some(&format!("app=a{n}")), true)).collect();
         let mut builder = Builder::default();
-        let mut table = builder
-            .build(&inputs(policies.clone(), containers.clone()))
-            .unwrap();
+        let mut table = builder.build(&inputs(policies.clone(), containers.clone())).unwrap();
         let mut step = |policies: &[_], containers: &[_]| {
-            let after = builder
-                .build(&inputs(policies.to_vec(), containers.to_vec()))
-                .unwrap();
-            assert!(Arc::ptr_eq(
-                &table.chains["ingress/default/p0"],
-                &after.chains["ingress/default/p0"]
-            ));
+            let after = builder.build(&inputs(policies.to_vec(), containers.to_vec())).unwrap();
+            assert!(Arc::ptr_eq(&table.chains["ingress/default/p0"], &after.chains["ingress/default/p0"]));
             let before = std::mem::replace(&mut table, after);
             cost(&before, &table)
         };
@@ -139,10 +113,7 @@ fn only_a_port_that_has_been_up_without_rules_is_in_midstream() {
         diff(before, after).iter().any(is_it)
     };
     let nothing = Table::new(TABLE);
-    assert!(picks_up(
-        &nothing,
-        &Builder::default().build(&rules).unwrap()
-    ));
+    assert!(picks_up(&nothing, &Builder::default().build(&rules).unwrap()));
 
     let mut builder = Builder::default();
     rules.host.interfaces[0].is_up = false;
@@ -176,31 +147,19 @@ impl Frame<'_> {
         let is_inbound = matches!(self.way.name(), "ingress" | "egress_reply");
         match (field, is_inbound, self.way.is_reply) {
             (Field::Oifname, true, _) | (Field::Iifname, false, _) => Some(self.port.into()),
-            (Field::Saddr(ip), true, _) | (Field::Daddr(ip), false, _)
-                if ip == Ip::of(self.peer) =>
-            {
+            (Field::Saddr(ip), true, _) | (Field::Daddr(ip), false, _) if ip == Ip::of(self.peer) => {
                 Some(self.peer.into())
             }
-            (Field::L4proto, ..) => Some(
-                self.listening
-                    .map_or(1, |(protocol, _)| protocol.number())
-                    .into(),
-            ),
+            (Field::L4proto, ..) => Some(self.listening.map_or(1, |(protocol, _)| protocol.number()).into()),
             (Field::Dport, _, false) | (Field::Sport, _, true) => Some(self.listening?.1.into()),
             _ => None,
         }
     }
 
     fn passes(&self, table: &Table) -> bool {
-        match table.sets[self.way.name()]
-            .elements
-            .get(&vec![self.port.into()])
-        {
+        match table.sets[self.way.name()].elements.get(&vec![self.port.into()]) {
             Some(Some(Data::Verdict(verdict))) => self.follow(table, verdict).unwrap(),
-            _ => table.sets["isolated"]
-                .elements
-                .keys()
-                .all(|key| key[0] != self.port.into()),
+            _ => table.sets["isolated"].elements.keys().all(|key| key[0] != self.port.into()),
         }
     }
 
@@ -222,20 +181,13 @@ impl Frame<'_> {
     }
 
     /// The verdict of a rule, if it matches.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "a policy's chains have no other steps"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a policy's chains have no other steps")]
     fn verdict<'r>(&self, table: &Table, rule: &'r Rule) -> Option<&'r Verdict> {
         for step in &rule.steps {
             let matches = match step {
                 Step::Verdict(verdict) => return Some(verdict),
                 Step::Ip(ip) => *ip == Ip::of(self.peer),
-                Step::Match {
-                    field,
-                    test,
-                    is_negated,
-                } => {
+                Step::Match { field, test, is_negated } => {
                     let holds = match (test, self.read(*field)?) {
                         (Test::Equal(expected), value) => *expected == value,
                         (Test::Subnet(subnet), Value::Addr(addr)) => subnet.contains(addr),
@@ -244,11 +196,7 @@ impl Frame<'_> {
                     };
                     holds != *is_negated
                 }
-                Step::Lookup {
-                    key,
-                    set,
-                    is_negated,
-                } => {
+                Step::Lookup { key, set, is_negated } => {
                     let key: Option<Vec<_>> = key.iter().map(|field| self.read(*field)).collect();
                     table.sets[set].elements.contains_key(&key?) != *is_negated
                 }
@@ -263,51 +211,24 @@ impl Frame<'_> {
 /// Compares the table with [`compile`] for each local container, way, peer and port.
 fn assert_same_verdicts(table: &Table, rules: &PolicyRules) {
     let containers: Vec<Container> = rules.containers.iter().map(|one| (**one).clone()).collect();
-    let verdicts = compile(
-        rules.policies.iter().map(AsRef::as_ref),
-        &containers,
-        &rules.namespaces,
-    );
-    let ports = [
-        (Protocol::Tcp, 80),
-        (Protocol::Tcp, 81),
-        (Protocol::Udp, 53),
-        (Protocol::Udp, 54),
-    ];
+    let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
+    let ports = [(Protocol::Tcp, 80), (Protocol::Tcp, 81), (Protocol::Udp, 53), (Protocol::Udp, 54)];
     let ports = || ports.into_iter().map(Some).chain([None]);
-    for (container, port) in containers
-        .iter()
-        .filter_map(|one| Some((one, one.port.as_ref()?)))
-    {
-        for (way, peer) in Way::ALL.into_iter().flat_map(|way| {
-            (0..=CONTAINERS)
-                .flat_map(addresses)
-                .map(move |peer| (way, peer))
-        }) {
-            for listening in
-                ports().filter(|port| !way.is_reply || matches!(port, Some((Protocol::Udp, _))))
-            {
+    for (container, port) in containers.iter().filter_map(|one| Some((one, one.port.as_ref()?))) {
+        for (way, peer) in
+            Way::ALL.into_iter().flat_map(|way| (0..=CONTAINERS).flat_map(addresses).map(move |peer| (way, peer)))
+        {
+            for listening in ports().filter(|port| !way.is_reply || matches!(port, Some((Protocol::Udp, _)))) {
                 let (from, to) = match way.direction {
                     Direction::Ingress => (peer, container.addresses[0]),
                     Direction::Egress => (container.addresses[0], peer),
                 };
-                let packet = Packet {
-                    from,
-                    to,
-                    port: listening,
-                };
+                let packet = Packet { from, to, port: listening };
                 let is_allowed = match verdicts.judge(&packet) {
                     policy::Verdict::Allowed => true,
-                    policy::Verdict::Denied(ends) => {
-                        ends.iter().all(|end| end.direction != way.direction)
-                    }
+                    policy::Verdict::Denied(ends) => ends.iter().all(|end| end.direction != way.direction),
                 };
-                let frame = Frame {
-                    way,
-                    port,
-                    peer,
-                    listening,
-                };
+                let frame = Frame { way, port, peer, listening };
                 assert_eq!(frame.passes(table), is_allowed, "{way:?} {packet:?}");
             }
         }
@@ -325,8 +246,7 @@ enum Event {
 }
 
 fn any_policy() -> impl Strategy<Value = Arc<Policy>> {
-    let not_a =
-        json!({ "matchExpressions": [{ "key": "app", "operator": "NotIn", "values": ["a"] }] });
+    let not_a = json!({ "matchExpressions": [{ "key": "app", "operator": "NotIn", "values": ["a"] }] });
     let peers = vec![
         json!({ "podSelector": app("a") }),
         json!({ "podSelector": not_a }),
@@ -344,16 +264,11 @@ fn any_policy() -> impl Strategy<Value = Arc<Policy>> {
     ];
     let some = |items: &Vec<Json>| prop::collection::vec(select(items.clone()), 0..3);
     let rules = |key: &'static str| {
-        let rule = (some(&peers), some(&ports))
-            .prop_map(move |(peers, ports)| json!({ key: peers, "ports": ports }));
+        let rule = (some(&peers), some(&ports)).prop_map(move |(peers, ports)| json!({ key: peers, "ports": ports }));
         prop::collection::vec(rule, 0..3)
     };
     let id = (select(vec!["default", "shop"]), select(vec!["p", "q"]));
-    let types = select(vec![
-        json!(["Ingress"]),
-        json!(["Egress"]),
-        json!(["Ingress", "Egress"]),
-    ]);
+    let types = select(vec![json!(["Ingress"]), json!(["Egress"]), json!(["Ingress", "Egress"])]);
     let pods = select(vec![json!({}), app("a"), app("b")]);
     (id, pods, types, rules("from"), rules("to")).prop_map(|((namespace, name), pods, types, ingress, egress)| {
         let spec = json!({ "podSelector": pods, "policyTypes": types, "ingress": ingress, "egress": egress });

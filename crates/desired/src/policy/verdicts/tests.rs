@@ -7,9 +7,7 @@ use crate::policy::selector::NAMESPACE_NAME;
 
 /// A container on this host: its address and its labels.
 fn container(addr: &str, labels: &str) -> Container {
-    let pairs = labels
-        .split_whitespace()
-        .filter_map(|pair| pair.split_once('='));
+    let pairs = labels.split_whitespace().filter_map(|pair| pair.split_once('='));
     Container {
         labels: Some(pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()),
         addresses: vec![addr.parse().unwrap()],
@@ -26,9 +24,7 @@ fn policy(name: &str, spec: Value) -> Policy {
 /// `10.0.0.1 > 10.0.0.2:80/udp`, without a port for a ping.
 fn packet(text: &str) -> Packet {
     let (from, to) = text.split_once(" > ").unwrap();
-    let (to, port) = to
-        .split_once(':')
-        .map_or((to, None), |(to, port)| (to, Some(port)));
+    let (to, port) = to.split_once(':').map_or((to, None), |(to, port)| (to, Some(port)));
     let port = port.map(|port| {
         let (port, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
         (protocol.parse().unwrap(), port.parse().unwrap())
@@ -65,8 +61,7 @@ fn policies_mean_what_the_documentation_of_the_api_says() {
     let frontend = json!({ "matchLabels": { "role": "frontend" } });
     let myproject = json!({ "matchLabels": { "kubernetes.io/metadata.name": "myproject" } });
     let ingress = |rules: Value| json!({ "podSelector": db, "ingress": rules });
-    let egress =
-        |rules: Value| json!({ "podSelector": db, "policyTypes": ["Egress"], "egress": rules });
+    let egress = |rules: Value| json!({ "podSelector": db, "policyTypes": ["Egress"], "egress": rules });
     let denied_in = "ingress of default/p";
     let denied_out = "egress of default/p";
     for (spec, cases) in [
@@ -102,10 +97,7 @@ fn policies_mean_what_the_documentation_of_the_api_says() {
         (
             json!({ "podSelector": {}, "policyTypes": ["Ingress", "Egress"] }),
             vec![
-                (
-                    "10.0.0.1 > 10.0.0.2:80",
-                    "egress of default/p; ingress of default/p",
-                ),
+                ("10.0.0.1 > 10.0.0.2:80", "egress of default/p; ingress of default/p"),
                 ("10.0.0.4 > 10.0.0.2:80", denied_in),
             ],
         ),
@@ -122,17 +114,11 @@ fn policies_mean_what_the_documentation_of_the_api_says() {
         // One for namespaces: all pods in them.
         (
             ingress(json!([{ "from": [{ "namespaceSelector": myproject }] }])),
-            vec![
-                ("10.0.0.4 > 10.0.0.1:80", ""),
-                ("10.0.0.5 > 10.0.0.1:80", ""),
-                ("10.0.0.2 > 10.0.0.1:80", denied_in),
-            ],
+            vec![("10.0.0.4 > 10.0.0.1:80", ""), ("10.0.0.5 > 10.0.0.1:80", ""), ("10.0.0.2 > 10.0.0.1:80", denied_in)],
         ),
         // Both in one element: those pods in those namespaces.
         (
-            ingress(
-                json!([{ "from": [{ "namespaceSelector": myproject, "podSelector": frontend }] }]),
-            ),
+            ingress(json!([{ "from": [{ "namespaceSelector": myproject, "podSelector": frontend }] }])),
             vec![
                 ("10.0.0.4 > 10.0.0.1:80", ""),
                 ("10.0.0.5 > 10.0.0.1:80", denied_in),
@@ -141,14 +127,8 @@ fn policies_mean_what_the_documentation_of_the_api_says() {
         ),
         // In two elements: either.
         (
-            ingress(
-                json!([{ "from": [{ "namespaceSelector": myproject }, { "podSelector": frontend }] }]),
-            ),
-            vec![
-                ("10.0.0.5 > 10.0.0.1:80", ""),
-                ("10.0.0.2 > 10.0.0.1:80", ""),
-                ("10.0.0.3 > 10.0.0.1:80", denied_in),
-            ],
+            ingress(json!([{ "from": [{ "namespaceSelector": myproject }, { "podSelector": frontend }] }])),
+            vec![("10.0.0.5 > 10.0.0.1:80", ""), ("10.0.0.2 > 10.0.0.1:80", ""), ("10.0.0.3 > 10.0.0.1:80", denied_in)],
         ),
         // An empty selector of namespaces: all of them.
         (
@@ -161,9 +141,7 @@ fn policies_mean_what_the_documentation_of_the_api_says() {
         ),
         // Addresses with an exception.
         (
-            ingress(
-                json!([{ "from": [{ "ipBlock": { "cidr": "172.17.0.0/16", "except": ["172.17.1.0/24"] } }] }]),
-            ),
+            ingress(json!([{ "from": [{ "ipBlock": { "cidr": "172.17.0.0/16", "except": ["172.17.1.0/24"] } }] }])),
             vec![
                 ("172.17.0.9 > 10.0.0.1:80", ""),
                 ("172.17.1.9 > 10.0.0.1:80", denied_in),
@@ -208,17 +186,9 @@ fn policies_mean_what_the_documentation_of_the_api_says() {
             ],
         ),
     ] {
-        let verdicts = compile(
-            [&policy("p", spec.clone())],
-            &containers,
-            &Namespaces::new(),
-        );
+        let verdicts = compile([&policy("p", spec.clone())], &containers, &Namespaces::new());
         for (conversation, expected) in cases {
-            assert_eq!(
-                denials(&verdicts, conversation),
-                expected,
-                "{conversation} under {spec}"
-            );
+            assert_eq!(denials(&verdicts, conversation), expected, "{conversation} under {spec}");
         }
     }
 }
@@ -228,18 +198,9 @@ fn policies_add_up() {
     let containers = [container("10.0.0.1", "a=1"), container("10.0.0.2", "a=2")];
     let from = |value: &str| json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{ "from": [{ "podSelector": { "matchLabels": { "a": value } } }] }] });
     let (one, other) = (policy("one", from("2")), policy("other", from("3")));
+    assert_eq!(denials(&compile([&one, &other], &containers, &Namespaces::new()), "10.0.0.2 > 10.0.0.1"), "");
     assert_eq!(
-        denials(
-            &compile([&one, &other], &containers, &Namespaces::new()),
-            "10.0.0.2 > 10.0.0.1"
-        ),
-        ""
-    );
-    assert_eq!(
-        denials(
-            &compile([&other], &containers, &Namespaces::new()),
-            "10.0.0.2 > 10.0.0.1"
-        ),
+        denials(&compile([&other], &containers, &Namespaces::new()), "10.0.0.2 > 10.0.0.1"),
         "ingress of default/other"
     );
 }
@@ -263,26 +224,16 @@ fn a_port_by_name_is_that_of_whoever_listens() {
             ("10.0.0.1 > 10.0.0.2:80", false),
             ("10.0.0.1 > 10.0.0.3:80", false),
         ] {
-            assert_eq!(
-                denials(&verdicts, conversation).is_empty(),
-                is_allowed,
-                "{conversation}"
-            );
+            assert_eq!(denials(&verdicts, conversation).is_empty(), is_allowed, "{conversation}");
         }
     }
 }
 
 #[test]
 fn a_container_whose_labels_are_not_known_yet_is_shut() {
-    let unknown = Container {
-        labels: None,
-        ..container("10.0.0.1", "")
-    };
+    let unknown = Container { labels: None, ..container("10.0.0.1", "") };
     let containers = [unknown, container("10.0.0.2", "")];
-    let ingress = policy(
-        "p",
-        json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{}] }),
-    );
+    let ingress = policy("p", json!({ "podSelector": { "matchLabels": { "a": "1" } }, "ingress": [{}] }));
     let verdicts = compile([&ingress], &containers, &Namespaces::new());
     assert_eq!(denials(&verdicts, "10.0.0.2 > 10.0.0.1"), "ingress of ");
     assert_eq!(denials(&verdicts, "10.0.0.1 > 10.0.0.2"), "");
@@ -301,10 +252,7 @@ fn namespaces_are_selected_by_their_labels() {
         let labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned()));
         (name.to_owned(), Labels::from(labels))
     };
-    let namespaces = Namespaces::from([
-        labels("shop", [("team", "a")]),
-        labels("other", [(NAMESPACE_NAME, "shop")]),
-    ]);
+    let namespaces = Namespaces::from([labels("shop", [("team", "a")]), labels("other", [(NAMESPACE_NAME, "shop")])]);
     let verdicts = |by: Value| {
         let from = json!([{ "namespaceSelector": { "matchLabels": by } }]);
         let spec = json!({ "ingress": [{ "from": from }] });
@@ -321,10 +269,8 @@ fn namespaces_are_selected_by_their_labels() {
 
 #[test]
 fn a_label_that_another_host_has_not_been_asked_for_is_not_taken_for_absent() {
-    let untrusted =
-        json!({ "matchExpressions": [{ "key": "untrusted", "operator": "DoesNotExist" }] });
-    let spec =
-        json!({ "podSelector": {}, "ingress": [{ "from": [{ "podSelector": untrusted }] }] });
+    let untrusted = json!({ "matchExpressions": [{ "key": "untrusted", "operator": "DoesNotExist" }] });
+    let spec = json!({ "podSelector": {}, "ingress": [{ "from": [{ "podSelector": untrusted }] }] });
     let policies = [policy("p", spec)];
     // The client's host has not heard of the policy yet, and then it has.
     for (known, expected) in [(0, "ingress of default/p"), (1, "")] {

@@ -12,9 +12,7 @@ use crate::service::object::tests::service;
 fn backend(app: &str, health: &str, addresses: &[&str]) -> Arc<Container> {
     let labels = [("app", app), ("weft.health", health)];
     Arc::new(Container {
-        labels: Some(Labels::from(
-            labels.map(|(k, v)| (k.to_owned(), v.to_owned())),
-        )),
+        labels: Some(Labels::from(labels.map(|(k, v)| (k.to_owned(), v.to_owned())))),
         addresses: addresses.iter().map(|text| addr(text)).collect(),
         port: None,
     })
@@ -26,10 +24,7 @@ fn addr(text: &str) -> IpAddr {
 
 fn rules(services: &[serde_json::Value], reached: &[Arc<Container>]) -> ServiceRules {
     ServiceRules {
-        services: services
-            .iter()
-            .map(|more| Arc::new(service(more).unwrap()))
-            .collect(),
+        services: services.iter().map(|more| Arc::new(service(more).unwrap())).collect(),
         reached: reached.to_vec(),
         ..ServiceRules::default()
     }
@@ -47,10 +42,7 @@ fn connections_are_spread_by_family_and_refused_where_nobody_serves() {
     let choice = Map::inline([(0_u32, addr("10.32.0.1")), (1, addr("10.32.0.2"))]);
     let choice = Source::Map(Field::Random(2), choice);
     let expected = [
-        Rule::new()
-            .tcp()
-            .eq(Field::Dport, 80_u16)
-            .dnat(Ip::V4, choice, 8080),
+        Rule::new().tcp().eq(Field::Dport, 80_u16).dnat(Ip::V4, choice, 8080),
         Rule::new().reject_with_reset(),
         Rule::new().reject(),
     ];
@@ -62,10 +54,7 @@ fn connections_are_spread_by_family_and_refused_where_nobody_serves() {
 #[test]
 fn a_client_gets_the_backends_of_its_own_networks() {
     let (blue, red) = (Network::from_bytes([7; 3]), Network::from_bytes([8; 3]));
-    let mut all = rules(
-        &[json!({})],
-        &["10.32.0.1", "10.32.0.2"].map(|addr| backend("web", "healthy", &[addr])),
-    );
+    let mut all = rules(&[json!({})], &["10.32.0.1", "10.32.0.2"].map(|addr| backend("web", "healthy", &[addr])));
     all.elsewhere.insert(addr("10.32.0.2"), blue);
     let backends = |networks: &[Network]| {
         let rules = all.on(&networks.iter().copied().collect());
@@ -80,9 +69,7 @@ fn a_client_gets_the_backends_of_its_own_networks() {
 #[test]
 fn of_two_services_with_one_address_the_first_counts() {
     let zoo = json!({ "name": "zoo", "addresses": ["10.32.0.9/16"] });
-    let table = Builder::default()
-        .build(&rules(&[json!({}), zoo], &[]))
-        .unwrap();
+    let table = Builder::default().build(&rules(&[json!({}), zoo], &[])).unwrap();
     let targets: Vec<_> = table.sets["services_ip"].elements.values().collect();
     assert_eq!(targets, [&Some(Verdict::Goto("to_web_ip".into()).into())]);
 }
@@ -96,19 +83,13 @@ fn numbered(n: u16, app: u16) -> serde_json::Value {
 }
 
 fn numbered_backend(n: u16, app: u16, health: &str) -> Arc<Container> {
-    backend(
-        &format!("a{app}"),
-        health,
-        &[&format!("10.32.{}.{}", n / 256, n % 256)],
-    )
+    backend(&format!("a{app}"), health, &[&format!("10.32.{}.{}", n / 256, n % 256)])
 }
 
 #[test]
 fn a_drain_rewrites_one_chain_however_many_services_there_are() {
     let services: Vec<_> = (0..500).map(|n| numbered(n, n)).collect();
-    let backends: Vec<_> = (0..1000)
-        .map(|n| numbered_backend(n, n / 2, "healthy"))
-        .collect();
+    let backends: Vec<_> = (0..1000).map(|n| numbered_backend(n, n / 2, "healthy")).collect();
     let mut rules = rules(&services, &backends);
     let mut builder = Builder::default();
     let before = builder.build(&rules).unwrap();
@@ -122,10 +103,7 @@ fn a_drain_rewrites_one_chain_however_many_services_there_are() {
         matches!(changes[..], [Change::FlushChain(name), Change::AddRules(..)] if &**name == "to_s007_ip"),
         "{changes:?}"
     );
-    assert!(Arc::ptr_eq(
-        &before.chains["to_s008_ip"],
-        &after.chains["to_s008_ip"]
-    ));
+    assert!(Arc::ptr_eq(&before.chains["to_s008_ip"], &after.chains["to_s008_ip"]));
 }
 
 proptest! {

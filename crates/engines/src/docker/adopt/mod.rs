@@ -48,11 +48,7 @@ impl Adopted {
 }
 
 /// Takes over all containers of this Docker. They keep the names that the router has under their ids, and get no others.
-pub async fn adopt(
-    router: &Client,
-    docker: &Docker,
-    multicast_route: bool,
-) -> Result<Adopted, DockerError> {
+pub async fn adopt(router: &Client, docker: &Docker, multicast_route: bool) -> Result<Adopted, DockerError> {
     let mut adopted = Adopted::default();
     let one = async |id: ContainerId| {
         // It may have ended meanwhile.
@@ -79,15 +75,8 @@ pub async fn adopt(
 }
 
 /// Files the names that Docker gives a container on its networks under the endpoint, so that they end with it.
-async fn hand_names_over(
-    router: &Client,
-    docker: &Docker,
-    endpoint: &RunningEndpoint,
-) -> anyhow::Result<()> {
-    let (report, container) = (
-        router.status().await?,
-        docker.inspect(&endpoint.container).await?,
-    );
+async fn hand_names_over(router: &Client, docker: &Docker, endpoint: &RunningEndpoint) -> anyhow::Result<()> {
+    let (report, container) = (router.status().await?, docker.inspect(&endpoint.container).await?);
     let (Some(dns), Some(holder)) = (&report.dns, names_holder(&endpoint.id)) else {
         return Ok(());
     };
@@ -108,11 +97,7 @@ async fn hand_names_over(
 ///
 /// # Errors
 /// Docker does not answer.
-pub async fn redirect_resolvers(
-    docker: &Docker,
-    from: IpAddr,
-    to: IpAddr,
-) -> Result<Vec<String>, DockerError> {
+pub async fn redirect_resolvers(docker: &Docker, from: IpAddr, to: IpAddr) -> Result<Vec<String>, DockerError> {
     let [from, to] = [from, to].map(|server| format!("nameserver {server}\n"));
     let mut redirected = Vec::new();
     for container in docker.containers().await?.iter().filter(|it| it.running) {
@@ -125,9 +110,7 @@ pub async fn redirect_resolvers(
             asks.then(|| text.replace(&from, &to))
         };
         // A file elsewhere is one that the user has mounted.
-        let is_own = file
-            .parent()
-            .is_some_and(|dir| dir.ends_with(container.id.as_str()));
+        let is_own = file.parent().is_some_and(|dir| dir.ends_with(container.id.as_str()));
         if is_own && files::rewrite(&file, change).is_ok() && asks {
             redirected.push(container.name.trim_start_matches('/').to_owned());
         }
@@ -141,12 +124,9 @@ pub async fn redirect_resolvers(
 /// Docker does not answer.
 pub async fn endpoints_by_port() -> Result<BTreeMap<String, String>, DockerError> {
     let endpoints = Docker::open().await?.running_endpoints().await?;
-    let named = endpoints.iter().filter_map(|endpoint| {
-        Some((
-            host_end(&endpoint.id)?,
-            format!("{ENDPOINT_PREFIX}{}", endpoint.id),
-        ))
-    });
+    let named = endpoints
+        .iter()
+        .filter_map(|endpoint| Some((host_end(&endpoint.id)?, format!("{ENDPOINT_PREFIX}{}", endpoint.id))));
     Ok(named.collect())
 }
 
@@ -165,12 +145,8 @@ async fn adopt_one(
         return Ok(false);
     };
     let addresses: Vec<_> = addresses_of(&view).map(AddressSpec::Exact).collect();
-    let options = AttachOptions {
-        timeout: Some(ADDRESS_TIMEOUT),
-        own_names: false,
-        multicast_route,
-        ..AttachOptions::default()
-    };
+    let options =
+        AttachOptions { timeout: Some(ADDRESS_TIMEOUT), own_names: false, multicast_route, ..AttachOptions::default() };
     let target = Target::Docker(name.to_owned());
     attach_found(router, &target, container, &addresses, &options).await?;
     Ok(true)

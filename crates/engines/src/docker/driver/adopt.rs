@@ -15,10 +15,7 @@ use crate::docker_client::RunningEndpoint;
 const THEIR_PREFIX: &str = "vethwl";
 
 /// Takes one over; whether its interface is there.
-pub(crate) async fn adopt_endpoint(
-    router: &Client,
-    endpoint: &RunningEndpoint,
-) -> Result<bool, PluginError> {
+pub(crate) async fn adopt_endpoint(router: &Client, endpoint: &RunningEndpoint) -> Result<bool, PluginError> {
     let links = Netlink::new()?;
     let Ends { host, .. } = Ends::of(&endpoint.id)?;
     let before = host.replacen(HOST_PREFIX, THEIR_PREFIX, 1);
@@ -63,8 +60,7 @@ mod tests {
             let end = json!({
                 "EndpointID": ENDPOINT, "IPAddress": "10.32.0.9", "IPPrefixLen": 16, "MacAddress": "02:00:00:00:00:09",
             });
-            let settings =
-                json!({ "SandboxKey": "/run/docker/netns/c", "Networks": { "weave": end } });
+            let settings = json!({ "SandboxKey": "/run/docker/netns/c", "Networks": { "weave": end } });
             docker.contents().containers.get_mut(ID).unwrap()["NetworkSettings"] = settings;
             let api = docker.open().await;
             for expected in [&["c1"][..], &[]] {

@@ -18,12 +18,7 @@ impl Plugin {
         let call = path.trim_start_matches('/');
         let done = timeout(self.time_limit, self.dispatch(call, body))
             .await
-            .unwrap_or_else(|_| {
-                Err(PluginError::Slow {
-                    call: call.to_owned(),
-                    limit: self.time_limit,
-                })
-            });
+            .unwrap_or_else(|_| Err(PluginError::Slow { call: call.to_owned(), limit: self.time_limit }));
         if let Err(PluginError::Slow { .. } | PluginError::NoAddress { .. }) = done {
             self.silent.store(true, Ordering::Relaxed);
         }

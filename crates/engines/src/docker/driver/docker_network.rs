@@ -44,15 +44,10 @@ struct Candidate {
 impl Candidate {
     async fn of(docker: &Docker, network: Network) -> Result<Self, DockerError> {
         let (id, config) = (network.id, network.ipam.config);
-        let chosen = config.len() != 1
-            || network.internal
-            || !network.options.is_empty()
-            || !network.labels.is_empty();
+        let chosen = config.len() != 1 || network.internal || !network.options.is_empty() || !network.labels.is_empty();
         Ok(Self {
             used: docker.is_network_used(&id).await?,
-            subnet: { config.into_iter() }
-                .find_map(|config| config.subnet)
-                .unwrap_or_default(),
+            subnet: { config.into_iter() }.find_map(|config| config.subnet).unwrap_or_default(),
             chosen,
             id,
         })
@@ -64,15 +59,11 @@ impl Candidate {
 }
 
 /// Creates the network of this name if it is missing, and removes surplus ones.
-pub(super) async fn reconcile_network(
-    docker: &Docker,
-    router: &Client,
-    name: &str,
-) -> anyhow::Result<()> {
+pub(super) async fn reconcile_network(docker: &Docker, router: &Client, name: &str) -> anyhow::Result<()> {
     let mut subnets = router.network().await?.default_subnets();
-    let subnet = subnets.find(|subnet| subnet.addr().is_ipv4()).context(
-        "no range of IPv4 addresses is set (--ipalloc-range), and this network needs one",
-    )?;
+    let subnet = subnets
+        .find(|subnet| subnet.addr().is_ipv4())
+        .context("no range of IPv4 addresses is set (--ipalloc-range), and this network needs one")?;
     let wanted = subnet.to_string();
     let (mut ours, mut foreign) = (Vec::new(), None);
     for network in docker.networks_called(name).await? {
@@ -119,10 +110,7 @@ pub(super) async fn reconcile_network(
         }
     };
     for container in docker.reconnect(name, &id).await? {
-        info!(
-            container,
-            "the container's network was removed: it will start on the new one"
-        );
+        info!(container, "the container's network was removed: it will start on the new one");
     }
     Ok(())
 }
@@ -144,9 +132,7 @@ pub async fn remove_docker_network(name: &str, socket: &Path) -> anyhow::Result<
         }
         Ok(())
     };
-    timeout(REMOVING, remove)
-        .await
-        .with_context(|| format!("Docker does not answer within {REMOVING:?}"))?
+    timeout(REMOVING, remove).await.with_context(|| format!("Docker does not answer within {REMOVING:?}"))?
 }
 
 #[cfg(test)]
@@ -163,12 +149,7 @@ mod tests {
 
     fn ids(docker: &FakeDocker) -> Vec<String> {
         let contents = docker.contents();
-        contents
-            .networks
-            .iter()
-            .map(|network| &network["Id"])
-            .map(|id| id.as_str().unwrap().to_owned())
-            .collect()
+        contents.networks.iter().map(|network| &network["Id"]).map(|id| id.as_str().unwrap().to_owned()).collect()
     }
 
     #[tokio::test]
@@ -177,21 +158,13 @@ mod tests {
         let api = docker.open().await;
         for there in [
             vec![],
-            vec![
-                network("a", "weft", "10.32.0.0/16"),
-                network("b", "weft", "10.32.0.0/16"),
-            ],
-            vec![
-                network("a", "weft", "10.48.0.0/16"),
-                network("b", "weft", "10.32.0.0/16"),
-            ],
+            vec![network("a", "weft", "10.32.0.0/16"), network("b", "weft", "10.32.0.0/16")],
+            vec![network("a", "weft", "10.48.0.0/16"), network("b", "weft", "10.32.0.0/16")],
             vec![network("a", "weft", "10.48.0.0/16")],
         ] {
             docker.contents().networks = there;
             for _ in 0..2 {
-                reconcile_network(&api, &router.client, DOCKER_NETWORK)
-                    .await
-                    .unwrap();
+                reconcile_network(&api, &router.client, DOCKER_NETWORK).await.unwrap();
                 assert_eq!(ids(&docker).len(), 1);
             }
             let made = docker.contents().networks[0].clone();
@@ -223,9 +196,7 @@ mod tests {
         let api = docker.open().await;
         let message = async || {
             let done = reconcile_network(&api, &router.client, DOCKER_NETWORK).await;
-            done.err()
-                .map(|trouble| trouble.to_string())
-                .unwrap_or_default()
+            done.err().map(|trouble| trouble.to_string()).unwrap_or_default()
         };
         let foreign = network("a", "bridge", "172.18.0.0/16");
         docker.contents().networks = vec![foreign];
@@ -238,10 +209,7 @@ mod tests {
         docker.contents().containers.insert("c", container);
         let mut chosen = network("c", "weft", "10.50.0.0/16");
         chosen["Options"] = json!({ "weft.network": "blue" });
-        let two = [
-            network("a", "weft", "10.32.0.0/16"),
-            network("b", "weft", "10.48.0.0/16"),
-        ];
+        let two = [network("a", "weft", "10.32.0.0/16"), network("b", "weft", "10.48.0.0/16")];
         docker.contents().networks = two.to_vec();
         assert!(message().await.contains("10.48.0.0/16"));
         assert_eq!(ids(&docker), ["b"]);

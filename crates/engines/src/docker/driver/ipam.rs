@@ -52,10 +52,7 @@ impl Plugin {
         }
     }
 
-    pub(super) async fn request_address(
-        &self,
-        asked: RequestAddress,
-    ) -> Result<Value, PluginError> {
+    pub(super) async fn request_address(&self, asked: RequestAddress) -> Result<Value, PluginError> {
         let pool: Pool = asked.pool_id.parse()?;
         let gateway = asked.is_gateway();
         let wanted = chosen(&asked.address)?;
@@ -68,9 +65,7 @@ impl Plugin {
             Some(addr) if gateway && addr == pool.subnet.addr() => addr,
             Some(addr) if self.is_held_by_manager(&pool) => addr,
             Some(addr) => {
-                let shared = gateway
-                    || pool.space == Space::Global
-                    || self.is_being_made(|fresh| *fresh == pool);
+                let shared = gateway || pool.space == Space::Global || self.is_being_made(|fresh| *fresh == pool);
                 self.claim(&pool, addr, shared).await?;
                 addr
             }
@@ -116,10 +111,7 @@ impl Plugin {
         };
         let no_address = |_| {
             self.reserved_addresses.request_scan();
-            PluginError::NoAddress {
-                range: pool.range.to_string(),
-                limit,
-            }
+            PluginError::NoAddress { range: pool.range.to_string(), limit }
         };
         let addr = timeout(limit, allocated).await.map_err(no_address)??;
         holder.commit();
@@ -139,10 +131,7 @@ impl Plugin {
         self.reserved_addresses.begin(&holder.id);
         match router.claim(&holder.id, cidr).await {
             Ok(_) => holder.commit(),
-            Err(CallError::Refused {
-                status: 409,
-                refusal,
-            }) if shared => {
+            Err(CallError::Refused { status: 409, refusal }) if shared => {
                 info!(%addr, why = refusal.error, "the address is already reserved");
             }
             Err(error) => return Err(error.into()),
@@ -177,13 +166,11 @@ impl Plugin {
     async fn default_subnet(&self, v6: bool) -> Result<Cidr, PluginError> {
         let network = self.router().await?.network().await?;
         let mut subnets = network.default_subnets();
-        subnets
-            .find(|subnet| subnet.addr().is_ipv6() == v6)
-            .ok_or(if v6 {
-                PluginError::NoPool6
-            } else {
-                PluginError::NoPool
-            })
+        subnets.find(|subnet| subnet.addr().is_ipv6() == v6).ok_or(if v6 {
+            PluginError::NoPool6
+        } else {
+            PluginError::NoPool
+        })
     }
 
     fn begin_making(&self, pool_id: &str) {
@@ -206,10 +193,7 @@ impl Plugin {
     /// A network is made: what is asked for in its subnet from here on is for containers.
     pub(super) fn end_making(&self, subnet: &str) {
         if let Ok(mut fresh) = self.fresh.lock() {
-            let of_subnet = |id: &str| {
-                id.parse()
-                    .is_ok_and(|pool: Pool| pool.subnet.to_string() == subnet)
-            };
+            let of_subnet = |id: &str| id.parse().is_ok_and(|pool: Pool| pool.subnet.to_string() == subnet);
             fresh.retain(|id, _| !of_subnet(id));
         }
     }
@@ -243,11 +227,7 @@ impl<'a> Holder<'a> {
         let id = format!("{prefix}{:016x}", getrandom::u64()?);
         // Such an id is short and has no blanks.
         let id = ContainerId::new(id).unwrap_or_else(|_| ContainerId::external());
-        Ok(Self {
-            id,
-            router,
-            kept: false,
-        })
+        Ok(Self { id, router, kept: false })
     }
 
     pub(super) fn commit(mut self) {
@@ -271,7 +251,5 @@ fn chosen(text: &str) -> Result<Option<IpAddr>, PluginError> {
     if addr.is_empty() {
         return Ok(None);
     }
-    addr.parse()
-        .map(Some)
-        .map_err(|_| PluginError::Address(text.to_owned()))
+    addr.parse().map(Some).map_err(|_| PluginError::Address(text.to_owned()))
 }

@@ -42,9 +42,7 @@ pub(super) async fn reconcile(
         }
         there.insert(id);
     }
-    let gone = known
-        .into_iter()
-        .filter(|id| id.as_str().starts_with(USER_PREFIX) && !there.contains(id));
+    let gone = known.into_iter().filter(|id| id.as_str().starts_with(USER_PREFIX) && !there.contains(id));
     let mut left = BTreeSet::new();
     for id in gone {
         if !missing.contains(&id) {
@@ -67,18 +65,12 @@ async fn register_network(
 ) -> Result<(), PluginError> {
     let options = network.options.iter();
     let options = NetworkOptions::read(options.map(|(name, value)| (&**name, &**value)))?;
-    let subnets = network
-        .ipam
-        .config
-        .iter()
-        .filter_map(|config| config.subnet.as_deref()?.parse::<Cidr>().ok());
+    let subnets = network.ipam.config.iter().filter_map(|config| config.subnet.as_deref()?.parse::<Cidr>().ok());
     // As dockerd told of them when it made the network: those of IPv4 first.
     let first = subnets.min_by_key(|subnet| subnet.addr().is_ipv6());
     let key = options.key(first, default)?;
     let multicast = options.multicast;
-    router
-        .join_network(&key, id, &JoinNetwork { multicast })
-        .await?;
+    router.join_network(&key, id, &JoinNetwork { multicast }).await?;
     Ok(())
 }
 
@@ -96,17 +88,11 @@ mod tests {
             json!({ "Id": id, "Name": id, "Driver": "weft", "Scope": scope,
                 "IPAM": { "Config": [{ "Subnet": subnet }] } })
         };
-        docker.contents().networks = vec![
-            network("a", "local", "10.50.0.0/16"),
-            network("b", "swarm", "10.60.0.0/16"),
-        ];
+        docker.contents().networks = vec![network("a", "local", "10.50.0.0/16"), network("b", "swarm", "10.60.0.0/16")];
         let missing = reconcile(&docker.open().await, &router.client, &BTreeSet::new()).await;
         assert!(missing.unwrap().is_empty());
         let users = router.books().users.clone();
-        let known: Vec<_> = users
-            .keys()
-            .map(|(user, key)| format!("{user} {key}"))
-            .collect();
+        let known: Vec<_> = users.keys().map(|(user, key)| format!("{user} {key}")).collect();
         assert_eq!(known, ["docker-network:a subnet:10.50.0.0/16"]);
     }
 }

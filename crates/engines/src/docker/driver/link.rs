@@ -39,10 +39,7 @@ impl Ends {
         if digits.is_empty() || !digits.bytes().all(|c| c.is_ascii_alphanumeric()) {
             return Err(PluginError::Endpoint(endpoint.to_owned()));
         }
-        Ok(Self {
-            host: format!("{HOST_PREFIX}{digits}"),
-            guest: format!("{GUEST_PREFIX}{digits}"),
-        })
+        Ok(Self { host: format!("{HOST_PREFIX}{digits}"), guest: format!("{GUEST_PREFIX}{digits}") })
     }
 
     /// Makes the pair, in the place of one that may be there. The note at the host's end says which
@@ -83,10 +80,7 @@ impl Ends {
 
     /// Notes whose interface it becomes, by the container's sandbox; says whether that has another one of
     /// ours, and which addresses this one has. `None` if there is no such pair.
-    pub(super) async fn join(
-        &self,
-        sandbox: &str,
-    ) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
+    pub(super) async fn join(&self, sandbox: &str) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
         let links = Netlink::new()?;
         let Some(note) = links.note(&self.host).await? else {
             return Ok(None);
@@ -100,9 +94,7 @@ impl Ends {
         for end in ends.iter().filter(|end| **end != self.host) {
             // dockerd would refuse the second route, and not say what to do.
             let other = links.note(end).await?.unwrap_or_default();
-            if let Some(has) =
-                noted_addresses(&other).find(|has| addresses.iter().any(|new| overlap(*has, *new)))
-            {
+            if let Some(has) = noted_addresses(&other).find(|has| addresses.iter().any(|new| overlap(*has, *new))) {
                 return Err(PluginError::NetworksOverlap(has.subnet()));
             }
         }
@@ -114,11 +106,7 @@ impl Ends {
     }
 
     /// Notes which routes Docker will give the container's end, for whoever puts them back.
-    pub(super) async fn expect_routes(
-        &self,
-        multicast: bool,
-        dns: Option<Ipv4Addr>,
-    ) -> Result<(), PluginError> {
+    pub(super) async fn expect_routes(&self, multicast: bool, dns: Option<Ipv4Addr>) -> Result<(), PluginError> {
         Ok(expect_routes(&Netlink::new()?, &self.guest, multicast, dns).await?)
     }
 

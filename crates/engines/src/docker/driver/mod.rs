@@ -114,9 +114,7 @@ pub(crate) enum PluginError {
         "weft: the router does not answer, in {0:?} now and for longer before: see `weft status` and the router's log"
     )]
     Silent(Duration),
-    #[error(
-        "weft: there was no address in {range} within {limit:?}: `weft network ranges` says why"
-    )]
+    #[error("weft: there was no address in {range} within {limit:?}: `weft network ranges` says why")]
     NoAddress { range: String, limit: Duration },
     #[error("weft: {0}{hint}", hint = hint(.0))]
     Router(#[from] CallError),
@@ -125,21 +123,14 @@ pub(crate) enum PluginError {
     #[error("weft: {0:?} is not an address")]
     Address(String),
     #[error("weft: {addr} is not in the network's subnet {}", .pool.subnet)]
-    Elsewhere {
-        addr: std::net::IpAddr,
-        pool: Box<Pool>,
-    },
-    #[error(
-        "weft: no range of IPv4 addresses is set (--ipalloc-range): name the subnet with --subnet"
-    )]
+    Elsewhere { addr: std::net::IpAddr, pool: Box<Pool> },
+    #[error("weft: no range of IPv4 addresses is set (--ipalloc-range): name the subnet with --subnet")]
     NoPool,
     #[error(
         "weft: no range of IPv6 addresses is set (--ipalloc-range): name an IPv6 subnet with --subnet, such as fd57:1::/64"
     )]
     NoPool6,
-    #[error(
-        "weft: Docker's own IPAM would give the same addresses on every host: add `--ipam-driver weft`"
-    )]
+    #[error("weft: Docker's own IPAM would give the same addresses on every host: add `--ipam-driver weft`")]
     ForeignIpam,
     #[error(
         "weft: Docker does not take {0}, which this host has a route to or a name server in: name the subnet, with --subnet {0}"

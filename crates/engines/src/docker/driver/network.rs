@@ -36,28 +36,17 @@ impl Plugin {
                 return Err(PluginError::Mtu { asked, ours });
             }
         }
-        if asked
-            .subnets()
-            .any(|data| data.address_space.parse::<Space>().is_err())
-        {
+        if asked.subnets().any(|data| data.address_space.parse::<Space>().is_err()) {
             return Err(PluginError::ForeignIpam);
         }
-        let first = asked
-            .subnets()
-            .find_map(|data| data.pool.parse::<Cidr>().ok());
+        let first = asked.subnets().find_map(|data| data.pool.parse::<Cidr>().ok());
         let key = match self.role {
             // All nodes are told this id.
             Role::Swarm if options.name.is_none() => asked.network.parse().map(NetworkKey::Swarm),
             Role::Swarm | Role::Host => options.key(first, &default),
         }?;
         let multicast = options.multicast;
-        router
-            .join_network(
-                &key,
-                &user(&asked.network, self.role)?,
-                &JoinNetwork { multicast },
-            )
-            .await?;
+        router.join_network(&key, &user(&asked.network, self.role)?, &JoinNetwork { multicast }).await?;
         for data in asked.subnets() {
             self.end_making(&data.pool);
         }
@@ -80,23 +69,16 @@ impl Plugin {
     async fn network_of(&self, network: &str) -> Result<UsedNetwork, PluginError> {
         let router = self.router().await?;
         let used = router.networks_of(&user(network, self.role)?).await?;
-        used.into_iter()
-            .next()
-            .ok_or_else(|| PluginError::UnknownNetwork(network.to_owned()))
+        used.into_iter().next().ok_or_else(|| PluginError::UnknownNetwork(network.to_owned()))
     }
 
-    pub(super) async fn create_endpoint(
-        &self,
-        asked: &CreateEndpoint,
-    ) -> Result<Value, PluginError> {
+    pub(super) async fn create_endpoint(&self, asked: &CreateEndpoint) -> Result<Value, PluginError> {
         let ends = Ends::of(&asked.endpoint)?;
         let router = self.router().await?;
         let network = self.network_of(&asked.network).await?.network;
         let mac = match asked.interface.mac_address.as_str() {
             "" => mac(asked),
-            given => given
-                .parse()
-                .map_err(|_| PluginError::Mac(given.to_owned()))?,
+            given => given.parse().map_err(|_| PluginError::Mac(given.to_owned()))?,
         };
         let addresses = [&asked.interface.address, &asked.interface.address_ipv6];
         let addresses: Vec<Cidr> = addresses.iter().flat_map(|text| text.parse()).collect();
@@ -106,14 +88,10 @@ impl Plugin {
         }
         // Docker reports the labels only once the container runs; until then every policy isolates it.
         router.set_labels(&binding.container, None, None).await?;
-        ends.make(&network.bridge, network.mtu, mac, &addresses)
-            .await?;
+        ends.make(&network.bridge, network.mtu, mac, &addresses).await?;
         // Only what dockerd left to us.
-        let interface = if asked.interface.mac_address.is_empty() {
-            json!({ "MacAddress": mac.to_string() })
-        } else {
-            json!({})
-        };
+        let interface =
+            if asked.interface.mac_address.is_empty() { json!({ "MacAddress": mac.to_string() }) } else { json!({}) };
         Ok(json!({ "Interface": interface }))
     }
 
@@ -121,10 +99,7 @@ impl Plugin {
     /// the default route and the published ports.
     pub(super) async fn join(&self, asked: &OfEndpoint) -> Result<Value, PluginError> {
         let ends = Ends::of(&asked.endpoint)?;
-        let joined = ends
-            .join(&asked.sandbox)
-            .await?
-            .ok_or_else(|| PluginError::NoEndpoint(asked.endpoint.clone()))?;
+        let joined = ends.join(&asked.sandbox).await?.ok_or_else(|| PluginError::NoEndpoint(asked.endpoint.clone()))?;
         let (on_weft, addresses) = joined;
         let others = interfaces(&asked.sandbox).await;
         refuse_same_subnet(&others, &addresses)?;
@@ -182,8 +157,7 @@ fn on_link(network: Ipv4Addr, prefix: u8) -> Value {
 
 /// The id under which the router knows an endpoint's interface.
 fn holder(endpoint: &str) -> Result<ContainerId, PluginError> {
-    ContainerId::new(format!("{ENDPOINT_PREFIX}{endpoint}"))
-        .map_err(|_| PluginError::Endpoint(endpoint.to_owned()))
+    ContainerId::new(format!("{ENDPOINT_PREFIX}{endpoint}")).map_err(|_| PluginError::Endpoint(endpoint.to_owned()))
 }
 
 /// What the endpoint's interface will be like.

@@ -31,24 +31,17 @@ pub(crate) struct NetworkOptions {
 impl NetworkOptions {
     /// Parses options as Docker stores them. An unknown weft option is rejected, to catch typos; other options are
     /// ignored.
-    pub(crate) fn read<'a>(
-        options: impl Iterator<Item = (&'a str, &'a str)>,
-    ) -> Result<Self, PluginError> {
-        let mut read = Self {
-            name: None,
-            multicast: true,
-            mtu: None,
-        };
+    pub(crate) fn read<'a>(options: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Self, PluginError> {
+        let mut read = Self { name: None, multicast: true, mtu: None };
         for (name, value) in options {
             match name {
                 "weft.network" => read.name = Some(value.to_owned()),
                 // Weave Net's name for it, too. Without a value it is switched on.
                 "weft.multicast" | "works.weave.multicast" => {
                     let given = if value.is_empty() { "true" } else { value };
-                    read.multicast = given.parse().map_err(|_| PluginError::Option {
-                        name: name.to_owned(),
-                        wanted: "true or false",
-                    })?;
+                    read.multicast = given
+                        .parse()
+                        .map_err(|_| PluginError::Option { name: name.to_owned(), wanted: "true or false" })?;
                 }
                 "com.docker.network.driver.mtu" => read.mtu = Some(value.to_owned()),
                 other if other.starts_with("weft.") => {
@@ -62,21 +55,13 @@ impl NetworkOptions {
 
     /// As they come in a call: one level down.
     pub(super) fn of_call(options: &Options) -> Result<Self, PluginError> {
-        let generic = options
-            .get("com.docker.network.generic")
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten();
+        let generic = options.get("com.docker.network.generic").and_then(Value::as_object).into_iter().flatten();
         Self::read(generic.filter_map(|(name, value)| Some((name.as_str(), value.as_str()?))))
     }
 
     /// The network of the router's. `subnet` is the first one that Docker names, and those of the default network count
     /// for none.
-    pub(super) fn key(
-        &self,
-        subnet: Option<Cidr>,
-        default: &Network,
-    ) -> Result<NetworkKey, NetworkKeyError> {
+    pub(super) fn key(&self, subnet: Option<Cidr>, default: &Network) -> Result<NetworkKey, NetworkKeyError> {
         let is_own = |subnet: &Cidr| default.default_subnets().all(|other| other != *subnet);
         match (&self.name, subnet.filter(is_own)) {
             (Some(name), _) => NetworkKey::typed(name),
@@ -92,8 +77,7 @@ pub(super) fn user(network: &str, role: Role) -> Result<ContainerId, PluginError
         Role::Host => USER_PREFIX,
         Role::Swarm => SWARM_USER_PREFIX,
     };
-    ContainerId::new(format!("{prefix}{network}"))
-        .map_err(|_| PluginError::Network(network.to_owned()))
+    ContainerId::new(format!("{prefix}{network}")).map_err(|_| PluginError::Network(network.to_owned()))
 }
 
 #[cfg(test)]

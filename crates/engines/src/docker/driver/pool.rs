@@ -47,30 +47,16 @@ impl FromStr for Space {
 
 impl Pool {
     /// A pool of this subnet, or of this part of it.
-    pub(crate) fn new(
-        space: Space,
-        subnet: Cidr,
-        range: Option<Cidr>,
-        tag: u32,
-    ) -> anyhow::Result<Self> {
+    pub(crate) fn new(space: Space, subnet: Cidr, range: Option<Cidr>, tag: u32) -> anyhow::Result<Self> {
         let range = range.unwrap_or(subnet);
         for cidr in [subnet, range] {
-            ensure!(
-                cidr.subnet() == cidr,
-                "{cidr} is not a subnet: bits after the first {} are set",
-                cidr.prefix()
-            );
+            ensure!(cidr.subnet() == cidr, "{cidr} is not a subnet: bits after the first {} are set", cidr.prefix());
         }
         ensure!(
             range.prefix() >= subnet.prefix() && subnet.contains(range.addr()),
             "the range {range} is not a part of the subnet {subnet}"
         );
-        Ok(Self {
-            space,
-            subnet,
-            range,
-            tag,
-        })
+        Ok(Self { space, subnet, range, tag })
     }
 
     /// An address with the prefix length of the subnet.
@@ -123,20 +109,16 @@ mod tests {
     #[test]
     fn an_id_says_all_there_is_to_know() {
         let whole = pool("10.32.0.0/12", None).unwrap();
-        assert_eq!(
-            whole.to_string(),
-            "weftlocal-10.32.0.0/12-10.32.0.0/12-00000007"
-        );
+        assert_eq!(whole.to_string(), "weftlocal-10.32.0.0/12-10.32.0.0/12-00000007");
         let part = pool("fd57:1::/64", Some("fd57:1::8000:0/100")).unwrap();
         assert_eq!(part.to_string().parse::<Pool>().unwrap(), part);
     }
 
     #[test]
     fn other_ids_and_impossible_pools_are_refused() {
-        for (text, why) in [
-            ("LocalDefault/172.18.0.0/16", "address pool"),
-            ("other-10.0.0.0/8-10.0.0.0/8-0", "address space"),
-        ] {
+        for (text, why) in
+            [("LocalDefault/172.18.0.0/16", "address pool"), ("other-10.0.0.0/8-10.0.0.0/8-0", "address space")]
+        {
             let message = text.parse::<Pool>().unwrap_err().to_string();
             assert!(message.contains(why), "{message}");
         }

@@ -48,10 +48,7 @@ pub(crate) struct RequestAddress {
 impl RequestAddress {
     /// Whether the address is for the network's gateway and not for a container.
     pub(crate) fn is_gateway(&self) -> bool {
-        self.options
-            .get("RequestAddressType")
-            .and_then(Value::as_str)
-            == Some("com.docker.network.gateway")
+        self.options.get("RequestAddressType").and_then(Value::as_str) == Some("com.docker.network.gateway")
     }
 }
 

@@ -100,20 +100,13 @@ impl ReservedAddresses {
 
 impl Plugin {
     /// Whether an address that dockerd gives back stays with its holder, for a container that comes again.
-    pub(super) async fn keeps(
-        &self,
-        router: &Client,
-        holder: &ContainerId,
-        addr: IpAddr,
-    ) -> Result<bool, CallError> {
+    pub(super) async fn keeps(&self, router: &Client, holder: &ContainerId, addr: IpAddr) -> Result<bool, CallError> {
         if !holder.as_str().starts_with(HOLDER_PREFIX) {
             return Ok(false);
         }
         let kept = self.reserved_addresses.docker_is_away().await || {
             let report = router.status().await?;
-            report
-                .all_pools()
-                .any(|pool| pool.fenced && pool.range.contains(addr))
+            report.all_pools().any(|pool| pool.fenced && pool.range.contains(addr))
         };
         if kept {
             info!(%addr, "Docker released the address; it is kept for a container that restarts");
@@ -127,11 +120,7 @@ impl Plugin {
     }
 
     /// An address of the pool that was kept: just the one that is wanted, or any.
-    pub(super) async fn reclaim(
-        &self,
-        pool: &Pool,
-        wanted: Option<IpAddr>,
-    ) -> Result<Option<IpAddr>, PluginError> {
+    pub(super) async fn reclaim(&self, pool: &Pool, wanted: Option<IpAddr>) -> Result<Option<IpAddr>, PluginError> {
         let _turn = self.reserved_addresses.turn.lock().await;
         if !self.reserved_addresses.left.swap(false, Ordering::Relaxed) {
             return Ok(None);

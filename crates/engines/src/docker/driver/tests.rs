@@ -85,8 +85,7 @@ impl Dockerd {
     /// Makes a network as `docker network create -d weft --ipam-driver weft` does; its pool's id.
     async fn network(&self) -> String {
         let pool = self.pool("", "").await;
-        self.ok("IpamDriver.RequestAddress", gateway(&pool, ""))
-            .await;
+        self.ok("IpamDriver.RequestAddress", gateway(&pool, "")).await;
         self.ok("NetworkDriver.CreateNetwork", network()).await;
         pool
     }
@@ -105,8 +104,7 @@ fn gateway(pool: &str, address: &str) -> Value {
 }
 
 fn network() -> Value {
-    let data =
-        json!({ "AddressSpace": "weftlocal", "Gateway": "10.32.0.0/16", "Pool": "10.32.0.0/16" });
+    let data = json!({ "AddressSpace": "weftlocal", "Gateway": "10.32.0.0/16", "Pool": "10.32.0.0/16" });
     json!({ "NetworkID": NETWORK, "IPv4Data": [data], "IPv6Data": [], "Options": {
         "com.docker.network.enable_ipv6": false, "com.docker.network.generic": {} } })
 }
@@ -121,15 +119,10 @@ fn released(pool: &str, address: &str) -> Value {
 }
 
 /// Looks for addresses that nobody has, and frees what was suspected.
-async fn scan(
-    dockerd: &Dockerd,
-    suspects: &BTreeSet<(ContainerId, IpAddr)>,
-) -> BTreeSet<(ContainerId, IpAddr)> {
+async fn scan(dockerd: &Dockerd, suspects: &BTreeSet<(ContainerId, IpAddr)>) -> BTreeSet<(ContainerId, IpAddr)> {
     let report = dockerd.0.router.status().await.unwrap();
     let used = addresses_in_use().await.unwrap();
-    free_unused(&dockerd.0, &report, &used, &Default::default(), suspects)
-        .await
-        .unwrap()
+    free_unused(&dockerd.0, &report, &used, &Default::default(), suspects).await.unwrap()
 }
 
 /// The links a container's interface is made of.
@@ -144,18 +137,12 @@ async fn dockerd_is_told_what_the_plugin_is() {
         ("Plugin.Activate", "Implements"),
         ("NetworkDriver.GetCapabilities", "Scope"),
         ("IpamDriver.GetCapabilities", "RequiresRequestReplay"),
-        (
-            "IpamDriver.GetDefaultAddressSpaces",
-            "LocalDefaultAddressSpace",
-        ),
+        ("IpamDriver.GetDefaultAddressSpaces", "LocalDefaultAddressSpace"),
     ] {
         // These come without a body.
         let answer = dockerd.0.answer(&format!("/{call}"), b"").await;
         let value: Value = serde_json::from_slice(&answer.body).unwrap();
-        assert!(
-            answer.status == 200 && value.get(field).is_some(),
-            "{call}: {value}"
-        );
+        assert!(answer.status == 200 && value.get(field).is_some(), "{call}: {value}");
     }
     let unknown = dockerd.0.answer("/NetworkDriver.Dance", b"{}").await;
     assert_eq!(unknown.status, 404);
@@ -180,10 +167,7 @@ fn a_container_gets_an_interface_an_address_and_the_way_to_names() {
         assert_eq!(binding.addresses, [cidr(&address).addr()]);
         assert_eq!(binding.port, "weftplcb91aa370");
         let joined = dockerd.ok("NetworkDriver.Join", join()).await;
-        assert_eq!(
-            joined["InterfaceName"],
-            json!({ "SrcName": "weftpgcb91aa370", "DstPrefix": "ethwe" })
-        );
+        assert_eq!(joined["InterfaceName"], json!({ "SrcName": "weftpgcb91aa370", "DstPrefix": "ethwe" }));
         assert_eq!(
             joined["StaticRoutes"][1],
             json!({
@@ -194,30 +178,16 @@ fn a_container_gets_an_interface_an_address_and_the_way_to_names() {
         // By this it is put back what the container loses.
         let note = Netlink::new().unwrap().note("weftpgcb91aa370").await;
         let given = "10.32.0.1/16 multicast awaited dns=169.254.67.83 mtu=1376";
-        assert_eq!(
-            note.unwrap().unwrap(),
-            format!("weft: 02:57:0a:20:00:01 {given}")
-        );
+        assert_eq!(note.unwrap().unwrap(), format!("weft: 02:57:0a:20:00:01 {given}"));
 
         dockerd.ok("NetworkDriver.Leave", join()).await;
         dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
-        dockerd
-            .ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.1"))
-            .await;
+        dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.1")).await;
         assert_eq!((router.held(), ends().await), (vec![], vec![]));
         assert_eq!(router.bindings(), []);
-        dockerd
-            .ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.0"))
-            .await;
-        dockerd
-            .ok("IpamDriver.ReleasePool", json!({ "PoolID": pool }))
-            .await;
-        dockerd
-            .ok(
-                "NetworkDriver.DeleteNetwork",
-                json!({ "NetworkID": NETWORK }),
-            )
-            .await;
+        dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.0")).await;
+        dockerd.ok("IpamDriver.ReleasePool", json!({ "PoolID": pool })).await;
+        dockerd.ok("NetworkDriver.DeleteNetwork", json!({ "NetworkID": NETWORK })).await;
     });
 }
 
@@ -239,15 +209,8 @@ fn calls_may_come_twice_and_to_a_plugin_that_was_started_anew() {
             let dockerd = Dockerd::of(&router);
             dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
             dockerd.ok("NetworkDriver.Leave", join()).await;
-            dockerd
-                .ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.1"))
-                .await;
-            dockerd
-                .ok(
-                    "NetworkDriver.DeleteNetwork",
-                    json!({ "NetworkID": NETWORK }),
-                )
-                .await;
+            dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, "10.32.0.1")).await;
+            dockerd.ok("NetworkDriver.DeleteNetwork", json!({ "NetworkID": NETWORK })).await;
             assert_eq!((router.held(), ends().await), (vec![], vec![]));
         }
     });
@@ -259,23 +222,15 @@ fn what_cannot_be_put_right_is_refused_with_its_reason() {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
         let message = dockerd.refused("NetworkDriver.Join", join()).await;
-        assert!(
-            message.contains("there is no interface for the endpoint"),
-            "{message}"
-        );
+        assert!(message.contains("there is no interface for the endpoint"), "{message}");
         router.books().network.bridge = "other".to_owned();
         let endpoint = json!({ "NetworkID": NETWORK, "EndpointID": ENDPOINT, "Interface": null });
-        let message = dockerd
-            .refused("NetworkDriver.CreateEndpoint", endpoint)
-            .await;
+        let message = dockerd.refused("NetworkDriver.CreateEndpoint", endpoint).await;
         assert!(message.contains("no bridge other"), "{message}");
         for id in ["", "../../etc", "a b"] {
             let body = json!({ "NetworkID": NETWORK, "EndpointID": id });
             let message = dockerd.refused("NetworkDriver.Join", body).await;
-            assert!(
-                message.contains("cannot be the id of an endpoint"),
-                "{message}"
-            );
+            assert!(message.contains("cannot be the id of an endpoint"), "{message}");
         }
         assert_eq!(ends().await, [""; 0]);
     });
@@ -288,16 +243,8 @@ fn a_network_is_the_one_its_options_and_subnet_say() {
         links.add_bridge("weft-other").await.unwrap();
         for (subnet, options, key) in [
             ("10.50.0.0/16", json!({}), "subnet:10.50.0.0/16"),
-            (
-                "10.50.0.0/16",
-                json!({ "weft.network": "blue" }),
-                "name:blue",
-            ),
-            (
-                "10.32.0.0/16",
-                json!({ "com.docker.network.driver.mtu": "1376" }),
-                "default",
-            ),
+            ("10.50.0.0/16", json!({ "weft.network": "blue" }), "name:blue"),
+            ("10.32.0.0/16", json!({ "com.docker.network.driver.mtu": "1376" }), "default"),
         ] {
             let router = FakeRouter::start();
             let dockerd = Dockerd::of(&router);
@@ -307,20 +254,11 @@ fn a_network_is_the_one_its_options_and_subnet_say() {
             made["IPv4Data"][0]["Pool"] = subnet.into();
             made["Options"]["com.docker.network.generic"] = options;
             dockerd.ok("NetworkDriver.CreateNetwork", made).await;
-            let keys: Vec<_> = router
-                .books()
-                .users
-                .keys()
-                .map(|(_, key)| key.to_string())
-                .collect();
+            let keys: Vec<_> = router.books().users.keys().map(|(_, key)| key.to_string()).collect();
             assert_eq!(keys, [key]);
             dockerd.endpoint(&dockerd.address(&pool, "").await).await;
             assert_eq!(router.books().pools, [cidr(subnet)]);
-            let other = if key == "default" {
-                "weft"
-            } else {
-                "weft-other"
-            };
+            let other = if key == "default" { "weft" } else { "weft-other" };
             let ports = links.list_ports(other).await.unwrap();
             assert!(ports.contains("weftplcb91aa370"), "{ports:?}");
             dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
@@ -328,10 +266,7 @@ fn a_network_is_the_one_its_options_and_subnet_say() {
             assert!(router.books().users.is_empty());
             // It must not come up on another network.
             let message = dockerd.refused("NetworkDriver.Join", join()).await;
-            assert!(
-                message.contains("no interface") || message.contains("does not know"),
-                "{message}"
-            );
+            assert!(message.contains("no interface") || message.contains("does not know"), "{message}");
         }
     });
 }
@@ -355,10 +290,7 @@ async fn options_that_cannot_be_met_are_refused_and_multicast_may_be_left_out() 
     let router = FakeRouter::start();
     let dockerd = Dockerd::of(&router);
     for (options, why) in [
-        (
-            json!({ "com.docker.network.driver.mtu": "9000" }),
-            "--mtu 9000",
-        ),
+        (json!({ "com.docker.network.driver.mtu": "9000" }), "--mtu 9000"),
         (json!({ "weft.colour": "blue" }), "weft.colour"),
         (json!({ "weft.network": "a b" }), "cannot be the name"),
     ] {
@@ -380,18 +312,13 @@ async fn an_address_that_was_chosen_is_had_once() {
     let pool = dockerd.network().await;
     assert_eq!(dockerd.address(&pool, "10.32.7.7").await, "10.32.7.7/16");
     let again = released(&pool, "10.32.7.7");
-    let message = dockerd
-        .refused("IpamDriver.RequestAddress", again.clone())
-        .await;
+    let message = dockerd.refused("IpamDriver.RequestAddress", again.clone()).await;
     assert_eq!(message, "weft: another container has it");
     dockerd.ok("IpamDriver.ReleaseAddress", again).await;
     assert_eq!(dockerd.address(&pool, "10.32.7.7").await, "10.32.7.7/16");
     let outside = released(&pool, "10.33.0.1");
     let message = dockerd.refused("IpamDriver.RequestAddress", outside).await;
-    assert_eq!(
-        message,
-        "weft: 10.33.0.1 is not in the network's subnet 10.32.0.0/16"
-    );
+    assert_eq!(message, "weft: 10.33.0.1 is not in the network's subnet 10.32.0.0/16");
 }
 
 #[tokio::test]
@@ -423,9 +350,7 @@ async fn ipv6_addresses_are_held_like_others() {
     let held = || router.held().len();
     assert_eq!(held(), 2);
     for addr in ["fd57:1::7", "fd57:1::8000:0:0:1", "fd57:1::"] {
-        dockerd
-            .ok("IpamDriver.ReleaseAddress", released(&pool, addr))
-            .await;
+        dockerd.ok("IpamDriver.ReleaseAddress", released(&pool, addr)).await;
     }
     assert_eq!(held(), 0);
 }
@@ -458,12 +383,8 @@ async fn without_a_router_the_reason_is_said_and_what_needs_none_is_done() {
     let client = Client::new(folder.path().join("weft.sock"));
     let dockerd = Dockerd(Plugin::new(client, Role::Host));
     let pool = dockerd.pool("10.32.0.0/16", "").await;
-    dockerd
-        .ok("IpamDriver.RequestAddress", gateway(&pool, ""))
-        .await;
-    let message = dockerd
-        .refused("IpamDriver.RequestAddress", released(&pool, ""))
-        .await;
+    dockerd.ok("IpamDriver.RequestAddress", gateway(&pool, "")).await;
+    let message = dockerd.refused("IpamDriver.RequestAddress", released(&pool, "")).await;
     assert!(message.contains("start it with `weft launch`"), "{message}");
 }
 
@@ -479,26 +400,10 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
     };
     let pool = "weftlocal-10.32.0.0/16-10.32.0.0/16-00000001";
     for (call, body, why) in [
-        (
-            "IpamDriver.RequestPool",
-            json!({ "AddressSpace": "weftlocal" }),
-            "took longer",
-        ),
-        (
-            "IpamDriver.RequestAddress",
-            released(pool, ""),
-            "weft network ranges",
-        ),
-        (
-            "IpamDriver.RequestAddress",
-            released(pool, "10.32.0.9"),
-            "took longer",
-        ),
-        (
-            "IpamDriver.ReleaseAddress",
-            released(pool, "10.32.0.9"),
-            "took longer",
-        ),
+        ("IpamDriver.RequestPool", json!({ "AddressSpace": "weftlocal" }), "took longer"),
+        ("IpamDriver.RequestAddress", released(pool, ""), "weft network ranges"),
+        ("IpamDriver.RequestAddress", released(pool, "10.32.0.9"), "took longer"),
+        ("IpamDriver.ReleaseAddress", released(pool, "10.32.0.9"), "took longer"),
         ("NetworkDriver.CreateNetwork", network(), "took longer"),
         ("NetworkDriver.CreateEndpoint", join(), "took longer"),
     ] {
@@ -509,17 +414,11 @@ async fn a_router_that_hangs_never_hangs_dockerd() {
     }
     // The calls that follow do not wait as long again.
     let dockerd = dockerd();
-    dockerd
-        .refused("IpamDriver.RequestAddress", released(pool, ""))
-        .await;
-    let message = dockerd
-        .refused("NetworkDriver.CreateNetwork", network())
-        .await;
+    dockerd.refused("IpamDriver.RequestAddress", released(pool, "")).await;
+    let message = dockerd.refused("NetworkDriver.CreateNetwork", network()).await;
     assert!(message.contains("does not answer, in 80ms"), "{message}");
     dockerd.ok("NetworkDriver.DeleteEndpoint", join()).await;
-    dockerd
-        .ok("IpamDriver.RequestAddress", gateway(pool, ""))
-        .await;
+    dockerd.ok("IpamDriver.RequestAddress", gateway(pool, "")).await;
 }
 
 #[tokio::test]

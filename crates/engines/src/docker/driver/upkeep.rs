@@ -94,9 +94,7 @@ impl Upkeep<'_> {
             Ok(docker) => Arc::new(docker),
             Err(error) => return error.into(),
         };
-        self.plugin
-            .reserved_addresses
-            .see(Daemon::There(Arc::clone(&docker)));
+        self.plugin.reserved_addresses.see(Daemon::There(Arc::clone(&docker)));
         // What was suspected before may have come back since.
         self.unknown.clear();
         self.suspects.clear();
@@ -122,11 +120,7 @@ impl Upkeep<'_> {
             if self.next <= Instant::now() {
                 self.check_all(docker).await;
             }
-            let until = if settled {
-                self.next - Instant::now()
-            } else {
-                RETRY
-            };
+            let until = if settled { self.next - Instant::now() } else { RETRY };
             sleep(MIN_INTERVAL).await;
             let _ = timeout(until, self.plugin.checks.wanted.notified()).await;
         }
@@ -193,15 +187,9 @@ async fn reconcile_addresses(
     let ends = running.flat_map(|container| &container.endpoints);
     used.extend(ends.flat_map(|end| end.addresses.iter().copied()));
     let mut swarm = SwarmAddresses::default();
-    if report
-        .holders()
-        .any(|held| held.container.as_str().starts_with(SWARM_PREFIX))
-    {
+    if report.holders().any(|held| held.container.as_str().starts_with(SWARM_PREFIX)) {
         // A node that is no manager any more cannot tell.
-        swarm = docker
-            .swarm_addresses(is_our_driver)
-            .await
-            .unwrap_or_default();
+        swarm = docker.swarm_addresses(is_our_driver).await.unwrap_or_default();
     }
     free_unused(plugin, &report, &used, &swarm, suspects).await
 }
@@ -216,9 +204,7 @@ pub(super) async fn free_unused(
     let mut left = BTreeSet::new();
     // If no other address is available, a container may need to reclaim this one.
     let pools = report.all_pools().filter(|pool| !pool.fenced);
-    let held = pools
-        .flat_map(|pool| &pool.holders)
-        .map(|held| (held.container.clone(), held.cidr.addr()));
+    let held = pools.flat_map(|pool| &pool.holders).map(|held| (held.container.clone(), held.cidr.addr()));
     let is_unused = |(id, addr): &Held| {
         let is_of_swarm = id.as_str().starts_with(SWARM_PREFIX) && swarm.is_unused(*addr);
         (id.as_str().starts_with(HOLDER_PREFIX) || is_of_swarm) && !used.contains(addr)

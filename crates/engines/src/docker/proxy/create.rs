@@ -16,24 +16,15 @@ use weft_api::types::Network;
 use super::options::show_address;
 use super::{Body, Proxy, ProxyError, RUNTIME, full, is_runc};
 use crate::docker::driver::is_our_driver;
-use crate::docker::runtime::bundle::{
-    NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, WITHOUT_DNS, refuses, wanted_cidr,
-};
+use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, NO_REWRITE_HOSTS, WITHOUT_DNS, refuses, wanted_cidr};
 use crate::docker::runtime::resolv_conf::{self, search_domains};
 use crate::docker_client::model;
 use crate::take_object;
 
 impl Proxy {
-    pub(super) async fn create(
-        &self,
-        request: Request<Incoming>,
-    ) -> Result<Response<Body>, ProxyError> {
+    pub(super) async fn create(&self, request: Request<Incoming>) -> Result<Response<Body>, ProxyError> {
         let (parts, body) = request.into_parts();
-        let body = Limited::new(body, MAX_BODY)
-            .collect()
-            .await
-            .map_err(|_| ProxyError::TooLong)?
-            .to_bytes();
+        let body = Limited::new(body, MAX_BODY).collect().await.map_err(|_| ProxyError::TooLong)?.to_bytes();
         let Some(mut container) = Container::parse(&body) else {
             return self.pass(with_body(&parts, body.to_vec())).await;
         };
@@ -118,10 +109,7 @@ impl Proxy {
     }
 
     /// Shows a container's address on the network in place of Docker's.
-    pub(super) async fn inspect(
-        &self,
-        request: Request<Incoming>,
-    ) -> Result<Response<Body>, ProxyError> {
+    pub(super) async fn inspect(&self, request: Request<Incoming>) -> Result<Response<Body>, ProxyError> {
         let answer = self.pass(request.map(BodyExt::boxed)).await?;
         if !answer.status().is_success() {
             return Ok(answer);
@@ -129,9 +117,7 @@ impl Proxy {
         // Without a router it has Docker's alone.
         let report = self.router.status().await;
         let show = |found: &mut Value| {
-            let id = found["Id"]
-                .as_str()
-                .and_then(|id| ContainerId::new(id).ok());
+            let id = found["Id"].as_str().and_then(|id| ContainerId::new(id).ok());
             if let (Some(id), Ok(report)) = (id, report) {
                 if let Some(held) = report.holders().find(|holder| holder.container == id) {
                     let mut macs = report.router.macs.iter();
@@ -189,10 +175,7 @@ impl Proxy {
 }
 
 /// An answer of Docker's with another content. It is an object.
-async fn changed(
-    answer: Response<Body>,
-    change: impl FnOnce(&mut Value),
-) -> Result<Response<Body>, ProxyError> {
+async fn changed(answer: Response<Body>, change: impl FnOnce(&mut Value)) -> Result<Response<Body>, ProxyError> {
     let (mut head, body) = answer.into_parts();
     let response = body.collect().await.map_err(ProxyError::Broken)?.to_bytes();
     let response: Map<_, _> = serde_json::from_slice(&response).map_err(ProxyError::Answer)?;
@@ -200,8 +183,7 @@ async fn changed(
     change(&mut content);
     let text = content.to_string();
     head.headers.remove(TRANSFER_ENCODING);
-    head.headers
-        .insert(CONTENT_LENGTH, HeaderValue::from(text.len()));
+    head.headers.insert(CONTENT_LENGTH, HeaderValue::from(text.len()));
     Ok(Response::from_parts(head, full(text)))
 }
 
@@ -291,11 +273,7 @@ impl Container {
 
     /// Sets a variable that the caller did not set.
     fn add_variable(&mut self, name: &str, value: &str) {
-        let mut env = self
-            .find("Env")
-            .and_then(Value::as_array)
-            .cloned()
-            .unwrap_or_default();
+        let mut env = self.find("Env").and_then(Value::as_array).cloned().unwrap_or_default();
         let sets = |entry: &Value| {
             let entry = entry.as_str().unwrap_or_default();
             entry.split('=').next() == Some(name)
@@ -360,9 +338,7 @@ impl Container {
 
     /// A text in `HostConfig`; empty if there is none.
     fn text(&self, key: &str) -> &str {
-        self.in_host_config(key)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
+        self.in_host_config(key).and_then(Value::as_str).unwrap_or_default()
     }
 
     fn in_host_config(&self, key: &str) -> Option<&Value> {
@@ -386,10 +362,7 @@ impl Container {
 
 /// The key as it is written there, if it is; the last one counts, as for Go.
 fn written(map: &Map<String, Value>, key: &str) -> String {
-    map.keys()
-        .rfind(|k| k.eq_ignore_ascii_case(key))
-        .map_or(key, String::as_str)
-        .to_owned()
+    map.keys().rfind(|k| k.eq_ignore_ascii_case(key)).map_or(key, String::as_str).to_owned()
 }
 
 fn find<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
@@ -477,11 +450,7 @@ mod tests {
         chosen.overrule_image();
         let mut theirs = Container::parse(br#"{ "Env": ["WEAVE_CIDR=10.2.1.9/24"] }"#).unwrap();
         theirs.overrule_image();
-        let both = json!([
-            "WEAVE_CIDR=10.2.1.9/24",
-            "WEFT_CIDR=10.2.1.9/24",
-            "WEFT_NETWORK="
-        ]);
+        let both = json!(["WEAVE_CIDR=10.2.1.9/24", "WEFT_CIDR=10.2.1.9/24", "WEFT_NETWORK="]);
         assert_eq!(theirs.0["Env"], both);
         let env = json!(["A=1", "WEFT_NETWORK=blue", "WEFT_CIDR="]);
         assert_eq!(Value::Object(chosen.0), json!({ "env": env }));
@@ -494,10 +463,7 @@ mod tests {
         let mut bare = container(&json!({ "Image": "bb:1", "HostConfig": null }));
         assert_eq!(bare.to_attach(), Attach::Yes);
         bare.set_runtime();
-        assert_eq!(
-            Value::Object(bare.0),
-            json!({ "Image": "bb:1", "HostConfig": { "Runtime": "weft" } })
-        );
+        assert_eq!(Value::Object(bare.0), json!({ "Image": "bb:1", "HostConfig": { "Runtime": "weft" } }));
         assert!(Container::parse(b"[1]").is_none());
         assert!(Container::parse(b"{").is_none());
     }
@@ -518,16 +484,10 @@ mod tests {
     fn what_the_user_chose_is_kept() {
         let mut chosen = with("Dns", json!(["192.0.2.1"]));
         chosen.set_resolver(&network(), &[]);
-        assert_eq!(
-            chosen.0,
-            *body_with("Dns", json!(["192.0.2.1"])).as_object().unwrap()
-        );
+        assert_eq!(chosen.0, *body_with("Dns", json!(["192.0.2.1"])).as_object().unwrap());
         let mut searched = with("DnsSearch", json!(["a.example"]));
         searched.set_resolver(&network(), &[]);
-        assert_eq!(
-            searched.in_host_config("DnsSearch"),
-            Some(&json!(["a.example"]))
-        );
+        assert_eq!(searched.in_host_config("DnsSearch"), Some(&json!(["a.example"])));
         assert!(!with("Runtime", json!("weft")).set_runtime());
     }
 
@@ -538,18 +498,10 @@ mod tests {
     #[test]
     fn containers_without_a_network_of_their_own_are_left_alone() {
         for mode in ["host", "container:web"] {
-            assert_eq!(
-                with("NetworkMode", json!(mode)).to_attach(),
-                Attach::No,
-                "{mode}"
-            );
+            assert_eq!(with("NetworkMode", json!(mode)).to_attach(), Attach::No, "{mode}");
         }
         for mode in ["", "default", "bridge", "none"] {
-            assert_eq!(
-                with("NetworkMode", json!(mode)).to_attach(),
-                Attach::Yes,
-                "{mode}"
-            );
+            assert_eq!(with("NetworkMode", json!(mode)).to_attach(), Attach::Yes, "{mode}");
         }
         let own = with("NetworkMode", json!("shop"));
         assert_eq!(own.to_attach(), Attach::UnlessOnPlugin("shop"));
@@ -567,14 +519,8 @@ mod tests {
         let mut expected = body();
         expected["Labels"] = json!({ MARK: "start" });
         assert_eq!(Value::Object(marked.0), expected);
-        assert!(is_unknown_runtime(
-            br#"{"message":"Unknown runtime specified weft"}"#
-        ));
-        assert!(is_unknown_runtime(
-            br#"{"message":"unknown or invalid runtime name: weft"}"#
-        ));
-        assert!(!is_unknown_runtime(
-            br#"{"message":"invalid reference format"}"#
-        ));
+        assert!(is_unknown_runtime(br#"{"message":"Unknown runtime specified weft"}"#));
+        assert!(is_unknown_runtime(br#"{"message":"unknown or invalid runtime name: weft"}"#));
+        assert!(!is_unknown_runtime(br#"{"message":"invalid reference format"}"#));
     }
 }

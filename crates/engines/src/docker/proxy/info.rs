@@ -32,9 +32,9 @@ impl Daemon {
     async fn info(&self) -> Result<Info, DaemonError> {
         match self.call(Method::GET, "/info").read().await {
             // Not dockerd's answer but our proxy's, which says why it cannot reach dockerd.
-            Err(DaemonError::Refused { message, .. }) if message.starts_with("weft: ") => Err(
-                DaemonError::Failed(message.trim_start_matches("weft: ").to_owned()),
-            ),
+            Err(DaemonError::Refused { message, .. }) if message.starts_with("weft: ") => {
+                Err(DaemonError::Failed(message.trim_start_matches("weft: ").to_owned()))
+            }
             answer => answer,
         }
     }
@@ -60,8 +60,7 @@ mod tests {
             let read = stream.read(&mut [0; 1024]).await.unwrap();
             assert!(read > 0);
             sleep(Duration::from_secs(60)).await;
-            let answer =
-                "HTTP/1.1 200 OK\r\ncontent-length: 25\r\n\r\n{\"DefaultRuntime\":\"weft\"}";
+            let answer = "HTTP/1.1 200 OK\r\ncontent-length: 25\r\n\r\n{\"DefaultRuntime\":\"weft\"}";
             stream.write_all(answer.as_bytes()).await.unwrap();
             stream
         };

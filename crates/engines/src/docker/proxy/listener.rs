@@ -83,9 +83,7 @@ impl TlsFiles {
     ///
     /// # Errors
     /// It speaks TLS, but does not name all files: the port must not be served in clear then.
-    pub fn of_dockerd(
-        settings: impl FnOnce(Option<&Path>) -> Value,
-    ) -> anyhow::Result<Option<Self>> {
+    pub fn of_dockerd(settings: impl FnOnce(Option<&Path>) -> Value) -> anyhow::Result<Option<Self>> {
         let pid = fs::read_to_string(DOCKERD_PID).unwrap_or_default();
         let line = fs::read_to_string(format!("/proc/{}/cmdline", pid.trim()))
             .ok()
@@ -131,10 +129,7 @@ impl TlsFiles {
 fn value_of(flag: &str, words: &[&str]) -> Option<PathBuf> {
     let mut rest = words.iter();
     let found = rest.find_map(|word| word.strip_prefix(flag))?;
-    found
-        .strip_prefix('=')
-        .or_else(|| rest.next().copied())
-        .map(PathBuf::from)
+    found.strip_prefix('=').or_else(|| rest.next().copied()).map(PathBuf::from)
 }
 
 /// Whether a switch is on, in any way that Go's flags allow.
@@ -149,17 +144,10 @@ impl FromStr for Endpoint {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let wrong =
-            || anyhow!("{text:?} is not a listen address: give tcp://IP:PORT or unix:///PATH");
-        if let Some(path) = text
-            .strip_prefix("unix://")
-            .or(text.starts_with('/').then_some(text))
-        {
+        let wrong = || anyhow!("{text:?} is not a listen address: give tcp://IP:PORT or unix:///PATH");
+        if let Some(path) = text.strip_prefix("unix://").or(text.starts_with('/').then_some(text)) {
             let path = PathBuf::from(path);
-            return path
-                .is_absolute()
-                .then_some(Self::Unix(path))
-                .ok_or_else(wrong);
+            return path.is_absolute().then_some(Self::Unix(path)).ok_or_else(wrong);
         }
         let address = text.strip_prefix("tcp://").unwrap_or(text);
         let address = match address.strip_prefix(':') {
@@ -228,14 +216,11 @@ fn server(files: &TlsFiles) -> anyhow::Result<ServerConfig> {
             for certificate in certificates(file)? {
                 roots.add(certificate).map_err(wrong(file))?;
             }
-            let verifier =
-                WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
             config.with_client_cert_verifier(verifier.map_err(wrong(file))?)
         }
     };
-    config
-        .with_single_cert(chain, key)
-        .map_err(wrong(&files.certificate))
+    config.with_single_cert(chain, key).map_err(wrong(&files.certificate))
 }
 
 #[cfg(test)]
@@ -249,10 +234,7 @@ mod tests {
         for text in ["tcp://0.0.0.0:12375", "0.0.0.0:12375", ":12375"] {
             assert_eq!(read(text), Ok(Endpoint::Tcp(any)));
         }
-        assert_eq!(
-            read("unix:///run/a.sock"),
-            Ok(Endpoint::Unix("/run/a.sock".into()))
-        );
+        assert_eq!(read("unix:///run/a.sock"), Ok(Endpoint::Unix("/run/a.sock".into())));
         for text in ["", "tcp://", "unix://run/a.sock", "host:1"] {
             assert!(read(text).unwrap_err().contains("tcp://IP:PORT"), "{text}");
         }
@@ -260,33 +242,22 @@ mod tests {
 
     #[test]
     fn dockerds_own_certificates_are_found_among_its_arguments() {
-        let words = [
-            "dockerd",
-            "--tlsverify",
-            "--tlscacert=/c/ca.pem",
-            "--tlscert",
-            "/c/cert.pem",
-            "--tlskey=/c/key.pem",
-            "",
-        ];
+        let words =
+            ["dockerd", "--tlsverify", "--tlscacert=/c/ca.pem", "--tlscert", "/c/cert.pem", "--tlskey=/c/key.pem", ""];
         let files = TlsFiles {
             authority: Some("/c/ca.pem".into()),
             certificate: "/c/cert.pem".into(),
             key: "/c/key.pem".into(),
         };
         assert_eq!(TlsFiles::among(&words), Some(files.clone()));
-        let unverified = TlsFiles {
-            authority: None,
-            ..files
-        };
+        let unverified = TlsFiles { authority: None, ..files };
         assert_eq!(TlsFiles::among(&words[2..]), Some(unverified));
         assert_eq!(TlsFiles::among(&["dockerd", "-H", "fd://"]), None);
     }
 
     #[test]
     fn a_dockerd_with_tls_never_leads_to_a_port_in_clear() {
-        let config =
-            serde_json::json!({ "tlsverify": true, "tlscacert": "/ca", "tlscert": "/cert" });
+        let config = serde_json::json!({ "tlsverify": true, "tlscacert": "/ca", "tlscert": "/cert" });
         let files = TlsFiles::of(&["dockerd", "--tlskey", "/key"], &config).unwrap();
         assert_eq!(files.unwrap().authority, Some("/ca".into()));
         assert!(TlsFiles::of(&["dockerd"], &config).is_err());

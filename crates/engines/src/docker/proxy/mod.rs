@@ -57,10 +57,7 @@ enum ProxyError {
     Daemon(#[from] DaemonError),
     #[error("Docker broke off: {0}")]
     Broken(#[source] hyper::Error),
-    #[error(
-        "the request to create a container is longer than {} bytes, or was not sent to its end",
-        create::MAX_BODY
-    )]
+    #[error("the request to create a container is longer than {} bytes, or was not sent to its end", create::MAX_BODY)]
     TooLong,
     #[error("an answer of Docker's cannot be read: {0}")]
     Answer(#[source] serde_json::Error),
@@ -95,12 +92,7 @@ impl Proxy {
     /// A proxy for this daemon, with the router that attaches.
     pub fn new(daemon: Daemon, router: Client, options: CreateOptions) -> Self {
         let resolv_conf = PathBuf::from("/etc/resolv.conf");
-        Self {
-            daemon,
-            router,
-            resolv_conf,
-            options,
-        }
+        Self { daemon, router, resolv_conf, options }
     }
 
     /// Serves until the future is dropped.
@@ -184,10 +176,8 @@ impl Proxy {
             }
         });
         let mut server = hyper::server::conn::http1::Builder::new();
-        let connection = server
-            .preserve_header_case(true)
-            .serve_connection(TokioIo::new(stream), answer)
-            .with_upgrades();
+        let connection =
+            server.preserve_header_case(true).serve_connection(TokioIo::new(stream), answer).with_upgrades();
         if let Err(error) = connection.await {
             debug!(%error, "a connection ended");
         }
@@ -198,8 +188,7 @@ impl Proxy {
         let mut daemon = match self.daemon.connect().await {
             Ok(daemon) => daemon,
             Err(error) => {
-                let message =
-                    serde_json::json!({ "message": format!("weft: {error}") }).to_string();
+                let message = serde_json::json!({ "message": format!("weft: {error}") }).to_string();
                 let head = format!(
                     "HTTP/1.1 502 Bad Gateway\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
                     message.len()
@@ -218,9 +207,7 @@ impl Proxy {
             Call::Create => self.create(request).await,
             Call::Start(container) => self.start(request, &container).await,
             Call::Inspect if self.options.rewrite_inspect => self.inspect(request).await,
-            Call::Inspect | Call::Stream | Call::Other => {
-                self.pass(request.map(BodyExt::boxed)).await
-            }
+            Call::Inspect | Call::Stream | Call::Other => self.pass(request.map(BodyExt::boxed)).await,
         };
         done.unwrap_or_else(|error| {
             info!(%error, "a request was refused");
@@ -229,10 +216,7 @@ impl Proxy {
     }
 
     /// Asks dockerd for an object; none if it refuses, as for one that is not there.
-    async fn look_up<T: DeserializeOwned + Default>(
-        &self,
-        path: &str,
-    ) -> Result<Option<T>, DaemonError> {
+    async fn look_up<T: DeserializeOwned + Default>(&self, path: &str) -> Result<Option<T>, DaemonError> {
         match self.daemon.call(Method::GET, path).read().await {
             Err(DaemonError::Refused { .. }) => Ok(None),
             found => found.map(Some),
@@ -293,16 +277,11 @@ impl Call {
 
 fn is_version(segment: &str) -> bool {
     let digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-    segment
-        .strip_prefix('v')
-        .is_some_and(|number| number.split('.').all(digits))
+    segment.strip_prefix('v').is_some_and(|number| number.split('.').all(digits))
 }
 
 /// Bytes both ways until both ends have ended.
-async fn join(
-    caller: hyper::upgrade::OnUpgrade,
-    daemon: hyper::upgrade::OnUpgrade,
-) -> io::Result<()> {
+async fn join(caller: hyper::upgrade::OnUpgrade, daemon: hyper::upgrade::OnUpgrade) -> io::Result<()> {
     let (caller, daemon) = tokio::try_join!(caller, daemon).map_err(io::Error::other)?;
     let (mut caller, mut daemon) = (TokioIo::new(caller), TokioIo::new(daemon));
     copy_bidirectional(&mut caller, &mut daemon).await?;
@@ -330,10 +309,7 @@ pub const RUNTIME: &str = "weft";
 /// dockerd has not.
 pub fn socket_beside(router: &Path) -> PathBuf {
     let usual = Path::new(routes::DEFAULT_SOCKET);
-    let plain = router
-        .strip_prefix("/var")
-        .ok()
-        .map_or_else(|| router.to_owned(), |rest| Path::new("/").join(rest));
+    let plain = router.strip_prefix("/var").ok().map_or_else(|| router.to_owned(), |rest| Path::new("/").join(rest));
     if plain == usual {
         return usual.with_file_name("docker.sock");
     }

@@ -56,12 +56,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_head_is_read_to_its_end_or_not_at_all() {
-        for text in [
-            "GET / HTTP/1.1\r\nHost: d\r\n\r\nbody",
-            "GET /",
-            "",
-            "PRI * HTTP/2.0\r\n\r\nSM",
-        ] {
+        for text in ["GET / HTTP/1.1\r\nHost: d\r\n\r\nbody", "GET /", "", "PRI * HTTP/2.0\r\n\r\nSM"] {
             assert_eq!(read(&mut text.as_bytes()).await.unwrap(), text.as_bytes());
         }
         let endless = vec![b'x'; 3 * MAX_HEAD];
@@ -71,8 +66,7 @@ mod tests {
 
     #[test]
     fn streams_are_told_from_requests() {
-        let sent =
-            |text: &str| as_stream(text.as_bytes()).map(|sent| String::from_utf8(sent).unwrap());
+        let sent = |text: &str| as_stream(text.as_bytes()).map(|sent| String::from_utf8(sent).unwrap());
         let attach = "POST /v1.41/containers/c1/attach?stdin=1 HTTP/1.1\r\nHost: d\r\n\r\nhello";
         let closing = "POST /v1.41/containers/c1/attach?stdin=1 HTTP/1.1\r\nConnection: close\r\nHost: d\r\n\r\nhello";
         assert_eq!(sent(attach).as_deref(), Some(closing));

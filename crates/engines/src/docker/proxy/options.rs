@@ -38,16 +38,8 @@ impl HostNames {
     ///
     /// # Errors
     /// The pattern is no regular expression.
-    pub fn new(
-        label: Option<String>,
-        pattern: &str,
-        replacement: &str,
-    ) -> Result<Self, regex_lite::Error> {
-        Ok(Self {
-            label,
-            pattern: Regex::new(pattern)?,
-            replacement: replacement.to_owned(),
-        })
+    pub fn new(label: Option<String>, pattern: &str, replacement: &str) -> Result<Self, regex_lite::Error> {
+        Ok(Self { label, pattern: Regex::new(pattern)?, replacement: replacement.to_owned() })
     }
 
     /// The host name of a container that is called so; none if it would be too long or empty.
@@ -87,37 +79,24 @@ mod tests {
         };
         assert_eq!(made(None, "(.*)", "$1", "web").as_deref(), Some("web"));
         assert_eq!(
-            made(
-                None,
-                "^aws-([0-9]+)-(.*)$",
-                "my-app-$1",
-                "aws-12798186823-foo"
-            )
-            .as_deref(),
+            made(None, "^aws-([0-9]+)-(.*)$", "my-app-$1", "aws-12798186823-foo").as_deref(),
             Some("my-app-12798186823")
         );
         assert_eq!(made(Some("role"), "-.*", "", "web").as_deref(), Some("db"));
-        assert_eq!(
-            made(Some("none"), "(.*)", "$1", "web").as_deref(),
-            Some("web")
-        );
+        assert_eq!(made(Some("none"), "(.*)", "$1", "web").as_deref(), Some("web"));
         assert_eq!(made(None, "(.*)", "$1", &"x".repeat(53)), None);
         assert!(HostNames::new(None, "(", "").is_err());
     }
 
     #[test]
     fn inspect_shows_the_address_on_the_network() {
-        let mut inspected =
-            json!({ "NetworkSettings": { "IPAddress": "172.17.0.2", "Ports": {} } });
+        let mut inspected = json!({ "NetworkSettings": { "IPAddress": "172.17.0.2", "Ports": {} } });
         show_address(&mut inspected, "10.32.0.1/12".parse().unwrap(), None);
         let expected = json!({ "NetworkSettings": { "IPAddress": "10.32.0.1", "IPPrefixLen": 12, "Ports": {} } });
         assert_eq!(inspected, expected);
 
         let mut inspected = json!({ "NetworkSettings": { "Networks": { "bridge": { "IPAddress": "172.17.0.2" } } } });
         show_address(&mut inspected, "10.32.0.1/12".parse().unwrap(), None);
-        assert_eq!(
-            inspected["NetworkSettings"]["Networks"]["bridge"]["IPAddress"],
-            "10.32.0.1"
-        );
+        assert_eq!(inspected["NetworkSettings"]["Networks"]["bridge"]["IPAddress"], "10.32.0.1");
     }
 }

@@ -13,9 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use nix::errno::Errno;
-use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, UnixAddr, connect, getsockopt, socket, sockopt,
-};
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, getsockopt, socket, sockopt};
 use weft_linux::files::remove_if_present;
 
 use crate::{beside, cannot};
@@ -183,8 +181,7 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let folder = dir.path().join("weft");
         fs::create_dir(&folder).unwrap();
-        let [file, link, dead] =
-            ["weft.sock", "weft-link.sock", "x.sock"].map(|name| folder.join(name));
+        let [file, link, dead] = ["weft.sock", "weft-link.sock", "x.sock"].map(|name| folder.join(name));
         let foreign = dir.path().join("containerd.sock");
         fs::write(&file, "").unwrap();
         drop(UnixListener::bind(&dead).unwrap());

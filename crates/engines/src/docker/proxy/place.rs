@@ -37,11 +37,7 @@ impl Place {
     /// Takes the lock and listens on the socket. The socket gets the group and mode of Docker's, so the same users have
     /// access; until Docker's exists, only root does. If this proxy `replaces` one that is running, that one notices,
     /// and ends after its last call.
-    pub fn take(
-        socket: &Path,
-        docker: &Path,
-        replaces: bool,
-    ) -> anyhow::Result<(Self, UnixListener)> {
+    pub fn take(socket: &Path, docker: &Path, replaces: bool) -> anyhow::Result<(Self, UnixListener)> {
         ensure!(
             !leads_to(docker, socket),
             "{} is Docker's own socket, where weft's proxy was to listen: give --docker-socket (WEFT_DOCKER_HOST for `weft proxy`) the socket of dockerd, or --socket another folder",
@@ -71,15 +67,10 @@ impl Place {
         if !try_lock(&lock).map_err(cannot("lock", &path))? {
             bail!("a proxy listens on {} already", socket.display());
         }
-        let note = lock
-            .set_len(0)
-            .and_then(|()| writeln!(lock, "{}", std::process::id()));
+        let note = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         note.map_err(cannot("write", &path))?;
         let (held, listener) = listen(socket, docker)?;
-        let place = Self {
-            socket: held,
-            _lock: lock,
-        };
+        let place = Self { socket: held, _lock: lock };
         Ok((place, listener))
     }
 }
@@ -162,11 +153,7 @@ fn has_other_arguments(socket: &Path, wanted: &[OsString]) -> bool {
 /// The further arguments that a router gave the proxy on this socket; none if there is none, or it was started by hand.
 pub fn arguments(socket: &Path) -> Option<Vec<OsString>> {
     let line = fs::read(format!("/proc/{}/cmdline", holder(socket)?)).ok()?;
-    let words: Vec<&[u8]> = line
-        .strip_suffix(b"\0")
-        .unwrap_or(&line)
-        .split(|b| *b == 0)
-        .collect();
+    let words: Vec<&[u8]> = line.strip_suffix(b"\0").unwrap_or(&line).split(|b| *b == 0).collect();
     let [_, b"proxy", b"--socket", _, ref rest @ ..] = words[..] else {
         return None;
     };
@@ -192,9 +179,7 @@ fn holder(socket: &Path) -> Option<Pid> {
 /// The process number in a lock's file, if one was written yet; none if it is no lock of ours.
 fn noted(lock: &Path) -> Option<Option<i32>> {
     let mut text = String::new();
-    let open = File::open(lock)
-        .ok()
-        .filter(|file| file.metadata().is_ok_and(|kind| kind.is_file()));
+    let open = File::open(lock).ok().filter(|file| file.metadata().is_ok_and(|kind| kind.is_file()));
     open?.take(32).read_to_string(&mut text).ok()?;
     match text.trim() {
         "" => Some(None),

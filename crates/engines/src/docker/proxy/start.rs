@@ -12,19 +12,13 @@ use weft_linux::netns::NetNs;
 use super::create::MARK;
 use super::{Body, Proxy, ProxyError};
 use crate::attach::{AttachOptions, attach_found};
-use crate::docker::runtime::bundle::{
-    NO_MULTICAST_ROUTE, addresses, is_on, network, wanted_cidr, wanted_network,
-};
+use crate::docker::runtime::bundle::{NO_MULTICAST_ROUTE, addresses, is_on, network, wanted_cidr, wanted_network};
 use crate::docker_client::model::ContainerDetails;
 use crate::docker_client::{self, DaemonError};
 use crate::{Container, Target};
 
 impl Proxy {
-    pub(super) async fn start(
-        &self,
-        request: Request<Incoming>,
-        name: &str,
-    ) -> Result<Response<Body>, ProxyError> {
+    pub(super) async fn start(&self, request: Request<Incoming>, name: &str) -> Result<Response<Body>, ProxyError> {
         // Most containers are not marked. Check before the start, during which Docker does not answer about the
         // container; if it does not answer now, check again afterwards.
         let marked = match self.find_marked(name).await {
@@ -75,11 +69,7 @@ impl Proxy {
             return Ok(());
         };
         let target = Target::Docker(found.names.name.clone());
-        let container = Container {
-            id: found.id,
-            ns: Some(ns),
-            docker: Some(found.names),
-        };
+        let container = Container { id: found.id, ns: Some(ns), docker: Some(found.names) };
         let options = AttachOptions {
             timeout: Some(ADDRESS_TIMEOUT),
             multicast_route: !is_on(env.iter().map(String::as_str), NO_MULTICAST_ROUTE),

@@ -36,20 +36,11 @@ impl Scene {
             }
         });
         let router = FakeRouter::start();
-        let mut proxy = Proxy::new(
-            Daemon(docker),
-            router.client.clone(),
-            CreateOptions::default(),
-        );
+        let mut proxy = Proxy::new(Daemon(docker), router.client.clone(), CreateOptions::default());
         proxy.resolv_conf = dir.path().join("none");
         let listener = UnixListener::bind(&socket).unwrap();
         tokio::spawn(Arc::new(proxy).serve(Listener::Unix(listener)));
-        Self {
-            asked,
-            socket,
-            router: Some(router),
-            _dir: dir,
-        }
+        Self { asked, socket, router: Some(router), _dir: dir }
     }
 
     async fn call(&self, request: &str) -> String {
@@ -61,8 +52,7 @@ impl Scene {
     }
 
     async fn create(&self, body: &Value) -> String {
-        self.call(&post("/v1.41/containers/create?name=c1", &body.to_string()))
-            .await
+        self.call(&post("/v1.41/containers/create?name=c1", &body.to_string())).await
     }
 
     fn asked(&self) -> Vec<(String, String)> {
@@ -84,10 +74,7 @@ async fn answer<R: Fn(&str, &str) -> String>(mut stream: UnixStream, log: Asked,
         text.push_str(std::str::from_utf8(&buffer[..n]).unwrap());
         if let Some((head, body)) = text.split_once("\r\n\r\n") {
             let lower = head.to_ascii_lowercase();
-            let length = lower
-                .split("content-length: ")
-                .nth(1)
-                .and_then(|l| l.lines().next()?.parse().ok());
+            let length = lower.split("content-length: ").nth(1).and_then(|l| l.lines().next()?.parse().ok());
             let chunked = lower.contains("chunked") && !body.ends_with("0\r\n\r\n");
             if body.len() >= length.unwrap_or(0) && !chunked {
                 break (head.to_owned(), body.to_owned());
@@ -106,9 +93,7 @@ async fn answer<R: Fn(&str, &str) -> String>(mut stream: UnixStream, log: Asked,
 
 fn post(path: &str, body: &str) -> String {
     let length = body.len();
-    format!(
-        "POST {path} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
-    )
+    format!("POST {path} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}")
 }
 
 fn ok(body: &str) -> String {
@@ -118,29 +103,21 @@ fn ok(body: &str) -> String {
 
 fn says(status: &str, body: &Value) -> String {
     let body = body.to_string();
-    format!(
-        "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )
+    format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
 #[tokio::test]
 async fn what_is_not_our_business_goes_through_as_it_is() {
     let scene = Scene::start(|_, _| ok("OK"));
-    let response = scene.call("GET /v1.41/containers/json?all=1 HTTP/1.1\r\nHost: docker\r\nX-Own: 1\r\nConnection: close\r\n\r\n").await;
+    let response = scene
+        .call("GET /v1.41/containers/json?all=1 HTTP/1.1\r\nHost: docker\r\nX-Own: 1\r\nConnection: close\r\n\r\n")
+        .await;
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
-    assert!(
-        response.contains("Api-Version: 1.41") && response.ends_with("\r\n\r\nOK"),
-        "{response}"
-    );
+    assert!(response.contains("Api-Version: 1.41") && response.ends_with("\r\n\r\nOK"), "{response}");
     let chunks = "POST /build?t=x HTTP/1.1\r\nHost: docker\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n";
     assert!(scene.call(chunks).await.ends_with("OK"));
     let asked = scene.asked();
-    assert!(
-        asked[0]
-            .0
-            .starts_with("GET /v1.41/containers/json?all=1 HTTP/1.1\r\n")
-    );
+    assert!(asked[0].0.starts_with("GET /v1.41/containers/json?all=1 HTTP/1.1\r\n"));
     assert!(asked[0].0.contains("X-Own: 1"), "{asked:?}");
     assert!(asked[1].1.contains("abc"), "{asked:?}");
 }
@@ -174,14 +151,9 @@ async fn an_upgraded_connection_carries_bytes_both_ways_until_both_ends_have_end
 
 #[tokio::test]
 async fn a_stream_comes_through_before_its_end() {
-    let scene = Scene::start(|_, _| {
-        "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n".to_owned()
-    });
+    let scene = Scene::start(|_, _| "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nfirst\r\n".to_owned());
     let mut stream = UnixStream::connect(&scene.socket).await.unwrap();
-    stream
-        .write_all(b"GET /events HTTP/1.1\r\nHost: docker\r\n\r\n")
-        .await
-        .unwrap();
+    stream.write_all(b"GET /events HTTP/1.1\r\nHost: docker\r\n\r\n").await.unwrap();
     let mut response = String::new();
     while !response.contains("first") {
         response.push(char::from(stream.read_u8().await.unwrap()));
@@ -191,15 +163,10 @@ async fn a_stream_comes_through_before_its_end() {
 #[tokio::test]
 async fn a_container_is_created_with_our_runtime_and_resolver() {
     let scene = Scene::start(|_, _| says("201 Created", &json!({ "Id": "x", "Warnings": [] })));
-    let response = scene
-        .create(&json!({ "Image": "bb:1", "HostConfig": { "Dns": [] } }))
-        .await;
+    let response = scene.create(&json!({ "Image": "bb:1", "HostConfig": { "Dns": [] } })).await;
     assert!(response.starts_with("HTTP/1.1 201 Created"), "{response}");
     let (head, body) = scene.asked().remove(0);
-    assert!(
-        head.starts_with("POST /v1.41/containers/create?name=c1 "),
-        "{head}"
-    );
+    assert!(head.starts_with("POST /v1.41/containers/create?name=c1 "), "{head}");
     let expected = json!({ "Image": "bb:1", "Env": ["WEFT_CIDR=", "WEFT_NETWORK="], "HostConfig": {
         "Runtime": "weft", "Dns": ["169.254.67.83"], "DnsSearch": ["weft.local"],
     } });
@@ -243,10 +210,7 @@ async fn a_container_on_one_of_the_plugins_networks_gets_the_resolver_if_there_i
 async fn a_daemon_that_does_not_know_the_runtime_is_asked_again_without() {
     let scene = Scene::start(|_, body| {
         if body.contains("\"weft\"") {
-            says(
-                "400 Bad Request",
-                &json!({ "message": "Unknown runtime specified weft" }),
-            )
+            says("400 Bad Request", &json!({ "message": "Unknown runtime specified weft" }))
         } else {
             says("201 Created", &json!({ "Id": "x", "Warnings": null }))
         }
@@ -257,13 +221,8 @@ async fn a_daemon_that_does_not_know_the_runtime_is_asked_again_without() {
     let second: Value = serde_json::from_str(&scene.asked()[1].1).unwrap();
     assert_eq!(second["Labels"], json!({ "weft.attach": "start" }));
     assert_eq!(second["HostConfig"]["Runtime"], "");
-    let response = scene
-        .create(&json!({ "HostConfig": { "Runtime": "weft" } }))
-        .await;
-    assert!(
-        response.contains("400") && response.contains("Unknown runtime"),
-        "{response}"
-    );
+    let response = scene.create(&json!({ "HostConfig": { "Runtime": "weft" } })).await;
+    assert!(response.contains("400") && response.contains("Unknown runtime"), "{response}");
 }
 
 #[tokio::test]
@@ -276,15 +235,10 @@ async fn another_default_runtime_is_kept_unless_the_caller_names_ours() {
     });
     let created = || serde_json::from_str::<Value>(&scene.asked().pop().unwrap().1).unwrap();
     let response = scene.create(&json!({ "Image": "bb:1" })).await;
-    assert!(
-        response.contains("201") && response.contains("runsc"),
-        "{response}"
-    );
+    assert!(response.contains("201") && response.contains("runsc"), "{response}");
     assert_eq!(created()["HostConfig"]["Runtime"], "");
     assert_eq!(created()["Labels"], json!({ "weft.attach": "start" }));
-    scene
-        .create(&json!({ "HostConfig": { "Runtime": "weft" } }))
-        .await;
+    scene.create(&json!({ "HostConfig": { "Runtime": "weft" } })).await;
     assert_eq!(created()["HostConfig"]["Runtime"], "weft");
 }
 
@@ -294,16 +248,8 @@ async fn without_a_router_containers_for_the_network_are_refused_and_nothing_els
     drop(scene.router.take());
     let response = scene.create(&json!({ "Image": "bb:1" })).await;
     assert!(response.starts_with("HTTP/1.1 500"), "{response}");
-    assert!(
-        response.contains("weft launch") && response.contains("weft env --restore"),
-        "{response}"
-    );
-    assert!(
-        scene
-            .call("GET /_ping HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n")
-            .await
-            .ends_with("OK")
-    );
+    assert!(response.contains("weft launch") && response.contains("weft env --restore"), "{response}");
+    assert!(scene.call("GET /_ping HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n").await.ends_with("OK"));
 }
 
 #[tokio::test]
@@ -316,10 +262,7 @@ async fn without_docker_the_caller_is_told() {
     let listener = Listener::Unix(UnixListener::bind(&socket).unwrap());
     tokio::spawn(Arc::new(proxy).serve(listener));
     let mut stream = UnixStream::connect(&socket).await.unwrap();
-    stream
-        .write_all(b"GET /_ping HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n")
-        .await
-        .unwrap();
+    stream.write_all(b"GET /_ping HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n").await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 502"), "{response}");
@@ -334,12 +277,7 @@ fn only_creating_and_starting_are_our_business() {
     let start = Call::Start("c1".to_owned());
     assert_eq!(call(Method::POST, "/v1.41/containers/c1/start"), start);
     assert_eq!(call(Method::POST, "/containers/c1/restart"), start);
-    for path in [
-        "/containers/c1/exec",
-        "/vx/containers/create",
-        "/containers/create/x",
-        "",
-    ] {
+    for path in ["/containers/c1/exec", "/vx/containers/create", "/containers/create/x", ""] {
         assert_eq!(call(Method::POST, path), Call::Other, "{path}");
     }
     assert_eq!(call(Method::GET, "/containers/create"), Call::Other);
@@ -361,11 +299,7 @@ async fn a_stream_that_nobody_asked_an_upgrade_for_goes_through_both_ways() {
         String::from_utf8_lossy(&heard[..n]).into_owned()
     });
     let router = FakeRouter::start();
-    let proxy = Proxy::new(
-        Daemon(docker),
-        router.client.clone(),
-        CreateOptions::default(),
-    );
+    let proxy = Proxy::new(Daemon(docker), router.client.clone(), CreateOptions::default());
     let listener = Listener::Unix(UnixListener::bind(&socket).unwrap());
     tokio::spawn(Arc::new(proxy).serve(listener));
     let mut stream = UnixStream::connect(&socket).await.unwrap();
@@ -379,10 +313,7 @@ async fn a_stream_that_nobody_asked_an_upgrade_for_goes_through_both_ways() {
     stream.read_to_string(&mut echo).await.unwrap();
     assert_eq!(echo, "hello");
     let heard = daemon.await.unwrap();
-    assert!(
-        heard.starts_with("POST /v1.41/containers/c1/attach"),
-        "{heard}"
-    );
+    assert!(heard.starts_with("POST /v1.41/containers/c1/attach"), "{heard}");
 }
 
 #[tokio::test]

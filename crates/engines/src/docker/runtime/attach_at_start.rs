@@ -58,10 +58,7 @@ pub(super) async fn attach_container(client: &Client, state: &State) -> anyhow::
     let container = Container {
         id: ContainerId::new(&state.id)?,
         ns: Some(ns),
-        docker: record
-            .as_ref()
-            .map(|r| r.names.clone())
-            .or_else(named_by_host),
+        docker: record.as_ref().map(|r| r.names.clone()).or_else(named_by_host),
     };
     let options = AttachOptions {
         timeout: Some(ADDRESS_TIMEOUT),
@@ -87,10 +84,7 @@ pub(super) fn before_start(bundle: &Path, id: &str) {
     let Ok(addresses) = fs::read_to_string(bundle.join(ADDRESSES)) else {
         return;
     };
-    let addresses: Vec<_> = addresses
-        .split(' ')
-        .filter_map(|word| word.parse().ok())
-        .collect();
+    let addresses: Vec<_> = addresses.split(' ').filter_map(|word| word.parse().ok()).collect();
     if let Ok(bundle) = Bundle::open(bundle) {
         if let Some(record) = Record::of(Some(&bundle), id) {
             name_itself(&bundle, &record, &addresses);
@@ -99,11 +93,7 @@ pub(super) fn before_start(bundle: &Path, id: &str) {
 }
 
 /// Whether Docker's plugin puts the container on the network, or did already.
-async fn on_plugin_network(
-    client: &Client,
-    record: Option<&Record>,
-    ns: &NetNs,
-) -> anyhow::Result<bool> {
+async fn on_plugin_network(client: &Client, record: Option<&Record>, ns: &NetNs) -> anyhow::Result<bool> {
     if has_plugin_interface(ns).await {
         return Ok(true);
     }
@@ -113,10 +103,7 @@ async fn on_plugin_network(
     }
     let known = client.network_users().await?;
     let is_known = |network: &DockerNetwork| {
-        known
-            .iter()
-            .map(|user| user.as_str().rsplit(':').next())
-            .any(|id| id == Some(&network.id))
+        known.iter().map(|user| user.as_str().rsplit(':').next()).any(|id| id == Some(&network.id))
     };
     Ok(networks.iter().any(is_known) || has_our_driver(networks).await)
 }
@@ -135,9 +122,7 @@ async fn has_our_driver(networks: &[DockerNetwork]) -> bool {
         }
         false
     };
-    timeout(answer_timeout(networks), ask)
-        .await
-        .unwrap_or_default()
+    timeout(answer_timeout(networks), ask).await.unwrap_or_default()
 }
 
 /// How long Docker may take to respond. Before a container's first start its network ids are unknown, so only the
@@ -151,11 +136,7 @@ fn answer_timeout(networks: &[DockerNetwork]) -> Duration {
 /// A container of which no more is known than its host name.
 fn named(hostname: &str, id: &str) -> DockerNames {
     DockerNames {
-        name: if is_made_up(hostname, id) {
-            id.chars().take(12).collect()
-        } else {
-            hostname.to_owned()
-        },
+        name: if is_made_up(hostname, id) { id.chars().take(12).collect() } else { hostname.to_owned() },
         ..DockerNames::default()
     }
 }
@@ -206,14 +187,8 @@ mod tests {
 
     #[test]
     fn docker_gets_time_to_answer_before_the_first_start_of_a_container() {
-        let network = |id: &str| DockerNetwork {
-            name: "weft".to_owned(),
-            id: id.to_owned(),
-        };
-        assert_eq!(
-            answer_timeout(&[network("e4cd"), network("")]),
-            FIRST_ANSWER
-        );
+        let network = |id: &str| DockerNetwork { name: "weft".to_owned(), id: id.to_owned() };
+        assert_eq!(answer_timeout(&[network("e4cd"), network("")]), FIRST_ANSWER);
         assert_eq!(answer_timeout(&[network("e4cd")]), ANSWER);
     }
 }

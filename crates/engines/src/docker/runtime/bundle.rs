@@ -31,8 +31,7 @@ impl Bundle {
         let path = dir.join("config.json");
         let text = files::read(&path, files::MAX_RECORDS).map_err(cannot("read", &path))?;
         let config = serde_json::from_slice(&text);
-        let config =
-            config.map_err(|error| anyhow!("{} is not a JSON object: {error}", path.display()))?;
+        let config = config.map_err(|error| anyhow!("{} is not a JSON object: {error}", path.display()))?;
         Ok(Self { path, config })
     }
 
@@ -98,10 +97,7 @@ impl Bundle {
         let mut hooks = take_object(&mut self.config, "hooks");
         for (stage, what) in [("createRuntime", ATTACH), ("poststop", FREE)] {
             // Go writes `null` for an empty list.
-            let mut list = hooks
-                .remove(stage)
-                .and_then(|l| l.as_array().cloned())
-                .unwrap_or_default();
+            let mut list = hooks.remove(stage).and_then(|l| l.as_array().cloned()).unwrap_or_default();
             list.push(hook(what));
             hooks.insert(stage.to_owned(), Value::Array(list));
         }
@@ -109,11 +105,7 @@ impl Bundle {
     }
 
     fn list(&self, outer: &str, inner: &str) -> &[Value] {
-        self.config
-            .get(outer)
-            .and_then(|part| part.get(inner))
-            .and_then(Value::as_array)
-            .map_or(&[], Vec::as_slice)
+        self.config.get(outer).and_then(|part| part.get(inner)).and_then(Value::as_array).map_or(&[], Vec::as_slice)
     }
 
     /// Writes it back atomically.
@@ -137,15 +129,8 @@ pub(crate) fn is_on<'a>(entries: impl DoubleEndedIterator<Item = &'a str>, name:
 }
 
 /// What an environment, `NAME=VALUE` each, asks for with `WEFT_CIDR`, or by its name in Weave Net where that is not set.
-pub(crate) fn wanted_cidr<'a>(
-    entries: impl DoubleEndedIterator<Item = &'a str> + Clone,
-) -> Option<&'a str> {
-    let last = |name| {
-        entries
-            .clone()
-            .rev()
-            .find_map(|entry| entry.strip_prefix(name))
-    };
+pub(crate) fn wanted_cidr<'a>(entries: impl DoubleEndedIterator<Item = &'a str> + Clone) -> Option<&'a str> {
+    let last = |name| entries.clone().rev().find_map(|entry| entry.strip_prefix(name));
     let value = last("WEFT_CIDR=").or_else(|| last("WEAVE_CIDR="))?;
     Some(unquoted(value))
 }
@@ -157,9 +142,7 @@ pub(crate) fn refuses(wanted: Option<&str>) -> bool {
 }
 
 /// What such an environment asks for with `WEFT_NETWORK`; the last one counts.
-pub(crate) fn wanted_network<'a>(
-    entries: impl DoubleEndedIterator<Item = &'a str>,
-) -> Option<&'a str> {
+pub(crate) fn wanted_network<'a>(entries: impl DoubleEndedIterator<Item = &'a str>) -> Option<&'a str> {
     let mut values = entries.filter_map(|entry| entry.strip_prefix("WEFT_NETWORK="));
     values.next_back().map(unquoted)
 }
@@ -167,16 +150,13 @@ pub(crate) fn wanted_network<'a>(
 /// Parses the value of `WEFT_NETWORK`; empty or unset means the default network.
 pub(crate) fn network(wanted: Option<&str>) -> anyhow::Result<NetworkKey> {
     let wanted = wanted.filter(|text| !text.is_empty());
-    wanted
-        .map_or(Ok(NetworkKey::Default), NetworkKey::typed)
-        .map_err(|error| anyhow!("WEFT_NETWORK: {error}"))
+    wanted.map_or(Ok(NetworkKey::Default), NetworkKey::typed).map_err(|error| anyhow!("WEFT_NETWORK: {error}"))
 }
 
 /// Parses the value of `WEFT_CIDR`; empty or unset means an address in the default subnet.
 pub(crate) fn addresses(wanted: Option<&str>) -> anyhow::Result<Vec<AddressSpec>> {
     let words = listed(wanted.unwrap_or_default());
-    let addresses: Result<_, ParseAddressError> =
-        words.map(|word| word.to_lowercase().parse()).collect();
+    let addresses: Result<_, ParseAddressError> = words.map(|word| word.to_lowercase().parse()).collect();
     addresses.map_err(|error| anyhow!("WEFT_CIDR: {error}"))
 }
 
@@ -253,7 +233,8 @@ mod tests {
         bundle.add_hooks(Path::new("/usr/bin/weft"), Some(OsStr::new("/s")));
         bundle.save().unwrap();
         let after = Bundle::open(dir.path()).unwrap().config;
-        let hook = |what| json!({ "path": "/usr/bin/weft", "args": ["weft", "hook", what, "/s"], "timeout": HOOK_SECONDS });
+        let hook =
+            |what| json!({ "path": "/usr/bin/weft", "args": ["weft", "hook", what, "/s"], "timeout": HOOK_SECONDS });
         let mut expected = before;
         expected["hooks"]["createRuntime"] = json!([{ "path": "/other" }, hook("attach")]);
         expected["hooks"]["poststop"] = json!([hook("free")]);
@@ -263,22 +244,12 @@ mod tests {
 
     #[test]
     fn a_configuration_without_hooks_gets_them() {
-        for config in [
-            json!({}),
-            json!({ "hooks": null }),
-            json!({ "hooks": { "poststop": null } }),
-        ] {
+        for config in [json!({}), json!({ "hooks": null }), json!({ "hooks": { "poststop": null } })] {
             let mut bundle = bundle(config);
             bundle.add_hooks(Path::new("/w"), None);
             let hooks = &bundle.config["hooks"];
-            assert_eq!(
-                hooks["createRuntime"][0]["args"],
-                json!(["weft", "hook", "attach"])
-            );
-            assert_eq!(
-                hooks["poststop"][0]["args"],
-                json!(["weft", "hook", "free"])
-            );
+            assert_eq!(hooks["createRuntime"][0]["args"], json!(["weft", "hook", "attach"]));
+            assert_eq!(hooks["poststop"][0]["args"], json!(["weft", "hook", "free"]));
         }
     }
 
@@ -289,10 +260,7 @@ mod tests {
             { "destination": "/etc/hosts", "source": "/b" },
             { "destination": "/etc/resolv.conf", "source": "/c" },
         ] }));
-        assert_eq!(
-            bundle.mounted_from("/etc/resolv.conf"),
-            Some(Path::new("/c"))
-        );
+        assert_eq!(bundle.mounted_from("/etc/resolv.conf"), Some(Path::new("/c")));
         assert_eq!(bundle.mounted_from("/etc/passwd"), None);
     }
 
@@ -304,10 +272,7 @@ mod tests {
             fs::write(&path, text).unwrap();
             let error = Bundle::open(dir.path()).unwrap_err();
             let message = error.to_string();
-            assert!(
-                message.contains("is not a JSON object"),
-                "{text:?}: {message}"
-            );
+            assert!(message.contains("is not a JSON object"), "{text:?}: {message}");
         }
     }
 

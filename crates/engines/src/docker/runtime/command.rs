@@ -24,10 +24,7 @@ impl RuncCommand {
         while let Some(argument) = rest.next() {
             let Some((flag, value)) = flag(argument) else {
                 if call.name.is_some() {
-                    call.id = argument
-                        .to_str()
-                        .filter(|_| call.starts())
-                        .map(str::to_owned);
+                    call.id = argument.to_str().filter(|_| call.starts()).map(str::to_owned);
                     break;
                 }
                 call.name = argument.to_str().map(str::to_owned);
@@ -36,11 +33,7 @@ impl RuncCommand {
                 }
                 continue;
             };
-            let takes = if call.name.is_none() {
-                &GLOBAL[..]
-            } else {
-                &CREATE[..]
-            };
+            let takes = if call.name.is_none() { &GLOBAL[..] } else { &CREATE[..] };
             if !takes.contains(&flag.as_str()) {
                 continue;
             }
@@ -96,9 +89,7 @@ fn flag(argument: &OsString) -> Option<(String, Option<PathBuf>)> {
     let bytes = bytes.strip_prefix(b"-").unwrap_or(bytes);
     let mut parts = bytes.splitn(2, |byte| *byte == b'=');
     let name = String::from_utf8_lossy(parts.next()?).into_owned();
-    let value = parts
-        .next()
-        .map(|v| PathBuf::from(std::ffi::OsStr::from_bytes(v)));
+    let value = parts.next().map(|v| PathBuf::from(std::ffi::OsStr::from_bytes(v)));
     Some((name, value))
 }
 
@@ -155,12 +146,7 @@ mod tests {
 
     #[test]
     fn every_way_to_write_a_flag_is_understood() {
-        for text in [
-            "create -b /b c1",
-            "create --bundle=/b c1",
-            "-root=/r create -bundle /b c1",
-            "run -b /b c1",
-        ] {
+        for text in ["create -b /b c1", "create --bundle=/b c1", "-root=/r create -bundle /b c1", "run -b /b c1"] {
             assert_eq!(parse(text).creates_from(), Some(Path::new("/b")), "{text}");
         }
         assert_eq!(parse("create c1").creates_from(), Some(Path::new(".")));

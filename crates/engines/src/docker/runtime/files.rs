@@ -82,9 +82,7 @@ mod tests {
             let config = json!({ "mounts": [mount] }).to_string();
             fs::write(dir.path().join("config.json"), config).unwrap();
             let bundle = Bundle::open(dir.path()).unwrap();
-            change(&bundle, &docker, RESOLV_CONF, |_| {
-                Some("short\n".to_owned())
-            })
+            change(&bundle, &docker, RESOLV_CONF, |_| Some("short\n".to_owned()))
         };
         shorten(&host).unwrap();
         assert_eq!(fs::read(&host).unwrap(), b"a long text of B\xfcro\n");

@@ -41,9 +41,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 fn try_run(arguments: &[OsString]) -> anyhow::Result<()> {
     let mut arguments = arguments.iter();
     let which = arguments.next().and_then(|word| word.to_str());
-    let socket = arguments
-        .next()
-        .map_or(Path::new(routes::DEFAULT_SOCKET), Path::new);
+    let socket = arguments.next().map_or(Path::new(routes::DEFAULT_SOCKET), Path::new);
     let client = Client::new(socket);
     let runtime = weft_linux::executor::new().map_err(|error| anyhow!("cannot start: {error}"))?;
     match which {
@@ -62,9 +60,7 @@ fn try_run(arguments: &[OsString]) -> anyhow::Result<()> {
 fn state() -> anyhow::Result<State> {
     let mut text = Vec::new();
     let read = io::stdin().take(MAX_STATE).read_to_end(&mut text);
-    read.map_err(|error| {
-        anyhow!("cannot read the container's state from standard input: {error}")
-    })?;
+    read.map_err(|error| anyhow!("cannot read the container's state from standard input: {error}"))?;
     serde_json::from_slice(&text).map_err(|error| {
         anyhow!("the container's state on standard input is not what the OCI runtime specification says: {error}")
     })
@@ -72,18 +68,12 @@ fn state() -> anyhow::Result<State> {
 
 async fn attach(client: &Client, state: State) -> anyhow::Result<()> {
     // A router that is being started anew is waited for, so that the container's first process finds its network.
-    let client = &if late::is_router_near(client.socket()) {
-        client.patient()
-    } else {
-        client.clone()
-    };
+    let client = &if late::is_router_near(client.socket()) { client.patient() } else { client.clone() };
     match attach_container(client, &state).await {
-        Err(absent) if is_absence(&absent) => {
-            late::leave(client.socket(), &state).map_err(|error| {
-                let text = format!("{absent}, and the container cannot wait for it: {error}");
-                absent.context(text)
-            })
-        }
+        Err(absent) if is_absence(&absent) => late::leave(client.socket(), &state).map_err(|error| {
+            let text = format!("{absent}, and the container cannot wait for it: {error}");
+            absent.context(text)
+        }),
         done => done,
     }
 }
@@ -94,13 +84,8 @@ async fn free(client: &Client, state: State) -> anyhow::Result<()> {
     let record = Record::of(bundle.as_ref(), &state.id);
     let container = ContainerId::new(&state.id)?;
     let domain = client.network().await?.domain;
-    let of_engine = record
-        .as_ref()
-        .zip(domain)
-        .map(|(record, domain)| of_container(&record.names, &domain));
-    let names = SuspendNames {
-        of_engine: of_engine.unwrap_or_default(),
-    };
+    let of_engine = record.as_ref().zip(domain).map(|(record, domain)| of_container(&record.names, &domain));
+    let names = SuspendNames { of_engine: of_engine.unwrap_or_default() };
     unless_refused(client.suspend_names(&container, &names).await)?;
     unless_refused(client.unbind(&container).await)?;
     // If the engine keeps no record of a container, no later event will report its removal.
@@ -138,10 +123,7 @@ mod tests {
         let write = |name: &str, text: String| fs::write(own.join(name), text).unwrap();
         let config = json!({ "Name": "/app01", "Config": { "Hostname": &ID[..12] } });
         write("config.v2.json", config.to_string());
-        write(
-            "hostconfig.json",
-            json!({ "AutoRemove": auto_remove }).to_string(),
-        );
+        write("hostconfig.json", json!({ "AutoRemove": auto_remove }).to_string());
         write("resolv.conf", "nameserver 192.0.2.1\n".to_owned());
         write("hosts", String::new());
         let mount = json!({ "destination": RESOLV_CONF, "source": own.join("resolv.conf") });
@@ -155,11 +137,7 @@ mod tests {
     }
 
     fn state(dir: &tempfile::TempDir, pid: Option<u32>) -> State {
-        State {
-            id: ID.to_owned(),
-            pid,
-            bundle: dir.path().join(ID),
-        }
+        State { id: ID.to_owned(), pid, bundle: dir.path().join(ID) }
     }
 
     #[test]
@@ -230,9 +208,7 @@ mod tests {
             links.set_ns("ethwe0", &ns).await.unwrap();
             let process = Sleeper::in_namespace(&ns);
             let dir = docker_container(false, &[]);
-            attach(&router.client, state(&dir, Some(process.id())))
-                .await
-                .unwrap();
+            attach(&router.client, state(&dir, Some(process.id()))).await.unwrap();
             assert_eq!(router.held(), []);
         });
     }
@@ -242,20 +218,13 @@ mod tests {
         on_a_host(|| async {
             let router = FakeRouter::start();
             let user = ContainerId::new("docker-network:e4cd").unwrap();
-            router
-                .books()
-                .users
-                .insert((user, weft_wire::NetworkKey::Default), true);
+            router.books().users.insert((user, weft_wire::NetworkKey::Default), true);
             let ns = container().ns;
             let process = Sleeper::in_namespace(&ns);
             let dir = docker_container(false, &[]);
             let networks = json!({ "wn": { "NetworkID": "e4cd" } });
             let config = json!({ "Name": "/app01", "Config": {}, "NetworkSettings": { "Networks": networks } });
-            fs::write(
-                dir.path().join(ID).join("config.v2.json"),
-                config.to_string(),
-            )
-            .unwrap();
+            fs::write(dir.path().join(ID).join("config.v2.json"), config.to_string()).unwrap();
             let pid = Some(process.id());
             attach(&router.client, state(&dir, pid)).await.unwrap();
             assert_eq!((router.held(), on_interface(&ns).await), (vec![], None));
@@ -271,10 +240,7 @@ mod tests {
             let dir = docker_container(false, &["WEFT_CIDR=10.32.0.1"]);
             let done = attach(&router.client, state(&dir, Some(process.id()))).await;
             let error = done.unwrap_err().to_string();
-            assert!(
-                error.starts_with("WEFT_CIDR: 10.32.0.1 has no prefix length"),
-                "{error}"
-            );
+            assert!(error.starts_with("WEFT_CIDR: 10.32.0.1 has no prefix length"), "{error}");
         });
     }
 

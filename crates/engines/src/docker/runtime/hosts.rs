@@ -56,21 +56,13 @@ pub(super) fn with_own_name(text: &str, names: &[String], addresses: &[IpAddr]) 
     let mut at = 0;
     for line in text.split_inclusive('\n') {
         let entry = line.split('#').next().unwrap_or_default();
-        if entry
-            .split_whitespace()
-            .skip(1)
-            .any(|word| names.iter().any(|name| name == word))
-        {
+        if entry.split_whitespace().skip(1).any(|word| names.iter().any(|name| name == word)) {
             break;
         }
         at += line.len();
     }
     let (before, after) = text.split_at_checked(at)?;
-    let gap = if before.is_empty() || before.ends_with('\n') {
-        ""
-    } else {
-        "\n"
-    };
+    let gap = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
     Some(format!("{before}{gap}{ours}{after}"))
 }
 
@@ -82,10 +74,7 @@ pub(super) fn own_names(hostname: &str, domain: &str) -> Vec<String> {
     };
     let plain = |name: &str| !name.is_empty() && !name.contains(char::is_whitespace);
     let short = full.split('.').next().unwrap_or_default().to_owned();
-    let mut names: Vec<String> = [full, short]
-        .into_iter()
-        .filter(|name| plain(name))
-        .collect();
+    let mut names: Vec<String> = [full, short].into_iter().filter(|name| plain(name)).collect();
     names.dedup();
     names
 }
@@ -98,11 +87,7 @@ mod tests {
     use crate::testing::FakeDocker;
 
     fn with(text: &str) -> Option<String> {
-        with_own_name(
-            text,
-            &own_names("hh.weft.local", ""),
-            &["10.32.0.1".parse().unwrap()],
-        )
+        with_own_name(text, &own_names("hh.weft.local", ""), &["10.32.0.1".parse().unwrap()])
     }
 
     #[tokio::test]
@@ -114,12 +99,7 @@ mod tests {
         // That of a container whose network this one shares, and one in a volume without a name.
         let other = "2f0e9c2b7a5d4e3f".repeat(4);
         let [shared, volume] = ["containers", "volumes"].map(|all| format!("{all}/{other}"));
-        for (folder, is_own) in [
-            ("etc", false),
-            (ID, true),
-            (shared.as_str(), true),
-            (volume.as_str(), false),
-        ] {
+        for (folder, is_own) in [("etc", false), (ID, true), (shared.as_str(), true), (volume.as_str(), false)] {
             let folder = dir.path().join(folder);
             fs::create_dir_all(&folder).unwrap();
             let file = folder.join("hosts");

@@ -37,11 +37,7 @@ impl Note {
 
 /// Whether a container waits for the router of this socket.
 pub fn is_any_left(router: &Path) -> bool {
-    fs::read_dir(folder(router))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .any(|note| !is_unfinished(&note.file_name()))
+    fs::read_dir(folder(router)).into_iter().flatten().flatten().any(|note| !is_unfinished(&note.file_name()))
 }
 
 /// Whether there is anything of weft beside its socket: if not, no router will come back within seconds.
@@ -58,10 +54,7 @@ pub(super) fn is_router_near(router: &Path) -> bool {
 
 /// Has the next router attach a container.
 pub(super) fn leave(router: &Path, state: &State) -> io::Result<()> {
-    let note = Note {
-        namespace: namespace(state.pid)?,
-        state: state.clone(),
-    };
+    let note = Note { namespace: namespace(state.pid)?, state: state.clone() };
     let folder = folder(router);
     let mut make = DirBuilder::new();
     if let Some(dir) = router.parent() {
@@ -97,19 +90,11 @@ pub(super) async fn attach_all(client: &Client) {
     loop {
         let notes = futures_util::stream::iter(notes(router));
         let tried = notes.map(|note| async {
-            let done = if note.holds() {
-                attach_container(client, &note.state).await
-            } else {
-                Ok(())
-            };
+            let done = if note.holds() { attach_container(client, &note.state).await } else { Ok(()) };
             // The failure may be because the container ended.
-            (
-                done.or_else(|error| if note.holds() { Err(error) } else { Ok(()) }),
-                note.state.id,
-            )
+            (done.or_else(|error| if note.holds() { Err(error) } else { Ok(()) }), note.state.id)
         });
-        let tried: Vec<(anyhow::Result<()>, String)> =
-            tried.buffer_unordered(AT_ONCE).collect().await;
+        let tried: Vec<(anyhow::Result<()>, String)> = tried.buffer_unordered(AT_ONCE).collect().await;
         for (done, id) in tried {
             let why = match done {
                 Ok(()) => {
@@ -140,20 +125,12 @@ fn notes(router: &Path) -> Vec<Note> {
     let folder = folder(router);
     // Notes in a folder that others can write to may not come from our hook.
     let ours = fs::symlink_metadata(&folder).is_ok_and(|found| {
-        found.is_dir()
-            && found.uid() == nix::unistd::geteuid().as_raw()
-            && found.mode() & 0o022 == 0
+        found.is_dir() && found.uid() == nix::unistd::geteuid().as_raw() && found.mode() & 0o022 == 0
     });
     let entries = ours.then(|| fs::read_dir(&folder).ok()).flatten();
     let whole = |entry: &fs::DirEntry| !is_unfinished(&entry.file_name());
     let read = |entry: fs::DirEntry| read_json(&entry.path());
-    entries
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter(whole)
-        .filter_map(read)
-        .collect()
+    entries.into_iter().flatten().flatten().filter(whole).filter_map(read).collect()
 }
 
 fn namespace(pid: Option<u32>) -> io::Result<u64> {

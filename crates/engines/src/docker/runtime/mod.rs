@@ -71,8 +71,7 @@ fn prepare(command: &RuncCommand) -> anyhow::Result<()> {
     let mut bundle = Bundle::open(dir)?;
     if bundle.wants_network() {
         let program = env::current_exe();
-        let program =
-            program.map_err(|error| anyhow!("cannot tell where the weft program is: {error}"))?;
+        let program = program.map_err(|error| anyhow!("cannot tell where the weft program is: {error}"))?;
         bundle.add_hooks(&program, env::var_os(SOCKET).as_deref());
         bundle.save()?;
     }
@@ -95,9 +94,7 @@ fn runc() -> anyhow::Result<PathBuf> {
         return Ok(PathBuf::from(runc));
     }
     let path = env::var_os("PATH").unwrap_or_default();
-    let own = fs::metadata("/proc/self/exe")
-        .ok()
-        .map(|own| (own.dev(), own.ino()));
+    let own = fs::metadata("/proc/self/exe").ok().map(|own| (own.dev(), own.ino()));
     find_runc(&path, own).context(NO_RUNC)
 }
 
@@ -118,16 +115,11 @@ fn is_other_program(path: &Path, own: Option<(u64, u64)>) -> bool {
 }
 
 const SOCKET: &str = "WEFT_SOCKET";
-const NO_RUNC: &str = "there is no runc in PATH or the usual directories: install runc, or set WEFT_RUNC in dockerd's environment";
+const NO_RUNC: &str =
+    "there is no runc in PATH or the usual directories: install runc, or set WEFT_RUNC in dockerd's environment";
 const CHECKPOINT: &str = "a container of weft's runtime cannot be restored from a checkpoint, since runc does not call weft then: start it without --checkpoint, or make it with --runtime=runc";
 /// Where runc is when PATH does not lead to it: dockerd may run with next to no environment.
-const USUAL_DIRS: [&str; 5] = [
-    "/usr/local/sbin",
-    "/usr/local/bin",
-    "/usr/sbin",
-    "/usr/bin",
-    "/sbin",
-];
+const USUAL_DIRS: [&str; 5] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin"];
 
 #[cfg(test)]
 mod tests {
@@ -156,24 +148,14 @@ mod tests {
     fn a_failure_is_written_where_containerd_looks() {
         let dir = tempfile::TempDir::new().unwrap();
         let log = dir.path().join("log.json");
-        let arguments = [
-            "--log",
-            log.to_str().unwrap(),
-            "create",
-            "--bundle",
-            "/nonexistent",
-            "c1",
-        ]
-        .map(OsString::from);
+        let arguments =
+            ["--log", log.to_str().unwrap(), "create", "--bundle", "/nonexistent", "c1"].map(OsString::from);
         let command = RuncCommand::parse(&arguments);
         let error = prepare(&command).unwrap_err();
         report_error(&command, &error);
         let text: serde_json::Value = serde_json::from_slice(&fs::read(&log).unwrap()).unwrap();
         let message = text["msg"].as_str().unwrap();
-        assert!(
-            message.starts_with("weft: cannot read /nonexistent/config.json"),
-            "{message}"
-        );
+        assert!(message.starts_with("weft: cannot read /nonexistent/config.json"), "{message}");
         assert_eq!(text["level"], "error");
     }
 

@@ -51,9 +51,8 @@ impl Record {
     /// What is known of the container of this bundle.
     pub(super) fn of(bundle: Option<&Bundle>, id: &str) -> Option<Self> {
         // Any of them may be a file of the user's instead.
-        let mut mounted = [RESOLV_CONF, HOSTS, HOSTNAME]
-            .into_iter()
-            .filter_map(|file| bundle?.mounted_from(file)?.parent());
+        let mut mounted =
+            [RESOLV_CONF, HOSTS, HOSTNAME].into_iter().filter_map(|file| bundle?.mounted_from(file)?.parent());
         let dir = mounted.find(|dir| dir.ends_with(id) && !dir.is_symlink());
         let usual = || Path::new(DOCKER_CONTAINERS).join(id);
         Self::read(&dir.map_or_else(usual, Path::to_owned), id)
@@ -63,21 +62,11 @@ impl Record {
         let stored: StoredContainer = read_json(&dir.join("config.v2.json"))?;
         let host: HostConfig = read_json(&dir.join("hostconfig.json"))?;
         let config = stored.config;
-        let ends = stored
-            .network_settings
-            .and_then(|n| n.networks)
-            .unwrap_or_default();
+        let ends = stored.network_settings.and_then(|n| n.networks).unwrap_or_default();
         let networks = networks(&ends, &host.network_mode);
-        let aliases = ends
-            .into_values()
-            .flatten()
-            .flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
+        let aliases = ends.into_values().flatten().flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
         let mut own_names = own_names(&config.hostname, &config.domain);
-        let is_added = |name: &String| {
-            host.extra_hosts
-                .iter()
-                .any(|host| host.split([':', '=']).next() == Some(name))
-        };
+        let is_added = |name: &String| host.extra_hosts.iter().any(|host| host.split([':', '=']).next() == Some(name));
         if own_names.iter().any(is_added) {
             own_names.clear();
         }
@@ -104,18 +93,10 @@ impl Record {
 /// Those of a container's networks that are not Docker's own three.
 fn networks(ends: &BTreeMap<String, Option<EndpointSettings>>, mode: &str) -> Vec<DockerNetwork> {
     let id = |end: &Option<EndpointSettings>| end.as_ref().map(|end| end.network_id.clone());
-    let mut networks: Vec<_> = ends
-        .iter()
-        .map(|(name, end)| DockerNetwork {
-            name: name.clone(),
-            id: id(end).unwrap_or_default(),
-        })
-        .collect();
+    let mut networks: Vec<_> =
+        ends.iter().map(|(name, end)| DockerNetwork { name: name.clone(), id: id(end).unwrap_or_default() }).collect();
     if networks.is_empty() {
-        networks.push(DockerNetwork {
-            name: mode.to_owned(),
-            id: String::new(),
-        });
+        networks.push(DockerNetwork { name: mode.to_owned(), id: String::new() });
     }
     networks.retain(|network| !DOCKERS_OWN.contains(&network.name.as_str()));
     networks
@@ -192,9 +173,7 @@ mod tests {
             names: DockerNames {
                 name: "app01".to_owned(),
                 hostname: None,
-                aliases: [("e1", "a"), ("", "app")]
-                    .map(|(end, alias)| (end.to_owned(), alias.to_owned()))
-                    .into(),
+                aliases: [("e1", "a"), ("", "app")].map(|(end, alias)| (end.to_owned(), alias.to_owned())).into(),
                 labels: BTreeMap::from([(SERVICE.to_owned(), "app".to_owned())]),
             },
             auto_remove: true,

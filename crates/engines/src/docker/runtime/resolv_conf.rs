@@ -16,26 +16,14 @@ pub(crate) fn read(path: &Path) -> String {
 
 /// The text with our resolver as the only one and our domain searched first; none if it is to stay as
 /// it is. Search domains that the user chose stay alone.
-pub(super) fn with_resolver(
-    text: &str,
-    resolver: Ipv4Addr,
-    domain: &str,
-    chose_search: bool,
-) -> Option<String> {
+pub(super) fn with_resolver(text: &str, resolver: Ipv4Addr, domain: &str, chose_search: bool) -> Option<String> {
     if name_servers(text).any(|server| server == EMBEDDED) {
         return None;
     }
     let domain = domain.trim_end_matches('.');
     let searched = search_domains(text);
-    let others = searched
-        .iter()
-        .copied()
-        .filter(|d| d.trim_end_matches('.') != domain && *d != ".");
-    let search: Vec<&str> = if chose_search {
-        searched.clone()
-    } else {
-        [domain].into_iter().chain(others).collect()
-    };
+    let others = searched.iter().copied().filter(|d| d.trim_end_matches('.') != domain && *d != ".");
+    let search: Vec<&str> = if chose_search { searched.clone() } else { [domain].into_iter().chain(others).collect() };
     let mut fresh = String::new();
     if !search.is_empty() {
         fresh.push_str(&format!("search {}\n", search.join(" ")));
@@ -56,12 +44,7 @@ pub(crate) fn name_servers(text: &str) -> impl Iterator<Item = &str> {
 /// The domains a text says to search; of several such lines the last counts (resolv.conf(5)).
 pub(crate) fn search_domains(text: &str) -> Vec<&str> {
     let value = |line| value(line, "search").or_else(|| value(line, "domain"));
-    text.lines()
-        .filter_map(value)
-        .next_back()
-        .unwrap_or_default()
-        .split_whitespace()
-        .collect()
+    text.lines().filter_map(value).next_back().unwrap_or_default().split_whitespace().collect()
 }
 
 fn value<'a>(line: &'a str, keyword: &str) -> Option<&'a str> {
@@ -86,15 +69,12 @@ mod tests {
 
     #[test]
     fn our_resolver_replaces_those_of_the_host() {
-        let host = "# by dockerd\nnameserver 192.0.2.1\nnameserver 192.0.2.2\nsearch a.example b.example\noptions ndots:0\n";
-        let ours =
-            "search weft.local a.example b.example\nnameserver 169.254.67.83\noptions ndots:0\n";
+        let host =
+            "# by dockerd\nnameserver 192.0.2.1\nnameserver 192.0.2.2\nsearch a.example b.example\noptions ndots:0\n";
+        let ours = "search weft.local a.example b.example\nnameserver 169.254.67.83\noptions ndots:0\n";
         assert_eq!(with(host).as_deref(), Some(ours));
         assert_eq!(with(ours), None);
-        assert_eq!(
-            with("").as_deref(),
-            Some("search weft.local\nnameserver 169.254.67.83\n")
-        );
+        assert_eq!(with("").as_deref(), Some("search weft.local\nnameserver 169.254.67.83\n"));
     }
 
     #[test]
@@ -108,23 +88,12 @@ mod tests {
 
     #[test]
     fn dockers_own_resolver_stays() {
-        assert_eq!(
-            with("search weft.local\nnameserver 127.0.0.11\noptions ndots:0\n"),
-            None
-        );
+        assert_eq!(with("search weft.local\nnameserver 127.0.0.11\noptions ndots:0\n"), None);
     }
 
     #[test]
     fn search_domains_the_user_chose_stay_alone() {
-        let chosen = with_resolver(
-            "search a.example\nnameserver 192.0.2.1\n",
-            OURS,
-            "weft.local.",
-            true,
-        );
-        assert_eq!(
-            chosen.as_deref(),
-            Some("search a.example\nnameserver 169.254.67.83\n")
-        );
+        let chosen = with_resolver("search a.example\nnameserver 192.0.2.1\n", OURS, "weft.local.", true);
+        assert_eq!(chosen.as_deref(), Some("search a.example\nnameserver 169.254.67.83\n"));
     }
 }

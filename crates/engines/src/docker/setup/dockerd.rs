@@ -59,10 +59,7 @@ pub fn is_elsewhere(socket: &Path, config: &Path) -> bool {
 
 fn flags(line: &str) -> Vec<String> {
     let words = line.split('\0').skip(1);
-    words
-        .filter_map(|word| word.strip_prefix("--")?.split('=').next())
-        .map(str::to_owned)
-        .collect()
+    words.filter_map(|word| word.strip_prefix("--")?.split('=').next()).map(str::to_owned).collect()
 }
 
 fn is_called(pid: i32, name: &str) -> bool {

@@ -34,7 +34,10 @@ impl File {
             // dockerd takes an empty file for one without settings.
             Some(text) if text.trim().is_empty() => Some(Map::new()),
             Some(text) => Some(serde_json::from_str(&text).map_err(|error| {
-                anyhow!("{} is not a JSON object ({error}): fix it first, dockerd does not start with it either", path.display())
+                anyhow!(
+                    "{} is not a JSON object ({error}): fix it first, dockerd does not start with it either",
+                    path.display()
+                )
             })?),
         };
         let before = files::read(&path, files::MAX_SETTINGS).unwrap_or_default();
@@ -124,8 +127,7 @@ mod tests {
         let path = dir.path().join("daemon.json");
         assert_eq!(read(&path).unwrap(), None);
         let text = "{ \"debug\": true }\r\n";
-        let wide =
-            |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
+        let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
         for bytes in [
             text.as_bytes().to_vec(),
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),

@@ -58,15 +58,13 @@ pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
     let own = fs::metadata(program).map_err(cannot("read", program))?;
     match fs::metadata(&link) {
         Ok(found) if (found.dev(), found.ino()) == (own.dev(), own.ino()) => Ok(link),
-        Ok(_) if !stand_in::is_script(&link) => bail!(
-            "{} is not this program: remove it, or put the weft program into another directory",
-            link.display()
-        ),
+        Ok(_) if !stand_in::is_script(&link) => {
+            bail!("{} is not this program: remove it, or put the weft program into another directory", link.display())
+        }
         Ok(_) | Err(_) => {
             // A dangling link was left by a program that no longer exists.
             let fresh = link.with_extension(format!("{}", std::process::id()));
-            symlink(program.file_name().unwrap_or_default(), &fresh)
-                .map_err(cannot("make", &fresh))?;
+            symlink(program.file_name().unwrap_or_default(), &fresh).map_err(cannot("make", &fresh))?;
             fs::rename(&fresh, &link).map_err(cannot("make", &link))?;
             Ok(link)
         }
@@ -103,11 +101,7 @@ impl Installed {
 ///
 /// # Errors
 /// Existing settings conflict, or the file is unusable; it is then unchanged.
-pub fn install(
-    config: &Path,
-    wanted: DaemonSettings<'_>,
-    flags: &[String],
-) -> anyhow::Result<Installed> {
+pub fn install(config: &Path, wanted: DaemonSettings<'_>, flags: &[String]) -> anyhow::Result<Installed> {
     let file = File::open(config)?;
     let note = Note::of(&file.path);
     let mut json = file.json.clone().unwrap_or_default();
@@ -162,11 +156,7 @@ pub fn install(
 }
 
 /// Refuses to take the place of a runtime that is not weft's.
-fn refuse_displacing(
-    config: &Map<String, Value>,
-    wanted: DaemonSettings<'_>,
-    path: &Path,
-) -> anyhow::Result<()> {
+fn refuse_displacing(config: &Map<String, Value>, wanted: DaemonSettings<'_>, path: &Path) -> anyhow::Result<()> {
     let path = path.display();
     ensure!(
         !has_foreign_runtime(config),
@@ -204,15 +194,12 @@ fn default_of(config: &Map<String, Value>) -> Option<&str> {
 
 /// The default runtime before ours, according to the latest copy of the configuration that has another or none.
 fn former_default(now: &Map<String, Value>, path: &Path) -> Option<String> {
-    let mut copies = [File::open(&beside(path, BACKUP)).ok(), original::load(path)]
-        .into_iter()
-        .filter_map(|copy| copy?.json);
+    let mut copies =
+        [File::open(&beside(path, BACKUP)).ok(), original::load(path)].into_iter().filter_map(|copy| copy?.json);
     let copy = copies.find(|copy| default_of(copy) != Some(RUNTIME))?;
     let former = default_of(&copy)?;
     // dockerd does not start with a default that it does not know. A name with dots is a shim's, and needs no entry.
-    let is_listed = now
-        .get(RUNTIMES)
-        .is_some_and(|all| all.get(former).is_some());
+    let is_listed = now.get(RUNTIMES).is_some_and(|all| all.get(former).is_some());
     (is_listed || is_runc(former) || former.contains('.')).then(|| former.to_owned())
 }
 
@@ -248,10 +235,7 @@ impl Undo {
                     None => wanted.remove(DEFAULT),
                 };
             }
-            let unnoted = Resolver {
-                searched: Vec::new(),
-                ..resolver.clone()
-            };
+            let unnoted = Resolver { searched: Vec::new(), ..resolver.clone() };
             resolver::remove(wanted, note.added.as_ref().unwrap_or(&unnoted));
         }
         Ok(Self { file, note, wanted })
@@ -336,11 +320,7 @@ const RUNTIMES: &str = "runtimes";
 const PATH: &str = "path";
 const DEFAULT: &str = "default-runtime";
 /// Our settings that dockerd does not take from both file and command line, and which option of ours asks for them.
-const ALSO_FLAGS: [(&str, &str); 3] = [
-    (DEFAULT, DEFAULT),
-    (resolver::SERVERS, "dns"),
-    (resolver::SEARCHED, "dns"),
-];
+const ALSO_FLAGS: [(&str, &str); 3] = [(DEFAULT, DEFAULT), (resolver::SERVERS, "dns"), (resolver::SEARCHED, "dns")];
 /// The runtime dockerd has without any setting.
 const DOCKERS_OWN: &str = "runc";
 
@@ -366,11 +346,7 @@ mod tests {
     const RUNC: &str = "/usr/local/bin/weft-runc";
 
     fn runtime(default: bool) -> DaemonSettings<'static> {
-        DaemonSettings {
-            runtime: Path::new(RUNC),
-            default,
-            resolver: None,
-        }
+        DaemonSettings { runtime: Path::new(RUNC), default, resolver: None }
     }
 
     fn install(path: &Path, wanted: DaemonSettings<'_>) -> anyhow::Result<Setup> {
@@ -416,8 +392,7 @@ mod tests {
         let path = dir.path().join("docker/daemon.json");
         assert_eq!(undo(&path, &ours()).unwrap(), Setup::Unchanged);
         assert_eq!(install(&path, runtime(true)).unwrap(), Setup::Written(None));
-        let expected =
-            json!({ "runtimes": { "weft": { "path": RUNC } }, "default-runtime": "weft" });
+        let expected = json!({ "runtimes": { "weft": { "path": RUNC } }, "default-runtime": "weft" });
         assert_eq!(read(&path), expected);
         assert_eq!(undo(&path, &ours()).unwrap(), Setup::Removed);
         assert!(!path.exists());
@@ -427,14 +402,8 @@ mod tests {
     fn a_dockerd_that_runs_is_told_what_to_forget() {
         let nvidia = json!({ "nvidia": { "path": "n" } });
         for (before, after) in [
-            (
-                json!({ "runtimes": nvidia }),
-                json!({ "runtimes": nvidia, "default-runtime": "runc" }),
-            ),
-            (
-                json!({ "debug": true }),
-                json!({ "debug": true, "runtimes": {}, "default-runtime": "runc" }),
-            ),
+            (json!({ "runtimes": nvidia }), json!({ "runtimes": nvidia, "default-runtime": "runc" })),
+            (json!({ "debug": true }), json!({ "debug": true, "runtimes": {}, "default-runtime": "runc" })),
         ] {
             let (_dir, path) = file(Some(&before.to_string()));
             install(&path, runtime(true)).unwrap();
@@ -447,12 +416,7 @@ mod tests {
             };
             assert_eq!(read(&path), before);
             assert_eq!(fs::read(copy).unwrap(), as_it_was);
-            assert!(
-                !Undo::plan(&path, &ours(), false)
-                    .unwrap()
-                    .write_for_reload()
-                    .unwrap()
-            );
+            assert!(!Undo::plan(&path, &ours(), false).unwrap().write_for_reload().unwrap());
         }
     }
 
@@ -463,20 +427,14 @@ mod tests {
         let undo = Undo::plan(&path, &ours(), true).unwrap();
         undo.write_for_reload().unwrap();
         undo.finish().unwrap();
-        assert_eq!(
-            read(&path),
-            json!({ "runtimes": { "weft": { "path": RUNC } } })
-        );
+        assert_eq!(read(&path), json!({ "runtimes": { "weft": { "path": RUNC } } }));
     }
 
     #[test]
     fn the_resolver_is_added_unless_there_are_others() {
         let (_dir, path) = file(None);
         let resolver = ours();
-        let with_resolver = DaemonSettings {
-            resolver: Some(&resolver),
-            ..runtime(false)
-        };
+        let with_resolver = DaemonSettings { resolver: Some(&resolver), ..runtime(false) };
         install(&path, with_resolver).unwrap();
         assert_eq!(read(&path)["dns"], json!(["169.254.67.83"]));
         let searched = json!(["weft.local", "corp.example"]);
@@ -491,24 +449,15 @@ mod tests {
     #[test]
     fn an_empty_file_is_one_without_settings() {
         let (_dir, path) = file(Some("\n"));
-        assert!(matches!(
-            install(&path, runtime(false)).unwrap(),
-            Setup::Written(Some(_))
-        ));
-        assert_eq!(
-            read(&path),
-            json!({ "runtimes": { "weft": { "path": RUNC } } })
-        );
+        assert!(matches!(install(&path, runtime(false)).unwrap(), Setup::Written(Some(_))));
+        assert_eq!(read(&path), json!({ "runtimes": { "weft": { "path": RUNC } } }));
     }
 
     #[test]
     fn what_cannot_be_read_is_not_written() {
         let (_dir, path) = file(Some("{ \"log-driver\": "));
         let error = install(&path, runtime(false)).unwrap_err();
-        assert!(
-            error.to_string().contains("is not a JSON object"),
-            "{error}"
-        );
+        assert!(error.to_string().contains("is not a JSON object"), "{error}");
         assert_eq!(fs::read_to_string(&path).unwrap(), "{ \"log-driver\": ");
     }
 
@@ -526,10 +475,7 @@ mod tests {
     fn a_setting_that_dockerd_has_as_a_flag_is_refused_and_the_runtime_is_not() {
         let (_dir, path) = file(Some("{}"));
         let resolver = ours();
-        let everything = DaemonSettings {
-            resolver: Some(&resolver),
-            ..runtime(true)
-        };
+        let everything = DaemonSettings { resolver: Some(&resolver), ..runtime(true) };
         for flag in ["dns", "dns-search", "default-runtime"] {
             let error = super::install(&path, everything, &[flag.to_owned()]).unwrap_err();
             let named = format!("started with --{flag},");
@@ -544,36 +490,21 @@ mod tests {
     fn what_dockerd_does_not_take_is_taken_back() {
         let (dir, path) = file(None);
         let resolver = ours();
-        let with_resolver = DaemonSettings {
-            resolver: Some(&resolver),
-            ..runtime(true)
-        };
+        let with_resolver = DaemonSettings { resolver: Some(&resolver), ..runtime(true) };
         let files = || fs::read_dir(dir.path()).unwrap().count();
-        super::install(&path, with_resolver, &[])
-            .unwrap()
-            .give_up()
-            .unwrap();
+        super::install(&path, with_resolver, &[]).unwrap().give_up().unwrap();
         assert_eq!(files(), 0);
         let before = "{ \"debug\": true }";
         fs::write(&path, before).unwrap();
-        super::install(&path, with_resolver, &[])
-            .unwrap()
-            .give_up()
-            .unwrap();
+        super::install(&path, with_resolver, &[]).unwrap().give_up().unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), before);
     }
 
     #[test]
     fn the_hosts_servers_go_with_ours_though_it_has_others_by_then() {
         let (_dir, path) = file(Some(r#"{ "debug": true }"#));
-        let then = Resolver {
-            others: vec![[192, 0, 2, 53].into()],
-            ..ours()
-        };
-        let with_resolver = DaemonSettings {
-            resolver: Some(&then),
-            ..runtime(false)
-        };
+        let then = Resolver { others: vec![[192, 0, 2, 53].into()], ..ours() };
+        let with_resolver = DaemonSettings { resolver: Some(&then), ..runtime(false) };
         install(&path, with_resolver).unwrap();
         let plan = Undo::plan(&path, &ours(), false).unwrap();
         assert_eq!(plan.other_servers(), Some(Vec::new()));
@@ -596,10 +527,7 @@ mod tests {
         fs::write(&program, "").unwrap();
         let first = link(&program).unwrap();
         assert_eq!(first, dir.path().join("weft-runc"));
-        assert_eq!(
-            fs::canonicalize(&first).unwrap(),
-            fs::canonicalize(&program).unwrap()
-        );
+        assert_eq!(fs::canonicalize(&first).unwrap(), fs::canonicalize(&program).unwrap());
         assert_eq!(link(&program).unwrap(), first);
         fs::remove_file(&first).unwrap();
         symlink("/nonexistent", &first).unwrap();
@@ -613,14 +541,8 @@ mod tests {
     #[test]
     fn another_runtime_is_not_displaced() {
         for (before, named) in [
-            (
-                json!({ "default-runtime": "runsc", "runtimes": { "runsc": { "path": "r" } } }),
-                "runsc",
-            ),
-            (
-                json!({ "runtimes": { "weft": { "path": "/opt/wrapper" } } }),
-                "another program",
-            ),
+            (json!({ "default-runtime": "runsc", "runtimes": { "runsc": { "path": "r" } } }), "runsc"),
+            (json!({ "runtimes": { "weft": { "path": "/opt/wrapper" } } }), "another program"),
         ] {
             let (_dir, path) = file(Some(&before.to_string()));
             let error = install(&path, runtime(true)).unwrap_err().to_string();
@@ -633,33 +555,21 @@ mod tests {
     #[test]
     fn undo_restores_the_file_to_the_byte_after_any_number_of_setups() {
         let resolver = ours();
-        let with_resolver = DaemonSettings {
-            resolver: Some(&resolver),
-            ..runtime(false)
-        };
-        for before in [
-            "{}",
-            "",
-            r#"{"z": 1, "default-runtime": "runc", "dns": [], "runtimes": {}}"#,
-        ] {
+        let with_resolver = DaemonSettings { resolver: Some(&resolver), ..runtime(false) };
+        for before in ["{}", "", r#"{"z": 1, "default-runtime": "runc", "dns": [], "runtimes": {}}"#] {
             let (dir, path) = file(Some(before));
             for wanted in [runtime(false), runtime(true), with_resolver] {
                 install(&path, wanted).unwrap();
             }
             undo(&path, &ours()).unwrap();
             assert_eq!(fs::read_to_string(&path).unwrap(), before);
-            assert_eq!(
-                fs::read_dir(dir.path()).unwrap().count(),
-                2,
-                "it and its backup"
-            );
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "it and its backup");
         }
     }
 
     #[test]
     fn a_default_that_an_earlier_release_displaced_comes_back() {
-        let before =
-            json!({ "default-runtime": "runsc", "runtimes": { "runsc": { "path": "r" } } });
+        let before = json!({ "default-runtime": "runsc", "runtimes": { "runsc": { "path": "r" } } });
         let mut now = before.clone();
         now["default-runtime"] = json!("weft");
         now["runtimes"]["weft"] = json!({ "path": RUNC });
@@ -677,10 +587,7 @@ mod tests {
         });
         let (_dir, path) = file(Some(&before.to_string()));
         let resolver = ours();
-        let with_resolver = DaemonSettings {
-            resolver: Some(&resolver),
-            ..runtime(false)
-        };
+        let with_resolver = DaemonSettings { resolver: Some(&resolver), ..runtime(false) };
         install(&path, with_resolver).unwrap();
         for key in ["runtimes", "dns"] {
             assert_eq!(read(&path)[key], before[key]);

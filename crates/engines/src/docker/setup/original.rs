@@ -14,9 +14,7 @@ const SUFFIX: &str = ".weft-original";
 
 /// The original of a configuration; none if there was no file, or setup ran in a release that kept none.
 pub(super) fn load(config: &Path) -> Option<File> {
-    File::open(&beside(config, SUFFIX))
-        .ok()
-        .filter(|original| original.json.is_some())
+    File::open(&beside(config, SUFFIX)).ok().filter(|original| original.json.is_some())
 }
 
 /// Keeps a configuration, as it was when it was opened, as the original.
@@ -35,15 +33,10 @@ pub(super) fn remove(config: &Path) -> anyhow::Result<()> {
 
 /// Whether two configurations mean the same: an empty list is as good as none.
 pub(super) fn is_equivalent(one: &Map<String, Value>, other: &Map<String, Value>) -> bool {
-    let is_empty = |value: &Value| {
-        value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty)
-    };
+    let is_empty =
+        |value: &Value| value.as_array().is_some_and(Vec::is_empty) || value.as_object().is_some_and(Map::is_empty);
     let is_within = |part: &Map<String, Value>, whole: &Map<String, Value>| {
-        part.iter().all(|(key, value)| {
-            whole
-                .get(key)
-                .map_or_else(|| is_empty(value), |found| found == value)
-        })
+        part.iter().all(|(key, value)| whole.get(key).map_or_else(|| is_empty(value), |found| found == value))
     };
     is_within(one, other) && is_within(other, one)
 }

@@ -36,17 +36,11 @@ pub fn servers_of_host() -> Vec<Ipv4Addr> {
     let files = [RESOLV_CONF, "/run/systemd/resolve/resolv.conf"];
     let servers = |file| {
         let text = resolv_conf::read(Path::new(file));
-        let servers =
-            name_servers(&text).filter_map(|rest| rest.split_whitespace().next()?.parse().ok());
-        let reached =
-            servers.filter(|addr: &Ipv4Addr| !addr.is_loopback() && !addr.is_unspecified());
+        let servers = name_servers(&text).filter_map(|rest| rest.split_whitespace().next()?.parse().ok());
+        let reached = servers.filter(|addr: &Ipv4Addr| !addr.is_loopback() && !addr.is_unspecified());
         reached.take(MOST - 1).collect::<Vec<_>>()
     };
-    files
-        .into_iter()
-        .map(servers)
-        .find(|servers| !servers.is_empty())
-        .unwrap_or_default()
+    files.into_iter().map(servers).find(|servers| !servers.is_empty()).unwrap_or_default()
 }
 
 /// The domains that this host searches beside weft's, as containers get them.
@@ -58,18 +52,12 @@ fn domains_beside(ours: &str, resolv_conf: &str) -> Vec<String> {
     let plain = |domain: &str| domain.trim_end_matches('.').to_owned();
     let found = search_domains(resolv_conf).into_iter().map(plain);
     // A dot alone stands for none.
-    found
-        .filter(|domain| !domain.is_empty() && *domain != plain(ours))
-        .collect()
+    found.filter(|domain| !domain.is_empty() && *domain != plain(ours)).collect()
 }
 
 /// Adds the resolver in the place of what was added before; what that is now. None if there is another already, and
 /// nothing was changed.
-pub(super) fn add(
-    config: &mut Map<String, Value>,
-    resolver: &Resolver,
-    before: Option<&Resolver>,
-) -> Option<Resolver> {
+pub(super) fn add(config: &mut Map<String, Value>, resolver: &Resolver, before: Option<&Resolver>) -> Option<Resolver> {
     let servers = list(config, SERVERS);
     let mut known = [Some(resolver), before].into_iter().flatten();
     if !servers.is_empty() && !known.any(|known| begins_with(&servers, known)) {
@@ -125,10 +113,7 @@ impl Resolver {
     }
 
     fn names(&self, server: &str) -> bool {
-        [&self.address]
-            .into_iter()
-            .chain(&self.others)
-            .any(|known| known.to_string() == server)
+        [&self.address].into_iter().chain(&self.others).any(|known| known.to_string() == server)
     }
 }
 
@@ -138,12 +123,7 @@ fn begins_with(servers: &[String], resolver: &Resolver) -> bool {
 
 fn list(config: &Map<String, Value>, key: &str) -> Vec<String> {
     let values = config.get(key).and_then(Value::as_array);
-    values
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect()
+    values.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 /// Sets a list; an empty one goes.
@@ -224,11 +204,8 @@ mod tests {
         let first = add(&mut config, &ours(), None).unwrap();
         let searched = |config: &Map<String, Value>| config["dns-search"].clone();
         assert_eq!(searched(&config), json!(["weft.local", "host.example"]));
-        let moved = Resolver {
-            others: vec![[198, 51, 100, 1].into()],
-            searched: vec!["new.example".to_owned()],
-            ..ours()
-        };
+        let moved =
+            Resolver { others: vec![[198, 51, 100, 1].into()], searched: vec!["new.example".to_owned()], ..ours() };
         let second = add(&mut config, &moved, Some(&first)).unwrap();
         assert_eq!(searched(&config), json!(["weft.local", "new.example"]));
         assert_eq!(config["dns"], json!(["169.254.67.83", "198.51.100.1"]));
@@ -239,10 +216,7 @@ mod tests {
     #[test]
     fn the_hosts_domains_are_read_without_ours_and_without_the_root() {
         let text = "search weft.local. a.example b.example. .\nnameserver 192.0.2.1\n";
-        assert_eq!(
-            domains_beside("weft.local.", text),
-            ["a.example", "b.example"]
-        );
+        assert_eq!(domains_beside("weft.local.", text), ["a.example", "b.example"]);
     }
 
     #[test]

@@ -45,11 +45,7 @@ pub fn leave(place: &Path, program: &Path) -> anyhow::Result<()> {
 /// It cannot be deleted.
 pub fn unlink(place: &Path, program: &Path) -> anyhow::Result<()> {
     let is_link = fs::symlink_metadata(place).is_ok_and(|found| found.is_symlink());
-    if is_link && leads_to(place, program) {
-        fs::remove_file(place).map_err(cannot("delete", place))
-    } else {
-        Ok(())
-    }
+    if is_link && leads_to(place, program) { fs::remove_file(place).map_err(cannot("delete", place)) } else { Ok(()) }
 }
 
 /// Whether a file is the script, with which containers start without this program.
@@ -130,8 +126,7 @@ mod tests {
     #[test]
     fn the_script_is_where_dockerd_looks_and_another_program_stays() {
         let dir = tempfile::TempDir::new().unwrap();
-        let [program, config, other] =
-            ["weft", "daemon.json", "other-runc"].map(|name| dir.path().join(name));
+        let [program, config, other] = ["weft", "daemon.json", "other-runc"].map(|name| dir.path().join(name));
         fs::write(&program, "").unwrap();
         let named = json!({ "runtimes": { "weft": { "path": other } } });
         fs::write(&config, named.to_string()).unwrap();

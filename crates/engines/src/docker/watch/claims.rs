@@ -25,12 +25,7 @@ pub(super) async fn reconcile(
     };
     let registered: BTreeSet<(ContainerId, Claim)> = own_names(report)
         .filter(|record| record.container.as_str().starts_with(HOLDER_PREFIX))
-        .filter_map(|record| {
-            Some((
-                record.container.clone(),
-                Claim::parse(&record.name, domain)?,
-            ))
-        })
+        .filter_map(|record| Some((record.container.clone(), Claim::parse(&record.name, domain)?)))
         .collect();
     let mut wanted = BTreeSet::new();
     for container in seen {

@@ -35,10 +35,7 @@ pub async fn start_given_up(router: Client, network: &str) {
 
 /// Whether the router is there and gives out addresses.
 async fn is_ready(router: &Client) -> bool {
-    router
-        .status()
-        .await
-        .is_ok_and(|report| report.ipam.is_none_or(|ipam| !ipam.fenced))
+    router.status().await.is_ok_and(|report| report.ipam.is_none_or(|ipam| !ipam.fenced))
 }
 
 async fn retry(tries: &mut Tries, network: &str) -> Result<(), DockerError> {
@@ -49,11 +46,7 @@ async fn retry(tries: &mut Tries, network: &str) -> Result<(), DockerError> {
     start(&docker, tries, network).await
 }
 
-pub(super) async fn start(
-    docker: &Docker,
-    tries: &mut Tries,
-    network: &str,
-) -> Result<(), DockerError> {
+pub(super) async fn start(docker: &Docker, tries: &mut Tries, network: &str) -> Result<(), DockerError> {
     let given_up = docker.given_up(network).await?;
     tries.retain(|id, _| given_up.iter().any(|(other, _)| other == id));
     for (id, name) in given_up {

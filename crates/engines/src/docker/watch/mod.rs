@@ -53,11 +53,7 @@ pub async fn watch(router: Client) {
             info!(why, "Docker's containers are not watched for now");
             last_logged = why;
         }
-        wait = if begin.elapsed() > RETRY.1 {
-            RETRY.0
-        } else {
-            (wait * 2).min(RETRY.1)
-        };
+        wait = if begin.elapsed() > RETRY.1 { RETRY.0 } else { (wait * 2).min(RETRY.1) };
         sleep(wait).await;
     }
 }
@@ -95,12 +91,7 @@ struct Watch {
 
 impl Watch {
     fn new(router: Client) -> Self {
-        Self {
-            router,
-            naming: Naming::default(),
-            suspects: BTreeMap::new(),
-            news: Arc::default(),
-        }
+        Self { router, naming: Naming::default(), suspects: BTreeMap::new(), news: Arc::default() }
     }
 
     async fn until_docker_ends(&mut self) -> anyhow::Error {
@@ -160,10 +151,7 @@ impl Watch {
                 Err(error) => {
                     let why = error.to_string();
                     if why != last_logged {
-                        debug!(
-                            why,
-                            "Docker's containers cannot be compared with the router's records"
-                        );
+                        debug!(why, "Docker's containers cannot be compared with the router's records");
                         last_logged = why;
                     }
                     self.suspects.clear();
@@ -193,9 +181,7 @@ impl Watch {
             names.learn_former(std::mem::take(&mut news.renamed));
             names.signals.clone_from(&news.signals);
         }
-        names
-            .follow(&self.router, docker, &report, &seen, &ends, &attached)
-            .await?;
+        names.follow(&self.router, docker, &report, &seen, &ends, &attached).await?;
         self.settle(docker, &report, &seen, &attached, &ended).await
     }
 
@@ -219,10 +205,7 @@ impl Watch {
         ended: &BTreeSet<ContainerId>,
     ) -> anyhow::Result<()> {
         let known: BTreeMap<_, _> = seen.iter().map(|c| (&c.id, c.running)).collect();
-        let named: BTreeSet<_> = own_names(report)
-            .map(|name| &name.container)
-            .filter(|id| is_dockers(id))
-            .collect();
+        let named: BTreeSet<_> = own_names(report).map(|name| &name.container).filter(|id| is_dockers(id)).collect();
         let mut held = held(report);
         held.retain(|id, _| is_dockers(id));
         let mut suspects = BTreeMap::new();
@@ -236,19 +219,8 @@ impl Watch {
                 (None, _) => Leftover::Gone,
             };
             // One that starts again has its interface registered before that is there.
-            let is_its = |addr: &IpAddr| {
-                held.get(id)
-                    .into_iter()
-                    .flatten()
-                    .any(|c| c.addr() == *addr)
-            };
-            let is_bound = || {
-                report
-                    .router
-                    .macs
-                    .iter()
-                    .any(|mac| mac.addresses.iter().any(is_its))
-            };
+            let is_its = |addr: &IpAddr| held.get(id).into_iter().flatten().any(|c| c.addr() == *addr);
+            let is_bound = || report.router.macs.iter().any(|mac| mac.addresses.iter().any(is_its));
             let since = self.suspects.get(id).copied().unwrap_or_else(Instant::now);
             if since.elapsed() < SETTLE_DELAY && (!ended.contains(id) || is_bound()) {
                 suspects.insert(id.clone(), since);
@@ -260,12 +232,7 @@ impl Watch {
         Ok(())
     }
 
-    async fn make_good(
-        &self,
-        docker: &Docker,
-        id: &ContainerId,
-        amiss: Leftover<'_>,
-    ) -> anyhow::Result<()> {
+    async fn make_good(&self, docker: &Docker, id: &ContainerId, amiss: Leftover<'_>) -> anyhow::Result<()> {
         let container = id.short();
         match amiss {
             Leftover::Loose(cidrs) => match attach_again(&self.router, docker, id, cidrs).await {
@@ -275,18 +242,12 @@ impl Watch {
                 }
             },
             Leftover::Named => {
-                info!(
-                    container,
-                    "the container has stopped: its names are removed until it starts again"
-                );
+                info!(container, "the container has stopped: its names are removed until it starts again");
                 let all = SuspendNames::default();
                 unless_refused(self.router.suspend_names(id, &all).await)?;
             }
             Leftover::Gone => {
-                info!(
-                    container,
-                    "the container was removed: its addresses and names are freed"
-                );
+                info!(container, "the container was removed: its addresses and names are freed");
                 unless_refused(remove_names(&self.router, id, None, None).await.map(drop))?;
                 self.router.free_all(id).await?;
             }

@@ -16,9 +16,7 @@ use crate::DockerNames;
 use crate::attach::names::{of_container, primary};
 use crate::calls::{add_name, own_names, remove_names};
 use crate::docker::driver::host_end;
-use crate::docker_client::{
-    Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer, names_holder,
-};
+use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer, names_holder};
 
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
@@ -34,11 +32,7 @@ struct Record {
 
 impl Record {
     fn new(name: &str, holder: &ContainerId, addr: IpAddr) -> Self {
-        Self {
-            name: name.to_owned(),
-            holder: holder.clone(),
-            addr,
-        }
+        Self { name: name.to_owned(), holder: holder.clone(), addr }
     }
 }
 
@@ -83,22 +77,13 @@ impl Naming {
         // First, since Docker is slow to describe a container that is starting.
         claims::reconcile(router, report, seen, &self.called).await?;
         let is_attached = |c: &ListedContainer| attached.contains(c.id.as_str());
-        self.learn(docker, seen, |c| {
-            is_attached(c) || ours(c, ends).next().is_some()
-        })
-        .await?;
+        self.learn(docker, seen, |c| is_attached(c) || ours(c, ends).next().is_some()).await?;
         self.label(router, report, ends, attached).await;
         let Some(dns) = &report.dns else {
             return Ok(());
         };
-        let attached: BTreeSet<&ContainerId> = self
-            .called
-            .keys()
-            .filter(|c| is_attached(c))
-            .map(|c| &c.id)
-            .collect();
-        let is_ours =
-            |id: &ContainerId| id.as_str().starts_with(ENDPOINT_PREFIX) || attached.contains(id);
+        let attached: BTreeSet<&ContainerId> = self.called.keys().filter(|c| is_attached(c)).map(|c| &c.id).collect();
+        let is_ours = |id: &ContainerId| id.as_str().starts_with(ENDPOINT_PREFIX) || attached.contains(id);
         let registered = registered(report, is_ours);
         let mut wanted = BTreeSet::new();
         let mut now = BTreeMap::new();
@@ -115,28 +100,19 @@ impl Naming {
                 let before = self.before.get(&container.id).cloned();
                 // When we first see it, it lacks those of Docker's names on purpose, unless it was renamed.
                 let is_renamed = self.former.contains_key(&container.id);
-                let has =
-                    |name: &&String| !is_renamed || held().any(|record| record.name == **name);
-                let mut before =
-                    before.unwrap_or_else(|| names.iter().filter(has).cloned().collect());
+                let has = |name: &&String| !is_renamed || held().any(|record| record.name == **name);
+                let mut before = before.unwrap_or_else(|| names.iter().filter(has).cloned().collect());
                 for name in self.former.get(&container.id).into_iter().flatten() {
                     let name = name.clone();
-                    let former = DockerNames {
-                        name,
-                        ..DockerNames::default()
-                    };
+                    let former = DockerNames { name, ..DockerNames::default() };
                     before.extend(of_container(&former, &dns.domain));
                 }
                 wanted.extend(renamed(held(), &before, &names));
                 now.insert(container.id.clone(), names);
             }
         }
-        let first = self
-            .called
-            .values()
-            .filter_map(|called| primary(called, &dns.domain));
-        self.correct(router, &wanted, &registered, &first.collect())
-            .await?;
+        let first = self.called.values().filter_map(|called| primary(called, &dns.domain));
+        self.correct(router, &wanted, &registered, &first.collect()).await?;
         self.before = now;
         // One that has stopped gets its names back, and then this counts.
         self.former.retain(|id, _| {
@@ -148,13 +124,7 @@ impl Naming {
 
     /// Sends the router any labels it lacks, without which every policy isolates a container, and any changes in
     /// health.
-    async fn label(
-        &mut self,
-        router: &Client,
-        report: &Report,
-        ends: &BTreeSet<String>,
-        attached: &BTreeSet<String>,
-    ) {
+    async fn label(&mut self, router: &Client, report: &Report, ends: &BTreeSet<String>, attached: &BTreeSet<String>) {
         let mut published = BTreeMap::new();
         for (seen, called) in &self.called {
             let endpoint = |endpoint: &Endpoint| {
@@ -165,13 +135,8 @@ impl Naming {
             let interfaces = seen.endpoints.iter().map(endpoint).chain([itself]);
             let mut labels = Cow::Borrowed(&called.labels);
             let stop = self.stop_signals.get(&seen.id).copied().unwrap_or(SIGTERM);
-            if [stop, SIGKILL]
-                .into_iter()
-                .any(|signal| self.signals.contains(&(seen.id.clone(), signal)))
-            {
-                labels
-                    .to_mut()
-                    .insert(HEALTH_LABEL.to_owned(), STOPPING.to_owned());
+            if [stop, SIGKILL].into_iter().any(|signal| self.signals.contains(&(seen.id.clone(), signal))) {
+                labels.to_mut().insert(HEALTH_LABEL.to_owned(), STOPPING.to_owned());
             }
             for (id, is_ours) in interfaces {
                 let health = labels.get(HEALTH_LABEL).filter(|_| is_ours);
@@ -205,8 +170,7 @@ impl Naming {
                 Some(names) => names,
                 None => match docker.inspect(container.id.as_str()).await {
                     Ok(found) => {
-                        self.stop_signals
-                            .extend(found.stop_signal.map(|signal| (found.id, signal)));
+                        self.stop_signals.extend(found.stop_signal.map(|signal| (found.id, signal)));
                         found.names
                     }
                     // It ended meanwhile.
@@ -216,8 +180,7 @@ impl Naming {
             };
             called.insert(container.clone(), names);
         }
-        self.stop_signals
-            .retain(|id, _| called.keys().any(|container| container.id == *id));
+        self.stop_signals.retain(|id, _| called.keys().any(|container| container.id == *id));
         self.called = called;
         Ok(())
     }
@@ -232,8 +195,7 @@ impl Naming {
         for gone in registered.difference(wanted) {
             remove_names(router, &gone.holder, Some(&gone.name), Some(gone.addr)).await?;
         }
-        self.refused
-            .retain(|name| wanted.iter().any(|record| record.name == *name));
+        self.refused.retain(|name| wanted.iter().any(|record| record.name == *name));
         let mut missing = Vec::from_iter(wanted.difference(registered));
         missing.sort_by_key(|record| !primary.contains(&record.name));
         for new in missing {
@@ -270,11 +232,7 @@ fn ours<'a>(
 
 /// The names of an attached container whose Docker names changed from `before` to `now`. One with none of its Docker
 /// names was named by hand and is left unchanged.
-fn renamed<'a>(
-    held: impl Iterator<Item = &'a Record>,
-    before: &[String],
-    now: &[String],
-) -> BTreeSet<Record> {
+fn renamed<'a>(held: impl Iterator<Item = &'a Record>, before: &[String], now: &[String]) -> BTreeSet<Record> {
     let mut records: BTreeSet<Record> = held.cloned().collect();
     let of_docker = records.iter().filter(|r| before.contains(&r.name));
     let owners: BTreeSet<_> = of_docker.map(|r| (r.holder.clone(), r.addr)).collect();
@@ -290,12 +248,6 @@ fn renamed<'a>(
 fn registered(report: &Report, ids: impl Fn(&ContainerId) -> bool) -> BTreeSet<Record> {
     own_names(report)
         .filter(|name| ids(&name.container))
-        .map(|name| {
-            Record::new(
-                name.name.trim_end_matches('.'),
-                &name.container,
-                name.address,
-            )
-        })
+        .map(|name| Record::new(name.name.trim_end_matches('.'), &name.container, name.address))
         .collect()
 }

@@ -57,9 +57,7 @@ fn as_before(kept: &Attachments, held: &[Cidr]) -> Vec<(Vec<AddressSpec>, Attach
     ways.insert(0, (rest, plain));
     ways.retain(|(addresses, _)| !addresses.is_empty());
     let exact = |addresses: Vec<Cidr>| addresses.into_iter().map(AddressSpec::Exact).collect();
-    ways.into_iter()
-        .map(|(addresses, options)| (exact(addresses), options))
-        .collect()
+    ways.into_iter().map(|(addresses, options)| (exact(addresses), options)).collect()
 }
 
 /// How long the address of a container that is attached again may take; it is its own already.

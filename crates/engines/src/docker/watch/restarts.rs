@@ -72,10 +72,7 @@ async fn follow(router: &Client, docker: &Docker, id: &ContainerId) -> anyhow::R
     drop(lock);
     if !held.is_empty() {
         attach_again(router, docker, id, &held).await?;
-        info!(
-            container = id.short(),
-            "the container has started: it is attached"
-        );
+        info!(container = id.short(), "the container has started: it is attached");
     }
     Ok(())
 }

@@ -64,12 +64,7 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
         docker.put(WEB, "store", true, "10.32.0.7");
         watch.reconcile(&api).await.unwrap();
         let names: BTreeSet<_> = router.names().into_iter().map(|(name, _)| name).collect();
-        assert_eq!(
-            names,
-            ["store.weft.local", "www.weft.local"]
-                .map(str::to_owned)
-                .into()
-        );
+        assert_eq!(names, ["store.weft.local", "www.weft.local"].map(str::to_owned).into());
         docker.put(WEB, "store", false, "");
         watch.reconcile(&api).await.unwrap();
         assert_eq!(router.names(), []);
@@ -84,8 +79,7 @@ fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
         let api = docker.open().await;
         let put = |running, address| {
             docker.put(DB, "shop-db-1", running, address);
-            let labels =
-                json!({ "com.docker.compose.project": "shop", "com.docker.compose.service": "db" });
+            let labels = json!({ "com.docker.compose.project": "shop", "com.docker.compose.service": "db" });
             let mut contents = docker.contents();
             let container = contents.containers.get_mut(DB).unwrap();
             container["Config"]["Labels"] = labels.clone();
@@ -93,20 +87,14 @@ fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
         };
         let mut names = async || {
             reconcile_twice(&mut watch, &api).await;
-            let names = router
-                .names()
-                .into_iter()
-                .map(|(name, _)| name.replace(".weft.local", ""));
+            let names = router.names().into_iter().map(|(name, _)| name.replace(".weft.local", ""));
             Vec::from_iter(names.collect::<BTreeSet<_>>()).join(" ")
         };
         put(false, "");
         assert_eq!(names().await, "shop.db._compose");
         put(true, "10.32.0.7");
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
-        assert_eq!(
-            names().await,
-            "db db.shop shop-db-1 shop.db._compose shop.www._compose www www.shop"
-        );
+        assert_eq!(names().await, "db db.shop shop-db-1 shop.db._compose shop.www._compose www www.shop");
         put(false, "");
         assert_eq!(names().await, "shop.db._compose shop.www._compose");
         docker.remove(DB);
@@ -149,22 +137,10 @@ fn what_a_container_had_that_is_gone_is_taken_back_at_the_second_look() {
             container: id(holder),
             addr: [10, 32, 0, last].into(),
         };
-        for (holder, address) in [
-            (WEB, "10.32.0.1/16"),
-            (DB, "10.32.0.2/16"),
-            ("pid-7-7", "10.32.0.3/16"),
-        ] {
-            router
-                .client
-                .claim(&id(holder), cidr(address))
-                .await
-                .unwrap();
+        for (holder, address) in [(WEB, "10.32.0.1/16"), (DB, "10.32.0.2/16"), ("pid-7-7", "10.32.0.3/16")] {
+            router.client.claim(&id(holder), cidr(address)).await.unwrap();
         }
-        for record in [
-            name("web", WEB, 1),
-            name("db", DB, 2),
-            name("p", "pid-7-7", 3),
-        ] {
+        for record in [name("web", WEB, 1), name("db", DB, 2), name("p", "pid-7-7", 3)] {
             router.client.add_name(&record).await.unwrap();
         }
         docker.remove(DB);
@@ -184,11 +160,7 @@ fn a_container_that_docker_does_not_know_but_has_an_interface_is_somebody_elses(
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
         let mut watch = Watch::new(router.client.clone());
-        router
-            .client
-            .claim(&id(WEB), cidr("10.32.0.1/16"))
-            .await
-            .unwrap();
+        router.client.claim(&id(WEB), cidr("10.32.0.1/16")).await.unwrap();
         interface("weftpl0", WEB).await;
         let api = docker.open().await;
         reconcile_twice(&mut watch, &api).await;
@@ -217,12 +189,9 @@ fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
             };
             for (running, names) in [(true, 2), (false, 0), (true, 2)] {
                 docker.put(WEB, "web", running, if running { "10.32.0.7" } else { "" });
-                let event =
-                    json!({ "Type": "container", "Action": "rename", "Actor": { "ID": WEB } });
+                let event = json!({ "Type": "container", "Action": "rename", "Actor": { "ID": WEB } });
                 sender.send(format!("{event}\n").into()).await.unwrap();
-                timeout(Duration::from_secs(10), named(names))
-                    .await
-                    .unwrap();
+                timeout(Duration::from_secs(10), named(names)).await.unwrap();
             }
             drop(sender);
         };
@@ -237,11 +206,8 @@ fn names_of_a_container_that_ended_go_at_once_unless_it_starts_again() {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
         let mut watch = Watch::new(router.client.clone());
         for (holder, last) in [(WEB, 1), (DB, 2)] {
-            let name = AddName {
-                name: format!("c{last}.weft.local"),
-                container: id(holder),
-                addr: [10, 32, 0, last].into(),
-            };
+            let name =
+                AddName { name: format!("c{last}.weft.local"), container: id(holder), addr: [10, 32, 0, last].into() };
             router.client.add_name(&name).await.unwrap();
         }
         // Docker's list may lag behind: both seem to run.
@@ -252,11 +218,7 @@ fn names_of_a_container_that_ended_go_at_once_unless_it_starts_again() {
             let ended = (id(WEB), Instant::now());
             watch.news.lock().unwrap().ended.extend([ended]);
             watch.reconcile(&api).await.unwrap();
-            router
-                .names()
-                .into_iter()
-                .map(|(name, _)| name)
-                .collect::<Vec<_>>()
+            router.names().into_iter().map(|(name, _)| name).collect::<Vec<_>>()
         };
         // It starts again, and its interface is just being made.
         let address = cidr("10.32.0.1/16");
@@ -282,19 +244,11 @@ fn an_attached_container_is_called_as_docker_calls_it_unless_somebody_named_it()
         let mut watch = Watch::new(router.client.clone());
         let api = docker.open().await;
         interface("weftpl1", WEB).await;
-        Netlink::new()
-            .unwrap()
-            .rename("other", "one")
-            .await
-            .unwrap();
+        Netlink::new().unwrap().rename("other", "one").await.unwrap();
         interface("weftpl2", DB).await;
         let addr = |last| IpAddr::from([10, 32, 0, last]);
         for (name, holder, last) in [("web", WEB, 1), ("chosen", DB, 2)] {
-            let name = AddName {
-                name: format!("{name}.weft.local"),
-                container: id(holder),
-                addr: addr(last),
-            };
+            let name = AddName { name: format!("{name}.weft.local"), container: id(holder), addr: addr(last) };
             router.client.add_name(&name).await.unwrap();
         }
         let names = || {
@@ -347,14 +301,9 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
             ..AttachOptions::default()
         };
         let address = ["10.50.0.7/16".parse().unwrap()];
-        attach_found(&router.client, &target, &found, &address, &options)
-            .await
-            .unwrap();
+        attach_found(&router.client, &target, &found, &address, &options).await.unwrap();
         let names = [("chosen.weft.local".to_owned(), [10, 50, 0, 7].into())];
-        assert_eq!(
-            (interfaces(&ns).await, router.names()),
-            (vec!["ethwe-blue".to_owned()], names.to_vec())
-        );
+        assert_eq!((interfaces(&ns).await, router.names()), (vec!["ethwe-blue".to_owned()], names.to_vec()));
 
         drop((process, ns, found));
         while !links.list_links(HOST_PREFIX).await.unwrap().is_empty() {
@@ -366,10 +315,7 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
         assert_eq!(router.names(), []);
         let (ns, _process) = run();
         reconcile_twice(&mut watch, &api).await;
-        assert_eq!(
-            (interfaces(&ns).await, router.names()),
-            (vec!["ethwe-blue".to_owned()], names.to_vec())
-        );
+        assert_eq!((interfaces(&ns).await, router.names()), (vec!["ethwe-blue".to_owned()], names.to_vec()));
     });
 }
 
@@ -395,14 +341,10 @@ async fn what_docker_gave_up_because_of_weft_is_started_again() {
     let (api, mut tries) = (docker.open().await, BTreeMap::new());
     docker.contents().refuse_start = true;
     for _ in 0..3 {
-        failed_starts::start(&api, &mut tries, "weft")
-            .await
-            .unwrap();
+        failed_starts::start(&api, &mut tries, "weft").await.unwrap();
         assert_eq!(docker.contents().started, ["always"], "not again at once");
     }
     docker.contents().refuse_start = false;
-    failed_starts::start(&api, &mut BTreeMap::new(), "weft")
-        .await
-        .unwrap();
+    failed_starts::start(&api, &mut BTreeMap::new(), "weft").await.unwrap();
     assert_eq!(docker.contents().started, ["always", "always"]);
 }

@@ -35,9 +35,7 @@ impl StandIn {
             assert!(stream.read_line(&mut head).await.unwrap() > 0);
         }
         assert!(head.contains("host: docker\r\n"), "{head}");
-        let length = head
-            .lines()
-            .find_map(|l| l.strip_prefix("content-length: "));
+        let length = head.lines().find_map(|l| l.strip_prefix("content-length: "));
         let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
         stream.read_exact(&mut body).await.unwrap();
         // The client hangs up on an answer that is too long.
@@ -48,17 +46,12 @@ impl StandIn {
     }
 
     /// Answers the requests of `call` in turn: its result, and the requests.
-    async fn answer<T>(
-        &self,
-        call: impl Future<Output = T>,
-        answers: &[(u16, &str)],
-    ) -> (T, Vec<String>) {
+    async fn answer<T>(&self, call: impl Future<Output = T>, answers: &[(u16, &str)]) -> (T, Vec<String>) {
         let serve = async {
             let mut requests = Vec::new();
             for (status, body) in answers {
                 let length = body.len();
-                let answer =
-                    format!("HTTP/1.1 {status} \r\nContent-Length: {length}\r\n\r\n{body}");
+                let answer = format!("HTTP/1.1 {status} \r\nContent-Length: {length}\r\n\r\n{body}");
                 requests.push(self.write(&answer).await.1);
             }
             requests
@@ -83,15 +76,7 @@ async fn requests_are_escaped_and_name_no_version_and_answers_may_be_empty() {
         docker.remove_plugin("p").await.unwrap();
         assert!(!docker.is_network_used("n&m").await.unwrap());
     };
-    let answers = [
-        (204, ""),
-        (304, ""),
-        (200, "{}"),
-        (201, ""),
-        (200, ""),
-        (200, ""),
-        (200, "null"),
-    ];
+    let answers = [(204, ""), (304, ""), (200, "{}"), (201, ""), (200, ""), (200, ""), (200, "null")];
     let expected = [
         "POST /containers/a%20b%3F/start",
         "POST /containers/c/stop?t=1",
@@ -120,18 +105,11 @@ async fn the_interfaces_of_containers_that_still_run_are_read() {
     let details = r#"{"Name":"/web","NetworkSettings":{"SandboxKey":"/ns","Networks":{"none":{},
         "n":{"EndpointID":"e","MacAddress":"02:00:00:00:00:01","IPAddress":"10.0.0.2","IPPrefixLen":8,
         "GlobalIPv6Address":"fd00::2","GlobalIPv6PrefixLen":64,"Aliases":null}}}}"#;
-    let answers = [
-        (200, r#"[{"Id":"a"},{"Id":"b"}]"#),
-        (404, ""),
-        (200, details),
-    ];
+    let answers = [(200, r#"[{"Id":"a"},{"Id":"b"}]"#), (404, ""), (200, details)];
     let (found, _) = stand_in.answer(docker.running_endpoints(), &answers).await;
     let [end] = found.unwrap().try_into().unwrap();
     assert_eq!([end.id, end.container, end.sandbox], ["e", "web", "/ns"]);
-    assert_eq!(
-        end.addresses,
-        ["10.0.0.2/8", "fd00::2/64"].map(|cidr| cidr.parse().unwrap())
-    );
+    assert_eq!(end.addresses, ["10.0.0.2/8", "fd00::2/64"].map(|cidr| cidr.parse().unwrap()));
 }
 
 #[tokio::test]
@@ -139,15 +117,8 @@ async fn a_container_moves_to_the_new_network_with_its_settings() {
     let (stand_in, docker) = start();
     let details = r#"{"Name":"/web","NetworkSettings":{"Networks":{"n":{"NetworkID":"old",
         "GwPriority":7,"MacAddress":"02:00:00:00:00:07","Aliases":["c","www"],"IPAMConfig":{"IPv4Address":"10.0.0.2"},"Links":["db:db"]}}}}"#;
-    let answers = [
-        (200, r#"[{"Id":"c","State":"exited"}]"#),
-        (200, details),
-        (200, ""),
-        (200, ""),
-    ];
-    let (moved, requests) = stand_in
-        .answer(docker.reconnect("n", "new"), &answers)
-        .await;
+    let answers = [(200, r#"[{"Id":"c","State":"exited"}]"#), (200, details), (200, ""), (200, "")];
+    let (moved, requests) = stand_in.answer(docker.reconnect("n", "new"), &answers).await;
     assert_eq!(moved.unwrap(), ["web"]);
     let leave = json!({ "Container": "c", "Force": true });
     assert_eq!(requests[2], format!("POST /networks/n/disconnect {leave}"));
@@ -167,14 +138,9 @@ async fn errors_say_what_failed_and_why() {
         (200, "", "the answer cannot be read"),
         (200, "<html>", "the answer cannot be read"),
     ] {
-        let (result, _) = stand_in
-            .answer(docker.containers(), &[(status, body)])
-            .await;
+        let (result, _) = stand_in.answer(docker.containers(), &[(status, body)]).await;
         let error = result.unwrap_err().to_string();
-        assert!(
-            error.contains("GET /containers/json ") && error.contains(message),
-            "{error}"
-        );
+        assert!(error.contains("GET /containers/json ") && error.contains(message), "{error}");
     }
 }
 

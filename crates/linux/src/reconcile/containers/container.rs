@@ -50,9 +50,7 @@ impl Port {
         let mut bridges = switches.values().map(|switch| &switch.bridge.name);
         Self {
             index: link.header.index,
-            bridge: bridges
-                .find(|name| group_of(name) == group_at(link))
-                .cloned(),
+            bridge: bridges.find(|name| group_of(name) == group_at(link)).cloned(),
             master: master_of(link),
             allows_big_tcp: allows_big_tcp(link),
             far: peer_namespace_of(link).zip(peer_of(link)),
@@ -183,10 +181,7 @@ impl Container {
     }
 
     pub(super) fn namespace_id(&self) -> Option<i32> {
-        self.port
-            .far
-            .filter(|_| self.is_present())
-            .map(|(id, _)| id)
+        self.port.far.filter(|_| self.is_present()).map(|(id, _)| id)
     }
 
     /// Its place among the interfaces to check, if it is due: those whose link changed, then in a round the others by age.
@@ -200,24 +195,12 @@ impl Container {
     pub(super) fn next_attempt(&self) -> Option<Instant> {
         match self.missing {
             Some(since) => self.counts_as_present().then(|| since + REPLACING),
-            None => self
-                .routes
-                .retry()
-                .into_iter()
-                .chain(self.services.retry())
-                .min(),
+            None => self.routes.retry().into_iter().chain(self.services.retry()).min(),
         }
     }
 
     /// Enters its namespace, and does what is due.
-    pub(super) async fn visit(
-        &mut self,
-        tour: &Tour,
-        name: &str,
-        visit: Visit,
-        mtu: u32,
-        batches: &Batches,
-    ) {
+    pub(super) async fn visit(&mut self, tour: &Tour, name: &str, visit: Visit, mtu: u32, batches: &Batches) {
         if visit.interface {
             self.checked = (Instant::now(), self.port.carrier_changes);
         }
@@ -236,10 +219,7 @@ impl Container {
             let written = self.client.write(&services, batches);
             self.is_table_refused = written.is_err();
             let is_empty = services.table.is_none() && written != Ok(true);
-            self.services.note(
-                written.map(drop).map_err(|error| error.to_string()),
-                is_empty,
-            );
+            self.services.note(written.map(drop).map_err(|error| error.to_string()), is_empty);
         }
         if !visit.other_links && self.routes.due().is_none() {
             return;
@@ -260,10 +240,7 @@ impl Container {
             let written = match gateway_routes::replace(&there, desired).await {
                 Ok(needs_marks) => {
                     let table = needs_marks.then(|| Arc::new(replies::table()));
-                    self.replies
-                        .sync_shared(table.as_ref(), batches)
-                        .map(drop)
-                        .map_err(|error| error.to_string())
+                    self.replies.sync_shared(table.as_ref(), batches).map(drop).map_err(|error| error.to_string())
                 }
                 Err(error) => Err(error.to_string()),
             };
@@ -277,30 +254,20 @@ impl Container {
             self.routes.note(Err(why.to_owned()), routes.is_empty());
         }
         if let Some(services) = self.services.due() {
-            self.services
-                .note(Err(why.to_owned()), services.table.is_none());
+            self.services.note(Err(why.to_owned()), services.table.is_none());
         }
     }
 
     /// What is wrong with its connection tracking, as complete warnings.
     pub(super) fn tracking_warnings(&self) -> impl Iterator<Item = String> {
-        let full = self
-            .tracking
-            .warning(&format!("the container {}", self.port.note));
-        let unlisted = self
-            .client
-            .lacks_netlink
-            .then(|| SweepError::NoNetlink.to_string());
+        let full = self.tracking.warning(&format!("the container {}", self.port.note));
+        let unlisted = self.client.lacks_netlink.then(|| SweepError::NoNetlink.to_string());
         full.into_iter().chain(unlisted)
     }
 
     /// Has its tracked flows follow the table of services that was written.
     pub(super) fn sweep_flows(&mut self, tour: &Tour) {
-        let ns = self
-            .location
-            .as_ref()
-            .filter(|_| !self.client.is_swept())
-            .and_then(Location::open);
+        let ns = self.location.as_ref().filter(|_| !self.client.is_swept()).and_then(Location::open);
         if ns.is_some_and(|ns| tour.enter(&ns).is_ok()) {
             self.client.sweep();
         }
@@ -320,11 +287,7 @@ impl Container {
                 self.trouble = None;
                 if let Some(restored) = restored.as_ref().filter(|it| !it.missed.is_empty()) {
                     self.backoff.note(name, now);
-                    info!(
-                        container = self.port.note,
-                        "restored: {}",
-                        restored.missed.join(", ")
-                    );
+                    info!(container = self.port.note, "restored: {}", restored.missed.join(", "));
                     // Routes go with the addresses that they lead from.
                     self.routes.hasten();
                 }
@@ -347,8 +310,7 @@ impl Container {
         };
         // With the container its link goes, too.
         let ns = self.location.as_ref().and_then(Location::open);
-        let (Some(whole), Some(bridge), Some(ns), true) =
-            (self.whole.clone(), self.port.bridge.clone(), ns, is_bound)
+        let (Some(whole), Some(bridge), Some(ns), true) = (self.whole.clone(), self.port.bridge.clone(), ns, is_bound)
         else {
             return false;
         };
@@ -375,10 +337,7 @@ impl Container {
         self.backoff.note(name, now);
         match attach_again(&ns, &spec).await {
             Ok(true) => {
-                info!(
-                    container = spec.note,
-                    "restored: the interface {}", spec.ifname
-                );
+                info!(container = spec.note, "restored: the interface {}", spec.ifname);
                 self.is_reattached = true;
             }
             Ok(false) => return false,
@@ -388,16 +347,10 @@ impl Container {
     }
 
     fn lacks(&mut self, why: &str) {
-        let ifname = self
-            .whole
-            .as_ref()
-            .map_or("interface", |whole| &whole.ifname);
+        let ifname = self.whole.as_ref().map_or("interface", |whole| &whole.ifname);
         let note = &self.port.note;
         let warning = format!("the {ifname} of the container {note} is not as it should be: {why}");
-        let since = self
-            .trouble
-            .take()
-            .map_or_else(Instant::now, |(since, _)| since);
+        let since = self.trouble.take().map_or_else(Instant::now, |(since, _)| since);
         self.trouble = Some((since, warning));
     }
 

@@ -19,9 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
-use weft_desired::{
-    self as desired, OtherLink, Ports, Report, Subject, Tracker, Trouble, Versioned,
-};
+use weft_desired::{self as desired, OtherLink, Ports, Report, Subject, Tracker, Trouble, Versioned};
 use weft_wire::Network;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
@@ -66,10 +64,7 @@ struct Namespace<'a> {
 
 impl Reconcile for Containers {
     type Spec = desired::Containers;
-    const PACE: Pace = Pace {
-        settle: Duration::from_millis(20),
-        ..Pace::every(LIST_INTERVAL)
-    };
+    const PACE: Pace = Pace { settle: Duration::from_millis(20), ..Pace::every(LIST_INTERVAL) };
 
     async fn reconcile(&mut self, spec: &Versioned<Self::Spec>) -> Outcome {
         let is_listed = match self.cache.refresh(&self.netlink).await {
@@ -77,11 +72,7 @@ impl Reconcile for Containers {
             // An attach must not be told that its container is ready.
             Err(error) => {
                 debug!(%error, "cannot list the containers' veth interfaces");
-                return Outcome {
-                    next: Some(Instant::now() + ROUND),
-                    is_deferred: true,
-                    ..Outcome::default()
-                };
+                return Outcome { next: Some(Instant::now() + ROUND), is_deferred: true, ..Outcome::default() };
             }
         };
         self.follow_ports(spec).await;
@@ -90,11 +81,8 @@ impl Reconcile for Containers {
         self.locate(&visits).await;
         let mut is_unfinished = self.visit(&visits);
         if let Some(rules) = &spec.services {
-            is_unfinished |= self
-                .known
-                .values()
-                .any(|container| container.is_table_refused)
-                && self.tables.close_refused(rules);
+            is_unfinished |=
+                self.known.values().any(|container| container.is_table_refused) && self.tables.close_refused(rules);
         }
         for (name, _) in visits.iter().filter(|(_, visit)| visit.interface) {
             self.keep_mac(name, spec).await;
@@ -110,10 +98,7 @@ impl Reconcile for Containers {
         let round = (!self.known.is_empty()).then_some(self.next_round);
         Outcome {
             trouble: self.trouble(&namespaces),
-            next: urgent
-                .chain(round)
-                .chain(is_unfinished.then(Instant::now))
-                .min(),
+            next: urgent.chain(round).chain(is_unfinished.then(Instant::now)).min(),
             is_deferred: false,
         }
     }
@@ -125,11 +110,7 @@ impl Reconcile for Containers {
 
 impl Containers {
     pub(super) fn new(
-        Context {
-            config,
-            netlink,
-            reports,
-        }: Context,
+        Context { config, netlink, reports }: Context,
         switches: watch::Receiver<Versioned<Switches>>,
     ) -> Self {
         Self {
@@ -151,16 +132,11 @@ impl Containers {
     async fn follow_ports(&mut self, spec: &desired::Containers) {
         let switches = self.switches.borrow().clone();
         let links = self.cache.links().filter(|link| self.config.is_port(link));
-        let mut ports: BTreeMap<&str, Port> = links
-            .map(|link| (name_of(link), Port::of(link, &switches)))
-            .collect();
+        let mut ports: BTreeMap<&str, Port> = links.map(|link| (name_of(link), Port::of(link, &switches))).collect();
         let mut replugged = Vec::new();
         for (name, container) in &mut self.known {
             let port = ports.remove(name.as_str());
-            if port
-                .as_ref()
-                .is_some_and(|port| port.master != container.port.master)
-            {
+            if port.as_ref().is_some_and(|port| port.master != container.port.master) {
                 replugged.push(name.clone());
             }
             container.follow(port);
@@ -178,16 +154,11 @@ impl Containers {
 
     /// Ties a container's MAC to its port, as attaching does: a replugged port and one of an earlier release lack that.
     async fn keep_mac(&self, name: &str, spec: &desired::Containers) {
-        let bridge = self
-            .known
-            .get(name)
-            .and_then(|known| known.port.bridge.as_ref());
+        let bridge = self.known.get(name).and_then(|known| known.port.bridge.as_ref());
         let (Some(bridge), Some(port)) = (bridge, spec.ports.get(name)) else {
             return;
         };
-        if let Ok(None | Some(Known::Learned(_))) =
-            fdb::fdb_find(&self.netlink, bridge, port.mac).await
-        {
+        if let Ok(None | Some(Known::Learned(_))) = fdb::fdb_find(&self.netlink, bridge, port.mac).await {
             if let Err(error) = fdb::fdb_keep(&self.netlink, port.mac, name).await {
                 debug!(mac = %port.mac, %error, "frames for a silent container are flooded");
             }
@@ -195,10 +166,7 @@ impl Containers {
     }
 
     /// What the namespaces behind the desired ports should hold, by their first ports.
-    fn namespaces<'a>(
-        &mut self,
-        spec: &'a desired::Containers,
-    ) -> BTreeMap<&'a str, Namespace<'a>> {
+    fn namespaces<'a>(&mut self, spec: &'a desired::Containers) -> BTreeMap<&'a str, Namespace<'a>> {
         let (mut first_ports, mut all) = (BTreeMap::new(), BTreeMap::<_, Namespace>::new());
         for (name, port) in &spec.ports {
             let id = self.known.get(name).and_then(Container::namespace_id);
@@ -211,10 +179,7 @@ impl Containers {
             namespace.networks.extend(port.network);
         }
         if let Some(rules) = &spec.services {
-            self.tables.build(
-                rules,
-                all.values().map(|namespace| &namespace.networks).collect(),
-            );
+            self.tables.build(rules, all.values().map(|namespace| &namespace.networks).collect());
             for namespace in all.values_mut() {
                 namespace.services = self.tables.get(&namespace.networks);
             }
@@ -239,19 +204,12 @@ impl Containers {
         let mut visits = BTreeMap::new();
         for (name, container) in &mut self.known {
             let namespace = namespaces.get(name.as_str());
-            container
-                .routes
-                .set(namespace.and_then(|ns| ns.routes.as_ref()));
-            container
-                .services
-                .set(namespace.and_then(|ns| ns.services.as_ref()));
+            container.routes.set(namespace.and_then(|ns| ns.routes.as_ref()));
+            container.services.set(namespace.and_then(|ns| ns.services.as_ref()));
             let is_starting = is_round && starting < CHECKS_AT_ONCE && container.is_starting();
             starting += usize::from(is_starting);
             let interface = checks.iter().any(|(_, due)| due == name);
-            let visit = Visit {
-                interface,
-                other_links: interface || is_starting,
-            };
+            let visit = Visit { interface, other_links: interface || is_starting };
             if container.is_present() && (visit.other_links || container.has_due_settings()) {
                 visits.insert(name.clone(), visit);
             }
@@ -263,31 +221,19 @@ impl Containers {
     async fn locate(&mut self, visits: &BTreeMap<String, Visit>) {
         let mut is_needed = false;
         for (name, container) in &mut self.known {
-            if visits.contains_key(name)
-                && container
-                    .location
-                    .as_ref()
-                    .and_then(Location::open)
-                    .is_none()
-            {
+            if visits.contains_key(name) && container.location.as_ref().and_then(Location::open).is_none() {
                 (container.location, is_needed) = (None, true);
                 // The kernel does not announce that the other end has moved.
                 self.cache.invalidate(container.port.index);
             }
         }
         // One search finds all that are not known yet.
-        let unknown = self
-            .known
-            .values()
-            .filter(|container| is_needed && container.location.is_none());
+        let unknown = self.known.values().filter(|container| is_needed && container.location.is_none());
         let ids: BTreeSet<i32> = unknown.filter_map(Container::namespace_id).collect();
         if ids.is_empty() {
             return;
         }
-        let taken = self
-            .known
-            .values()
-            .filter_map(|container| Some(container.location.as_ref()?.path.as_path()));
+        let taken = self.known.values().filter_map(|container| Some(container.location.as_ref()?.path.as_path()));
         let found = locate(&self.netlink, ids, &taken.collect()).await;
         let found = found.inspect_err(|error| debug!(%error, "cannot find this host's containers"));
         let found = found.unwrap_or_default();
@@ -300,11 +246,8 @@ impl Containers {
 
     /// Visits new containers, then the others in turn until the time slice ends; returns whether any have to wait.
     fn visit(&mut self, visits: &BTreeMap<String, Visit>) -> bool {
-        let mut due: Vec<_> = self
-            .known
-            .iter_mut()
-            .filter_map(|(name, container)| Some((name, container, *visits.get(name)?)))
-            .collect();
+        let mut due: Vec<_> =
+            self.known.iter_mut().filter_map(|(name, container)| Some((name, container, *visits.get(name)?))).collect();
         if due.is_empty() {
             return false;
         }
@@ -341,15 +284,10 @@ impl Containers {
             let those = self.known.iter().filter(|(_, container)| has(container));
             those.map(|(name, _)| name.clone()).collect()
         };
-        let attached = self
-            .known
-            .values()
-            .filter(|container| container.is_present() || container.may_be_back());
+        let attached = self.known.values().filter(|container| container.is_present() || container.may_be_back());
         let ports = Ports {
             version,
-            containers: attached
-                .map(|container| container.port.note.clone())
-                .collect(),
+            containers: attached.map(|container| container.port.note.clone()).collect(),
             present: names(Container::is_present),
             restorable: names(Container::may_be_back),
             big_tcp: names(|container| container.is_present() && container.port.allows_big_tcp),
@@ -368,45 +306,28 @@ impl Containers {
             self.reported_links = links.clone();
             self.reports.send(Report::OtherLinks(links)).await;
         }
-        let fullest = self
-            .known
-            .values()
-            .map(|known| known.tracking.percent)
-            .max()
-            .unwrap_or(0);
+        let fullest = self.known.values().map(|known| known.tracking.percent).max().unwrap_or(0);
         if std::mem::replace(&mut self.reported_tracking, fullest) != fullest {
-            self.reports
-                .send(Report::Tracking(Tracker::Containers, fullest))
-                .await;
+            self.reports.send(Report::Tracking(Tracker::Containers, fullest)).await;
         }
     }
 
     fn trouble(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<Trouble> {
         let interfaces = self.known.values().filter_map(Container::trouble);
         let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, &why)).collect();
-        let tracking: BTreeSet<_> = self
-            .known
-            .values()
-            .flat_map(Container::tracking_warnings)
-            .collect();
+        let tracking: BTreeSet<_> = self.known.values().flat_map(Container::tracking_warnings).collect();
         troubles.extend(tracking.iter().map(|why| trouble(Subject::Host, why)));
         troubles.extend(self.tables.troubles());
         for (first, namespace) in namespaces {
-            let (routes, services) = match self.known.get(*first).filter(|known| known.is_present())
-            {
+            let (routes, services) = match self.known.get(*first).filter(|known| known.is_present()) {
                 Some(known) => (known.routes.trouble(), known.services.trouble()),
                 None => (Some(container::NOT_FOUND), Some(container::NOT_FOUND)),
             };
-            let routes =
-                routes.filter(|_| namespace.routes.iter().any(|routes| !routes.is_empty()));
-            let services =
-                services.filter(|_| namespace.services.iter().any(|built| built.table.is_some()));
+            let routes = routes.filter(|_| namespace.routes.iter().any(|routes| !routes.is_empty()));
+            let services = services.filter(|_| namespace.services.iter().any(|built| built.table.is_some()));
             for port in &namespace.ports {
-                troubles
-                    .extend(routes.map(|why| trouble(Subject::Routes((*port).to_owned()), &why)));
-                troubles.extend(
-                    services.map(|why| trouble(Subject::Services((*port).to_owned()), &why)),
-                );
+                troubles.extend(routes.map(|why| trouble(Subject::Routes((*port).to_owned()), &why)));
+                troubles.extend(services.map(|why| trouble(Subject::Services((*port).to_owned()), &why)));
             }
         }
         troubles

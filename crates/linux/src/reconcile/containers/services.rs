@@ -49,10 +49,7 @@ impl Tables {
             let built = match before.remove(networks) {
                 Some(built) if is_same => built,
                 outdated => {
-                    let (mut builder, rules) = (
-                        outdated.map(|it| it.0).unwrap_or_default(),
-                        rules.on(networks),
-                    );
+                    let (mut builder, rules) = (outdated.map(|it| it.0).unwrap_or_default(), rules.on(networks));
                     let table = builder.build(&rules);
                     (builder, Arc::new(Services { table, rules }))
                 }
@@ -77,9 +74,7 @@ impl Tables {
     }
 
     pub(super) fn get(&self, networks: &BTreeSet<Network>) -> Option<Arc<Services>> {
-        self.built
-            .get(networks)
-            .map(|(_, services)| services.clone())
+        self.built.get(networks).map(|(_, services)| services.clone())
     }
 }
 
@@ -107,19 +102,12 @@ impl Client {
     }
 
     /// Writes the table, and returns whether there is one. That of the last service stays while connections need it.
-    pub(super) fn write(
-        &mut self,
-        services: &Arc<Services>,
-        batches: &Batches,
-    ) -> Result<bool, nftables::Error> {
+    pub(super) fn write(&mut self, services: &Arc<Services>, batches: &Batches) -> Result<bool, nftables::Error> {
         if !services.rules.is_complete && !self.has_written && nftables::exists(service::TABLE) {
             return Ok(true);
         }
         let is_needed = || nftables::exists(service::TABLE) && has_connections(&services.rules);
-        let table = services
-            .table
-            .clone()
-            .or_else(|| is_needed().then(|| Arc::new(service::idle_table())));
+        let table = services.table.clone().or_else(|| is_needed().then(|| Arc::new(service::idle_table())));
         let is_changed = self.writer.sync_shared(table.as_ref(), batches)? != Synced::Unchanged;
         // An earlier run may have ended between writing and sweeping.
         if is_changed || self.lacks_netlink || table.is_some() && !self.has_written {
@@ -142,11 +130,8 @@ impl Client {
     pub(super) fn sweep(&mut self) {
         if let Some(services) = self.unswept.take() {
             let mut judge = None;
-            let swept = conntrack::sweep(|flow| {
-                judge
-                    .get_or_insert_with(|| ServiceFlows::new(&services.rules))
-                    .is_stale(flow)
-            });
+            let swept =
+                conntrack::sweep(|flow| judge.get_or_insert_with(|| ServiceFlows::new(&services.rules)).is_stale(flow));
             self.lacks_netlink = swept == Err(SweepError::NoNetlink) && services.table.is_some();
             if let Err(SweepError::Refused(error)) = swept {
                 debug!(%error, "a container's flows are compared with its services at the next visit");

@@ -20,15 +20,8 @@ use crate::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
 
 /// Replaces the routes and rules by those for these inner addresses.
-pub(super) async fn replace(
-    netlink: &Netlink,
-    bridge: &str,
-    addresses: &BTreeSet<Cidr>,
-) -> Result<(), NetlinkError> {
-    let mut missing: BTreeSet<_> = addresses
-        .iter()
-        .map(|inner| (inner.subnet().addr(), inner.prefix()))
-        .collect();
+pub(super) async fn replace(netlink: &Netlink, bridge: &str, addresses: &BTreeSet<Cidr>) -> Result<(), NetlinkError> {
+    let mut missing: BTreeSet<_> = addresses.iter().map(|inner| (inner.subnet().addr(), inner.prefix())).collect();
     for is_ipv4 in [true, false] {
         // A kernel without IPv6 has no such routes.
         for route in netlink.all_routes(is_ipv4).await.unwrap_or_default() {
@@ -40,41 +33,19 @@ pub(super) async fn replace(
     for subnet in missing {
         let mut settings = InetDevConf::default();
         settings.src_vmark = 1;
-        netlink
-            .set_ipv4(bridge, settings, || {
-                format!("let the reverse path filter of {bridge} see marks")
-            })
-            .await?;
+        netlink.set_ipv4(bridge, settings, || format!("let the reverse path filter of {bridge} see marks")).await?;
         let index = netlink.link_index(bridge).await?;
-        let route = Route {
-            table: TABLE,
-            ..Route::new(subnet, None, index)
-        };
+        let route = Route { table: TABLE, ..Route::new(subnet, None, index) };
         netlink.replace_route(route).await?;
     }
 
     let mut first = BTreeSet::new();
     let mut last = BTreeSet::new();
     for inner in addresses {
-        let rule = Rule {
-            priority: FIRST_PRIORITY,
-            is_ipv4: inner.addr().is_ipv4(),
-            table: TABLE,
-            ..Rule::default()
-        };
-        first.insert(Rule {
-            mark: Some(TO_CONTAINERS),
-            mark_mask: Some(TO_CONTAINERS),
-            ..rule.clone()
-        });
-        first.insert(Rule {
-            from: Some(inner.addr()),
-            ..rule.clone()
-        });
-        last.insert(Rule {
-            priority: LAST_PRIORITY,
-            ..rule
-        });
+        let rule = Rule { priority: FIRST_PRIORITY, is_ipv4: inner.addr().is_ipv4(), table: TABLE, ..Rule::default() };
+        first.insert(Rule { mark: Some(TO_CONTAINERS), mark_mask: Some(TO_CONTAINERS), ..rule.clone() });
+        first.insert(Rule { from: Some(inner.addr()), ..rule.clone() });
+        last.insert(Rule { priority: LAST_PRIORITY, ..rule });
     }
     routing_rules::replace(netlink, FIRST_PRIORITY..=FIRST_PRIORITY, first).await?;
     routing_rules::replace(netlink, LAST_PRIORITY..=LAST_PRIORITY, last).await

@@ -74,15 +74,10 @@ impl Reconcile for Gateways {
             Err(error) => return Outcome::of([error]),
         };
         if self.reported != statuses {
-            self.reports
-                .send(Report::Gateways(statuses.1.clone()))
-                .await;
+            self.reports.send(Report::Gateways(statuses.1.clone())).await;
             self.reported = statuses;
         }
-        Outcome {
-            next: instances.is_empty().then(|| Instant::now() + IDLE_INTERVAL),
-            ..Outcome::default()
-        }
+        Outcome { next: instances.is_empty().then(|| Instant::now() + IDLE_INTERVAL), ..Outcome::default() }
     }
 
     fn describe(&self, why: &str) -> String {
@@ -91,14 +86,7 @@ impl Reconcile for Gateways {
 }
 
 impl Gateways {
-    pub(super) fn new(
-        Context {
-            config,
-            netlink,
-            reports,
-        }: Context,
-        rewritten: Rewritten,
-    ) -> Self {
+    pub(super) fn new(Context { config, netlink, reports }: Context, rewritten: Rewritten) -> Self {
         Self {
             neighbours: Neighbours::default(),
             is_steered: true,
@@ -114,10 +102,7 @@ impl Gateways {
     }
 
     /// Checks the uplinks, renews the addresses of active gateways and removes all others.
-    async fn renew(
-        &mut self,
-        instances: &[GatewayInstance],
-    ) -> Result<BTreeMap<String, GatewayStatus>, NetlinkError> {
+    async fn renew(&mut self, instances: &[GatewayInstance]) -> Result<BTreeMap<String, GatewayStatus>, NetlinkError> {
         let mut found = BTreeMap::new();
         let mut temporary = BTreeSet::new();
         let (mut families, mut rules) = (BTreeMap::new(), BTreeSet::new());
@@ -127,29 +112,18 @@ impl Gateways {
             let (gateway, name) = (&instance.gateway, &instance.gateway.spec().name);
             let seen = match families.entry(gateway.ip()) {
                 Entry::Occupied(seen) => seen.into_mut(),
-                Entry::Vacant(unseen) => unseen.insert(
-                    HostRoutes::read(&self.netlink, &self.bridge, gateway.ip() == Ip::V4).await?,
-                ),
+                Entry::Vacant(unseen) => {
+                    unseen.insert(HostRoutes::read(&self.netlink, &self.bridge, gateway.ip() == Ip::V4).await?)
+                }
             };
             let has_address = gateway.addresses().all(|addr| seen.has_temporary(addr));
             // A new run may not have decided yet whether it carries the gateway, whose connections go on meanwhile.
-            inner_addresses.extend(
-                gateway
-                    .inner()
-                    .filter(|inner| seen.has_temporary(inner.addr())),
-            );
+            inner_addresses.extend(gateway.inner().filter(|inner| seen.has_temporary(inner.addr())));
             let mut done = seen.uplink(gateway, &mut self.neighbours).await;
             if let (Ok(uplink), true) = (&done, instance.is_active) {
                 rules.extend(self.detours(instance, uplink));
                 if let Err(why) = self.open(instance, uplink, seen, &mut temporary).await {
-                    self.failed.insert(
-                        name.clone(),
-                        (
-                            Instant::now() + OPEN_RETRY_DELAY,
-                            gateway.clone(),
-                            why.clone(),
-                        ),
-                    );
+                    self.failed.insert(name.clone(), (Instant::now() + OPEN_RETRY_DELAY, gateway.clone(), why.clone()));
                     done = Err(why);
                 } else {
                     inner_addresses.extend(gateway.inner());
@@ -162,18 +136,9 @@ impl Gateways {
                     self.failed.remove(name);
                 }
             }
-            let trouble = done.map_or_else(Some, |uplink| {
-                uplink
-                    .is_last_resort
-                    .then(|| GatewayStatus::LAST_RESORT.to_owned())
-            });
-            found.insert(
-                name.clone(),
-                GatewayStatus {
-                    trouble,
-                    has_address,
-                },
-            );
+            let trouble =
+                done.map_or_else(Some, |uplink| uplink.is_last_resort.then(|| GatewayStatus::LAST_RESORT.to_owned()));
+            found.insert(name.clone(), GatewayStatus { trouble, has_address });
         }
         let is_steered = !rules.is_empty() || !inner_addresses.is_empty();
         if self.is_steered || is_steered {
@@ -202,10 +167,8 @@ impl Gateways {
     /// The routing rules by which a gateway's users leave as the host does from the outer address.
     fn detours(&self, instance: &GatewayInstance, uplink: &Uplink) -> Vec<Rule> {
         let mut rules = Vec::new();
-        for ((to, table), user) in uplink
-            .detours
-            .iter()
-            .flat_map(|detour| instance.users.iter().map(move |user| (detour, user)))
+        for ((to, table), user) in
+            uplink.detours.iter().flat_map(|detour| instance.users.iter().map(move |user| (detour, user)))
         {
             let rule = Rule {
                 priority: DETOUR_PRIORITY + 1,
@@ -217,12 +180,7 @@ impl Gateways {
                 ..Rule::default()
             };
             // Other containers and the host's own subnets stay where they are.
-            rules.push(Rule {
-                priority: DETOUR_PRIORITY,
-                table: MAIN,
-                skips_default: true,
-                ..rule.clone()
-            });
+            rules.push(Rule { priority: DETOUR_PRIORITY, table: MAIN, skips_default: true, ..rule.clone() });
             rules.push(rule);
         }
         rules
@@ -238,16 +196,12 @@ impl Gateways {
     ) -> Result<(), String> {
         let gateway = &instance.gateway;
         let outer = gateway.spec().address.zip(uplink.link.as_ref());
-        if let Some((addr, link)) = outer
-            .filter(|(addr, link)| instance.probes && link.is_on_link && !seen.has_temporary(*addr))
+        if let Some((addr, link)) =
+            outer.filter(|(addr, link)| instance.probes && link.is_on_link && !seen.has_temporary(*addr))
         {
             match self.neighbours.ask(&self.netlink, (link.index, addr)).await {
                 Presence::Answers => {
-                    return Err(format!(
-                        "{} {addr} on {}: choose a free address",
-                        GatewayStatus::IN_USE,
-                        link.name
-                    ));
+                    return Err(format!("{} {addr} on {}: choose a free address", GatewayStatus::IN_USE, link.name));
                 }
                 Presence::Unknown => return Ok(()),
                 Presence::Silent => {}
@@ -268,16 +222,8 @@ impl Gateways {
         } else {
             allow_ipv6(&self.bridge);
         }
-        let inner = gateway
-            .inner()
-            .map(|inner| (self.bridge.clone(), inner.addr(), inner.prefix()));
-        let outer = outer.map(|(addr, link)| {
-            (
-                link.name.clone(),
-                addr,
-                if addr.is_ipv4() { 32 } else { 128 },
-            )
-        });
+        let inner = gateway.inner().map(|inner| (self.bridge.clone(), inner.addr(), inner.prefix()));
+        let outer = outer.map(|(addr, link)| (link.name.clone(), addr, if addr.is_ipv4() { 32 } else { 128 }));
         for address in [inner, outer].into_iter().flatten() {
             let (link, addr, prefix) = &address;
             let is_new = !self.temporary.contains(&address);
@@ -287,9 +233,7 @@ impl Gateways {
                 let deleted = self.netlink.del_address(link, *addr, *prefix).await;
                 deleted.map_err(|error| error.to_string())?;
             }
-            let given = self
-                .netlink
-                .add_temporary_address(link, *addr, *prefix, LIFETIME);
+            let given = self.netlink.add_temporary_address(link, *addr, *prefix, LIFETIME);
             given.await.map_err(|error| error.to_string())?;
             if is_new || instance.announces {
                 if let Err(error) = self.announce(link, *addr).await {

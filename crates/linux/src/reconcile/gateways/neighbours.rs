@@ -5,9 +5,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_CREATE};
-use rtnetlink::packet_route::neighbour::{
-    NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
-};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use tokio::time::Instant;
 
@@ -47,55 +45,25 @@ impl Neighbours {
         }
         let before = self.before.get(&neighbour);
         let mut message = message(neighbour);
-        let state = match netlink
-            .request(RouteNetlinkMessage::GetNeighbour(message.clone()), 0)
-            .await
-        {
+        let state = match netlink.request(RouteNetlinkMessage::GetNeighbour(message.clone()), 0).await {
             Ok(Some(RouteNetlinkMessage::NewNeighbour(found))) => found.header.state,
             _ => NeighbourState::None,
         };
         let found = if [NeighbourState::Permanent, NeighbourState::Noarp].contains(&state) {
             self.asked.insert(neighbour, (Presence::Unknown, None));
             return Presence::Unknown;
-        } else if [
-            NeighbourState::None,
-            NeighbourState::Incomplete,
-            NeighbourState::Failed,
-        ]
-        .contains(&state)
-        {
+        } else if [NeighbourState::None, NeighbourState::Incomplete, NeighbourState::Failed].contains(&state) {
             message.header.flags = NeighbourFlags::Use;
-            let since = before
-                .and_then(|(_, since)| *since)
-                .unwrap_or_else(Instant::now);
-            (
-                if since.elapsed() < PATIENCE {
-                    Presence::Unknown
-                } else {
-                    Presence::Silent
-                },
-                Some(since),
-            )
+            let since = before.and_then(|(_, since)| *since).unwrap_or_else(Instant::now);
+            (if since.elapsed() < PATIENCE { Presence::Unknown } else { Presence::Silent }, Some(since))
         } else {
             // The entry stays usable meanwhile. By itself the kernel would trust it for half a minute.
             message.header.state = NeighbourState::Probe;
             let has_answered = before.is_some() && state == NeighbourState::Reachable;
-            (
-                if has_answered {
-                    Presence::Answers
-                } else {
-                    Presence::Unknown
-                },
-                None,
-            )
+            (if has_answered { Presence::Answers } else { Presence::Unknown }, None)
         };
         // If the entry has changed meanwhile, the next round sees that.
-        let _ = netlink
-            .request(
-                RouteNetlinkMessage::NewNeighbour(message),
-                NLM_F_CREATE | NLM_F_ACK,
-            )
-            .await;
+        let _ = netlink.request(RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE | NLM_F_ACK).await;
         self.asked.insert(neighbour, found);
         found.0
     }
@@ -103,14 +71,8 @@ impl Neighbours {
 
 fn message((link, addr): Neighbour) -> NeighbourMessage {
     let mut message = NeighbourMessage::default();
-    message.header.family = if addr.is_ipv4() {
-        AddressFamily::Inet
-    } else {
-        AddressFamily::Inet6
-    };
+    message.header.family = if addr.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     message.header.ifindex = link;
-    message
-        .attributes
-        .push(NeighbourAttribute::Destination(addr.into()));
+    message.attributes.push(NeighbourAttribute::Destination(addr.into()));
     message
 }

@@ -42,11 +42,7 @@ pub(super) enum Fault {
     /// The VXLAN is no port of its bridge.
     Vxlan { device: String, bridge: String },
     /// A container's end does not say yet where it belongs.
-    Unmarked {
-        end: String,
-        index: u32,
-        bridge: String,
-    },
+    Unmarked { end: String, index: u32, bridge: String },
     /// A container's end is not plugged in, or down.
     End { end: String, bridge: String },
     /// Another bridge is not joined to ours any more.
@@ -62,15 +58,11 @@ impl fmt::Display for Fault {
             Self::Bridge { bridge } => {
                 write!(f, "the bridge {bridge} is missing, down or changed")
             }
-            Self::NoTap { tap } => write!(
-                f,
-                "the TAP device {tap} is missing, so containers reach none on other hosts"
-            ),
+            Self::NoTap { tap } => {
+                write!(f, "the TAP device {tap} is missing, so containers reach none on other hosts")
+            }
             Self::Tap { tap, bridge } => {
-                write!(
-                    f,
-                    "the link {tap} is down, changed or not a port of {bridge}"
-                )
+                write!(f, "the link {tap} is down, changed or not a port of {bridge}")
             }
             Self::Vxlan { device, bridge } => {
                 write!(f, "the link {device} is not a port of {bridge}")
@@ -79,10 +71,7 @@ impl fmt::Display for Fault {
                 write!(f, "the link {end} does not say that it belongs to {bridge}")
             }
             Self::End { end, bridge } => {
-                write!(
-                    f,
-                    "a container's link {end} is down, changed or not a port of {bridge}"
-                )
+                write!(f, "a container's link {end} is down, changed or not a port of {bridge}")
             }
             Self::BridgeLink { bridge, other } => {
                 write!(f, "the bridge {other} is not joined to {bridge}")
@@ -107,8 +96,7 @@ impl Comparison<'_> {
         }
         let (device, bridge) = (&self.config.vxlan, &self.config.links.bridge);
         let at = self.link(bridge).map(|link| link.header.index);
-        let strays =
-            |link| is_kind(link, &InfoKind::Vxlan) && is_marked(link) && master_of(link) != at;
+        let strays = |link| is_kind(link, &InfoKind::Vxlan) && is_marked(link) && master_of(link) != at;
         if at.is_some() && self.link(device).is_some_and(strays) {
             let (device, bridge) = (device.clone(), bridge.clone());
             faults.push(Fault::Vxlan { device, bridge });
@@ -129,9 +117,8 @@ impl Comparison<'_> {
         let [near, far] = ends(other);
         let pairs = [(near, bridge), (far, other)].map(|(end, bridge)| {
             let bridge = self.link(bridge)?.header.index;
-            let is_port = |end: &LinkMessage| {
-                master_of(end) == Some(bridge) && end.header.flags.contains(LinkFlags::Up)
-            };
+            let is_port =
+                |end: &LinkMessage| master_of(end) == Some(bridge) && end.header.flags.contains(LinkFlags::Up);
             Some(self.link(&end).is_some_and(is_port))
         });
         pairs.iter().all(Option::is_some) && pairs.contains(&Some(false))
@@ -214,19 +201,14 @@ impl Comparison<'_> {
         let ours = |link: &&&LinkMessage| {
             let name = name_of(link);
             let of_switch = |switch: &Switch| switch.bridge.name == name || switch.tap == name;
-            name == self.config.vxlan
-                || self.config.is_port(link)
-                || self.switches.values().any(of_switch)
+            name == self.config.vxlan || self.config.is_port(link) || self.switches.values().any(of_switch)
         };
         let known = self.links.values().filter_map(|link| {
             let index = link.header.index;
             Some((index, before.get(&index)?.clone()))
         });
         let gone = before.iter().filter(|(_, (name, _))| {
-            self.switches
-                .values()
-                .any(|switch| switch.bridge.name == *name)
-                && self.link(name).is_none()
+            self.switches.values().any(|switch| switch.bridge.name == *name) && self.link(name).is_none()
         });
         let known = known.chain(gone.map(|(index, name)| (*index, name.clone())));
         let now = self.links.values().filter(ours);

@@ -51,11 +51,7 @@ impl Switch {
     pub(super) fn new(config: &KernelConfig, key: &NetworkKey, names: &LinkNames) -> Self {
         let default = &config.links.bridge;
         Self {
-            bridge: BridgeConfig {
-                name: names.bridge.clone(),
-                mac: config.mac,
-                mtu: config.mtu,
-            },
+            bridge: BridgeConfig { name: names.bridge.clone(), mac: config.mac, mtu: config.mtu },
             tap: names.tap.clone(),
             note: if *key == NetworkKey::Default {
                 bridge::note(default)
@@ -123,11 +119,7 @@ pub(super) struct Links {
 impl Links {
     /// The default network's links are up already.
     pub(super) fn new(
-        Context {
-            config,
-            netlink,
-            reports,
-        }: Context,
+        Context { config, netlink, reports }: Context,
         ranges: watch::Receiver<Versioned<Vec<Cidr>>>,
         published: watch::Sender<Versioned<Switches>>,
         taps: watch::Sender<Taps>,
@@ -151,8 +143,7 @@ impl Links {
 
     /// Removes and makes the links of networks.
     async fn set_networks(&mut self, networks: &BTreeMap<NetworkKey, Vec<LinkNames>>) {
-        let is_gone =
-            |key: &&NetworkKey| **key != NetworkKey::Default && !networks.contains_key(key);
+        let is_gone = |key: &&NetworkKey| **key != NetworkKey::Default && !networks.contains_key(key);
         let gone: Vec<NetworkKey> = self.switches.keys().filter(is_gone).cloned().collect();
         for key in gone {
             self.taps.send_modify(|taps| drop(taps.remove(&key)));
@@ -160,8 +151,7 @@ impl Links {
                 self.remove(&switch).await;
             }
         }
-        self.failed
-            .retain(|key, (_, retry)| networks.contains_key(key) && Instant::now() < *retry);
+        self.failed.retain(|key, (_, retry)| networks.contains_key(key) && Instant::now() < *retry);
         for (key, candidates) in networks {
             if self.switches.contains_key(key) || self.failed.contains_key(key) {
                 continue;
@@ -171,33 +161,22 @@ impl Links {
                 let retry = Instant::now() + JOIN_RETRY;
                 self.failed.insert(key.clone(), (why.clone(), retry));
             }
-            self.reports
-                .send(Report::Network(key.clone(), joined))
-                .await;
+            self.reports.send(Report::Network(key.clone(), joined)).await;
         }
-        self.taps
-            .send_modify(|taps| taps.retain(|key, _| self.switches.contains_key(key)));
+        self.taps.send_modify(|taps| taps.retain(|key, _| self.switches.contains_key(key)));
     }
 
     /// Brings a network up. After an error, what was made is removed again.
-    async fn join(
-        &mut self,
-        key: &NetworkKey,
-        candidates: &[LinkNames],
-    ) -> Result<LinkNames, String> {
+    async fn join(&mut self, key: &NetworkKey, candidates: &[LinkNames]) -> Result<LinkNames, String> {
         let names = match candidates {
             [saved] => saved,
             _ => self.free_names(key, candidates).await?,
         };
         let switch = Switch::new(&self.config, key, names);
         let inherited = self.taps.borrow().get(key).cloned();
-        match switch
-            .bring_up(&self.netlink, NonZeroUsize::MIN, inherited)
-            .await
-        {
+        match switch.bring_up(&self.netlink, NonZeroUsize::MIN, inherited).await {
             Ok(tap) => {
-                self.taps
-                    .send_modify(|taps| drop(taps.insert(key.clone(), tap)));
+                self.taps.send_modify(|taps| drop(taps.insert(key.clone(), tap)));
                 self.switches.insert(key.clone(), switch);
                 Ok(names.clone())
             }
@@ -209,18 +188,13 @@ impl Links {
     }
 
     /// The first names that no links have but the network's own.
-    async fn free_names<'a>(
-        &self,
-        key: &NetworkKey,
-        candidates: &'a [LinkNames],
-    ) -> Result<&'a LinkNames, String> {
+    async fn free_names<'a>(&self, key: &NetworkKey, candidates: &'a [LinkNames]) -> Result<&'a LinkNames, String> {
         for names in candidates {
             let own = Switch::new(&self.config, key, names).note;
             let mut is_free = true;
             for link in [&names.bridge, &names.tap] {
                 let note = self.netlink.note(link).await;
-                let note =
-                    note.map_err(|e| format!("cannot look at the links of this host: {e}"))?;
+                let note = note.map_err(|e| format!("cannot look at the links of this host: {e}"))?;
                 is_free &= note.is_none_or(|note| note == own);
             }
             if is_free {
@@ -238,8 +212,7 @@ impl Links {
     async fn remove(&mut self, switch: &Switch) {
         for link in [&switch.tap, &switch.bridge.name] {
             if let Err(error) = ownership::remove(&self.netlink, link).await {
-                let why =
-                    format!("the link {link} is no longer needed, but cannot be removed: {error}");
+                let why = format!("the link {link} is no longer needed, but cannot be removed: {error}");
                 self.unremoved.insert(link.clone(), why);
             } else {
                 self.unremoved.remove(link);
@@ -274,10 +247,7 @@ impl Links {
             }
             switch.exposed.push(*cidr);
         }
-        let (stay, gone): (Vec<Cidr>, Vec<Cidr>) = switch
-            .exposed
-            .iter()
-            .partition(|cidr| desired.contains(cidr));
+        let (stay, gone): (Vec<Cidr>, Vec<Cidr>) = switch.exposed.iter().partition(|cidr| desired.contains(cidr));
         switch.exposed = stay;
         for cidr in gone {
             if switch.addresses().contains_key(&cidr.addr()) {
@@ -294,25 +264,15 @@ impl Links {
 
 impl Reconcile for Links {
     type Spec = desired::Links;
-    const PACE: Pace = Pace {
-        settle: Duration::from_millis(300),
-        ..Pace::every(repair::MAX_AGE)
-    };
+    const PACE: Pace = Pace { settle: Duration::from_millis(300), ..Pace::every(repair::MAX_AGE) };
 
     async fn reconcile(&mut self, spec: &Versioned<desired::Links>) -> Outcome {
         if spec.version() != self.version {
             self.failed.clear();
         }
         self.set_networks(&spec.networks).await;
-        let mut outcome = Outcome::of(
-            self.failed
-                .values()
-                .map(|(why, _)| why)
-                .chain(self.unremoved.values()),
-        );
-        outcome
-            .trouble
-            .extend(self.set_exposed(&spec.exposed).await);
+        let mut outcome = Outcome::of(self.failed.values().map(|(why, _)| why).chain(self.unremoved.values()));
+        outcome.trouble.extend(self.set_exposed(&spec.exposed).await);
         self.version = spec.version();
         match self.repairs.run(&mut self.switches).await {
             Ok(troubles) => outcome.trouble.extend(troubles),
@@ -340,12 +300,7 @@ impl Reconcile for Links {
 
 /// Refuses an address that would shadow one of the host's own routes. An overlap between weft's ranges and a route
 /// through a gateway has a warning already.
-async fn refuse_shadowing(
-    netlink: &Netlink,
-    bridge: &str,
-    cidr: Cidr,
-    ranges: &[Cidr],
-) -> Result<(), String> {
+async fn refuse_shadowing(netlink: &Netlink, bridge: &str, cidr: Cidr, ranges: &[Cidr]) -> Result<(), String> {
     let addr = cidr.addr();
     let is_ours = ranges.iter().any(|range| range.contains(addr));
     let routes = routes_to(netlink, addr, bridge).await;

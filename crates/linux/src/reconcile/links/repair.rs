@@ -13,9 +13,7 @@ use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use nix::libc::{
-    RTMGRP_IPV4_IFADDR, RTMGRP_IPV4_ROUTE, RTMGRP_IPV4_RULE, RTMGRP_IPV6_IFADDR, RTMGRP_IPV6_ROUTE,
-};
+use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV4_ROUTE, RTMGRP_IPV4_RULE, RTMGRP_IPV6_IFADDR, RTMGRP_IPV6_ROUTE};
 use rtnetlink::packet_route::link::LinkMessage;
 use tracing::{debug, info};
 use weft_desired::{Subject, Trouble};
@@ -23,8 +21,7 @@ use weft_desired::{Subject, Trouble};
 use super::faults::{Comparison, Fault, Names};
 use super::{Switch, Switches};
 use crate::bridge::{
-    BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port,
-    set_router_port,
+    BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port, set_router_port,
 };
 use crate::links::{group_of, name_of};
 use crate::reconcile::KernelConfig;
@@ -62,21 +59,14 @@ impl Repairs {
     }
 
     /// Compares and repairs until nothing more can be repaired now; returns what is still wrong.
-    pub(super) async fn run(
-        &mut self,
-        switches: &mut Switches,
-    ) -> Result<Vec<Trouble>, NetlinkError> {
+    pub(super) async fn run(&mut self, switches: &mut Switches) -> Result<Vec<Trouble>, NetlinkError> {
         let mut tried = BTreeSet::new();
         let faults = loop {
             self.cache.refresh(&self.netlink).await?;
             let comparison = Comparison {
                 config: &self.config,
                 switches,
-                links: self
-                    .cache
-                    .links()
-                    .map(|link| (name_of(link), link))
-                    .collect(),
+                links: self.cache.links().map(|link| (name_of(link), link)).collect(),
                 addresses: self.netlink.addresses_by_link().await?,
             };
             let faults = comparison.faults(&self.names);
@@ -96,11 +86,7 @@ impl Repairs {
         let things: BTreeSet<String> = faults.iter().map(Fault::to_string).collect();
         self.refusals.retain(|thing, _| things.contains(thing));
         let troubles = faults.iter().map(|fault| {
-            let subject = if matches!(fault, Fault::Address(..)) {
-                Subject::Exposed
-            } else {
-                Subject::Host
-            };
+            let subject = if matches!(fault, Fault::Address(..)) { Subject::Exposed } else { Subject::Host };
             trouble(subject, &self.explain(fault))
         });
         Ok(troubles.collect())
@@ -173,12 +159,8 @@ impl Repairs {
                 netlink.set_up(end).await?;
                 open_port(netlink, end).await?;
             }
-            Fault::BridgeLink { bridge, other } => {
-                bridge_link::plug(netlink, bridge, other).await?
-            }
-            Fault::Address(bridge, addr, prefix) => {
-                add_address(netlink, bridge, *addr, *prefix).await?
-            }
+            Fault::BridgeLink { bridge, other } => bridge_link::plug(netlink, bridge, other).await?,
+            Fault::Address(bridge, addr, prefix) => add_address(netlink, bridge, *addr, *prefix).await?,
         }
         Ok(())
     }
@@ -208,11 +190,7 @@ impl Repairs {
     /// Has each bridge's link-local address follow its other IPv6 addresses, whoever added or removed those.
     async fn repair_link_local(&mut self, switches: &Switches) -> Result<(), NetlinkError> {
         let addresses = self.netlink.host_addresses().await?;
-        let is_bridge = |link: &&LinkMessage| {
-            switches
-                .values()
-                .any(|switch| switch.bridge.name == name_of(link))
-        };
+        let is_bridge = |link: &&LinkMessage| switches.values().any(|switch| switch.bridge.name == name_of(link));
         for link in self.cache.links().filter(is_bridge) {
             let (bridge, now) = (name_of(link), Instant::now());
             let thing = format!("the link-local address of {bridge}");
@@ -220,13 +198,9 @@ impl Repairs {
                 continue;
             }
             let repaired = if !link_local::is_reconciled(link, &addresses) {
-                link_local::reconcile(&self.netlink, bridge)
-                    .await
-                    .map(|()| true)
+                link_local::reconcile(&self.netlink, bridge).await.map(|()| true)
             } else if let Some(addr) = link_local::wanted(link, &addresses) {
-                self.netlink
-                    .add_subnet_route(bridge, addr.into(), link_local::PREFIX)
-                    .await
+                self.netlink.add_subnet_route(bridge, addr.into(), link_local::PREFIX).await
             } else {
                 continue;
             };
@@ -255,16 +229,10 @@ impl Repairs {
 }
 
 fn switch_of<'a>(switches: &'a mut Switches, bridge: &str) -> Option<&'a mut Switch> {
-    switches
-        .values_mut()
-        .find(|switch| switch.bridge.name == bridge)
+    switches.values_mut().find(|switch| switch.bridge.name == bridge)
 }
 
 /// The group of neighbours is left out: it tells of every MAC that a bridge learns.
-const GROUPS: i32 = RTMGRP_IPV4_IFADDR
-    | RTMGRP_IPV4_ROUTE
-    | RTMGRP_IPV4_RULE
-    | RTMGRP_IPV6_IFADDR
-    | RTMGRP_IPV6_ROUTE;
+const GROUPS: i32 = RTMGRP_IPV4_IFADDR | RTMGRP_IPV4_ROUTE | RTMGRP_IPV4_RULE | RTMGRP_IPV6_IFADDR | RTMGRP_IPV6_ROUTE;
 /// The longest time between two checks of all links.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(3);

@@ -7,23 +7,15 @@ use super::*;
 use crate::attach::by_engine::{expect_addresses, expect_routes};
 use crate::attach::{AttachSpec, attach};
 
-async fn bind(
-    host: &mut Host,
-    ports: &[impl ToString],
-    services: Option<ServiceRules>,
-) -> Vec<Trouble> {
+async fn bind(host: &mut Host, ports: &[impl ToString], services: Option<ServiceRules>) -> Vec<Trouble> {
     let port = ContainerPort {
         network: Some(weft_wire::Network::DEFAULT),
         mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
         routes: None,
     };
-    let ports = ports
-        .iter()
-        .map(|name| (name.to_string(), port.clone()))
-        .collect();
+    let ports = ports.iter().map(|name| (name.to_string(), port.clone())).collect();
     let containers = weft_desired::Containers { ports, services };
-    host.apply(Part::Containers, |all| all.containers.set(containers))
-        .await
+    host.apply(Part::Containers, |all| all.containers.set(containers)).await
 }
 
 async fn plug(netlink: &Netlink, port: &str) -> Guest {
@@ -38,13 +30,7 @@ fn ports_are_reported_as_they_come_and_go() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         bind(&mut host, &[END], None).await;
-        assert_eq!(
-            host.ports(),
-            Ports {
-                version: 1,
-                ..Ports::default()
-            }
-        );
+        assert_eq!(host.ports(), Ports { version: 1, ..Ports::default() });
         netlink.add_veth(END, "other").await.unwrap();
         until("there", async || host.ports().present.iter().eq([END])).await;
         netlink.del_link(END).await.unwrap();
@@ -63,11 +49,7 @@ fn each_container_has_the_table_of_services_and_gets_it_back() {
         assert_eq!(early[0].subject, Subject::Services(END.to_owned()));
         let guest = plug(&netlink, END).await;
         until("found", async || host.trouble(Part::Containers).is_empty()).await;
-        let has = |port: u16| {
-            guest
-                .sh("nft list ruleset")
-                .contains(&format!("dport {port}"))
-        };
+        let has = |port: u16| guest.sh("nft list ruleset").contains(&format!("dport {port}"));
         assert!(has(81));
         assert_eq!(bind(&mut host, &[END], Some(services(82, true))).await, []);
         assert!(has(82) && !has(81));
@@ -78,10 +60,7 @@ fn each_container_has_the_table_of_services_and_gets_it_back() {
         let mut host = Host::start().await;
         assert_eq!(bind(&mut host, &[END], Some(services(83, false))).await, []);
         assert!(has(82), "a run that has not caught up leaves the table");
-        let none = ServiceRules {
-            is_complete: true,
-            ..ServiceRules::default()
-        };
+        let none = ServiceRules { is_complete: true, ..ServiceRules::default() };
         assert_eq!(bind(&mut host, &[END], Some(none)).await, []);
         assert_eq!(guest.sh("nft list ruleset"), "");
     });
@@ -95,10 +74,7 @@ fn a_container_that_takes_the_port_name_of_another_gets_the_table() {
         assert_eq!(bind(&mut host, &[END], Some(services(81, true))).await, []);
         netlink.del_link(END).await.unwrap();
         let second = plug(&netlink, END).await;
-        until("written", async || {
-            second.sh("nft list ruleset").contains("dport 81")
-        })
-        .await;
+        until("written", async || second.sh("nft list ruleset").contains("dport 81")).await;
     });
 }
 
@@ -128,10 +104,7 @@ fn full_spec() -> AttachSpec {
         host_ifname: END.to_owned(),
         ifname: "ethwe".to_owned(),
         mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
-        addresses: vec![
-            ([10, 32, 0, 1].into(), 12),
-            ("fd00::1".parse().unwrap(), 64),
-        ],
+        addresses: vec![([10, 32, 0, 1].into(), 12), ("fd00::1".parse().unwrap(), 64)],
         mtu: 1376,
         trains: true,
         multicast_route: true,
@@ -167,10 +140,7 @@ fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
             lines.join("\n")
         };
         let before = shown();
-        assert!(
-            before.contains("rate 80Mbit") && before.contains("224.0.0.0/4"),
-            "{before}"
-        );
+        assert!(before.contains("rate 80Mbit") && before.contains("224.0.0.0/4"), "{before}");
         let again = async |harm: &str| {
             let back = async {
                 while shown() != before || host.ports().restorable.is_empty() {
@@ -210,9 +180,7 @@ fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
             sleep(Duration::from_millis(50)).await;
         }
         assert!(sh("ip -o addr show dev ethwe").contains("192.0.2.1/24"));
-        crate::attach::detach(&guest.ns, "ethwe", None)
-            .await
-            .unwrap();
+        crate::attach::detach(&guest.ns, "ethwe", None).await.unwrap();
         bind(&mut host, &[END; 0], None).await;
         while !host.ports().restorable.is_empty() {
             sleep(Duration::from_millis(50)).await;
@@ -228,21 +196,14 @@ fn an_interface_that_docker_configured_gets_it_back_but_not_before() {
         let guest = Guest::new();
         let ns = &guest.ns;
         // As the plugin does.
-        let (mac, dns) = (
-            MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
-            [169, 254, 67, 83].into(),
-        );
+        let (mac, dns) = (MacAddr::from_bytes([2, 0, 0, 0, 0, 1]), [169, 254, 67, 83].into());
         netlink.add_veth(END, "guest").await.unwrap();
         netlink.set_note(END, "sandbox 10.32.0.1/12").await.unwrap();
         netlink.set_master(END, BRIDGE).await.unwrap();
         netlink.set_up(END).await.unwrap();
         let addresses = [([10, 32, 0, 1].into(), 12)];
-        expect_addresses(&netlink, "guest", mac, 1376, &addresses)
-            .await
-            .unwrap();
-        expect_routes(&netlink, "guest", true, Some(dns))
-            .await
-            .unwrap();
+        expect_addresses(&netlink, "guest", mac, 1376, &addresses).await.unwrap();
+        expect_routes(&netlink, "guest", true, Some(dns)).await.unwrap();
         bind(&mut host, &[END], None).await;
         netlink.set_ns("guest", ns).await.unwrap();
         let sh = |line: &str| guest.sh(line);
@@ -265,10 +226,7 @@ fn an_interface_that_docker_configured_gets_it_back_but_not_before() {
             lines.join("\n")
         };
         let before = shown();
-        assert!(
-            before.contains("224.0.0.0/4") && before.contains("10.32.0.1/12"),
-            "{before}"
-        );
+        assert!(before.contains("224.0.0.0/4") && before.contains("10.32.0.1/12"), "{before}");
         for harm in [
             "true",
             "ip addr flush dev ethwe0",

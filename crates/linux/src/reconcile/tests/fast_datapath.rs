@@ -9,27 +9,15 @@ use crate::vxlan;
 const VXLAN: &str = "weft-vx";
 const FRIEND: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 const OTHER: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 3);
-const AT_FRIEND: Placement = Placement::Vxlan {
-    to: (FRIEND, 6784),
-    is_pinned: true,
-};
+const AT_FRIEND: Placement = Placement::Vxlan { to: (FRIEND, 6784), is_pinned: true };
 
 async fn admit(host: &mut Host, hosts: &[Ipv4Addr]) -> Vec<Trouble> {
-    let spec = weft_desired::FastDatapath {
-        is_enabled: true,
-        admitted: hosts.iter().copied().collect(),
-    };
-    host.apply(Part::FastDatapath, |all| all.fast_datapath.set(spec))
-        .await
+    let spec = weft_desired::FastDatapath { is_enabled: true, admitted: hosts.iter().copied().collect() };
+    host.apply(Part::FastDatapath, |all| all.fast_datapath.set(spec)).await
 }
 
 async fn until_at(netlink: &Netlink, port: &str) {
-    until(port, async || {
-        fdb_dump_extern(netlink, port)
-            .await
-            .is_ok_and(|macs| macs == [FAR])
-    })
-    .await;
+    until(port, async || fdb_dump_extern(netlink, port).await.is_ok_and(|macs| macs == [FAR])).await;
 }
 
 #[test]
@@ -40,10 +28,7 @@ fn the_device_and_its_guard_come_back_and_go_with_the_last_host() {
         until_at(&netlink, TAP).await;
         assert_eq!(admit(&mut host, &[FRIEND]).await, []);
         let rules = sh("nft -s list ruleset");
-        assert!(
-            rules.contains("192.0.2.2") && rules.contains("udp dport 6784"),
-            "{rules}"
-        );
+        assert!(rules.contains("192.0.2.2") && rules.contains("udp dport 6784"), "{rules}");
         for harm in [
             "nft flush ruleset",
             "nft flush chain inet weft fast",
@@ -55,10 +40,7 @@ fn the_device_and_its_guard_come_back_and_go_with_the_last_host() {
             sh(harm);
             until(harm, async || sh("nft -s list ruleset") == rules).await;
             until_at(&netlink, VXLAN).await;
-            assert_eq!(
-                vxlan::entries(&netlink, VXLAN).await.unwrap(),
-                [(FAR, FRIEND)]
-            );
+            assert_eq!(vxlan::entries(&netlink, VXLAN).await.unwrap(), [(FAR, FRIEND)]);
         }
         assert_eq!(admit(&mut host, &[]).await, []);
         assert!(!netlink.exists(VXLAN).await.unwrap());
@@ -84,20 +66,11 @@ fn what_an_earlier_run_left_is_adopted_and_goes_at_a_stop() {
         assert_eq!(netlink.link_index(VXLAN).await.unwrap(), index);
         assert_eq!(fdb_dump_extern(&netlink, VXLAN).await.unwrap(), [FAR]);
         let admitted = sh("nft list set inet weft fast");
-        assert!(
-            admitted.contains("192.0.2.2") && admitted.contains("192.0.2.3"),
-            "{admitted}"
-        );
-        let decided = Placement::Router {
-            is_pinned: false,
-            may_adopt: false,
-        };
+        assert!(admitted.contains("192.0.2.2") && admitted.contains("192.0.2.3"), "{admitted}");
+        let decided = Placement::Router { is_pinned: false, may_adopt: false };
         host.kernel.place(NetworkKey::Default, FAR, decided);
         until_at(&netlink, TAP).await;
-        until("forgotten", async || {
-            vxlan::entries(&netlink, VXLAN).await.unwrap().is_empty()
-        })
-        .await;
+        until("forgotten", async || vxlan::entries(&netlink, VXLAN).await.unwrap().is_empty()).await;
 
         host.kernel.stop().await;
         assert!(netlink.exists(VXLAN).await.unwrap());
@@ -132,9 +105,7 @@ fn a_verified_sender_outlasts_its_cache_entry_but_not_its_admission() {
         let mut guard = nftables::TableWriter::new(vxlan_guard::TABLE);
         let mut admit = |hosts| {
             let best = vxlan_guard::Variant::all().next().unwrap();
-            guard
-                .sync(Some(&Arc::new(vxlan_guard::table(6784, &hosts, best))))
-                .unwrap();
+            guard.sync(Some(&Arc::new(vxlan_guard::table(6784, &hosts, best)))).unwrap();
         };
         admit([peer].into());
         let begun = Instant::now();

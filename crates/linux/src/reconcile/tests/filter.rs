@@ -11,15 +11,8 @@ fn bridged_frames_are_filtered() {
 }
 
 async fn set(host: &mut Host, exposed: Option<Exposed>) {
-    let filter = HostFilter {
-        bridges: [BRIDGE.to_owned()].into(),
-        exposed,
-        ..HostFilter::default()
-    };
-    assert_eq!(
-        host.apply(Part::Filter, |all| all.filter.set(filter)).await,
-        []
-    );
+    let filter = HostFilter { bridges: [BRIDGE.to_owned()].into(), exposed, ..HostFilter::default() };
+    assert_eq!(host.apply(Part::Filter, |all| all.filter.set(filter)).await, []);
 }
 
 fn exposed(cidr: &str) -> Exposed {
@@ -28,10 +21,7 @@ fn exposed(cidr: &str) -> Exposed {
         bridge: BRIDGE.to_owned(),
         control_port: 6783,
         addresses: [cidr.parse().unwrap()].into(),
-        masqueraded: vec![Masqueraded {
-            cidr: cidr.parse().unwrap(),
-            is_gateway: false,
-        }],
+        masqueraded: vec![Masqueraded { cidr: cidr.parse().unwrap(), is_gateway: false }],
     }
 }
 
@@ -100,10 +90,7 @@ fn the_rules_of_an_exposed_host_come_back_and_go() {
         let forwarding = "sysctl -n net.ipv4.ip_forward net.ipv4.conf.weft.forwarding";
         assert_eq!(sh(forwarding), "0\n2\n");
         sh("nft delete table inet weft_expose");
-        until("back", async || {
-            sh("nft list ruleset").contains("masquerade")
-        })
-        .await;
+        until("back", async || sh("nft list ruleset").contains("masquerade")).await;
         set(&mut host, None).await;
         assert_eq!(sh("nft -s list ruleset"), hidden);
         assert_eq!(sh(forwarding), "0\n0\n");
@@ -120,10 +107,7 @@ fn forwarding_that_others_have_enabled_is_neither_guarded_nor_disabled() {
         assert!(sh("nft list set inet weft_expose exempt_ip").contains("vm0"));
 
         sh("ip link add late0 type bridge");
-        until("a new link forwards", async || {
-            sh("sysctl -n net.ipv4.conf.late0.forwarding") == "2\n"
-        })
-        .await;
+        until("a new link forwards", async || sh("sysctl -n net.ipv4.conf.late0.forwarding") == "2\n").await;
         set(&mut host, None).await;
         let links = "sysctl -n net.ipv4.conf.vm0.forwarding net.ipv4.conf.late0.forwarding";
         assert_eq!(sh(links), "1\n0\n");
@@ -131,10 +115,7 @@ fn forwarding_that_others_have_enabled_is_neither_guarded_nor_disabled() {
         set(&mut host, Some(exposed("10.32.0.9/12"))).await;
         // As when Docker starts.
         sh("sysctl -w net.ipv4.ip_forward=1");
-        until("the guard is gone", async || {
-            !sh("nft list ruleset").contains("chain guard")
-        })
-        .await;
+        until("the guard is gone", async || !sh("nft list ruleset").contains("chain guard")).await;
         set(&mut host, None).await;
         assert_eq!(sh(links), "1\n1\n");
     });
@@ -155,33 +136,21 @@ fn an_exposed_host_forwards_under_its_own_address() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         let (world, container) = (Guest::new(), Guest::new());
-        for (link, guest, addr) in [
-            ("eth0", &world, "192.0.2.2/24"),
-            (END, &container, "10.32.0.2/12"),
-        ] {
+        for (link, guest, addr) in [("eth0", &world, "192.0.2.2/24"), (END, &container, "10.32.0.2/12")] {
             netlink.add_veth(link, "far").await.unwrap();
             netlink.set_ns("far", &guest.ns).await.unwrap();
             guest.sh(&format!("ip addr add {addr} dev far; ip link set far up"));
         }
-        sh(
-            "ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip link set weftpl1 master weft up",
-        );
+        sh("ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip link set weftpl1 master weft up");
         world.sh("ip route add 10.32.0.0/12 via 192.0.2.1");
         assert_eq!(host.expose(&["10.32.0.1/12"]).await, []);
         set(&mut host, Some(exposed("10.32.0.1/12"))).await;
         let bind = |guest: &Guest, addr: &str| {
-            let socket = run_in(&guest.ns, || UdpSocket::bind(addr))
-                .unwrap()
-                .unwrap();
-            socket
-                .set_read_timeout(Some(Duration::from_secs(5)))
-                .unwrap();
+            let socket = run_in(&guest.ns, || UdpSocket::bind(addr)).unwrap().unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
             socket
         };
-        let (server, client) = (
-            bind(&container, "10.32.0.2:7000"),
-            bind(&world, "192.0.2.2:7000"),
-        );
+        let (server, client) = (bind(&container, "10.32.0.2:7000"), bind(&world, "192.0.2.2:7000"));
         client.send_to(b"there", "10.32.0.2:7000").unwrap();
         let mut buf = [0; 16];
         let (_, from) = server.recv_from(&mut buf).unwrap();

@@ -9,8 +9,7 @@ use super::*;
 use crate::packet::PacketSender;
 
 async fn set(host: &mut Host, is_active: bool) {
-    let spec =
-        r#"{"name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12"}"#;
+    let spec = r#"{"name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12"}"#;
     let gateway = gateway::Gateway::new(serde_json::from_str(spec).unwrap());
     let instance = GatewayInstance {
         gateway: Arc::new(gateway.unwrap()),
@@ -26,10 +25,7 @@ async fn set(host: &mut Host, is_active: bool) {
 }
 
 fn says(host: &Host, text: &str) -> bool {
-    host.gateway("out")
-        .unwrap()
-        .trouble
-        .is_some_and(|why| why.contains(text))
+    host.gateway("out").unwrap().trouble.is_some_and(|why| why.contains(text))
 }
 
 #[test]
@@ -48,8 +44,7 @@ fn addresses_are_there_while_the_gateway_is_carried() {
         netlink.set_up("far").await.unwrap();
         let has = async |link: &str, address: &str| {
             let all = netlink.list_addresses(link).await.unwrap();
-            all.iter()
-                .any(|(addr, prefix)| format!("{addr}/{prefix}") == address)
+            all.iter().any(|(addr, prefix)| format!("{addr}/{prefix}") == address)
         };
         let both = async || has("weft", "10.32.0.9/12").await && has("eth0", "192.0.2.7/32").await;
         until("carried", both).await;
@@ -57,23 +52,14 @@ fn addresses_are_there_while_the_gateway_is_carried() {
         let inner = "10.32.0.9".parse().unwrap();
         netlink.del_address("weft", inner, 12).await.unwrap();
         until("back", both).await;
-        until("known", async || {
-            host.gateway("out").is_some_and(|found| found.has_address)
-        })
-        .await;
+        until("known", async || host.gateway("out").is_some_and(|found| found.has_address)).await;
         set(&mut host, false).await;
-        until("given up", async || {
-            !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await
-        })
-        .await;
+        until("given up", async || !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await).await;
         set(&mut host, true).await;
         until("carried again", both).await;
         // As when the router dies.
         drop(host);
-        until("expired", async || {
-            !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await
-        })
-        .await;
+        until("expired", async || !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await).await;
         assert!(has("eth0", "192.0.2.1/24").await);
     });
 }
@@ -88,15 +74,9 @@ fn the_route_to_containers_leaves_the_main_table_and_outlasts_a_restart() {
             ip address add 10.32.0.9/12 dev weft valid_lft 8 preferred_lft 0
             ip address add 192.0.2.7/32 dev eth0 valid_lft 8 preferred_lft 0");
         set(&mut host, true).await;
-        until("the host keeps its own route", async || {
-            sh("ip route get 10.33.0.5").contains("eth0")
-        })
-        .await;
+        until("the host keeps its own route", async || sh("ip route get 10.33.0.5").contains("eth0")).await;
         let marked = "ip route get 10.33.0.5 mark 0x8000000";
-        until("marked packets reach containers", async || {
-            sh(marked).contains("weft table 6784")
-        })
-        .await;
+        until("marked packets reach containers", async || sh(marked).contains("weft table 6784")).await;
 
         drop(host);
         set(&mut Host::start().await, false).await;
@@ -127,13 +107,9 @@ fn neighbours_believe_an_announcement() {
         for link in ["a", "b"] {
             netlink.set_up(link).await.unwrap();
         }
-        let (index, sender) = (
-            netlink.link_index("a").await.unwrap(),
-            PacketSender::new().unwrap(),
-        );
+        let (index, sender) = (netlink.link_index("a").await.unwrap(), PacketSender::new().unwrap());
         for (addr, own) in [("10.9.0.1", "10.9.0.2/24"), ("fd09::1", "fd09::2/64")] {
-            let (addr, (own, prefix)): (IpAddr, _) =
-                (addr.parse().unwrap(), own.split_once('/').unwrap());
+            let (addr, (own, prefix)): (IpAddr, _) = (addr.parse().unwrap(), own.split_once('/').unwrap());
             let own = own.parse().unwrap();
             let added = netlink.add_address("b", own, prefix.parse().unwrap());
             added.await.unwrap();
@@ -143,9 +119,7 @@ fn neighbours_believe_an_announcement() {
                 let done = std::process::Command::new("ip").args(words).output();
                 String::from_utf8(done.unwrap().stdout).unwrap()
             };
-            ip(&format!(
-                "neigh replace {addr} lladdr {old} dev b nud stale"
-            ));
+            ip(&format!("neigh replace {addr} lladdr {old} dev b nud stale"));
             let until = Instant::now() + Duration::from_secs(10);
             while !ip("neigh show dev b").contains(&format!("{addr} lladdr {new}")) {
                 assert!(Instant::now() < until, "{addr}");

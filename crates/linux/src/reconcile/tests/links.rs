@@ -49,10 +49,7 @@ fn whatever_is_done_to_our_links_is_put_right() {
         netlink.add_veth(END, "inside").await.unwrap();
         netlink.set_master(END, BRIDGE).await.unwrap();
         netlink.set_up(END).await.unwrap();
-        until("marked", async || {
-            group_at(&netlink.link(END).await.unwrap()) == group_of(BRIDGE)
-        })
-        .await;
+        until("marked", async || group_at(&netlink.link(END).await.unwrap()) == group_of(BRIDGE)).await;
         let index = netlink.link_index(BRIDGE).await.unwrap();
         for line in [
             "ip link del weft",
@@ -88,18 +85,10 @@ fn whatever_is_done_to_our_links_is_put_right() {
 fn the_hosts_addresses_lead_to_their_subnets_again() {
     in_namespace(async |_, _| {
         let mut host = Host::start().await;
-        assert_eq!(
-            host.expose(&["10.32.0.9/12", "fd00::9/64", "10.99.0.1/32"])
-                .await,
-            []
-        );
-        let routes =
-            || sh("ip -4 route show dev weft proto kernel; ip -6 route show dev weft proto kernel");
+        assert_eq!(host.expose(&["10.32.0.9/12", "fd00::9/64", "10.99.0.1/32"]).await, []);
+        let routes = || sh("ip -4 route show dev weft proto kernel; ip -6 route show dev weft proto kernel");
         let before = routes();
-        assert!(
-            before.contains("10.32.0.0/12") && before.contains("fd00::/64"),
-            "{before}"
-        );
+        assert!(before.contains("10.32.0.0/12") && before.contains("fd00::/64"), "{before}");
         for flush in [
             "ip route flush dev weft",
             "ip -6 route flush dev weft",
@@ -120,17 +109,13 @@ fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
         for (line, expected) in [
             ("ip addr add fd00::9/64 dev weft", &[own][..]),
             ("ip -6 addr flush dev weft scope link", &[own]),
-            (
-                "ip addr add fe80::1/64 dev weft; ip addr del fd00::9/64 dev weft",
-                &["fe80::1"],
-            ),
+            ("ip addr add fe80::1/64 dev weft; ip addr del fd00::9/64 dev weft", &["fe80::1"]),
         ] {
             sh(line);
             let link_local = async || {
                 let all = netlink.host_addresses().await.unwrap().into_iter();
                 let all = all.map(|has| has.addr.to_string());
-                all.filter(|addr| addr.starts_with("fe80"))
-                    .collect::<Vec<_>>()
+                all.filter(|addr| addr.starts_with("fe80")).collect::<Vec<_>>()
             };
             until(line, async || link_local().await == expected).await;
         }
@@ -143,12 +128,7 @@ fn what_cannot_be_put_right_is_said_until_it_is_well() {
         let mut host = exposed_host().await;
         host.tap = None;
         netlink.del_link(TAP).await.unwrap();
-        until("said", async || {
-            host.trouble(Part::Links)
-                .iter()
-                .any(|it| it.why.contains(TAP))
-        })
-        .await;
+        until("said", async || host.trouble(Part::Links).iter().any(|it| it.why.contains(TAP))).await;
         let _tap = Tap::attach(TAP).unwrap();
         well(&host, "the TAP is there again").await;
     });
@@ -197,21 +177,15 @@ fn bridges_that_were_joined_stay_so_until_they_are_parted() {
         let host = exposed_host().await;
         let list = host.config.bridge_links.clone();
         netlink.add_bridge("docker0").await.unwrap();
-        bridge_link::join(&netlink, &list, (BRIDGE, "docker0"))
-            .await
-            .unwrap();
+        bridge_link::join(&netlink, &list, (BRIDGE, "docker0")).await.unwrap();
         for harm in [
             "ip link del weftjndocker0",
             "ip link set weftjfdocker0 down",
             "ip link del docker0; ip link add docker0 type bridge",
         ] {
             sh(harm);
-            let is_up_at =
-                |end, bridge| sh(&format!("ip -o link show up master {bridge}")).contains(end);
-            until(harm, async || {
-                is_up_at("weftjndocker0@", BRIDGE) && is_up_at("weftjfdocker0@", "docker0")
-            })
-            .await;
+            let is_up_at = |end, bridge| sh(&format!("ip -o link show up master {bridge}")).contains(end);
+            until(harm, async || is_up_at("weftjndocker0@", BRIDGE) && is_up_at("weftjfdocker0@", "docker0")).await;
         }
         assert!(bridge_link::part(&netlink, &list, "docker0").await.unwrap());
         sleep(QUIET).await;
@@ -226,12 +200,7 @@ fn an_exposed_address_comes_and_goes_unless_it_shadows_a_route() {
         sh("ip link add eth0 up type bridge; ip addr add 192.0.2.1/24 dev eth0");
         let refused = host.expose(&["10.32.0.9/12", "192.0.2.9/24"]).await;
         assert_eq!(refused[0].subject, Subject::Exposed);
-        assert!(
-            refused[0]
-                .why
-                .contains("own network 192.0.2.0/24 through eth0"),
-            "{refused:?}"
-        );
+        assert!(refused[0].why.contains("own network 192.0.2.0/24 through eth0"), "{refused:?}");
         assert_eq!(netlink.list_addresses(BRIDGE).await.unwrap().len(), 1);
         assert_eq!(host.expose(&["10.32.0.9/16"]).await, []);
         let changed = ([10, 32, 0, 9].into(), 16);
@@ -253,31 +222,20 @@ fn a_network_takes_the_first_free_names_and_gets_the_macs_placed_before() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         let key: NetworkKey = "name:blue".parse().unwrap();
-        let names = ["weft-1", "weft-2"].map(|bridge| LinkNames {
-            bridge: bridge.to_owned(),
-            tap: format!("{bridge}t"),
-        });
+        let names =
+            ["weft-1", "weft-2"].map(|bridge| LinkNames { bridge: bridge.to_owned(), tap: format!("{bridge}t") });
         netlink.add_bridge("weft-1").await.unwrap();
         host.kernel.place(key.clone(), FAR, AT_ROUTER);
         let mut links = weft_desired::Links::default();
         links.networks.insert(key.clone(), names.to_vec());
-        assert_eq!(
-            host.apply(Part::Links, |all| all.links.set(links)).await,
-            []
-        );
+        assert_eq!(host.apply(Part::Links, |all| all.links.set(links)).await, []);
         let up = Report::Network(key.clone(), Ok(names[1].clone()));
         assert!(host.reports.lock().unwrap().contains(&up));
         assert!(host.kernel.taps().keys().eq([&key]));
-        until("placed", async || {
-            fdb_dump_extern(&netlink, "weft-2t").await.unwrap() == [FAR]
-        })
-        .await;
+        until("placed", async || fdb_dump_extern(&netlink, "weft-2t").await.unwrap() == [FAR]).await;
         host.kernel.find_ports(vec![(key.clone(), FAR)]);
         let answer = Report::Learned(key, FAR, None);
-        until("answered", async || {
-            host.reports.lock().unwrap().contains(&answer)
-        })
-        .await;
+        until("answered", async || host.reports.lock().unwrap().contains(&answer)).await;
 
         let none = weft_desired::Links::default();
         assert_eq!(host.apply(Part::Links, |all| all.links.set(none)).await, []);

@@ -22,10 +22,7 @@ const BRIDGE: &str = "weft";
 const TAP: &str = "weft-tap";
 const END: &str = "weftpl1";
 const FAR: MacAddr = MacAddr::from_bytes([0x02, 0, 0, 0, 0, 7]);
-const AT_ROUTER: Placement = Placement::Router {
-    is_pinned: false,
-    may_adopt: true,
-};
+const AT_ROUTER: Placement = Placement::Router { is_pinned: false, may_adopt: true };
 
 /// A driver, with the peer's side played by the test.
 struct Host {
@@ -42,10 +39,7 @@ impl Host {
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let config = KernelConfig {
-            links: LinkNames {
-                bridge: BRIDGE.to_owned(),
-                tap: TAP.to_owned(),
-            },
+            links: LinkNames { bridge: BRIDGE.to_owned(), tap: TAP.to_owned() },
             mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]),
             mtu: 1376,
             tap_queues: NonZeroUsize::MIN,
@@ -55,9 +49,7 @@ impl Host {
             bridge_links: folder.path().join("joined"),
             host_timeout: folder.path().join(HOST_TIMEOUT_FILE),
         };
-        let mut started = Kernel::start(config.clone(), Default::default())
-            .await
-            .unwrap();
+        let mut started = Kernel::start(config.clone(), Default::default()).await.unwrap();
         let reports = Arc::<Mutex<Vec<_>>>::default();
         let seen = reports.clone();
         tokio::spawn(async move {
@@ -82,10 +74,7 @@ impl Host {
         change(&mut self.desired);
         self.kernel.set(&self.desired);
         let is_applied = |applied: Applied| applied.version == self.desired.version(part);
-        until("applied", async || {
-            self.applied(part).is_some_and(is_applied)
-        })
-        .await;
+        until("applied", async || self.applied(part).is_some_and(is_applied)).await;
         self.trouble(part)
     }
 
@@ -160,10 +149,7 @@ impl Guest {
     fn new() -> Self {
         let ns = NetNs::create().unwrap();
         let process = run_in(&ns, || Command::new("sleep").arg("300").spawn());
-        Self {
-            process: process.unwrap().unwrap(),
-            ns,
-        }
+        Self { process: process.unwrap().unwrap(), ns }
     }
 
     /// What a line prints in there, whether or not it succeeds.

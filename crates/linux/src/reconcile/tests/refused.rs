@@ -55,25 +55,12 @@ fn only_the_objects_that_the_kernel_refuses_are_closed() {
             });
             rules.set(Matches(objects.collect()));
             let outcome = part.reconcile(&rules).await;
-            let named: Vec<_> = outcome
-                .trouble
-                .into_iter()
-                .map(|trouble| trouble.subject)
-                .collect();
-            let names: Vec<_> = too_large
-                .iter()
-                .map(|number| format!("object{number:02}"))
-                .collect();
-            assert_eq!(
-                named,
-                Vec::from_iter(names.iter().cloned().map(Subject::Object))
-            );
+            let named: Vec<_> = outcome.trouble.into_iter().map(|trouble| trouble.subject).collect();
+            let names: Vec<_> = too_large.iter().map(|number| format!("object{number:02}")).collect();
+            assert_eq!(named, Vec::from_iter(names.iter().cloned().map(Subject::Object)));
             let written = sh("nft list ruleset");
             assert_eq!(written.matches("chain object").count(), 20 - names.len());
-            assert!(
-                !names.iter().any(|name| written.contains(name)),
-                "{written}"
-            );
+            assert!(!names.iter().any(|name| written.contains(name)), "{written}");
         }
     });
 }

@@ -32,11 +32,7 @@ fn has(port: u16) -> bool {
 }
 
 async fn set(host: &mut Host, rules: ServiceRules) {
-    assert_eq!(
-        host.apply(Part::Services, |all| all.services.set(rules))
-            .await,
-        []
-    );
+    assert_eq!(host.apply(Part::Services, |all| all.services.set(rules)).await, []);
 }
 
 #[test]

@@ -37,9 +37,7 @@ pub(crate) fn objection(origin: Origin, seen: Surroundings) -> Option<&'static s
     };
     match origin {
         Origin::Revocation => Some("this password is from a revocation that this host has missed"),
-        Origin::Unknown if is_split => {
-            Some("some hosts have another password than this one, as after a revocation")
-        }
+        Origin::Unknown if is_split => Some("some hosts have another password than this one, as after a revocation"),
         Origin::Unknown if seen.missing >= seen.reached => {
             Some("this host reaches at most half of the network, and may have missed a revocation")
         }
@@ -67,13 +65,7 @@ mod tests {
             // The revoked host has taken over the addresses of those that stayed.
             ((2, 0, true, false, false), false),
         ] {
-            let seen = Surroundings {
-                reached,
-                missing,
-                is_refused,
-                is_refusing,
-                has_removed,
-            };
+            let seen = Surroundings { reached, missing, is_refused, is_refusing, has_removed };
             let added = |origin| objection(origin, seen).is_none();
             assert_eq!(added(Origin::Unknown), is_added, "{seen:?}");
             assert!(added(Origin::Generated) && !added(Origin::Revocation));

@@ -62,37 +62,19 @@ impl PasswordEdit {
     }
 
     /// Removes a password. Unless forced, fails and lists the peers that know no other one.
-    pub(crate) fn remove(
-        passwords: &Passwords,
-        id: &str,
-        force: bool,
-        mesh: &Mesh,
-        now: Now,
-    ) -> Result<Self, Failure> {
-        let Some(id) = PasswordId::parse(id)
-            .map(|id| id.to_string())
-            .filter(|id| passwords.is_live(id))
-        else {
+    pub(crate) fn remove(passwords: &Passwords, id: &str, force: bool, mesh: &Mesh, now: Now) -> Result<Self, Failure> {
+        let Some(id) = PasswordId::parse(id).map(|id| id.to_string()).filter(|id| passwords.is_live(id)) else {
             return Err(Failure::missing(format!("there is no password {id}"))
                 .hint("`weft password list` lists the existing ones"));
         };
         let knows_another = |peer: &PeerName| {
-            passwords
-                .live()
-                .any(|other| *other != id && passwords.is_accepted_by(*peer, other) == Some(true))
+            passwords.live().any(|other| *other != id && passwords.is_accepted_by(*peer, other) == Some(true))
         };
-        let left_out = mesh.display_names(
-            mesh.reachable()
-                .into_iter()
-                .filter(|peer| !knows_another(peer)),
-        );
+        let left_out = mesh.display_names(mesh.reachable().into_iter().filter(|peer| !knows_another(peer)));
         let edit = Self::Remove(id, now.unix_seconds());
         edit.apply(&mut passwords.clone())?;
         if !force && !left_out.is_empty() {
-            let error = format!(
-                "these hosts know no other password yet: {}",
-                left_out.join(", ")
-            );
+            let error = format!("these hosts know no other password yet: {}", left_out.join(", "));
             return Err(Failure::taken(error).hint(
                 "wait a moment, or upgrade them; with --force they are left out until they are launched with another one",
             ));
@@ -104,17 +86,16 @@ impl PasswordEdit {
     pub(super) fn apply(&self, passwords: &mut Passwords) -> Result<(), Failure> {
         match self {
             Self::Add(psk, _) if passwords.is_live(&psk.id().to_string()) => Ok(()),
-            Self::Add(psk, _) if passwords.knows(&psk.id().to_string()) => Err(Failure::taken(
-                "this password was removed, and does not come back",
-            )
-            .hint("take another one: `weft password add` makes it")),
+            Self::Add(psk, _) if passwords.knows(&psk.id().to_string()) => {
+                Err(Failure::taken("this password was removed, and does not come back")
+                    .hint("take another one: `weft password add` makes it"))
+            }
             Self::Add(psk, now) => passwords.add(psk, *now).then_some(()).ok_or_else(|| {
                 Failure::taken(format!("there are {MAX_PASSWORDS} passwords already"))
                     .hint("`weft password list` shows them: remove those that nobody needs")
             }),
             Self::Remove(id, _) if passwords.live().eq([id]) => {
-                Err(Failure::taken("it is the only one")
-                    .hint("add the new one first: `weft password add`"))
+                Err(Failure::taken("it is the only one").hint("add the new one first: `weft password add`"))
             }
             Self::Remove(id, now) => {
                 passwords.remove(id, *now);
@@ -138,11 +119,7 @@ fn surroundings(passwords: &Passwords, mesh: &Mesh) -> Surroundings {
     reached.insert(mesh.name());
     let connections = mesh.router().connections();
     let words = RefusalReason::WrongPassword.words();
-    let has_wrong_password = |outbound| {
-        connections
-            .iter()
-            .any(|c| c.outbound == outbound && c.info.contains(words))
-    };
+    let has_wrong_password = |outbound| connections.iter().any(|c| c.outbound == outbound && c.info.contains(words));
     Surroundings {
         reached: reached.len(),
         missing: mesh.address_owners().difference(&reached).count(),
@@ -160,12 +137,8 @@ pub(crate) fn handle_published(
     entry: &PasswordEntry,
     now: Now,
 ) -> bool {
-    let password = PasswordState {
-        key: entry.key.as_ref().map(|key| key.as_str().to_owned()),
-        since: entry.since,
-    };
-    let has_changed = entry.since <= horizon(now.unix_seconds())
-        && passwords.handle_published(peer, id, password);
+    let password = PasswordState { key: entry.key.as_ref().map(|key| key.as_str().to_owned()), since: entry.since };
+    let has_changed = entry.since <= horizon(now.unix_seconds()) && passwords.handle_published(peer, id, password);
     if has_changed {
         info!(%peer, id, removed = entry.key.is_none(), "a password of the network has changed");
     }
@@ -179,10 +152,7 @@ pub(crate) fn publish(passwords: &Passwords, mesh: &mut Mesh, now: Instant) {
     if !keys.is_empty() {
         mesh.router.set_passwords(keys);
     }
-    mesh.withdraw_where(
-        |topic| matches!(topic, Topic::Password(id) if !passwords.knows(id)),
-        now,
-    );
+    mesh.withdraw_where(|topic| matches!(topic, Topic::Password(id) if !passwords.knows(id)), now);
     for (id, PasswordState { key, since }) in passwords.shared() {
         let key = key.and_then(|key| SecretKey::parse(&key));
         mesh.publish(Entry::Password(id, PasswordEntry { key, since }), now);
@@ -194,11 +164,7 @@ pub(crate) fn list(passwords: &Passwords, mesh: &Mesh) -> api::Passwords {
     let reachable = mesh.reachable();
     let info = |(id, password): (&String, &PasswordState)| {
         // A peer that never heard of another password was launched with the first.
-        let accepts = |peer: &&PeerName| {
-            passwords
-                .is_accepted_by(**peer, id)
-                .unwrap_or(password.since == 0)
-        };
+        let accepts = |peer: &&PeerName| passwords.is_accepted_by(**peer, id).unwrap_or(password.since == 0);
         api::PasswordInfo {
             id: id.clone(),
             since: (password.since > 0).then_some(password.since),
@@ -206,12 +172,7 @@ pub(crate) fn list(passwords: &Passwords, mesh: &Mesh) -> api::Passwords {
         }
     };
     api::Passwords {
-        passwords: passwords
-            .all()
-            .iter()
-            .filter(|(_, password)| password.key.is_some())
-            .map(info)
-            .collect(),
+        passwords: passwords.all().iter().filter(|(_, password)| password.key.is_some()).map(info).collect(),
         hosts: 1 + reachable.len(),
     }
 }

@@ -37,14 +37,9 @@ impl Passwords {
     /// The initial passwords: the saved ones, or else displaced ones, that include the `given` one. An unknown password
     /// displaces the saved ones.
     pub(crate) fn at_start(saved: Table, history: PasswordHistory, given: Option<&Psk>) -> Self {
-        let mut passwords = Self {
-            all: saved,
-            history,
-            ..Self::default()
-        };
+        let mut passwords = Self { all: saved, history, ..Self::default() };
         let is_in = |table: &Table| {
-            given.is_some_and(|given| table.contains_key(&given.id().to_string()))
-                && live(table).next().is_some()
+            given.is_some_and(|given| table.contains_key(&given.id().to_string())) && live(table).next().is_some()
         };
         if is_in(&passwords.all) {
             return passwords;
@@ -71,10 +66,7 @@ impl Passwords {
         }
         self.note_used();
         let displaced = &mut self.history.displaced;
-        displaced.push(Displaced {
-            passwords: std::mem::take(&mut self.all),
-            had_peer: false,
-        });
+        displaced.push(Displaced { passwords: std::mem::take(&mut self.all), had_peer: false });
         displaced.drain(..displaced.len().saturating_sub(MAX_DISPLACED));
     }
 
@@ -121,9 +113,7 @@ impl Passwords {
     pub(crate) fn keys(&self) -> Vec<Psk> {
         let mut live: Vec<&PasswordState> = self.all.values().collect();
         live.sort_by_key(|password| password.since);
-        let keys = live
-            .into_iter()
-            .filter_map(|password| key_from_hex(password.key.as_deref()?));
+        let keys = live.into_iter().filter_map(|password| key_from_hex(password.key.as_deref()?));
         keys.collect()
     }
 
@@ -184,12 +174,7 @@ impl Passwords {
     }
 
     /// Merges a password that a peer publishes; returns whether anything changed.
-    pub(crate) fn handle_published(
-        &mut self,
-        peer: PeerName,
-        id: &str,
-        password: PasswordState,
-    ) -> bool {
+    pub(crate) fn handle_published(&mut self, peer: PeerName, id: &str, password: PasswordState) -> bool {
         let published = self.published.entry(peer).or_default();
         published.insert(id.to_owned(), password.clone());
         let ends_one = password.key.is_none() && self.is_live(id);

@@ -78,20 +78,13 @@ fn changed(packet: &Packet, how: usize) -> Vec<u8> {
 const CHANGES: usize = 27;
 
 fn second_of(packet: &Packet, by: usize) -> Packet {
-    Packet {
-        id: packet.id.wrapping_add(1),
-        sequence: packet.sequence.wrapping_add(by as u32),
-        ..packet.clone()
-    }
+    Packet { id: packet.id.wrapping_add(1), sequence: packet.sequence.wrapping_add(by as u32), ..packet.clone() }
 }
 
 #[test]
 fn a_frame_that_differs_in_anything_is_not_coalesced() {
     for v6 in [false, true] {
-        let first = Packet {
-            v6,
-            ..Packet::tcp(500)
-        };
+        let first = Packet { v6, ..Packet::tcp(500) };
         let second = second_of(&first, 500);
         assert_eq!(coalesced(&[first.frame(), second.frame()]).len(), 1);
         for how in 0..CHANGES {
@@ -103,10 +96,7 @@ fn a_frame_that_differs_in_anything_is_not_coalesced() {
             let out = coalesced(&frames);
             let came: Vec<_> = out.iter().map(|(_, frame, _)| frame.clone()).collect();
             assert_eq!(came, frames, "change {how}, IPv6 {v6}");
-            assert!(
-                out.iter()
-                    .all(|(header, ..)| *header == VnetHeader::default())
-            );
+            assert!(out.iter().all(|(header, ..)| *header == VnetHeader::default()));
         }
     }
 }
@@ -146,14 +136,8 @@ fn unfinished_frames_are_coalesced_with_their_like_only_and_stay_unfinished() {
         out
     };
     assert_eq!(counts([(&unfinished, at), (&continued, at)]), [(2, at)]);
-    assert_eq!(
-        counts([(&unfinished, at), (&second.frame(), None)]),
-        [(1, at), (1, None)]
-    );
-    assert_eq!(
-        counts([(&first.frame(), None), (&continued, at)]),
-        [(1, None), (1, at)]
-    );
+    assert_eq!(counts([(&unfinished, at), (&second.frame(), None)]), [(1, at), (1, None)]);
+    assert_eq!(counts([(&first.frame(), None), (&continued, at)]), [(1, None), (1, at)]);
 }
 
 #[test]
@@ -182,36 +166,21 @@ fn udp_is_left_alone_where_the_kernel_does_not_segment_it() {
 #[test]
 fn a_pushed_or_short_frame_is_the_last_of_its_run() {
     let first = Packet::tcp(500);
-    let pushed = Packet {
-        flags: 0x18,
-        ..second_of(&first, 500)
-    };
+    let pushed = Packet { flags: 0x18, ..second_of(&first, 500) };
     let third = second_of(&pushed, 500);
     let counts = |frames: &[Vec<u8>]| coalesced(frames).iter().map(|m| m.2).collect::<Vec<_>>();
-    assert_eq!(
-        counts(&[first.frame(), pushed.frame(), third.frame()]),
-        [2, 1]
-    );
+    assert_eq!(counts(&[first.frame(), pushed.frame(), third.frame()]), [2, 1]);
     let mut short = second_of(&first, 500);
     short.payload.truncate(499);
     let third = second_of(&short, 499);
-    assert_eq!(
-        counts(&[first.frame(), short.frame(), third.frame()]),
-        [2, 1]
-    );
+    assert_eq!(counts(&[first.frame(), short.frame(), third.frame()]), [2, 1]);
 }
 
 #[test]
 fn an_identification_that_stays_is_coalesced_only_where_it_means_nothing() {
     for (dont_fragment, runs) in [(true, 1), (false, 3)] {
-        let first = Packet {
-            dont_fragment,
-            ..Packet::tcp(500)
-        };
-        let next = |by: u32| Packet {
-            sequence: first.sequence.wrapping_add(by),
-            ..first.clone()
-        };
+        let first = Packet { dont_fragment, ..Packet::tcp(500) };
+        let next = |by: u32| Packet { sequence: first.sequence.wrapping_add(by), ..first.clone() };
         let frames = [first.frame(), next(500).frame(), next(1000).frame()];
         assert_eq!(coalesced(&frames).len(), runs);
     }
@@ -219,23 +188,13 @@ fn an_identification_that_stays_is_coalesced_only_where_it_means_nothing() {
 
 #[test]
 fn a_super_frame_never_outgrows_what_a_link_takes() {
-    let packet = Packet {
-        v6: true,
-        ..Packet::tcp(60_000)
-    };
+    let packet = Packet { v6: true, ..Packet::tcp(60_000) };
     let mut frames = naive_segments(&packet, 1000);
-    let more = Packet {
-        sequence: packet.sequence.wrapping_add(60_000),
-        id: packet.id.wrapping_add(60),
-        ..packet
-    };
+    let more = Packet { sequence: packet.sequence.wrapping_add(60_000), id: packet.id.wrapping_add(60), ..packet };
     frames.extend(naive_segments(&more, 1000));
     let out = coalesced(&frames);
     assert_eq!(out.len(), 2);
-    assert!(
-        out.iter()
-            .all(|(_, frame, _)| frame.len() <= MAX_SUPER_FRAME)
-    );
+    assert!(out.iter().all(|(_, frame, _)| frame.len() <= MAX_SUPER_FRAME));
     let datagrams = naive_segments(&Packet::udp(6_500), 65);
     let counts: Vec<_> = coalesced(&datagrams).iter().map(|m| m.2).collect();
     assert_eq!(counts, [64, 36]);

@@ -11,9 +11,7 @@ async fn what_a_swarms_manager_was_given_is_the_nodes_and_the_next_managers_too(
     let router = FakeRouter::start();
     let (manager, node) = (Dockerd::of_swarm(&router), Dockerd::of_swarm(&router));
     let global = manager.pool_in("weftglobal", "", "").await;
-    let first = manager
-        .ok("IpamDriver.RequestAddress", gateway(&global, ""))
-        .await;
+    let first = manager.ok("IpamDriver.RequestAddress", gateway(&global, "")).await;
     let options = json!({ "NetworkID": NETWORK, "Options": { "weft.network": "n", "odd": 1 } });
     let allocated = manager.ok("NetworkDriver.AllocateNetwork", options).await;
     assert_eq!(allocated, json!({ "Options": { "weft.network": "n" } }));
@@ -22,27 +20,17 @@ async fn what_a_swarms_manager_was_given_is_the_nodes_and_the_next_managers_too(
 
     let local = node.pool("10.32.0.0/16", "").await;
     let bare_first = first["Address"].as_str().unwrap().split('/').next();
-    let again = node
-        .ok(
-            "IpamDriver.RequestAddress",
-            gateway(&local, bare_first.unwrap()),
-        )
-        .await;
+    let again = node.ok("IpamDriver.RequestAddress", gateway(&local, bare_first.unwrap())).await;
     assert_eq!(again["Address"], first["Address"]);
     assert_eq!(node.address(&local, bare).await, task);
     assert_eq!(router.held(), [cidr(&task)]);
     // The manager that follows asks for what the one before holds.
     assert_eq!(manager.address(&global, bare).await, task);
 
-    node.ok("IpamDriver.ReleaseAddress", released(&local, bare))
-        .await;
+    node.ok("IpamDriver.ReleaseAddress", released(&local, bare)).await;
     assert_eq!(router.held(), [cidr(&task)]);
-    manager
-        .ok("IpamDriver.ReleaseAddress", released(&global, bare))
-        .await;
-    manager
-        .ok("NetworkDriver.FreeNetwork", json!({ "NetworkID": NETWORK }))
-        .await;
+    manager.ok("IpamDriver.ReleaseAddress", released(&global, bare)).await;
+    manager.ok("NetworkDriver.FreeNetwork", json!({ "NetworkID": NETWORK })).await;
     assert_eq!(router.held(), []);
 }
 
@@ -81,11 +69,7 @@ fn an_address_without_an_interface_is_freed_at_the_second_look() {
         let chosen = gateway(&pool, "10.32.255.254");
         dockerd.ok("IpamDriver.RequestAddress", chosen).await;
         let other = ContainerId::new("pid-7-7").unwrap();
-        router
-            .client
-            .claim(&other, cidr("10.32.8.8/16"))
-            .await
-            .unwrap();
+        router.client.claim(&other, cidr("10.32.8.8/16")).await.unwrap();
 
         let none = BTreeSet::new();
         assert_eq!(scan(&dockerd, &none).await, none);
@@ -105,11 +89,7 @@ fn an_address_without_an_interface_is_freed_at_the_second_look() {
 #[tokio::test]
 async fn a_subnet_docker_does_not_take_is_not_offered_again() {
     let router = FakeRouter::start();
-    let dockerd = Dockerd(Plugin::with_timeout(
-        router.client.clone(),
-        Role::Host,
-        Duration::from_millis(400),
-    ));
+    let dockerd = Dockerd(Plugin::with_timeout(router.client.clone(), Role::Host, Duration::from_millis(400)));
     let pool = dockerd.pool("", "").await;
     let again = || json!({ "AddressSpace": "weftlocal", "Pool": "" });
     let message = dockerd.refused("IpamDriver.RequestPool", again()).await;
@@ -120,9 +100,7 @@ async fn a_subnet_docker_does_not_take_is_not_offered_again() {
     let first = dockerd.pool("", "").await;
     // Another network that is made at the same time waits for the first.
     let (released, ()) = tokio::join!(dockerd.ok("IpamDriver.RequestPool", again()), async {
-        dockerd
-            .ok("IpamDriver.ReleasePool", json!({ "PoolID": first }))
-            .await;
+        dockerd.ok("IpamDriver.ReleasePool", json!({ "PoolID": first })).await;
     });
     assert_eq!(released["Pool"], "10.32.0.0/16");
     assert_ne!(released["PoolID"], json!(pool));
@@ -141,9 +119,7 @@ fn only_the_first_interface_of_a_container_brings_routes() {
         };
         let joined = async |first, sandbox| {
             let endpoint = endpoint(first, sandbox);
-            dockerd
-                .ok("NetworkDriver.CreateEndpoint", endpoint.clone())
-                .await;
+            dockerd.ok("NetworkDriver.CreateEndpoint", endpoint.clone()).await;
             // Docker may ask twice.
             dockerd.ok("NetworkDriver.Join", endpoint.clone()).await;
             let joined = dockerd.ok("NetworkDriver.Join", endpoint).await;
@@ -181,10 +157,7 @@ fn an_attached_container_is_not_connected_to_the_subnet_it_is_in() {
         join["SandboxKey"] = sandbox.to_str().into();
         dockerd.endpoint("10.32.0.9/16").await;
         let message = dockerd.refused("NetworkDriver.Join", join.clone()).await;
-        assert!(
-            message.contains("10.32.0.1/16") && message.contains("weft dns add"),
-            "{message}"
-        );
+        assert!(message.contains("10.32.0.1/16") && message.contains("weft dns add"), "{message}");
         dockerd.endpoint("10.50.0.9/16").await;
         let joined = dockerd.ok("NetworkDriver.Join", join).await;
         assert_eq!(joined["StaticRoutes"], json!([]), "it has such routes");

@@ -101,10 +101,7 @@ fn a_removed_password_does_not_come_back_and_a_single_one_is_no_news() {
     assert!(passwords.handle_published(peer(1), &id("new"), new.clone()));
     assert!(!passwords.handle_published(peer(1), &id("new"), new.clone()));
     assert_eq!(passwords.shared().len(), 2);
-    let gone = PasswordState {
-        key: None,
-        since: 5,
-    };
+    let gone = PasswordState { key: None, since: 5 };
     assert!(passwords.handle_published(peer(1), &id("new"), gone));
     assert!(!passwords.handle_published(peer(2), &id("new"), new));
     assert_eq!(passwords.keys().len(), 1);
