@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 mod addr;
+mod backoff;
 mod cidr;
 pub mod codec;
 pub mod control;
@@ -37,6 +38,7 @@ mod text;
 pub mod unicast_poll;
 
 pub use addr::Addr;
+pub use backoff::Backoff;
 pub use cidr::{Cidr, CidrError, PrefixFault, Unfit};
 pub use error::Malformed;
 pub use frame::{Frame, Network};
