@@ -90,8 +90,8 @@ fn host_routes() -> Router<Handle> {
     let expose = command(|peer, Body(request), _| peer.expose(&request));
     let hide = command(|peer, Body::<api::Hide>(request), _| peer.hide(request.cidr));
     Router::new()
-        .route(routes::LOCATE, get(query(|peer, Segment(addr)| Ok(peer.locate(addr)))))
-        .route(routes::PASSWORDS, get(query(|peer, ()| Ok(peer.passwords()))).post(add_password))
+        .route(routes::LOCATE, get(query(|peer, Segment(addr)| Ok(peer.status().locate(addr)))))
+        .route(routes::PASSWORDS, get(query(|peer, ()| Ok(peer.status().passwords()))).post(add_password))
         .route(routes::PASSWORD, delete(remove_password))
         .route(routes::REVOKE, post(revoke))
         .route(routes::SETTINGS, get(list_settings))
@@ -105,7 +105,7 @@ fn host_routes() -> Router<Handle> {
 }
 
 fn address_routes() -> Router<Handle> {
-    let lookup = query(|peer, Segment(container)| Ok(peer.lookup(&container)));
+    let lookup = query(|peer, Segment(container)| Ok(peer.status().lookup(&container)));
     let free_all = command(|peer, Segment(container), now| peer.free_all(&container, now));
     let free = command(|peer, Segment((container, addr)), now| peer.free(&container, addr, now));
     let add_pool = command(|peer, Body::<api::AddPool>(new), now| peer.add_pool(new.subnet, now));
@@ -113,7 +113,7 @@ fn address_routes() -> Router<Handle> {
     Router::new()
         .route(routes::IP, post(allocate).put(claim).get(lookup).delete(free_all))
         .route(routes::IP_ADDR, delete(free))
-        .route(routes::HOLDERS, get(query(|peer, Segment(addr)| Ok(peer.holders(addr)))))
+        .route(routes::HOLDERS, get(query(|peer, Segment(addr)| Ok(peer.status().holders(addr)))))
         .route(routes::PRIME, post(command(|peer, (), now| peer.prime(now))))
         .route(routes::POOL, put(add_pool).delete(remove_pool))
         .route(routes::RESET_PREPARE, post(command(|peer, (), now| peer.prepare_reset(now))))
@@ -128,15 +128,15 @@ fn container_routes() -> Router<Handle> {
         peer.suspend_names(&container, &names.of_engine, now)
     });
     let unbind = command(|peer, Body::<api::Unbind>(old), now| peer.unbind(&old.container, now));
-    let attachments = query(|peer, Segment(container)| Ok(peer.attachments(&container)));
+    let attachments = query(|peer, Segment(container)| Ok(peer.status().attachments(&container)));
     Router::new()
-        .route(routes::NETWORK, get(query(|peer, ()| Ok(peer.network()))))
-        .route(routes::NETWORK_OF, get(query(|peer, Segment(key)| peer.network_of(&key))))
+        .route(routes::NETWORK, get(query(|peer, ()| Ok(peer.status().network()))))
+        .route(routes::NETWORK_OF, get(query(|peer, Segment(key)| peer.status().network_of(&key))))
         .route(routes::NETWORK_USER, put(join_network).delete(leave_network))
-        .route(routes::NETWORKS, get(query(|peer, ()| Ok(peer.network_users()))))
-        .route(routes::NETWORKS_OF, get(query(|peer, Segment(user)| Ok(peer.networks_of(&user)))))
+        .route(routes::NETWORKS, get(query(|peer, ()| Ok(peer.status().network_users()))))
+        .route(routes::NETWORKS_OF, get(query(|peer, Segment(user)| Ok(peer.status().networks_of(&user)))))
         .route(routes::NAME, put(add_name).delete(remove_names))
-        .route(routes::NAME_LOOKUP, get(query(|peer, Segment::<String>(name)| peer.find_name(&name))))
+        .route(routes::NAME_LOOKUP, get(query(|peer, Segment::<String>(name)| peer.status().find_name(&name))))
         .route(routes::NAMES, delete(suspend_names))
         .route(routes::BINDING, put(bind).delete(unbind))
         .route(routes::ATTACHMENTS, get(attachments).put(record_attachment))
@@ -209,7 +209,7 @@ async fn health(State(daemon): State<Handle>) -> Reply<&'static str> {
 }
 
 async fn ready(State(daemon): State<Handle>) -> Reply<&'static str> {
-    match daemon.call(|daemon, now| daemon.peer.not_ready(now)).await? {
+    match daemon.call(|daemon, now| daemon.peer.status().not_ready(now)).await? {
         Some(why) => Err(Failure::unavailable(why).into()),
         None => Ok("ready\n"),
     }
@@ -255,7 +255,7 @@ async fn join_network(
     let joined = key.clone();
     daemon.command(move |peer, _| peer.join_network(&joined, &user, &how)).await?;
     let (network, listening) =
-        daemon.call(move |daemon, _| (daemon.peer.network_of(&key), daemon.io.resolver_listening())).await?;
+        daemon.call(move |daemon, _| (daemon.peer.status().network_of(&key), daemon.io.resolver_listening())).await?;
     // The container that it is for asks for names at once.
     listening.await;
     Ok(Json(network?))

@@ -112,6 +112,7 @@ impl Kubernetes {
         peer.handle(Input::Cluster(Box::new(view.for_peer(self.client.server(), self.node.clone()))), now);
         if !Arc::ptr_eq(&self.given.pods, &view.pods) {
             let pods: Vec<(ContainerId, Labels)> = peer
+                .status()
                 .engine_labels()
                 .filter_map(|(id, labels)| {
                     Some((

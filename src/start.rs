@@ -257,10 +257,10 @@ impl Launch<'_> {
             seeds: [random::seed()?, random::seed()?],
         };
         let peer = Peer::new(config.peer.clone(), start, now())?;
-        let names = Arc::new(ArcSwap::from_pointee(peer.resolvable_names()));
+        let names = Arc::new(ArcSwap::from_pointee(peer.status().resolvable_names()));
         let resolver = config.dns.clone().map(|dns| Resolver::start(dns, names, sockets.clone())).transpose()?;
         if let Some(resolver) = &resolver {
-            resolver.set_names(peer.resolvable_names(), peer.awaits_names());
+            resolver.set_names(peer.status().resolvable_names(), peer.status().awaits_names());
         }
         let forwarding = Forwarding::empty(config.peer.name, dns_address(&config.peer));
         let (data, data_plane) = DataPlane::new(started.tap, udp, forwarding)?;

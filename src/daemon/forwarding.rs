@@ -297,7 +297,7 @@ impl Forwarder {
         self.data.set_forwarding(Forwarding {
             us: config.name,
             dns: dns_address(config),
-            conflicts: peer.conflicts(),
+            conflicts: peer.status().conflicts(),
             macs: macs.table().view(),
             bindings: if config.mesh.arp_answers { macs.bindings().view() } else { BindingView::default() },
             peer_routes,
@@ -314,7 +314,7 @@ impl Forwarder {
     fn refresh_taps(&mut self, peer: &Peer, kernel: &Kernel) {
         let mut all = kernel.taps();
         let taps: Taps =
-            peer.local_networks().filter_map(|(key, number, _)| Some((number, all.remove(key)?))).collect();
+            peer.status().local_networks().filter_map(|(key, number, _)| Some((number, all.remove(key)?))).collect();
         let is_known = |(number, tap)| self.taps.get(number).is_some_and(|known| Arc::ptr_eq(known, tap));
         if taps.len() != self.taps.len() || !taps.iter().all(is_known) {
             self.taps = Arc::new(taps);
@@ -330,7 +330,7 @@ pub(crate) fn dns_address(config: &weft_peer::Config) -> Ipv4Addr {
 /// The IPv4 addresses of local containers whose ports allow BIG TCP.
 fn big_tcp_destinations(peer: &Peer) -> Destinations {
     let mut destinations = Destinations::default();
-    for ((network, mac), addresses) in peer.big_tcp_interfaces() {
+    for ((network, mac), addresses) in peer.status().big_tcp_interfaces() {
         destinations.extend(addresses.iter().filter_map(|addr| match addr {
             IpAddr::V4(addr) => Some((network, mac, *addr)),
             IpAddr::V6(_) => None,

@@ -100,10 +100,13 @@ impl Io {
             Effect::Forwarding => {
                 self.forwarder.invalidate();
                 self.notify_manager(peer);
-                let networks = AddressNetworks::new(peer.mesh().macs().bindings().view(), peer.network_numbers());
+                let networks =
+                    AddressNetworks::new(peer.mesh().macs().bindings().view(), peer.status().network_numbers());
                 self.resolver.as_ref()?.set_address_networks(networks);
             }
-            Effect::Names => self.resolver.as_ref()?.set_names(peer.resolvable_names(), peer.awaits_names()),
+            Effect::Names => {
+                self.resolver.as_ref()?.set_names(peer.status().resolvable_names(), peer.status().awaits_names())
+            }
             Effect::Clients(clients) => self.resolver.as_ref()?.set_clients(clients),
         }
         None

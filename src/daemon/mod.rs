@@ -101,7 +101,7 @@ impl Daemon {
     /// Runs until the host has its links, containers are on their bridges, and the resolver listens there.
     pub(crate) async fn prepare(&mut self) -> anyhow::Result<()> {
         let begun = Instant::now();
-        while !self.peer.is_applied(Part::Links) && begun.elapsed() < PATIENCE {
+        while !self.peer.status().is_applied(Part::Links) && begun.elapsed() < PATIENCE {
             self.turn().await?;
         }
         // Nobody is to be told a range or an MTU that is about to change.
@@ -111,7 +111,11 @@ impl Daemon {
         self.execute();
         self.check_settings()?;
         let bridge = |network| {
-            self.peer.local_networks().find(|(_, number, _)| Some(*number) == network).map(|(.., bridge)| bridge)
+            self.peer
+                .status()
+                .local_networks()
+                .find(|(_, number, _)| Some(*number) == network)
+                .map(|(.., bridge)| bridge)
         };
         let ports = self.peer.desired().containers.ports.iter();
         let bridges = ports.filter_map(|(name, port)| Some((name.as_str(), bridge(port.network)?))).collect();
@@ -300,7 +304,7 @@ impl Daemon {
 
     /// The status of peer and host.
     pub(crate) fn report(&self, now: Now) -> Report {
-        let mut report = self.peer.report(now);
+        let mut report = self.peer.status().report(now);
         let drops = self.io.forwarder.counters().drops().filter(|(_, count)| *count > 0);
         report.router.drops = drops.map(|(reason, count)| (reason.label().to_owned(), count)).collect();
         if let Some((dns, resolver)) = report.dns.as_mut().zip(self.io.resolver.as_ref()) {
@@ -311,7 +315,7 @@ impl Daemon {
 
     /// All metrics, as OpenMetrics text.
     pub(crate) fn metrics(&self, deployed: &Deployed, now: Now) -> String {
-        let (mesh, counters) = (self.peer.mesh(), self.peer.counters());
+        let (mesh, counters) = (self.peer.mesh(), self.peer.status().counters());
         let counts = Counts {
             data: self.io.forwarder.counters(),
             traffic: self.io.forwarder.totals().collect(),
@@ -322,8 +326,8 @@ impl Daemon {
             gossip: mesh.gossip_counters(),
             left_out: mesh.left_out(),
             datapath_changes: counters.datapath_changes,
-            tracking: Tracker::ALL.map(|tracker| (tracker, self.peer.tracking_percent(tracker))),
-            is_ready: self.peer.not_ready(now).is_none(),
+            tracking: Tracker::ALL.map(|tracker| (tracker, self.peer.status().tracking_percent(tracker))),
+            is_ready: self.peer.status().not_ready(now).is_none(),
             queries: self.io.resolver.iter().flat_map(|resolver| resolver.counters()).collect(),
         };
         metrics::render(&self.report(now), &counts, deployed)

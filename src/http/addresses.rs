@@ -48,6 +48,6 @@ pub(super) async fn of_object(
 
 /// The default subnets for containers, at most one per family.
 pub(super) async fn default_subnets(daemon: &Handle) -> Result<Vec<Cidr>, Failure> {
-    let network = daemon.query(Peer::network).await?;
+    let network = daemon.query(|peer| peer.status().network()).await?;
     Ok(network.default_subnet.into_iter().chain(network.default_subnet6).collect())
 }

@@ -50,12 +50,13 @@ async fn survey_containers(State(daemon): State<Handle>) -> Reply<Json<Container
 async fn list(daemon: &Handle, answers: BTreeMap<PeerName, Details>) -> Reply<Json<Containers>> {
     let answers = answers.into_iter();
     let told = answers.filter_map(|(peer, details)| Some((peer, details.containers?)));
-    let containers = daemon.examine(Peer::directory, |directory| directory.containers(told.collect())).await?;
+    let containers =
+        daemon.examine(|peer| peer.status().directory(), |directory| directory.containers(told.collect())).await?;
     Ok(Json(Containers { containers }))
 }
 
 async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> Reply<Json<Inspection>> {
-    if let Some(site) = daemon.query(move |peer| peer.site(request.container)).await? {
+    if let Some(site) = daemon.query(move |peer| peer.status().site(request.container)).await? {
         return Ok(Json(inspection::inspect(site, request).await?));
     }
     let (_, mut answers) = ask(&daemon, move |peer, now| peer.inspect(request, now)).await?;

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use weft_api::{ContainerId, gateway as api, routes};
 use weft_desired::gateway::{Gateway, GatewayError, check};
 use weft_gossip::Kind;
-use weft_peer::{Failure, GatewayState, GatewayView, Peer};
+use weft_peer::{Failure, GatewayState, GatewayView};
 
 use super::{Body, Reply, Segment, addresses, command};
 use crate::daemon::Handle;
@@ -31,7 +31,7 @@ pub(super) fn routes() -> Router<Handle> {
 
 pub(super) async fn list(State(daemon): State<Handle>) -> Reply<Json<api::Gateways>> {
     let all = |view: &GatewayView| view.gateways.iter().map(|one| info(one, view)).collect();
-    Ok(Json(api::Gateways { gateways: daemon.examine(Peer::gateway_view, all).await? }))
+    Ok(Json(api::Gateways { gateways: daemon.examine(|peer| peer.status().gateway_view(), all).await? }))
 }
 
 fn info(state: &GatewayState, view: &GatewayView) -> api::GatewayInfo {
@@ -47,21 +47,22 @@ fn info(state: &GatewayState, view: &GatewayView) -> api::GatewayInfo {
 async fn apply(State(daemon): State<Handle>, Body(mut spec): Body<api::Gateway>) -> Reply<Json<api::GatewayInfo>> {
     check(&spec).map_err(refusal)?;
     let [name, looked_up, awaited] = [(); 3].map(|()| spec.name.clone());
-    let before = daemon.query(move |peer| peer.object::<Gateway>(&looked_up).and_then(|before| before.inner())).await?;
+    let before =
+        daemon.query(move |peer| peer.status().object::<Gateway>(&looked_up).and_then(|before| before.inner())).await?;
     let is_ipv4 = spec.to.iter().any(|to| to.addr().is_ipv4());
     spec.inner = Some(addresses::of_object(&daemon, (Kind::Gateway, &name), spec.inner, before, is_ipv4).await?);
     let has_address = spec.address.is_some();
     let gateway = Gateway::new(spec).map_err(refusal)?;
     daemon.command(|peer, now| peer.apply_gateway(gateway, now)).await?;
     // Wait, so that the caller gets the outcome and not just an acknowledgement.
-    daemon.until(CARRY_TIMEOUT, move |peer| peer.carrier(&awaited).is_some()).await?;
+    daemon.until(CARRY_TIMEOUT, move |peer| peer.status().carrier(&awaited).is_some()).await?;
     if has_address {
         sleep(PROBE_DELAY).await;
     }
     let find = move |view: &GatewayView| {
         view.gateways.iter().find(|one| one.gateway.spec().name == name).map(|one| info(one, view))
     };
-    let found = daemon.examine(Peer::gateway_view, find).await?;
+    let found = daemon.examine(|peer| peer.status().gateway_view(), find).await?;
     Ok(Json(found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?))
 }
 
@@ -77,7 +78,7 @@ async fn container_routes(
     State(daemon): State<Handle>,
     Segment(container): Segment<ContainerId>,
 ) -> Reply<Json<api::GatewayRoutes>> {
-    let found = daemon.query(move |peer| peer.gateway_routes(&container)).await?;
+    let found = daemon.query(move |peer| peer.status().gateway_routes(&container)).await?;
     if !found.routes.is_empty() {
         sleep(RULES_DELAY).await;
     }

@@ -20,7 +20,7 @@ use weft_desired::nft::Element;
 use weft_desired::policy::{self, Container, Denied, Packet, PolicyId, Verdict, admit, compile, denied};
 use weft_gossip::Kind;
 use weft_linux::nftables;
-use weft_peer::{Failure, Peer, PolicyInForce, PolicyView};
+use weft_peer::{Failure, PolicyInForce, PolicyView};
 
 use self::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, command};
@@ -86,7 +86,7 @@ async fn set_labels(
 pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
     let examine =
         |view: &PolicyView| api::Policies { policies: infos(view, &view.policies), trouble: view.trouble.clone() };
-    Ok(Json(daemon.examine(Peer::policy_view, examine).await?))
+    Ok(Json(daemon.examine(|peer| peer.status().policy_view(), examine).await?))
 }
 
 async fn bypasses(State(daemon): State<Handle>) -> Reply<Json<Bypasses>> {
@@ -96,7 +96,7 @@ async fn bypasses(State(daemon): State<Handle>) -> Reply<Json<Bypasses>> {
         all.containers.extend(view.containers.iter().filter_map(bypass));
         all
     };
-    Ok(Json(daemon.examine(Peer::policy_view, examine).await?))
+    Ok(Json(daemon.examine(|peer| peer.status().policy_view(), examine).await?))
 }
 
 /// The API descriptions of these policies.
@@ -151,7 +151,7 @@ async fn settled(
     let deadline = Instant::now() + LABELS_TIMEOUT;
     let mut before = None;
     loop {
-        let found = daemon.examine(Peer::policy_view, examine.clone()).await?;
+        let found = daemon.examine(|peer| peer.status().policy_view(), examine.clone()).await?;
         if before.as_ref() == Some(&found) || Instant::now() >= deadline {
             return Ok(found);
         }
@@ -172,7 +172,7 @@ async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>)
     };
     let (from, to) = (body.from, body.to);
     let examine = move |view: &_| denials(view, &[Packet { from, to, port }]).concat();
-    let denied = daemon.examine(Peer::policy_view, examine).await?;
+    let denied = daemon.examine(|peer| peer.status().policy_view(), examine).await?;
     Ok(Json(api::TestedPolicies { denied }))
 }
 
@@ -190,7 +190,7 @@ async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedT
             spoofed.iter().filter_map(|one| denied::spoofed_flow(one, view.containers.iter().map(Arc::as_ref)));
         (denials(view, &packets), spoofed.collect::<Vec<_>>())
     };
-    let (denials, spoofed) = daemon.examine(Peer::policy_view, examine).await?;
+    let (denials, spoofed) = daemon.examine(|peer| peer.status().policy_view(), examine).await?;
     for (flow, denied) in flows.iter_mut().zip(denials) {
         flow.denied = denied;
     }
@@ -208,7 +208,7 @@ pub(super) async fn denied_totals(daemon: &Handle) -> Reply<Totals> {
         let policies = view.policies.iter();
         policies.map(|one| one.policy.id.to_string()).collect()
     };
-    Ok(denials.update(flows, &daemon.examine(Peer::policy_view, names).await?))
+    Ok(denials.update(flows, &daemon.examine(|peer| peer.status().policy_view(), names).await?))
 }
 
 /// The elements of a set of each family.

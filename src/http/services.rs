@@ -44,13 +44,13 @@ pub(super) fn routes() -> Router<Handle> {
 
 async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServicesWithOptions>> {
     let all = |view: &ServiceView| Vec::from_iter(view.services.iter().map(|one| with_options(one, view)));
-    Ok(Json(daemon.examine(Peer::service_view, all).await?.into()))
+    Ok(Json(daemon.examine(|peer| peer.status().service_view(), all).await?.into()))
 }
 
 /// The status of all services.
 pub(super) async fn statuses(daemon: &Handle) -> Result<Vec<api::ServiceStatus>, Failure> {
     let all = |view: &ServiceView| view.services.iter().map(|one| status(one, view)).collect();
-    daemon.examine(Peer::service_view, all).await
+    daemon.examine(|peer| peer.status().service_view(), all).await
 }
 
 fn with_options(state: &ServiceState, view: &ServiceView) -> WithOptions<api::ServiceStatus> {
@@ -114,7 +114,7 @@ async fn apply(
     daemon.command(|peer, now| peer.apply_service(service, now)).await?;
     if floats {
         let name = name.clone();
-        daemon.until(CARRY_TIMEOUT, move |peer| peer.is_floating(&name)).await?;
+        daemon.until(CARRY_TIMEOUT, move |peer| peer.status().is_floating(&name)).await?;
     }
     sleep(if floats { PROBE_DELAY } else { PUBLISH_DELAY }).await;
     let mut taken_ports = Vec::new();
@@ -125,7 +125,7 @@ async fn apply(
         let found = view.services.iter().find(|one| one.service.spec().name == name);
         found.map(|one| with_options(one, view))
     };
-    let found = daemon.examine(Peer::service_view, find).await?;
+    let found = daemon.examine(|peer| peer.status().service_view(), find).await?;
     let mut found = found.ok_or_else(|| Failure::missing("it was removed meanwhile"))?;
     found.service.info.trouble.extend(taken_ports);
     Ok(Json(found))
@@ -137,7 +137,7 @@ async fn ports_taken_elsewhere(daemon: &Handle, service: &str) -> Result<Vec<Str
     let begun = Instant::now();
     loop {
         let (_, answers) = diagnosis::ask(daemon, Peer::survey).await?;
-        let own = daemon.query(Peer::followed).await?;
+        let own = daemon.query(|peer| peer.status().followed()).await?;
         let others = answers.values().filter_map(|details| details.followed.as_ref());
         if others.chain([&own]).all(|host| host.is_current) || begun.elapsed() > FOLLOW_DELAY {
             let warnings = answers.into_values().filter_map(|mut details| details.taken_ports.remove(service));
@@ -150,7 +150,7 @@ async fn ports_taken_elsewhere(daemon: &Handle, service: &str) -> Result<Vec<Str
 /// The requested addresses, or else one per container address family; a service keeps those it had.
 async fn addresses_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>, Failure> {
     let name = spec.name.clone();
-    let before = daemon.query(move |peer| peer.service(&name)).await?;
+    let before = daemon.query(move |peer| peer.status().service(&name)).await?;
     let before = before.map(|service| service.spec().addresses.clone()).unwrap_or_default();
     let is_chosen = !spec.addresses.is_empty();
     let wanted = match is_chosen {
@@ -180,7 +180,7 @@ async fn subnets_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>, F
         .call(move |daemon, now| daemon.peer.ask_for_labels(labels.keys().map(String::as_str).collect(), now))
         .await?;
     sleep(PUBLISH_DELAY).await;
-    let containers = daemon.query(|peer| peer.gateway_view().containers).await?;
+    let containers = daemon.query(|peer| peer.status().gateway_view().containers).await?;
     let has_labels = |own: &Labels| spec.labels.iter().all(|(key, value)| own.get(key) == Some(value));
     let held =
         containers.iter().filter(|one| one.labels.as_ref().is_some_and(has_labels)).flat_map(|one| &one.addresses);
@@ -198,7 +198,7 @@ async fn set_health(State(daemon): State<Handle>, Body(request): Body<api::SetHe
         let those = view.services.iter().filter(|one| selected(&one.service, view).any(|addr| own.contains(addr)));
         those.map(|one| one.service.spec().name.clone()).collect::<Vec<_>>()
     };
-    let services = daemon.examine(Peer::service_view, selecting).await?;
+    let services = daemon.examine(|peer| peer.status().service_view(), selecting).await?;
     let (begun, mut behind) = (Instant::now(), Vec::new());
     while !services.is_empty() {
         behind = hosts_behind(&daemon, &addresses, begun.elapsed() < FOLLOW_DELAY).await?;
@@ -215,7 +215,7 @@ async fn hosts_behind(daemon: &Handle, addresses: &[IpAddr], counts_older: bool)
     let (survey, answers) = diagnosis::ask(daemon, Peer::survey).await?;
     let mut followed: BTreeMap<_, _> =
         answers.into_iter().filter_map(|(peer, details)| Some((peer, details.followed?))).collect();
-    let (name, own) = daemon.query(|peer| (peer.config().name, peer.followed())).await?;
+    let (name, own) = daemon.query(|peer| (peer.config().name, peer.status().followed())).await?;
     let out =
         |host: &Followed| addresses.iter().filter(|addr| host.out_of_service.contains(addr)).collect::<BTreeSet<_>>();
     let expected = out(&own);
@@ -229,6 +229,6 @@ async fn hosts_behind(daemon: &Handle, addresses: &[IpAddr], counts_older: bool)
 /// Waits until a container has the rules for services: the caller is about to start it.
 async fn client(State(daemon): State<Handle>, Segment(container): Segment<ContainerId>) -> Reply<StatusCode> {
     let version = daemon.query(|peer| peer.desired().containers.version()).await?;
-    daemon.until(MAX_START_DELAY, move |peer| peer.reaches_services(&container, version)).await?;
+    daemon.until(MAX_START_DELAY, move |peer| peer.status().reaches_services(&container, version)).await?;
     Ok(StatusCode::NO_CONTENT)
 }

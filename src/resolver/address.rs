@@ -39,7 +39,11 @@ impl Reach {
     /// The clients that must reach the resolver: containers in the peer's pools, on each of its bridges.
     pub(crate) fn of(peer: &Peer) -> Self {
         Self {
-            bridges: peer.local_networks().map(|(key, _, bridge)| (bridge.to_owned(), Arc::new(key.clone()))).collect(),
+            bridges: peer
+                .status()
+                .local_networks()
+                .map(|(key, _, bridge)| (bridge.to_owned(), Arc::new(key.clone())))
+                .collect(),
             mac: mac(peer.config().name.to_mac()),
             pools: ipv4(&peer.desired().ranges),
         }

@@ -13,7 +13,7 @@ use weft_desired::Part;
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Policy, label_keys};
 use weft_desired::service::Service;
-use weft_dns::{Domain, Filter, Name};
+use weft_dns::Filter;
 use weft_gossip::Kind;
 use weft_ipam::RequestId;
 use weft_router::{Psk, Target};
@@ -23,7 +23,7 @@ use crate::objects::password::PasswordEdit;
 use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
 use crate::state::UserState;
-use crate::survey::Topic;
+use crate::survey::{Topic, announce_removal};
 use crate::{Answer, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, services};
 
 pub(crate) type Outcome<T> = Result<Pending<T>, Failure>;
@@ -89,7 +89,7 @@ impl Peer {
     /// Removes an object.
     pub fn remove(&mut self, kind: Kind, id: &str, now: Now) -> Outcome<()> {
         let edit = self.objects.remove(kind, id, now).map_err(|missing| {
-            if kind == Kind::Service && self.service(id).is_some() {
+            if kind == Kind::Service && self.status().service(id).is_some() {
                 return Failure::bad(format!("the service {id} is declared by the labels of its containers"))
                     .hint("it goes with the last of them");
             }
@@ -310,7 +310,7 @@ impl Peer {
         info!(peer = %name, addresses, "took over the addresses of a peer");
         self.mesh.dismiss(name);
         if addresses == 0 {
-            self.announce_removal(name, now);
+            announce_removal(&mut self.mesh, name, now);
         }
         Ok(self.reply_when_saved(api::TakenOver { addresses }))
     }
@@ -360,7 +360,7 @@ impl Peer {
     pub fn set_health(&mut self, request: &SetHealth, now: Now) -> Outcome<Vec<IpAddr>> {
         let addresses_of = |text: &String| match text.parse() {
             Ok(addr) => vec![addr],
-            Err(_) => self.parse_name(text).map(|name| self.mesh.names().lookup(&name)).unwrap_or_default(),
+            Err(_) => self.config.parse_name(text).map(|name| self.mesh.names().lookup(&name)).unwrap_or_default(),
         };
         let named: Vec<IpAddr> = request.container.iter().flat_map(addresses_of).collect();
         let interfaces =
@@ -411,16 +411,18 @@ impl Peer {
 
     fn name(&mut self, container: &ContainerId, text: &str, addr: IpAddr, now: Now) -> Result<(), Failure> {
         // The runtime's hook lets the container start anyway, and then nobody sees the hook's output.
-        let name =
-            self.parse_name(text).inspect_err(|failure| self.warnings.log_refused_name(container, text, failure))?;
+        let name = self
+            .config
+            .parse_name(text)
+            .inspect_err(|failure| self.warnings.log_refused_name(container, text, failure))?;
         self.mesh.add_name(name, container.as_str(), addr, now.instant).map_err(Failure::unavailable)
     }
 
     /// Removes the matching names of local containers.
     pub fn remove_names(&mut self, which: api::RemoveNames, now: Now) -> Outcome<api::RemovedNames> {
-        self.domain()?;
+        self.config.domain()?;
         let filter = Filter {
-            name: which.name.map(|name| self.parse_name(&name)).transpose()?,
+            name: which.name.map(|name| self.config.parse_name(&name)).transpose()?,
             container: which.container.map(|container| container.to_string()),
             addr: which.addr,
         };
@@ -429,18 +431,6 @@ impl Peer {
             removed += self.mesh.remove_names(&filter, now.instant);
         }
         Ok(self.reply_after_release(api::RemovedNames { removed: removed as u64 }))
-    }
-
-    pub(crate) fn parse_name(&self, text: &str) -> Result<Name, Failure> {
-        Name::new(text, self.domain()?).map_err(Failure::bad)
-    }
-
-    fn domain(&self) -> Result<&Domain, Failure> {
-        self.config
-            .dns
-            .as_ref()
-            .map(|dns| &dns.domain)
-            .ok_or_else(|| Failure::missing("DNS is switched off (--no-dns)"))
     }
 
     /// Adds a local user to a network. The reply waits until the network's links are up.
@@ -515,7 +505,7 @@ impl Peer {
 
     /// Asks the host of a remote container to look at it.
     pub fn inspect(&mut self, request: Inspect, now: Now) -> Outcome<()> {
-        let places = self.locate(request.container).places;
+        let places = self.status().locate(request.container).places;
         let place = places.iter().find(|place| place.peer != self.mesh.name());
         let place =
             place.ok_or_else(|| Failure::missing(format!("no container has the address {}", request.container)))?;

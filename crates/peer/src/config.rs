@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, SocketAddrV4};
 
 use weft_api::Cidr as ApiCidr;
-use weft_dns::Domain;
+use weft_dns::{Domain, Name};
 use weft_gossip::{DefaultRange, PeerInfo};
 use weft_ipam::{Cidr, Init, Rules, Times};
 use weft_router::{Identity, NetworkSettings, Psk, Target};
 use weft_trust::{Subject, Verify};
 use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName, PeerUid};
+
+use crate::Failure;
 
 /// The settings of one run.
 #[derive(Debug, Clone)]
@@ -139,6 +141,16 @@ impl Config {
     /// Whether a rule holds.
     pub(crate) fn keeps(&self, rule: Rule) -> bool {
         self.broken != Some(rule)
+    }
+
+    /// Parses a name in the domain of containers.
+    pub(crate) fn parse_name(&self, text: &str) -> Result<Name, Failure> {
+        Name::new(text, self.domain()?).map_err(Failure::bad)
+    }
+
+    /// The domain of containers.
+    pub(crate) fn domain(&self) -> Result<&Domain, Failure> {
+        self.dns.as_ref().map(|dns| &dns.domain).ok_or_else(|| Failure::missing("DNS is switched off (--no-dns)"))
     }
 
     /// The port of the fast datapath, or why it is off.

@@ -28,10 +28,12 @@ use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::{Network, NetworkKey, PeerName};
 
 use crate::containers::Selectors;
+use crate::exposure::Exposure;
+use crate::kernel::Kernel;
 use crate::mesh::Key;
 use crate::objects::service;
 use crate::state::Sections;
-use crate::{Effect, Now, Peer, Rule, convert, gateways};
+use crate::{Config, Effect, Now, Peer, Rule, convert, gateways, services};
 
 /// How long a new run waits for its peers and the API server to bring it up to date. The tables of the last run stay until then.
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
@@ -116,6 +118,15 @@ impl Derived {
     /// Whether other hosts may have names that are about to arrive.
     pub(crate) fn awaits_names(&self) -> bool {
         !self.is_up_to_date() && !self.has_caught_up
+    }
+
+    /// The addresses by which containers talk to this host itself. Those that weft gives it count at once.
+    pub(crate) fn own_addresses(&self, config: &Config, exposure: &Exposure, kernel: &Kernel) -> BTreeSet<IpAddr> {
+        let mut addresses = self.host_addresses.clone();
+        addresses.extend(exposure.cidrs().iter().map(|cidr| cidr.addr()));
+        addresses.extend(config.dns.as_ref().map(|dns| IpAddr::from(*dns.listen.ip())));
+        addresses.extend(kernel.desired.gateways.iter().filter_map(|instance| Some(instance.gateway.inner()?.addr())));
+        addresses
     }
 
     /// Keeps a neighbour's connection closed until the policies that are known now are in force.
@@ -217,7 +228,7 @@ impl Peer {
         self.derived.selectors = Selectors {
             policies: self.objects.all().chain(of_cluster).collect(),
             gateways: self.objects.all().collect(),
-            services: self.all_services(),
+            services: services::all(&self.objects, &self.containers),
         };
         self.derived.carried = self.objects.all().chain(self.ways_in()).collect();
         let names = self
@@ -303,7 +314,13 @@ impl Peer {
         self.derived.reached = self.mesh.router.routes().unicast.keys().copied().collect();
         let (policies, gateway_rules) = (self.policy_rules(), self.gateway_rules());
         let (had_services, had_gateways) = (self.note_lost_hosts(now), self.objects.ever_had(Kind::Gateway));
-        let services = self.service_rules();
+        let services = self.services.rules(
+            &self.derived.selectors.services,
+            self.derived.is_up_to_date(),
+            &self.kernel,
+            &self.containers,
+            &self.mesh,
+        );
         let (of_host, ports) = (self.host_service_rules(&services), self.container_ports());
         if had_gateways || self.objects.ever_had(Kind::Service) || self.exposure.is_exposed() {
             let flows = self.host_flows(of_host.clone());
@@ -353,23 +370,13 @@ impl Peer {
             namespaces: self.cluster.namespaces(),
             containers: self.containers.all(),
             host: Host {
-                addresses: self.own_addresses(),
+                addresses: self.derived.own_addresses(&self.config, &self.exposure, &self.kernel),
                 interfaces: interfaces.collect(),
                 known_addresses,
                 known_macs,
             },
             is_complete,
         }
-    }
-
-    /// The addresses by which containers talk to this host itself. Those that weft gives it count at once.
-    pub(crate) fn own_addresses(&self) -> BTreeSet<IpAddr> {
-        let mut addresses = self.derived.host_addresses.clone();
-        addresses.extend(self.exposure.cidrs().iter().map(|cidr| cidr.addr()));
-        addresses.extend(self.config.dns.as_ref().map(|dns| IpAddr::from(*dns.listen.ip())));
-        addresses
-            .extend(self.kernel.desired.gateways.iter().filter_map(|instance| Some(instance.gateway.inner()?.addr())));
-        addresses
     }
 
     fn gateway_rules(&self) -> GatewayRules {
@@ -423,7 +430,9 @@ impl Peer {
             .set(FastDatapath { is_enabled: port.is_ok(), admitted: self.datapaths.admitted() });
         let support = match self.kernel.trouble(Part::FastDatapath, &Subject::Host) {
             // The kernel does not know which addresses a container must not speak from.
-            _ if !self.conflicts().is_empty() => Err("a container was cut off, see `weft network ranges` there"),
+            _ if !self.status().conflicts().is_empty() => {
+                Err("a container was cut off, see `weft network ranges` there")
+            }
             Some(why) => port.and(Err(why)),
             None => port,
         };

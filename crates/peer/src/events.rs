@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use tracing::{debug, error, info, warn};
+use weft_api::survey::Host;
 use weft_api::{Cidr, ContainerId};
 use weft_desired::{Part, Report};
 use weft_gossip::{Entry, Kind};
@@ -22,8 +23,9 @@ use crate::objects::addresses::is_holder;
 use crate::objects::{Committed, password};
 use crate::outbox::{Enforce, Save};
 use crate::revocation::Membership;
+use crate::survey::{self, Topic};
 use crate::{
-    AddressMessage, Answer, Asker, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
+    AddressMessage, Answer, Asker, Details, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
     REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, time,
 };
 
@@ -69,7 +71,9 @@ impl Peer {
             }
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
-            Input::Inspected(asker, inspection) => self.on_inspected(asker, inspection, now),
+            Input::Inspected(asker, inspection) => {
+                self.answer(asker, Details { inspection, ..Details::default() }, now)
+            }
             Input::Warning(warning) => self.warnings.add(warning),
             Input::WarningOver(warning) => self.warnings.remove(&warning),
             Input::Cancel(ticket) => {
@@ -476,6 +480,39 @@ impl Peer {
             _ => self.surveys.handle_answer(from, number, text, now),
         }
         self.derived.stale.state |= matches!(kind, REVOCATION | STANDING);
+    }
+
+    /// Answers a peer's survey question, unless it asks too often.
+    fn on_question(&mut self, asker: Asker, text: &[u8], now: Now) {
+        if !self.surveys.admits(asker.peer, now.instant) {
+            return debug!(peer = %asker.peer, "a peer sends survey questions too often");
+        }
+        let status = self.status();
+        let details = match serde_json::from_slice(text) {
+            Ok(Topic::Inspection(request)) => match status.site(request.container) {
+                Some(site) => return self.effects.push_back(Effect::Inspect(asker, site, request)),
+                None => Details::default(),
+            },
+            Ok(Topic::Containers) => Details { containers: Some(status.containers_for_peers()), ..Details::default() },
+            // No topic, or that of a later release.
+            Err(_) => {
+                Details { followed: Some(status.followed()), taken_ports: status.taken_ports(), ..Details::default() }
+            }
+        };
+        self.answer(asker, details, now);
+    }
+
+    fn answer(&mut self, asker: Asker, details: Details, now: Now) {
+        let host = self.describe(now);
+        survey::answer(asker, host, details, &mut self.mesh, now);
+    }
+
+    /// This host's description for a survey.
+    pub(crate) fn describe(&mut self, now: Now) -> Host {
+        self.surveys.description(now).unwrap_or_else(|| {
+            let host = self.status().describe(now);
+            self.surveys.set_description(host, now)
+        })
     }
 
     pub(crate) fn membership(&mut self, now: Now) -> Membership<'_> {

@@ -97,7 +97,7 @@ pub enum Effect {
     Inspect(Asker, Site, Inspect),
     /// Routes, MACs or addresses have changed: replace the data plane's snapshot.
     Forwarding,
-    /// [`crate::Peer::resolvable_names`] or [`crate::Peer::awaits_names`] has changed.
+    /// [`crate::Status::resolvable_names`] or [`crate::Status::awaits_names`] has changed.
     Names,
     /// These clients of the resolver have a Compose project that decides what some names mean.
     Clients(BTreeMap<IpAddr, Client>),

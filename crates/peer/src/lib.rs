@@ -48,6 +48,7 @@ use std::time::{Duration, Instant};
 
 use thiserror::Error;
 use weft_api::{Cidr, ContainerId};
+use weft_desired::Desired;
 use weft_dns::{Name, NameTable};
 use weft_ipam::{Pools, PoolsConfig};
 use weft_router::{Identity, Psk, Router, TargetState};
@@ -67,7 +68,7 @@ pub use self::objects::addresses::holder;
 pub use self::objects::password::Origin;
 use self::services::Services;
 pub use self::status::{
-    Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView,
+    Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
 };
 pub use self::time::{Now, run_number};
 pub use self::trust::joining::{Joined, Joining};
@@ -326,6 +327,48 @@ impl Peer {
         ];
         let timers = timers.into_iter().filter_map(|(at, why)| Some((at?, why)));
         timers.chain(self.mesh.poll_timeout()).fold((self.upkeep.next_maintenance, "maintenance"), Ord::min)
+    }
+
+    /// The settings in force.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Connections, routes, addresses, names and MACs.
+    pub fn mesh(&self) -> &Mesh {
+        &self.mesh
+    }
+
+    /// What this host's kernel should hold.
+    pub fn desired(&self) -> &Desired {
+        &self.kernel.desired
+    }
+
+    /// Whether everything is on the disk, or writing has failed.
+    pub fn is_saved(&self) -> bool {
+        self.outbox.disk.is_settled()
+    }
+
+    /// All else that can be read from the peer.
+    pub fn status(&self) -> Status<'_> {
+        Status {
+            config: &self.config,
+            mesh: &self.mesh,
+            objects: &self.objects,
+            containers: &self.containers,
+            networks: &self.networks,
+            exposure: &self.exposure,
+            gateways: &self.gateways,
+            services: &self.services,
+            datapaths: &self.datapaths,
+            cluster: &self.cluster,
+            trust: &self.trust,
+            upkeep: &self.upkeep,
+            warnings: &self.warnings,
+            derived: &self.derived,
+            kernel: &self.kernel,
+            outbox: &self.outbox,
+        }
     }
 
     /// The settings that this host has to start again with, if it has found that its network has others.

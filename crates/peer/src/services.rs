@@ -9,26 +9,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_api::Cidr;
-use weft_api::service::{HEALTH_LABEL, HEALTHY};
+use weft_desired::ServiceRules;
 use weft_desired::gateway::{Gateway, rank};
-use weft_desired::policy::Container;
 use weft_desired::service::{Publishing, Service};
-use weft_desired::{Part, ServiceRules, Subject};
 use weft_gossip::Kind;
 use weft_ipam::Pools;
 use weft_wire::{Network, PeerName};
 
+use crate::containers::Containers;
 use crate::containers::declared::Allocator;
+use crate::kernel::Kernel;
+use crate::objects::Objects;
 use crate::objects::addresses::{Reservations, holder};
 use crate::outbox::Outbox;
-use crate::{Followed, Peer, convert};
+use crate::{Mesh, Peer, convert};
 
 /// How long the backends of a host that is out of reach are waited for, if no others are left.
 const LOST_TIMEOUT: Duration = Duration::from_secs(15);
 /// What a host's ingress addresses are held for. No service can have this name.
 const INGRESS: &str = "_ingress";
-/// The most addresses in a [`Followed`].
-const MAX_OUT_OF_SERVICE: usize = 256;
 
 /// What a peer keeps of services.
 #[derive(Debug, Default)]
@@ -44,6 +43,43 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    /// What the tables of containers are built from.
+    pub(crate) fn rules(
+        &self,
+        all: &[Arc<Service>],
+        is_complete: bool,
+        kernel: &Kernel,
+        containers: &Containers,
+        mesh: &Mesh,
+    ) -> ServiceRules {
+        let mut rules = ServiceRules {
+            services: all.to_vec(),
+            ranges: kernel.desired.ranges.to_vec(),
+            is_complete,
+            ..ServiceRules::default()
+        };
+        if !rules.services.is_empty() {
+            let registered = mesh.macs().bindings().view();
+            rules.elsewhere = registered.networks().filter(|(_, network)| *network != Network::DEFAULT).collect();
+            rules.reached.extend(containers.local().cloned());
+            for (peer, container) in containers.remote() {
+                match self.lost.get(&peer) {
+                    None => rules.reached.push(container.clone()),
+                    Some(Some(_)) => rules.lost.push(container.clone()),
+                    Some(None) => {}
+                }
+            }
+        }
+        rules
+    }
+
+    /// The ingress addresses by which this host publishes a service; `None` if it does not publish it.
+    pub(crate) fn ingress_of(&self, service: &Service) -> Option<Vec<Cidr>> {
+        let is_its = |cidr: &Cidr| service.spec().addresses.iter().any(|own| own.subnet() == cidr.subnet());
+        let is_published = self.published.iter().any(|published| **published == *service);
+        is_published.then(|| self.ingress.iter().copied().filter(is_its).collect())
+    }
+
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.lost.values().flatten().min().copied()
     }
@@ -110,13 +146,6 @@ impl Peer {
         have_changed || has_moved
     }
 
-    /// All services, in the order of their names.
-    pub(crate) fn all_services(&self) -> Vec<Arc<Service>> {
-        let mut all: Vec<_> = self.objects.all().chain(self.containers.declared.services.iter().cloned()).collect();
-        all.sort_by(|a, b| a.spec().name.cmp(&b.spec().name));
-        all
-    }
-
     /// The addresses that services have beside those of objects, each with its holder.
     pub(crate) fn service_addresses(&self) -> Vec<(String, Cidr)> {
         let ingress = self.services.ingress.iter().map(|cidr| (INGRESS, *cidr));
@@ -150,30 +179,7 @@ impl Peer {
         self.services.ever_had
     }
 
-    /// What the tables of containers are built from.
-    pub(crate) fn service_rules(&self) -> ServiceRules {
-        let mut rules = ServiceRules {
-            services: self.derived.selectors.services.clone(),
-            ranges: self.kernel.desired.ranges.to_vec(),
-            is_complete: self.derived.is_up_to_date(),
-            ..ServiceRules::default()
-        };
-        if !rules.services.is_empty() {
-            let registered = self.mesh.macs().bindings().view();
-            rules.elsewhere = registered.networks().filter(|(_, network)| *network != Network::DEFAULT).collect();
-            rules.reached.extend(self.containers.local().cloned());
-            for (peer, container) in self.containers.remote() {
-                match self.services.lost.get(&peer) {
-                    None => rules.reached.push(container.clone()),
-                    Some(Some(_)) => rules.lost.push(container.clone()),
-                    Some(None) => {}
-                }
-            }
-        }
-        rules
-    }
-
-    /// The part of those rules that is for the host: it is a client while it is exposed, and it publishes.
+    /// The part of [`Services::rules`] that is for the host: it is a client while it is exposed, and it publishes.
     pub(crate) fn host_service_rules(&self, all: &ServiceRules) -> ServiceRules {
         let works = |cidr: &&Cidr| self.gateways.is_active(&Gateway::ingress(**cidr));
         let publishing = Publishing {
@@ -188,72 +194,13 @@ impl Peer {
         rules.services.retain(|_| self.exposure.is_exposed());
         ServiceRules { host: Some(publishing), ..rules }
     }
+}
 
-    /// What is wrong with one service, as far as this host can tell.
-    pub(crate) fn trouble_of_service(&self, service: &Service) -> Vec<String> {
-        let mut trouble = self.publication_trouble(service);
-        let subject = Subject::Object(service.spec().name.clone());
-        for (part, clients) in
-            [(Part::Containers, "this host's containers"), (Part::Services, "this host and its published ports")]
-        {
-            if let Some(why) = self.kernel.trouble(part, &subject) {
-                trouble.push(format!("it is closed for {clients}: {why}"));
-            }
-        }
-        trouble.extend(self.taken_ports().remove(&service.spec().name).into_iter().flatten());
-        trouble
-    }
-
-    /// The warnings about programs of this host whose ports are published, by service.
-    pub(crate) fn taken_ports(&self) -> BTreeMap<String, Vec<String>> {
-        let nickname = &self.mesh.info().nickname;
-        let mut warnings = BTreeMap::<_, Vec<_>>::new();
-        for (service, why) in self.kernel.object_troubles(Part::Listeners) {
-            warnings.entry(service.to_owned()).or_default().push(format!("on {nickname}, {why}"));
-        }
-        warnings
-    }
-
-    /// What is wrong with a service's way in.
-    fn publication_trouble(&self, service: &Service) -> Vec<String> {
-        let mut trouble = Vec::new();
-        if let Some(floating) = floating(service) {
-            let of_address = self.gateways.trouble(&floating, &self.mesh).into_iter();
-            trouble.extend(of_address.map(|why| format!("its floating address: {why}")));
-        } else if let Some(publication) = service.publication() {
-            trouble.extend(crate::gateways::missing_hosts(&publication.hosts, &self.mesh));
-        }
-        if self.services.published.iter().any(|it| **it == *service) {
-            let is_its = |cidr: &&Cidr| service.spec().addresses.iter().any(|own| own.subnet() == cidr.subnet());
-            let ingress = self.services.ingress.iter().filter(is_its).map(|cidr| Gateway::ingress(*cidr));
-            // One family will do.
-            let why = ingress.map(|ingress| self.gateways.own_trouble(&ingress)).min();
-            let why = why.unwrap_or(Some("it waits for an address in the network, see `weft network ranges`"));
-            trouble.extend(why.map(|why| format!("this host does not publish it: {why}")));
-        }
-        trouble
-    }
-
-    /// Whether some host has a service's floating address.
-    pub fn is_floating(&self, service: &str) -> bool {
-        let floating = self.service(service).and_then(|service| floating(&service));
-        floating.is_some_and(|floating| self.gateways.carrier(&floating, &self.mesh).is_some())
-    }
-
-    /// How far this host has followed.
-    pub fn followed(&self) -> Followed {
-        let rules = self.kernel.desired.containers.services.iter();
-        let is_out = |one: &&Arc<Container>| {
-            one.labels.as_ref().and_then(|it| it.get(HEALTH_LABEL)).is_some_and(|it| it != HEALTHY)
-        };
-        let out = rules.flat_map(|rules| &rules.reached).filter(is_out).flat_map(|one| &one.addresses);
-        Followed {
-            is_current: [Part::Containers, Part::Services, Part::Listeners]
-                .into_iter()
-                .all(|part| self.kernel.is_current(part)),
-            out_of_service: out.copied().take(MAX_OUT_OF_SERVICE).collect(),
-        }
-    }
+/// All services, added or declared, in the order of their names.
+pub(crate) fn all(objects: &Objects, containers: &Containers) -> Vec<Arc<Service>> {
+    let mut all: Vec<_> = objects.all().chain(containers.declared.services.iter().cloned()).collect();
+    all.sort_by(|a, b| a.spec().name.cmp(&b.spec().name));
+    all
 }
 
 /// The floating address of a service, if it has one.

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tracing::debug;
-use weft_api::inspection::{Inspect, Inspection};
+use weft_api::inspection::Inspect;
 use weft_api::survey::{Host, Silence, Silent, Survey};
 use weft_router::SendError;
 use weft_wire::PeerName;
 
 use crate::host_message::{ANSWER, QUESTION, REMOVED, header, is_understood_by};
 use crate::mesh::Mesh;
-use crate::{Answer, Asker, Details, Effect, Now, Peer, Ticket};
+use crate::{Answer, Asker, Details, Effect, Now, Ticket};
 
 /// How long hosts have for their answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -108,7 +108,7 @@ impl Surveys {
     }
 
     /// Whether a peer gets an answer to one more question.
-    fn admits(&mut self, peer: PeerName, now: Instant) -> bool {
+    pub(crate) fn admits(&mut self, peer: PeerName, now: Instant) -> bool {
         let (since, answered) = &mut self.answered;
         if since.is_none_or(|since| now.saturating_duration_since(since) >= CACHE_LIFETIME) {
             *since = Some(now);
@@ -154,57 +154,28 @@ impl Surveys {
     }
 }
 
-impl Peer {
-    /// Answers a peer's question, unless it asks too often.
-    pub(crate) fn on_question(&mut self, asker: Asker, text: &[u8], now: Now) {
-        if !self.surveys.admits(asker.peer, now.instant) {
-            return debug!(peer = %asker.peer, "a peer sends survey questions too often");
-        }
-        match serde_json::from_slice(text) {
-            Ok(Topic::Inspection(request)) => match self.site(request.container) {
-                Some(site) => self.effects.push_back(Effect::Inspect(asker, site, request)),
-                None => self.on_inspected(asker, None, now),
-            },
-            Ok(Topic::Containers) => {
-                let containers = Some(self.containers_for_peers());
-                self.answer(asker, Details { containers, ..Details::default() }, now);
-            }
-            // No topic, or that of a later release.
-            Err(_) => {
-                let followed = Some(self.followed());
-                self.answer(asker, Details { followed, taken_ports: self.taken_ports(), ..Details::default() }, now);
-            }
+/// Tells a peer this host's description and the `details` that it has asked for.
+pub(crate) fn answer(asker: Asker, mut host: Host, details: Details, mesh: &mut Mesh, now: Now) {
+    if details.followed.is_none() {
+        (host.connections, host.targets, host.pending, host.warnings) = Default::default();
+    }
+    let mut answer = header(ANSWER, asker.number);
+    if serde_json::to_writer(&mut answer, &Description { host, details }).is_ok() {
+        if let Err(error) = mesh.router.send(asker.peer, answer, now.instant) {
+            debug!(peer = %asker.peer, %error, "cannot answer a peer's survey question");
         }
     }
+}
 
-    /// Tells a peer what was seen of a container.
-    pub(crate) fn on_inspected(&mut self, asker: Asker, inspection: Option<Inspection>, now: Now) {
-        self.answer(asker, Details { inspection, ..Details::default() }, now);
-    }
-
-    fn answer(&mut self, Asker { peer, number }: Asker, details: Details, now: Now) {
-        let mut host = self.describe(now);
-        if details.followed.is_none() {
-            (host.connections, host.targets, host.pending, host.warnings) = Default::default();
-        }
-        let mut answer = header(ANSWER, number);
-        if serde_json::to_writer(&mut answer, &Description { host, details }).is_ok() {
-            if let Err(error) = self.mesh.router.send(peer, answer, now.instant) {
-                debug!(%peer, %error, "cannot answer a peer's survey question");
-            }
-        }
-    }
-
-    /// Tells all hosts within reach that one was removed, where no change of the ring does.
-    pub(crate) fn announce_removal(&mut self, removed: PeerName, now: Now) {
-        let name = serde_json::to_vec(&removed).unwrap_or_default();
-        let notice = [header(REMOVED, 0), name].concat();
-        for peer in self.mesh.reachable() {
-            let info = self.mesh.links().info().get(&peer);
-            if info.is_some_and(|info| is_understood_by(&info.version)) {
-                // A host that misses it forgets within a day.
-                let _ = self.mesh.router.send(peer, notice.clone(), now.instant);
-            }
+/// Tells all hosts within reach that one was removed, where no change of the ring does.
+pub(crate) fn announce_removal(mesh: &mut Mesh, removed: PeerName, now: Now) {
+    let name = serde_json::to_vec(&removed).unwrap_or_default();
+    let notice = [header(REMOVED, 0), name].concat();
+    for peer in mesh.reachable() {
+        let info = mesh.links().info().get(&peer);
+        if info.is_some_and(|info| is_understood_by(&info.version)) {
+            // A host that misses it forgets within a day.
+            let _ = mesh.router.send(peer, notice.clone(), now.instant);
         }
     }
 }

@@ -111,7 +111,7 @@ impl World {
         let flood = flood.map(|(origin, via)| (*origin, via.iter().filter_map(to).collect()));
         let unsettled = up.ipam().iter().flat_map(Allocator::unsettled_list);
         let unsettled = unsettled.map(|u| u.addr);
-        let conflicts = if silenced { up.conflicts() } else { Vec::new() };
+        let conflicts = if silenced { up.status().conflicts() } else { Vec::new() };
         up.forwarding = Forwarding {
             conflicts,
             unsettled: unsettled.collect(),

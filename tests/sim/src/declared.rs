@@ -26,7 +26,7 @@ fn declare(world: &mut World, n: usize) {
 /// The service's address, as the peers that run have it.
 fn addresses(world: &World) -> BTreeSet<Option<String>> {
     let running = world.peers.iter().filter_map(|peer| peer.up.as_ref());
-    running.map(|up| Some(up.service("web")?.spec().addresses[0].to_string())).collect()
+    running.map(|up| Some(up.status().service("web")?.spec().addresses[0].to_string())).collect()
 }
 
 #[test]

@@ -48,7 +48,10 @@ impl World {
             return;
         };
         up.writer.end_round();
-        assert!(up.troubles() == 0 || self.model.rogue.is_some(), "n{n} has logged trouble with what peers send");
+        assert!(
+            up.status().troubles() == 0 || self.model.rogue.is_some(),
+            "n{n} has logged trouble with what peers send"
+        );
         let sent = up.mesh().gossip_counters().bytes;
         self.net.carried.gossip += sent.saturating_sub(std::mem::replace(&mut up.gossip_sent, sent));
         let (due, is_stale) = (up.poll_timeout(now).0, up.stale);

@@ -71,8 +71,8 @@ mod tests {
         let view = |n: usize| {
             let up = world.peers[n].up();
             let names: Vec<_> = up.names.records().collect();
-            let (routes, lost) = (&up.router().routes().unicast, up.counters().terminations);
-            format!("{names:?} {routes:?} {:?} {lost}", up.not_ready(world.now_at(n)))
+            let (routes, lost) = (&up.router().routes().unicast, up.status().counters().terminations);
+            format!("{names:?} {routes:?} {:?} {lost}", up.status().not_ready(world.now_at(n)))
         };
         (0..world.peers.len()).map(view).collect()
     }

@@ -122,7 +122,7 @@ fn is_operated(kind: Kind) -> bool {
 impl Up {
     /// The revisions of policies, gateways and services.
     pub(crate) fn operated(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
-        self.revisions().filter(|(kind, ..)| is_operated(*kind))
+        self.status().revisions().filter(|(kind, ..)| is_operated(*kind))
     }
 }
 

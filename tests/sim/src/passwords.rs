@@ -132,7 +132,7 @@ impl World {
 
     /// The numbers of the passwords that a peer accepts.
     fn accepted(&self, n: usize) -> Vec<usize> {
-        let (all, valid) = (&self.model.keyring.passwords, self.peers[n].up().passwords().passwords);
+        let (all, valid) = (&self.model.keyring.passwords, self.peers[n].up().status().passwords().passwords);
         (0..all.len()).filter(|number| valid.iter().any(|one| one.id == all[*number].id)).collect()
     }
 

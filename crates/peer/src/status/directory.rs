@@ -12,8 +12,9 @@ use weft_dns::{Name, NameTable, Record};
 use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::{Network, NetworkKey, PeerName};
 
+use super::Status;
+use crate::Site;
 use crate::containers::Interface;
-use crate::{Peer, Site};
 
 /// The ids of what holds addresses or names and is no container, such as the host itself.
 const NOT_A_CONTAINER: &str = "weft:";
@@ -35,10 +36,10 @@ pub struct Directory {
     hosts: BTreeMap<PeerName, (String, bool)>,
 }
 
-impl Peer {
+impl Status<'_> {
     /// A snapshot of what runs where.
     pub fn directory(&self) -> Directory {
-        let (mesh, numbers) = (&self.mesh, self.networks.numbers());
+        let (mesh, numbers) = (self.mesh, self.networks.numbers());
         let nicknames = mesh.nicknames();
         let host = |peer: PeerName| {
             let nickname = nicknames.get(&peer).cloned();

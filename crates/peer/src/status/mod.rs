@@ -1,4 +1,4 @@
-//! What can be read from a peer. Nothing here changes any state.
+//! What can be read from a peer: [`Status`] borrows its parts, and puts their data together in the API's types.
 
 mod default_ranges;
 mod directory;
@@ -13,36 +13,52 @@ use weft_api::survey::{Located, Place};
 use weft_api::{ContainerId, gateway, restart, types as api};
 use weft_desired::policy::Labels;
 use weft_desired::service::Service;
-use weft_desired::{Desired, Part, Subject, Tracker};
+use weft_desired::{Part, Subject, Tracker};
 use weft_dns::NameTable;
 use weft_gossip::{Kind, Revision};
 use weft_ipam::Allocator;
-use weft_router::networks::Networks;
+use weft_router::networks::Networks as NetworkNumbers;
 use weft_wire::{Network, NetworkKey, PeerName};
 
 pub use self::directory::Directory;
 pub use self::report::Counters;
 pub use self::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};
 pub(crate) use self::warnings::Warnings;
-use crate::objects::password;
-use crate::{Config, Failure, Key, Mesh, Object, Peer, convert, gateways};
+use crate::containers::Containers;
+use crate::datapaths::Datapaths;
+use crate::derive::Derived;
+use crate::exposure::Exposure;
+use crate::gateways::{self, Gateways};
+use crate::kernel::Kernel;
+use crate::kubernetes::Cluster;
+use crate::networks::Networks;
+use crate::objects::{Objects, password};
+use crate::outbox::Outbox;
+use crate::services::Services;
+use crate::trust::Trust;
+use crate::{Config, Failure, Key, Mesh, Object, Upkeep, convert};
 
-impl Peer {
-    /// The settings in force.
-    pub fn config(&self) -> &Config {
-        &self.config
-    }
+/// A read-only view of a peer's parts at one moment. It costs nothing until one of its methods is called.
+pub struct Status<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) mesh: &'a Mesh,
+    pub(crate) objects: &'a Objects,
+    pub(crate) containers: &'a Containers,
+    pub(crate) networks: &'a Networks,
+    pub(crate) exposure: &'a Exposure,
+    pub(crate) gateways: &'a Gateways,
+    pub(crate) services: &'a Services,
+    pub(crate) datapaths: &'a Datapaths,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) trust: &'a Trust,
+    pub(crate) upkeep: &'a Upkeep,
+    pub(crate) warnings: &'a Warnings,
+    pub(crate) derived: &'a Derived,
+    pub(crate) kernel: &'a Kernel,
+    pub(crate) outbox: &'a Outbox,
+}
 
-    /// Connections, routes, addresses, names and MACs.
-    pub fn mesh(&self) -> &Mesh {
-        &self.mesh
-    }
-
-    /// What this host's kernel should hold.
-    pub fn desired(&self) -> &Desired {
-        &self.kernel.desired
-    }
-
+impl<'a> Status<'a> {
     /// Whether the kernel has the present version of a part, or has refused it.
     pub fn is_applied(&self, part: Part) -> bool {
         self.kernel.is_current(part)
@@ -57,11 +73,6 @@ impl Peer {
     pub fn awaits_names(&self) -> bool {
         let expects_peers = || !self.upkeep.neighbours.is_empty() || !self.mesh.router.targets().is_empty();
         self.derived.awaits_names() && expects_peers()
-    }
-
-    /// Whether everything is on the disk, or writing has failed.
-    pub fn is_saved(&self) -> bool {
-        self.outbox.disk.is_settled()
     }
 
     /// How many messages, entries and MACs it has dropped as malformed or too many. The log says which.
@@ -80,13 +91,13 @@ impl Peer {
     }
 
     /// The revisions of all objects, tombstones included.
-    pub fn revisions(&self) -> impl Iterator<Item = (Kind, &String, &Revision)> {
+    pub fn revisions(&self) -> impl Iterator<Item = (Kind, &'a String, &'a Revision)> + use<'a> {
         self.objects.revisions()
     }
 
     /// The valid passwords.
     pub fn passwords(&self) -> api::Passwords {
-        password::list(&self.objects.passwords, &self.mesh)
+        password::list(&self.objects.passwords, self.mesh)
     }
 
     /// The names that the resolver answers: those of containers and services.
@@ -98,7 +109,7 @@ impl Peer {
 
     /// The addresses that a name stands for.
     pub fn find_name(&self, text: &str) -> Result<api::Found, Failure> {
-        let name = self.parse_name(text)?;
+        let name = self.config.parse_name(text)?;
         let addresses =
             self.derived.service_names.lookup(&name).map_or_else(|| self.mesh.names().lookup(&name), <[_]>::to_vec);
         if addresses.is_empty() {
@@ -202,25 +213,27 @@ impl Peer {
     }
 
     /// The networks that this host has, each with its number and its bridge; the default one first.
-    pub fn local_networks(&self) -> impl Iterator<Item = (&NetworkKey, Network, &str)> {
+    pub fn local_networks(&self) -> impl Iterator<Item = (&'a NetworkKey, Network, &'a str)> + use<'a> {
         self.networks.up()
     }
 
     /// The networks of all hosts, and their numbers.
-    pub fn network_numbers(&self) -> &Networks {
+    pub fn network_numbers(&self) -> &'a NetworkNumbers {
         self.networks.numbers()
     }
 
     /// The registered MACs and addresses of local containers that may get TCP packets of more than 64 KiB.
-    pub fn big_tcp_interfaces(&self) -> impl Iterator<Item = (Key, &[IpAddr])> {
-        let interfaces = self.containers.interfaces.with_big_tcp().filter(|_| self.config.mesh.big_tcp);
+    pub fn big_tcp_interfaces(&self) -> impl Iterator<Item = (Key, &'a [IpAddr])> + use<'a> {
+        let is_on = self.config.mesh.big_tcp;
+        let interfaces = self.containers.interfaces.with_big_tcp().filter(move |_| is_on);
         interfaces.filter_map(|interface| Some((interface.key?, interface.addresses.as_slice())))
     }
 
     /// The local containers with an interface, each with the labels that its engine has reported.
-    pub fn engine_labels(&self) -> impl Iterator<Item = (&str, &Labels)> {
-        let containers = self.containers.interfaces.iter().map(|interface| interface.container.as_str());
-        containers.filter_map(|container| Some((container, self.containers.engine_labels(container)?)))
+    pub fn engine_labels(&self) -> impl Iterator<Item = (&'a str, &'a Labels)> + use<'a> {
+        let containers = self.containers;
+        let ids = containers.interfaces.iter().map(|interface| interface.container.as_str());
+        ids.filter_map(move |id| Some((id, containers.engine_labels(id)?)))
     }
 
     /// How a container was attached.
@@ -241,7 +254,7 @@ impl Peer {
 
     /// The peer that carries a gateway, as far as this host is concerned.
     pub fn carrier(&self, gateway: &str) -> Option<PeerName> {
-        Some(self.gateways.carrier(&*self.objects.get(gateway)?, &self.mesh)?.peer)
+        Some(self.gateways.carrier(&*self.objects.get(gateway)?, self.mesh)?.peer)
     }
 
     /// Whether a local container has the table of services, if there are any, as of this `version` of the desired containers.

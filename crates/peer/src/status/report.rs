@@ -7,8 +7,9 @@ use weft_api::{ContainerId, Report, report as out};
 use weft_router::frames::macs::table::{Kind, MacEntry};
 use weft_wire::PeerName;
 
+use super::Status;
 use crate::convert::{self, Reasons};
-use crate::{DatapathChanges, Now, Peer};
+use crate::{DatapathChanges, Now};
 
 /// The most connections, targets, waiting containers and warnings in a survey's answer, so that it fits one message.
 const MAX_LISTED: usize = 512;
@@ -22,7 +23,7 @@ pub struct Counters {
     pub datapath_changes: DatapathChanges,
 }
 
-impl Peer {
+impl Status<'_> {
     /// The status, without the drops of the data plane and the resolver's upstream servers, which only the host knows.
     pub fn report(&self, now: Now) -> Report {
         let (ipam, nicknames) = (self.mesh.ipam(), self.mesh.nicknames());
@@ -75,13 +76,10 @@ impl Peer {
     }
 
     /// This host's description for a survey.
-    pub(crate) fn describe(&mut self, now: Now) -> Host {
-        if let Some(cached) = self.surveys.description(now) {
-            return cached;
-        }
+    pub(crate) fn describe(&self, now: Now) -> Host {
         let (nicknames, connections) = (self.mesh.nicknames(), self.connections(now));
         let pending = self.mesh.ipam().iter().flat_map(|pool| convert::ipam(pool, &nicknames).pending);
-        let host = Host {
+        Host {
             name: self.mesh.name(),
             nickname: self.mesh.info().nickname.to_string(),
             version: self.config.version.to_owned(),
@@ -94,8 +92,7 @@ impl Peer {
             targets: self.targets(&connections).take(MAX_LISTED).collect(),
             connections: connections.into_iter().take(MAX_LISTED).collect(),
             warnings: self.own_warnings(now).into_iter().take(MAX_LISTED).collect(),
-        };
-        self.surveys.set_description(host, now)
+        }
     }
 
     fn router_report(&self, now: Now) -> out::Router {
@@ -147,7 +144,7 @@ impl Peer {
     }
 
     fn peers(&self) -> Vec<out::Peer> {
-        let (mesh, links) = (&self.mesh, self.mesh.links());
+        let (mesh, links) = (self.mesh, self.mesh.links());
         let mut known = BTreeSet::from([mesh.name()]);
         known.extend(mesh.router().topology().peers());
         known.extend(links.info().keys());

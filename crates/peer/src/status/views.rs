@@ -7,13 +7,20 @@ use std::sync::Arc;
 
 use weft_api::gateway::Carrier;
 use weft_api::policy::Source;
+use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Container, Namespaces, Policy};
 use weft_desired::service::Service;
 use weft_desired::{Part, ServiceRules, Subject};
 
-use crate::Peer;
-use crate::services::floating;
+use super::Status;
+use crate::Followed;
+use crate::services::{self, floating};
+
+/// How many closed policies are named.
+const MAX_NAMED: usize = 8;
+/// The most addresses in a [`Followed`].
+const MAX_OUT_OF_SERVICE: usize = 256;
 
 /// The policies in force.
 #[derive(Debug)]
@@ -40,9 +47,6 @@ pub struct PolicyInForce {
     /// Where it comes from.
     pub source: Source,
 }
-
-/// How many closed policies are named.
-const MAX_NAMED: usize = 8;
 
 /// The gateways.
 #[derive(Debug)]
@@ -90,7 +94,7 @@ pub struct ServiceState {
     pub trouble: Vec<String>,
 }
 
-impl Peer {
+impl Status<'_> {
     /// A snapshot of the policies.
     pub fn policy_view(&self) -> PolicyView {
         let applied = self.objects.dated().map(|(policy, since)| PolicyInForce { policy, since, source: Source::Weft });
@@ -105,7 +109,7 @@ impl Peer {
             policies,
             containers: self.containers.all(),
             namespaces: self.cluster.namespaces(),
-            host: self.own_addresses(),
+            host: self.derived.own_addresses(self.config, self.exposure, self.kernel),
             trouble: self.policy_trouble(),
         }
     }
@@ -113,8 +117,8 @@ impl Peer {
     /// A snapshot of the gateways.
     pub fn gateway_view(&self) -> GatewayView {
         let state = |(gateway, since): (Arc<Gateway>, u64)| GatewayState {
-            carrier: self.gateways.carrier(&gateway, &self.mesh),
-            trouble: self.gateways.trouble(&gateway, &self.mesh),
+            carrier: self.gateways.carrier(&gateway, self.mesh),
+            trouble: self.gateways.trouble(&gateway, self.mesh),
             gateway,
             since,
         };
@@ -127,13 +131,19 @@ impl Peer {
             self.objects.dated::<Service>().map(|(it, since)| (it.spec().name.clone(), since)).collect();
         let state = |service: Arc<Service>| ServiceState {
             since: since.get(&service.spec().name).copied(),
-            carrier: floating(&service).and_then(|floating| self.gateways.carrier(&floating, &self.mesh)),
+            carrier: floating(&service).and_then(|floating| self.gateways.carrier(&floating, self.mesh)),
             trouble: self.trouble_of_service(&service),
             service,
         };
         ServiceView {
-            services: self.all_services().into_iter().map(state).collect(),
-            rules: self.service_rules(),
+            services: services::all(self.objects, self.containers).into_iter().map(state).collect(),
+            rules: self.services.rules(
+                &self.derived.selectors.services,
+                self.derived.is_up_to_date(),
+                self.kernel,
+                self.containers,
+                self.mesh,
+            ),
             trouble: self.service_trouble(),
         }
     }
@@ -173,5 +183,69 @@ impl Peer {
             let why = self.kernel.trouble(Part::Containers, &subject(interface.port.clone()))?;
             Some(format!("the container {} {consequence}: {why}", interface.container))
         })
+    }
+
+    /// What is wrong with one service, as far as this host can tell.
+    pub(super) fn trouble_of_service(&self, service: &Service) -> Vec<String> {
+        let mut trouble = self.publication_trouble(service);
+        let subject = Subject::Object(service.spec().name.clone());
+        for (part, clients) in
+            [(Part::Containers, "this host's containers"), (Part::Services, "this host and its published ports")]
+        {
+            if let Some(why) = self.kernel.trouble(part, &subject) {
+                trouble.push(format!("it is closed for {clients}: {why}"));
+            }
+        }
+        trouble.extend(self.taken_ports().remove(&service.spec().name).into_iter().flatten());
+        trouble
+    }
+
+    /// The warnings about programs of this host whose ports are published, by service.
+    pub(crate) fn taken_ports(&self) -> BTreeMap<String, Vec<String>> {
+        let nickname = &self.mesh.info().nickname;
+        let mut warnings = BTreeMap::<_, Vec<_>>::new();
+        for (service, why) in self.kernel.object_troubles(Part::Listeners) {
+            warnings.entry(service.to_owned()).or_default().push(format!("on {nickname}, {why}"));
+        }
+        warnings
+    }
+
+    /// What is wrong with a service's way in.
+    fn publication_trouble(&self, service: &Service) -> Vec<String> {
+        let mut trouble = Vec::new();
+        if let Some(floating) = floating(service) {
+            let of_address = self.gateways.trouble(&floating, self.mesh).into_iter();
+            trouble.extend(of_address.map(|why| format!("its floating address: {why}")));
+        } else if let Some(publication) = service.publication() {
+            trouble.extend(crate::gateways::missing_hosts(&publication.hosts, self.mesh));
+        }
+        if let Some(ingress) = self.services.ingress_of(service) {
+            // One family will do.
+            let why = ingress.into_iter().map(|cidr| self.gateways.own_trouble(&Gateway::ingress(cidr))).min();
+            let why = why.unwrap_or(Some("it waits for an address in the network, see `weft network ranges`"));
+            trouble.extend(why.map(|why| format!("this host does not publish it: {why}")));
+        }
+        trouble
+    }
+
+    /// Whether some host has a service's floating address.
+    pub fn is_floating(&self, service: &str) -> bool {
+        let floating = self.service(service).and_then(|service| floating(&service));
+        floating.is_some_and(|floating| self.gateways.carrier(&floating, self.mesh).is_some())
+    }
+
+    /// How far this host has followed.
+    pub fn followed(&self) -> Followed {
+        let rules = self.kernel.desired.containers.services.iter();
+        let is_out = |one: &&Arc<Container>| {
+            one.labels.as_ref().and_then(|it| it.get(HEALTH_LABEL)).is_some_and(|it| it != HEALTHY)
+        };
+        let out = rules.flat_map(|rules| &rules.reached).filter(is_out).flat_map(|one| &one.addresses);
+        Followed {
+            is_current: [Part::Containers, Part::Services, Part::Listeners]
+                .into_iter()
+                .all(|part| self.kernel.is_current(part)),
+            out_of_service: out.copied().take(MAX_OUT_OF_SERVICE).collect(),
+        }
     }
 }

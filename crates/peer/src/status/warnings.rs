@@ -11,9 +11,9 @@ use weft_desired::{Part, Subject};
 use weft_ipam::Allocator;
 use weft_router::TargetState;
 
-use super::default_ranges;
+use super::{Status, default_ranges};
 use crate::containers::projects;
-use crate::{Duplicate, Failure, Mesh, Now, Peer};
+use crate::{Duplicate, Failure, Mesh, Now};
 
 const ALONE: &str = "no peer is connected: containers of this host reach only each other";
 /// How many lost peers, and how many duplicate MACs, are named.
@@ -72,13 +72,13 @@ impl Warnings {
     }
 }
 
-impl Peer {
+impl Status<'_> {
     /// Why containers of this host may be without the network, if they may be.
     pub fn not_ready(&self, now: Now) -> Option<String> {
         if let Some(why) = self.outbox.disk.failure() {
             return Some(format!("the state cannot be written: {why}"));
         }
-        if let Err(failure) = self.cluster.ensure_nodes_known(&self.mesh) {
+        if let Err(failure) = self.cluster.ensure_nodes_known(self.mesh) {
             return Some(failure.error);
         }
         if self.mesh.ipam().iter().any(|pool| !pool.status().leased) {
@@ -150,7 +150,7 @@ impl Peer {
 
     /// Warnings about this host, other than missing connections.
     pub(super) fn own_warnings(&self, now: Now) -> Vec<String> {
-        let (mesh, selectors) = (&self.mesh, &self.derived.selectors);
+        let (mesh, selectors) = (self.mesh, &self.derived.selectors);
         let mut warnings = self.warnings.lasting.clone();
         for part in [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges] {
             let troubles =
@@ -179,7 +179,7 @@ impl Peer {
         }
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
         warnings.extend((!self.config.mesh.password).then(|| OPEN_WARNING.to_owned()));
-        warnings.extend(self.trust_warning());
+        warnings.extend(self.trust.warning());
         warnings.extend(self.config.copied_state.as_ref().map(|path| {
             format!(
                 "the state found at the start is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {path}"
@@ -220,7 +220,7 @@ impl Peer {
 
     /// Warnings about peers whose settings or addresses do not fit this one's.
     fn mesh_warnings(&self, now: Now) -> Vec<String> {
-        let (mesh, config) = (&self.mesh, &self.config.mesh);
+        let (mesh, config) = (self.mesh, &self.config.mesh);
         let mut warnings = Vec::new();
         if mesh.router().is_crowded(now.instant) {
             warnings.push(format!(

@@ -69,6 +69,19 @@ impl Trust {
         }
     }
 
+    /// What is wrong with this host's place in the network.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let member = self.member.as_ref()?;
+        if let Err(why) = member.authority.check(&member.certificate, weft_trust::assume) {
+            return Some(format!(
+                "this host's certificate does not count, for {why}: `weft invite` on an admin host prints how to get another"
+            ));
+        }
+        (!member.is_enforced).then(|| {
+            "the network is being converted to certificates, and its password still admits any host: `weft admin init` on the host that has begun it says what is missing".to_owned()
+        })
+    }
+
     /// When a lent key is to be forgotten.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.lent.as_ref().map(|(_, until)| *until)
@@ -197,18 +210,5 @@ impl Peer {
             let dropped = self.objects.drop_provisional().join(", ");
             warn!(dropped, "objects without the signature of a present admin were dropped");
         }
-    }
-
-    /// What is wrong with this host's place in the network.
-    pub(crate) fn trust_warning(&self) -> Option<String> {
-        let member = self.trust.member.as_ref()?;
-        if let Err(why) = member.authority.check(&member.certificate, weft_trust::assume) {
-            return Some(format!(
-                "this host's certificate does not count, for {why}: `weft invite` on an admin host prints how to get another"
-            ));
-        }
-        (!member.is_enforced).then(|| {
-            "the network is being converted to certificates, and its password still admits any host: `weft admin init` on the host that has begun it says what is missing".to_owned()
-        })
     }
 }
