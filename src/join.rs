@@ -30,10 +30,10 @@ use weft_router::Identity;
 use weft_trust::{Fingerprint, Token};
 use weft_wire::control::{Refusal, RefusalReason};
 
-use crate::clock::now;
 use crate::config::Config;
-use crate::program::TOKEN;
-use crate::random;
+use crate::host::clock::now;
+use crate::host::random;
+use crate::process::program::TOKEN;
 use crate::state::{Launched, State, Store};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

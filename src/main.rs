@@ -12,9 +12,10 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use weft::docker::{plugin, proxy};
 use weft::env_file::{self, Sources};
 use weft::state::command::{self as state, StateArgs};
-use weft::{join, launch, plugin, proxy, restart, start};
+use weft::{join, launch, restart, startup};
 use weft_cli::commands::lab::LabArgs;
 use weft_cli::commands::launch::greeting;
 use weft_cli::{
@@ -153,7 +154,7 @@ fn main() -> ExitCode {
     let text = asked.variables.named(&with_causes(&error));
     let text = Sources::inherited().locate(&text).unwrap_or(text);
     Output::new(global.json).error(&text, None);
-    match error.is::<start::AlreadyRunning>() {
+    match error.is::<startup::AlreadyRunning>() {
         true => exit::ALREADY_RUNNING.into(),
         false => exit::ERROR.into(),
     }

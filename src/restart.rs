@@ -22,7 +22,7 @@ use weft_cli::{GlobalArgs, relaunch, service, summary};
 use weft_linux::descriptors::trusted_peer;
 use weft_linux::executor::block_on;
 
-use crate::program::{DETACHED, STANDING_BY};
+use crate::process::program::{DETACHED, STANDING_BY};
 
 /// Restart the router without losing traffic, to upgrade it or change settings
 ///

@@ -16,7 +16,7 @@ use super::streams::Streams;
 use super::{Forwarder, Handle};
 use crate::handover::Sockets;
 use crate::handover::gate::Gate;
-use crate::inspection::inspect;
+use crate::host::inspection::inspect;
 use crate::kubernetes::Kubernetes;
 use crate::resolver::{AddressNetworks, Reach, Resolver};
 use crate::state::{Writer, neighbours};

@@ -30,12 +30,12 @@ pub(crate) use self::handle::{Event, Handle};
 pub(crate) use self::io::{Io, Waiting};
 pub(crate) use self::succession::{Succession, inherited_taps};
 use self::watchdog::Turns;
-use crate::adoption::Adopted;
-use crate::clock::now;
+use crate::config::adoption::Adopted;
 use crate::config::host_name;
 use crate::handover::Successor;
+use crate::host::clock::now;
+use crate::host::machine_identity::AnotherMachine;
 use crate::kubernetes::Kubernetes;
-use crate::machine_identity::AnotherMachine;
 use crate::metrics::{self, Counts, Denials, Deployed};
 use crate::state::Outcome;
 

@@ -20,7 +20,7 @@ const RELOADABLE: [(&str, Option<Changed>); 5] = [
 
 /// Applies the settings that differ from those in force, and logs which of them need a restart.
 pub(crate) async fn reload(daemon: &Handle, mut args: LaunchArgs) {
-    crate::adoption::inherit(&mut args);
+    crate::config::adoption::inherit(&mut args);
     let reload = move |daemon: &mut Daemon, now| {
         let before = daemon.settings.clone();
         daemon.settings = in_force(&before, args.settings.clone(), |setting @ Setting { name, value, from }| {

@@ -13,8 +13,8 @@ use weft_router::ConnId;
 use weft_wire::NetworkKey;
 
 use super::{Daemon, PATIENCE};
-use crate::clock::now;
 use crate::handover::{Sessions, Sockets, Successor};
+use crate::host::clock::now;
 
 /// How long calls and writes to neighbours may take to finish. Others are cut off: the caller repeats its call, and the
 /// connection is made anew.

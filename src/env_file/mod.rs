@@ -25,7 +25,7 @@ use weft_linux::files;
 use self::review::Review;
 pub(crate) use self::sources::Circumstances;
 pub use self::sources::Sources;
-use crate::program::{PASSWORD, is_service};
+use crate::process::program::{PASSWORD, is_service};
 
 /// How a unit names the file, right after `launch`. A release that cannot read the file refuses this argument, and so
 /// does not start without its password.

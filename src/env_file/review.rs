@@ -7,7 +7,7 @@ use weft_cli::variables::Known;
 
 use super::sources::{Doubt, Risk, Sources};
 use super::syntax::{Assignment, Entry, Oddity};
-use crate::program::{PASSWORD, TOKEN};
+use crate::process::program::{PASSWORD, TOKEN};
 
 /// What a file does to the router's environment.
 pub(super) struct Review {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use weft_cli::variables::{ARGS, SOURCES, mentions};
 
 use super::syntax::words;
-use crate::program::PASSWORD;
+use crate::process::program::PASSWORD;
 
 /// The most doubts of one risk that are kept.
 const MAX_DOUBTS: usize = 8;

@@ -16,7 +16,7 @@ use weft_peer::Handover;
 
 use super::channel::{Channel, PATIENCE, is_gone};
 use super::{Message, STORED, Sessions, Sockets};
-use crate::clock::now;
+use crate::host::clock::now;
 
 /// An older offer is of no use: neighbours have given its connections up, and other hosts have taken its gateways.
 const MAX_AGE: Duration = Duration::from_secs(10);

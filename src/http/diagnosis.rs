@@ -14,7 +14,7 @@ use weft_wire::PeerName;
 
 use super::{Body, Reply};
 use crate::daemon::Handle;
-use crate::inspection;
+use crate::host::inspection;
 
 pub(super) fn routes() -> Router<Handle> {
     Router::new()

@@ -24,8 +24,8 @@ use weft_peer::{Failure, PolicyInForce, PolicyView};
 
 use self::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, command};
-use crate::clock::now;
 use crate::daemon::{Daemon, Handle};
+use crate::host::clock::now;
 use crate::kubernetes::{PodRef, with_attachment};
 use crate::metrics::Totals;
 

@@ -11,7 +11,7 @@ use weft_peer::{Failure, Peer};
 
 use super::{Body, Reply, Segment, command, query, respond};
 use crate::daemon::Handle;
-use crate::random;
+use crate::host::random;
 
 /// How long a host that is alone may take to begin its network: a few writes.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(8);

@@ -15,7 +15,7 @@ use weft_linux::files::remove_if_present;
 use super::editable_text::{self, LeaveOut, Nicknames};
 use super::store::{look, parse};
 use super::{State, StateError, Store, check, editor};
-use crate::clock::now;
+use crate::host::clock::now;
 
 /// How long a router may take to say what peers are called.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -16,7 +16,7 @@ use weft_peer::state::Changes;
 
 use super::store::{Place, Store};
 use super::{History, NameState, PoolState, State, StateError};
-use crate::machine_identity::{Machine, Verdict};
+use crate::host::machine_identity::{Machine, Verdict};
 
 /// How often to check that the file and directory are still in place.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);

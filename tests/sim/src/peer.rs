@@ -235,7 +235,7 @@ impl Peer {
 }
 
 impl World {
-    /// Starts a peer from its disk, as `src/start.rs` does.
+    /// Starts a peer from its disk, as `src/startup` does.
     pub(crate) fn boot(&mut self, n: usize) {
         let up = self.assemble(n, None);
         self.begin(n, up);

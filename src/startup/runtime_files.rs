@@ -19,7 +19,8 @@ use weft_linux::bridge_link;
 use crate::daemon::Handle;
 use crate::handover::Sockets;
 use crate::handover::gate::Gate;
-use crate::{http, socket};
+use crate::host::socket;
+use crate::http;
 
 /// How often to check that the files exist.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

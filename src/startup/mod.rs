@@ -5,6 +5,9 @@
 //! router.
 
 mod found;
+mod listeners;
+mod recovery;
+mod runtime_files;
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
@@ -27,26 +30,27 @@ use weft_router::Psk;
 use weft_wire::PeerUid;
 
 use self::found::Found;
-use crate::adoption::Adopted;
-use crate::clock::now;
+use self::listeners::Listeners;
+use self::runtime_files::{Api, RuntimeFiles};
+use crate::config::adoption::Adopted;
 use crate::config::{Config, Run};
 use crate::daemon::streams::Streams;
 use crate::daemon::{
     Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiting, dns_address, inherited_taps, settings,
 };
-use crate::docker_sockets::DockerSockets;
+use crate::docker::sockets::DockerSockets;
+use crate::docker::{plugin, proxy};
 use crate::env_file;
 use crate::handover::gate::Gate;
 use crate::handover::{Kept, Predecessor, PredecessorGone, Sessions, Sockets, Successor};
+use crate::host::clock::now;
+use crate::host::machine_identity::AnotherMachine;
+use crate::host::random;
 use crate::kubernetes::Kubernetes;
-use crate::listeners::Listeners;
-use crate::machine_identity::AnotherMachine;
-use crate::program::{ReadAgain, is_service, stand_by, start_over};
-use crate::random;
+use crate::log;
+use crate::process::program::{ReadAgain, is_service, stand_by, start_over};
 use crate::resolver::{self, Resolver};
-use crate::runtime_files::{Api, RuntimeFiles};
 use crate::state::{Launched, Writer};
-use crate::{log, plugin, proxy};
 
 /// Events that may wait for the loop; a sender waits when there are more.
 const MAX_EVENTS: usize = 1024;

@@ -33,8 +33,8 @@ use weft_engines::docker::setup::{DAEMON_JSON, settings};
 use weft_linux::executor;
 
 use crate::log;
-use crate::program::companion;
-use crate::scope;
+use crate::process::program::companion;
+use crate::process::scope;
 
 /// Runs `weft proxy` until it is told to end.
 ///

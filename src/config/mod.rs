@@ -3,6 +3,8 @@
 //! Every error that can be found from the arguments alone is found here, before the host is touched. No later code sees
 //! raw arguments.
 
+pub(crate) mod adoption;
+
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};

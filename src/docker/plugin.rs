@@ -37,8 +37,9 @@ use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker::watch;
 use weft_linux::executor;
 
-use crate::program::companion;
-use crate::{log, scope};
+use crate::log;
+use crate::process::program::companion;
+use crate::process::scope;
 
 /// Serve Docker's network plugin `weft`
 ///

@@ -45,7 +45,7 @@ use weft_router::Identity;
 use weft_wire::Malformed;
 use weft_wire::hex::{hex, unhex};
 
-use crate::machine_identity::Machine;
+use crate::host::machine_identity::Machine;
 pub(crate) use launched::Launched;
 use readable::{Misfit, Pool};
 pub(crate) use runtime_copy::RuntimeCopy;
@@ -360,21 +360,21 @@ mod tests {
 
     /// As the first release wrote it.
     pub(super) fn released() -> State {
-        serde_json::from_str(include_str!("state/released.json")).unwrap()
+        serde_json::from_str(include_str!("released.json")).unwrap()
     }
 
     #[test]
     fn a_state_of_release_0_2_0_is_read_whole_and_written_the_same() {
-        let recorded = include_str!("state/released-0.2.0.json");
+        let recorded = include_str!("released-0.2.0.json");
         assert_read_whole(recorded, "9a:b2:9d:30:02:68");
     }
 
     /// The release after 0.2.0 calls itself 0.2.0 too.
     #[test]
     fn states_of_the_second_release_0_2_0_are_read_whole_and_written_the_same() {
-        let recorded = include_str!("state/released-0.2.0-b.json");
+        let recorded = include_str!("released-0.2.0-b.json");
         assert_read_whole(recorded, "52:2b:3e:8c:93:6f");
-        let recorded = include_str!("state/released-0.2.0-b-certificates.json");
+        let recorded = include_str!("released-0.2.0-b-certificates.json");
         let state = assert_read_whole(recorded, "d2:eb:93:32:62:57");
         assert!(state.trust.unwrap().network_key.is_some());
         assert_eq!(state.invitations.len(), 1);

@@ -16,7 +16,7 @@ use weft_cli::LaunchArgs;
 use weft_engines::docker::driver;
 use weft_engines::docker::proxy::place;
 
-use crate::{plugin, proxy};
+use crate::docker::{plugin, proxy};
 
 /// The sockets that a router's child processes open on this host.
 #[derive(Debug)]

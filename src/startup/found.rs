@@ -10,12 +10,12 @@ use tracing::warn;
 use weft_peer::Handover;
 use weft_router::Identity;
 
-use super::AlreadyRunning;
+use super::{AlreadyRunning, recovery};
 use crate::config::Config;
 use crate::handover::Sockets;
-use crate::machine_identity::{Machine, Verdict};
+use crate::host::machine_identity::{Machine, Verdict};
+use crate::host::random;
 use crate::state::{Launched, PoolState, RuntimeCopy, State, StateError, Store, history, neighbours};
-use crate::{random, survivors};
 
 /// The name of the state's lock among the descriptors of a handover.
 const LOCK: &str = "lock";
@@ -86,7 +86,7 @@ impl Found {
             return Ok(None);
         }
         let last_run = runtime_copy.load(&self.state);
-        survivors::recover(config, &mut self.state, last_run.as_ref(), self.is_new).await?;
+        recovery::recover(config, &mut self.state, last_run.as_ref(), self.is_new).await?;
         self.store.runtime_copy = Some(runtime_copy);
         self.state.generation = config.peer.generation;
         self.state.stopped_cleanly = false;

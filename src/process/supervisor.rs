@@ -14,7 +14,7 @@ use weft_cli::commands::launch::Password;
 use weft_cli::weave_name::REVIVED;
 use weft_linux::process::is_alive;
 
-use crate::program::same_again;
+use crate::process::program::same_again;
 
 /// The variable that makes `weft launch` such a process, with the router's process id.
 const WATCHED: &str = "WEFT_WATCHED";

@@ -1,0 +1,5 @@
+//! The two processes that Docker talks to: the network plugin, and the proxy for Docker's API.
+
+pub mod plugin;
+pub mod proxy;
+pub(crate) mod sockets;

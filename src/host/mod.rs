@@ -1,0 +1,7 @@
+//! What the router asks of its host: the time, randomness, the machine's identity, sockets and containers.
+
+pub(crate) mod clock;
+pub(crate) mod inspection;
+pub(crate) mod machine_identity;
+pub(crate) mod random;
+pub(crate) mod socket;

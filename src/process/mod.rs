@@ -1,0 +1,5 @@
+//! Starts this program again, as the router or as a process beside it, and keeps such processes running.
+
+pub mod program;
+pub(crate) mod scope;
+pub(crate) mod supervisor;
