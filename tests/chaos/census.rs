@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
-use crate::support::{Lab, eventually};
+use support::eventually;
+use support::lab::Lab;
 
 /// How much memory a router may have gained, in KiB.
 const GROWTH: u64 = 16 * 1024;
@@ -58,7 +59,7 @@ impl Counts {
         // A router that was launched a moment ago opens its files one after the other.
         let pid = eventually("a router runs", Duration::from_secs(10), || {
             let pid = lab.exec(host, &["cat", "/run/weft/weft.pid"]);
-            (pid.code == Some(0)).then(|| pid.printed.trim().to_owned()).ok_or("none")
+            (pid.code == Some(0)).then(|| pid.stdout.trim().to_owned()).ok_or("none")
         });
         let links = ok(&["ip", "-o", "link"]);
         let links = links.lines().filter_map(|line| line.split(": ").nth(1));

@@ -4,8 +4,8 @@ use std::fmt;
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
-
-use crate::support::{Lab, run};
+use support::lab::Lab;
+use support::run;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Fault {

@@ -13,52 +13,18 @@
 //! no count is zero.
 #![forbid(unsafe_code)]
 #![allow(
-    dead_code,
-    unused_imports,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "all of this is test; of what the namespace tests share some is not used here"
+    reason = "all of this is test"
 )]
 
-#[path = "../netns/api_server.rs"]
-mod api_server;
-#[path = "../netns/callers.rs"]
-mod callers;
-#[path = "../policies/cases.rs"]
-mod cases;
 mod census;
 mod faults;
-#[path = "../netns/flood.rs"]
-mod flood;
-#[path = "../netns/frames.rs"]
-mod frames;
-#[path = "../netns/helper.rs"]
-mod helper;
-#[path = "../netns/idle.rs"]
-mod idle;
-#[path = "../netns/machine.rs"]
-mod machine;
 mod matrix;
-#[path = "../netns/member.rs"]
-mod member;
-#[path = "../netns/mirror.rs"]
-mod mirror;
 mod overload;
-#[path = "../netns/ports.rs"]
-mod ports;
-#[path = "../netns/probes.rs"]
-mod probes;
-#[path = "../netns/services.rs"]
-mod services;
-#[path = "../netns/steady.rs"]
-mod steady;
-#[path = "../netns/support.rs"]
-mod support;
-#[path = "../netns/tool.rs"]
-mod tool;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -66,10 +32,10 @@ use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
+use support::lab::Lab;
 
 use census::Census;
 use faults::Fault;
-use support::Lab;
 
 const HOSTS: u16 = 6;
 /// How soon after a fault is over everybody must reach everybody.
@@ -94,7 +60,7 @@ struct Tally {
 }
 
 fn main() -> ExitCode {
-    if helper::perform_task() {
+    if support::tasks::perform_task() {
         return ExitCode::SUCCESS;
     }
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -102,7 +68,7 @@ fn main() -> ExitCode {
         eprint!("{USAGE}");
         return ExitCode::from(2);
     };
-    if !support::possible() {
+    if !support::is_root() {
         eprintln!("chaos: this needs namespaces of its own: run it as root");
         return ExitCode::FAILURE;
     }

@@ -3,7 +3,8 @@
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use crate::support::{Lab, finish};
+use support::finish;
+use support::lab::Lab;
 
 /// Waits until every container reaches every other by name; how long that took, or what is lacking.
 pub(crate) fn whole(lab: &Lab, hosts: u16, within: Duration) -> Result<Duration, String> {
@@ -40,6 +41,6 @@ fn ping(lab: &Lab, hosts: u16, from: &[u16]) -> Vec<(u16, String)> {
     let outcomes = started.into_iter().map(|(n, child)| (n, finish(child, "a ping")));
     outcomes
         .filter(|(_, outcome)| outcome.code != Some(0))
-        .map(|(n, outcome)| (n, format!("{} {}", outcome.printed.trim(), outcome.said.trim())))
+        .map(|(n, outcome)| (n, format!("{} {}", outcome.stdout.trim(), outcome.stderr.trim())))
         .collect()
 }

@@ -4,8 +4,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::support::{Helper, Lab, SOON, ensure, eventually, metrics, run as perform};
-use super::tool::Tool;
+use support::iptables::Tool;
+use support::lab::{Lab, SOON, metrics};
+use support::{Helper, ensure, eventually, run as perform};
 
 const LASTS: Duration = Duration::from_secs(60);
 /// How long `weft status` may take where the machine has other work, too. Alone it takes under half a second.
@@ -78,7 +79,7 @@ fn slow_disk(lab: &Lab) {
     lab.ok("host1", &["sh", "-c", &slow]);
     eventually("the disk is slow", SOON, || {
         lab.ok("host1", &["weft", "dns-add", "10.32.9.8", "--name", "slow.weft.local"]);
-        let traced = lab.exec("host1", &["cat", "/run/traced"]).printed;
+        let traced = lab.exec("host1", &["cat", "/run/traced"]).stdout;
         ensure(traced.contains("DELAYED"), traced)
     });
 }
@@ -136,7 +137,7 @@ fn pings(lab: &Lab, end: Instant) -> Pings {
     while Instant::now() < end {
         let printed = lab.exec("c3", &["weft", "lab", "ping", "--count", "50", "c4"]);
         // c4 (10.32.0.7): 50/50 answers, …
-        let mut words = printed.printed.split_whitespace();
+        let mut words = printed.stdout.split_whitespace();
         let counts = words.find_map(|word| word.split_once('/'));
         pings.sent += 50;
         pings.answered += counts.map_or(0, |(answered, _)| answered.parse().unwrap());

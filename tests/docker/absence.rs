@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::bed::Bed;
-use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
-use super::images::BUSYBOX;
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::{ensure, eventually};
 
 const HOST: &str = "node01";
 
@@ -56,12 +56,12 @@ fn dockerd_starts_and_serves_other_networks_whatever_became_of_weft() {
     bed.ok(HOST, &["weft", "launch"]);
     eventually("app01 can be started again", COMMAND_TIMEOUT, || {
         let started = bed.on(HOST, &["docker", "start", "app01"]);
-        ensure(started.code == Some(0), started.said)
+        ensure(started.code == Some(0), started.stderr)
     });
     bed.ok(HOST, &["docker", "rm", "-f", "app01"]);
     bed.ok(HOST, &["weft", "reset"]);
     let refused = bed.on(HOST, &["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"]);
-    assert!(refused.failure().contains("network weft not found"));
+    assert!(refused.any_failure().contains("network weft not found"));
     bed.stop_docker(HOST);
     let took = comes_up(&bed, SOON);
     assert!(took < Duration::from_secs(10), "{took:?} after a reset");

@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use super::bed::Bed;
-use super::command::{SOON, ensure, eventually};
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, SOON};
+use support::{ensure, eventually};
+
 use super::example;
-use super::images::BUSYBOX;
 
 const HOSTS: [&str; 2] = ["node01", "node02"];
 
@@ -59,7 +60,7 @@ fn no_request_fails_while_replicas_come_and_go() {
     eventually("it answers", SOON, || {
         let inside = bed.on(HOSTS[0], &["docker", "exec", "client", "wget", "-qO-", "http://shop/"]);
         let outside = bed.on("node03", &["curl", "-sm2", "http://node02/"]);
-        ensure(inside.printed == "1\n" && outside.printed == "1\n", format!("{inside:?} {outside:?}"))
+        ensure(inside.stdout == "1\n" && outside.stdout == "1\n", format!("{inside:?} {outside:?}"))
     });
     bed.ok(HOSTS[0], &["docker", "exec", "-d", "client", "sh", "-c", &load("http://shop/", "/shop")]);
     bed.sh("node03", &format!("setsid -f sh -c '{outside}' >/dev/null 2>&1"));
@@ -99,9 +100,9 @@ fn each_of_two_networks_has_its_services() {
     );
     eventually("the service answers", SOON, || {
         let answer = bed.on(node, &["docker", "exec", "app", "timeout", "2", "wget", "-qO-", "http://db:5432/"]);
-        ensure(answer.printed == "hello\n", format!("{answer:?}"))
+        ensure(answer.stdout == "hello\n", format!("{answer:?}"))
     });
     bed.sh(node, "docker network connect weft app");
-    let refused = bed.on(node, &["docker", "network", "connect", "one", "app"]).failure();
+    let refused = bed.on(node, &["docker", "network", "connect", "one", "app"]).any_failure();
     assert!(refused.contains("give each its own"), "{refused}");
 }

@@ -1,8 +1,9 @@
 //! Docker's network `weft`: there when it is wanted, whatever Docker or people do.
 
-use super::bed::Bed;
-use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
-use super::images::BUSYBOX;
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::{ensure, eventually};
+
 use super::networks::{address, network_is_there, start};
 
 const HOST: &str = "node01";
@@ -13,7 +14,7 @@ fn there_is_one(bed: &Bed) {
     let list = "docker network ls --format '{{.Name}}' | grep -cx weft";
     eventually("Docker has one network weft", SOON, || {
         let found = bed.on(HOST, &["sh", "-c", list]);
-        ensure(found.printed.trim() == "1", format!("{found:?}"))
+        ensure(found.stdout.trim() == "1", format!("{found:?}"))
     });
 }
 
@@ -37,7 +38,7 @@ fn the_network_is_there_again_whoever_removed_or_doubled_it() {
         let run = format!("docker run --rm --net weft {BUSYBOX} true");
         eventually(&format!("it works after {line}"), SOON, || {
             let ran = bed.on(HOST, &["sh", "-c", &run]);
-            ensure(ran.code == Some(0), ran.said)
+            ensure(ran.code == Some(0), ran.stderr)
         });
     }
     // A container that was stopped meanwhile starts on the new one, with its names.
@@ -45,7 +46,7 @@ fn the_network_is_there_again_whoever_removed_or_doubled_it() {
     bed.sh(HOST, "docker stop -t 0 app01; docker network rm weft");
     eventually("app01 starts", SOON, || {
         let started = bed.on(HOST, &["docker", "start", "app01"]);
-        ensure(started.code == Some(0), started.said)
+        ensure(started.code == Some(0), started.stderr)
     });
     eventually("www is found", SOON, || {
         let found = bed.on(HOST, &["weft", "dns-lookup", "www"]);
@@ -54,7 +55,7 @@ fn the_network_is_there_again_whoever_removed_or_doubled_it() {
     // Docker refuses a subnet that it is to choose itself, and says why; named, it takes it.
     let create = "docker network create -d weft --ipam-driver weft";
     let said = bed.on(HOST, &["sh", "-c", &format!("{create} more")]);
-    assert!(said.failure().contains("--subnet 10.32.0.0/12"));
+    assert!(said.any_failure().contains("--subnet 10.32.0.0/12"));
     bed.sh(HOST, &format!("{create} --subnet 10.32.0.0/12 more"));
 }
 
@@ -127,7 +128,7 @@ fn what_docker_gave_up_while_weft_was_away_runs_when_it_is_back() {
     start(&bed, HOST, "app02", &["--net=weft", "--restart=always"]);
     bed.ok(HOST, &["weft", "stop"]);
     let restart = bed.on(HOST, &["docker", "restart", "-t", "0", "app01"]);
-    assert!(restart.failure().contains("start it with `weft launch`"));
+    assert!(restart.any_failure().contains("start it with `weft launch`"));
     // Whoever reads the router's log from a pipe is done when it ends.
     bed.ok(HOST, &["docker", "stop", "-t", "0", "app02"]);
     let piped = "(weft launch --foreground --no-proxy 2>&1 | cat > /run/log) > /dev/null 2>&1 < /dev/null &";

@@ -3,8 +3,10 @@
 use std::path::Path;
 use std::{fs, iter};
 
-use super::bed::{Bed, tool};
-use super::command::{SOON, ensure, eventually};
+use support::bed::{Bed, SOON};
+use support::programs::tool;
+use support::{ensure, eventually};
+
 use super::networks::network_is_there;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/three-tiers");
@@ -64,7 +66,7 @@ fn carry_out(bed: &Bed, host: &str, command: &str, expected: &str) {
     } else {
         eventually(command, SOON * 2, || {
             let outcome = run();
-            ensure(form(&(outcome.printed.clone() + &outcome.said)) == form(expected), format!("{outcome:?}"))
+            ensure(form(&(outcome.stdout.clone() + &outcome.stderr)) == form(expected), format!("{outcome:?}"))
         });
     }
     // A reader takes a moment to type the next command.

@@ -8,9 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sched::{CloneFlags, setns};
-
-use super::bed::Bed;
-use super::command::SOON;
+use support::bed::{Bed, SOON};
 
 /// A group that nothing else on the machine listens to, and a port.
 const GROUP: Ipv4Addr = Ipv4Addr::new(239, 83, 67, 1);

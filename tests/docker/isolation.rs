@@ -1,9 +1,10 @@
 //! Several Docker networks on several hosts, each an Ethernet of its own, with every option that makes one.
 
-use super::bed::{Bed, INTERNET};
-use super::command::{SOON, ensure, eventually};
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, INTERNET, SOON};
+use support::{ensure, eventually};
+
 use super::groups::{self, Member};
-use super::images::BUSYBOX;
 
 /// Docker on three hosts, a router on each, connected.
 #[track_caller]
@@ -132,7 +133,7 @@ fn a_network_has_what_its_options_say() {
     assert!(two.starts_with("10.60.4.") && two != "10.60.4.9", "{two}");
     bed.pings("node02", "two", "10.60.7.7");
     let taken = bed.on("node02", &["docker", "run", "--rm", "--net=chosen", "--ip=10.60.7.7", BUSYBOX, "true"]);
-    let said = taken.failure();
+    let said = taken.any_failure();
     assert!(said.contains("10.60.7.7"), "{said}");
 
     // The gateway bridge has the way out and the published ports.
@@ -160,7 +161,7 @@ fn a_network_has_what_its_options_say() {
     assert!(held.contains(&format!("{six}/64")), "{six} is not in {held}");
     let ip6 = format!("--ip6={six}");
     let run = ["docker", "run", "--rm", "--net=six", &ip6, BUSYBOX, "true"];
-    let said = bed.on("node01", &run).failure();
+    let said = bed.on("node01", &run).any_failure();
     assert!(said.contains(&six), "{said}");
     let routes = bed.ok("node01", &["docker", "exec", "six1", "ip", "route"]);
     assert!(!routes.contains("224.0.0.0"), "{routes}");
@@ -168,7 +169,7 @@ fn a_network_has_what_its_options_say() {
     for (option, why) in [("com.docker.network.driver.mtu=9000", "--mtu 9000"), ("weft.colour=blue", "weft.colour")] {
         let create = ["docker", "network", "create", "-d", "weft", "--ipam-driver=weft"];
         let wrong = [&create[..], &["-o", option, "wrong"]].concat();
-        let said = bed.on("node01", &wrong).failure();
+        let said = bed.on("node01", &wrong).any_failure();
         assert!(said.contains(why), "{said}");
     }
 }

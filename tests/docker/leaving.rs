@@ -1,7 +1,7 @@
 //! Undoing the set-up leaves Docker and its containers working.
 
-use super::bed::Bed;
-use super::images::BUSYBOX;
+use support::bed::Bed;
+use support::bed::images::BUSYBOX;
 
 #[test]
 fn a_control_socket_beside_dockers_own_leaves_that_alone() {

@@ -4,7 +4,7 @@
 //! This target is not part of a plain `cargo test` (`test = false` in `Cargo.toml`), so nothing here ever
 //! skips itself: whoever runs it has asked for it, and what is missing is an error.
 //!
-//! Every scenario brings up a [`bed::Bed`] of its own, which goes down with its guard whatever happens; so
+//! Every scenario brings up a [`support::bed::Bed`] of its own, which goes down with its guard whatever happens; so
 //! scenarios may run at once and one that fails leaves the others alone. A new area is a file of its own
 //! here with `#[test]` functions.
 #![forbid(unsafe_code)]
@@ -12,14 +12,11 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
 
 mod absence;
-mod bed;
-mod command;
 mod deployments;
 mod docker_network;
 mod engines;
 mod example;
 mod groups;
-mod images;
 mod isolation;
 mod leaving;
 mod managers;
@@ -28,7 +25,6 @@ mod names;
 mod networks;
 mod overhead;
 mod plain;
-mod podman;
 mod policies;
 mod routers;
 mod runtime;

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::bed::Bed;
-use super::command::{ensure, eventually};
+use support::bed::Bed;
+use support::{ensure, eventually};
+
 use super::swarm::{CREATE, hosts, join, plugins_are_known, serve, set_up, tasks};
 
 /// How long a swarm may take to notice that a node is gone and to start its tasks elsewhere.
@@ -48,7 +49,7 @@ fn when_another_takes_over_networks_and_addresses_stay_true() {
     eventually("another manager leads", LONG, || {
         let nodes = bed.on("node02", &["docker", "node", "ls", "--format", "{{.Hostname}} {{.ManagerStatus}}"]);
         let leads = |line: &str| line.ends_with("Leader") && !line.starts_with("node01");
-        ensure(nodes.printed.lines().any(leads), format!("{nodes:?}"))
+        ensure(nodes.stdout.lines().any(leads), format!("{nodes:?}"))
     });
     // What ran there is started elsewhere, with addresses of its own; what runs is as it was.
     let after = running(&bed, &others, "web", 3);
@@ -76,7 +77,7 @@ fn when_another_takes_over_networks_and_addresses_stay_true() {
     eventually("the swarm has node01 again", LONG, || {
         let state = "docker node inspect -f '{{.Status.State}}' node01";
         let found = bed.on("node02", &["sh", "-c", state]);
-        ensure(found.printed.trim() == "ready", format!("{found:?}"))
+        ensure(found.stdout.trim() == "ready", format!("{found:?}"))
     });
     bed.ok("node02", &["docker", "service", "scale", "-d", "web=6"]);
     let all_hosts = ["node01", "node02", "node03"];

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::bed::Bed;
-use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
-use super::images::BUSYBOX;
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::{ensure, eventually};
+
 use super::networks::network_is_there;
 
 /// Docker, a router and the plugin on this many hosts.
@@ -21,7 +22,7 @@ fn hosts(count: usize) -> Bed {
 fn resolves(bed: &Bed, host: &str, name: &str, count: usize) -> Vec<String> {
     eventually(&format!("{host} finds {count} of {name}"), COMMAND_TIMEOUT, || {
         let found = bed.on(host, &["weft", "dns-lookup", name]);
-        let addresses: Vec<_> = found.printed.split_whitespace().map(str::to_owned).collect();
+        let addresses: Vec<_> = found.stdout.split_whitespace().map(str::to_owned).collect();
         ensure(addresses.len() == count, format!("{found:?}"))?;
         Ok::<_, String>(addresses)
     })
@@ -113,7 +114,7 @@ fn what_happens_while_somebody_is_away_is_made_good() {
     let show = ["docker", "exec", "loose", "ip", "-4", "-o", "addr", "show", "ethwe"];
     eventually("loose is attached again", COMMAND_TIMEOUT, || {
         let shown = bed.on(host, &show);
-        ensure(shown.printed.contains(&format!("{}/", before[0])), format!("{shown:?}"))
+        ensure(shown.stdout.contains(&format!("{}/", before[0])), format!("{shown:?}"))
     });
     assert_eq!(resolves(&bed, host, "loose", 1), before);
 }
@@ -134,7 +135,7 @@ fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
         let attached = bed.on("node02", &["weft", "attach", name]);
         assert_eq!(attached.code, Some(0), "{attached:?}");
         bed.ok("node02", &["docker", "rm", "-f", name]);
-        attached.said.contains("does not use weft's resolver")
+        attached.stderr.contains("does not use weft's resolver")
     };
     assert!(is_told("plain", ""));
     assert!(!is_told("chose", "$(weft dns-args)"));
@@ -148,7 +149,7 @@ fn containers_of_a_host_set_up_for_it_ask_weft_for_names_without_being_told() {
         bed.sh("node02", &format!("docker run -d --name {name} {more} {keep}"));
         eventually(&format!("{name} finds app01"), SOON, || {
             let found = bed.on("node02", &["docker", "exec", name, "nslookup", "app01"]);
-            ensure(found.printed.contains(&there), format!("{found:?}"))
+            ensure(found.stdout.contains(&there), format!("{found:?}"))
         });
     }
     bed.pings("node02", "on-weft", "app01");

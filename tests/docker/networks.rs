@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::bed::{Bed, INTERNET};
-use super::command::{SOON, ensure, eventually};
-use super::images::BUSYBOX;
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, INTERNET, SOON};
+use support::{ensure, eventually};
 
 /// Docker on this many hosts, a router on each, connected, and Docker's network `weft` there.
 #[track_caller]
@@ -86,7 +86,7 @@ fn a_missing_or_wedged_router_is_an_error_soon_and_its_return_makes_things_work(
     let try_to_start = || {
         let begin = Instant::now();
         let run = ["docker", "run", "--rm", "--net=weft", BUSYBOX, "true"];
-        let said = bed.on(host, &run).failure();
+        let said = bed.on(host, &run).any_failure();
         assert!(begin.elapsed() < Duration::from_secs(20), "{said}");
         bed.ok(host, &["docker", "run", "--rm", BUSYBOX, "true"]);
         said
@@ -139,7 +139,7 @@ fn containers_come_back_on_their_network_after_crashes_of_dockerd_the_plugin_and
     bed.sh("node01", &format!("kill -9 $({plugins})"));
     eventually("another plugin is there", SOON, || {
         let found = bed.on("node01", &["sh", "-c", plugins]);
-        ensure(found.code == Some(0) && found.printed != before, format!("{found:?}"))
+        ensure(found.code == Some(0) && found.stdout != before, format!("{found:?}"))
     });
     bed.ok("node01", &["docker", "restart", "-t", "0", "app01"]);
     reached(&bed);

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::bed::Bed;
-use super::images::BUSYBOX;
+use support::bed::Bed;
+use support::bed::images::BUSYBOX;
 
 /// How many containers are started each way; the ways take turns.
 const RUNS: usize = 40;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::bed::Bed;
-use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
-use super::images::BUSYBOX;
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::{ensure, eventually};
 
 /// Docker on this many hosts, a router on each with these arguments, connected.
 #[track_caller]
@@ -42,7 +42,7 @@ fn in_text(shown: &str) -> Option<String> {
 fn both_addresses(bed: &Bed) -> Result<[String; 2], String> {
     let show = ["docker", "exec", "app01", "ip", "-o", "addr", "show", "ethwe", "scope", "global"];
     let shown = bed.on("node01", &show);
-    let mut words = shown.printed.split_whitespace();
+    let mut words = shown.stdout.split_whitespace();
     let mut after = |family: &str| words.find(|word| *word == family).and(words.next());
     let both = after("inet").zip(after("inet6"));
     let both = both.map(|(four, six)| [four.to_owned(), six.to_owned()]);
@@ -66,7 +66,7 @@ fn tell_the_story(bed: &Bed, first: &str, second: &str) {
     for (host, from, to) in [("node02", second, first), ("node01", first, second)] {
         eventually("the other has heard of the name", SOON, || {
             let lookup = bed.on(host, &["weft", "dns-lookup", to]);
-            ensure(lookup.code == Some(0), lookup.said)
+            ensure(lookup.code == Some(0), lookup.stderr)
         });
         let ping = format!("docker container exec -it {from} ping -c 4 {to}");
         let said = led(bed, host, &format!("script -qec '{ping}' /dev/null"));
@@ -81,12 +81,12 @@ fn the_tutorial_works_word_for_word_with_and_without_setting_docker_up() {
     bed.ok("node02", &["weft", "launch"]);
     bed.ok("node01", &["weft", "connect", "node02"]);
     let env = bed.on("node01", &["weft", "env"]);
-    assert!(env.said.contains("weft setup docker"), "{env:?}");
-    assert_eq!(env.printed, "export DOCKER_HOST=unix:///run/weft/docker.sock\n");
+    assert!(env.stderr.contains("weft setup docker"), "{env:?}");
+    assert_eq!(env.stdout, "export DOCKER_HOST=unix:///run/weft/docker.sock\n");
     tell_the_story(&bed, "app01", "app02");
     for host in bed.names() {
         bed.ok(&host, &["weft", "setup", "docker"]);
-        assert_eq!(bed.on(&host, &["weft", "env"]).said, "");
+        assert_eq!(bed.on(&host, &["weft", "env"]).stderr, "");
     }
     tell_the_story(&bed, "app03", "app04");
     let runtime = ["docker", "inspect", "-f", "{{.HostConfig.Runtime}}", "app03"];
@@ -116,8 +116,8 @@ fn sixty_containers_started_at_once_have_their_addresses_from_the_first_instruct
             // `docker run -d` does not wait for what a container prints.
             let logs = eventually("the first instruction has printed", SOON, || {
                 let logs = bed.on(&host, &["docker", "logs", &format!("c{number}-{host}")]);
-                let is_there = logs.printed.contains("inet ");
-                ensure(is_there, format!("{logs:?}")).map(|()| logs.printed)
+                let is_there = logs.stdout.contains("inet ");
+                ensure(is_there, format!("{logs:?}")).map(|()| logs.stdout)
             });
             let address = at_first(&logs);
             assert!(addresses.insert(address.clone()), "{address} was given twice");
@@ -154,7 +154,7 @@ fn a_container_keeps_its_address_and_name_whatever_is_started_again() {
             let name = bed.on("node01", &["weft", "dns-lookup", "app01"]);
             let is_found = |cidr: &String| {
                 let bare = cidr.split('/').next();
-                name.printed.lines().any(|line| Some(line) == bare)
+                name.stdout.lines().any(|line| Some(line) == bare)
             };
             ensure(before.iter().all(is_found), format!("{name:?}"))
         });
@@ -269,12 +269,12 @@ fn services_of_compose_find_each_other_across_hosts() {
     // The first answer needs one of the two names only, and they come from the other host one by one.
     eventually("db is the name of both containers", COMMAND_TIMEOUT, || {
         let found = bed.on("node01", &["weft", "dns-lookup", "db"]);
-        ensure(found.printed.split_whitespace().count() == 2, format!("{found:?}"))
+        ensure(found.stdout.split_whitespace().count() == 2, format!("{found:?}"))
     });
     led(&bed, "node02", "cd /run/shop && docker-compose restart -t 0");
     bed.pings("node01", "shop_web_1", "db");
     led(&bed, "node02", "cd /run/shop && docker-compose down -t 0");
-    bed.on("node02", &["weft", "dns-lookup", "db"]).failure();
+    bed.on("node02", &["weft", "dns-lookup", "db"]).any_failure();
     let holders = bed.ok("node02", &["weft", "report", "--format", "{{ipam.holders}}"]);
     // The names went with the containers; the addresses go with what Docker no longer has.
     eventually("their addresses are free again", COMMAND_TIMEOUT, || {
@@ -292,7 +292,7 @@ fn a_router_that_is_stuck_or_gone_is_in_the_way_of_nothing_but_the_network() {
         led(&bed, "node01", "docker ps; docker run --rm --net=host busybox true");
         assert!(begin.elapsed() < Duration::from_secs(5), "{:?}", begin.elapsed());
         let begin = Instant::now();
-        let refused = bed.on("node01", &["sh", "-c", "eval $(weft env); docker run --rm busybox true"]).failure();
+        let refused = bed.on("node01", &["sh", "-c", "eval $(weft env); docker run --rm busybox true"]).any_failure();
         assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", begin.elapsed());
         refused
     };

@@ -1,8 +1,9 @@
 //! Policies ask for the labels that Docker's containers have, however they come to the network.
 
-use super::bed::Bed;
-use super::command::{COMMAND_TIMEOUT, ensure, eventually};
-use super::images::BUSYBOX;
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, COMMAND_TIMEOUT};
+use support::{ensure, eventually};
+
 use super::networks::network_is_there;
 
 const POLICY: &str = r#"{ "metadata": { "name": "db" }, "spec": {
@@ -50,7 +51,7 @@ fn a_policy_is_about_containers_by_their_labels() {
     }
     // Labels of a container on Docker's network are Docker's.
     let refused = bed.on("node01", &["weft", "attach", "--label", "role=db", "other1"]);
-    assert!(refused.failure().contains("docker run --label"));
+    assert!(refused.any_failure().contains("docker run --label"));
     // Whoever is not selected is open.
     bed.pings("node02", "db1", "other1");
     let selected = bed.ok("node01", &["weft", "policy", "list"]);

@@ -1,9 +1,10 @@
 //! The router as a process of the host and as a container: both serve containers, who find each other by
 //! name.
 
-use super::bed::Bed;
-use super::command::{SOON, ensure, eventually};
-use super::images::{self, BUSYBOX};
+use support::bed::images::{self, BUSYBOX};
+use support::bed::{Bed, SOON};
+use support::{ensure, eventually};
+
 use super::networks::network_is_there;
 
 /// How a container is told to ask weft for names.
@@ -43,7 +44,7 @@ fn containers_on_three_hosts_find_each_other_by_name_with_routers_of_both_kinds(
     bed.sh("node03", &next.replace("HOST1", "node01"));
     eventually("the new container has taken over", SOON, || {
         let probe = bed.on("node03", &["docker", "exec", "next", "weft", "probe"]);
-        ensure(probe.code == Some(0), probe.said)
+        ensure(probe.code == Some(0), probe.stderr)
     });
     bed.sh("node03", "docker stop weft; docker rm weft");
     start_container(&bed, "node03", "app05", &["--net=weft"]);
@@ -62,11 +63,11 @@ fn a_host_keeps_its_containers_over_a_restart_of_docker_and_a_loss_of_power() {
     let runs = |bed: &Bed| {
         eventually("app01 runs again", SOON, || {
             let up = bed.on("node01", &["docker", "exec", "app01", "true"]);
-            ensure(up.code == Some(0), up.said)
+            ensure(up.code == Some(0), up.stderr)
         });
     };
     bed.stop_docker("node01");
-    let refused = bed.on("node01", &["docker", "ps"]).failure();
+    let refused = bed.on("node01", &["docker", "ps"]).any_failure();
     assert!(refused.contains("docker.sock"), "{refused}");
     bed.start_docker("node01");
     runs(&bed);

@@ -1,8 +1,8 @@
 //! Containers of weft's runtime on networks of every kind.
 
-use super::bed::Bed;
-use super::command::{SOON, ensure, eventually};
-use super::images::BUSYBOX;
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, SOON};
+use support::{ensure, eventually};
 
 /// One host with a router whose dockerd knows the runtime.
 #[track_caller]

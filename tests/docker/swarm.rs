@@ -2,9 +2,10 @@
 
 use std::process::Command;
 
-use super::bed::{Bed, INTERNET};
-use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually, run};
-use super::images::{self, BUSYBOX};
+use support::bed::images::{self, BUSYBOX};
+use support::bed::{Bed, COMMAND_TIMEOUT, INTERNET, SOON};
+use support::{ensure, eventually, run};
+
 use super::networks::network_is_there;
 
 /// The driver's name as a swarm wants it.
@@ -63,7 +64,7 @@ pub(crate) fn plugins_are_known(bed: &Bed) {
         eventually(&format!("the manager knows of the plugin on {host}"), COMMAND_TIMEOUT, || {
             let plugins = ["docker", "node", "inspect", "-f", "{{.Description.Engine.Plugins}}", &host];
             let listed = bed.on("node01", &plugins);
-            ensure(listed.printed.contains(DRIVER), format!("{listed:?}"))
+            ensure(listed.stdout.contains(DRIVER), format!("{listed:?}"))
         });
     }
 }
@@ -72,7 +73,7 @@ pub(crate) fn plugins_are_known(bed: &Bed) {
 pub(crate) fn tasks(bed: &Bed, host: &str, service: &str) -> Vec<String> {
     let filter = format!("label=com.docker.swarm.service.name={service}");
     let list = bed.on(host, &["docker", "ps", "-f", &filter, "--format", "{{.Names}}"]);
-    list.printed.lines().map(str::to_owned).collect()
+    list.stdout.lines().map(str::to_owned).collect()
 }
 
 /// Waits until a service has one task on each host, and gives back their names.
@@ -125,7 +126,7 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
     // A ping needs one of the two only, and the other host's comes by gossip.
     eventually("db is the name of both tasks", SOON, || {
         let found = bed.on("node01", &["docker", "exec", &web[0], "nslookup", "db"]);
-        let has_both = found.printed.matches("Name:").count() == 2;
+        let has_both = found.stdout.matches("Name:").count() == 2;
         ensure(found.code == Some(0) && has_both, format!("{found:?}"))
     });
 
@@ -136,7 +137,7 @@ fn tasks_of_a_swarm_on_two_hosts_reach_each_other_by_name_and_the_internet() {
     for name in ["web", "db", "hand"] {
         eventually(&format!("weft knows {name}"), SOON, || {
             let found = bed.on("node01", &["weft", "dns-lookup", name]);
-            let count = found.printed.split_whitespace().count();
+            let count = found.stdout.split_whitespace().count();
             ensure(count == if name == "hand" { 1 } else { 2 }, format!("{found:?}"))
         });
     }
@@ -154,7 +155,7 @@ fn goes_without_a_trace(bed: &Bed) {
     });
     eventually("the network is removed", COMMAND_TIMEOUT, || {
         let removed = bed.on("node01", &["docker", "network", "rm", "weavenet1"]);
-        ensure(removed.code == Some(0), removed.said)
+        ensure(removed.code == Some(0), removed.stderr)
     });
     for host in bed.names() {
         eventually("no address is held, no name is left", COMMAND_TIMEOUT, || {
@@ -164,7 +165,7 @@ fn goes_without_a_trace(bed: &Bed) {
         });
         eventually("the plugin is removed", COMMAND_TIMEOUT, || {
             let undone = bed.on(&host, &["weft", "setup", "docker-plugin", "--undo"]);
-            ensure(undone.code == Some(0), undone.said)
+            ensure(undone.code == Some(0), undone.stderr)
         });
         let left = bed.ok(&host, &["docker", "plugin", "ls"]);
         assert!(!left.contains(DRIVER), "{left}");

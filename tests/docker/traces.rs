@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::bed::Bed;
-use super::command::{COMMAND_TIMEOUT, SOON, ensure, eventually};
-use super::images::BUSYBOX;
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::{ensure, eventually};
+
 use super::networks::network_is_there;
 
 /// What can be left: links, routes, rules, namespaces, sockets, files in `/run`, processes. Counters are left

@@ -13,8 +13,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::bed::Bed;
-use super::command::SOON;
+use support::bed::{Bed, SOON};
 
 /// One after the other, each on what the one before left, but without its containers.
 const TRANSCRIPTS: &str = include_str!("weave/transcripts.txt");
@@ -78,14 +77,14 @@ fn take(bed: &Bed, step: &Step<'_>) -> Result<(), String> {
     let begin = Instant::now();
     loop {
         let done = bed.on(&step.host, &["sh", "-c", step.line]);
-        let printed: Vec<&str> = done.printed.lines().filter(|line| !line.is_empty()).collect();
+        let printed: Vec<&str> = done.stdout.lines().filter(|line| !line.is_empty()).collect();
         let fits = printed.len() == step.expected.len() && { step.expected.iter().zip(&printed) }
             .all(|(pattern, line)| is_like(line, pattern));
         if fits {
             return Ok(());
         }
         if !step.patient || begin.elapsed() > SOON {
-            return Err(format!("{} typed: {}\nprinted: {printed:#?}\nsaid: {}", step.host, step.line, done.said));
+            return Err(format!("{} typed: {}\nprinted: {printed:#?}\nsaid: {}", step.host, step.line, done.stderr));
         }
         thread::sleep(Duration::from_millis(100));
     }

@@ -5,7 +5,6 @@
 //! say that `-C instrument-coverage` puts into each block: the same on every machine, however busy it is.
 #![no_main]
 
-#[path = "targets.rs"]
 mod targets;
 
 use std::ffi::c_void;

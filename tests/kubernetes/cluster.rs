@@ -6,9 +6,8 @@ use std::time::Duration;
 use std::{env, fs};
 
 use serde_json::Value;
+use support::{Outcome, ensure, eventually, run_within, words};
 use tempfile::TempDir;
-
-use super::command::{Outcome, ensure, eventually, run_within, words};
 
 /// How long anything in a cluster may take on a busy machine.
 pub(crate) const LONG: Duration = Duration::from_secs(180);
@@ -142,13 +141,13 @@ impl Cluster {
 
     /// What helps to understand a failure.
     pub(crate) fn tell(&self) {
-        println!("{}", self.try_kubectl("get pods -A -o wide").printed);
+        println!("{}", self.try_kubectl("get pods -A -o wide").stdout);
         for node in &self.nodes {
             let of_node = format!("-n kube-system -l app=weft --field-selector spec.nodeName={node}");
-            let pods = self.try_kubectl(&format!("get pods {of_node} -o name")).printed;
+            let pods = self.try_kubectl(&format!("get pods {of_node} -o name")).stdout;
             for pod in pods.lines() {
                 let logs = format!("logs -n kube-system {pod} --all-containers --tail=15");
-                println!("--- {node}\n{}", self.try_kubectl(&logs).printed);
+                println!("--- {node}\n{}", self.try_kubectl(&logs).stdout);
             }
         }
     }

@@ -5,10 +5,10 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use support::{ensure, eventually};
 use weft_api::Report;
 
 use super::cluster::Cluster;
-use super::command::{ensure, eventually};
 use super::pods::IMAGE;
 
 const COUNT: usize = 200;

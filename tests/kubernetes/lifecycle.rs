@@ -2,8 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use support::bed::SOON;
+use support::{ensure, eventually};
+
 use super::cluster::{Cluster, LONG};
-use super::command::{SOON, ensure, eventually};
 use super::outside::PASSWORD;
 use super::pods::server;
 use super::silence::silence;
@@ -71,7 +73,7 @@ pub(crate) fn delete_by_force(cluster: &Cluster) -> String {
     cluster.helm(&format!("upgrade weft {CHART} --reuse-values --set image.tag=missing,image.pullPolicy=Never"));
     cluster.kubectl(&format!("delete pod -n kube-system {router} --force"));
     eventually("its containers have ended", LONG, || {
-        let left = cluster.on("n1", "pgrep -ax weft").printed;
+        let left = cluster.on("n1", "pgrep -ax weft").stdout;
         ensure(left.is_empty(), left)
     });
     cluster.seen("a", &cluster.addresses("c")[0].to_string(), 80);
@@ -101,7 +103,7 @@ pub(crate) fn uninstall(cluster: &Cluster) -> String {
         find /etc/cni /opt/cni /run/weft /var/lib/weft -type f; pgrep -ax weft";
     for node in &cluster.nodes {
         eventually(&format!("nothing is left on {node}"), SOON + Duration::from_secs(30), || {
-            let left = cluster.on(node, &format!("({traces}) | grep weft")).printed;
+            let left = cluster.on(node, &format!("({traces}) | grep weft")).stdout;
             ensure(left.is_empty(), left)
         });
     }

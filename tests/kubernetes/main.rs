@@ -9,29 +9,18 @@
 //! A new step is a function with a line in [`steps::ALL`].
 #![forbid(unsafe_code)]
 #![allow(
-    dead_code,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "all of this is test; of what the Docker tests share some is not used here"
+    reason = "all of this is test"
 )]
 
-#[path = "../docker/bed.rs"]
-mod bed;
-#[path = "../policies/cases.rs"]
-mod cases;
 mod cluster;
-#[path = "../docker/command.rs"]
-mod command;
 mod crowd;
-#[path = "../docker/images.rs"]
-mod images;
 mod lifecycle;
 mod outside;
-#[path = "../docker/podman.rs"]
-mod podman;
 mod pods;
 mod policies;
 mod rollouts;

@@ -1,10 +1,10 @@
 //! Hosts beside the cluster, one with Docker and one with podman: their containers and the pods are on one network.
 
-use super::bed::Bed;
+use support::bed::images::{self, BUSYBOX};
+use support::bed::{Bed, SOON, podman};
+use support::{Outcome, ensure, eventually, run, words};
+
 use super::cluster::Cluster;
-use super::command::{Outcome, SOON, ensure, eventually, run, words};
-use super::images::{self, BUSYBOX};
-use super::podman;
 
 /// The password of the network.
 pub(crate) const PASSWORD: &str = "b6e5d1a0c3f24e8e";
@@ -26,7 +26,7 @@ pub(crate) fn join(cluster: &Cluster) -> String {
     podman::install(&bed, PODMAN);
     eventually("Docker has the network", SOON, || {
         let found = bed.on(DOCKER, &["docker", "network", "inspect", "weft"]);
-        ensure(found.code == Some(0), found.said)
+        ensure(found.code == Some(0), found.stderr)
     });
     let container = format!("{BUSYBOX} sleep infinity");
     let run = "run -d --net weft --name";

@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
+use support::bed::SOON;
+use support::eventually;
 
 use super::cluster::{Cluster, LONG};
-use super::command::{SOON, eventually};
 
 pub(crate) const IMAGE: &str = "socat:1";
 
@@ -80,8 +81,8 @@ impl Cluster {
             true => self.on(from, &ask(to, port)),
             false => self.inside(from, &ask(to, port)),
         };
-        let seen = outcome.printed.trim().trim_matches(['[', ']']).parse::<IpAddr>();
-        seen.map(|seen| seen.to_canonical()).map_err(|_| outcome.said)
+        let seen = outcome.stdout.trim().trim_matches(['[', ']']).parse::<IpAddr>();
+        seen.map(|seen| seen.to_canonical()).map_err(|_| outcome.stderr)
     }
 
     /// The same as soon as it answers.

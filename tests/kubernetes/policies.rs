@@ -6,10 +6,11 @@ use std::thread;
 use std::time::Instant;
 
 use serde_json::{Value, json};
+use support::bed::SOON;
+use support::policy_cases::{PLACES, Place, cases};
+use support::{ensure, eventually};
 
-use super::cases::{PLACES, Place, cases};
 use super::cluster::{Cluster, LONG};
-use super::command::{SOON, ensure, eventually};
 use super::pods::{IMAGE, ask, serve};
 
 /// Where a pod's IPv4 and IPv6 address are in its list.
@@ -113,7 +114,7 @@ fn reached(cluster: &Cluster, addresses: &[Vec<String>], family: usize) -> BTree
             scope.spawn(move || cluster.inside_of(from.namespace, from.name, &line))
         });
         let asking: Vec<_> = asking.collect();
-        let answers = asking.into_iter().map(|asked| asked.join().unwrap().printed);
+        let answers = asking.into_iter().map(|asked| asked.join().unwrap().stdout);
         answers.flat_map(|printed| printed.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
     })
 }

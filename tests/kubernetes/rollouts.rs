@@ -1,8 +1,10 @@
 //! The routers are replaced while pods use the network, and nothing fails.
 
-use std::io::{BufRead, BufReader, Lines};
-use std::process::{Child, ChildStdout, Command, Stdio};
-use std::{env, fs, thread};
+use std::process::Command;
+use std::{fs, thread};
+
+use support::Helper;
+use support::programs::tool;
 
 use super::cluster::Cluster;
 use super::lifecycle::roll_out;
@@ -13,12 +15,11 @@ const ROLLOUTS: usize = 20;
 /// Under pings, a stream, queries, connections to a service, and pods that come and go.
 pub(crate) fn harm_nothing(cluster: &Cluster) -> String {
     let (b, service) = (cluster.addresses("b")[0], cluster.service_addresses("b")[0]);
-    let start = |pod, task: &str| Helper::start(cluster, pod, task);
-    let sink = start("b", "flow-serve 0.0.0.0:7000");
-    let stream = start("d", &format!("flow {b} 7000"));
-    let pings = start("a", &format!("steady ping {b}"));
-    let queries = start("a", "steady query d.default.weft.local");
-    let connections = start("d", &format!("steady connect {service}:80"));
+    let sink = start_task(cluster, "b", "flow-serve 0.0.0.0:7000");
+    let stream = start_task(cluster, "d", &format!("flow {b} 7000"));
+    let pings = start_task(cluster, "a", &format!("steady ping {b}"));
+    let queries = start_task(cluster, "a", "steady query d.default.weft.local");
+    let connections = start_task(cluster, "d", &format!("steady connect {service}:80"));
 
     let pods = thread::scope(|scope| {
         let rollouts = scope.spawn(|| {
@@ -59,42 +60,12 @@ fn visit(cluster: &Cluster, node: &str) {
     assert_eq!(warnings["items"], serde_json::json!([]));
 }
 
-/// A task of `tests/netns/helper.rs` in a pod's network namespace. It ends when its input does.
-struct Helper {
-    process: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-}
-
-impl Helper {
-    fn start(cluster: &Cluster, pod: &str, task: &str) -> Self {
-        let namespace = cluster.inside(pod, "readlink /proc/self/ns/net").success();
-        let mut all = fs::read_dir("/proc").unwrap().flatten().map(|process| process.path().join("ns/net"));
-        let path = all.find(|path| fs::read_link(path).is_ok_and(|it| it.as_os_str() == namespace.trim()));
-        let mut process = Command::new("nsenter")
-            .arg(format!("--net={}", path.unwrap().display()))
-            .arg(env::var_os("WEFT_TEST_HELPER").unwrap())
-            .args(["--exact", "helper::helper", "--nocapture"])
-            .env("NETNS_TASK", task)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        let mut helper = Self { process, lines };
-        assert_eq!(helper.report().as_deref(), Some("ready"), "{task}");
-        helper
-    }
-
-    fn report(&mut self) -> Option<String> {
-        self.lines.find_map(|line| Some(line.ok()?.split_once("helper: ")?.1.to_owned()))
-    }
-
-    /// Its reports after the first.
-    fn end(mut self) -> Vec<String> {
-        // This closes its input.
-        let status = self.process.wait().unwrap();
-        let reports = std::iter::from_fn(|| self.report()).collect();
-        assert!(status.success(), "{reports:?}");
-        reports
-    }
+/// Starts a task in a pod's network namespace.
+fn start_task(cluster: &Cluster, pod: &str, task: &str) -> Helper {
+    let namespace = cluster.inside(pod, "readlink /proc/self/ns/net").success();
+    let mut all = fs::read_dir("/proc").unwrap().flatten().map(|process| process.path().join("ns/net"));
+    let path = all.find(|path| fs::read_link(path).is_ok_and(|link| link.as_os_str() == namespace.trim()));
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={}", path.unwrap().display())).arg(tool("WEFT_TEST_HELPER"));
+    Helper::start(command, pod, task)
 }

@@ -4,8 +4,9 @@ use std::fmt;
 use std::thread;
 use std::time::Duration;
 
+use support::Outcome;
+
 use super::cluster::{Cluster, LONG};
-use super::command::Outcome;
 
 /// The longest silence between two pods.
 #[derive(Debug)]
@@ -47,7 +48,7 @@ pub(crate) fn silence(cluster: &Cluster, happens: impl FnOnce()) -> Silence {
 
 /// The longest time without an answer, of which there must be one at the end.
 fn longest(pinged: &Outcome) -> Duration {
-    let lines = pinged.printed.lines();
+    let lines = pinged.stdout.lines();
     let sequence = lines.filter_map(|line| {
         let (_, rest) = line.split_once("seq=")?;
         rest.split(' ').next()?.parse::<u32>().ok()

@@ -1,9 +1,10 @@
 //! What is done with the cluster, in this order. Each step fails by a panic, and tells figures worth knowing.
 
 use serde_json::json;
+use support::bed::SOON;
+use support::{ensure, eventually};
 
 use super::cluster::Cluster;
-use super::command::{SOON, ensure, eventually};
 use super::{crowd, lifecycle, outside, policies, rollouts, services};
 
 /// One thing that must work.
@@ -52,7 +53,7 @@ fn metrics(cluster: &Cluster) -> String {
         let address = endpoint["addresses"][0].as_str().unwrap();
         let get = |path: &str| cluster.inside("b", &format!("wget -qO- http://{address}:{port}{path}"));
         assert!(get("/metrics").success().contains("weft_ready 1"));
-        assert!(get("/report").failure().contains("400"));
+        assert!(get("/report").any_failure().contains("400"));
     }
     String::new()
 }

@@ -3,13 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::support::{Lab, possible};
+use support::lab::Lab;
 
 #[test]
 fn the_state_is_written_in_few_steps_however_long_it_is() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("written", 1, 1, &[]);
     let addresses: Vec<String> = (1..=200).map(|n| format!("10.99.0.{n}")).collect();
     let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
@@ -27,9 +24,6 @@ fn the_state_is_written_in_few_steps_however_long_it_is() {
 
 #[test]
 fn idle_connections_to_the_status_page_stop_nothing() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("idle", 1, 2);
     lab.ok("host1", &["sh", "-c", "ulimit -n 1024; weft launch"]);
     let from: Vec<String> = (2..=82).map(|n| format!("127.0.0.{n}")).collect();
@@ -44,9 +38,6 @@ fn idle_connections_to_the_status_page_stop_nothing() {
 
 #[test]
 fn queries_that_are_costly_to_read_hold_nobody_up() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("costly", 2, 1, &[]);
     let flood = lab.helper("c1", &["flood", "queries", "169.254.67.83", "60"]);
     for _ in 0..15 {
@@ -59,9 +50,6 @@ fn queries_that_are_costly_to_read_hold_nobody_up() {
 
 #[test]
 fn a_container_with_thousands_of_macs_keeps_no_other_from_its_host() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("many-macs", 2, 2, &[]);
     let flood = lab.helper("c3", &["flood", "macs", "ethwe", "50000"]);
     let begun = Instant::now();

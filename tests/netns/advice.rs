@@ -5,11 +5,13 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::net::UnixListener;
 use std::process::Command;
 
-use super::support::{Lab, Outcome, SOON, WEFT, ensure, eventually, possible, run, weft};
+use support::lab::{Lab, SOON, weft};
+use support::programs::built;
+use support::{Outcome, ensure, eventually, run};
 
 /// The last piece of a message in backquotes.
 fn advised(outcome: &Outcome) -> String {
-    let mut quoted = outcome.said.split('`').skip(1).step_by(2);
+    let mut quoted = outcome.stderr.split('`').skip(1).step_by(2);
     let last = quoted.by_ref().last();
     last.unwrap_or_else(|| panic!("no advice in {outcome:?}")).to_owned()
 }
@@ -20,9 +22,6 @@ fn typed(lab: &Lab, host: &str, command: &str) -> Outcome {
 
 #[test]
 fn a_container_gets_on_further_networks_by_what_the_refusals_say() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("further", 1, 1, &[]);
     for network in ["blue", "green"] {
         let attach = format!("weft attach --network {network}");
@@ -35,9 +34,6 @@ fn a_container_gets_on_further_networks_by_what_the_refusals_say() {
 
 #[test]
 fn an_address_in_use_is_freed_by_what_the_refusal_says() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("inuse", 2, 0, &[]);
     let refused = typed(&lab, "host1", "weft attach 10.32.9.9/12 netns:web");
     let made = advised(&refused);
@@ -49,7 +45,7 @@ fn an_address_in_use_is_freed_by_what_the_refusal_says() {
     // The name comes by gossip.
     eventually("host2 names the holder", SOON, || {
         let refused = typed(&lab, "host2", "weft attach 10.32.9.9/12 netns:other");
-        let named = refused.said.contains("web.weft.local on host1 has it");
+        let named = refused.stderr.contains("web.weft.local on host1 has it");
         ensure(named, format!("{refused:?}"))
     });
 
@@ -62,9 +58,6 @@ fn an_address_in_use_is_freed_by_what_the_refusal_says() {
 
 #[test]
 fn what_was_not_done_is_said_and_is_no_failure() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("undone", 2, 1);
     lab.ok("host1", &["weft", "launch"]);
     for (command, said) in [
@@ -77,8 +70,8 @@ fn what_was_not_done_is_said_and_is_no_failure() {
     ] {
         let outcome = typed(&lab, "host1", command);
         assert_eq!(outcome.code, Some(0), "{command}: {outcome:?}");
-        assert_eq!(outcome.printed, "", "{command}: {outcome:?}");
-        assert!(outcome.said.contains(said), "{command}: {outcome:?}");
+        assert_eq!(outcome.stdout, "", "{command}: {outcome:?}");
+        assert!(outcome.stderr.contains(said), "{command}: {outcome:?}");
     }
     eventually("a host that is alone warns", SOON, || {
         let warnings = lab.report("host1").warnings;
@@ -87,7 +80,7 @@ fn what_was_not_done_is_said_and_is_no_failure() {
     });
     lab.ok("host2", &["weft", "launch"]);
     let outcome = typed(&lab, "host1", "weft connect host2");
-    assert!(outcome.said.contains("connected to host2"), "{outcome:?}");
+    assert!(outcome.stderr.contains("connected to host2"), "{outcome:?}");
     let warnings = lab.report("host1").warnings;
     assert!(!warnings.iter().any(|w| w.starts_with("no peer")), "{warnings:?}");
 
@@ -121,9 +114,6 @@ fn setting_up_the_plugin_says_so_before_it_asks_docker() {
 
 #[test]
 fn who_may_not_open_the_proxy_is_told_so() {
-    if !possible() {
-        return;
-    }
     let folder = tempfile::tempdir().unwrap();
     let proxy = folder.path().join("weft-docker.sock");
     let _listener = UnixListener::bind(&proxy).unwrap();
@@ -132,7 +122,7 @@ fn who_may_not_open_the_proxy_is_told_so() {
     // Without this capability root is kept out like anybody, and still finds the program wherever it was built.
     let mut env = Command::new("setpriv");
     env.args(["--bounding-set=-dac_override", "--inh-caps=-dac_override"]);
-    env.args([WEFT, "env"]);
+    env.args([built(), "env"]);
     let said = run(env.env("WEFT_SOCKET", folder.path().join("weft.sock"))).failure(1);
     assert!(said.contains("no permission to open"), "{said}");
 }

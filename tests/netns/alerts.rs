@@ -1,12 +1,13 @@
 //! The alerts and the dashboard that are handed out with weft speak of metrics that a router has, and Prometheus takes them.
 
 use std::collections::BTreeSet;
-use std::env;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::support::{Lab, SOON, ensure, eventually, metrics, possible, run};
+use support::lab::{Lab, SOON, metrics};
+use support::programs::tool;
+use support::{ensure, eventually, run};
 
 const ALERTS: &str = include_str!("../../dist/prometheus-alerts.yml");
 const DASHBOARD: &str = include_str!("../../dist/grafana-dashboard.json");
@@ -16,9 +17,6 @@ const GONE: Duration = Duration::from_secs(60);
 
 #[test]
 fn alerts_and_panels_are_about_metrics_that_there_are() {
-    if !possible() {
-        return;
-    }
     let lab = deployed("alerts");
     let lines = lab.task("host1", &["http-get", "127.0.0.1:6782", "/metrics"]);
     let known = lines.iter().filter_map(|line| line.strip_prefix("# TYPE "));
@@ -40,11 +38,12 @@ fn alerts_and_panels_are_about_metrics_that_there_are() {
     assert!(of_host2("sent_bytes") > 0 && of_host2("received_bytes") > of_host2("received_packets"));
     assert_eq!(values["weft_service_backends{service=\"web\"}"], 1);
     assert_eq!(values["weft_gateway_local{gateway=\"out\"}"], 1);
-    if let Some(programs) = prometheus() {
+    // Where there is a Prometheus, it judges the format of these lines too.
+    if let Some(programs) = std::env::var_os("WEFT_TEST_PROMETHEUS") {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("metrics");
         std::fs::write(&file, lines.join("\n") + "\n").unwrap();
-        let mut promtool = Command::new(programs.join("promtool"));
+        let mut promtool = Command::new(Path::new(&programs).join("promtool"));
         run(promtool.args(["check", "metrics"]).stdin(std::fs::File::open(file).unwrap())).success();
     }
     // Nothing is wrong, so nothing of this rings.
@@ -92,24 +91,10 @@ fn panels() -> Vec<String> {
     queries
 }
 
-/// Where `cargo xtask test` has put Prometheus.
-fn prometheus() -> Option<PathBuf> {
-    let programs = env::var_os("WEFT_TEST_PROMETHEUS").map(PathBuf::from);
-    if programs.is_none() {
-        assert!(
-            env::var_os("CI").is_none(),
-            "this test is never skipped where CI is set: run it by `cargo xtask test`"
-        );
-        println!("skipped: WEFT_TEST_PROMETHEUS names no folder with prometheus and promtool");
-    }
-    programs
-}
-
 #[test]
+#[ignore = "needs Prometheus"]
 fn each_alert_fires_when_it_should_and_only_then() {
-    let Some(programs) = prometheus() else {
-        return;
-    };
+    let programs = tool("WEFT_TEST_PROMETHEUS");
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/netns/alerts/test.yml");
     let mut promtool = Command::new(programs.join("promtool"));
     run(promtool.args(["test", "rules"]).arg(tests)).success();
@@ -118,13 +103,9 @@ fn each_alert_fires_when_it_should_and_only_then() {
 }
 
 #[test]
+#[ignore = "needs Prometheus"]
 fn a_real_prometheus_reads_the_metrics_and_evaluates_every_alert_and_panel() {
-    if !possible() {
-        return;
-    }
-    let Some(programs) = prometheus() else {
-        return;
-    };
+    let programs = tool("WEFT_TEST_PROMETHEUS");
     let lab = deployed("prometheus");
     // Each panel becomes a rule, so that one answer tells how all queries went.
     let panels = panels();

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use support::lab::{Lab, SOON, connections, reach};
+use support::programs::{built, predecessors};
+use support::{ensure, eventually};
 use weft_api::report::Reach;
 
 use super::handover::{address, end_unharmed, sh, steady, terminations};
-use super::support::{Lab, SOON, WEFT, connections, ensure, eventually, possible, reach};
-use super::upgrade::released;
 
 const PASSWORD: &str = "--password=the-password-of-this-lab";
 const HOSTS: [&str; 2] = ["host1", "host2"];
@@ -38,9 +39,6 @@ fn wait_for_carrier(lab: &Lab, is_tcp: bool) {
 
 #[test]
 fn a_connection_survives_the_fall_back_to_tcp_restarts_there_and_the_return_to_udp() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("fallback", 2, 1, &[PASSWORD]);
     let c2 = address(&lab, "c2");
     let sink = lab.helper("c2", &["flow-serve", "0.0.0.0:7000"]);
@@ -49,7 +47,7 @@ fn a_connection_survives_the_fall_back_to_tcp_restarts_there_and_the_return_to_u
     wait_for_carrier(&lab, true);
     for command in [&["status"][..], &["host", "list"], &["ping", "c2"], &["check"]] {
         let outcome = lab.exec("host1", &[&["weft"], command].concat());
-        assert!(outcome.printed.contains("open UDP port 6783"), "{command:?}: {outcome:?}");
+        assert!(outcome.stdout.contains("open UDP port 6783"), "{command:?}: {outcome:?}");
     }
     lab.ok("c1", &["weft", "lab", "ping", "--size", "30000", "c2"]);
     for host in HOSTS.repeat(3) {
@@ -67,9 +65,6 @@ fn a_connection_survives_the_fall_back_to_tcp_restarts_there_and_the_return_to_u
 
 #[test]
 fn hosts_that_never_had_udp_lose_no_ping_when_they_restart() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("tcp-only", 2, 1);
     drop_at_host2(&lab, "iifname eth0 meta l4proto udp");
     for (host, container) in HOSTS.into_iter().zip(["c1", "c2"]) {
@@ -86,9 +81,6 @@ fn hosts_that_never_had_udp_lose_no_ping_when_they_restart() {
 
 #[test]
 fn a_lossy_link_gives_way_to_a_detour() {
-    if !possible() {
-        return;
-    }
     for trust in [&[][..], &["--trusted-subnets", "198.18.0.0/24"]] {
         let lab = Lab::up("lossy", 3, 1, &[&[PASSWORD], trust].concat());
         let pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
@@ -101,7 +93,7 @@ fn a_lossy_link_gives_way_to_a_detour() {
         println!("{trust:?}: left after {:?}", begin.elapsed());
         drop(pings.1.end());
         eventually("no ping is lost", SOON * 2, || {
-            let printed = lab.exec("c1", &["weft", "lab", "ping", "--count", "50", "c2"]).printed;
+            let printed = lab.exec("c1", &["weft", "lab", "ping", "--count", "50", "c2"]).stdout;
             ensure(printed.contains("50/50"), printed)
         });
         let printed = lab.ok("host1", &["weft", "ping", "host2"]);
@@ -114,9 +106,6 @@ fn a_lossy_link_gives_way_to_a_detour() {
 
 #[test]
 fn a_second_link_takes_over_before_the_control_connection_times_out() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("second-link", 2, 1, &[PASSWORD]);
     for (host, n) in HOSTS.into_iter().zip(1..) {
         let add = "ip link add side0 link eth0 up type macvlan mode bridge";
@@ -153,9 +142,6 @@ fn source_ports(lab: &Lab) -> usize {
 
 #[test]
 fn connections_are_spread_over_lanes_unless_a_firewall_passes_only_one() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("lanes", 2, 1, &[PASSWORD, "--threads", "2"]);
     lab.ok("host1", &["weft", "restart"]);
     assert!(source_ports(&lab) >= 4);
@@ -167,11 +153,8 @@ fn connections_are_spread_over_lanes_unless_a_firewall_passes_only_one() {
 /// A router that knows no costs keeps all on routes by hops, and one that knows no lanes gets none.
 #[test]
 fn a_released_router_is_reached_beside_a_link_over_tcp() {
-    if !possible() {
-        return;
-    }
     // The last release knows costs and lanes, and the one before it does not.
-    for program in released().iter().rev().take(2) {
+    for program in predecessors().iter().rev().take(2) {
         reach_released_router(program);
     }
 }
@@ -179,7 +162,7 @@ fn a_released_router_is_reached_beside_a_link_over_tcp() {
 fn reach_released_router(program: &str) {
     let lab = Lab::bare("mixed-paths", 3, 1);
     drop_at_host2(&lab, "ip saddr 198.18.0.1 meta l4proto udp");
-    for (n, program) in (1..).zip([WEFT, WEFT, program]) {
+    for (n, program) in (1..).zip([built(), built(), program]) {
         let script = format!(
             "{program} launch {PASSWORD} host1; {program} attach netns:c{n}; {program} dns-add --name c{n} netns:c{n}"
         );

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::support::{Lab, Outcome, ensure, eventually, possible, run};
+use support::lab::Lab;
+use support::{Outcome, ensure, eventually, run};
 
 /// How long it may take until the routers have noticed, and until all is well again.
 const NOTICED: Duration = Duration::from_secs(90);
@@ -49,7 +50,7 @@ impl Bed {
     fn names(&self, host: &str, what: &[&str]) {
         for _ in 0..2 {
             eventually(&format!("{what:?} is said"), NOTICED, || {
-                let said = self.check(host).printed;
+                let said = self.check(host).stdout;
                 ensure(what.iter().all(|part| said.contains(part)), said)
             });
         }
@@ -88,9 +89,6 @@ E"
 
 #[test]
 fn what_is_cut_between_two_hosts_is_named_by_a_third() {
-    if !possible() {
-        return;
-    }
     let bed = Bed(Lab::up("cuts", 4, 1, &[]));
     bed.is_well();
     bed.cut("iifname host1 udp dport 6783", &["host1, host2: ", "UDP"]);
@@ -100,9 +98,6 @@ fn what_is_cut_between_two_hosts_is_named_by_a_third() {
 
 #[test]
 fn what_is_wrong_with_one_host_is_named_with_its_remedy() {
-    if !possible() {
-        return;
-    }
     let bed = Bed(Lab::up("breakages", 4, 1, &["--password", "the-one-of-all"]));
     let lab = &bed.0;
     bed.is_well();

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use support::lab::{Lab, SOON, metrics};
+use support::{ensure, eventually, run};
+
 use super::handover::{POLICY, address, end_unharmed, sh, steady, terminations};
 use super::joining::{attach, invite};
-use super::support::{Lab, SOON, ensure, eventually, metrics, possible, run};
 
 const PASSWORD: &str = "--password=the-password-of-this-lab";
 /// How long a host may take to find its way back.
@@ -32,9 +34,6 @@ fn comes_to_show(lab: &Lab, host: &str, script: &str, text: &str) {
 
 #[test]
 fn five_hosts_are_converted_under_traffic_and_no_connection_breaks() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("convert", 5, 1, &[PASSWORD]);
     let hosts = [1, 2, 3, 4, 5].map(|n| format!("host{n}"));
     sh(
@@ -77,15 +76,12 @@ fn five_hosts_are_converted_under_traffic_and_no_connection_breaks() {
 
 #[test]
 fn only_admins_change_the_network_and_the_key_may_live_elsewhere() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("roles", 3, 1);
     invited(&lab, 3);
     let add = |name| format!("weft service add {name} --port 80 --label app=web");
     let is_refused = |host, script: &str| {
         let outcome = lab.exec(host, &["sh", "-c", script]);
-        assert!(outcome.code != Some(0) && outcome.said.contains("weft admin unlock"), "{outcome:?}");
+        assert!(outcome.code != Some(0) && outcome.stderr.contains("weft admin unlock"), "{outcome:?}");
     };
     for script in [&add("one"), "weft invite", "weft host revoke host3", "weft admin add host2"] {
         is_refused("host2", script);
@@ -113,9 +109,6 @@ fn only_admins_change_the_network_and_the_key_may_live_elsewhere() {
 
 #[test]
 fn a_revocation_holds_for_a_host_that_was_down() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("uncertified", 3, 1);
     invited(&lab, 3);
     lab.pings("c2", "c3", SOON);
@@ -133,9 +126,6 @@ fn a_revocation_holds_for_a_host_that_was_down() {
 
 #[test]
 fn relayed_frames_go_through_a_tunnel_which_outlasts_a_restart() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("tunnel", 3, 1);
     run(&mut lab.lab("cut", &["host2", "host3"])).success();
     invited(&lab, 3);
@@ -147,7 +137,7 @@ fn relayed_frames_go_through_a_tunnel_which_outlasts_a_restart() {
         sh(&lab, host, "weft restart");
         eventually("large frames pass", SOON, || {
             let outcome = lab.exec("c3", &["weft", "lab", "ping", "--size", "10000", "c2"]);
-            ensure(outcome.code == Some(0), outcome.printed)
+            ensure(outcome.code == Some(0), outcome.stdout)
         });
     }
     assert_eq!(stream.end(), sink.wait());
@@ -156,9 +146,6 @@ fn relayed_frames_go_through_a_tunnel_which_outlasts_a_restart() {
 
 #[test]
 fn every_thread_of_the_router_has_only_the_capabilities_of_the_unit() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("capabilities", 1, 1, &[]);
     let unit = include_str!("../../dist/weft.service").lines();
     let listed = unit.filter_map(|line| line.strip_prefix("CapabilityBoundingSet=")).flat_map(|all| all.split(' '));

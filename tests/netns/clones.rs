@@ -2,17 +2,14 @@
 
 use std::time::SystemTime;
 
+use support::lab::{Lab, SOON, connections};
+use support::{ensure, eventually};
 use weft_api::report::Report;
-
-use super::support::{Lab, SOON, connections, ensure, eventually, possible};
 
 const STATE: &str = "/var/lib/weft/state.json";
 
 #[test]
 fn a_copied_state_is_set_aside_and_the_host_joins_as_a_new_peer() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("copy", 2, 1);
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("state.json").display().to_string();
@@ -26,7 +23,7 @@ fn a_copied_state_is_set_aside_and_the_host_joins_as_a_new_peer() {
     lab.ok("host2", &["mkdir", "-p", "/var/lib/weft"]);
     lab.ok("host2", &["cp", &copy, STATE]);
     let launched = lab.exec("host2", &["weft", "launch", "host1"]);
-    assert!(launched.said.contains("another host's"), "{launched:?}");
+    assert!(launched.stderr.contains("another host's"), "{launched:?}");
     launched.success();
     let report = lab.report("host2");
     assert_ne!(report.router.name, original.router.name);
@@ -55,9 +52,6 @@ fn a_copied_state_is_set_aside_and_the_host_joins_as_a_new_peer() {
 
 #[test]
 fn a_copy_that_runs_beside_the_first_harms_nobody_and_is_mended_by_a_new_identity() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("clash", 3, 1);
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("state.json").display().to_string();
@@ -102,9 +96,6 @@ fn a_copy_that_runs_beside_the_first_harms_nobody_and_is_mended_by_a_new_identit
 
 #[test]
 fn a_copy_whose_card_comes_late_is_found_out_while_it_runs() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("late-card", 2, 1);
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("state.json").display().to_string();
@@ -124,7 +115,7 @@ fn a_copy_whose_card_comes_late_is_found_out_while_it_runs() {
 
     lab.ok("host2", &["mkdir", card]);
     eventually("it is a peer of its own", SOON, || {
-        let report = lab.exec("host2", &["weft", "report"]).printed;
+        let report = lab.exec("host2", &["weft", "report"]).stdout;
         let report: Report = serde_json::from_str(&report).map_err(|e| e.to_string())?;
         let is_new = report.router.name != original && report.copied_state.is_some();
         ensure(is_new, report.router.name)

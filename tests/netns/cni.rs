@@ -1,8 +1,8 @@
 //! The CNI plugin, called as podman, containerd and Kubernetes call it.
 
 use serde_json::{Value, json};
-
-use super::support::{Lab, Outcome, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{Outcome, ensure, eventually};
 
 /// Calls the plugin on a host, for a network namespace there.
 fn call(lab: &Lab, host: &str, command: &str, pod: &str, more: &Value) -> Outcome {
@@ -43,9 +43,6 @@ fn holds(lab: &Lab, host: &str, count: usize) {
 
 #[test]
 fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("cni", 2, 0, &[]);
     for (host, pod) in [("host1", "web"), ("host2", "db"), ("host2", "tmp")] {
         lab.ok(host, &["ip", "netns", "add", pod]);
@@ -86,7 +83,7 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     lab.ok("host1", &["ip", "netns", "exec", "web", "ip", "link", "del", "eth0"]);
     let changed = call(&lab, "host1", "CHECK", "web", &json!({ "prevResult": web }));
     assert_eq!(changed.code, Some(1));
-    assert!(changed.printed.contains("eth0 is gone"), "{changed:?}");
+    assert!(changed.stdout.contains("eth0 is gone"), "{changed:?}");
     for _ in 0..2 {
         call(&lab, "host1", "DEL", "web", &none).success();
         assert_eq!(held(&lab, "host1"), 0);
@@ -103,9 +100,9 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
     // Without a router a container goes all the same, and its address is free when the router is back.
     lab.ok("host2", &["weft", "stop"]);
     let status = call(&lab, "host2", "STATUS", "db", &none);
-    assert!(status.printed.contains("\"code\":50"), "{status:?}");
+    assert!(status.stdout.contains("\"code\":50"), "{status:?}");
     let refused = call(&lab, "host2", "ADD", "tmp", &none);
-    assert!(refused.printed.contains("\"code\":11"), "{refused:?}");
+    assert!(refused.stdout.contains("\"code\":11"), "{refused:?}");
     call(&lab, "host2", "DEL", "db", &none).success();
     lab.ok("host2", &["weft", "launch"]);
     holds(&lab, "host2", 0);
@@ -123,9 +120,6 @@ fn pods_of_two_hosts_reach_each_other_and_nothing_of_them_is_left() {
 
 #[test]
 fn the_host_forwards_only_the_families_of_its_pods_and_still_heeds_its_routers() {
-    if !possible() {
-        return;
-    }
     let ranges = ["--ipalloc-range", "10.32.0.0/12,fd57:1::/64"];
     let lab = Lab::up("families", 1, 0, &ranges);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
@@ -172,9 +166,6 @@ table ip services {{
 
 #[test]
 fn pods_behind_services_and_published_ports_see_who_asks() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("services", 2, 2);
     for host in ["host1", "host2"] {
         let unseen = "net.bridge.bridge-nf-call-iptables=0";
@@ -207,9 +198,6 @@ fn pods_behind_services_and_published_ports_see_who_asks() {
 
 #[test]
 fn podmans_driver_sets_containers_up_and_tears_them_down() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("netavark", 1, 1, &[]);
     lab.ok("host1", &["ip", "netns", "add", "pod"]);
     let question = json!({
@@ -240,9 +228,6 @@ fn podmans_driver_sets_containers_up_and_tears_them_down() {
 
 #[test]
 fn what_ends_without_a_word_is_freed_and_what_runs_keeps_its_address() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("unsaid", 1, 0, &[]);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     sh("for pod in one twin old; do ip netns add $pod; done");
@@ -264,9 +249,6 @@ fn what_ends_without_a_word_is_freed_and_what_runs_keeps_its_address() {
 
 #[test]
 fn another_plugins_interface_and_routes_are_left_alone() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("foreign", 1, 0, &[]);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     let gateway = json!({ "isDefaultGateway": true, "ipMasq": true });
@@ -293,9 +275,6 @@ fn another_plugins_interface_and_routes_are_left_alone() {
 
 #[test]
 fn keys_are_obeyed_or_named_in_the_status() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("keys", 2, 0, &[]);
     let config = json!({
         "isDefaultGateway": true, "ipMasq": true, "mtu": 1300, "netwrok": "blue", "dns": { "search": ["example.org"] },
@@ -313,7 +292,7 @@ fn keys_are_obeyed_or_named_in_the_status() {
     addresses.sort();
     assert_eq!(addresses, ["10.46.0.250", "10.46.0.251"]);
     let full = add("host1", "three");
-    assert!(full.printed.contains("widen the range"), "{full:?}");
+    assert!(full.stdout.contains("widen the range"), "{full:?}");
     assert_eq!(one["dns"], json!({ "nameservers": ["169.254.67.83"], "search": ["example.org"] }));
 
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
@@ -329,9 +308,6 @@ fn keys_are_obeyed_or_named_in_the_status() {
 
 #[test]
 fn an_attached_container_is_labelled_by_its_name_or_namespace() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("relabel", 1, 0, &[]);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     sh("ip netns add web");
@@ -349,9 +325,6 @@ fn an_attached_container_is_labelled_by_its_name_or_namespace() {
 
 #[test]
 fn published_ports_lead_to_the_container_from_everywhere_and_go_with_it() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("ports-of-host", 2, 3);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     sh("weft launch");

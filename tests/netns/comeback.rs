@@ -3,13 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 #[test]
 fn a_full_disk_holds_up_addresses_alone_and_they_come_when_there_is_room() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("full", 2, 1, &[]);
     let name = lab.report("host2").router.name;
     lab.ok("host2", &["weft", "stop"]);
@@ -59,9 +57,6 @@ fn a_full_disk_holds_up_addresses_alone_and_they_come_when_there_is_room() {
 
 #[test]
 fn a_disk_that_is_read_only_keeps_no_host_off_the_network() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("read-only", 2, 1, &[]);
     let (name, held) = (lab.report("host2").router.name, lab.ok("host2", &["weft", "ps"]));
     lab.crash("host2");
@@ -82,9 +77,6 @@ fn a_disk_that_is_read_only_keeps_no_host_off_the_network() {
 
 #[test]
 fn nobody_waits_for_a_slow_disk_but_who_changes_something() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("slow", 2, 1, &[]);
     lab.delay_calls("host1", "fsync", Duration::from_millis(1500));
     let add = "weft dns-add 10.32.9.9 --name slow.weft.local; touch /run/added";
@@ -103,9 +95,6 @@ fn nobody_waits_for_a_slow_disk_but_who_changes_something() {
 
 #[test]
 fn a_router_that_is_killed_while_it_gives_out_addresses_knows_all_that_were_heard_of() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("killed-busy", 1, 1, &[]);
     for round in 0..3_u64 {
         let attach = format!(
@@ -132,9 +121,6 @@ fn a_router_that_is_killed_while_it_gives_out_addresses_knows_all_that_were_hear
 
 #[test]
 fn files_that_somebody_deletes_are_back_within_seconds() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("cleaned", 1, 1, &[]);
     let name = lab.report("host1").router.name;
     let held = lab.ok("host1", &["weft", "ps"]);
@@ -155,9 +141,6 @@ fn files_that_somebody_deletes_are_back_within_seconds() {
 
 #[test]
 fn a_state_directory_that_is_mounted_late_is_not_overwritten() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("late-mount", 1, 1, &[]);
     let mount = "mkdir /run/disk && echo kept > /run/disk/state.json && mount --bind /run/disk /var/lib/weft";
     lab.ok("host1", &["sh", "-c", mount]);
@@ -173,9 +156,6 @@ fn a_state_directory_that_is_mounted_late_is_not_overwritten() {
 
 #[test]
 fn a_host_that_nobody_finds_any_more_finds_the_others() {
-    if !possible() {
-        return;
-    }
     // The first host of a network was told of nobody.
     let lab = Lab::up("moved", 2, 1, &[]);
     lab.pings("c1", "c2", SOON);
@@ -193,9 +173,6 @@ fn a_host_that_nobody_finds_any_more_finds_the_others() {
 
 #[test]
 fn one_list_of_peers_does_for_all_hosts() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("one-list", 3, 1);
     for host in ["host1", "host2"] {
         let said = lab.exec(host, &["weft", "launch", "host1", "host2", "host3"]);
@@ -213,9 +190,6 @@ fn one_list_of_peers_does_for_all_hosts() {
 
 #[test]
 fn who_is_connected_later_does_not_begin_alone() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("connect-first", 2, 1);
     lab.ok("host2", &["weft", "launch"]);
     lab.ok("host2", &["weft", "connect", "host1"]);
@@ -234,15 +208,12 @@ fn who_is_connected_later_does_not_begin_alone() {
 
 #[test]
 fn a_launch_says_whom_it_connects_to_again_and_whose_address_is_wrong() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("again", 2, 1, &[]);
     lab.ok("host2", &["weft", "stop"]);
-    let said = lab.exec("host2", &["weft", "launch"]).said;
+    let said = lab.exec("host2", &["weft", "launch"]).stderr;
     assert!(said.contains("last run: host1"), "{said}");
     lab.ok("host2", &["weft", "stop"]);
-    let said = lab.exec("host2", &["weft", "launch", "host1"]).said;
+    let said = lab.exec("host2", &["weft", "launch", "host1"]).stderr;
     assert!(!said.contains("last run"), "{said}");
     lab.ok("host2", &["weft", "stop"]);
     let wrong = lab.exec("host2", &["weft", "launch", "--host", "192.0.2.1"]);
@@ -252,9 +223,6 @@ fn a_launch_says_whom_it_connects_to_again_and_whose_address_is_wrong() {
 
 #[test]
 fn who_waits_for_a_full_disk_is_told_so() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("nospace", 1, 0);
     let mount = "mkdir /run/small && mount -t tmpfs -o size=64k tmpfs /run/small";
     lab.ok("host1", &["sh", "-ec", mount]);
@@ -266,15 +234,12 @@ fn who_waits_for_a_full_disk_is_told_so() {
     lab.ok("host1", &["rm", "/run/small/fill"]);
     lab.ok("host1", &launch);
     lab.ok("host1", &["sh", "-ec", fill]);
-    let said = lab.exec("host1", &["timeout", "12", "weft", "expose"]).said;
+    let said = lab.exec("host1", &["timeout", "12", "weft", "expose"]).stderr;
     assert!(said.contains("waiting for the disk"), "{said}");
 }
 
 #[test]
 fn containers_keep_their_addresses_though_somebody_deletes_the_state() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("amnesia", 1, 2, &[]);
     let exposed = lab.ok("host1", &["weft", "expose"]);
     let held = || {

@@ -2,8 +2,10 @@
 
 use std::fs;
 
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
+
 use super::services::calls;
-use super::support::{Lab, SOON, ensure, eventually, possible};
 
 /// Gives every second segment with data a sequence number far from its own. TCP then sends it again.
 const STRAY_SEGMENTS: &str = "table inet stray { chain out { type filter hook output priority -300;
@@ -11,9 +13,6 @@ const STRAY_SEGMENTS: &str = "table inet stray { chain out { type filter hook ou
 
 #[test]
 fn a_segment_outside_the_window_does_not_reset_a_connection_to_a_service() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("stray", 1, 2, &[]);
     let _server = lab.helper("c2", &["service-serve"]);
     let add = "weft attach --label app=web netns:c2; weft attach --host >/dev/null
@@ -35,9 +34,6 @@ fn a_segment_outside_the_window_does_not_reset_a_connection_to_a_service() {
 
 #[test]
 fn a_container_whose_table_is_nearly_full_is_named() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("tracked", 1, 1, &[]);
     lab.ok("host1", &["weft", "service", "add", "other", "--port", "80", "--label", "app=other"]);
     eventually("the container tracks its flows", SOON, || {
@@ -49,7 +45,7 @@ fn a_container_whose_table_is_nearly_full_is_named() {
     lab.ok("c1", &["sysctl", "-w", "net.netfilter.nf_conntrack_udp_timeout=300"]);
     lab.task("c1", &["flood", "flows", &flows.to_string()]);
     eventually("the container is named", SOON, || {
-        let checked = lab.exec("host1", &["weft", "check"]).printed;
+        let checked = lab.exec("host1", &["weft", "check"]).stdout;
         ensure(checked.contains("c1 tracks at least 90 %") && checked.contains("nf_conntrack_max="), checked)
     });
     let metrics = lab.task("host1", &["http-get", "127.0.0.1:6782", "/metrics"]);

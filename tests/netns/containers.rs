@@ -3,14 +3,11 @@
 use std::process::Stdio;
 
 use nix::sys::signal::Signal;
-
-use super::support::{Lab, SOON, ensure, eventually, finish, possible, signal};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually, finish, signal};
 
 #[test]
 fn containers_are_attached_listed_and_detached() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("attach", 2, 2, &[]);
     // c1 and c2 are on host1, c3 and c4 on host2; `lab up` has attached them.
     let listed = lab.ok("host1", &["weft", "ps", "netns:c1"]);
@@ -60,9 +57,6 @@ fn containers_are_attached_listed_and_detached() {
 
 #[test]
 fn an_address_has_one_prefix_and_leaves_with_it() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("prefix", 1, 1, &[]);
     for wrong_then_right in ["10.41.8.5/24", "10.41.8.5/12"] {
         lab.ok("host1", &["weft", "attach", wrong_then_right, "netns:c1"]);
@@ -87,9 +81,6 @@ fn mtu(lab: &Lab, container: &str) -> String {
 
 #[test]
 fn a_container_has_the_bandwidth_that_was_asked_for_last() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("bandwidth", 1, 1, &[]);
     for (rate, shown) in [("50M", "rate 50Mbit"), ("1Gbit", "rate 1Gbit")] {
         lab.ok("host1", &["weft", "attach", "--bandwidth", rate, "netns:c1"]);
@@ -97,14 +88,11 @@ fn a_container_has_the_bandwidth_that_was_asked_for_last() {
         assert!(queues.iter().all(|all| all.matches(shown).count() == 1), "{queues:?}");
     }
     let refused = lab.exec("host1", &["weft", "attach", "--bandwidth", "fast", "netns:c1"]);
-    assert!(refused.said.contains("such as 500k"), "{refused:?}");
+    assert!(refused.stderr.contains("such as 500k"), "{refused:?}");
 }
 
 #[test]
 fn what_cannot_be_attached_is_refused_in_words_that_help() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("errors", 2, 1, &[]);
     let held = lab.ok("host1", &["weft", "dns-lookup", "c1"]);
     let taken = format!("ip:{}/12", held.trim());
@@ -126,23 +114,20 @@ fn what_cannot_be_attached_is_refused_in_words_that_help() {
         let words = [&["weft"], words].concat();
         let outcome = lab.exec("host2", &words);
         assert_eq!(outcome.code, Some(1), "{words:?}: {outcome:?}");
-        let said = outcome.said;
+        let said = outcome.stderr;
         assert!(said.contains(told), "{words:?} says {said}");
         assert_eq!(said.trim().lines().count(), 1, "{words:?} says {said}");
     }
     // What is not even understood is another matter.
     let said = lab.exec("host2", &["weft", "attach", "ip:10.32.0.300/12", "netns:c2"]);
     assert!(said.code.is_some_and(|code| code != 0), "{said:?}");
-    assert!(said.said.contains("10.32.0.300"), "{said:?}");
+    assert!(said.stderr.contains("10.32.0.300"), "{said:?}");
     assert_eq!(lab.ok("host2", &["weft", "ps"]), before, "nothing changed");
     lab.ping("c2", "c1").unwrap();
 }
 
 #[test]
 fn the_host_joins_the_network_and_leaves_it() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("expose", 2, 1, &[]);
     let address = lab.ok("host1", &["weft", "expose", "--name", "gate"]);
     let address = address.trim();
@@ -160,15 +145,12 @@ fn the_host_joins_the_network_and_leaves_it() {
 
 #[test]
 fn names_are_added_looked_up_and_removed() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("names", 2, 1, &[]);
     let c2 = lab.ok("host2", &["weft", "dns-lookup", "c2"]);
     let looked_up = |name: &str, expected: &[&str]| {
         eventually(&format!("{name} is {expected:?} on host1"), SOON, || {
             let outcome = lab.exec("host1", &["weft", "dns-lookup", name]);
-            let mut found: Vec<_> = outcome.printed.lines().collect();
+            let mut found: Vec<_> = outcome.stdout.lines().collect();
             found.sort_unstable();
             let code = if expected.is_empty() { 4 } else { 0 };
             ensure(found == expected && outcome.code == Some(code), format!("{outcome:?}"))
@@ -204,11 +186,8 @@ fn names_are_added_looked_up_and_removed() {
 
 #[test]
 fn what_a_process_held_is_freed_and_a_namespace_that_is_made_anew_has_it_again() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("ended", 1, 1, &[]);
-    let found = |name: &str| lab.exec("host1", &["weft", "dns-lookup", name]).printed;
+    let found = |name: &str| lab.exec("host1", &["weft", "dns-lookup", name]).stdout;
     let is_gone = |name: &str| {
         eventually(&format!("{name} is no name"), SOON * 4, || {
             let found = found(name);
@@ -240,9 +219,6 @@ fn what_a_process_held_is_freed_and_a_namespace_that_is_made_anew_has_it_again()
 
 #[test]
 fn a_full_range_says_what_is_waited_for_and_waiting_can_be_given_up() {
-    if !possible() {
-        return;
-    }
     // Eight addresses; the first and the last are not given out.
     let lab = Lab::bare("full", 2, 8);
     for (host, peers) in [("host1", &[][..]), ("host2", &["host1"])] {

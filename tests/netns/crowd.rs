@@ -3,13 +3,11 @@
 use std::thread;
 use std::time::Duration;
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 #[test]
 fn a_host_that_knows_the_password_gets_in_past_strangers_who_hold_all_places() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("crowd", 3, 1, &["--password", "a-password-for-the-lan"]);
     lab.ok("host2", &["weft", "stop"]);
     let strangers: Vec<String> = (101..=104).map(|n| format!("198.18.0.{n}")).collect();
@@ -30,9 +28,6 @@ fn a_host_that_knows_the_password_gets_in_past_strangers_who_hold_all_places() {
 
 #[test]
 fn a_host_gets_in_while_a_container_behind_its_address_tries_passwords() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("guesses", 2, 0);
     let password = "WEFT_PASSWORD=a-password-for-the-lan";
     lab.ok("host1", &["env", password, "weft", "launch"]);

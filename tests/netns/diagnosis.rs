@@ -3,22 +3,20 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::support::{Lab, Outcome, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{Outcome, ensure, eventually};
 
 /// How long it may take until the routers have noticed a fault.
 const NOTICED: Duration = Duration::from_secs(40);
 
 #[test]
 fn a_ping_says_which_way_leads_to_a_container_and_where_it_ends() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("ping", 2, 2, &[]);
     let ping = |target: &str| lab.exec("host1", &["weft", "ping", target]);
     let c1 = eventually("names are known", SOON, || {
         let outcome = ping("c3");
         ensure(outcome.code == Some(0), format!("{outcome:?}"))?;
-        Ok::<_, String>(outcome.printed)
+        Ok::<_, String>(outcome.stdout)
     });
     assert!(c1.contains("on host2: answers in "), "{c1}");
     assert!(c1.contains("a frame of 1376 bytes in "), "{c1}");
@@ -39,16 +37,13 @@ fn a_ping_says_which_way_leads_to_a_container_and_where_it_ends() {
     let said = eventually("the name is known", SOON, || {
         let outcome = ping("web");
         ensure(outcome.code == Some(1), format!("{outcome:?}"))?;
-        Ok::<_, String>(outcome.said)
+        Ok::<_, String>(outcome.stderr)
     });
     assert!(said.contains("is in the network blue, which this host is not in"), "{said}");
 }
 
 #[test]
 fn a_check_finds_what_is_wrong_between_hosts() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("check", 3, 3, &[]);
     let check = || lab.exec("host1", &["weft", "check"]);
     let well = eventually("all is well", NOTICED, || found(check(), 0, "all is well"));
@@ -73,9 +68,9 @@ fn a_check_finds_what_is_wrong_between_hosts() {
 
 /// What a check printed, if it ended with this code and says this.
 fn found(outcome: Outcome, code: i32, text: &str) -> Result<String, String> {
-    let as_expected = outcome.code == Some(code) && outcome.printed.contains(text);
+    let as_expected = outcome.code == Some(code) && outcome.stdout.contains(text);
     ensure(as_expected, format!("{outcome:?}"))?;
-    Ok(outcome.printed)
+    Ok(outcome.stdout)
 }
 
 /// Has a container hear nothing any more.
@@ -105,9 +100,6 @@ fn mend(lab: &Lab) {
 
 #[test]
 fn a_router_logs_json_more_when_told_so_and_a_bundle_has_it_all_but_the_password() {
-    if !possible() {
-        return;
-    }
     let quiet = ["--log-format", "json", "--log-level", "warning"];
     let launch = [&quiet[..], &["--password", "hush hush hush"]].concat();
     let lab = Lab::up("bundle", 2, 1, &launch);
@@ -142,9 +134,6 @@ fn a_router_logs_json_more_when_told_so_and_a_bundle_has_it_all_but_the_password
 
 #[test]
 fn frames_of_a_container_are_written_for_other_programs() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("capture", 2, 1, &[]);
     let begin = "weft capture c2 -w /run/all >/dev/null 2>&1 & \
         weft capture --count 2 -w /run/two >/run/said 2>&1 &";
@@ -152,12 +141,12 @@ fn frames_of_a_container_are_written_for_other_programs() {
     eventually("an echo is written", SOON, || {
         lab.ping("c1", "c2")?;
         let file = lab.exec("host1", &["od", "-An", "-tx1", "-v", "-w1000000", "/run/all"]);
-        let address = lab.exec("host1", &["weft", "dns-lookup", "c2"]).printed;
+        let address = lab.exec("host1", &["weft", "dns-lookup", "c2"]).stdout;
         let address: Ipv4Addr = address.trim().parse().map_err(|_| address.clone())?;
         let address = address.octets().map(|byte| format!(" {byte:02x}")).concat();
         // What pcapng begins with, and IPv4 to that address.
-        let is_whole = file.printed.starts_with(" 0a 0d 0d 0a");
-        ensure(is_whole && file.printed.contains(&address), file.printed)
+        let is_whole = file.stdout.starts_with(" 0a 0d 0d 0a");
+        ensure(is_whole && file.stdout.contains(&address), file.stdout)
     });
     let said = lab.ok("host1", &["cat", "/run/said"]);
     assert!(said.contains("2 frames"), "{said}");
@@ -167,9 +156,6 @@ fn frames_of_a_container_are_written_for_other_programs() {
 
 #[test]
 fn who_gets_no_answer_is_shown_with_the_reason() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("watch", 2, 1, &[]);
     let line = "weft watch --dropped > /run/watch 2>&1 & weft watch --json > /run/all 2>&1 & sleep 1";
     lab.ok("host1", &["sh", "-c", line]);
@@ -191,9 +177,6 @@ fn who_gets_no_answer_is_shown_with_the_reason() {
 
 #[test]
 fn the_status_page_has_flows_for_its_own_host_and_only_while_it_asks() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("page-flows", 2, 1, &["--status-addr", "0.0.0.0:6782"]);
     let is_watching = || {
         let sockets = lab.ok("host1", &["cat", "/proc/net/packet"]);

@@ -1,6 +1,7 @@
 //! What Docker and its users find weft by is there whenever it should be, whoever deletes it.
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 /// Where the proxy listens, and where a script for Weave Net has it listen, too.
 const PROXY: &str = "/run/weft/docker.sock";
@@ -9,9 +10,6 @@ const PLUGIN: &str = "/run/docker/plugins/weft.sock";
 
 #[test]
 fn the_sockets_for_docker_come_back_and_come_late() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("dockersockets", 1, 1);
     let sh = |line: &str| lab.ok("host1", &["sh", "-c", line]);
     let opens = |socket: &str| {
@@ -46,9 +44,6 @@ fn the_sockets_for_docker_come_back_and_come_late() {
 
 #[test]
 fn the_proxys_port_is_open_only_while_its_router_runs() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("proxyport", 1, 0);
     let sh = |line: &str| lab.ok("host1", &["sh", "-c", line]);
     let is_open = |expected: bool| {

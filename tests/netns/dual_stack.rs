@@ -1,6 +1,7 @@
 //! IPv6 beside IPv4, and alone: addresses, names, what is kept over a restart, and the host's own.
 
-use super::support::{Lab, SOON, ensure, eventually, metrics, possible};
+use support::lab::{Lab, SOON, metrics};
+use support::{ensure, eventually};
 
 const RANGES: &str = "--ipalloc-range=fd57:1::/64,10.32.0.0/16";
 
@@ -14,7 +15,7 @@ fn held(lab: &Lab, host: &str, container: &str) -> Vec<String> {
 
 /// What a name stands for, at a host's router.
 fn found(lab: &Lab, host: &str, name: &str) -> Vec<String> {
-    let printed = lab.exec(host, &["weft", "dns-lookup", name]).printed;
+    let printed = lab.exec(host, &["weft", "dns-lookup", name]).stdout;
     let mut all: Vec<_> = printed.lines().map(str::to_owned).collect();
     all.sort();
     all
@@ -27,9 +28,6 @@ fn answered(lab: &Lab, host: &str) -> u64 {
 
 #[test]
 fn a_container_that_asks_for_nothing_has_an_address_of_each_family() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("dual", 2, 1);
     // Any order of ranges will do.
     lab.ok("host1", &["weft", "launch", RANGES]);
@@ -79,9 +77,6 @@ fn a_container_that_asks_for_nothing_has_an_address_of_each_family() {
 
 #[test]
 fn ipv6_addresses_are_asked_for_like_others() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("asked6", 2, 1);
     lab.ok("host1", &["weft", "launch", RANGES]);
     lab.ok("host2", &["weft", "launch", RANGES, "host1"]);
@@ -92,10 +87,10 @@ fn ipv6_addresses_are_asked_for_like_others() {
     assert!(inside.starts_with("fd57:1::"), "{inside}");
     lab.pings6("c2", "fd57:1::7", SOON);
     let taken = ["weft", "attach", "ip:fd57:1::7/64", "netns:c2"];
-    let said = lab.exec("host2", &taken).said;
+    let said = lab.exec("host2", &taken).stderr;
     assert!(said.contains("in use there"), "{said}");
     let first = ["weft", "attach", "ip:fd57:1::/64", "netns:c2"];
-    let said = lab.exec("host2", &first).said;
+    let said = lab.exec("host2", &first).stderr;
     assert!(said.contains("stands for the routers"), "{said}");
 
     // The host itself; its address need not be in the part that c2 is in so far.
@@ -111,16 +106,13 @@ fn ipv6_addresses_are_asked_for_like_others() {
     {
         lab.ok("host2", &["weft", "stop"]);
         let range = format!("--ipalloc-range={range}");
-        let said = lab.exec("host2", &["weft", "launch", &range, "host1"]).said;
+        let said = lab.exec("host2", &["weft", "launch", &range, "host1"]).stderr;
         assert!(said.contains(why), "{said}");
     }
 }
 
 #[test]
 fn a_cluster_may_have_ipv6_addresses_alone() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("only6", 2, 1);
     lab.ok("host1", &["weft", "launch", "--ipalloc-range=fd57:1::/64"]);
     lab.ok("host2", &["weft", "launch", "--ipalloc-range=fd57:1::/64", "host1"]);
@@ -141,9 +133,6 @@ fn a_cluster_may_have_ipv6_addresses_alone() {
 
 #[test]
 fn a_host_whose_settings_switch_ipv6_off_is_exposed_all_the_same() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("hardened6", 1, 1);
     let sh = |script: &str| lab.ok("host1", &["unshare", "-m", "sh", "-ec", script]);
     let switch_off = "echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6";

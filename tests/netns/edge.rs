@@ -2,8 +2,10 @@
 //!
 //! `tests/edge/edge.py` probes the host from all sides. `cargo xtask machines --edge` runs it with real Docker and ufw.
 
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
+
 use super::services::{calls, come_to};
-use super::support::{Lab, SOON, ensure, eventually, possible};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/edge/edge.py");
 
@@ -15,25 +17,16 @@ fn probe_the_edge(firewall: &str) {
 
 #[test]
 fn a_host_that_did_not_forward_forwards_only_what_each_feature_promises() {
-    if !possible() {
-        return;
-    }
     probe_the_edge("open");
 }
 
 #[test]
 fn a_firewall_that_drops_by_default_admits_only_what_each_feature_promises() {
-    if !possible() {
-        return;
-    }
     probe_the_edge("closed");
 }
 
 #[test]
 fn a_published_port_admits_only_its_clients_and_names_the_program_that_had_it() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("taken", 3, 1, &[]);
     let _servers = ["c1", "host2"].map(|place| lab.helper(place, &["service-serve"]));
     let backend = lab.ok("host1", &["weft", "attach", "--label", "app=web", "netns:c1"]);
@@ -43,7 +36,7 @@ fn a_published_port_admits_only_its_clients_and_names_the_program_that_had_it() 
     assert!(added.contains("for 198.18.0.3/32") && added.contains(warning), "{added}");
     assert_eq!(added.matches("a program listens").count(), 1, "{added}");
     eventually("a check names the host", SOON, || {
-        let checked = lab.exec("host3", &["weft", "check"]).printed;
+        let checked = lab.exec("host3", &["weft", "check"]).stdout;
         ensure(checked.contains(warning), checked)
     });
 
@@ -57,9 +50,6 @@ fn a_published_port_admits_only_its_clients_and_names_the_program_that_had_it() 
 
 #[test]
 fn an_attached_host_names_the_peer_whose_address_it_routes_to_containers() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("shadowed", 2, 0);
     lab.ok("host2", &["sh", "-ec", "ip addr add 10.40.7.2/32 dev eth0; weft launch"]);
     let join = "ip route add default via 198.18.0.2; weft launch 10.40.7.2; weft attach --host 10.32.0.9/12";

@@ -4,9 +4,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::lab::{Lab, SOON, connections, metrics};
+use support::{ensure, eventually};
 use weft_api::report::{Connection, Overlay};
-
-use super::support::{Lab, SOON, connections, ensure, eventually, metrics, possible};
 
 /// The virtual LAN of a lab.
 pub(super) const TRUST: [&str; 2] = ["--trusted-subnets", "198.18.0.0/15"];
@@ -18,9 +18,6 @@ pub(super) const TAKEN: Duration = Duration::from_secs(30);
 
 #[test]
 fn kernels_carry_unicast_frames_between_hosts_that_trust_each_other() {
-    if !possible() {
-        return;
-    }
     let lab = fast_lab("fastdp");
     let shown = lab.ok("host1", &["weft", "status", "connections"]);
     assert!(shown.contains("unencrypted fastdp"), "{shown}");
@@ -46,9 +43,6 @@ fn kernels_carry_unicast_frames_between_hosts_that_trust_each_other() {
 
 #[test]
 fn kernels_go_on_while_a_router_is_dead_and_it_takes_over_without_a_break() {
-    if !possible() {
-        return;
-    }
     let lab = fast_lab("takeover");
     let c2 = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let server = lab.helper("c2", &["flow-serve", "0.0.0.0:7000"]);
@@ -80,9 +74,6 @@ fn kernels_go_on_while_a_router_is_dead_and_it_takes_over_without_a_break() {
 
 #[test]
 fn a_cut_of_the_kernels_way_makes_frames_go_sealed_and_its_end_brings_them_back() {
-    if !possible() {
-        return;
-    }
     let lab = fast_lab("fastcut");
     cut(&lab, "udp dport 6784");
     carried(&lab, Overlay::Udp, LEFT);
@@ -103,9 +94,6 @@ fn a_cut_of_the_kernels_way_makes_frames_go_sealed_and_its_end_brings_them_back(
 
 #[test]
 fn whatever_becomes_of_the_links_the_kernel_comes_to_carry_frames_again() {
-    if !possible() {
-        return;
-    }
     let lab = fast_lab("fastgone");
     let c2 = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let ping = ["weft", "lab", "ping", "--count", "20", c2.trim()];
@@ -124,9 +112,6 @@ fn whatever_becomes_of_the_links_the_kernel_comes_to_carry_frames_again() {
 
 #[test]
 fn a_container_that_floods_the_network_does_not_take_the_kernels_way_from_others() {
-    if !possible() {
-        return;
-    }
     let lab = fast_lab("flooded");
     let flood = lab.helper("c1", &["flood", "macs", "ethwe", "20000"]);
     // For as long as it takes to notice that a way is gone, and longer.
@@ -140,9 +125,6 @@ fn a_container_that_floods_the_network_does_not_take_the_kernels_way_from_others
 
 #[test]
 fn a_way_that_is_too_narrow_for_full_frames_is_not_taken() {
-    if !possible() {
-        return;
-    }
     let lab = fast_lab("fastnarrow");
     for host in HOSTS {
         let off = ["tso", "off", "gso", "off", "tx-udp-segmentation", "off"];
@@ -164,9 +146,6 @@ fn a_way_that_is_too_narrow_for_full_frames_is_not_taken() {
 
 #[test]
 fn what_a_stranger_forges_reaches_nobody() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("forged", 3, 1);
     for (host, peers) in [("host1", &[][..]), ("host2", &["host1"])] {
         lab.ok(host, &[&["weft", "launch"], &TRUST[..], peers].concat());
@@ -198,17 +177,11 @@ fn what_a_stranger_forges_reaches_nobody() {
 
 #[test]
 fn a_container_that_writes_a_peers_address_into_its_packets_is_a_stranger() {
-    if !possible() {
-        return;
-    }
     spoofing_fails(&Lab::up("within", 2, 2, &TRUST));
 }
 
 #[test]
 fn without_trust_at_both_ends_or_if_switched_off_frames_go_sealed_and_both_ends_say_why() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("sealed", 2, 1);
     let trust = &TRUST[..];
     let off = &[TRUST[0], TRUST[1], "--no-fastdp"][..];
@@ -236,9 +209,6 @@ fn without_trust_at_both_ends_or_if_switched_off_frames_go_sealed_and_both_ends_
 
 #[test]
 fn a_reset_leaves_neither_the_kernels_way_nor_its_guard() {
-    if !possible() {
-        return;
-    }
     let lab = fast_lab("fastreset");
     lab.ok("host1", &["weft", "reset"]);
     let links = lab.ok("host1", &["ls", "/sys/class/net"]);
@@ -254,9 +224,6 @@ fn a_reset_leaves_neither_the_kernels_way_nor_its_guard() {
 
 #[test]
 fn nothing_is_damaged_or_doubled_while_frames_change_ways() {
-    if !possible() {
-        return;
-    }
     let lab = fast_lab("toandfro");
     let c2 = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let server = lab.helper("c2", &["flow-serve", "0.0.0.0:7000"]);
@@ -331,7 +298,7 @@ fn connection(lab: &Lab, host: &str) -> Connection {
 fn by_kernel(lab: &Lab, host: &str) -> Result<u64, String> {
     let count = "/sys/class/net/weft-vx/statistics/tx_packets";
     let sent = lab.exec(host, &["cat", count]);
-    sent.printed.trim().parse().map_err(|_| sent.said)
+    sent.stdout.trim().parse().map_err(|_| sent.stderr)
 }
 
 fn captured(lab: &Lab, host: &str) -> u64 {

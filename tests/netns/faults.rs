@@ -1,13 +1,11 @@
 //! Faults of the machine a router is launched on: each gets a clear error that says what to do, and
 //! nothing is lost.
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 #[test]
 fn what_keeps_a_router_from_starting_is_told_and_nothing_is_lost() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("faults", 2, 1, &[]);
     let held = lab.ok("host2", &["weft", "ps"]);
     let name = lab.report("host2").router.name;
@@ -46,14 +44,11 @@ fn fails(lab: &Lab, launch: &[&str], culprit: &str) {
     assert_eq!(errors.len(), 1, "{said}");
     assert!(errors[0].contains(culprit), "{said}");
     let status = lab.exec("host2", &["weft", "status"]);
-    assert!(status.said.contains("not running"), "{status:?}");
+    assert!(status.stderr.contains("not running"), "{status:?}");
 }
 
 #[test]
 fn a_peer_whose_name_means_nothing_is_shown_as_such_and_others_are_reached() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("nowhere", 2, 1, &[]);
     lab.ok("host1", &["weft", "connect", "no-such-host"]);
     eventually("status tells why there is no connection", SOON, || {
@@ -72,9 +67,6 @@ fn a_peer_whose_name_means_nothing_is_shown_as_such_and_others_are_reached() {
 
 #[test]
 fn a_peer_that_takes_nothing_does_not_hold_up_others() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("stuck", 3, 1, &[]);
     lab.pings("c1", "c3", SOON);
     let address = lab.ok("host1", &["weft", "dns-lookup", "c3"]);

@@ -1,6 +1,7 @@
 //! Hosts that filter what comes in, and what they pass on.
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 /// A container on Docker's bridge, and the rules dockerd makes for it.
 const DOCKER: &str = "
@@ -18,9 +19,6 @@ iptables -t nat -A POSTROUTING -s 172.17.0.0/16 ! -o docker0 -j MASQUERADE
 
 #[test]
 fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("outside", 2, 1, &[]);
     lab.ok("host1", &["sh", "-ec", DOCKER]);
     lab.ok("host1", &["weft", "attach", "10.2.2.34/24", "netns:c1"]);
@@ -59,9 +57,6 @@ fn an_exposed_host_is_open_to_the_outside_and_shut_to_dockers_bridge() {
 
 #[test]
 fn a_bridge_whose_settings_cannot_be_written_ignores_routers_all_the_same() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("sealed", 1, 1);
     // As Docker's profile for AppArmor has it: what may be read may not be written.
     let launch = "mount --bind /proc/sys /proc/sys; mount -o remount,bind,ro /proc/sys; weft launch";
@@ -96,9 +91,6 @@ until nft list chains | grep -q 'policy drop'; do sleep 0.1; done
 
 #[test]
 fn firewalld_that_keeps_others_out_is_asked_to_trust_the_bridge() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("firewalld", 1, 1);
     let set_up = format!("exec >/dev/null 2>&1\n{FIREWALLD}");
     lab.ok("host1", &["sh", "-ec", &set_up]);
@@ -106,7 +98,7 @@ fn firewalld_that_keeps_others_out_is_asked_to_trust_the_bridge() {
     lab.ok("host1", &["sh", "-ec", launch]);
     eventually("the bridge is in the zone", SOON, || {
         let zone = lab.exec("host1", &["cat", "/run/zone"]);
-        ensure(zone.printed == "trusted\n", format!("{zone:?}"))
+        ensure(zone.stdout == "trusted\n", format!("{zone:?}"))
     });
     eventually("nothing is warned of", SOON, || {
         let status = lab.ok("host1", &["weft", "status"]);

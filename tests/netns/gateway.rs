@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use super::support::{Helper, Lab, SOON, ensure, eventually, possible, run};
+use support::lab::{Lab, SOON};
+use support::{Helper, ensure, eventually, run};
 
 pub(crate) const WORLD: &str = "203.0.113.1";
 const PORT: &str = "7000";
@@ -61,14 +62,11 @@ pub(crate) fn wires(lab: &Lab, word: &str, host: &str) {
 
 #[test]
 fn connections_leave_by_one_address_whichever_host_fails() {
-    if !possible() {
-        return;
-    }
     let (lab, _world) = lab("gateway", &[]);
     let add = "weft gateway add out --address 198.18.0.77 --host host1,host2 --for out=yes";
     let added = lab.exec("host3", &["sh", "-c", add]);
-    assert!(added.said.contains("no container uses out"), "{added:?}");
-    assert!(added.printed.contains("carried by host1"), "{}", added.printed);
+    assert!(added.stderr.contains("no container uses out"), "{added:?}");
+    assert!(added.stdout.contains("carried by host1"), "{}", added.stdout);
     for (host, container) in [("host1", "c1"), ("host3", "c3")] {
         let target = format!("netns:{container}");
         lab.ok(host, &["weft", "attach", "--label=out=yes", &target]);
@@ -132,9 +130,6 @@ fn connections_leave_by_one_address_whichever_host_fails() {
 
 #[test]
 fn subnets_behind_hosts_are_reached_by_either_family() {
-    if !possible() {
-        return;
-    }
     let ranges = "--ipalloc-range=10.32.0.0/16,fd57:1::/64";
     let (lab, _world) = lab("gateway-office", &[ranges]);
     let office =
@@ -198,7 +193,7 @@ fn subnets_behind_hosts_are_reached_by_either_family() {
     ] {
         let add = [&["weft", "gateway", "add"], words].concat();
         let refused = lab.exec("host1", &add);
-        assert!(refused.code != Some(0) && refused.said.contains(said), "{refused:?}");
+        assert!(refused.code != Some(0) && refused.stderr.contains(said), "{refused:?}");
     }
 }
 
@@ -229,9 +224,6 @@ fn second_link(lab: &Lab, hosts: &[u8]) {
 
 #[test]
 fn a_host_carries_only_while_packets_would_leave_it_the_right_way() {
-    if !possible() {
-        return;
-    }
     let (lab, _world) = lab("gateway-able", &[]);
     second_link(&lab, &[1, 2]);
     sh(&lab, "host3", "weft attach netns:c3; weft gateway add office --to 10.9.0.0/16 --host host1,host2");
@@ -270,9 +262,6 @@ fn a_host_carries_only_while_packets_would_leave_it_the_right_way() {
 
 #[test]
 fn an_address_is_taken_only_if_it_is_free_and_leaves_as_the_host_does_from_it() {
-    if !possible() {
-        return;
-    }
     let (lab, _world) = lab("gateway-address", &[]);
     second_link(&lab, &[1, 2]);
     for host in ["host1", "host2"] {
@@ -297,9 +286,6 @@ fn an_address_is_taken_only_if_it_is_free_and_leaves_as_the_host_does_from_it() 
 
 #[test]
 fn a_container_of_an_exposed_host_keeps_its_published_port_and_hides_its_address() {
-    if !possible() {
-        return;
-    }
     let (lab, _world) = lab("gateway-exposed", &[]);
     let exposed =
         r#"{"cniVersion": "1.0.0", "name": "weft", "type": "weft-cni", "isDefaultGateway": true, "ipMasq": true}"#;

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
+use support::lab::{Lab, SOON, metrics, shared_file};
+use support::programs::{built, predecessors};
+use support::tasks::{read_capture, udp_payload};
+use support::{Helper, ensure, eventually};
 use weft_wire::packet::Header;
 
 use super::fast_datapath::{TAKEN, TRUST};
-use super::helper::{read_capture, udp_payload};
-use super::support::{Helper, Lab, SOON, WEFT, ensure, eventually, metrics, possible, shared_file};
-use super::upgrade::released;
 
 const HOSTS: [&str; 3] = ["host1", "host2", "host3"];
 const PASSWORD: &str = "--password=the-password-of-this-lab";
@@ -23,12 +24,12 @@ pub(super) fn sh(lab: &Lab, host: &str, script: &str) -> String {
 
 pub(super) fn address(lab: &Lab, name: &str) -> String {
     eventually(name, SOON, || {
-        let found = lab.exec("host1", &["weft", "dns-lookup", name]).printed;
+        let found = lab.exec("host1", &["weft", "dns-lookup", name]).stdout;
         ensure(!found.is_empty(), "no address").map(|()| found.trim().to_owned())
     })
 }
 
-/// Ends tasks of [`super::steady`], of which none may have failed.
+/// Ends tasks of the kind `steady`, of which none may have failed.
 #[track_caller]
 pub(super) fn end_unharmed(tasks: Vec<(String, Helper)>) {
     let ended = tasks.into_iter().map(|(what, task)| thread::spawn(|| (what, task.end())));
@@ -71,17 +72,11 @@ pub(super) fn terminations(lab: &Lab, host: &str) -> u64 {
 
 #[test]
 fn each_router_is_replaced_three_times_and_nothing_fails() {
-    if !possible() {
-        return;
-    }
     replace_each_router_under_load(3);
 }
 
 #[test]
 fn each_router_is_replaced_twenty_times_and_nothing_fails() {
-    if !possible() {
-        return;
-    }
     replace_each_router_under_load(20);
 }
 
@@ -137,9 +132,6 @@ fn replace_each_router_under_load(times: usize) {
 
 #[test]
 fn the_fast_datapath_gateways_and_further_networks_stay_as_they_are() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("handover-all", 4, 1);
     sh(&lab, "host4", "ip addr add 10.9.0.1 dev lo");
     for host in HOSTS {
@@ -181,9 +173,6 @@ fn the_fast_datapath_gateways_and_further_networks_stay_as_they_are() {
 /// Each message is held back for a moment, in which one of the two is killed.
 #[test]
 fn whoever_is_killed_at_whatever_step_one_router_goes_on_and_no_nonce_is_used_twice() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("handover-kill", 2, 1, &[]);
     let folder = tempfile::tempdir().unwrap();
     let (captured, file) = shared_file(&folder, "captured");
@@ -216,7 +205,7 @@ fn whoever_is_killed_at_whatever_step_one_router_goes_on_and_no_nonce_is_used_tw
             // The survivor may be about to start over, or to end.
             eventually("it can be replaced in turn", SOON * 2, || {
                 let restart = lab.exec("host1", &["weft", "restart"]);
-                ensure(restart.code == Some(0), restart.said)
+                ensure(restart.code == Some(0), restart.stderr)
             });
             has_one_router(&lab, "host1");
             lab.pings("c1", "c2", SOON);
@@ -236,9 +225,6 @@ fn whoever_is_killed_at_whatever_step_one_router_goes_on_and_no_nonce_is_used_tw
 
 #[test]
 fn a_router_that_cannot_start_harms_nothing_and_says_why() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("handover-fail", 2, 1, &[PASSWORD]);
     let (router, _taken) = (lab.router("host1"), lab.helper("host1", &["world-serve", "7000"]));
     let tasks = vec![steady(&lab, "c1", "ping", &address(&lab, "c2")), steady(&lab, "c1", "query", "c2.weft.local")];
@@ -252,11 +238,12 @@ fn a_router_that_cannot_start_harms_nothing_and_says_why() {
         ("--password-file=/nonexistent", "/nonexistent"),
     ] {
         let restart = lab.exec("host1", &["weft", "restart", wrong]);
-        assert!(restart.code != Some(0) && restart.said.contains(why), "{restart:?}");
+        assert!(restart.code != Some(0) && restart.stderr.contains(why), "{restart:?}");
     }
     let stranger = "setpriv --reuid=65534 --regid=65534 --clear-groups --inh-caps=+net_admin --ambient-caps=+net_admin";
     let stranger = format!(
-        "cp {WEFT} /run/copy; chmod 666 /run/weft/weft.sock; {stranger} /run/copy launch --foreground --takeover"
+        "cp {} /run/copy; chmod 666 /run/weft/weft.sock; {stranger} /run/copy launch --foreground --takeover",
+        built()
     );
     let refused = lab.exec("host1", &["sh", "-c", &stranger]).failure(1);
     assert!(refused.contains("run it as root"), "{refused}");
@@ -267,9 +254,6 @@ fn a_router_that_cannot_start_harms_nothing_and_says_why() {
 /// As in a pod, where the resolver has no network namespace of its own.
 #[test]
 fn a_resolver_on_the_hosts_bridge_is_handed_over_too() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("handover-pod", 1, 1, &[]);
     let weft = "setpriv --bounding-set=-sys_admin weft";
     sh(&lab, "host1", &format!("weft stop; {weft} launch"));
@@ -283,9 +267,6 @@ fn a_resolver_on_the_hosts_bridge_is_handed_over_too() {
 
 #[test]
 fn a_restart_takes_new_settings_and_keeps_the_others() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("handover-flags", 2, 1, &[PASSWORD, "--dns-ttl=7"]);
     let queries = steady(&lab, "c2", "query", "c1.weft.local");
     for (flag, is_reconnected) in [
@@ -308,16 +289,13 @@ fn a_restart_takes_new_settings_and_keeps_the_others() {
     }
     // Nothing that it has learned goes into another network.
     lab.ok("host1", &["weft", "restart", "--password=the-password-of-another-lab"]);
-    assert_eq!(lab.exec("host1", &["weft", "dns-lookup", "c2"]).printed, "");
+    assert_eq!(lab.exec("host1", &["weft", "dns-lookup", "c2"]).stdout, "");
     assert!(lab.ping("c2", "c1").is_err());
 }
 
 #[test]
 fn a_release_is_replaced_with_its_settings_and_as_a_neighbour_notices_nothing() {
-    if !possible() {
-        return;
-    }
-    for before in released() {
+    for before in predecessors() {
         let lab = Lab::bare("handover-release", 2, 1);
         for host in ["host1", "host2"] {
             sh(&lab, host, &format!("{before} launch {PASSWORD} host1 host2"));
@@ -348,14 +326,11 @@ fn a_release_is_replaced_with_its_settings_and_as_a_neighbour_notices_nothing() 
 
 #[test]
 fn a_supervised_router_stands_by_and_is_back_when_its_successor_ends() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("standby", 1, 0);
     let launch = "weft launch --foreground --takeover >>/run/log 2>&1 & echo $!";
     let is_router = |pid: &str| {
         eventually("it is the router", SOON, || {
-            let found = lab.exec("host1", &["cat", "/run/weft/weft.pid"]).printed;
+            let found = lab.exec("host1", &["cat", "/run/weft/weft.pid"]).stdout;
             ensure(found == pid, found)
         });
         has_one_router(&lab, "host1");
@@ -374,9 +349,6 @@ fn a_supervised_router_stands_by_and_is_back_when_its_successor_ends() {
 
 #[test]
 fn over_a_stop_names_stay_and_a_container_waits_for_the_router() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("stop-launch", 2, 1, &[]);
     let queries = steady(&lab, "c2", "query", "c1.weft.local");
     let script = "ip netns add late; weft stop; (sleep 1; weft launch) >/dev/null 2>&1 & weft attach netns:late";

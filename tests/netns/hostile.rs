@@ -5,17 +5,15 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use serde_json::json;
+use support::lab::{Lab, SOON, connections, metrics, shared_file};
+use support::tasks::{read_capture, udp_payload};
+use support::{Helper, ensure, eventually};
 use weft_api::report::{ConnectionState, Known};
 
-use super::helper::{read_capture, udp_payload};
 use super::policies::apply;
-use super::support::{Helper, Lab, SOON, connections, ensure, eventually, metrics, possible, shared_file};
 
 #[test]
 fn a_frame_with_the_mac_of_another_hosts_container_does_not_take_its_traffic_over() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("steal", 2, 2, &[]);
     let mac = lab.mac("c3");
     lab.pings("c1", "c3", SOON);
@@ -32,9 +30,6 @@ fn a_frame_with_the_mac_of_another_hosts_container_does_not_take_its_traffic_ove
 
 #[test]
 fn a_container_does_not_become_a_peer() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("intruder", 2, 1, &[]);
     let exposed = lab.ok("host1", &["weft", "expose"]);
     lab.pings("c1", exposed.trim(), SOON);
@@ -48,9 +43,6 @@ fn a_container_does_not_become_a_peer() {
 
 #[test]
 fn noise_and_replays_leave_the_router_alive_and_are_counted() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("hostile", 3, 1, &["--password", "a-password-for-the-lan"]);
     let folder = tempfile::tempdir().unwrap();
     let (path, text) = shared_file(&folder, "frames");
@@ -89,9 +81,6 @@ fn noise_and_replays_leave_the_router_alive_and_are_counted() {
 
 #[test]
 fn strangers_do_not_fill_the_disk_through_the_log() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("scribble", 2, 0);
     lab.ok("host1", &["weft", "launch"]);
     let lines = || {
@@ -109,9 +98,6 @@ fn strangers_do_not_fill_the_disk_through_the_log() {
 
 #[test]
 fn what_a_member_says_of_another_peer_does_not_outlive_it() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("ghost", 3, 0);
     let password = "WEFT_PASSWORD=a-password-for-the-lan";
     let launch = |host, peer| lab.ok(host, &["env", password, "weft", "launch", peer]);
@@ -127,15 +113,12 @@ fn what_a_member_says_of_another_peer_does_not_outlive_it() {
     lab.ok("host1", &add);
     eventually("host2 hears of it", SOON * 2, || {
         let found = lab.exec("host2", &["weft", "dns-lookup", "late"]);
-        ensure(found.printed.trim() == "10.32.9.9", format!("{found:?}"))
+        ensure(found.stdout.trim() == "10.32.9.9", format!("{found:?}"))
     });
 }
 
 #[test]
 fn what_a_member_says_keeps_no_later_change_out_nor_the_member_in() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("spoiler", 3, 0);
     let (password, launch) = ("a-password-for-the-lan", "weft launch --password");
     lab.ok("host1", &["sh", "-c", &format!("{launch} {password}")]);

@@ -1,7 +1,9 @@
 //! A new host needs a peer and the password, or one pasted line.
 
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually, run};
+
 use super::handover::sh;
-use super::support::{Lab, SOON, ensure, eventually, possible, run};
 
 const SETTINGS: &str =
     "--ipalloc-range 10.99.0.0/16 --ipalloc-default-subnet 10.99.4.0/24 --mtu 1300 --dns-domain corp.test.";
@@ -26,9 +28,6 @@ fn has_the_settings(lab: &Lab) {
 
 #[test]
 fn a_host_that_is_told_a_peer_and_the_password_adopts_the_settings_and_keeps_them() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("adopt", 2, 1);
     let launch = "WEFT_PASSWORD=the-password-of-this-lab weft launch";
     sh(&lab, "host1", &format!("{launch} {SETTINGS}"));
@@ -44,9 +43,6 @@ fn a_host_that_is_told_a_peer_and_the_password_adopts_the_settings_and_keeps_the
 
 #[test]
 fn the_pasted_line_is_all_and_leaves_no_secret_behind() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("invite", 3, 1);
     sh(&lab, "host1", &format!("weft launch {SETTINGS} --cluster ours --port 7000"));
     attach(&lab, 1);
@@ -66,7 +62,7 @@ fn the_pasted_line_is_all_and_leaves_no_secret_behind() {
         sh(&lab, host, "weft launch");
     }
     lab.pings("c1", "c2.corp.test", SOON);
-    assert!(lab.exec("host2", &["sh", "-c", &line]).said.contains("already"));
+    assert!(lab.exec("host2", &["sh", "-c", &line]).stderr.contains("already"));
 
     // The network is closed now, also to a host that knows all its settings.
     sh(&lab, "host3", &format!("weft launch {SETTINGS} --cluster ours --port 7000 host1"));
@@ -81,9 +77,6 @@ fn the_pasted_line_is_all_and_leaves_no_secret_behind() {
 
 #[test]
 fn an_invitation_that_does_not_serve_is_refused_with_its_reason() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("uninvited", 4, 0);
     let refused = |line: &str, reason: &str| {
         let said = lab.exec("host3", &["sh", "-c", line]).failure(1);

@@ -5,18 +5,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use support::iptables::Tool;
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually, run};
 use weft_api::report::Overlay;
 
 use super::fast_datapath::{TAKEN, TRUST, carried};
 use super::policies::apply;
-use super::support::{Lab, SOON, ensure, eventually, possible, run};
-use super::tool::Tool;
 
 #[test]
 fn a_tap_that_somebody_removed_is_there_again_and_carries_frames() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("notap", 2, 1, &[]);
     lab.pings("c1", "c2", SOON);
     lab.task("host1", &["del-link", "weft-tap"]);
@@ -41,9 +39,6 @@ const DROPPING_FILTER: &str = "sysctl -qw net.bridge.bridge-nf-call-iptables=1; 
 
 #[test]
 fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("no-nft", 3, 1);
     let sh = |host, script: &str| lab.ok(host, &["sh", "-ec", script]);
     let firewall = "sysctl -qw net.bridge.bridge-nf-call-iptables=1
@@ -94,9 +89,6 @@ fn no_feature_needs_the_nft_program_and_it_loads_what_it_lists() {
 
 #[test]
 fn a_large_rule_set_that_keeps_changing_is_not_listed_without_rest() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("churn", 1, 0);
     lab.ok("host1", &["sh", "-ec", DROPPING_FILTER]);
     let listing = "-w 5 -S FORWARD";
@@ -113,9 +105,6 @@ fn a_large_rule_set_that_keeps_changing_is_not_listed_without_rest() {
 
 #[test]
 fn a_reset_waits_for_the_rule_that_a_stopping_router_still_writes() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("laterule", 1, 0);
     lab.ok("host1", &["sh", "-ec", DROPPING_FILTER]);
     let tool = Tool::new(r#"[ "$3" = -I ] && mkdir "${0%/*}/once" && echo asleep >>"${0%/*}/calls" && sleep 1"#);
@@ -130,9 +119,6 @@ fn a_reset_waits_for_the_rule_that_a_stopping_router_still_writes() {
 
 #[test]
 fn a_slow_iptables_keeps_nobody_waiting() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("slowtool", 3, 1);
     let launch = [&["weft", "launch"], &TRUST[..]].concat();
     let tool = Tool::with_brake();
@@ -155,7 +141,7 @@ fn a_slow_iptables_keeps_nobody_waiting() {
     });
     // Whoever waits for the rules is told, and does not hold an address that leads nowhere.
     assert_eq!(exposed.code, Some(1), "{exposed:?}");
-    assert!(exposed.said.contains("packet filter"), "{exposed:?}");
+    assert!(exposed.stderr.contains("packet filter"), "{exposed:?}");
     let listed = lab.ok("host1", &["weft", "ps"]);
     assert!(!listed.contains("10.99.1.1"), "{listed}");
     tool.slow(false);

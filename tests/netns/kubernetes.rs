@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Instant;
 
 use serde_json::{Value, json};
+use support::api_objects::{prepare, put, remove};
+use support::lab::{Lab, SOON, metrics};
+use support::{Helper, Outcome, ensure, eventually};
 use tempfile::TempDir;
-
-use super::api_objects::{prepare, put, remove};
-use super::support::{Helper, Lab, Outcome, SOON, ensure, eventually, metrics, possible};
 
 /// The API server is on `host3`, which is no node.
 const SERVER: &str = "198.18.0.3";
@@ -81,7 +81,7 @@ impl Bed {
     fn added(&self, name: &str, host: &str) -> String {
         let result = eventually("the pod is on the network", SOON, || {
             let outcome = self.add(name, host);
-            ensure(outcome.code == Some(0), format!("{outcome:?}")).map(|()| outcome.printed)
+            ensure(outcome.code == Some(0), format!("{outcome:?}")).map(|()| outcome.stdout)
         });
         let result: Value = serde_json::from_str(&result).unwrap();
         let address = result["ips"][0]["address"].as_str().unwrap();
@@ -114,9 +114,6 @@ fn policy() -> Value {
 
 #[test]
 fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
-    if !possible() {
-        return;
-    }
     let mut bed = bed("kube-policies");
     put(bed.path(), "networkpolicies", "shop.db", &policy());
     bed.pod("shop.c1", "host1", &json!({ "role": "web" }));
@@ -176,7 +173,7 @@ fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
     bed.pod("shop.c4", "host2", &json!({ "role": "db" }));
     let begin = Instant::now();
     let refused = bed.add("shop.c4", "host2");
-    assert!(refused.printed.contains("network policies are about the pod shop/c4"), "{refused:?}");
+    assert!(refused.stdout.contains("network policies are about the pod shop/c4"), "{refused:?}");
     assert!(begin.elapsed() < SOON, "{:?}", begin.elapsed());
 
     // What has changed meanwhile holds when it is back.
@@ -194,9 +191,6 @@ fn policies_of_the_api_server_hold_between_pods_and_outlast_it() {
 
 #[test]
 fn nodes_come_and_go_and_the_addresses_of_one_that_is_removed_are_free() {
-    if !possible() {
-        return;
-    }
     let mut bed = bed("kube-nodes");
     bed.node(3);
     drop(bed.server.take());
@@ -206,7 +200,7 @@ fn nodes_come_and_go_and_the_addresses_of_one_that_is_removed_are_free() {
     // Who does not know of the others would give out the same addresses as they.
     bed.pod("shop.c5", "host3", &json!({}));
     let refused = bed.add("shop.c5", "host3");
-    assert!(refused.printed.contains("which nodes the Kubernetes cluster has"), "{refused:?}");
+    assert!(refused.stdout.contains("which nodes the Kubernetes cluster has"), "{refused:?}");
     bed.server = Some(bed.serve());
     bed.added("shop.c5", "host3");
     let owned = |host: &str| {
@@ -290,9 +284,6 @@ impl Installer<'_> {
 
 #[test]
 fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
-    if !possible() {
-        return;
-    }
     let bed = bed("kube-setup");
     let installer = Installer { bed: &bed, host: tempfile::tempdir().unwrap() };
     installer.start();
@@ -342,9 +333,6 @@ fn a_node_has_its_network_last_and_only_while_weft_is_part_of_the_cluster() {
 
 #[test]
 fn a_router_is_not_ready_before_it_knows_the_nodes() {
-    if !possible() {
-        return;
-    }
     let mut bed = bed("kube-ready");
     bed.server.take().unwrap().end();
     bed.launch("host1");
@@ -359,9 +347,6 @@ fn a_router_is_not_ready_before_it_knows_the_nodes() {
 fn a_node_does_not_start_without_the_password_of_the_secret() {
     let manifest = include_str!("../../dist/kubernetes.yaml");
     assert!(manifest.contains("secretKeyRef: { name: weft, key: password }"));
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("nosecret", 1, 0);
     let launch = ["env", "WEFT_PASSWORD=", "weft", "launch", "--kubernetes"];
     let said = lab.exec("host1", &launch).failure(1);

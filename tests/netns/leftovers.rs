@@ -8,17 +8,14 @@ use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
-
-use super::support::{Lab, SOON, ensure, eventually, finish, possible, run, signal, weft};
+use support::lab::{Lab, SOON, weft};
+use support::{ensure, eventually, finish, run, signal};
 
 /// An environment variable that all processes of one lab inherit, and no others.
 const TRACE: &str = "NETNS_TRACE";
 
 #[test]
 fn plain_lab_leaves_nothing_behind() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::named("nothing");
     let before = traces();
     let mut command = weft(&["lab", "--name", lab.name()]);
@@ -36,9 +33,6 @@ fn plain_lab_leaves_nothing_behind() {
 
 #[test]
 fn a_lab_that_is_killed_leaves_nothing_that_blocks_the_next() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::named("killed");
     let before = traces();
     let words = ["--hosts", "2"];
@@ -74,9 +68,6 @@ fn a_lab_that_is_killed_leaves_nothing_that_blocks_the_next() {
 
 #[test]
 fn a_lab_whose_command_is_killed_on_the_way_up_comes_down() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::named("midway");
     let before = traces();
     let mut command = weft(&["lab", "--name", lab.name()]);
@@ -100,9 +91,6 @@ fn a_lab_whose_command_is_killed_on_the_way_up_comes_down() {
 
 #[test]
 fn the_systems_own_files_cannot_be_removed_from_a_lab() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("files", 1, 1);
     for place in ["host1", "c1"] {
         let mounts = lab.ok(place, &["cat", "/proc/self/mountinfo"]);
@@ -164,9 +152,6 @@ fn processes_of(name: &str) -> Vec<String> {
 
 #[test]
 fn a_lab_that_cannot_be_brought_up_says_why_and_leaves_nothing() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::named("cannot");
     let before = traces();
     let mut up = lab.lab("up", &["--", "--ipalloc-range", "no-range"]);

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::support::{Lab, SOON, ensure, eventually, possible, volume};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually, volume};
 
 #[test]
 fn frames_of_an_odd_type_reach_all_others_once() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("odd", 3, 1, &[]);
     let hearers = ["c2", "c3"].map(|place| lab.helper(place, &["frames-hear"]));
     lab.task("c1", &["frames-say", "ethwe", "200", "2"]);
@@ -25,9 +23,6 @@ fn frames_of_an_odd_type_reach_all_others_once() {
 
 #[test]
 fn frames_of_every_kind_come_as_they_were_sent_tagged_or_not() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("kinds", 2, 1, &[]);
     let mtu = lab.ok("c1", &["cat", "/sys/class/net/ethwe/mtu"]);
     let echo = lab.helper("c2", &["machine-echo"]);
@@ -50,9 +45,6 @@ fn let_copies_arrive() {
 
 #[test]
 fn nothing_is_delivered_twice_while_a_third_router_restarts() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("floods", 3, 1, &[]);
     let hearers = ["c2", "c3"].map(|place| lab.helper(place, &["frames-hear"]));
     let sender = lab.helper("c1", &["frames-say", "ethwe", "1000", "5"]);
@@ -80,9 +72,6 @@ fn copies(heard: Vec<String>) -> BTreeMap<String, u32> {
 
 #[test]
 fn a_router_knows_the_addresses_behind_each_peer() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("macs", 2, 1, &[]);
     let mac = lab.mac("c2");
     eventually("host1 learns where c2 is", SOON, || {

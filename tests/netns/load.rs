@@ -1,7 +1,8 @@
 //! Traffic that goes on while an operator changes something: each container sends the next one a datagram every 2 ms,
 //! and one TCP stream runs.
 
-use super::support::{Helper, Lab, SOON};
+use support::Helper;
+use support::lab::{Lab, SOON};
 
 /// Hosts of the lab, each with one container.
 pub(super) const HOSTS: u16 = 5;

@@ -5,11 +5,12 @@ use std::fs;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
+use support::lab::{Lab, SOON, metrics, shared_file};
+use support::tasks::read_capture;
+use support::{ensure, eventually};
 use weft_api::report::{Known, Mac};
 use weft_wire::MacAddr;
 
-use super::helper::read_capture;
-use super::support::{Lab, SOON, ensure, eventually, metrics, possible, shared_file};
 use super::traffic::link_local;
 
 /// The MAC of no interface: whoever speaks as it was attached by nobody.
@@ -17,9 +18,6 @@ const STRANGER: &str = "02:00:00:00:12:34";
 
 #[test]
 fn frames_to_a_known_container_reach_it_alone_and_its_arp_is_answered_locally() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("alone", 3, 2, &[]);
     // Two on each host: c1 and c2, c3 and c4, c5 and c6.
     let [from, to] = fresh_addresses(&lab, [("host1", "c1"), ("host2", "c3")]);
@@ -66,9 +64,6 @@ fn frames_to_a_known_container_reach_it_alone_and_its_arp_is_answered_locally() 
 
 #[test]
 fn arp_crosses_to_the_owner_where_answers_are_switched_off() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("noanswers", 2, 1, &["--no-arp-answers"]);
     let [_, to] = fresh_addresses(&lab, [("host1", "c1"), ("host2", "c2")]);
     registered(&lab, "host1", &to, "host2");
@@ -86,9 +81,6 @@ fn arp_crosses_to_the_owner_where_answers_are_switched_off() {
 
 #[test]
 fn neighbour_solicitations_for_a_registered_address_are_answered_locally() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("solicit", 2, 1, &[]);
     link_local(&lab, "c1");
     let to = link_local(&lab, "c2");
@@ -117,9 +109,6 @@ fn neighbour_solicitations_for_a_registered_address_are_answered_locally() {
 
 #[test]
 fn bridge_entries_of_an_earlier_run_serve_on_and_go_unless_they_are_confirmed() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("entries", 2, 1, &[]);
     let addr = lab.ok("host2", &["weft", "dns-lookup", "c2"]);
     let c2 = Container::with(&lab, "c2", addr.trim());
@@ -136,9 +125,6 @@ fn bridge_entries_of_an_earlier_run_serve_on_and_go_unless_they_are_confirmed() 
 
 #[test]
 fn without_mac_gossip_a_peer_learns_from_frames_alone() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("nogossip", 2, 1, &["--no-mac-gossip"]);
     for (from, to) in [("c1", "c2"), ("c2", "c1")] {
         lab.pings(from, to, SOON);
@@ -150,9 +136,6 @@ fn without_mac_gossip_a_peer_learns_from_frames_alone() {
 
 #[test]
 fn a_container_that_moves_is_found_at_once_and_one_that_is_gone_is_forgotten() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("moves", 3, 1, &[]);
     let [_, old] = fresh_addresses(&lab, [("host1", "c1"), ("host2", "c2")]);
     registered(&lab, "host1", &old, "host2");
@@ -178,9 +161,6 @@ fn a_container_that_moves_is_found_at_once_and_one_that_is_gone_is_forgotten() {
 
 #[test]
 fn what_was_registered_is_said_again_by_a_router_that_starts_anew() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("again", 2, 1, &[]);
     lab.ok("host2", &["weft", "expose", "net:default"]);
     let addr = lab.ok("host2", &["weft", "dns-lookup", "c2"]);
@@ -214,9 +194,6 @@ fn what_was_registered_is_said_again_by_a_router_that_starts_anew() {
 
 #[test]
 fn a_mac_that_nobody_registered_is_told_when_it_has_lived_for_a_while() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("told", 2, 1, &[]);
     let speaker = lab.helper("c2", &["frames-as", "ethwe", STRANGER, "200", "50"]);
     knows(&lab, "host1", STRANGER, |mac| mac.known == Known::Told);
@@ -225,9 +202,6 @@ fn a_mac_that_nobody_registered_is_told_when_it_has_lived_for_a_while() {
 
 #[test]
 fn a_router_that_ends_while_frames_come_leaves_no_mac_behind() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("last", 2, 1, &[]);
     let speaker = lab.helper("c2", &["frames-as", "ethwe", STRANGER, "20000", "1"]);
     knows(&lab, "host1", STRANGER, |_| true);
@@ -238,9 +212,6 @@ fn a_router_that_ends_while_frames_come_leaves_no_mac_behind() {
 
 #[test]
 fn a_mac_that_is_used_on_two_hosts_at_once_does_not_flood_the_log() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("twice", 3, 1, &[]);
     let say = ["frames-as", "ethwe", STRANGER, "400", "5"];
     let speakers = ["c2", "c3"].map(|place| lab.helper(place, &say));
@@ -255,9 +226,6 @@ fn a_mac_that_is_used_on_two_hosts_at_once_does_not_flood_the_log() {
 
 #[test]
 fn who_gives_one_mac_to_containers_of_two_hosts_is_told() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("given", 3, 1, &[]);
     for (host, container, addr) in [("host2", "c2", "10.99.0.2"), ("host3", "c3", "10.99.0.3")] {
         lab.task(host, &["bind", container, STRANGER, "any", addr]);
@@ -342,9 +310,6 @@ fn asks_for(frame: &[u8], addr: &str) -> bool {
 
 #[test]
 fn a_bridge_does_not_forget_a_container_that_is_silent() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("silent", 1, 1, &[]);
     let mac = lab.mac("c1").to_string();
     // As it is with one that an earlier release attached.

@@ -1,13 +1,12 @@
 //! The whole product in real namespaces, through `weft lab`: routers, containers and a virtual LAN
 //! as on many machines, with nothing in between replaced.
 //!
-//! Every test brings up labs of its own, so tests may run at once and one that fails leaves the others
-//! alone; [`support`] has the guard that takes a lab down whatever happens. What must run *inside* a lab
-//! (to send odd frames, to listen on the LAN) is this very program again, see [`helper`].
+//! Every test brings up labs of its own, so tests may run at once and one that fails leaves the others alone. What must
+//! run *inside* a lab (to send odd frames, to listen on the LAN) is this very program again, see [`helper`].
 //!
 //! Tests of traffic send `WEFT_TEST_VOLUME` times as much, if that is set.
 //!
-//! Root is needed. Where `CI` is set these tests never skip themselves.
+//! Labs need root, so this target is not part of a plain `cargo test`. `cargo xtask test` runs it.
 #![forbid(unsafe_code)]
 // The whole file is a test, which clippy knows of functions with the attribute only.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::print_stdout)]
@@ -15,13 +14,8 @@
 mod abuse;
 mod advice;
 mod alerts;
-mod api_objects;
-mod api_server;
 mod best_path;
 mod breakages;
-mod callers;
-#[path = "../policies/cases.rs"]
-mod cases;
 mod certificates;
 mod clones;
 mod cni;
@@ -36,24 +30,18 @@ mod edge;
 mod fast_datapath;
 mod faults;
 mod firewalls;
-mod flood;
-mod frames;
 mod gateway;
 mod handover;
 mod helper;
 mod hostile;
-mod idle;
 mod joining;
 mod kernels;
 mod kubernetes;
 mod leftovers;
 mod link_layer;
 mod load;
-mod machine;
 mod macs;
-mod member;
 mod merge;
-mod mirror;
 mod missed_hosts;
 mod nat;
 mod networks;
@@ -67,9 +55,7 @@ mod policy_lapses;
 mod policy_model;
 mod policy_spoofing;
 mod pools;
-mod ports;
 mod privacy;
-mod probes;
 mod refusals;
 mod relay;
 mod released_commands;
@@ -81,9 +67,6 @@ mod service_reach;
 mod services;
 mod settings;
 mod state_file;
-mod steady;
-mod support;
-mod tool;
 mod trace;
 mod tracked_flows;
 mod traffic;

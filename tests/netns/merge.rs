@@ -1,13 +1,11 @@
 //! Two networks that gave out addresses apart become one: no address is with two containers that can
 //! both be heard.
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 #[test]
 fn when_networks_meet_an_address_stays_with_one_container_and_the_other_is_told() {
-    if !possible() {
-        return;
-    }
     // c1 and c2 are on host1, c3 and c4 on host2.
     let lab = Lab::bare("merge", 2, 2);
     for (host, same, other) in [("host1", "c1", "c2"), ("host2", "c3", "c4")] {

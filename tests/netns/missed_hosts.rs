@@ -1,7 +1,8 @@
 //! A command that changes the whole network names the hosts on which it has no effect.
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
-use super::upgrade::released;
+use support::lab::{Lab, SOON};
+use support::programs::released;
+use support::{ensure, eventually};
 
 const PASSWORD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
 
@@ -9,7 +10,7 @@ const PASSWORD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
 fn assert_notes(lab: &Lab, command: &str, expected: &str) {
     let outcome = lab.exec("host1", &["sh", "-c", command]);
     assert_eq!(outcome.code, Some(0), "{command}: {outcome:?}");
-    assert!(outcome.said.contains(expected), "{command}: {outcome:?}");
+    assert!(outcome.stderr.contains(expected), "{command}: {outcome:?}");
 }
 
 fn assert_all_changes_note(lab: &Lab, expected: &str) {
@@ -28,9 +29,6 @@ fn assert_all_changes_note(lab: &Lab, expected: &str) {
 
 #[test]
 fn a_host_that_is_down_is_named() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("missed-down", 4, 1);
     for n in 1..=4 {
         let launch = ["env", PASSWORD, "weft", "launch", "--ipalloc-init=consensus=4", "host1"];
@@ -52,20 +50,16 @@ fn a_host_that_is_down_is_named() {
 
     let on_terminal = "echo n | script -qec 'weft revoke host3' /dev/null";
     let declined = lab.exec("host1", &["sh", "-c", on_terminal]);
-    assert!(declined.printed.contains("nothing was changed"), "{declined:?}");
+    assert!(declined.stdout.contains("nothing was changed"), "{declined:?}");
     assert_notes(&lab, "weft revoke host3", "weft: host4 is down: ");
 }
 
 #[test]
+#[ignore = "needs release 0.1"]
 fn a_host_that_is_too_old_is_named() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("missed-old", 2, 1);
     let is_old = |program: &String| lab.ok("host2", &[program, "--version"]).contains(" 0.1.");
-    let Some(old) = released().into_iter().find(is_old) else {
-        return println!("skipped: WEFT_RELEASED does not name release 0.1");
-    };
+    let old = released().into_iter().find(is_old).expect("WEFT_RELEASED does not name release 0.1");
     lab.ok("host1", &["env", PASSWORD, "weft", "launch"]);
     lab.ok("host2", &["env", PASSWORD, &old, "launch", "host1"]);
     lab.ok("host1", &["weft", "attach", "netns:c1"]);

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use support::lab::{Lab, SOON, connections, metrics, reach};
+use support::{ensure, eventually};
 use weft_api::report::{Connection, Reach};
-
-use super::support::{Lab, SOON, connections, ensure, eventually, metrics, possible, reach};
 
 /// A dial that is not answered, an attempt over others, and what lies between.
 const FOUND: Duration = Duration::from_secs(60);
@@ -15,9 +15,6 @@ const ENDS: [(&str, &str); 2] = [("host4", "host5"), ("host5", "host4")];
 
 #[test]
 fn hosts_behind_two_nats_find_a_direct_way_and_fall_back_when_it_is_shut() {
-    if !possible() {
-        return;
-    }
     let lab = behind_nats("punch", "masquerade");
     // At once, over the one that both reach.
     lab.pings("c4", "c5", SOON);
@@ -42,9 +39,6 @@ fn hosts_behind_two_nats_find_a_direct_way_and_fall_back_when_it_is_shut() {
 
 #[test]
 fn where_both_nats_give_each_destination_a_port_of_its_own_frames_stay_relayed() {
-    if !possible() {
-        return;
-    }
     let lab = behind_nats("symmetric", "masquerade fully-random");
     lab.pings("c4", "c5", SOON);
     for (here, there) in ENDS {

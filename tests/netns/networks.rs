@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use super::helper::read_capture;
-use super::support::{Lab, SOON, ensure, eventually, possible, shared_file};
+use support::lab::{Lab, SOON, shared_file};
+use support::tasks::read_capture;
+use support::{ensure, eventually};
 
 /// In one subnet, so that it is not the addresses that keep the two apart.
 const SUBNET: &str = "net:10.50.0.0/16";
@@ -15,9 +16,6 @@ const RED: [(&str, &str); 3] = [("host1", "c2"), ("host2", "c4"), ("host3", "c6"
 
 #[test]
 fn two_networks_with_one_subnet_share_three_hosts_and_nothing_else() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("networks", 3, 2);
     launch(&lab);
     let blue = attach_all(&lab, "blue", &BLUE);

@@ -1,8 +1,8 @@
 //! Commands that change the whole network, when hosts are apart or a disk is full, and commands that only try.
 
 use serde_json::json;
-
-use super::support::{Lab, Outcome, SOON, ensure, eventually, possible, run};
+use support::lab::{Lab, SOON};
+use support::{Outcome, ensure, eventually, run};
 
 /// A policy that selects `role=NAME` and admits nothing, or everything.
 fn policy(name: &str, is_open: bool) -> String {
@@ -20,7 +20,7 @@ fn apply(lab: &Lab, host: &str, manifests: &str, flags: &str) -> Outcome {
 fn both_show(lab: &Lab, command: &[&str], text: &str, is_there: bool) {
     for host in ["host1", "host2"] {
         eventually(&format!("{host}: {text} is {is_there}"), SOON * 2, || {
-            let shown = lab.exec(host, command).printed;
+            let shown = lab.exec(host, command).stdout;
             ensure(shown.contains(text) == is_there, shown)
         });
     }
@@ -30,9 +30,6 @@ const POLICIES: &[&str] = &["weft", "policy", "list"];
 
 #[test]
 fn after_a_partition_no_change_is_lost_in_silence() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("apart", 2, 1, &["--password", "the-password-of-the-lab"]);
     let labelled = ["weft", "attach", "--label=role=db", "netns:c1"];
     lab.ok("host1", &labelled);
@@ -64,9 +61,6 @@ fn after_a_partition_no_change_is_lost_in_silence() {
 
 #[test]
 fn a_command_that_cannot_save_its_change_makes_none() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("unsaved", 2, 1);
     let password = "WEFT_PASSWORD=the-password-of-the-first-day";
     let launch = format!(
@@ -105,9 +99,6 @@ fn a_command_that_cannot_save_its_change_makes_none() {
 
 #[test]
 fn a_dry_run_counts_the_containers_of_all_hosts_and_leaves_no_trace() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("dry-run", 2, 1, &[]);
     lab.ok("host1", &["weft", "attach", "--label=role=web", "netns:c1"]);
     lab.ok("host2", &["weft", "attach", "--label=role=db", "netns:c2"]);

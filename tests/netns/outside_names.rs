@@ -8,8 +8,8 @@ use std::time::Duration;
 use std::{env, process, thread};
 
 use nix::sys::signal::Signal;
-
-use super::support::{Lab, SOON, eventually, possible, signal};
+use support::lab::{Lab, SOON};
+use support::{eventually, signal};
 
 /// The environment variable that makes [`server`] one: where, and the address that answers have, or none.
 const SERVER: &str = "NETNS_DNS_SERVER";
@@ -19,9 +19,6 @@ const SILENT: &[u8] = b"\x06silent";
 
 #[test]
 fn a_container_resolves_what_its_host_resolves() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("outside", 3, 1, &[]);
     let target = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let resolves = |file: &str| {
@@ -41,9 +38,6 @@ fn a_container_resolves_what_its_host_resolves() {
 
 #[test]
 fn a_container_that_asks_for_what_never_comes_leaves_forwarding_to_others() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("greedy", 1, 2, &[]);
     let target = lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let _knows = Server::start(&lab, "host1", &format!("127.0.0.1:53 {target}"));
@@ -61,9 +55,6 @@ fn a_container_that_asks_for_what_never_comes_leaves_forwarding_to_others() {
 
 #[test]
 fn a_name_in_two_networks_leads_to_the_one_that_the_asker_is_on() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("shared", 2, 2, &[]);
     let host = "host2";
     lab.ok(host, &["weft", "dns-add", "--name", "shared", "netns:c3"]);

@@ -3,8 +3,10 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
+
 use super::load::{HOSTS, Load};
-use super::support::{Lab, SOON, ensure, eventually, possible};
 
 const OLD: &str = "WEFT_PASSWORD=the-password-of-the-first-day";
 /// How long a host may take to find its way back with the other password.
@@ -12,9 +14,6 @@ const BACK: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_password_is_rotated_under_traffic() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("rotated", HOSTS, 1);
     for n in 1..=HOSTS {
         lab.ok(&format!("host{n}"), &["env", OLD, "weft", "launch", "host1"]);
@@ -42,9 +41,6 @@ fn a_password_is_rotated_under_traffic() {
 
 #[test]
 fn a_password_is_replaced_under_pings_and_a_host_that_was_away_comes_back() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("rotation", 3, 1);
     lab.ok("host1", &["env", OLD, "weft", "launch"]);
     for host in ["host2", "host3"] {

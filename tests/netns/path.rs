@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+use support::lab::{Lab, SOON, connections, metrics, reach};
+use support::{ensure, eventually};
 use weft_api::report::Reach;
-
-use super::support::{Lab, SOON, connections, ensure, eventually, metrics, possible, reach};
 
 /// How long a path that begins to swallow long packets may keep the containers from each other.
 const FOUND_OUT: Duration = Duration::from_secs(35);
@@ -15,9 +15,6 @@ const HOSTS: [&str; 2] = ["host1", "host2"];
 
 #[test]
 fn a_path_that_swallows_long_packets_carries_all_traffic_again_soon() {
-    if !possible() {
-        return;
-    }
     let lab = narrow_lab("swallow");
     // From the first frame on all goes unsplit, over a path that carries it.
     for host in HOSTS {
@@ -58,9 +55,6 @@ fn a_path_that_swallows_long_packets_carries_all_traffic_again_soon() {
 
 #[test]
 fn over_a_narrow_path_everything_comes_as_it_was_sent() {
-    if !possible() {
-        return;
-    }
     let lab = narrow_lab("narrow");
     swallow(&lab);
     let ping = ["weft", "lab", "ping", "--size", "10000", "c2"];
@@ -77,9 +71,6 @@ fn over_a_narrow_path_everything_comes_as_it_was_sent() {
 
 #[test]
 fn frames_larger_than_the_links_between_the_hosts_pass() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("jumbo", 2, 1, &["--mtu", "9000"]);
     // Each link carries 1500 bytes, of which 1409 are left for a packet.
     for host in HOSTS {
@@ -102,9 +93,6 @@ fn frames_larger_than_the_links_between_the_hosts_pass() {
 
 #[test]
 fn a_path_that_is_cut_under_traffic_is_left_within_seconds() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("left", 3, 1, &[]);
     // First datagrams alone, which the control connection does not see; then everything.
     for what in ["udp dport 6783", "meta length > 0"] {
@@ -136,9 +124,6 @@ E"
 
 #[test]
 fn datagrams_go_back_to_where_they_came_from_though_a_host_has_two_addresses() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("pairs", 2, 1);
     let second = "198.18.0.77";
     lab.ok("host1", &["ip", "address", "add", &format!("{second}/24"), "dev", "eth0"]);

@@ -6,8 +6,8 @@ use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 /// Containers, two on each host, and their roles.
 const ROLES: [(&str, &str, &str); 4] =
@@ -38,9 +38,6 @@ pub(super) fn apply(lab: &Lab, host: &str, spec: &Value) {
 
 #[test]
 fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
-    if !possible() {
-        return;
-    }
     let (lab, addresses) = lab("policy-life");
     let _server = lab.helper("c4", &["ports-serve"]);
     let db = &addresses[3][0];
@@ -58,7 +55,7 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
     lab.pings("c1", "c4", SOON);
     apply(&lab, "host1", &json!({ "podSelector": { "matchLabels": { "role": "db" } } }));
     eventually("the policy holds", SOON, || ensure(lab.ping("c1", "c4").is_err(), "it answers"));
-    let answers = super::support::finish(call, "the call").success();
+    let answers = support::finish(call, "the call").success();
     assert_eq!(1 + answers.lines().count(), 40, "{answers}");
 
     // Who denied it is told, where it was denied.
@@ -66,7 +63,7 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
     assert!(refused.contains(&format!("to  {db} icmp")), "{refused}");
     assert!(refused.contains("denied by ingress of default/p"), "{refused}");
     let tested = lab.exec("host1", &["weft", "policy", "test", "c1", "c4:7001"]);
-    assert!(tested.printed.contains("denied by ingress of default/p"), "{tested:?}");
+    assert!(tested.stdout.contains("denied by ingress of default/p"), "{tested:?}");
     assert_eq!(tested.code, Some(1));
 
     // Its host reaches it, and it finds names; so does one that may send nothing.
@@ -84,7 +81,7 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
     let mute = r#"{ "metadata": { "name": "mute" }, "spec": { "podSelector": { "matchLabels": { "role": "db" } }, "policyTypes": ["Egress"] } }"#;
     lab.ok("host2", &["sh", "-c", &format!("echo '{mute}' | weft policy apply -")]);
     eventually("it says nothing, and finds names", SOON, || {
-        let tried = lab.exec("c4", &["weft", "lab", "ping", "c1"]).printed;
+        let tried = lab.exec("c4", &["weft", "lab", "ping", "c1"]).stdout;
         ensure(tried.contains("0/1 answers, no answer"), tried)
     });
     lab.ok("host2", &["weft", "policy", "remove", "mute"]);
@@ -112,7 +109,7 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
     let pings = pings.stdout(Stdio::piped()).spawn().unwrap();
     let address = format!("{db}/16");
     lab.ok("host2", &["weft", "attach", "--label", "role=db", &address, "netns:c4"]);
-    let pinged = super::support::finish(pings, "the pings").success();
+    let pinged = support::finish(pings, "the pings").success();
     assert!(!pinged.contains("answered"), "{pinged}");
 
     // With the router all goes.
@@ -123,9 +120,6 @@ fn what_is_there_goes_on_and_what_comes_is_shut_from_the_start() {
 
 #[test]
 fn where_rules_cannot_be_what_policies_select_stays_off_the_network() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("policy-nft", 2, 2);
     lab.ok("host1", &["weft", "launch"]);
     // No other program may change a table while its owner runs.
@@ -153,9 +147,6 @@ fn where_rules_cannot_be_what_policies_select_stays_off_the_network() {
 
 #[test]
 fn rules_are_written_once_and_put_back() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("policy-old", 1, 1);
     lab.ok("host1", &["weft", "launch"]);
     let there = || lab.ok("host1", &["nft", "list", "tables"]);
@@ -177,9 +168,6 @@ fn rules_are_written_once_and_put_back() {
 
 #[test]
 fn labels_stay_until_an_attach_replaces_them_and_says_so() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("relabel", 1, 1);
     lab.ok("host1", &["weft", "launch"]);
     let attach = ["weft", "attach", "netns:c1", "--label"];
@@ -209,15 +197,12 @@ fn labels_stay_until_an_attach_replaces_them_and_says_so() {
 
 #[test]
 fn every_host_names_a_second_network_that_goes_round_a_policy() {
-    if !possible() {
-        return;
-    }
     let (lab, _) = lab("policy-bypass");
     let plug = "ip link add side0 type bridge && ip link add side1 type veth peer name eth1 netns c4 && ip link set side1 master side0 && ip -n c4 address add 172.19.0.2/16 dev eth1 && ip -n c4 link set eth1 up";
     lab.ok("host2", &["sh", "-c", plug]);
     let other = "also has 172.19.0.2/16 on side0";
     let says = |host: &str, line: &str| {
-        let printed = lab.exec(host, &["sh", "-c", &format!("{line} 2>&1")]).printed;
+        let printed = lab.exec(host, &["sh", "-c", &format!("{line} 2>&1")]).stdout;
         (printed.contains(other), printed)
     };
     let db = r#"echo '{ "metadata": { "name": "db" }, "spec": { "podSelector": { "matchLabels": { "role": "db" } } } }' | weft policy apply -"#;

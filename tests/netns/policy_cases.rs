@@ -3,9 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use super::cases::{PLACES, Place, cases};
+use support::lab::{Lab, SOON};
+use support::policy_cases::{PLACES, Place, cases};
+use support::{Helper, ensure, eventually};
+
 use super::policies::apply;
-use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
 
 /// Puts a container on the network, with the labels of a place; its addresses of either family.
 fn attach(lab: &Lab, place: &Place) -> Vec<String> {
@@ -72,14 +74,10 @@ fn all_hold(name: &str, more: &[&str]) {
 
 #[test]
 fn each_case_holds_for_sealed_frames_and_within_a_host() {
-    if possible() {
-        all_hold("policies", &[]);
-    }
+    all_hold("policies", &[]);
 }
 
 #[test]
 fn each_case_holds_for_frames_that_the_kernel_carries() {
-    if possible() {
-        all_hold("policies-fast", &["--trusted-subnets", "198.18.0.0/16"]);
-    }
+    all_hold("policies-fast", &["--trusted-subnets", "198.18.0.0/16"]);
 }

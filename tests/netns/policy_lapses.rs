@@ -1,9 +1,10 @@
 //! A policy holds at all times: for flows that are open already, on a host that returns, and over a firewall reload.
 
 use serde_json::{Value, json};
+use support::lab::{Lab, SOON};
+use support::{Helper, ensure, eventually};
 
 use super::policies::apply;
-use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
 
 const RANGE: &str = "--ipalloc-range=10.99.0.0/24";
 const CLIENT: &str = "10.99.0.1";
@@ -58,9 +59,6 @@ impl Stream {
 
 #[test]
 fn a_udp_flow_in_which_both_ends_keep_sending_is_cut_both_ways() {
-    if !possible() {
-        return;
-    }
     let udp = json!([{ "ports": [{ "protocol": "UDP", "port": 7001 }] }]);
     for (role, direction) in [("server", "Ingress"), ("client", "Egress")] {
         let lab = lab("policy-udp");
@@ -75,9 +73,6 @@ fn a_udp_flow_in_which_both_ends_keep_sending_is_cut_both_ways() {
 
 #[test]
 fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
-    if !possible() {
-        return;
-    }
     let lab = lab("policy-return");
     let _server = lab.helper("c2", &["probe", "serve"]);
     // It leaves with a policy that allows all, and then with none.
@@ -88,7 +83,7 @@ fn a_host_that_returns_forwards_nothing_under_its_old_policies() {
         let manifest = json!({ "metadata": { "name": "p" }, "spec": isolate("server", "Ingress", &json!([])) });
         let script = format!("echo '{manifest}' | weft policy apply -");
         let applied = lab.exec("host1", &["sh", "-c", &script]);
-        assert!(applied.said.contains("host2"), "{applied:?}");
+        assert!(applied.stderr.contains("host2"), "{applied:?}");
         let client = lab.helper("c1", &["probe", "knock", SERVER]);
         lab.ok("host2", &["weft", "launch", RANGE, "host1"]);
         lab.pings("c2", CLIENT, SOON);
@@ -108,9 +103,6 @@ fn is_denying(lab: &Lab) {
 
 #[test]
 fn a_firewall_reload_lets_no_denied_client_in() {
-    if !possible() {
-        return;
-    }
     let lab = lab("policy-reload");
     let _server = lab.helper("c2", &["probe", "serve"]);
     apply(&lab, "host2", &isolate("server", "Ingress", &json!([])));
@@ -130,9 +122,6 @@ fn a_firewall_reload_lets_no_denied_client_in() {
 
 #[test]
 fn a_container_reaches_its_own_host_at_every_address_and_no_service_there() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("policy-host", 1, 1);
     let host = "ip addr add 198.19.0.1/24 dev eth0
                 ip link add kube-ipvs0 type bridge; ip addr add 10.96.0.1/32 dev kube-ipvs0

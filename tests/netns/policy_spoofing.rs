@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde_json::json;
+use support::lab::{Lab, SOON};
+use support::tasks::probes::FRAME_MARK;
+use support::{ensure, eventually};
 use weft_wire::MacAddr;
 
 use super::policies::apply;
-use super::probes::FRAME_MARK;
-use super::support::{Lab, SOON, ensure, eventually, possible};
 
 /// The addresses by which a frame says who sends it.
 #[derive(Clone, Copy)]
@@ -72,9 +73,6 @@ const KINDS: [&str; 5] = ["mac", "ipv4", "ipv6", "arp", "advertisement"];
 
 #[test]
 fn a_container_sends_as_itself_and_as_a_router_but_not_as_another() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("spoofing", 2, 3);
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host2", &["weft", "launch", "host1"]);

@@ -1,13 +1,11 @@
 //! Several address pools: given to every router, made while routers run, and passed on by a router
 //! that gives out no addresses.
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 #[test]
 fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("pools", 3, 1);
     let ranges = "--ipalloc-range=10.32.0.0/16,172.30.0.0/24";
     lab.ok("host1", &["weft", "launch", ranges]);
@@ -61,9 +59,6 @@ fn containers_get_addresses_of_the_pool_they_ask_for_on_every_host() {
 
 #[test]
 fn hosts_with_different_default_ranges_warn_unless_that_is_meant() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("differ", 2, 0);
     lab.ok("host1", &["weft", "launch"]);
     let warning = "default range is 10.32.0.0/12 on host1 and 10.48.0.0/12 here";
@@ -71,7 +66,7 @@ fn hosts_with_different_default_ranges_warn_unless_that_is_meant() {
     eventually("the launch warns", SOON, || {
         lab.exec("host2", &["weft", "stop"]);
         let launch = ["weft", "launch", "--ipalloc-range=10.48.0.0/12", "host1"];
-        let said = lab.exec("host2", &launch).said;
+        let said = lab.exec("host2", &launch).stderr;
         ensure(said.contains(warning), said)
     });
     eventually("the other host warns too", SOON, || {
@@ -92,9 +87,6 @@ fn hosts_with_different_default_ranges_warn_unless_that_is_meant() {
 
 #[test]
 fn a_host_that_cannot_reach_its_own_names_counts_itself_once() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("itself", 1, 1);
     let host = lab.ok("host1", &["ip", "-o", "-4", "addr", "show", "dev", "eth0"]);
     let host = host.split_whitespace().nth(3).unwrap();
@@ -108,16 +100,13 @@ fn a_host_that_cannot_reach_its_own_names_counts_itself_once() {
 
 #[test]
 fn a_mistyped_range_is_removed_from_all_hosts() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("mistyped", 2, 1);
     lab.ok("host1", &["weft", "launch"]);
     lab.ok("host2", &["weft", "launch", "host1"]);
     lab.ok("host2", &["ip", "route", "add", "10.66.1.0/24", "dev", "eth0"]);
     let remove = ["weft", "rmrange", "10.66.0.0/16"];
     let unknown = lab.exec("host2", &remove);
-    assert!(unknown.said.contains("weft network ranges"), "{unknown:?}");
+    assert!(unknown.stderr.contains("weft network ranges"), "{unknown:?}");
     lab.ok("host1", &["weft", "attach", "net:10.66.0.0/16", "netns:c1"]);
     let has_it = |host: &str| lab.ok(host, &["weft", "status"]).contains("10.66.0.0/16");
     eventually("host2 knows the range, which is in its way", SOON, || {
@@ -136,12 +125,9 @@ fn a_mistyped_range_is_removed_from_all_hosts() {
 
 #[test]
 fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("inway", 1, 0);
     let warning = "10.32.0.0/12 overlaps the host's route";
-    let said = lab.exec("host1", &["weft", "launch"]).said;
+    let said = lab.exec("host1", &["weft", "launch"]).stderr;
     assert!(!said.contains(warning), "{said}");
     lab.ok("host1", &["ip", "addr", "add", "10.40.0.5/16", "dev", "eth0"]);
     eventually("the status warns", SOON * 4, || {
@@ -151,16 +137,13 @@ fn a_route_into_the_range_is_warned_of_though_it_comes_after_the_launch() {
     // A launch does not wait until the routes are read.
     eventually("a launch warns", SOON, || {
         lab.ok("host1", &["weft", "stop"]);
-        let said = lab.exec("host1", &["weft", "launch"]).said;
+        let said = lab.exec("host1", &["weft", "launch"]).stderr;
         ensure(said.contains(warning), said)
     });
 }
 
 #[test]
 fn after_a_power_cut_the_first_host_back_gives_its_containers_their_addresses_again() {
-    if !possible() {
-        return;
-    }
     let hosts = ["host1", "host2", "host3"];
     let lab = Lab::bare("cut", 3, 1);
     for host in hosts {

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::helper::{read_capture, udp_payload};
-use super::support::{Lab, SOON, possible, shared_file};
+use support::lab::{Lab, SOON, shared_file};
+use support::tasks::{read_capture, udp_payload};
 
 /// Long enough not to come up by chance, and not a word of the program.
 const PAYLOAD: &str = "PAYLOAD-that-nobody-on-the-way-may-read";
@@ -12,9 +12,6 @@ const NICKNAME: &str = "nickname-whose-name-is-nobodys-business";
 
 #[test]
 fn nothing_but_sealed_bytes_crosses_the_lan() {
-    if !possible() {
-        return;
-    }
     // Without a password too: who may join is then not checked, but all is sealed.
     for launch in [&[][..], &["--password", "a-password-for-the-lan"]] {
         let lab = Lab::bare("capture", 2, 1);
@@ -70,9 +67,6 @@ fn nothing_shows(capture: &[u8]) {
 
 #[test]
 fn a_password_that_every_user_can_read_is_warned_of() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("readable", 1, 0);
     let secret = "one-password-that-nobody-guesses";
     for (file, text, launch) in [

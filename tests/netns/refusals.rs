@@ -1,17 +1,14 @@
 //! Peers that do not belong together: refused, with the reason at both ends, and nobody else is harmed.
 
+use support::lab::{Lab, SOON, connections};
+use support::{ensure, eventually};
 use weft_api::report::{ConnectionState, Encryption};
-
-use super::support::{Lab, SOON, connections, ensure, eventually, possible};
 
 const RIGHT: &str = "WEFT_PASSWORD=a-password-of-the-right-kind";
 const WRONG: &str = "WEFT_PASSWORD=a-password-of-the-wrong-kind";
 
 #[test]
 fn a_peer_that_does_not_belong_is_refused_and_both_ends_say_why() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("refuse", 3, 1);
     lab.ok("host1", &["env", RIGHT, "weft", "launch"]);
     lab.ok("host2", &["env", RIGHT, "weft", "launch", "host1"]);
@@ -74,9 +71,6 @@ fn established(lab: &Lab, nickname: &str) -> Result<(), String> {
 
 #[test]
 fn a_password_is_not_to_be_seen_in_the_list_of_processes() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("hidden", 1, 0);
     // The one who types it shows it while that command runs; what stays must not.
     lab.ok("host1", &["weft", "launch", "--password", "seen-by-everybody"]);

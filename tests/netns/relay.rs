@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
+use support::lab::{Lab, SOON, reach};
+use support::{ensure, eventually, run};
 use weft_api::report::Reach;
-
-use super::support::{Lab, SOON, ensure, eventually, possible, reach, run};
 
 /// How long a peer may take to find that a wire is dead, or that it carries again.
 const NOTICED: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_ends_of_a_line_reach_each_other_through_the_middle_and_directly_once_they_can() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("line", 3, 1);
     run(&mut lab.lab("cut", &["host1", "host3"])).success();
     for (host, peers) in [("host1", &[][..]), ("host2", &["host1"]), ("host3", &["host2"])] {
@@ -48,9 +45,6 @@ fn the_ends_of_a_line_reach_each_other_through_the_middle_and_directly_once_they
 
 #[test]
 fn a_wire_that_breaks_under_traffic_is_gone_round() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("break", 3, 1, &[]);
     run(&mut lab.lab("cut", &["host1", "host2"])).success();
     lab.pings("c1", "c2", NOTICED);
@@ -68,6 +62,6 @@ fn goes(lab: &Lab, here: &str, there: &str, how: &str, wanted: impl Fn(Option<Re
 
 /// Frames the middle has passed on.
 fn relayed(lab: &Lab) -> u64 {
-    let metrics = super::support::metrics(lab, "host2");
+    let metrics = support::lab::metrics(lab, "host2");
     metrics["weft_frames_relayed_total"]
 }

@@ -4,10 +4,11 @@
 //! checked against them, and their output is compared.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::env;
 use std::process::Command;
 
-use super::support::{Lab, Outcome, SOON, WEFT, ensure, eventually, possible, run};
+use support::lab::{Lab, SOON};
+use support::programs::{built, released};
+use support::{Outcome, ensure, eventually, run};
 
 const LIST: &str = include_str!("released_commands.txt");
 
@@ -20,11 +21,6 @@ fn listed() -> Surface {
         (command.to_owned(), flags.split_whitespace().map(str::to_owned).collect())
     };
     LIST.lines().map(command).collect()
-}
-
-fn released() -> Vec<String> {
-    let programs = env::var("WEFT_RELEASED").unwrap_or_default();
-    programs.split_terminator(':').map(str::to_owned).collect()
 }
 
 /// Runs `weft COMMAND [FLAG] --help`, which parses all before it and does nothing.
@@ -82,10 +78,12 @@ fn case_of(command: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs a release"]
 fn the_list_has_all_that_the_released_programs_take() {
+    assert!(!released().is_empty(), "WEFT_RELEASED names no release");
     let (mut found, listed) = (Surface::new(), listed());
     for program in released() {
-        let completion = run(Command::new(&program).args(["completion", "bash"])).printed;
+        let completion = run(Command::new(&program).args(["completion", "bash"])).stdout;
         explore(&program, &completion, "weft", &mut found);
     }
     found.retain(|command, flags| !listed.get(command).is_some_and(|all| all.is_superset(flags)));
@@ -99,14 +97,14 @@ fn every_released_command_takes_its_flags_and_variables() {
     let listed = listed();
     assert!(listed.len() > 60, "the list is not what this test reads");
     for (command, flags) in listed {
-        let described = flags_in(&help(WEFT, &command, None).success());
+        let described = flags_in(&help(built(), &command, None).success());
         for flag in &flags {
             if flag.contains('=') {
                 assert!(described.contains(flag), "{command}: {flag}");
                 continue;
             }
-            let outcome = help(WEFT, &command, Some(flag));
-            let is_taken = outcome.code != Some(2) || outcome.said.contains("a value is required");
+            let outcome = help(built(), &command, Some(flag));
+            let is_taken = outcome.code != Some(2) || outcome.stderr.contains("a value is required");
             assert!(is_taken, "{command} {flag}: {outcome:?}");
         }
     }
@@ -114,9 +112,6 @@ fn every_released_command_takes_its_flags_and_variables() {
 
 #[test]
 fn released_spellings_act_and_print_as_they_did() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("spellings", 2, 1, &[]);
     let typed = |program: &str, line: &str| lab.exec("host1", &["sh", "-c", &format!("{program} {line}")]);
     for (line, code) in [
@@ -168,7 +163,7 @@ fn released_spellings_act_and_print_as_they_did() {
         "check",
     ];
     // Times differ from one run to the next.
-    let form = |outcome: &Outcome| (outcome.code, outcome.printed.replace(|c: char| c.is_ascii_digit(), ""));
+    let form = |outcome: &Outcome| (outcome.code, outcome.stdout.replace(|c: char| c.is_ascii_digit(), ""));
     // The first release printed less than the last.
     let last = released().into_iter().find(|program| help(program, "weft service", None).code == Some(0));
     for line in readers {

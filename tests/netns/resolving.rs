@@ -2,10 +2,10 @@
 
 use std::fs;
 
+use support::lab::{Lab, SOON, shared_file};
+use support::tasks::read_capture;
+use support::{ensure, eventually};
 use weft_wire::MacAddr;
-
-use super::helper::read_capture;
-use super::support::{Lab, SOON, ensure, eventually, possible, shared_file};
 
 /// Asks for the address of c2.weft.local, by bash alone, and prints the reply's code and how many answers it has.
 const ASK: &str = r#"
@@ -40,9 +40,6 @@ fn mac(lab: &Lab, place: &str) -> String {
 
 #[test]
 fn names_resolve_on_a_host_that_lets_nothing_in() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("deaf", 2, 1, &[]);
     // What is needed from other hosts is all that passes, ARP is answered to nobody, and all addresses of the
     // bridge are gone.
@@ -65,9 +62,6 @@ fn names_resolve_on_a_host_that_lets_nothing_in() {
 
 #[test]
 fn names_resolve_on_a_host_that_translates_what_leaves_its_containers() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("translates", 2, 1, &[]);
     lab.ok("host1", &["weft", "expose"]);
     ask(&lab, "c1").unwrap();
@@ -83,9 +77,6 @@ fn names_resolve_on_a_host_that_translates_what_leaves_its_containers() {
 
 #[test]
 fn a_dns_server_of_the_host_and_weft_are_there_together_whichever_comes_first() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("twice", 2, 1);
     let first = lab.helper("host1", &["udp-echo", "0.0.0.0:53"]);
     lab.ok("host1", &["weft", "launch"]);
@@ -103,9 +94,6 @@ fn a_dns_server_of_the_host_and_weft_are_there_together_whichever_comes_first() 
 
 #[test]
 fn the_resolver_is_reached_again_whatever_happens_to_its_links() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("cut", 2, 1, &[]);
     ask(&lab, "c1").unwrap();
     let before = mac(&lab, "c1");
@@ -139,9 +127,6 @@ fn the_resolver_is_reached_again_whatever_happens_to_its_links() {
 
 #[test]
 fn containers_on_another_bridge_of_the_host_ask_there_too() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("beside", 2, 1, &[]);
     // As on Docker's own bridge: c3 is a container that weft knows nothing of.
     sh(
@@ -172,9 +157,6 @@ fn containers_on_another_bridge_of_the_host_ask_there_too() {
 
 #[test]
 fn neighbours_are_served_only_where_the_host_forwards_what_they_send() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("strangers", 2, 0);
     sh(&lab, "host1", "weft launch; weft dns-add 10.32.9.9 --name c2");
     sh(&lab, "host2", "ip route add 169.254.67.83 via 198.18.0.1");
@@ -187,9 +169,6 @@ fn neighbours_are_served_only_where_the_host_forwards_what_they_send() {
 
 #[test]
 fn no_frame_of_the_resolver_leaves_its_host() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("discreet", 2, 1, &[]);
     let folder = tempfile::tempdir().unwrap();
     let (path, text) = shared_file(&folder, "frames");
@@ -218,9 +197,6 @@ fn no_frame_of_the_resolver_leaves_its_host() {
 
 #[test]
 fn an_address_that_somebody_chose_is_served_as_ever() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("chosen", 2, 1);
     let launch = ["weft", "launch", "--dns-listen-address"];
     // The host's own address, so that its neighbours may ask.
@@ -244,9 +220,6 @@ fn an_address_that_somebody_chose_is_served_as_ever() {
 
 #[test]
 fn names_resolve_where_weave_nets_containers_ask_behind_a_firewall() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("moved", 1, 1);
     sh(
         &lab,
@@ -267,7 +240,7 @@ fn names_resolve_where_weave_nets_containers_ask_behind_a_firewall() {
     let ask = ["ip", "netns", "exec", "d1", "bash", "-c", &script];
     eventually("the container has an answer", SOON, || {
         let outcome = lab.exec("host1", &ask);
-        ensure(outcome.printed.contains(ANSWERED), format!("{outcome:?}"))
+        ensure(outcome.stdout.contains(ANSWERED), format!("{outcome:?}"))
     });
     ask_at(&lab, "host1", "172.17.0.1/53").unwrap();
     // Another server may have the address afterwards.

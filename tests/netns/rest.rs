@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use super::support::{Lab, possible};
+use support::lab::Lab;
 
 /// Clock ticks of `/proc/PID/stat` per second: the same on all Linux machines we know (USER_HZ).
 const TICKS: u64 = 100;
@@ -13,9 +13,6 @@ const WATCHED: Duration = Duration::from_secs(10);
 
 #[test]
 fn a_router_at_rest_takes_little_time_and_memory() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("rest", 3, 1, &["--password", "a-password-for-the-lan"]);
     let hosts = ["host1", "host2", "host3"];
     let routers = hosts.map(|host| (host, lab.router(host)));

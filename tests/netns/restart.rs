@@ -3,16 +3,14 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::support::{Lab, SOON, connections, ensure, eventually, possible};
+use support::lab::{Lab, SOON, connections};
+use support::{ensure, eventually};
 
 /// How long it may take from the relaunch of a router to pings by name, all ways.
 const BACK_WITHIN: Duration = Duration::from_secs(5);
 
 #[test]
 fn containers_of_a_host_keep_talking_while_its_router_is_dead_and_all_is_back_after_relaunch() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("crash", 3, 2, &[]);
     let addresses = lab.ok("host2", &["weft", "ps"]);
     let names = lab.ok("host1", &["weft", "status", "dns"]);
@@ -45,9 +43,6 @@ fn containers_of_a_host_keep_talking_while_its_router_is_dead_and_all_is_back_af
 
 #[test]
 fn a_router_is_launched_once_and_resumes_unless_told_otherwise() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("resume", 2, 1, &[]);
     let said = lab.exec("host2", &["weft", "launch"]).failure(3);
     assert_eq!(said.trim().lines().count(), 1, "{said}");
@@ -72,13 +67,10 @@ fn a_router_is_launched_once_and_resumes_unless_told_otherwise() {
 
 #[test]
 fn a_launch_names_what_the_last_one_had() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("forgetful", 1, 0);
     let range = ["--ipalloc-range", "10.40.0.0/16"];
     let launch = |more: &[&str]| {
-        let said = lab.exec("host1", &[&["weft", "launch"], more].concat()).said;
+        let said = lab.exec("host1", &[&["weft", "launch"], more].concat()).stderr;
         lab.ok("host1", &["weft", "stop"]);
         said
     };
@@ -91,9 +83,6 @@ fn a_launch_names_what_the_last_one_had() {
 
 #[test]
 fn a_router_is_launched_while_the_kernel_takes_back_what_a_killed_one_held() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("busy", 2, 1, &[]);
     lab.crash("host2");
     // The lock is the first of it; somebody else keeps it for a moment here, as an ending process may.
@@ -110,9 +99,6 @@ fn a_router_is_launched_while_the_kernel_takes_back_what_a_killed_one_held() {
 
 #[test]
 fn containers_follow_to_a_bridge_of_another_name() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("renamed", 2, 1, &[]);
     lab.ok("host2", &["weft", "stop"]);
     let names = ["--bridge", "other", "--tap", "other-tap"];
@@ -122,9 +108,6 @@ fn containers_follow_to_a_bridge_of_another_name() {
 
 #[test]
 fn names_of_a_host_whose_router_restarts_within_seconds_are_known_all_the_while() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("blink", 3, 1, &[]);
     let known = |lab: &Lab| lab.ok("host1", &["weft", "dns-lookup", "c2"]);
     let address = known(&lab);
@@ -150,16 +133,13 @@ fn names_of_a_host_whose_router_restarts_within_seconds_are_known_all_the_while(
     let launched = Instant::now();
     eventually("the name is back", SOON, || {
         let found = lab.exec("host1", &["weft", "dns-lookup", "c2"]);
-        ensure(found.printed == address, format!("{found:?}"))
+        ensure(found.stdout == address, format!("{found:?}"))
     });
     println!("names were back after {:?}", launched.elapsed());
 }
 
 #[test]
 fn every_process_is_called_weft_however_it_was_started() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("names", 1, 0);
     // All processes of the host that run this program, the lab's own included.
     let list = r#"for process in /proc/[0-9]*; do

@@ -3,7 +3,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use super::support::{Lab, Outcome, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{Outcome, ensure, eventually};
 
 const OLD: &str = "WEFT_PASSWORD=the-password-that-everybody-knows";
 /// How long a host may take to find its way back.
@@ -11,9 +12,6 @@ const BACK: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("revocation", 4, 1);
     lab.ok("host1", &["env", OLD, "weft", "launch"]);
     for host in ["host2", "host3", "host4"] {
@@ -34,11 +32,11 @@ fn a_revoked_host_stays_out_under_any_name_and_the_others_lose_no_ping() {
     assert!(nobody.failure(4).contains("no peer is called"));
     let mistyped = lab.exec("host1", &["weft", "revoke", "02:00:00:00:00:99"]);
     assert!(mistyped.failure(4).contains("nobody was shut out"));
-    let Outcome { code, printed, said } = lab.exec("host1", &["weft", "revoke", "host4"]);
-    assert_eq!(code, Some(0), "{said}");
-    let new = printed.trim().to_owned();
-    assert_eq!(new.len(), 26, "{printed}");
-    assert!(said.contains("the 3 hosts that stay have the new password"), "{said}");
+    let Outcome { code, stdout, stderr } = lab.exec("host1", &["weft", "revoke", "host4"]);
+    assert_eq!(code, Some(0), "{stderr}");
+    let new = stdout.trim().to_owned();
+    assert_eq!(new.len(), 26, "{stdout}");
+    assert!(stderr.contains("the 3 hosts that stay have the new password"), "{stderr}");
     // The command waits for what its own host knows.
     eventually("host2 knows that all have the new one alone", SOON, || {
         let listed = lab.ok("host2", &["weft", "password", "list"]);
@@ -139,9 +137,6 @@ fn is_untouched(lab: &Lab, hosts: &[&str], policies: &[&str]) {
 
 #[test]
 fn hosts_that_were_down_bring_back_their_own_changes_and_none_of_the_revoked_host() {
-    if !possible() {
-        return;
-    }
     let lab = network("missed", 5);
     let away = ["host4", "host5"];
     for host in away {
@@ -216,15 +211,12 @@ fn hosts_that_were_down_bring_back_their_own_changes_and_none_of_the_revoked_hos
 
 #[test]
 fn a_host_that_hears_late_of_a_revocation_passes_nothing_on_and_the_password_is_printed() {
-    if !possible() {
-        return;
-    }
     let lab = network("late", 3);
     let lose = "add table inet late; add chain inet late in { type filter hook input priority 0; }; \
                 add rule inet late in ip saddr 198.18.0.1 meta l4proto tcp drop";
     lab.ok("host2", &["nft", lose]);
     let revoke = ["timeout", "-s", "KILL", "2", "weft", "revoke", "host3"];
-    assert_eq!(lab.exec("host1", &revoke).printed.trim().len(), 26);
+    assert_eq!(lab.exec("host1", &revoke).stdout.trim().len(), 26);
     tamper(&lab);
     has_policies(&lab, "host2", &["foreign"]);
     apply(&lab, "host2", "own");
@@ -234,9 +226,6 @@ fn a_host_that_hears_late_of_a_revocation_passes_nothing_on_and_the_password_is_
 
 #[test]
 fn no_change_is_lost_when_all_hosts_are_launched_with_a_new_password() {
-    if !possible() {
-        return;
-    }
     let lab = network("relaunched", 3);
     lab.ok("host1", &["weft", "stop"]);
     apply(&lab, "host2", "late");

@@ -3,9 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
+
 use super::gateway::{lab, outcome, wires};
 use super::services::{attach, calls, come_to};
-use super::support::{Lab, SOON, ensure, eventually, possible};
 
 const FLOATING: &str = "198.18.0.77";
 /// What the manual states for a host that has lost its power, with as much again for a busy machine.
@@ -33,9 +35,6 @@ fn ingress(lab: &Lab, host: &str) -> String {
 
 #[test]
 fn published_ports_are_the_only_way_in_and_policies_apply() {
-    if !possible() {
-        return;
-    }
     let (lab, _world) = lab("publish", &[]);
     let backend = attach(&lab, "host1", "c1", &["app=web"]);
     let _server = lab.helper("c1", &["service-serve"]);
@@ -74,7 +73,7 @@ fn published_ports_are_the_only_way_in_and_policies_apply() {
     ] {
         let refused =
             lab.exec("host1", &["sh", "-c", &format!("weft service add other --port 80 --label a=b {words}")]);
-        assert!(refused.code != Some(0) && refused.said.contains(said), "{refused:?}");
+        assert!(refused.code != Some(0) && refused.stderr.contains(said), "{refused:?}");
     }
     sh(&lab, "host3", "weft service remove web");
     eventually("nothing is left", SOON, || {
@@ -86,9 +85,6 @@ fn published_ports_are_the_only_way_in_and_policies_apply() {
 /// The host has both the floating address and one of two backends.
 #[test]
 fn new_connections_succeed_again_soon_after_a_host_loses_its_power() {
-    if !possible() {
-        return;
-    }
     let (lab, _world) = lab("publish-power", &[]);
     for (host, container, label) in
         [("host1", "c1", "app=web"), ("host2", "c2", "app=web"), ("host3", "c3", "app=client")]
@@ -128,9 +124,6 @@ fn new_connections_succeed_again_soon_after_a_host_loses_its_power() {
 
 #[test]
 fn labels_make_a_service_which_goes_with_its_last_container() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("declared", 3, 1, &[]);
     let labels = ["weft.service=web", "weft.service.ports=80:8080,53/udp"];
     let client = attach(&lab, "host3", "c3", &[]);
@@ -147,21 +140,21 @@ fn labels_make_a_service_which_goes_with_its_last_container() {
     });
     let _servers = ["c1", "c2"].map(|container| lab.helper(container, &["service-serve"]));
     lists(&lab, "host3", "80:8080/tcp 53/udp  weft.service=web  2 containers  declared");
-    let lookup = |host| lab.exec(host, &["weft", "dns-lookup", "web"]).printed;
+    let lookup = |host| lab.exec(host, &["weft", "dns-lookup", "web"]).stdout;
     let address = eventually("all hosts agree", SOON, || {
         let all = ["host1", "host2", "host3"].map(lookup);
         ensure(all.iter().all(|one| *one == all[0]), format!("{all:?}")).map(|()| all[0].clone())
     });
     let (web, by) = (format!("{}:80", address.trim()), |server: &str| format!("{server} {client}"));
     come_to(&lab, "both serve", "c3", &web, &[by(&one), by(&other)]);
-    assert!(lab.exec("host3", &["weft", "service", "remove", "web"]).said.contains("is declared by the labels"));
+    assert!(lab.exec("host3", &["weft", "service", "remove", "web"]).stderr.contains("is declared by the labels"));
 
     // No wait: the command returns when all hosts have followed.
     sh(&lab, "host1", "weft service drain c1");
     assert_eq!(calls(&lab, "c3", &web, 30), [by(&other)].into());
     sh(&lab, "host1", "weft service undrain netns:c1");
     assert_eq!(calls(&lab, "c3", &web, 40), [by(&one), by(&other)].into());
-    assert!(lab.exec("host1", &["weft", "service", "drain", "c2"]).said.contains("is not attached on this host"));
+    assert!(lab.exec("host1", &["weft", "service", "drain", "c2"]).stderr.contains("is not attached on this host"));
 
     sh(&lab, "host2", "weft detach netns:c2");
     come_to(&lab, "one is left", "c3", &web, &[by(&one)]);
@@ -185,9 +178,6 @@ fn labels_make_a_service_which_goes_with_its_last_container() {
 
 #[test]
 fn whoever_reaches_a_backend_reaches_its_service() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("service-reach", 2, 2);
     sh(&lab, "host1", "weft launch");
     sh(&lab, "host2", "weft launch host1");
@@ -212,9 +202,6 @@ fn whoever_reaches_a_backend_reaches_its_service() {
 
 #[test]
 fn a_backend_that_closes_its_port_before_it_is_drained_costs_no_connection() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("service-retry", 2, 2, &[]);
     let client = attach(&lab, "host1", "c1", &[]);
     let [leaving, staying] = ["c3", "c4"].map(|c| attach(&lab, "host2", c, &["app=web"]));

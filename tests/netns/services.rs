@@ -1,117 +1,11 @@
 //! Services: one name and one address for several containers, on every host.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::sync::atomic::Ordering;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::net::IpAddr;
+use std::time::Instant;
 
-use super::helper::{report, told_to_end};
-use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
-
-/// Where the containers listen, TCP and UDP.
-const TARGET: u16 = 8080;
-/// Far more than an answer or a refusal takes, and less than a connection to nobody.
-const AT_ONCE: Duration = Duration::from_millis(900);
-/// A rest between two packets.
-const REST: Duration = Duration::from_millis(50);
-
-/// Tells whoever connects as whom it is seen, and by whom, until its process ends. Then it sends back what it gets. By UDP it
-/// tells which network namespace it is in.
-pub(crate) fn serve() {
-    let any = (Ipv6Addr::UNSPECIFIED, TARGET);
-    let (listener, socket) = (TcpListener::bind(any).unwrap(), UdpSocket::bind(any).unwrap());
-    thread::spawn(move || {
-        for stream in listener.incoming() {
-            let stream = stream.unwrap();
-            thread::spawn(move || attend(stream));
-        }
-    });
-    thread::spawn(move || {
-        let own = fs::read_link("/proc/self/ns/net").unwrap();
-        while let Ok((_, from)) = socket.recv_from(&mut [0; 16]) {
-            let _ = socket.send_to(own.as_os_str().as_encoded_bytes(), from);
-        }
-    });
-    report("ready");
-    let _ = std::io::stdin().read(&mut [0]);
-}
-
-fn attend(mut stream: TcpStream) {
-    let ip = |addr: SocketAddr| addr.ip().to_canonical();
-    let [client, own] = [stream.peer_addr(), stream.local_addr()];
-    let line = format!("{} {}", ip(own.unwrap()), ip(client.unwrap()));
-    let _ = stream.write_all(line.as_bytes());
-    let mut byte = [0];
-    while stream.read_exact(&mut byte).is_ok() {
-        let _ = stream.write_all(&byte);
-    }
-}
-
-pub(super) fn connect(to: SocketAddr) -> std::io::Result<(TcpStream, String)> {
-    let mut stream = TcpStream::connect_timeout(&to, AT_ONCE * 2)?;
-    stream.set_read_timeout(Some(AT_ONCE * 2))?;
-    let mut line = [0; 100];
-    let length = stream.read(&mut line)?;
-    Ok((stream, String::from_utf8_lossy(&line[..length]).into_owned()))
-}
-
-/// Connects to such a server so many times, and tells what came of it: `SERVER CLIENT`, `refused`, or what else.
-pub(crate) fn call(to: &str, count: usize) {
-    report("ready");
-    let to: SocketAddr = to.parse().unwrap();
-    for _ in 0..count {
-        let begin = Instant::now();
-        let said = connect(to);
-        let took = begin.elapsed();
-        match said {
-            Ok((_, said)) => report(&said),
-            Err(error) if error.kind() == ErrorKind::ConnectionRefused && took < AT_ONCE => {
-                report("refused");
-            }
-            Err(error) => report(&format!("after {took:?}: {error}")),
-        }
-    }
-}
-
-/// Tells by whom it is served, and keeps the connection busy until it is told to end; tells what broke it.
-pub(crate) fn stay(to: &str) {
-    let (mut stream, said) = connect(to.parse().unwrap()).unwrap();
-    report("ready");
-    report(&said);
-    let end = told_to_end();
-    while !end.load(Ordering::Relaxed) {
-        let echo = stream.write_all(b"?").and_then(|()| stream.read_exact(&mut [0]));
-        if let Err(error) = echo {
-            return report(&error.to_string());
-        }
-        thread::sleep(REST);
-    }
-}
-
-/// Asks by UDP, always from one port, until it is told to end; tells each server that answers when it is another one.
-pub(crate) fn ask(to: &str) {
-    let to: SocketAddr = to.parse().unwrap();
-    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
-    socket.connect(to).unwrap();
-    socket.set_read_timeout(Some(REST)).unwrap();
-    report("ready");
-    let (end, mut last) = (told_to_end(), String::new());
-    while !end.load(Ordering::Relaxed) {
-        let mut answer = [0; 100];
-        let _ = socket.send(b"?");
-        if let Ok(length) = socket.recv(&mut answer) {
-            let answer = String::from_utf8_lossy(&answer[..length]).into_owned();
-            if answer != last {
-                report(&answer);
-                last = answer;
-            }
-            thread::sleep(REST);
-        }
-    }
-}
+use support::lab::{Lab, SOON};
+use support::{Helper, ensure, eventually};
 
 /// What became of so many connections from a place.
 pub(crate) fn calls(lab: &Lab, from: &str, to: &str, count: usize) -> BTreeSet<String> {
@@ -154,9 +48,6 @@ pub(crate) fn attach(lab: &Lab, host: &str, container: &str, labels: &[&str]) ->
 
 #[test]
 fn connections_are_spread_over_the_containers_that_are_there() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("service", 2, 2, &[]);
     let client = attach(&lab, "host1", "c1", &["app=client"]);
     let near = attach(&lab, "host1", "c2", &["app=web"]);
@@ -169,7 +60,7 @@ fn connections_are_spread_over_the_containers_that_are_there() {
     let looked_up = ["weft", "dns-lookup", "web"];
     let address = eventually("its name is known on the other host", SOON, || {
         let found = lab.exec("host1", &looked_up);
-        ensure(found.code == Some(0), &found.said).map(|()| found.printed.trim().to_owned())
+        ensure(found.code == Some(0), &found.stderr).map(|()| found.stdout.trim().to_owned())
     });
     let web = format!("{address}:80");
     let by = |server: &str, client: &str| format!("{server} {client}");
@@ -190,7 +81,7 @@ fn connections_are_spread_over_the_containers_that_are_there() {
     lab.ok("host1", &["weft", "service", "remove", "web"]);
     eventually("its name is gone", SOON, || {
         let found = lab.exec("host2", &looked_up);
-        ensure(found.code != Some(0), found.printed)
+        ensure(found.code != Some(0), found.stdout)
     });
     eventually("its rules are gone", SOON, || {
         let left = lab.ok("c1", &["nft", "list", "ruleset"]);
@@ -200,9 +91,6 @@ fn connections_are_spread_over_the_containers_that_are_there() {
 
 #[test]
 fn what_is_open_goes_on_and_what_is_broken_is_mended() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("service-life", 2, 2, &[]);
     let client = attach(&lab, "host1", "c1", &[]);
     let [one, other] = ["c3", "c4"].map(|c| attach(&lab, "host2", c, &["app=web"]));
@@ -253,6 +141,6 @@ fn what_is_open_goes_on_and_what_is_broken_is_mended() {
         (&["a", "--port=80"], "--label"),
     ] {
         let refused = lab.exec("host1", &[&["weft", "service", "add"], words].concat());
-        assert!(refused.code != Some(0) && refused.said.contains(said), "{refused:?}");
+        assert!(refused.code != Some(0) && refused.stderr.contains(said), "{refused:?}");
     }
 }

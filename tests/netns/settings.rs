@@ -1,16 +1,13 @@
 //! Settings from the configuration file, at the start and when the file is read again, and by `weft set`.
 
+use support::lab::{Lab, SOON, connections};
+use support::{Outcome, ensure, eventually};
 use weft_api::report::Overlay;
-
-use super::support::{Lab, Outcome, SOON, connections, ensure, eventually, possible};
 
 const FILE: &str = "/run/weft.toml";
 
 #[test]
 fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("set", 2, 0);
     let trusted = "--trusted-subnets=198.18.0.0/24";
     lab.ok("host1", &["weft", "launch", trusted]);
@@ -57,9 +54,6 @@ fn set_changes_one_setting_of_the_running_router_or_says_why_not() {
 
 #[test]
 fn a_file_has_settings_and_what_changes_in_it_is_taken_over() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("settings", 2, 0);
     let write = |text: &str| {
         let line = format!("printf '{text}' > {FILE}");
@@ -127,9 +121,6 @@ fn passwords(lab: &Lab) -> String {
 
 #[test]
 fn a_file_of_variables_gives_the_password_or_a_refusal_with_the_line() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("variables", 1, 0);
     for (text, line) in [
         (r"\nWEFT_PASSWD=hunter2-hunter2", 2),
@@ -144,8 +135,8 @@ fn a_file_of_variables_gives_the_password_or_a_refusal_with_the_line() {
         let outcome = launch_with_variables(&lab, text);
         let place = format!("weft: error: /run/variables:{line}: ");
         assert_ne!(outcome.code, Some(0), "{text}");
-        assert!(outcome.said.contains(&place), "{text}: {outcome:?}");
-        assert!(!outcome.said.contains("hunter2"), "{text}: {outcome:?}");
+        assert!(outcome.stderr.contains(&place), "{text}: {outcome:?}");
+        assert!(!outcome.stderr.contains("hunter2"), "{text}: {outcome:?}");
     }
 
     lab.ok("host1", &["weft", "launch", "--password=hunter2-hunter2"]);
@@ -162,9 +153,6 @@ fn a_file_of_variables_gives_the_password_or_a_refusal_with_the_line() {
 
 #[test]
 fn a_host_whose_backslash_was_dropped_keeps_its_password_and_is_warned() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("backslash", 1, 0);
     let text = r"WEFT_PASSWORD=hunter2\\-hunter2";
     lab.ok("host1", &["weft", "launch", "--password=hunter2-hunter2"]);
@@ -178,6 +166,6 @@ fn a_host_whose_backslash_was_dropped_keeps_its_password_and_is_warned() {
         launch_with_variables(&lab, text).success();
         assert_eq!(passwords(&lab), expected);
     }
-    let warnings = lab.exec("host1", &["weft", "check", "--local"]).printed;
+    let warnings = lab.exec("host1", &["weft", "check", "--local"]).stdout;
     assert!(warnings.contains("/run/variables:1: a backslash"), "{warnings}");
 }

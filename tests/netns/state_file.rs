@@ -1,14 +1,12 @@
 //! The state file is read and mended as `docs/state.md` says.
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 const STATE: &str = "/var/lib/weft/state.json";
 
 #[test]
 fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("state", 2, 1, &["--password", "open sesame"]);
     let edit = |editor: &str, answers: &str| {
         let editor = format!("EDITOR={editor}");
@@ -39,14 +37,14 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
         ),
     ] {
         let outcome = edit(editor, answers);
-        assert!(outcome.said.contains(says), "{outcome:?}");
+        assert!(outcome.stderr.contains(says), "{outcome:?}");
         assert_eq!(file(), before);
     }
 
     // Somebody corrects what they did wrong at first.
     let editor = "sed -i -e s/c1.weft.local./web/ -e t -e s/\\\"web\\\"/\\\"web.weft.local.\\\"/";
     let said = edit(editor, "y\\n");
-    assert!(said.said.contains("\"web\" is not a fully qualified name"), "{said:?}");
+    assert!(said.stderr.contains("\"web\" is not a fully qualified name"), "{said:?}");
     let said = said.success();
     assert_eq!(said, "");
     assert!(file().contains("\"saved\": \"57524e47"), "the release before cannot read it");
@@ -57,7 +55,7 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
     for host in ["host1", "host2"] {
         eventually("the other name is known", SOON, || {
             let found = lab.exec(host, &["weft", "dns-lookup", "web"]);
-            ensure(found.printed.trim() == address, format!("{found:?}"))
+            ensure(found.stdout.trim() == address, format!("{found:?}"))
         });
     }
     lab.pings("c2", address, SOON);
@@ -65,9 +63,6 @@ fn the_state_file_is_readable_and_can_be_mended_with_an_editor() {
 
 #[test]
 fn a_damaged_state_file_is_mended_as_the_message_says() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("mend", 1, 1, &[]);
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["sed", "-i", "s/\"targets\"/targets/", STATE]);
@@ -81,9 +76,6 @@ fn a_damaged_state_file_is_mended_as_the_message_says() {
 
 #[test]
 fn running_containers_are_known_whatever_state_the_router_starts_from() {
-    if !possible() {
-        return;
-    }
     let ranges = ["--ipalloc-range", "10.32.0.0/24,fd57:1::/64"];
     let lab = Lab::up("restored", 1, 3, &ranges);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
@@ -108,7 +100,7 @@ fn running_containers_are_known_whatever_state_the_router_starts_from() {
     let before = known();
     let verdict = || {
         let outcome = lab.exec("host1", &["weft", "policy", "test", "10.32.0.200", "10.32.0.77:80"]);
-        outcome.printed + &outcome.said
+        outcome.stdout + &outcome.stderr
     };
     let restart = |change: &str| {
         sh(&format!("weft stop; {change}; weft launch {}", ranges.join(" ")));
@@ -136,9 +128,6 @@ fn running_containers_are_known_whatever_state_the_router_starts_from() {
 
 #[test]
 fn on_a_full_disk_commands_for_an_attached_container_fail_and_change_nothing() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("full-label", 1, 1);
     let prepare = "mkdir /run/small && mount -t tmpfs -o size=256k,mode=700 tmpfs /run/small
         weft launch --state-dir /run/small

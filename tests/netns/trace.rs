@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-
-use super::support::{Lab, ensure, eventually, possible};
+use support::lab::Lab;
+use support::{ensure, eventually};
 
 /// How long it may take until the routers have noticed a fault, or forgotten a host.
 const NOTICED: Duration = Duration::from_secs(90);
@@ -14,7 +14,7 @@ const NOTICED: Duration = Duration::from_secs(90);
 fn ends(lab: &Lab, to: &str, passes: bool, host: &str, words: &str) {
     eventually(&format!("the trace to {to} says {words:?}"), NOTICED, || {
         let traced = lab.exec("host1", &["weft", "trace", "--json", "c1", to]);
-        let steps: Vec<Value> = serde_json::from_str(&traced.printed).unwrap_or_default();
+        let steps: Vec<Value> = serde_json::from_str(&traced.stdout).unwrap_or_default();
         let last = steps.last().cloned().unwrap_or_default();
         let is_named = last["host"] == host && last["found"].as_str().is_some_and(|found| found.contains(words));
         ensure(is_named && traced.code == Some((!passes).into()), format!("{traced:?}"))
@@ -51,14 +51,11 @@ fn resolv_conf(text: &str) -> [String; 2] {
 
 #[test]
 fn what_blocks_a_connection_is_named_with_its_host() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("trace", 2, 1, &[]);
     let _server = lab.helper("c2", &["ports-serve"]);
     let is_well = || ends(&lab, "c2:7001", true, "host2", "TCP port 7001 accepts connections");
     is_well();
-    let whole = lab.exec("host1", &["weft", "trace", "c1", "c2:7001"]).printed;
+    let whole = lab.exec("host1", &["weft", "trace", "c1", "c2:7001"]).stdout;
     assert!(whole.starts_with("host1\n├ c1 has 10.") && whole.contains("├ c2 resolves to 10."), "{whole}");
     let drop = "tcp dport 7001 drop";
     for (place, [fault, repair], host, words) in [
@@ -88,14 +85,11 @@ fn what_blocks_a_connection_is_named_with_its_host() {
     ends(&lab, "c2:8080", false, "host2", "only at 127.0.0.1:8080");
     sh(&lab, "host1", "weft detach netns:c1");
     let traced = lab.exec("host1", &["weft", "trace", "netns:c1", "c2"]);
-    assert!(traced.printed.contains("✗ netns:c1 is not on the network"), "{traced:?}");
+    assert!(traced.stdout.contains("✗ netns:c1 is not on the network"), "{traced:?}");
 }
 
 #[test]
 fn services_networks_and_dead_hosts_are_known_to_the_tools() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("trace-names", 3, 2, &[]);
     sh(&lab, "host2", "weft detach netns:c4; weft attach --network blue --name apart net:10.50.0.0/16 netns:c4");
     ends(&lab, "apart:80", false, "host1", "apart is in the network blue, and c1 in default");
@@ -133,9 +127,6 @@ fn services_networks_and_dead_hosts_are_known_to_the_tools() {
 
 #[test]
 fn a_host_without_addresses_is_down_until_it_is_removed_and_a_replacement_is_spared() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("trace-down", 4, 1);
     sh(&lab, "host1", "weft launch; weft attach netns:c1");
     sh(&lab, "host2", "weft launch host1; weft attach netns:c2");
@@ -168,9 +159,6 @@ fn a_host_without_addresses_is_down_until_it_is_removed_and_a_replacement_is_spa
 
 #[test]
 fn an_mtu_too_small_for_ipv6_is_named() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("small-mtu", 1, 1);
     let launch = ["weft", "launch", "--mtu=1187", "--ipalloc-range=10.32.0.0/12,fd57:1::/64"];
     assert!(lab.exec("host1", &launch).failure(1).contains("at least 1280"));

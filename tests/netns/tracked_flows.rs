@@ -2,10 +2,11 @@
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
+use support::lab::{Lab, SOON};
+use support::tasks::mirror::PORTS;
+use support::{Helper, ensure, eventually, volume};
 
 use super::gateway::{WORLD, lab};
-use super::mirror::PORTS;
-use super::support::{Helper, Lab, SOON, ensure, eventually, possible, volume};
 
 const SERVICE: &str = "10.32.7.7";
 const OUTER: [&str; 2] = ["198.18.0.77", "198.18.0.78"];
@@ -164,14 +165,10 @@ fn seed() -> u64 {
 
 #[test]
 fn flows_follow_random_changes() {
-    if possible() {
-        flows_follow(seed() * 2, false);
-    }
+    flows_follow(seed() * 2, false);
 }
 
 #[test]
 fn flows_follow_random_changes_where_bridged_frames_are_filtered() {
-    if possible() {
-        flows_follow(seed() * 2 + 1, true);
-    }
+    flows_follow(seed() * 2 + 1, true);
 }

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use super::support::{Lab, SOON, ensure, eventually, metrics, possible, run, volume, weft};
+use support::lab::{Lab, SOON, metrics, weft};
+use support::{ensure, eventually, run, volume};
 
 #[test]
 fn plain_lab_ends_with_a_full_matrix_of_pings_by_name() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::named("plain");
     let words = ["lab", "--name", lab.name(), "--json"];
     let outcome = run(&mut weft(&words));
@@ -21,9 +19,6 @@ fn plain_lab_ends_with_a_full_matrix_of_pings_by_name() {
 
 #[test]
 fn containers_on_two_hosts_exchange_whatever_is_sent() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("traffic", 2, 1, &[]);
     for (from, to) in [("c1", "c2"), ("c2", "c1"), ("c1", "c2.weft.local"), ("c2", "c1.weft.local")] {
         lab.ping(from, to).unwrap();
@@ -44,9 +39,6 @@ fn containers_on_two_hosts_exchange_whatever_is_sent() {
 /// Large segments travel whole, sealed once. Where a piece of one is lost, the next ones come with parity.
 #[test]
 fn a_stream_arrives_whole_over_a_path_that_loses_datagrams() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("lossy", 2, 1, &[]);
     lab.pings("c1", "c2", SOON);
     let lost = || metrics(&lab, "host2")["weft_drops_total{reason=\"fragment_lost\"}"];
@@ -80,9 +72,6 @@ fn has_big_tcp() -> bool {
 
 #[test]
 fn a_container_gets_big_tcp_packets_unless_that_is_switched_off() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("bigtcp", 2, 1, &[]);
     lab.ok("host1", &["weft", "stop"]);
     lab.ok("host1", &["weft", "launch", "--no-big-tcp"]);
@@ -103,9 +92,6 @@ fn a_container_gets_big_tcp_packets_unless_that_is_switched_off() {
 /// Each connection falls to one of the threads by chance, so a thread that does not work shows among many.
 #[test]
 fn several_threads_carry_all_flows_over_restarts_and_the_loss_of_the_tap() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("threads", 3, 1, &["--threads", "3"]);
     let carries = |threads: usize| {
         let names = format!("cat /proc/{}/task/*/comm", lab.router("host1"));
@@ -132,9 +118,6 @@ fn several_threads_carry_all_flows_over_restarts_and_the_loss_of_the_tap() {
 
 #[test]
 fn datagrams_of_every_length_come_as_they_were_sent() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("lengths", 2, 1, &[]);
     link_local(&lab, "c1");
     for (at, to) in [("0.0.0.0:7002", "c2".to_owned()), ("[::]:7002", link_local(&lab, "c2"))] {
@@ -149,9 +132,6 @@ fn datagrams_of_every_length_come_as_they_were_sent() {
 /// Receive threads take over capturing during the requests, and hand it back for the bursts.
 #[test]
 fn requests_and_bursts_in_turns_stay_in_order() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("requests", 2, 1, &["--threads", "2"]);
     lab.pings("c1", "c2", SOON);
     let _echo = lab.helper("c2", &["udp-echo", "0.0.0.0:7002"]);
@@ -186,9 +166,6 @@ fn transfers(lab: &Lab, from: &str, place: &str, to: &str, at: &str) {
 
 #[test]
 fn broadcast_and_multicast_from_one_container_reach_all_others() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("groups", 3, 1, &[]);
     for (group, to) in [("-", "255.255.255.255"), ("239.1.2.3", "239.1.2.3")] {
         // A broadcast to everybody needs a route; containers have one to their subnet's.
@@ -211,9 +188,6 @@ fn broadcast_address(lab: &Lab) -> String {
 
 #[test]
 fn a_route_to_the_resolver_and_to_groups_comes_with_the_interface() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("routes", 1, 2, &[]);
     lab.pings("c1", "c2", SOON);
     let routes = lab.ok("c1", &["cat", "/proc/net/route"]);

@@ -2,13 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::support::{Lab, SOON, connections, ensure, eventually, possible};
+use support::lab::{Lab, SOON, connections};
+use support::{ensure, eventually};
 
 #[test]
 fn a_host_name_is_looked_up_at_each_try_and_all_its_addresses_get_their_share() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("names", 2, 1);
     lab.ok("host1", &["weft", "launch"]);
     set_hosts(&lab, "198.18.0.77 elsewhere");
@@ -25,9 +23,6 @@ fn a_host_name_is_looked_up_at_each_try_and_all_its_addresses_get_their_share() 
 
 #[test]
 fn the_underlay_may_be_of_ipv6_or_of_both_families() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("six", 3, 1);
     for (host, v6) in [("host1", "fd00:6::1/64"), ("host2", "fd00:6::2/64"), ("host3", "fd00:6::3/64")] {
         lab.task(host, &["add-address", "eth0", v6]);
@@ -58,9 +53,6 @@ fn the_underlay_may_be_of_ipv6_or_of_both_families() {
 
 #[test]
 fn an_address_that_is_advertised_is_where_others_dial() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("advert", 3, 0);
     // What others see of host2 is of no use to host3.
     lab.task("host2", &["add-address", "eth0", "10.99.0.2/24"]);
@@ -81,9 +73,6 @@ fn an_address_that_is_advertised_is_where_others_dial() {
 
 #[test]
 fn a_host_whose_address_changes_is_followed_within_seconds() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("roam", 3, 1, &[]);
     lab.task("host2", &["del-address", "eth0", "198.18.0.2/24"]);
     lab.task("host2", &["add-address", "eth0", "198.18.0.99/24"]);

@@ -13,8 +13,9 @@ use std::thread;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-
-use super::support::{Lab, WEFT, possible, run};
+use support::lab::Lab;
+use support::programs::built;
+use support::run;
 
 const TUN: &str = "/dev/net/tun";
 /// Major and minor number of that node (the kernel's devices.txt).
@@ -24,9 +25,6 @@ const NOBODY: u32 = 65534;
 
 #[test]
 fn the_lab_needs_no_root_where_the_system_lets_everybody_make_namespaces() {
-    if !possible() {
-        return;
-    }
     let before = fs::metadata(TUN).unwrap().mode();
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_owned();
@@ -63,7 +61,7 @@ fn lab_of_nobody(folder: &Path, name: &str) -> Command {
     // By another process: a program that this one has open for writing is "busy" as long as a child that
     // another test has just forked has it open too.
     let mut copy = Command::new("install");
-    run(copy.args(["-m", "755", WEFT]).arg(&program)).success();
+    run(copy.args(["-m", "755", built()]).arg(&program)).success();
     let mut command = Command::new(program);
     command
         .args(["lab", "--name", name, "--json"])

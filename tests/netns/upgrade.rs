@@ -1,24 +1,17 @@
 //! Hosts are upgraded one after the other, as `docs/install.md` says, and taken back again, under traffic.
 
-use std::env;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::load::{HOSTS, Load};
-use super::support::{Helper, Lab, SOON, WEFT, ensure, eventually, possible, run};
+use support::lab::{Lab, SOON};
+use support::programs::{built, predecessors};
+use support::{Helper, ensure, eventually, run};
 
-/// The programs of earlier releases. Without any this one takes their place, which is a restart.
-pub(crate) fn released() -> Vec<String> {
-    let programs = env::var("WEFT_RELEASED").unwrap_or_else(|_| WEFT.to_owned());
-    programs.split(':').map(str::to_owned).collect()
-}
+use super::load::{HOSTS, Load};
 
 #[test]
 fn the_version_names_the_commit_of_a_clone() {
-    if !possible() {
-        return;
-    }
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let head = Command::new("git").current_dir(root).args(["rev-parse", "--short=8", "HEAD"]).output();
     let mut expected = concat!("weft ", env!("CARGO_PKG_VERSION")).to_owned();
@@ -36,9 +29,6 @@ fn the_version_names_the_commit_of_a_clone() {
 /// Release 0.1.0 does not wait for a TAP with several queues that is still in use. It does wait for the lock.
 #[test]
 fn a_router_that_is_slow_to_exit_keeps_its_state_locked_as_long_as_its_tap() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("slow-exit", 1, 1, &["--threads", "2"]);
     lab.delay_calls("host1", "exit_group", Duration::from_secs(2));
     let stop = "weft stop && flock /var/lib/weft/lock ip link show weft-tap";
@@ -48,10 +38,7 @@ fn a_router_that_is_slow_to_exit_keeps_its_state_locked_as_long_as_its_tap() {
 
 #[test]
 fn hosts_are_upgraded_and_taken_back_one_by_one_under_traffic() {
-    if !possible() {
-        return;
-    }
-    for before in released() {
+    for before in predecessors() {
         println!("from and to {before}");
         upgrade_and_take_back(&before);
     }
@@ -63,13 +50,13 @@ fn upgrade_and_take_back(before: &str) {
         lab.ok(&format!("host{n}"), &[before, "launch", "host1", "host2"]);
     }
     let load = Load::start(&lab, before);
-    for program in [WEFT, before] {
+    for program in [built(), before] {
         for n in 1..=HOSTS {
             let host = format!("host{n}");
             lab.ok(&host, &[program, "stop"]);
             // The last host's TAP changes between one queue and several.
             let threads = format!("WEFT_THREADS={}", if n == HOSTS { 2 } else { 1 });
-            if n == HOSTS && program != WEFT {
+            if n == HOSTS && program != built() {
                 // As CHANGELOG.md says: now and then release 0.1.0 fails to replace it.
                 lab.ok(&host, &["ip", "link", "delete", "weft-tap"]);
             }
@@ -91,15 +78,12 @@ const OFFICE: &str = "10.9.0.1";
 
 #[test]
 fn objects_and_their_connections_outlast_an_upgrade() {
-    if !possible() {
-        return;
-    }
-    for before in released() {
-        let has_objects = run(Command::new(&before).args(["service", "--help"])).code == Some(0);
-        if has_objects {
-            println!("from {before}");
-            upgrade_with_objects(before);
-        }
+    let mut programs = predecessors();
+    programs.retain(|program| run(Command::new(program).args(["service", "--help"])).code == Some(0));
+    assert!(!programs.is_empty(), "WEFT_RELEASED names no release that has objects");
+    for before in programs {
+        println!("from {before}");
+        upgrade_with_objects(before);
     }
 }
 
@@ -148,9 +132,9 @@ fn upgrade_with_objects(before: String) {
     let connections = [web, OFFICE].map(|to| lab.helper("c1", &["world-stay", to, "7000"]));
 
     for (upgraded, host) in hosts.into_iter().enumerate() {
-        script(host, WEFT, &format!("weft stop; {launch}"));
+        script(host, built(), &format!("weft stop; {launch}"));
         for (n, other) in hosts.into_iter().enumerate() {
-            let program = if n <= upgraded { WEFT } else { &before };
+            let program = if n <= upgraded { built() } else { &before };
             eventually(&format!("{other} has all after {host}"), SOON * 2, || {
                 let listed = script(other, program, list);
                 ensure(listed == objects, format!("{listed}is not\n{objects}"))

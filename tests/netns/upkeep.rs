@@ -1,12 +1,10 @@
 //! What weft made on a host stays made: somebody deletes, downs or flushes it, and it is back.
 
-use super::support::{Lab, SOON, ensure, eventually, possible};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 #[test]
 fn containers_reach_each_other_again_whatever_becomes_of_the_hosts_links() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("upkeep", 2, 1, &[]);
     let (first, second) = (address(&lab, "host1", "c1"), address(&lab, "host2", "c2"));
     for harm in [
@@ -29,9 +27,6 @@ fn containers_reach_each_other_again_whatever_becomes_of_the_hosts_links() {
 
 #[test]
 fn a_container_is_back_whatever_becomes_of_its_interface() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("inside", 2, 1, &[]);
     let second = address(&lab, "host2", "c2");
     for harm in ["ip link set ethwe down; ip link set ethwe up", "ip addr flush dev ethwe", "ip link del ethwe"] {
@@ -39,7 +34,7 @@ fn a_container_is_back_whatever_becomes_of_its_interface() {
         lab.pings("c1", &second, SOON);
         eventually("names are resolved again", SOON, || {
             let way = lab.exec("c1", &["ip", "route", "get", "169.254.67.83"]);
-            ensure(way.printed.contains("dev ethwe"), format!("{harm}: {way:?}"))
+            ensure(way.stdout.contains("dev ethwe"), format!("{harm}: {way:?}"))
         });
     }
     let shown = lab.ok("host1", &["weft", "ps"]);
@@ -53,9 +48,6 @@ fn a_container_is_back_whatever_becomes_of_its_interface() {
 
 #[test]
 fn what_somebody_else_made_is_neither_taken_nor_deleted() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("foreign", 1, 1);
     let sh = |line: &str| lab.ok("host1", &["sh", "-ec", line]);
     sh("ip link add weft type bridge; ip addr add 192.0.2.1/24 dev weft; ip link set weft up
@@ -84,9 +76,6 @@ fn what_somebody_else_made_is_neither_taken_nor_deleted() {
 
 #[test]
 fn another_bridge_is_on_the_network_again_after_a_reboot() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("joined", 1, 0, &[]);
     let bridge = "ip link add docker0 type bridge; ip link set docker0 up";
     lab.ok("host1", &["sh", "-ec", bridge]);
@@ -104,9 +93,6 @@ fn another_bridge_is_on_the_network_again_after_a_reboot() {
 
 #[test]
 fn an_exposed_host_stays_exposed() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("exposed", 1, 1, &[]);
     let forwards = ["sysctl", "-n", "net.ipv4.conf.weft.forwarding"];
     lab.ok("host1", &["sysctl", "-w", "net.ipv4.ip_forward=0"]);

@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use super::support::{Lab, SOON, connections, ensure, eventually, possible};
+use support::lab::{Lab, SOON, connections};
+use support::{ensure, eventually};
 
 /// Everything of `launch` that a variable can say and whose empty value has no meaning of its own.
 const SETTINGS: &str = "FOREGROUND NO_RESUME LOG_LEVEL NAME NICKNAME CLUSTER PASSWORD PASSWORD_FILE HOST PORT \
@@ -11,9 +12,6 @@ const SETTINGS: &str = "FOREGROUND NO_RESUME LOG_LEVEL NAME NICKNAME CLUSTER PAS
 
 #[test]
 fn variables_without_a_value_and_variables_written_freely_are_understood() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("written", 1, 0);
     let empty: Vec<String> = SETTINGS.split_whitespace().map(|v| format!("WEFT_{v}=")).collect();
     let empty: Vec<&str> = empty.iter().map(String::as_str).collect();
@@ -48,16 +46,13 @@ fn variables_without_a_value_and_variables_written_freely_are_understood() {
         ("WEFT_IPALLOC_RANGE=10.0.0.0/31", "WEFT_IPALLOC_RANGE"),
     ] {
         let outcome = lab.exec("host1", &["env", wrong, "weft", "launch"]);
-        assert!(outcome.said.contains(said), "{wrong}: {outcome:?}");
-        assert!(!outcome.said.replace("'--help'", "").contains("--"), "{wrong} was no flag: {outcome:?}");
+        assert!(outcome.stderr.contains(said), "{wrong}: {outcome:?}");
+        assert!(!outcome.stderr.replace("'--help'", "").contains("--"), "{wrong} was no flag: {outcome:?}");
     }
 }
 
 #[test]
 fn one_password_file_gives_one_password_whoever_saved_it() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("editors", 2, 0);
     let text = "Xa8kq0Zp-7Tr";
     let wide = format!("\u{feff}{text}\r\n");
@@ -85,9 +80,6 @@ fn one_password_file_gives_one_password_whoever_saved_it() {
 
 #[test]
 fn a_peer_is_reached_by_its_link_local_address() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("zone", 2, 0);
     lab.ok("host1", &["weft", "launch"]);
     let shown = lab.ok("host1", &["ip", "-6", "-o", "addr", "show", "dev", "eth0", "scope", "link"]);
@@ -104,9 +96,6 @@ fn a_peer_is_reached_by_its_link_local_address() {
 
 #[test]
 fn endless_and_deeply_nested_inputs_are_refused_in_little_memory() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("endless", 1, 0, &[]);
     let too_long = "is longer than";
     for (command, why) in [
@@ -123,15 +112,12 @@ fn endless_and_deeply_nested_inputs_are_refused_in_little_memory() {
         let script = format!("ulimit -d 200000; {command}");
         let outcome = lab.exec("host1", &["sh", "-c", &script]);
         assert!(matches!(outcome.code, Some(1 | 2)), "{command}: {outcome:?}");
-        assert!(outcome.said.contains(why), "{command}: {outcome:?}");
+        assert!(outcome.stderr.contains(why), "{command}: {outcome:?}");
     }
 }
 
 #[test]
 fn a_line_end_in_a_users_text_begins_no_line_of_any_output() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("line-end", 1, 1);
     let script = r#"
         text=$(printf 'one\nFORGED\033[31m')

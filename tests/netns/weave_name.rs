@@ -1,8 +1,8 @@
 //! Called as `weave`, the program does what scripts for Weave Net expect.
 
 use serde_json::{Value, json};
-
-use super::support::{Lab, SOON, ensure, eventually, metrics, possible};
+use support::lab::{Lab, SOON, metrics};
+use support::{ensure, eventually};
 
 /// Runs lines for the shell on a host, where the program is `weave` as well.
 #[track_caller]
@@ -15,9 +15,6 @@ fn script(lab: &Lab, host: &str, text: &str) -> String {
 
 #[test]
 fn a_script_for_weave_net_runs_unchanged() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("weavename", 2, 1);
     let script = |host: &str, text: &str| script(&lab, host, text);
     script("host1", "export WEAVE_PASSWORD=wfvAwt7sj; weave --local launch --no-restart --plugin=false");
@@ -58,9 +55,6 @@ fn a_script_for_weave_net_runs_unchanged() {
 
 #[test]
 fn programs_read_weave_nets_paths_and_types() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("weaveport", 1, 0);
     let script = |text: &str| script(&lab, "host1", text);
     script("weave launch; weave prime; weave expose 10.32.0.9/12 10.2.1.9/24");
@@ -88,9 +82,6 @@ fn programs_read_weave_nets_paths_and_types() {
 
 #[test]
 fn a_launch_replaces_the_peers_and_a_router_that_crashes_comes_back_with_its_last_ones() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("weavecrash", 1, 0);
     let script = |text: &str| script(&lab, "host1", text);
     let targets = "weave status targets | sort | xargs";
@@ -116,9 +107,6 @@ fn a_launch_replaces_the_peers_and_a_router_that_crashes_comes_back_with_its_las
 
 #[test]
 fn cni_configurations_that_name_weave_nets_plugins_work() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("weavecni", 1, 0);
     let script = |text: &str| script(&lab, "host1", text);
     script("weave launch; weave setup-cni --conf-dir /run/net.d; ip netns add pod");
@@ -150,9 +138,6 @@ fn cni_configurations_that_name_weave_nets_plugins_work() {
 
 #[test]
 fn a_warning_that_the_resolver_cannot_listen_ends_when_it_can() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::bare("alsolisten", 1, 0);
     let sh = |line: &str| lab.ok("host1", &["sh", "-c", line]);
     let warns = |expected: bool| {

@@ -14,10 +14,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use support::lab::Lab;
+use support::{ensure, eventually};
 use weft_linux::netns::{NetNs, run_in};
 
 use super::policies::apply;
-use super::support::{Lab, ensure, eventually};
 
 /// The numbers of containers, services and policies that the bounds are for.
 pub(super) const FULL: u16 = 500;

@@ -10,58 +10,28 @@
 //! count is zero.
 #![forbid(unsafe_code)]
 #![allow(
-    dead_code,
-    unused_imports,
     clippy::unwrap_used,
     clippy::expect_used,
     clippy::panic,
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "all of this is test; of what the namespace tests share some is not used here"
+    reason = "all of this is test"
 )]
 
-#[path = "../netns/api_server.rs"]
-mod api_server;
 mod bounds;
-#[path = "../netns/callers.rs"]
-mod callers;
-#[path = "../policies/cases.rs"]
-mod cases;
 mod changes;
-#[path = "../netns/flood.rs"]
-mod flood;
-#[path = "../netns/frames.rs"]
-mod frames;
-#[path = "../netns/helper.rs"]
-mod helper;
-#[path = "../netns/idle.rs"]
-mod idle;
-#[path = "../netns/machine.rs"]
-mod machine;
-#[path = "../netns/member.rs"]
-mod member;
-#[path = "../netns/mirror.rs"]
-mod mirror;
 mod names;
 mod policies;
-#[path = "../netns/ports.rs"]
-mod ports;
-#[path = "../netns/probes.rs"]
-mod probes;
-#[path = "../netns/services.rs"]
-mod services;
-#[path = "../netns/steady.rs"]
-mod steady;
-#[path = "../netns/support.rs"]
-mod support;
 
 use std::ops::RangeInclusive;
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use support::lab::Lab;
+use support::{ensure, eventually};
+
 use bounds::broken;
-use support::{Lab, ensure, eventually};
 
 /// How long nothing happens while it is measured.
 const REST: Duration = Duration::from_secs(15);
@@ -128,7 +98,7 @@ struct Row {
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    if !support::possible() {
+    if !support::is_root() {
         eprintln!("scale: this needs namespaces of its own: run it as root");
         return ExitCode::FAILURE;
     }
@@ -315,7 +285,7 @@ fn new_name(lab: &Lab, peers: u16) -> Duration {
     for host in (2..=peers).map(host) {
         eventually("the name is known", CONVERGENCE_TIMEOUT, || {
             let found = lab.exec(&host, &["weft", "dns-lookup", "fresh"]);
-            let is_there = found.printed.trim() == "10.99.0.1";
+            let is_there = found.stdout.trim() == "10.99.0.1";
             ensure(is_there, format!("{host}: {found:?}"))
         });
     }

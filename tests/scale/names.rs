@@ -4,8 +4,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-
-use super::support::Lab;
+use support::lab::Lab;
 
 const NAMES: usize = 10_000;
 /// How often a container is attached and detached.

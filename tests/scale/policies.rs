@@ -6,9 +6,10 @@ use std::thread::sleep;
 use std::time::Instant;
 
 use serde_json::{Value, json};
+use support::lab::{Lab, SOON};
+use support::{ensure, eventually};
 
 use super::SETTLE;
-use super::support::{Lab, SOON, ensure, eventually};
 
 /// Containers, half of them on each host, and policies. The first two containers are the stream's ends.
 const COUNT: usize = 1000;

@@ -19,9 +19,9 @@ fn no_modules_need_each_other() {
         let program = path.ends_with("src/main.rs") && !path.with_file_name("lib.rs").exists();
         path.ends_with("src/lib.rs") || program
     };
-    // The simulation is test code, like the modules that `modules` leaves out.
-    let simulation = crate::root().join("tests/sim");
-    let roots = crates.iter().filter(|path| is_root(path) && !path.starts_with(&simulation));
+    // The crates in `tests` are test code, like the modules that `modules` leaves out.
+    let tests = crate::root().join("tests");
+    let roots = crates.iter().filter(|path| is_root(path) && !path.starts_with(&tests));
     let mut found = Vec::new();
     for root in roots {
         let folder = root.parent().unwrap();

@@ -16,8 +16,10 @@ const PURE: &[&str] =
 const IMPURE: &[&str] = &["tokio", "socket2", "nix", "libc", "getrandom", "rand"];
 /// Words that mark unfinished work.
 const UNFINISHED: &[&str] = &["TO\u{44}O", "FI\u{58}ME", "XX\u{58}", "unimpl\u{65}mented!", "#[ign\u{6f}re"];
-/// What claims nothing is no check that is left out. A task of its own runs it.
-const MEASUREMENT: &str = "#[ign\u{6f}re = \"a measurement\"]";
+/// The reasons for which a test may be ignored. `cargo xtask docker-bench` runs the measurement, and `cargo xtask test`
+/// runs the others where it has what they need.
+const IGNORED_FOR: &[&str] =
+    &["a measurement", "needs root", "needs Prometheus", "needs a release", "needs release 0.1"];
 
 #[test]
 fn pure_crates_use_only_pure_crates() {
@@ -57,8 +59,9 @@ fn nothing_is_left_unfinished() {
     for path in sources() {
         let text = fs::read_to_string(&path).unwrap();
         for (number, line) in text.lines().enumerate() {
-            let is_measured = line.trim() == MEASUREMENT;
-            if !is_measured && UNFINISHED.iter().any(|word| line.contains(word)) {
+            let reason = line.trim().strip_prefix("#[ign\u{6f}re = \"").and_then(|rest| rest.strip_suffix("\"]"));
+            let is_run_by_xtask = reason.is_some_and(|reason| IGNORED_FOR.contains(&reason));
+            if !is_run_by_xtask && UNFINISHED.iter().any(|word| line.contains(word)) {
                 found.push(format!("{}:{}: {line}", path.display(), number + 1));
             }
         }

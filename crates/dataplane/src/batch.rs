@@ -255,6 +255,7 @@ pub(super) mod tests {
 
     /// Nobody answers who has the neighbour's address, so what is sent there stays in the socket's buffer.
     #[test]
+    #[ignore = "needs root"]
     fn what_a_full_socket_does_not_take_is_counted_and_waits_for_nobody() {
         in_namespace(|| {
             let socket = bind_udp("10.9.0.1:0".parse().unwrap()).unwrap();
@@ -293,6 +294,7 @@ pub(super) mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn however_many_macs_are_seen_a_heartbeat_is_reported() {
         in_namespace(|| {
             let (shared, mut reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());
@@ -311,10 +313,7 @@ pub(super) mod tests {
     }
 
     pub(crate) fn in_namespace(test: impl FnOnce() + Send) {
-        if !nix::unistd::geteuid().is_root() {
-            assert!(std::env::var_os("CI").is_none(), "this test needs root");
-            return;
-        }
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         run_in(&NetNs::create().unwrap(), || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {

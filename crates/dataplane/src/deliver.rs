@@ -277,6 +277,7 @@ mod tests {
     use crate::batch::tests::{in_namespace, shared};
 
     #[test]
+    #[ignore = "needs root"]
     fn a_frame_does_not_wait_as_long_as_others_keep_coming() {
         in_namespace(|| {
             let (shared, _reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());

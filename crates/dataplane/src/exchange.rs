@@ -105,6 +105,7 @@ mod tests {
     use Step::{Burst, Frame, Poll};
 
     #[test]
+    #[ignore = "needs root"]
     fn a_queue_is_kept_only_while_short_frames_come_singly() {
         let in_turns = [Frame(60), Poll, Poll].repeat(20);
         let backlog = [[Frame(60); 9], [Poll; 9]].concat();

@@ -187,6 +187,7 @@ pub(super) mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn super_frames_are_joined_by_flow_and_stay_in_order() {
         in_namespace(|| {
             let (shared, _reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());
@@ -210,6 +211,7 @@ pub(super) mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn after_a_refusal_super_frames_are_written_singly_for_a_while() {
         in_namespace(|| {
             let (shared, _reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());

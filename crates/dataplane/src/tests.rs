@@ -24,6 +24,7 @@ fn sockets(socket: UdpSocket) -> UdpSockets {
 
 /// As on kernels that cannot read a TAP without waiting: there the loops once rested after each frame.
 #[test]
+#[ignore = "needs root"]
 fn frames_are_captured_at_once_the_older_way_too() {
     in_namespace(async |netlink| {
         let taps = ["weft-tap", "blue-tap"].map(|name| Tap::attach(name).unwrap());
@@ -56,6 +57,7 @@ fn frames_are_captured_at_once_the_older_way_too() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn two_flows_that_fill_the_queue_lose_one_super_frame() {
     const SUPER_FRAMES: u64 = 200;
     const SEGMENTS: u64 = 60;
@@ -120,10 +122,7 @@ fn a_loop_that_fails_ends_the_process() {
 }
 
 fn in_namespace(test: impl AsyncFnOnce(Netlink) + Send) {
-    if !nix::unistd::geteuid().is_root() {
-        assert!(std::env::var_os("CI").is_none(), "this test needs root");
-        return;
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     run_in(&NetNs::create().unwrap(), || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async { test(Netlink::new().unwrap()).await });

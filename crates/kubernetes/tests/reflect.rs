@@ -1,17 +1,13 @@
 //! Objects are followed through whatever happens to the server and the way to it.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
-#[path = "../../../tests/netns/api_objects.rs"]
-mod api_objects;
-#[path = "../../../tests/netns/api_server.rs"]
-mod api_server;
-
 use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use support::{api_objects, api_server};
 use tokio::sync::mpsc::{self, Receiver};
 use tokio::time::timeout;
 use weft_kubernetes::{Account, ApiError, Client, Object, Pod, Times, Update, reflect};

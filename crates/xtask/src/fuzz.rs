@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: each target of `tests/fuzz/targets.rs` under libFuzzer for a while, on stable Rust.
+//! `cargo xtask fuzz`: each target of `tests/fuzz/targets` under libFuzzer for a while, on stable Rust.
 //!
 //! What `cargo fuzz` would do with a nightly toolchain, without the sanitizers: there is next to no unsafe code that
 //! they could find anything in. What gets far into a target stays in `tests/fuzz/corpus`, what fails in `tests/fuzz/artifacts`.

@@ -14,6 +14,7 @@ mod fuzz;
 mod iperf;
 mod kubernetes;
 mod machines;
+mod needs;
 mod overlays;
 mod prometheus;
 mod release;
@@ -41,7 +42,8 @@ cargo xtask release-check
                     what to run before a release: every check below at full length (root, some hours)
 cargo xtask lab     builds the program as the tests have it, and runs `weft lab` (root)
 cargo xtask test [--long]
-                    all tests (as root: with real network namespaces); --long adds the long repetitions
+                    all tests that can run here (many need root), and which could not; --long adds the long
+                    repetitions
 cargo xtask docker [--docker 20|26|28] [NAME]
                     weft with real Docker daemons, three hosts on this machine (root); only scenarios
                     with NAME in theirs, if it is given; with this machine's Docker or another release
@@ -269,9 +271,12 @@ fn msrv() -> Result<(), String> {
     let root = debian::cache("rustc-trixie")?;
     debian::unpack_whole("trixie", &["rustc"], &root)?;
     debian::take_own_libraries(&root, RUSTC)?;
-    let check = cargo("msrv", "check --workspace --all-targets --keep-going --locked");
-    let check = check.args(["--target-dir", "target/msrv"]);
-    check.env("RUSTC", root.join(RUSTC)).run()
+    // The tests in namespaces are not among all targets, because they are not part of a plain `cargo test`.
+    for targets in ["--all-targets", "--test netns"] {
+        let args = format!("check --workspace {targets} --keep-going --locked --target-dir target/msrv");
+        cargo("msrv", &args).env("RUSTC", root.join(RUSTC)).run()?;
+    }
+    Ok(())
 }
 
 /// The unit for systemd, which need not run here. It names the program where it is installed to; here
@@ -355,7 +360,7 @@ fn install_packages(needed: &[(&str, &'static str)]) -> Result<(), String> {
     let _lock = lock(&env::temp_dir().join("weft-packages.lock"))?;
     let list = missing.join(" ");
     if !Path::new("/usr/bin/apt-get").exists() || !is_root() {
-        println!("xtask: not installed: {list}; the tests that need it will say so");
+        println!("xtask: not installed: {list}; the tests that need it will fail");
         return Ok(());
     }
     let apt = || Step::new("packages", "apt-get").env("DEBIAN_FRONTEND", "noninteractive");

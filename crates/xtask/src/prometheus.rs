@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use crate::debian;
 
-/// The folder with `prometheus` and `promtool`; none where Debian's package cannot be had. The tests say so, and fail
-/// where `CI` is set.
+/// The folder with `prometheus` and `promtool`; none where Debian's package cannot be had.
 pub(crate) fn programs() -> Option<PathBuf> {
     let programs = || {
         let root = debian::cache("prometheus")?;

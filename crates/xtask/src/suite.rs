@@ -9,13 +9,14 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::thread::{self, ScopedJoinHandle};
 
+use crate::needs::Unmet;
 use crate::step::{Step, cargo};
 use crate::{built, install_packages, prometheus};
 
 /// The test programs that compute for long, and neither wait nor look at the clock.
 const COMPUTING: &[&str] = &["sim", "weft_gossip", "weft_ipam", "weft_router"];
 
-/// The test program that waits longest.
+/// The test program that waits longest. Cargo builds it only when it is named.
 const LONGEST: &str = "netns";
 
 /// The tests of that program that flood a router or keep the machine busy, by the beginnings of their names. Each router has a
@@ -58,7 +59,7 @@ struct Program<'a> {
     folder: &'a Path,
 }
 
-/// Runs all tests, whatever comes of the first.
+/// Runs all tests that can run here, whatever comes of the first, and names those that cannot.
 pub(crate) fn run(length: Length) -> Result<(), String> {
     install_packages(&[
         ("nft", "nftables"),
@@ -76,7 +77,9 @@ pub(crate) fn run(length: Length) -> Result<(), String> {
     });
     let (built, prometheus) = (built?, prometheus?);
     let longest = programs(&built).next().ok_or(format!("cargo did not build {LONGEST}"))?;
-    let failures = run_all(&longest, length, prometheus.as_deref())?;
+    let unmet = Unmet::find(prometheus.is_some());
+    let mut failures = run_all(netns_steps(&longest, length, prometheus.as_deref(), &unmet), &unmet)?;
+    failures.extend(unmet.report());
     match failures.is_empty() {
         true => Ok(()),
         false => Err(failures.join("; ")),
@@ -97,31 +100,39 @@ pub(crate) fn netns_program() -> Result<String, String> {
     Ok(program.path.to_owned())
 }
 
-/// Runs the longest program, builds and runs the others, and returns which have failed.
-fn run_all(longest: &Program<'_>, length: Length, prometheus: Option<&Path>) -> Result<Vec<String>, String> {
-    let mut quiet = waiting(longest, WAITING_TESTS).args(skip(UNDER_LOAD));
+/// The runs of the longest program: first the tests that mostly wait, then those that make load.
+fn netns_steps(program: &Program<'_>, length: Length, prometheus: Option<&Path>, unmet: &Unmet) -> Vec<Step> {
+    let mut quiet = waiting(program, WAITING_TESTS).args(skip(UNDER_LOAD)).args(unmet.netns_arguments());
     if let Some(programs) = prometheus {
         quiet = quiet.env("WEFT_TEST_PROMETHEUS", programs);
     }
-    let mut loaded = waiting(longest, 0).args(UNDER_LOAD);
+    if !unmet.has_root() {
+        return vec![quiet];
+    }
+    let mut loaded = waiting(program, 0).args(UNDER_LOAD);
     if length == Length::Usual {
         loaded = loaded.args(skip(LONG));
     }
+    vec![quiet, loaded]
+}
+
+/// Runs the steps of the longest program, builds and runs the others, and returns which have failed.
+fn run_all(longest: Vec<Step>, unmet: &Unmet) -> Result<Vec<String>, String> {
     thread::scope(|scope| {
-        let longest = scope.spawn(|| [quiet, loaded].map(|step| step.run().err()));
+        let longest = scope.spawn(|| longest.into_iter().filter_map(|step| step.run().err()).collect::<Vec<_>>());
         let build = lowest_priority("build the other tests", "cargo");
         let built = build.args(BUILD.split(' ')).args(["--quiet"]).output()?;
-        let others = programs(&built).filter(|program| program.name != LONGEST);
-        let (computing, shorter): (Vec<_>, Vec<_>) = others.partition(|program| COMPUTING.contains(&program.name));
+        let (computing, shorter): (Vec<_>, Vec<_>) =
+            programs(&built).partition(|program| COMPUTING.contains(&program.name));
         if computing.len() != COMPUTING.len() {
             return Err(format!("cargo did not build all of {COMPUTING:?}"));
         }
         // All at once, so that one program's last test leaves no processor idle.
         let steps = computing.iter().map(compute).chain([examples()]);
         let beside: Vec<_> = steps.map(|step| scope.spawn(|| step.run_aside())).collect();
-        let mut failures = Vec::from_iter(join(longest)?.into_iter().flatten());
+        let mut failures = join(longest)?;
         for program in &shorter {
-            failures.extend(waiting(program, WAITING_TESTS).run().err());
+            failures.extend(waiting(program, WAITING_TESTS).args(unmet.unit_arguments()).run().err());
         }
         for step in beside {
             let (printed, done) = join(step)?;

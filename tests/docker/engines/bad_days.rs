@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use support::bed::{Bed, SOON};
+use support::{ensure, eventually};
 use weft_api::Report;
 
 use super::features::fetch;
 use super::{Container, Engine, HOST, OTHER, launch, process, run, works};
-use crate::bed::Bed;
-use crate::command::{SOON, ensure, eventually};
 
 const NAMES: [&str; 5] = ["stays", "dies", "fails", "second", "third"];
 /// The manual's two minutes, in which addresses that Docker could not release are freed, and some more.
@@ -62,7 +62,7 @@ fn has_names<E: Engine>(bed: &Bed) {
     eventually("the names are those of the running containers", SOON * 3, || {
         NAMES.iter().try_for_each(|name| {
             let found = bed.on(OTHER, &["weft", "dns-lookup", &format!("{}.weft.local", E::dns_name(name))]);
-            let found: BTreeSet<IpAddr> = found.printed.split_whitespace().map(|addr| addr.parse().unwrap()).collect();
+            let found: BTreeSet<IpAddr> = found.stdout.split_whitespace().map(|addr| addr.parse().unwrap()).collect();
             let has = addresses(bed, name);
             ensure(found == has, format!("{name} has {has:?}, and its name {found:?}"))
         })
@@ -71,7 +71,7 @@ fn has_names<E: Engine>(bed: &Bed) {
 
 /// A container's addresses in the network; none unless it runs.
 fn addresses(bed: &Bed, name: &str) -> BTreeSet<IpAddr> {
-    let list = process(bed, name).map(|pid| bed.on(HOST, &["nsenter", "-n", "-t", &pid, "ip", "-o", "addr"]).printed);
+    let list = process(bed, name).map(|pid| bed.on(HOST, &["nsenter", "-n", "-t", &pid, "ip", "-o", "addr"]).stdout);
     let words = list.iter().flat_map(|list| list.split([' ', '/']));
     let addresses = words.filter_map(|word| word.parse().ok());
     let ranges = ["10.32.0.0/12", "fd57:1::/64"].map(|range| range.parse::<weft_api::Cidr>().unwrap());

@@ -1,9 +1,10 @@
 //! Docker with weft's networks, and a swarm of one node with weft's plugin.
 
+use support::Outcome;
+use support::bed::{Bed, images};
+
 use super::{BLUE, Container, Engine, HOST, works};
-use crate::bed::Bed;
-use crate::command::Outcome;
-use crate::{images, networks};
+use crate::networks;
 
 pub(super) struct Docker;
 pub(super) struct Swarm;

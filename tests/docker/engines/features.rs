@@ -1,8 +1,9 @@
 //! The rows of the table in `docs/engines.md`: each cell is tried, unless it says "no" and why.
 
+use support::bed::{Bed, INTERNET, SOON};
+use support::{ensure, eventually};
+
 use super::{BLUE, Container, Engine, HOST, OTHER, inside, run, works};
-use crate::bed::{Bed, INTERNET};
-use crate::command::{SOON, ensure, eventually};
 
 /// The row that [`super::bad_days`] tries.
 const FREEING: &str = "freeing";

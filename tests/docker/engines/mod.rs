@@ -10,8 +10,8 @@ mod nomad;
 mod podman;
 mod uninstall;
 
-use super::bed::Bed;
-use super::command::{Outcome, SOON, ensure, eventually};
+use support::bed::{Bed, SOON};
+use support::{Outcome, ensure, eventually};
 
 const HOST: &str = "node01";
 const OTHER: &str = "node02";
@@ -112,7 +112,7 @@ fn run<E: Engine>(bed: &Bed, container: Container) {
 /// The process of a container, if it runs.
 fn process(bed: &Bed, name: &str) -> Option<String> {
     let found = bed.on(HOST, &["pgrep", "-of", &format!("^/bin/httpd .* -r {name}$")]);
-    (found.code == Some(0)).then(|| found.printed.trim().to_owned())
+    (found.code == Some(0)).then(|| found.stdout.trim().to_owned())
 }
 
 /// The beginning of a line that runs a command with a container's network and files.
@@ -126,7 +126,7 @@ fn inside(bed: &Bed, name: &str) -> String {
 fn works(bed: &Bed, host: &str, line: &str) -> String {
     eventually(line, SOON * 2, || {
         let outcome = bed.on(host, &["sh", "-c", line]);
-        ensure(outcome.code == Some(0), format!("{outcome:?}")).map(|()| outcome.printed)
+        ensure(outcome.code == Some(0), format!("{outcome:?}")).map(|()| outcome.stdout)
     })
 }
 

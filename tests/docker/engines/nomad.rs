@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use support::Outcome;
+use support::bed::{Bed, images};
+use support::programs::tool;
+
 use super::{BLUE, Container, Engine, HOST, end, spawn, works};
-use crate::bed::{Bed, tool};
-use crate::command::Outcome;
-use crate::images;
 
 pub(super) struct Nomad;
 

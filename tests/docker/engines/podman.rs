@@ -1,9 +1,10 @@
 //! podman 5 with weft's network driver, and what only podman has.
 
+use support::Outcome;
+use support::bed::{Bed, INTERNET};
+
 use super::features::fetch;
 use super::{BLUE, Container, Engine, HOST, OTHER, hosts, inside, run, works};
-use crate::bed::{Bed, INTERNET};
-use crate::command::Outcome;
 
 pub(super) struct Podman;
 
@@ -21,7 +22,7 @@ impl Engine for Podman {
     fn boot(_: &Bed) {}
 
     fn set_up(bed: &Bed) {
-        crate::podman::install(bed, HOST);
+        support::bed::podman::install(bed, HOST);
         bed.sh(HOST, &format!("podman network create -d weft -o weft.network=blue --subnet {BLUE} blue"));
     }
 

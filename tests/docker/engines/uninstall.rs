@@ -2,21 +2,22 @@
 
 use std::fs;
 
+use support::bed::{Bed, SOON};
+use support::{ensure, eventually, run, words};
+
 use super::{Engine, HOST};
-use crate::bed::Bed;
-use crate::command::{SOON, ensure, eventually, run, words};
 
 /// Where engines keep what they like, such as the names of networks that containers were on.
 const OF_ENGINES: &str = "/(docker|containerd|containers/storage|nomad|cni/results|libpod)/";
 
 pub(super) fn check<E: Engine>(bed: &Bed) {
-    let refused = bed.on(HOST, &["weft", "uninstall"]).failure();
+    let refused = bed.on(HOST, &["weft", "uninstall"]).any_failure();
     assert!(refused.contains("containers depend on weft") && refused.contains("attached now"), "{refused}");
     bed.ok(HOST, &["weft", "status"]);
 
     E::release(bed);
     let done = bed.on(HOST, &["weft", "uninstall", "--force"]);
-    assert!(done.said.ends_with("weft is off this host\n"), "{done:?}");
+    assert!(done.stderr.ends_with("weft is off this host\n"), "{done:?}");
     let log = || fs::read_to_string(bed.disk(HOST).join("dockerd.log")).unwrap_or_default();
     let before = log().len();
     for name in ["web", "apart", "edge"].into_iter().filter(|name| super::process(bed, name).is_some()) {
@@ -37,11 +38,11 @@ pub(super) fn check<E: Engine>(bed: &Bed) {
     let list = format!(
         "find . -path '*weft*' ! -type c | grep -Ev '{OF_ENGINES}'; grep -ls weft etc/docker/*; find run/docker/plugins -name '*weft*'; true"
     );
-    let files = run(words(&["sh", "-c", &list]).current_dir(bed.disk(HOST))).printed;
+    let files = run(words(&["sh", "-c", &list]).current_dir(bed.disk(HOST))).stdout;
     assert_eq!(files, "");
     // The plugin and the proxy end when they notice that their sockets are gone.
     eventually("no process is left", SOON, || {
-        let left = bed.on(HOST, &["pgrep", "-af", "^[^ ]*weft"]).printed;
+        let left = bed.on(HOST, &["pgrep", "-af", "^[^ ]*weft"]).stdout;
         ensure(left.is_empty(), left)
     });
 }

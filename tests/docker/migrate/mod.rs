@@ -9,9 +9,8 @@ use std::net::Ipv4Addr;
 use std::ops::Range;
 
 use serde_json::Value;
-
-use super::bed::Bed;
-use super::command::{SOON, ensure, eventually};
+use support::bed::{Bed, SOON};
+use support::{ensure, eventually};
 
 const HOSTS: [&str; 3] = ["node01", "node02", "node03"];
 /// The last bytes of each host's addresses under Weave Net.
@@ -217,7 +216,7 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     }
     assert_eq!(bed.sh("node02", &format!("test ! -e /etc/weft/weft.toml && {WEAVE_RUNS}")), "true always\n");
 
-    let said = bed.on("node02", &["weft", "migrate", "move", "node01"]).failure();
+    let said = bed.on("node02", &["weft", "migrate", "move", "node01"]).any_failure();
     assert!(said.contains("weft migrate start"), "{said}");
     for step in ["start", "back", "start"] {
         cluster.migrate("node01", step);
@@ -251,7 +250,7 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     });
 
     // A host that is down is not forgotten.
-    let finish = || bed.on("node01", &["weft", "migrate", "finish", "--dry-run"]).failure();
+    let finish = || bed.on("node01", &["weft", "migrate", "finish", "--dry-run"]).any_failure();
     assert!(finish().contains("10.77.0.3"));
     bed.sh("node03", "docker stop weave");
     eventually("the host is missed", SOON, || {
@@ -277,7 +276,7 @@ fn a_cluster_with_the_fast_datapath_moves_with_all_that_it_has() {
     for (container, starts) in [("nightly", 1), ("p2", 2)] {
         eventually(&format!("the program of {container} runs"), SOON, || {
             let said = bed.sh("node02", &format!("docker logs {container}"));
-            let found = bed.on("node01", &["weft", "dns-lookup", container]).printed;
+            let found = bed.on("node01", &["weft", "dns-lookup", container]).stdout;
             let own = said.lines().nth(starts - 1).and_then(|line| line.split(' ').next());
             ensure(own == Some(found.trim()), format!("{said} and {found}"))
         });

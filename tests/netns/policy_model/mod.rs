@@ -16,13 +16,14 @@ use std::env;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::{Value, json};
+use support::lab::{Lab, SOON};
+use support::tasks::probes::PORTS;
+use support::{Helper, ensure, eventually};
 use weft_desired::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
 use weft_linux::netns::{NetNs, run_in};
 use weft_linux::nftables;
 
 use self::model::{ClusterPolicy, Dice, End, Pod, Policy, allows};
-use super::probes::PORTS;
-use super::support::{Helper, Lab, SOON, ensure, eventually, possible};
 
 const PODS: usize = 6;
 /// The number of the outside host, after those of the pods.
@@ -177,9 +178,6 @@ fn the_compiler_gives_the_verdicts_of_the_model() {
 
 #[test]
 fn the_kernel_gives_the_verdicts_of_the_model() {
-    if !possible() {
-        return;
-    }
     let seed = setting("WEFT_TEST_SEED", 1);
     let (mut world, mut dice) = World::random(seed);
     let lab = lab(&world.pods);
@@ -228,9 +226,6 @@ fn the_kernel_gives_the_verdicts_of_the_model() {
 
 #[test]
 fn the_largest_services_and_gateways_fit_the_kernel() {
-    if !possible() {
-        return;
-    }
     let lab = Lab::up("largest", 1, 2, &[]);
     let _server = lab.helper("c2", &["service-serve"]);
     let backend = lab.ok("host1", &["weft", "attach", "--label", "app=web", "netns:c2"]);
@@ -252,15 +247,12 @@ fn the_largest_services_and_gateways_fit_the_kernel() {
     }
     eventually("nothing is wrong", SOON, || {
         let checked = lab.exec("host1", &["weft", "check"]);
-        ensure(checked.code == Some(0), checked.printed)
+        ensure(checked.code == Some(0), checked.stdout)
     });
 }
 
 #[test]
 fn the_largest_policy_of_kubernetes_fits_the_kernel() {
-    if !possible() {
-        return;
-    }
     let from: Vec<_> =
         (0..256).map(|number| json!({ "podSelector": { "matchLabels": { "n": number.to_string() } } })).collect();
     let ports: Vec<_> = (1..=512).map(|port| json!({ "protocol": "UDP", "port": port })).collect();
@@ -283,7 +275,7 @@ fn add_largest(lab: &Lab, command: impl Fn(usize) -> String) {
     let sizes: Vec<usize> = (1..1024).collect();
     let fitting = sizes.partition_point(|size| {
         let added = lab.exec("host1", &["sh", "-c", &command(*size)]);
-        assert!(added.code == Some(0) || added.said.contains("split it"), "{added:?}");
+        assert!(added.code == Some(0) || added.stderr.contains("split it"), "{added:?}");
         added.code == Some(0)
     });
     assert!((40..sizes.len()).contains(&fitting), "{fitting}");

@@ -10,10 +10,10 @@ use std::net::IpAddr;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use serde_json::{Value, json};
+use support::tasks::probes::PORTS;
 
 pub(super) use self::cluster::ClusterPolicy;
 use self::cluster::{ADMIN, BASELINE, verdict};
-use crate::probes::PORTS;
 
 type Labels = BTreeMap<&'static str, &'static str>;
 

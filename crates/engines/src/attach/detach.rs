@@ -141,6 +141,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn addresses_go_one_by_one_and_the_interface_with_the_last() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -168,6 +169,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn what_a_dead_container_held_is_freed() {
         on_a_host(|| async {
             let router = FakeRouter::start();

@@ -169,6 +169,7 @@ mod tests {
     use crate::testing::{FakeRouter, Netns, cidr, container, on_a_host};
 
     #[test]
+    #[ignore = "needs root"]
     fn the_host_comes_first_and_then_whoever_has_an_interface() {
         on_a_host(|| async {
             let router = FakeRouter::start();

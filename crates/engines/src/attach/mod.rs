@@ -304,6 +304,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_container_gets_addresses_an_interface_and_a_name() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -329,6 +330,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_container_is_attached_though_the_router_takes_no_binding() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -342,6 +344,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_65th_address_is_refused_and_the_others_stay() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -359,6 +362,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_name_that_is_refused_undoes_all() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -373,6 +377,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_chosen_name_replaces_those_from_before_a_stop_and_no_others() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -395,6 +400,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_missing_bridge_undoes_all() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -407,6 +413,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_claim_that_is_refused_gives_back_what_was_got_before_it() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -420,6 +427,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn undoing_a_second_attach_leaves_the_first() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -437,6 +445,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn undoing_leaves_an_address_that_the_interface_had_without_the_router() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -454,6 +463,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_foreign_interface_of_our_name_is_left_alone() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -470,6 +480,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_host_itself_is_not_attached() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -484,6 +495,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn what_is_switched_off_is_said() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -499,6 +511,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_container_is_on_two_networks_unless_they_have_one_subnet() {
         on_a_host(|| async {
             let links = weft_linux::Netlink::new().unwrap();

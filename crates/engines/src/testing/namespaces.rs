@@ -15,7 +15,7 @@ use crate::Target;
 
 /// Runs a test in a fresh namespace that stands for the host, with a bridge `weft` in it.
 ///
-/// Without the rights for that the test is skipped, but never in CI.
+/// That needs root, so the test must be ignored with the reason "needs root".
 pub(crate) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send) {
     run_boxed(Box::new(|| Box::pin(test())));
 }
@@ -24,11 +24,7 @@ pub(crate) fn on_a_host<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send)
 type Test<'a> = Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()> + 'a>> + Send + 'a>;
 
 fn run_boxed(test: Test<'_>) {
-    if !weft_linux::has_net_admin() {
-        assert!(std::env::var_os("CI").is_none(), "CI runs these tests as root");
-        eprintln!("skipped: needs CAP_NET_ADMIN");
-        return;
-    }
+    assert!(weft_linux::has_net_admin(), "this test needs root");
     let host = NetNs::create().unwrap();
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -2,8 +2,9 @@
 
 use std::net::IpAddr;
 
+use support::tasks::probes::PORTS;
+
 use super::{Cidr, Peer, Policy, Port, Rule, Selector};
-use crate::probes::PORTS;
 
 impl Policy {
     /// The largest policies of each shape that `is_accepted` takes. Each lets all pods be reached, or reach others, except

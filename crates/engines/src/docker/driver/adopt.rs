@@ -49,6 +49,7 @@ mod tests {
     const ID: &str = "4ca3a1b0d9f2";
 
     #[test]
+    #[ignore = "needs root"]
     fn an_endpoint_of_weave_nets_is_one_of_ours_afterwards() {
         on_a_host(|| async {
             let (router, docker) = (FakeRouter::start(), FakeDocker::start());

@@ -149,6 +149,7 @@ async fn dockerd_is_told_what_the_plugin_is() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_gets_an_interface_an_address_and_the_way_to_names() {
     on_a_host(|| async {
         let router = FakeRouter::start();
@@ -192,6 +193,7 @@ fn a_container_gets_an_interface_an_address_and_the_way_to_names() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn calls_may_come_twice_and_to_a_plugin_that_was_started_anew() {
     on_a_host(|| async {
         let router = FakeRouter::start();
@@ -217,6 +219,7 @@ fn calls_may_come_twice_and_to_a_plugin_that_was_started_anew() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_cannot_be_put_right_is_refused_with_its_reason() {
     on_a_host(|| async {
         let router = FakeRouter::start();
@@ -237,6 +240,7 @@ fn what_cannot_be_put_right_is_refused_with_its_reason() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_network_is_the_one_its_options_and_subnet_say() {
     on_a_host(|| async {
         let links = Netlink::new().unwrap();

@@ -141,6 +141,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_container_is_attached_before_it_starts_and_freed_when_it_is_gone() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -167,6 +168,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_container_that_stays_keeps_its_address_but_not_its_name() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -199,6 +201,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_container_on_a_plugin_network_is_left_as_it_is() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -214,6 +217,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_container_that_docker_will_put_on_a_plugins_network_is_left_to_it() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -232,6 +236,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn wrong_addresses_are_said_with_the_variable_they_are_in() {
         on_a_host(|| async {
             let router = FakeRouter::start();
@@ -245,6 +250,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_container_that_started_without_a_router_is_attached_later() {
         on_a_host(|| async {
             let router = FakeRouter::start();

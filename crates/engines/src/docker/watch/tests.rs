@@ -39,6 +39,7 @@ async fn reconcile_twice(watch: &mut Watch, docker: &Docker) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
@@ -72,6 +73,7 @@ fn a_container_on_one_of_dockers_networks_has_its_names_as_long_as_it_runs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
@@ -103,6 +105,7 @@ fn a_project_has_the_names_of_a_container_as_long_as_that_exists() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_router_hears_what_a_health_check_says_when_that_changes() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
@@ -126,6 +129,7 @@ fn the_router_hears_what_a_health_check_says_when_that_changes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_a_container_had_that_is_gone_is_taken_back_at_the_second_look() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
@@ -156,6 +160,7 @@ fn what_a_container_had_that_is_gone_is_taken_back_at_the_second_look() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_docker_does_not_know_but_has_an_interface_is_somebody_elses() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
@@ -172,6 +177,7 @@ fn a_container_that_docker_does_not_know_but_has_an_interface_is_somebody_elses(
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
@@ -201,6 +207,7 @@ fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn names_of_a_container_that_ended_go_at_once_unless_it_starts_again() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
@@ -238,6 +245,7 @@ fn names_of_a_container_that_ended_go_at_once_unless_it_starts_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_attached_container_is_called_as_docker_calls_it_unless_somebody_named_it() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
@@ -274,6 +282,7 @@ fn an_attached_container_is_called_as_docker_calls_it_unless_somebody_named_it()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_docker_restarts_is_attached_as_it_was() {
     on_a_host(|| async {
         let links = Netlink::new().unwrap();

@@ -46,6 +46,7 @@ async fn only_a_swarms_plugin_says_that_its_networks_are_a_swarms() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_a_task_has_elsewhere_is_not_left_over() {
     on_a_host(|| async {
         let router = FakeRouter::start();
@@ -59,6 +60,7 @@ fn an_address_a_task_has_elsewhere_is_not_left_over() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_without_an_interface_is_freed_at_the_second_look() {
     on_a_host(|| async {
         let router = FakeRouter::start();
@@ -107,6 +109,7 @@ async fn a_subnet_docker_does_not_take_is_not_offered_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_the_first_interface_of_a_container_brings_routes() {
     on_a_host(|| async {
         let router = FakeRouter::start();
@@ -142,6 +145,7 @@ fn only_the_first_interface_of_a_container_brings_routes() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_attached_container_is_not_connected_to_the_subnet_it_is_in() {
     on_a_host(|| async {
         let router = FakeRouter::start();
@@ -165,6 +169,7 @@ fn an_attached_container_is_not_connected_to_the_subnet_it_is_in() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_that_come_again_have_addresses_where_no_new_ones_can_be_had() {
     on_a_host(|| async {
         let router = FakeRouter::start();

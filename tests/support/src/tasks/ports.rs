@@ -5,14 +5,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, U
 use std::thread;
 use std::time::Duration;
 
-use super::cases::PORTS;
-use super::helper::report;
+use super::report;
+use crate::policy_cases::PORTS;
 
 /// Far more than an answer takes.
 const ANSWER: Duration = Duration::from_millis(300);
 
 /// Answers at all ports of both families, until its process ends.
-pub(crate) fn serve() {
+pub(super) fn serve() {
     let any = |port| SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
     for (_, port) in PORTS.iter().filter(|(protocol, _)| *protocol == "tcp") {
         let listener = TcpListener::bind(any(*port)).unwrap();
@@ -40,7 +40,7 @@ pub(crate) fn serve() {
 }
 
 /// Tells whoever connects to the first port as whom it is seen, until its process ends.
-pub(crate) fn serve_seen() {
+pub(super) fn serve_seen() {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORTS[0].1)).unwrap();
     thread::spawn(move || {
         for stream in listener.incoming() {
@@ -54,7 +54,7 @@ pub(crate) fn serve_seen() {
 }
 
 /// Asks that server; tells nothing if there is no answer.
-pub(crate) fn seen_as(to: &str, port: u16) {
+pub(super) fn seen_as(to: &str, port: u16) {
     report("ready");
     let to = SocketAddr::new(to.parse().unwrap(), port);
     let Ok(mut stream) = TcpStream::connect_timeout(&to, ANSWER) else {
@@ -68,7 +68,7 @@ pub(crate) fn seen_as(to: &str, port: u16) {
 }
 
 /// Tries all ports of these addresses at once, and tells who answers: `10.32.0.1 tcp 7001`.
-pub(crate) fn reach(addresses: &[&str]) {
+pub(super) fn reach(addresses: &[&str]) {
     let addresses = addresses.iter().map(|addr| addr.parse().unwrap());
     let tries = addresses.flat_map(|addr: IpAddr| PORTS.map(move |port| (addr, port)));
     let tries = tries.map(|(addr, (protocol, port))| {

@@ -5,9 +5,7 @@
 //! fails by panicking: on its own assertions, or because what it calls does. Under libFuzzer it fails by taking too
 //! many steps, too.
 
-#[path = "manifests.rs"]
 mod manifests;
-#[path = "trust.rs"]
 mod trust;
 
 use std::net::SocketAddr;

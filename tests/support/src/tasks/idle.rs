@@ -1,4 +1,4 @@
-//! A task of the helper's: connections that say nothing.
+//! A task: connections that say nothing.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use super::helper::{report, told_to_end};
+use super::{report, told_to_end};
 
 /// Connections that are held from each address.
 const EACH: usize = 16;

@@ -7,16 +7,19 @@ use serde_json::{Value, json};
 
 /// A pod, or a container with labels that say the same.
 #[derive(Debug)]
-pub(crate) struct Place {
-    pub(crate) name: &'static str,
+pub struct Place {
+    /// The name of the pod or container.
+    pub name: &'static str,
     /// Its host, by number.
-    pub(crate) host: usize,
-    pub(crate) namespace: &'static str,
-    pub(crate) role: &'static str,
+    pub host: usize,
+    /// Its namespace in Kubernetes.
+    pub namespace: &'static str,
+    /// The value of its label `role`.
+    pub role: &'static str,
 }
 
 /// Each role is there on both hosts, and once in a namespace other than that of the policies.
-pub(crate) const PLACES: [Place; 6] = [
+pub const PLACES: [Place; 6] = [
     place("c1", 1, "default", "web"),
     place("c2", 1, "default", "db"),
     place("c3", 1, "shop", "web"),
@@ -26,7 +29,7 @@ pub(crate) const PLACES: [Place; 6] = [
 ];
 
 /// Where all listen. The first is called `web`, too.
-pub(crate) const PORTS: [(&str, u16); 3] = [("tcp", 7001), ("tcp", 7002), ("udp", 7001)];
+pub const PORTS: [(&str, u16); 3] = [("tcp", 7001), ("tcp", 7002), ("udp", 7001)];
 
 const fn place(name: &'static str, host: usize, namespace: &'static str, role: &'static str) -> Place {
     Place { name, host, namespace, role }
@@ -34,7 +37,7 @@ const fn place(name: &'static str, host: usize, namespace: &'static str, role: &
 
 /// Somebody asks somebody else at a port.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Question {
+struct Question {
     from: &'static Place,
     to: &'static Place,
     protocol: &'static str,
@@ -70,9 +73,11 @@ type Holds = fn(Question) -> bool;
 
 /// One policy, and whom it lets through.
 #[derive(Debug)]
-pub(crate) struct Case {
-    pub(crate) words: &'static str,
-    pub(crate) spec: Value,
+pub struct Case {
+    /// The case in words, for messages.
+    pub words: &'static str,
+    /// The `spec` of the policy.
+    pub spec: Value,
     /// What it is about.
     isolates: Holds,
     /// What it allows of that.
@@ -81,7 +86,7 @@ pub(crate) struct Case {
 
 impl Case {
     /// Who reaches whom: `c1 c3 tcp 7001`.
-    pub(crate) fn expected(&self) -> BTreeSet<String> {
+    pub fn expected(&self) -> BTreeSet<String> {
         let pairs = PLACES.iter().flat_map(|from| {
             let others = PLACES.iter().filter(|to| to.name != from.name);
             others.map(move |to| (from, to))
@@ -98,7 +103,7 @@ impl Case {
 }
 
 /// All cases; `addresses` are those of [`PLACES`].
-pub(crate) fn cases(addresses: &[Vec<String>]) -> Vec<Case> {
+pub fn cases(addresses: &[Vec<String>]) -> Vec<Case> {
     let ingress = incoming(addresses).into_iter().map(|(words, rules, allows)| Case {
         words,
         spec: json!({ "podSelector": db(), "ingress": rules }),

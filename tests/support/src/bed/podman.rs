@@ -4,12 +4,12 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
-use super::bed::{Bed, tool};
-use super::images;
+use super::{Bed, images};
+use crate::programs::tool;
 
 /// Has a host know `podman`, with the image [`images::BUSYBOX`] and the network `weft`. Its router must run.
 #[track_caller]
-pub(crate) fn install(bed: &Bed, host: &str) {
+pub fn install(bed: &Bed, host: &str) {
     let root = tool("WEFT_TEST_PODMAN");
     let settings = bed.inside(host, "/etc/containers");
     fs::create_dir_all(&settings).unwrap();

@@ -1,4 +1,4 @@
-//! Tasks of the helper's: as much as a container or a stranger can send.
+//! Tasks: as much as a container or a stranger can send.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd;
@@ -8,7 +8,7 @@ use std::{mem, thread};
 
 use nix::sys::socket::{MsgFlags, sendto};
 
-use super::helper::{ODD_TYPE, link_named, packet_socket, report, told_to_end};
+use super::{ODD_TYPE, link_named, packet_socket, report, told_to_end};
 
 /// What a flood makes up for at once when it was kept waiting.
 const LONGEST_TURN: Duration = Duration::from_millis(20);

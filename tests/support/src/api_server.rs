@@ -44,7 +44,7 @@ struct Cluster {
 }
 
 /// Serves a folder at an address, until the process ends.
-pub(crate) fn serve(folder: &Path, at: SocketAddr) {
+pub fn serve(folder: &Path, at: SocketAddr) {
     let listener = TcpListener::bind(at).unwrap();
     let cluster = Arc::new(Mutex::new(Cluster { version: 1, ..Cluster::default() }));
     let (looking, looked_at) = (cluster.clone(), folder.to_owned());

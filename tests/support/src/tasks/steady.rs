@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::helper::{report, told_to_end};
 use super::services;
+use super::{report, told_to_end};
 
 /// After this long an answer counts as lost.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -20,7 +20,7 @@ use weft_linux::tap::{HEADER_LEN, Tap};
 use weft_router::frames::offload::{Segmenter, VnetHeader};
 
 use super::frames::{self, Sent};
-use super::helper::{report, told_to_end};
+use super::{report, told_to_end};
 
 /// A test's own device and bridge in the container.
 const DEVICE: &str = "machine";

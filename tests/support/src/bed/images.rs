@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 
 use tempfile::TempDir;
 
-use super::bed::{Bed, WEFT};
-use super::command::{run, run_within, words};
+use super::Bed;
+use crate::{programs, run, run_within, words};
 
 /// An image of a busybox and nothing else.
-pub(crate) const BUSYBOX: &str = "busybox";
+pub const BUSYBOX: &str = "busybox";
 /// The image that the project's `Dockerfile` makes.
-pub(crate) const ROUTER: &str = "weft";
+pub const ROUTER: &str = "weft";
 /// What that one is made on: a shell, the C library, and the tools of the packet filter.
 const BASE: &str = "weft-base";
 
 /// Puts [`BUSYBOX`] on a host, into `docker` or another engine that is called like it.
 #[track_caller]
-pub(crate) fn load_busybox(bed: &Bed, host: &str, engine: &str) {
+pub fn load_busybox(bed: &Bed, host: &str, engine: &str) {
     let (_folder, tar) = pack(busybox);
     let import = [engine, "import", "-c", "CMD [\"sh\"]", tar.to_str().unwrap(), BUSYBOX];
     bed.ok(host, &import);
@@ -26,7 +26,7 @@ pub(crate) fn load_busybox(bed: &Bed, host: &str, engine: &str) {
 
 /// Builds [`ROUTER`] on a host as a user would, on a base made here.
 #[track_caller]
-pub(crate) fn build_router(bed: &Bed, host: &str) {
+pub fn build_router(bed: &Bed, host: &str) {
     let (_folder, tar) = pack(base);
     bed.ok(host, &["docker", "import", tar.to_str().unwrap(), BASE]);
     let source = source();
@@ -50,7 +50,7 @@ fn pack(fill: impl FnOnce(&Path)) -> (TempDir, PathBuf) {
 }
 
 /// Fills a folder with the files of [`BUSYBOX`].
-pub(crate) fn busybox(root: &Path) {
+pub fn busybox(root: &Path) {
     for folder in ["bin", "etc", "proc", "sys", "dev", "tmp", "root", "run", "var"] {
         fs::create_dir(root.join(folder)).unwrap();
     }
@@ -66,13 +66,13 @@ pub(crate) fn busybox(root: &Path) {
 }
 
 /// What Debian's base would give the router: its libraries, and iptables with its own.
-pub(crate) fn base(root: &Path) {
+pub fn base(root: &Path) {
     busybox(root);
     for program in ["/usr/sbin/xtables-nft-multi", "/usr/sbin/xtables-legacy-multi"] {
         copy(root, program);
         libraries(root, program);
     }
-    libraries(root, WEFT);
+    libraries(root, programs::built());
     for module in fs::read_dir(xtables()).unwrap() {
         let module = module.unwrap().path();
         if module.extension().is_some_and(|end| end == "so") {
@@ -97,7 +97,7 @@ fn xtables() -> PathBuf {
 
 /// Copies the libraries a program is linked with; of one that needs none `ldd` says so, and that it failed.
 fn libraries(root: &Path, program: &str) {
-    for line in run(&mut words(&["ldd", program])).printed.lines() {
+    for line in run(&mut words(&["ldd", program])).stdout.lines() {
         let path = line.split_whitespace().find(|word| word.starts_with('/'));
         if let Some(path) = path {
             copy(root, path);
@@ -114,7 +114,7 @@ fn copy(root: &Path, path: &str) {
 /// The folder `docker build` runs in: the project's `Dockerfile`, and the program where it expects it.
 fn source() -> TempDir {
     let folder = TempDir::with_prefix("weft-build-").unwrap();
-    let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let project = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     for file in ["Dockerfile", ".dockerignore"] {
         fs::copy(project.join(file), folder.path().join(file)).unwrap();
     }
@@ -125,10 +125,10 @@ fn source() -> TempDir {
 }
 
 /// The program in a folder, without what a debugger reads, which makes most of a test build's size.
-pub(crate) fn stripped() -> TempDir {
+pub fn stripped() -> TempDir {
     let folder = TempDir::with_prefix("weft-small-").unwrap();
     let program = folder.path().join("weft");
-    fs::copy(WEFT, &program).unwrap();
+    fs::copy(programs::built(), &program).unwrap();
     let strip = ["strip", "--strip-debug", program.to_str().unwrap()];
     run(&mut words(&strip)).success();
     folder

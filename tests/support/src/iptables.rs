@@ -6,15 +6,16 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use super::support::Lab;
+use crate::lab::Lab;
 
-pub(crate) struct Tool {
+/// A wrapper of `iptables-nft` in a folder of its own.
+pub struct Tool {
     folder: TempDir,
 }
 
 impl Tool {
     /// `first` is what it does first, in shell.
-    pub(crate) fn new(first: &str) -> Self {
+    pub fn new(first: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("iptables-nft");
         let script = format!(
@@ -26,11 +27,12 @@ impl Tool {
     }
 
     /// One that takes 25 s as long as [`Tool::slow`] says so.
-    pub(crate) fn with_brake() -> Self {
+    pub fn with_brake() -> Self {
         Self::new("[ -e \"${0%/*}/slow\" ] && sleep 25")
     }
 
-    pub(crate) fn slow(&self, is_slow: bool) {
+    /// Switches the delay of [`Tool::with_brake`] on or off.
+    pub fn slow(&self, is_slow: bool) {
         let file = self.folder.path().join("slow");
         match is_slow {
             true => fs::write(file, "").unwrap(),
@@ -39,7 +41,7 @@ impl Tool {
     }
 
     /// A command on host 1 that finds this tool before the others.
-    pub(crate) fn before_others(&self, lab: &Lab, words: &[&str]) -> Command {
+    pub fn before_others(&self, lab: &Lab, words: &[&str]) -> Command {
         let path = std::env::var("PATH").unwrap();
         let mut command = lab.command("host1", words);
         command.env("PATH", format!("{}:{path}", self.folder.path().display()));
@@ -47,7 +49,7 @@ impl Tool {
     }
 
     /// How often it was called with these arguments.
-    pub(crate) fn calls(&self, arguments: &str) -> usize {
+    pub fn calls(&self, arguments: &str) -> usize {
         let calls = fs::read_to_string(self.folder.path().join("calls"));
         calls.unwrap().lines().filter(|call| *call == arguments).count()
     }

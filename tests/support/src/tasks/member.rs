@@ -1,4 +1,4 @@
-//! Tasks of the helper's: peers that do not behave. They are weft's own machines, and say what no router says.
+//! Tasks: peers that do not behave. They are weft's own machines, and say what no router says.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -14,7 +14,7 @@ use weft_router::{Config, ConnId, Event, Identity, Psk, Router};
 use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
-use super::helper::{report, told_to_end};
+use super::{report, told_to_end};
 
 const PORT: u16 = 6783;
 /// How long one try to get in may take.

@@ -1,4 +1,4 @@
-//! Tasks of [`super::helper`] that try what policies let through: many ports at once, lasting flows, and raw frames.
+//! Tasks that try what policies let through: many ports at once, lasting flows, and raw frames.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,18 +14,18 @@ use socket2::{Domain, Socket, Type};
 use weft_linux::packet::PacketSender;
 use weft_wire::MacAddr;
 
-use super::helper::report;
+use super::report;
 
 /// Where servers listen, with TCP and with UDP.
-pub(crate) const PORTS: [u16; 2] = [7001, 7002];
+pub const PORTS: [u16; 2] = [7001, 7002];
 /// Far more than an answer takes.
 const ANSWER: Duration = Duration::from_millis(400);
 /// The pause between two datagrams of a lasting flow.
 const BEAT: Duration = Duration::from_millis(20);
 /// What precedes the name of a raw frame, at its end.
-pub(crate) const FRAME_MARK: &str = "probe:";
+pub const FRAME_MARK: &str = "probe:";
 
-pub(crate) fn perform(task: &[&str]) {
+pub(super) fn perform(task: &[&str]) {
     match task {
         ["serve"] => serve(),
         ["follow", addresses @ ..] => follow(addresses),

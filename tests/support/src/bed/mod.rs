@@ -12,6 +12,9 @@
 //! Invariant: nothing is changed in the namespaces of whoever runs this; what is left behind by a bed that is
 //! not taken down is a folder and empty cgroups, its processes die with the thread that made it.
 
+pub mod images;
+pub mod podman;
+
 use std::env;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -23,19 +26,20 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use super::command::{Outcome, SOON, ensure, eventually, run, words};
-use super::images;
+use crate::{Outcome, ensure, eventually, programs, run, run_within, words};
 
-/// The program under test.
-pub(crate) const WEFT: &str = env!("CARGO_BIN_EXE_weft");
+/// How long a command on a host may take.
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a change may take to be known everywhere.
+pub const SOON: Duration = Duration::from_secs(20);
 /// An address beyond the LAN that every host has a route to and that answers pings.
-pub(crate) const INTERNET: &str = "192.0.2.1";
+pub const INTERNET: &str = "192.0.2.1";
 /// Where the program under test is on each host.
 const BIN: &str = "/run/bin";
 
 /// Hosts on one LAN. They go down with this value.
 #[derive(Debug)]
-pub(crate) struct Bed {
+pub struct Bed {
     hosts: Vec<Host>,
     lan: Child,
     folder: TempDir,
@@ -56,13 +60,13 @@ struct Host {
 impl Bed {
     /// So many hosts, called `node01` and on, with dockerd running and the image [`images::BUSYBOX`].
     #[track_caller]
-    pub(crate) fn up(count: usize) -> Self {
+    pub fn up(count: usize) -> Self {
         Self::up_with(count, &[])
     }
 
     /// The same with further arguments for every dockerd.
     #[track_caller]
-    pub(crate) fn up_with(count: usize, docker: &[&str]) -> Self {
+    pub fn up_with(count: usize, docker: &[&str]) -> Self {
         let mut bed = Self::bare(count);
         for host in &mut bed.hosts {
             host.docker = docker.iter().map(|word| (*word).to_owned()).collect();
@@ -76,7 +80,7 @@ impl Bed {
 
     /// Hosts without a dockerd.
     #[track_caller]
-    pub(crate) fn bare(count: usize) -> Self {
+    pub fn bare(count: usize) -> Self {
         let folder = TempDir::with_prefix("weft-bed-").unwrap();
         let mut keep = dying_with_us(&["unshare", "--net", "sleep", "infinity"]);
         let lan = keep.stdin(Stdio::null()).spawn().unwrap();
@@ -91,13 +95,13 @@ impl Bed {
     }
 
     /// The names of all hosts.
-    pub(crate) fn names(&self) -> Vec<String> {
+    pub fn names(&self) -> Vec<String> {
         self.hosts.iter().map(|host| name(host.number)).collect()
     }
 
     /// Does something on all hosts at once.
     #[track_caller]
-    pub(crate) fn on_all(&self, each: impl Fn(&Self, &str) + Sync) {
+    pub fn on_all(&self, each: impl Fn(&Self, &str) + Sync) {
         let names = self.names();
         thread::scope(|scope| {
             let each = &each;
@@ -109,7 +113,7 @@ impl Bed {
     }
 
     /// A command on a host, to be run; the program under test is `weft` there.
-    pub(crate) fn command(&self, host: &str, command: &[&str]) -> Command {
+    pub fn command(&self, host: &str, command: &[&str]) -> Command {
         let host = self.host(host);
         let (first, path) = (host.first.to_string(), path());
         let enter = ["nsenter", "-t", &first, "-n", "-m", "-u", "-i", "-p", "--"];
@@ -119,24 +123,24 @@ impl Bed {
 
     /// Runs a command on a host.
     #[track_caller]
-    pub(crate) fn on(&self, host: &str, command: &[&str]) -> Outcome {
-        run(&mut self.command(host, command))
+    pub fn on(&self, host: &str, command: &[&str]) -> Outcome {
+        run_within(COMMAND_TIMEOUT, &mut self.command(host, command))
     }
 
     /// Runs a command on a host that must succeed, and gives back what it printed.
     #[track_caller]
-    pub(crate) fn ok(&self, host: &str, command: &[&str]) -> String {
+    pub fn ok(&self, host: &str, command: &[&str]) -> String {
         self.on(host, command).success()
     }
 
     /// Runs a line for the shell on a host that must succeed, and gives back what it printed.
     #[track_caller]
-    pub(crate) fn sh(&self, host: &str, line: &str) -> String {
+    pub fn sh(&self, host: &str, line: &str) -> String {
         self.ok(host, &["sh", "-c", line])
     }
 
     /// One echo from a container to a name or an address, which must be answered within two seconds.
-    pub(crate) fn ping(&self, host: &str, container: &str, to: &str) -> Result<(), String> {
+    pub fn ping(&self, host: &str, container: &str, to: &str) -> Result<(), String> {
         let ping = ["ping", "-c", "1", "-W", "2", to];
         let outcome = self.on(host, &[&["docker", "exec", container], ping.as_slice()].concat());
         ensure(outcome.code == Some(0), format!("{container} does not reach {to}: {outcome:?}"))
@@ -144,12 +148,12 @@ impl Bed {
 
     /// Waits until a container reaches a name or an address.
     #[track_caller]
-    pub(crate) fn pings(&self, host: &str, container: &str, to: &str) {
+    pub fn pings(&self, host: &str, container: &str, to: &str) {
         eventually(&format!("{container} pings {to}"), SOON, || self.ping(host, container, to));
     }
 
     /// Where a file of a host is for us.
-    pub(crate) fn path(&self, host: &str, path: &str) -> PathBuf {
+    pub fn path(&self, host: &str, path: &str) -> PathBuf {
         let inside = path.strip_prefix("/run/").map(|rest| ("run", rest));
         let inside = inside.or_else(|| path.strip_prefix("/var/lib/").map(|rest| ("var-lib", rest)));
         let (root, rest) = inside.unwrap_or_else(|| panic!("{path} is not the host's own"));
@@ -157,23 +161,23 @@ impl Bed {
     }
 
     /// All that a host has written to its disk and to `/run`.
-    pub(crate) fn disk(&self, host: &str) -> &Path {
+    pub fn disk(&self, host: &str) -> &Path {
         &self.host(host).folder
     }
 
     /// A path of a host as its processes see it, mounts included.
-    pub(crate) fn inside(&self, host: &str, path: &str) -> PathBuf {
+    pub fn inside(&self, host: &str, path: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{path}", self.first(host)))
     }
 
     /// The number of a host's first process.
-    pub(crate) fn first(&self, host: &str) -> u32 {
+    pub fn first(&self, host: &str) -> u32 {
         self.host(host).first
     }
 
     /// Launches a router on each host, with these arguments, and connects all to the first.
     #[track_caller]
-    pub(crate) fn launch(&self, args: &[&str]) {
+    pub fn launch(&self, args: &[&str]) {
         for host in self.names() {
             let peers: &[&str] = if host == "node01" { &[] } else { &["node01"] };
             self.ok(&host, &[&["weft", "launch"], args, peers].concat());
@@ -182,13 +186,13 @@ impl Bed {
 
     /// Starts a host's dockerd and waits until it answers.
     #[track_caller]
-    pub(crate) fn start_docker(&self, host: &str) {
+    pub fn start_docker(&self, host: &str) {
         self.start_docker_within(host, SOON);
     }
 
     /// The same, with so much time for it.
     #[track_caller]
-    pub(crate) fn start_docker_within(&self, host: &str, timeout: Duration) {
+    pub fn start_docker_within(&self, host: &str, timeout: Duration) {
         let this = self.host(host);
         // A daemon that was killed leaves these, and the next would refuse to start.
         for left in ["docker.pid", "docker/containerd/containerd.pid"] {
@@ -213,7 +217,7 @@ impl Bed {
 
     /// Has a host's dockerd end in order, and its containers with it.
     #[track_caller]
-    pub(crate) fn stop_docker(&self, host: &str) {
+    pub fn stop_docker(&self, host: &str) {
         self.sh(host, "kill $(cat /run/docker.pid)");
         let pid = self.path(host, "/run/docker.pid");
         eventually("dockerd is gone", SOON, || ensure(!pid.exists(), "its pid file is there"));
@@ -221,14 +225,14 @@ impl Bed {
 
     /// All of a host goes at once, as when its power is cut.
     #[track_caller]
-    pub(crate) fn power_off(&mut self, host: &str) {
+    pub fn power_off(&mut self, host: &str) {
         let host = self.host_mut(host);
         host.end();
     }
 
     /// Starts a host again, with what is on its disk and an empty `/run`; no daemon is started.
     #[track_caller]
-    pub(crate) fn power_on(&mut self, host: &str) {
+    pub fn power_on(&mut self, host: &str) {
         let index = self.index(host);
         let folder = self.hosts[index].folder.clone();
         let mut fresh = self.start_host(index + 1, &folder);
@@ -256,7 +260,7 @@ impl Bed {
     }
 
     /// The cgroup all containers of this bed are in.
-    pub(crate) fn cgroup(&self) -> String {
+    pub fn cgroup(&self) -> String {
         let name = self.folder.path().file_name().unwrap();
         name.to_string_lossy().into_owned()
     }
@@ -288,9 +292,7 @@ impl Bed {
         for part in ["run/bin", "etc", "etc-work", "local", "local-work", "opt", "var-lib"] {
             fs::create_dir_all(folder.join(part)).unwrap();
         }
-        // Another one shows that a test fails with a release that had the fault.
-        let program = env::var("WEFT_TEST_ROUTER").unwrap_or_else(|_| WEFT.to_owned());
-        std::os::unix::fs::symlink(program, folder.join("run/bin/weft")).unwrap();
+        std::os::unix::fs::symlink(programs::on_hosts(), folder.join("run/bin/weft")).unwrap();
         let script = folder.join("host.sh");
         fs::write(&script, include_str!("host.sh")).unwrap();
         fs::write(folder.join("etc/hosts"), hosts_file()).unwrap();
@@ -366,13 +368,6 @@ impl Drop for Bed {
         let _ = self.lan.wait();
         remove_cgroups(&self.cgroup());
     }
-}
-
-/// The folder or program that `xtask` has prepared and names in this variable.
-#[track_caller]
-pub(crate) fn tool(variable: &str) -> PathBuf {
-    let path = env::var_os(variable);
-    path.unwrap_or_else(|| panic!("{variable} is not set: run this by `cargo xtask`")).into()
 }
 
 /// A command that is killed when this thread ends.

@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 /// Makes the folder, with a token and a certificate for these addresses.
-pub(crate) fn prepare(folder: &Path, addresses: &[&str]) {
+pub fn prepare(folder: &Path, addresses: &[&str]) {
     for kind in ["nodes", "pods", "namespaces", "networkpolicies"] {
         fs::create_dir_all(folder.join(kind)).unwrap();
     }
@@ -26,7 +26,7 @@ pub(crate) fn prepare(folder: &Path, addresses: &[&str]) {
 }
 
 /// Puts an object into the cluster, in the place of the one with its name.
-pub(crate) fn put(folder: &Path, kind: &str, name: &str, object: &Value) {
+pub fn put(folder: &Path, kind: &str, name: &str, object: &Value) {
     let (fresh, file) = (folder.join("fresh"), folder.join(kind).join(format!("{name}.json")));
     let (namespace, name) = name.split_once('.').unwrap_or(("", name));
     let mut object = object.clone();
@@ -41,6 +41,6 @@ pub(crate) fn put(folder: &Path, kind: &str, name: &str, object: &Value) {
 }
 
 /// Takes one out.
-pub(crate) fn remove(folder: &Path, kind: &str, name: &str) {
+pub fn remove(folder: &Path, kind: &str, name: &str) {
     fs::remove_file(folder.join(kind).join(format!("{name}.json"))).unwrap();
 }

@@ -1,4 +1,4 @@
-//! Tasks of the helper's: a server that tells callers which address they have, and callers that ask it.
+//! Tasks: a server that tells callers which address they have, and callers that ask it.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::helper::{report, told_to_end};
+use super::{report, told_to_end};
 
 /// Says to each caller which address it has.
 pub(super) fn serve(port: u16) {

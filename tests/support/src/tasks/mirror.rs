@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use super::helper::report;
+use super::report;
 
 /// The ports of the server.
-pub(crate) const PORTS: [u16; 2] = [7001, 7002];
+pub const PORTS: [u16; 2] = [7001, 7002];
 const INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn perform(task: &[&str]) {
