@@ -55,7 +55,6 @@ impl Peer {
     /// Has all hosts publish these labels of their containers, for a few seconds.
     pub fn ask_for_labels(&mut self, keys: BTreeSet<&str>, now: Now) {
         self.containers.wanted.ask(keys, &mut self.mesh, now.instant);
-        self.derived.stale.selectors = true;
     }
 
     /// Applies a gateway, whose address in the network has been allocated.
@@ -158,7 +157,6 @@ impl Peer {
     pub(crate) fn stage(&mut self, edit: Edit, now: Now) -> Ticket {
         let ticket = self.outbox.ticket();
         self.objects.stage(ticket, edit, now);
-        self.derived.stale.state = true;
         ticket
     }
 }
@@ -273,7 +271,6 @@ impl Peer {
 
     /// A container that holds no address has no labels, and uses no network.
     fn forget_if_bare(&mut self, container: &str, now: Now) {
-        self.derived.stale.state = true;
         if self.mesh.holds_address(container) {
             return;
         }
@@ -388,7 +385,6 @@ impl Peer {
     /// Remembers how a container was attached. It runs already, so nobody waits for the disk.
     pub fn record_attachment(&mut self, container: &ContainerId, attachment: Attachment) {
         self.containers.restarts.record(container.as_str(), attachment);
-        self.derived.stale.state = true;
     }
 
     /// Suspends a container's names until it has an interface again, except those `of_engine`, which it gets anyway.
@@ -400,7 +396,6 @@ impl Peer {
     pub(crate) fn suspend(&mut self, container: &str, of_engine: &[String], now: Now) {
         self.containers.restarts.suspend(container, of_engine, self.mesh.names());
         self.mesh.remove_names_of(container, now.instant);
-        self.derived.stale.state = true;
     }
 
     /// Gives a container a name.
@@ -438,7 +433,6 @@ impl Peer {
         self.outbox.disk.ensure_writable()?;
         let ticket = self.outbox.ticket();
         if self.networks.join(key, user.to_string(), UserState { multicast: how.multicast }, ticket)? {
-            self.derived.stale.state = true;
             self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
         }
         Ok(ticket.with(()))
@@ -463,14 +457,12 @@ impl Peer {
     pub fn expose(&mut self, request: &api::Expose) -> Outcome<()> {
         let ticket = self.reply(Save::Required, Enforce::Exposure);
         self.exposure.expose(ticket, request);
-        self.derived.stale.links = true;
         Ok(ticket.with(()))
     }
 
     /// Takes an address of the host out of the network.
     pub fn hide(&mut self, cidr: Cidr) -> Outcome<()> {
         self.exposure.hide(cidr);
-        self.derived.stale.links = true;
         Ok(self.reply(Save::Attempted, Enforce::Exposure).with(()))
     }
 
@@ -521,7 +513,6 @@ impl Peer {
     /// The first step of a clean stop: records it in the state. Wait for [`Self::is_saved`] next.
     pub fn begin_stop(&mut self) {
         self.upkeep.is_stopping = true;
-        self.derived.stale.state = true;
     }
 
     /// Whether the host is being reset. Otherwise it may be back, and its peers are told nothing: they keep its names,
@@ -560,7 +551,6 @@ impl Peer {
             Enforce::Exposure if has_failed(Part::Filter) => self.kernel.desired.filter.touch(),
             Enforce::No | Enforce::Policies | Enforce::SharedPolicies | Enforce::Exposure | Enforce::Removal => {}
         }
-        self.derived.stale.state |= save != Save::No;
         let ticket = self.outbox.ticket();
         self.outbox.hold(ticket, Answer::Done, save, enforce);
         ticket

@@ -123,6 +123,8 @@ pub enum Rule {
     Ranks,
     /// Rules follow the containers of other hosts.
     RemoteLabels,
+    /// A step of the derivation follows the counts of all its inputs.
+    Counts,
     /// Replies and address messages wait for the disk.
     SaveFirst,
     /// Only a revision that an admin has signed changes an object.

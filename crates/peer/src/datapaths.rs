@@ -12,13 +12,14 @@ use weft_router::Datapath;
 use weft_router::frames::macs::table::Location;
 use weft_wire::{MacAddr, Network, PeerName};
 
+use crate::counted::Counted;
 use crate::mesh::{Key, Mesh};
 
 /// The fast datapath's peers and MACs.
 #[derive(Debug, Default)]
 pub(crate) struct Datapaths {
     /// The hosts that may send to the VXLAN.
-    admitted: BTreeMap<PeerName, Ipv4Addr>,
+    admitted: Counted<BTreeMap<PeerName, Ipv4Addr>>,
     /// The peers whose frames the kernel carries, and where to.
     kernel: BTreeMap<PeerName, (Ipv4Addr, u16)>,
     /// The peers for which the router has chosen a datapath in this run.
@@ -48,6 +49,11 @@ impl Datapaths {
 
     pub(crate) fn admitted(&self) -> BTreeSet<Ipv4Addr> {
         self.admitted.values().copied().collect()
+    }
+
+    /// Counts the changes of [`Self::admitted`].
+    pub(crate) fn admitted_changes(&self) -> u64 {
+        self.admitted.changes()
     }
 
     /// The peers whose frames the kernel carries.

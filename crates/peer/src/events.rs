@@ -8,7 +8,7 @@ use std::time::Instant;
 use tracing::{debug, error, info, warn};
 use weft_api::survey::Host;
 use weft_api::{Cidr, ContainerId};
-use weft_desired::{Part, Report};
+use weft_desired::Report;
 use weft_gossip::{Entry, Kind};
 use weft_ipam::{Answer as Allocation, Event as IpamEvent, RequestError, RequestId};
 use weft_router::dialling::address_preference::subnet_of;
@@ -65,10 +65,7 @@ impl Peer {
             }
             Input::Kernel(report) => self.on_kernel(report, now),
             Input::Ended(ended) => self.on_ended(ended, now),
-            Input::Cluster(view) => {
-                let has_changed = self.cluster.set_view(*view, &self.config.mesh.targets, &mut self.mesh, at);
-                self.derived.stale.selectors |= has_changed;
-            }
+            Input::Cluster(view) => self.cluster.set_view(*view, &self.config.mesh.targets, &mut self.mesh, at),
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
             Input::Inspected(asker, inspection) => {
@@ -95,11 +92,10 @@ impl Peer {
         if self.trust.expire(at) {
             self.derive_trust(now);
         }
-        self.derived.stale.selectors |= self.containers.wanted.expire(&mut self.mesh, at);
+        self.containers.wanted.expire(&mut self.mesh, at);
         if self.needs_reviews() && self.upkeep.next_review <= at {
             self.upkeep.next_review = at + REVIEW_INTERVAL;
-            self.derived.stale.gateways = true;
-            self.derived.stale.clients |= self.containers.have_clients_timers();
+            self.upkeep.reviews += 1;
             // The data plane does not see what the kernel forwards, so assume that these peers are in use.
             for peer in self.datapaths.by_kernel() {
                 self.mesh.router.handle_demand(peer, at);
@@ -107,6 +103,7 @@ impl Peer {
         }
         if self.upkeep.next_maintenance <= at {
             self.upkeep.next_maintenance = at + MAINTENANCE_INTERVAL;
+            self.upkeep.maintenances += 1;
             self.maintain(now);
         }
     }
@@ -127,7 +124,7 @@ impl Peer {
     fn maintain(&mut self, now: Now) {
         self.release_ended_attachments(now);
         self.drop_void_objects(now.instant);
-        let of_services = self.service_addresses();
+        let of_services = self.services.addresses(&self.containers);
         let (mesh, at) = (&mut self.mesh, now.instant);
         self.containers.expire(mesh, at);
         self.cluster.review(mesh, at);
@@ -143,7 +140,6 @@ impl Peer {
         self.warnings.review_macs(mesh);
         mesh.set_latest(time::latest_run(now.unix_seconds()));
         mesh.maintain(at);
-        (self.derived.stale.services, self.derived.stale.state) = (true, true);
 
         // The exit of a container that was attached by process or namespace is never reported.
         let bound: BTreeSet<&str> = self.containers.interfaces.iter().map(|one| one.container.as_str()).collect();
@@ -182,7 +178,6 @@ impl Peer {
     }
 
     fn on_committed(&mut self, committed: Vec<Committed>, now: Now) {
-        self.derived.stale.state = true;
         if self.uses_passwords() {
             password::publish(&self.objects.passwords, &mut self.mesh, now.instant);
         }
@@ -197,13 +192,9 @@ impl Peer {
     }
 
     fn on_kernel(&mut self, report: Report, now: Now) {
-        let (stale, at) = (&mut self.derived.stale, now.instant);
+        let at = now.instant;
         match report {
-            Report::Applied(applied) => {
-                stale.gateways |= applied.part == Part::GatewayRules;
-                stale.fast_datapath |= applied.part == Part::FastDatapath;
-                self.kernel.handle_applied(applied);
-            }
+            Report::Applied(applied) => self.kernel.handle_applied(applied),
             Report::Network(key, links) => {
                 let tickets = self.networks.handle_links(&key, links.clone().ok(), &mut self.mesh, at);
                 match links {
@@ -219,17 +210,16 @@ impl Peer {
             }
             Report::Addresses(addresses) => self.set_addresses(addresses),
             Report::Ports(ports) => {
-                stale.forwarding |= self.containers.interfaces.handle_ports(ports, &mut self.mesh, at);
+                if self.containers.interfaces.handle_ports(ports, &mut self.mesh, at) {
+                    self.effects.push_back(Effect::Forwarding);
+                }
                 self.release_ended_attachments(now);
             }
             Report::Tracking(tracker, percent) => {
                 self.kernel.tracking.insert(tracker, percent);
             }
             Report::OtherLinks(links) => self.containers.set_other_links(links),
-            Report::Gateways(status) => {
-                self.gateways.set_status(status);
-                stale.gateways = true;
-            }
+            Report::Gateways(status) => self.gateways.set_status(status),
             Report::Learned(network, mac, port) => {
                 if let Some(number) = self.networks.numbers().number(&network) {
                     self.mesh.handle_port((number, mac), port.map(Port), at);
@@ -241,9 +231,8 @@ impl Peer {
 
     pub(crate) fn set_addresses(&mut self, addresses: Vec<Cidr>) {
         self.mesh.set_subnets(addresses.iter().filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix())).collect());
-        self.derived.host_addresses =
-            addresses.iter().map(|cidr| cidr.addr()).filter(|addr| !addr.is_loopback()).collect();
-        self.derived.stale.rules = true;
+        let own = addresses.iter().map(|cidr| cidr.addr()).filter(|addr| !addr.is_loopback());
+        self.derived.host_addresses.update(own.collect());
     }
 
     fn on_setting(&mut self, setting: Setting, new: MeshConfig, now: Now) {
@@ -287,7 +276,6 @@ impl Peer {
         match event {
             Event::Router(event) => self.on_router(event, now),
             Event::Ipam(event) => self.on_ipam(*event, now),
-            Event::OwnNames => self.derived.stale.own_names = true,
             Event::Place(key) => self.place(key),
             Event::FindPorts(keys) => {
                 let mut lookups = Vec::new();
@@ -304,7 +292,6 @@ impl Peer {
             Event::CaughtUp(peer) => {
                 self.rejoining.handle_caught_up();
                 self.derived.hold(peer);
-                self.derived.stale.state |= self.uses_passwords();
             }
             Event::Forget(peer) => {
                 self.objects.forget(peer);
@@ -312,10 +299,8 @@ impl Peer {
                 self.networks.forget(peer);
                 self.gateways.forget(peer);
                 self.datapaths.forget(peer);
-                self.derived.stale.selectors |= self.containers.wanted.set(peer, None);
-                (self.derived.stale.services, self.derived.stale.rules) = (true, true);
+                self.containers.wanted.set(peer, None);
             }
-            Event::Renewed => self.derived.stale.state = true,
             Event::Trouble(trouble) => {
                 self.upkeep.troubles += 1;
                 match (&trouble, trouble.source()) {
@@ -336,37 +321,25 @@ impl Peer {
 
     fn on_published(&mut self, peer: PeerName, entry: Entry, now: Now) {
         let uses_passwords = self.uses_passwords();
-        let stale = &mut self.derived.stale;
         match entry {
             Entry::Network(key) => self.networks.add_peer(peer, &key),
-            Entry::Certificate(_) => stale.conversion = true,
-            Entry::Grant(grant) => {
-                stale.conversion = true;
-                self.handle_grant(*grant);
-            }
+            Entry::Grant(grant) => self.handle_grant(*grant),
             // A network without a password has none to replace.
             Entry::Password(id, entry) if uses_passwords => {
                 if password::handle_published(&mut self.objects.passwords, peer, &id, &entry, now) {
                     password::publish(&self.objects.passwords, &mut self.mesh, now.instant);
-                    stale.state = true;
                 }
             }
             Entry::Shared(kind, id, revision) => {
                 self.objects.handle_published(peer, kind, id, revision, now);
                 self.rejoining.last_change = Some(now.instant);
             }
-            Entry::Container(id, entry) => {
-                self.containers.set_remote(peer, id, Some(entry));
-                stale.rules |= self.config.keeps(Rule::RemoteLabels);
-                stale.services = true;
-            }
-            Entry::Carrier(gateway, entry) => {
-                self.gateways.set_remote(peer, gateway, Some(entry));
-                stale.gateways = true;
-            }
-            Entry::WantedLabels(keys) => stale.selectors |= self.containers.wanted.set(peer, Some(keys)),
+            Entry::Container(id, entry) => self.containers.set_remote(peer, id, Some(entry)),
+            Entry::Carrier(gateway, entry) => self.gateways.set_remote(peer, gateway, Some(entry)),
+            Entry::WantedLabels(keys) => self.containers.wanted.set(peer, Some(keys)),
             // The mesh handles these itself.
             Entry::Password(..)
+            | Entry::Certificate(_)
             | Entry::RelayKeys(_)
             | Entry::Peer(_)
             | Entry::Link(..)
@@ -377,17 +350,13 @@ impl Peer {
     }
 
     fn on_withdrawn(&mut self, peer: PeerName, entry: Entry) {
-        let stale = &mut self.derived.stale;
         match entry {
             Entry::Network(key) => self.networks.remove_peer(peer, &key),
             Entry::Password(id, _) => self.objects.passwords.handle_withdrawn(peer, &id),
             Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),
-            Entry::Container(id, _) => {
-                self.containers.set_remote(peer, id, None);
-                (stale.services, stale.rules) = (true, true);
-            }
+            Entry::Container(id, _) => self.containers.set_remote(peer, id, None),
             Entry::Carrier(gateway, _) => self.gateways.set_remote(peer, gateway, None),
-            Entry::WantedLabels(_) => stale.selectors |= self.containers.wanted.set(peer, None),
+            Entry::WantedLabels(_) => self.containers.wanted.set(peer, None),
             Entry::Peer(_)
             | Entry::Certificate(_)
             | Entry::RelayKeys(_)
@@ -406,7 +375,6 @@ impl Peer {
                 info!(%peer, nickname = %hello.nickname, "connected");
                 if self.uses_passwords() {
                     self.membership(now).greet(peer, &hello.version);
-                    self.derived.stale.state = true;
                 }
                 if !self.config.keeps(Rule::Barrier) {
                     self.mesh.router.set_synced(peer, now.instant);
@@ -442,14 +410,12 @@ impl Peer {
             RouterEvent::Message { from, body } => self.on_host_message(from, &body, now),
             RouterEvent::Application(application) => self.on_application(&application, now),
             RouterEvent::Adopt(settings) => self.adopted = Some(settings),
-            RouterEvent::TargetsChanged => self.derived.stale.state = true,
             RouterEvent::FastDatapath { peer, event } => self.on_fast_datapath(peer, event),
             event => self.effects.push_back(Effect::Router(event)),
         }
     }
 
     fn on_fast_datapath(&mut self, peer: PeerName, event: FastDatapathEvent) {
-        self.derived.stale.fast_datapath = true;
         match event {
             FastDatapathEvent::Admit(host) => self.datapaths.admit(peer, Some(host)),
             FastDatapathEvent::Revoke => self.datapaths.admit(peer, None),
@@ -479,7 +445,6 @@ impl Peer {
             STANDING => self.membership(now).handle_standing(from, text),
             _ => self.surveys.handle_answer(from, number, text, now),
         }
-        self.derived.stale.state |= matches!(kind, REVOCATION | STANDING);
     }
 
     /// Answers a peer's survey question, unless it asks too often.
@@ -527,7 +492,6 @@ impl Peer {
     }
 
     fn on_ipam(&mut self, event: IpamEvent, now: Now) {
-        let stale = &mut self.derived.stale;
         match event {
             IpamEvent::Persist(saved) => {
                 self.rejoining.last_change = Some(now.instant);
@@ -535,31 +499,23 @@ impl Peer {
                     self.mesh.router.settings_mut().adoptable.clear();
                 }
                 self.outbox.disk.set_pool(saved.pool, Some(saved));
-                // This may have resolved a conflict.
-                stale.fast_datapath = true;
             }
-            IpamEvent::Forget(pool) => {
-                self.outbox.disk.set_pool(pool, None);
-                stale.links = true;
-            }
-            IpamEvent::Joined(_) => stale.links = true,
+            IpamEvent::Forget(pool) => self.outbox.disk.set_pool(pool, None),
             IpamEvent::Send { to, bytes } => self.outbox.hold_message(AddressMessage { to, bytes }),
             IpamEvent::Answer { id, result } => self.on_allocation(Ticket(id.0), result),
             // The status says how to give it a new address.
             IpamEvent::Conflict { container, addr, holder } => {
                 error!(%container, %addr, %holder, "address conflict: two rings met, and {holder} holds {addr} in the one that stays");
-                stale.fast_datapath = true;
             }
             // The mesh handles these itself.
-            IpamEvent::Announce { .. } | IpamEvent::Synced { .. } => {}
+            IpamEvent::Announce { .. } | IpamEvent::Joined(_) | IpamEvent::Synced { .. } => {}
         }
     }
 
     fn on_allocation(&mut self, ticket: Ticket, result: Result<Allocation, RequestError>) {
         let Some(request) = self.allocations.remove(&ticket) else {
             // The peer has asked for itself.
-            self.derived.stale.services = true;
-            return;
+            return self.upkeep.reservations.handle_answer();
         };
         let allocated = match result {
             Ok(Allocation::Address { addr, prefix }) => Some(convert::cidr(addr, prefix)),

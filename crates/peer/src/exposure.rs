@@ -10,6 +10,7 @@ use weft_desired::Masqueraded;
 use weft_wire::Network;
 
 use crate::Ticket;
+use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::{ExposedState, Sections};
 
@@ -17,7 +18,7 @@ use crate::state::{ExposedState, Sections};
 #[derive(Debug, Default)]
 pub(crate) struct Exposure {
     /// An address has one prefix.
-    addresses: BTreeMap<IpAddr, Options>,
+    addresses: Counted<BTreeMap<IpAddr, Options>>,
     /// What to go back to if the kernel refuses a command.
     undo: BTreeMap<Ticket, (IpAddr, Option<Options>)>,
     /// The addresses with which the bridge is registered as the host's interface.
@@ -39,7 +40,12 @@ impl Exposure {
                 Options { cidr: saved.cidr.parse().ok()?, masquerade: saved.masquerade, gateway: saved.gateway };
             Some((options.cidr.addr(), options))
         };
-        Self { addresses: state.exposed.iter().filter_map(restore).collect(), ..Self::default() }
+        Self { addresses: Counted::new(state.exposed.iter().filter_map(restore).collect()), ..Self::default() }
+    }
+
+    /// Counts the changes of the addresses.
+    pub(crate) fn changes(&self) -> u64 {
+        self.addresses.changes()
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
@@ -70,16 +76,13 @@ impl Exposure {
         self.addresses.remove(&cidr.addr());
     }
 
-    /// A command has ended; returns whether it was one that had to be undone.
-    pub(crate) fn finish(&mut self, ticket: Ticket, has_failed: bool) -> bool {
-        let Some((addr, before)) = self.undo.remove(&ticket).filter(|_| has_failed) else {
-            return false;
+    /// Undoes a command that has ended, if it has failed.
+    pub(crate) fn finish(&mut self, ticket: Ticket, has_failed: bool) {
+        match self.undo.remove(&ticket) {
+            Some((addr, Some(before))) if has_failed => self.addresses.insert(addr, before),
+            Some((addr, None)) if has_failed => self.addresses.remove(&addr),
+            Some(_) | None => None,
         };
-        match before {
-            Some(before) => self.addresses.insert(addr, before),
-            None => self.addresses.remove(&addr),
-        };
-        true
     }
 
     pub(crate) fn is_exposed(&self) -> bool {

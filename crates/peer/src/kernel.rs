@@ -9,21 +9,26 @@ use weft_desired::{Applied, Desired, Part, Subject, Tracker, Trouble};
 pub(crate) struct Kernel {
     pub(crate) desired: Desired,
     applied: BTreeMap<Part, Applied>,
+    /// How many reports the driver has sent on each part.
+    reports: BTreeMap<Part, u64>,
     /// How full the tables of tracked flows are, in percent.
     pub(crate) tracking: BTreeMap<Tracker, u8>,
-    /// The sum of all versions when the driver was last given them.
-    announced: u64,
 }
 
 impl Kernel {
     pub(crate) fn handle_applied(&mut self, applied: Applied) {
+        *self.reports.entry(applied.part).or_default() += 1;
         self.applied.insert(applied.part, applied);
     }
 
-    /// Whether the desired state has changed since the last call.
-    pub(crate) fn take_change(&mut self) -> bool {
-        let versions = Part::ALL.iter().map(|part| self.desired.version(*part)).sum();
-        std::mem::replace(&mut self.announced, versions) != versions
+    /// Counts the driver's reports on a part.
+    pub(crate) fn reports(&self, part: Part) -> u64 {
+        self.reports.get(&part).copied().unwrap_or(0)
+    }
+
+    /// Counts the changes of the desired state.
+    pub(crate) fn changes(&self) -> u64 {
+        Part::ALL.iter().map(|part| self.desired.version(*part)).sum()
     }
 
     /// Whether this version of a part, or a later one, is in force or has failed.

@@ -15,6 +15,7 @@ use weft_gossip::PeerInfo;
 use weft_router::Target;
 use weft_wire::PeerName;
 
+use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::Sections;
 use crate::{Failure, Now};
@@ -68,8 +69,10 @@ pub struct ClusterPolicy {
 #[derive(Debug)]
 pub(crate) struct Cluster {
     view: Option<ClusterView>,
+    /// How often the view has brought other policies or namespaces.
+    policy_changes: u64,
     /// The node that each peer runs on, or ran on last.
-    nodes: BTreeMap<PeerName, String>,
+    nodes: Counted<BTreeMap<PeerName, String>>,
     /// Since when peers are out of reach whose nodes are gone.
     departed: BTreeMap<PeerName, Instant>,
 }
@@ -91,16 +94,25 @@ impl ClusterView {
 impl Cluster {
     pub(crate) fn new(state: &Sections) -> Self {
         let nodes = state.kubernetes_nodes.iter().filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
-        Self { view: None, nodes: nodes.collect(), departed: BTreeMap::new() }
+        Self { view: None, policy_changes: 0, nodes: Counted::new(nodes.collect()), departed: BTreeMap::new() }
+    }
+
+    /// Counts the changes of policies and namespaces.
+    pub(crate) fn policy_changes(&self) -> u64 {
+        self.policy_changes
+    }
+
+    /// Counts the changes of what [`Self::save`] writes.
+    pub(crate) fn saved_changes(&self) -> u64 {
+        self.nodes.changes()
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
         state.kubernetes_nodes = self.nodes.iter().map(|(peer, node)| (peer.to_string(), node.clone())).collect();
     }
 
-    /// Connects to new nodes and forgets removed ones, unless they are `given` targets. Returns whether policies or
-    /// namespaces have changed.
-    pub(crate) fn set_view(&mut self, view: ClusterView, given: &[Target], mesh: &mut Mesh, now: Instant) -> bool {
+    /// Connects to new nodes and forgets removed ones, unless they are `given` targets.
+    pub(crate) fn set_view(&mut self, view: ClusterView, given: &[Target], mesh: &mut Mesh, now: Instant) {
         let before = self.view.take().unwrap_or_default();
         if before.nodes != view.nodes {
             let (old, new) = (before.targets(), view.targets());
@@ -113,9 +125,10 @@ impl Cluster {
         if node.as_ref().is_some_and(|node| node.len() <= PeerInfo::MAX_NODE) && node != mesh.info().node {
             mesh.update_info(|info| info.node = node, now);
         }
-        let has_changed = before.policies != view.policies || before.namespaces != view.namespaces;
+        if before.policies != view.policies || before.namespaces != view.namespaces {
+            self.policy_changes += 1;
+        }
         self.view = Some(view);
-        has_changed
     }
 
     /// Whether this host is a node of a cluster.

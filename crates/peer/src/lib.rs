@@ -19,6 +19,7 @@ mod commands;
 mod config;
 mod containers;
 pub mod convert;
+mod counted;
 mod datapaths;
 mod derive;
 mod events;
@@ -169,6 +170,9 @@ pub struct Peer {
 struct Upkeep {
     next_review: Instant,
     next_maintenance: Instant,
+    /// How many reviews and maintenances were due so far. Steps that depend on time follow these counts.
+    reviews: u64,
+    maintenances: u64,
     /// The moment that the allocator was last given the uptime for.
     uptime_set: Instant,
     reservations: Reservations,
@@ -234,6 +238,8 @@ impl Peer {
             upkeep: Upkeep {
                 next_review: at,
                 next_maintenance: at,
+                reviews: 0,
+                maintenances: 0,
                 uptime_set: at,
                 reservations: Reservations::default(),
                 neighbours: if config.mesh.resume { state.neighbours.clone() } else { Neighbours::new() },
@@ -294,20 +300,21 @@ impl Peer {
     /// The next effect for the host; `None` when there are none left, or when it is time for the host to look at its inputs.
     pub fn poll_effect(&mut self, now: Now) -> Option<Effect> {
         self.set_uptime(now);
-        let mut has_ended_round = false;
+        // The counts of the mesh at the end of the round. It may change later without an event for the peer.
+        let mut derived_from = None;
         loop {
             if let Some(effect) = self.effects.pop_front() {
                 return Some(effect);
             } else if let Some(event) = self.mesh.poll_event(now.instant) {
                 self.on_mesh(event, now);
-                has_ended_round = false;
-            } else if has_ended_round {
+                derived_from = None;
+            } else if derived_from == Some(self.mesh.changes()) {
                 self.mesh.end_turn();
                 return None;
             } else {
                 self.derive(now);
                 self.flush_outbox(now);
-                has_ended_round = true;
+                derived_from = Some(self.mesh.changes());
             }
         }
     }

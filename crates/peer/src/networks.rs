@@ -15,6 +15,7 @@ use weft_gossip::{Entry, Topic};
 use weft_router::networks::{Networks as Numbers, choices};
 use weft_wire::{Network, NetworkKey, PeerName};
 
+use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::{Links, NetworkState, Sections, UserState};
 use crate::{Failure, Ticket};
@@ -30,8 +31,9 @@ pub(crate) struct Networks {
     us: PeerName,
     default_bridge: String,
     numbers: Numbers,
-    local: BTreeMap<NetworkKey, Local>,
-    has_changed: bool,
+    local: Counted<BTreeMap<NetworkKey, Local>>,
+    /// How often other peers' networks have changed the numbers.
+    renumberings: u64,
 }
 
 /// A network that this host uses.
@@ -66,7 +68,7 @@ impl Networks {
             }
             local.insert(key, Local { saved: saved.clone(), links });
         }
-        Self { us, default_bridge, numbers, local, has_changed: true }
+        Self { us, default_bridge, numbers, local: Counted::new(local), renumberings: 0 }
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
@@ -79,9 +81,9 @@ impl Networks {
         &self.numbers
     }
 
-    /// Whether a network has come, gone or got another number since the last call.
-    pub(crate) fn take_change(&mut self) -> bool {
-        std::mem::take(&mut self.has_changed)
+    /// Counts the changes of this host's networks, of their users and of the numbers.
+    pub(crate) fn changes(&self) -> u64 {
+        self.local.changes() + self.renumberings
     }
 
     /// Adds a local user to a network; returns whether its links are up. If not, [`Self::handle_links`] returns the ticket.
@@ -95,7 +97,6 @@ impl Networks {
         let is_up = self.bridge(key).is_some();
         if !is_up {
             self.numbers.add(self.us, key).map_err(Failure::unavailable)?;
-            self.has_changed = true;
         }
         let local = self.local.entry(key.clone()).or_default();
         match &mut local.links {
@@ -122,7 +123,6 @@ impl Networks {
             LinkState::Down | LinkState::Up => Vec::new(),
         };
         let tickets = waiting.iter().map(|(ticket, ..)| *ticket).collect();
-        self.has_changed = true;
         let Some(LinkNames { bridge, tap }) = links else {
             self.take_down(key, mesh, now);
             return tickets;
@@ -154,26 +154,25 @@ impl Networks {
     fn take_down(&mut self, key: &NetworkKey, mesh: &mut Mesh, now: Instant) {
         self.local.retain(|other, local| other != key || !local.saved.users.is_empty());
         self.numbers.remove(self.us, key);
-        self.has_changed = true;
         mesh.withdraw(&Topic::Network(key.clone()), now);
     }
 
     /// Another peer has joined a network.
     pub(crate) fn add_peer(&mut self, peer: PeerName, key: &NetworkKey) {
         match self.numbers.add(peer, key) {
-            Ok(has_changed) => self.has_changed |= has_changed,
+            Ok(has_changed) => self.renumberings += u64::from(has_changed),
             Err(error) => warn!(%peer, network = %key, %error, "a network of a peer is ignored"),
         }
     }
 
     /// Another peer has left a network.
     pub(crate) fn remove_peer(&mut self, peer: PeerName, key: &NetworkKey) {
-        self.has_changed |= self.numbers.remove(peer, key);
+        self.renumberings += u64::from(self.numbers.remove(peer, key));
     }
 
     /// A peer is gone.
     pub(crate) fn forget(&mut self, peer: PeerName) {
-        self.has_changed |= self.numbers.remove_peer(peer);
+        self.renumberings += u64::from(self.numbers.remove_peer(peer));
     }
 
     /// The bridge of a network, if this host has it.

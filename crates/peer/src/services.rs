@@ -13,16 +13,17 @@ use weft_desired::ServiceRules;
 use weft_desired::gateway::{Gateway, rank};
 use weft_desired::service::{Publishing, Service};
 use weft_gossip::Kind;
-use weft_ipam::Pools;
 use weft_wire::{Network, PeerName};
 
 use crate::containers::Containers;
 use crate::containers::declared::Allocator;
+use crate::counted::Counted;
+use crate::gateways::Gateways;
 use crate::kernel::Kernel;
 use crate::objects::Objects;
 use crate::objects::addresses::{Reservations, holder};
 use crate::outbox::Outbox;
-use crate::{Mesh, Peer, convert};
+use crate::{Mesh, convert};
 
 /// How long the backends of a host that is out of reach are waited for, if no others are left.
 const LOST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -33,11 +34,13 @@ const INGRESS: &str = "_ingress";
 #[derive(Debug, Default)]
 pub(crate) struct Services {
     /// Those that this host publishes.
-    published: Vec<Arc<Service>>,
+    published: Counted<Vec<Arc<Service>>>,
     /// Its ingress addresses.
-    ingress: Vec<Cidr>,
+    ingress: Counted<Vec<Cidr>>,
     /// The hosts with containers that are out of reach, each with the end of the wait for it unless that has come.
     lost: BTreeMap<PeerName, Option<Instant>>,
+    /// How many of those waits have ended.
+    given_up: u64,
     /// Whether containers may have a table of services.
     ever_had: bool,
 }
@@ -90,109 +93,117 @@ impl Services {
         published.filter(|service| floating(service).is_none()).cloned().collect()
     }
 
-    /// Gives up the hosts that have been waited for long enough; returns whether there are any.
-    pub(crate) fn expire(&mut self, now: Instant) -> bool {
-        self.lost.values_mut().filter_map(|until| until.take_if(|until| *until <= now)).count() > 0
-    }
-}
-
-/// Allocates for services, once the peer knows those of the others.
-struct ForServices<'a> {
-    reservations: &'a mut Reservations,
-    ipam: &'a mut Pools,
-    outbox: &'a mut Outbox,
-    may_allocate: bool,
-    now: Instant,
-}
-
-impl Allocator for ForServices<'_> {
-    fn subnet_of(&self, addr: IpAddr) -> Option<Cidr> {
-        let mut held = self.ipam.holders().map(|(_, held, prefix)| convert::cidr(held, prefix));
-        held.find(|held| held.addr() == addr).map(Cidr::subnet)
+    /// Counts the changes of what this host publishes, and of the hosts that were given up.
+    pub(crate) fn changes(&self) -> u64 {
+        self.published.changes() + self.ingress.changes() + self.given_up
     }
 
-    fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr> {
-        let holder = self.may_allocate.then(|| holder(Kind::Service, service))?;
-        self.reservations.obtain(holder, subnet, self.ipam, self.outbox, self.now)
-    }
-}
+    /// Derives the services that containers declare, and which services this host publishes by which addresses.
+    pub(crate) fn review(
+        &mut self,
+        objects: &Objects,
+        containers: &mut Containers,
+        mut allocator: ServiceAllocator<'_>,
+    ) {
+        let now = allocator.now;
+        containers.review_declared(|name| objects.get::<Service>(name).is_some(), &mut allocator, now);
 
-impl Peer {
-    /// Derives the services that containers declare, and what this host publishes by; returns whether either has changed.
-    pub(crate) fn review_services(&mut self, now: Instant) -> bool {
-        let (name, nickname) = (self.mesh.name(), self.mesh.info().nickname.to_string());
-        let mut allocator = ForServices {
-            may_allocate: self.derived.is_up_to_date() && self.cluster.ensure_nodes_known(&self.mesh).is_ok(),
-            reservations: &mut self.upkeep.reservations,
-            ipam: &mut self.mesh.ipam,
-            outbox: &mut self.outbox,
-            now,
-        };
-        let added = |name: &str| self.objects.get::<Service>(name).is_some();
-        let have_changed = self.containers.review_declared(added, &mut allocator, now);
-        let is_ours =
-            |service: &Arc<Service>| service.publication().is_some_and(|it| rank(&it.hosts, name, &nickname).is_some());
-        let published: Vec<_> = self.objects.all().filter(is_ours).collect();
-        let subnets = published.iter().flat_map(|service| {
-            let floating = service.publication().and_then(|it| it.address);
-            let is_needed = move |own: &&Cidr| floating.is_none_or(|at| at.is_ipv4() == own.addr().is_ipv4());
-            service.spec().addresses.iter().filter(is_needed).map(|own| own.subnet())
+        let us = allocator.mesh.name();
+        let nickname = allocator.mesh.nickname(us);
+        let published = objects.all::<Service>().filter(|service| {
+            service.publication().is_some_and(|publication| rank(&publication.hosts, us, nickname).is_some())
         });
+        self.published.update(published.collect());
+
+        let mut subnets = BTreeSet::new();
+        for service in self.published.iter() {
+            let floating = service.publication().and_then(|publication| publication.address);
+            let addresses = service.spec().addresses.iter();
+            let needed = addresses.filter(|own| floating.is_none_or(|at| at.is_ipv4() == own.addr().is_ipv4()));
+            subnets.extend(needed.map(|own| own.subnet()));
+        }
+        // An ingress address is this host's alone, so it need not wait for news from others.
         allocator.may_allocate = true;
-        let subnets: BTreeSet<Cidr> = subnets.collect();
-        let ingress: Vec<_> = subnets.into_iter().filter_map(|subnet| allocator.obtain(INGRESS, subnet)).collect();
-        let has_moved = (&published, &ingress) != (&self.services.published, &self.services.ingress);
-        (self.services.published, self.services.ingress) = (published, ingress);
-        have_changed || has_moved
+        self.ingress.update(subnets.into_iter().filter_map(|subnet| allocator.obtain(INGRESS, subnet)).collect());
     }
 
     /// The addresses that services have beside those of objects, each with its holder.
-    pub(crate) fn service_addresses(&self) -> Vec<(String, Cidr)> {
-        let ingress = self.services.ingress.iter().map(|cidr| (INGRESS, *cidr));
-        let declared = self.containers.declared.addresses().map(|(name, cidr)| (name.as_str(), cidr));
+    pub(crate) fn addresses(&self, containers: &Containers) -> Vec<(String, Cidr)> {
+        let ingress = self.ingress.iter().map(|cidr| (INGRESS, *cidr));
+        let declared = containers.declared.addresses().map(|(name, cidr)| (name.as_str(), cidr));
         ingress.chain(declared).map(|(name, cidr)| (holder(Kind::Service, name), cidr)).collect()
     }
 
     /// The halves of gateways that services are published by, for which this host is a candidate.
     pub(crate) fn ways_in(&self) -> impl Iterator<Item = Arc<Gateway>> {
-        let Services { published, ingress, .. } = &self.services;
-        let floating = published.iter().filter_map(|service| floating(service));
-        let has_ingress = |gateway: &Gateway| {
-            gateway.addresses().all(|at| ingress.iter().any(|it| it.addr().is_ipv4() == at.is_ipv4()))
-        };
-        ingress.iter().copied().map(Gateway::ingress).chain(floating.filter(has_ingress)).map(Arc::new)
+        let floating = self.published.iter().filter_map(|service| floating(service)).filter(|gateway| {
+            gateway.addresses().all(|at| self.ingress.iter().any(|ingress| ingress.addr().is_ipv4() == at.is_ipv4()))
+        });
+        self.ingress.iter().copied().map(Gateway::ingress).chain(floating).map(Arc::new)
     }
 
-    /// Notes which hosts with containers are out of reach; returns whether containers have tables of services to keep.
-    pub(crate) fn note_lost_hosts(&mut self, now: Instant) -> bool {
-        let are_there = !self.derived.selectors.services.is_empty();
-        let hosts = self.containers.remote().map(|(peer, _)| peer);
-        let lost = hosts.filter(|peer| are_there && !self.mesh.router.routes().unicast.contains_key(peer));
-        let before = std::mem::take(&mut self.services.lost);
-        self.services.lost =
-            lost.map(|peer| (peer, before.get(&peer).copied().unwrap_or(Some(now + LOST_TIMEOUT)))).collect();
-        // What is declared leaves no tombstone, so the host and any container that is older than this run may have a table.
-        self.services.ever_had |= are_there
-            || self.objects.ever_had(Kind::Service)
-            || self.derived.has_older_containers
-            || self.exposure.is_exposed();
-        self.services.ever_had
+    /// Sets the hosts with containers that are out of reach. The wait for each begins when it is first among them.
+    pub(crate) fn set_lost(&mut self, hosts: impl Iterator<Item = PeerName>, now: Instant) {
+        let before = std::mem::take(&mut self.lost);
+        self.lost = hosts.map(|peer| (peer, before.get(&peer).copied().unwrap_or(Some(now + LOST_TIMEOUT)))).collect();
     }
 
-    /// The part of [`Services::rules`] that is for the host: it is a client while it is exposed, and it publishes.
-    pub(crate) fn host_service_rules(&self, all: &ServiceRules) -> ServiceRules {
-        let works = |cidr: &&Cidr| self.gateways.is_active(&Gateway::ingress(**cidr));
+    /// Gives up the hosts that have been waited for long enough.
+    pub(crate) fn expire(&mut self, now: Instant) {
+        for until in self.lost.values_mut() {
+            if until.take_if(|until| *until <= now).is_some() {
+                self.given_up += 1;
+            }
+        }
+    }
+
+    /// Notes that the host or a container may have a table of services, which is kept up to date from then on.
+    pub(crate) fn note_tables(&mut self) {
+        self.ever_had = true;
+    }
+
+    /// Whether the host or a container may have a table of services.
+    pub(crate) fn ever_had_tables(&self) -> bool {
+        self.ever_had
+    }
+
+    /// The part of [`Self::rules`] that is for the host: it is a client while it is exposed, and it publishes.
+    pub(crate) fn host_rules(&self, all: &ServiceRules, gateways: &Gateways, is_exposed: bool) -> ServiceRules {
         let publishing = Publishing {
-            services: self.services.published.clone(),
-            ingress: self.services.ingress.iter().filter(works).copied().collect(),
+            services: self.published.to_vec(),
+            ingress: self.ingress.iter().copied().filter(|cidr| gateways.is_active(&Gateway::ingress(*cidr))).collect(),
         };
-        let mut rules = if self.exposure.is_exposed() || !publishing.services.is_empty() {
+        let mut rules = if is_exposed || !publishing.services.is_empty() {
             all.on(&[Network::DEFAULT].into())
         } else {
             ServiceRules { ranges: all.ranges.clone(), is_complete: all.is_complete, ..ServiceRules::default() }
         };
-        rules.services.retain(|_| self.exposure.is_exposed());
+        if !is_exposed {
+            rules.services.clear();
+        }
         ServiceRules { host: Some(publishing), ..rules }
+    }
+}
+
+/// Allocates addresses for services.
+pub(crate) struct ServiceAllocator<'a> {
+    pub(crate) reservations: &'a mut Reservations,
+    pub(crate) mesh: &'a mut Mesh,
+    pub(crate) outbox: &'a mut Outbox,
+    /// Whether the peer knows the services of the other hosts, whose addresses it would adopt instead.
+    pub(crate) may_allocate: bool,
+    pub(crate) now: Instant,
+}
+
+impl Allocator for ServiceAllocator<'_> {
+    fn subnet_of(&self, addr: IpAddr) -> Option<Cidr> {
+        let mut held = self.mesh.ipam.holders().map(|(_, held, prefix)| convert::cidr(held, prefix));
+        held.find(|held| held.addr() == addr).map(Cidr::subnet)
+    }
+
+    fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr> {
+        let holder = self.may_allocate.then(|| holder(Kind::Service, service))?;
+        self.reservations.obtain(holder, subnet, &mut self.mesh.ipam, self.outbox, self.now)
     }
 }
 

@@ -55,6 +55,8 @@ pub(crate) enum Broken {
     NoRanks,
     /// Rules are not made anew when a remote container changes.
     StaleLabels,
+    /// Rules are not made anew when a local container changes.
+    UncountedContainers,
     /// Replies and address messages do not wait for the disk.
     EarlyReplies,
     /// Any revision of an object counts.
@@ -70,7 +72,7 @@ pub(crate) enum Broken {
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 25] = [
+    pub(crate) const ALL: [Self; 26] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -90,6 +92,7 @@ impl Broken {
         Self::NoDisconnect,
         Self::NoRanks,
         Self::StaleLabels,
+        Self::UncountedContainers,
         Self::EarlyReplies,
         Self::UnsignedObjects,
         Self::UnsignedTimes,
@@ -121,6 +124,7 @@ impl Broken {
             Self::NoDisconnect => "disconnect",
             Self::NoRanks => "ranks",
             Self::StaleLabels => "remote-labels",
+            Self::UncountedContainers => "counts",
             Self::EarlyReplies => "save-first",
             Self::UnsignedObjects => "signatures",
             Self::UnsignedTimes => "signed-times",
@@ -153,6 +157,7 @@ impl Broken {
             Self::NoDisconnect => "a revocation ends connections before it sends the password",
             Self::NoRanks => "a host leaves a gateway to the one before it",
             Self::StaleLabels => "rules follow the labels of other hosts' containers",
+            Self::UncountedContainers => "a step of the derivation follows the counts of all its inputs",
             Self::EarlyReplies => "replies and address messages wait for the disk",
             Self::UnsignedObjects => "only a revision that an admin has signed changes an object",
             Self::UnsignedTimes => "the signature of a revision covers its time",
@@ -186,6 +191,7 @@ impl Broken {
             Self::NoDisconnect => &["has received the new password"],
             Self::NoRanks => &["carries the gateways"],
             Self::StaleLabels => &["wrong verdict"],
+            Self::UncountedContainers => &["differs from a full derivation"],
             Self::EarlyReplies => &["before its change is on the disk"],
             Self::UnsignedObjects => &["has taken a forged object"],
             Self::UnsignedTimes => &["has brought back an old object"],
@@ -235,6 +241,7 @@ impl Broken {
             Self::NoDisconnect => Some(weft_peer::Rule::DisconnectFirst),
             Self::NoRanks => Some(weft_peer::Rule::Ranks),
             Self::StaleLabels => Some(weft_peer::Rule::RemoteLabels),
+            Self::UncountedContainers => Some(weft_peer::Rule::Counts),
             Self::EarlyReplies => Some(weft_peer::Rule::SaveFirst),
             Self::UnsignedObjects => Some(weft_peer::Rule::SignedObjects),
             Self::UnsignedTimes => Some(weft_peer::Rule::SignedTimes),

@@ -14,6 +14,9 @@ use crate::dataplane::Receiver;
 use crate::peer::{Session, Up};
 use crate::world::{Delivery, World};
 
+/// One in so many rounds of a peer ends with a full derivation.
+const ROUNDS_PER_CHECK: u64 = 32;
+
 impl World {
     /// Gives a peer an input if it is up, and carries out what follows.
     pub(crate) fn tell(&mut self, n: usize, input: Input) {
@@ -32,6 +35,7 @@ impl World {
     /// Carries out effects until this peer has none left.
     pub(crate) fn work(&mut self, n: usize) {
         let now = self.now_at(n);
+        let mut has_reconciled = false;
         while let Some(effect) = self.peers[n].up.as_mut().and_then(|up| up.poll_effect(now)) {
             // What rests on the disk is rarer than what the router wants, and matters more.
             let weight = match effect {
@@ -42,6 +46,7 @@ impl World {
                 self.up(n).writer.is_writing |= matches!(effect, Effect::Save(_));
                 return self.crash(n, "killed before an effect");
             }
+            has_reconciled |= matches!(effect, Effect::Reconcile);
             self.on_effect(n, effect);
         }
         let Some(up) = &mut self.peers[n].up else {
@@ -58,11 +63,28 @@ impl World {
         self.set_due(n, Some(self.by_our_clock(n, due)));
         // Where only costs are of interest no frames are sent.
         if !self.unchecked {
+            self.check_derivation(n, has_reconciled);
             self.note_conflicts(n);
             self.check_revoked(n);
             if is_stale {
                 self.replace_forwarding(n);
             }
+        }
+    }
+
+    /// Compares what a peer has derived step by step with a full derivation. What is out of date stays so until its
+    /// step runs again, so a sample of the rounds in which the desired state did not change is enough.
+    fn check_derivation(&mut self, n: usize, has_reconciled: bool) {
+        // That rule is for the model of the policies to find.
+        if self.broken == Broken::StaleLabels {
+            return;
+        }
+        let now = self.now_at(n);
+        let driver = &mut self.up(n).driver;
+        driver.rounds += 1;
+        if has_reconciled || driver.rounds % ROUNDS_PER_CHECK == 0 {
+            let differences = self.up(n).derive_in_full(now);
+            assert!(differences.is_empty(), "n{n} differs from a full derivation in {differences:?} {}", self.replay());
         }
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct Driver {
     busy: BTreeMap<Part, Desired>,
     /// The parts that it has tried to write.
     adopted: BTreeSet<Part>,
+    /// How many rounds the peer has ended.
+    pub(crate) rounds: u64,
 }
 
 impl World {

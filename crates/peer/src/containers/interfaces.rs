@@ -226,12 +226,16 @@ impl Interfaces {
         let Some(ports) = self.ports.take() else {
             return;
         };
-        for Interface { port, expected, .. } in &mut self.all {
+        for Interface { container, port, expected, .. } in &mut self.all {
             // An older list may show an earlier link of the same name.
-            expected.take_if(|(since, version)| {
+            let ended = expected.take_if(|(since, version)| {
                 ports.version >= *version
                     && (ports.present.contains(port) || now.saturating_duration_since(*since) >= ATTACH_TIMEOUT)
             });
+            // The policies depend on whether an interface is up.
+            if ended.is_some() {
+                self.changed.insert(container.clone());
+            }
         }
         self.retain(mesh, now, |Interface { port, expected, .. }| {
             expected.is_some() || ports.present.contains(port) || ports.restorable.contains(port)

@@ -39,6 +39,7 @@ use self::projects::{Membership, Projects};
 pub(crate) use self::restarts::Restarts;
 pub(crate) use self::selectors::{Selectors, Wanted};
 use crate::Failure;
+use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::Sections;
 
@@ -49,19 +50,36 @@ const MAX_WARNINGS: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Containers {
     pub(crate) interfaces: Interfaces,
-    pub(crate) restarts: Restarts,
+    pub(crate) restarts: Counted<Restarts>,
     pub(crate) wanted: Wanted,
     pub(crate) declared: Declared,
     attaching: Attaching,
-    labels: KnownLabels,
+    labels: Counted<KnownLabels>,
     projects: Projects,
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
     other_links: BTreeMap<String, Vec<OtherLink>>,
     /// One for each interface, by container id.
     local: BTreeMap<String, Vec<Arc<Container>>>,
-    remote: BTreeMap<(PeerName, String), Arc<Container>>,
+    remote: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
     /// The local containers that have to be rebuilt for a reason other than their interfaces.
     changed: BTreeSet<String>,
+    /// How often local containers were rebuilt.
+    rebuilds: u64,
+    /// How often the declared services or their addresses have changed.
+    declarations: u64,
+}
+
+/// How often each subject of [`Containers`] has changed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Changes {
+    /// Anything that links and rules read of local containers, as of the last [`Containers::rebuild`].
+    pub(crate) local: u64,
+    /// The containers of other hosts.
+    pub(crate) remote: u64,
+    /// The services that containers declare.
+    pub(crate) declared: u64,
+    /// Anything that [`Containers::save`] writes.
+    pub(crate) saved: u64,
 }
 
 impl Containers {
@@ -70,15 +88,26 @@ impl Containers {
         Self {
             attaching: Attaching::new(state, mesh, now),
             interfaces: Interfaces::new(&state.bindings, ports),
-            restarts: Restarts::new(state),
+            restarts: Counted::new(Restarts::new(state)),
             wanted: Wanted::default(),
             declared: Declared::new(&state.declared_services, now),
-            labels: KnownLabels::new(state, now),
+            labels: Counted::new(KnownLabels::new(state, now)),
             projects: Projects::default(),
             other_links: BTreeMap::new(),
             local: BTreeMap::new(),
-            remote: BTreeMap::new(),
+            remote: Counted::default(),
             changed: BTreeSet::new(),
+            rebuilds: 0,
+            declarations: 0,
+        }
+    }
+
+    pub(crate) fn changes(&self) -> Changes {
+        Changes {
+            local: self.rebuilds,
+            remote: self.remote.changes(),
+            declared: self.declarations,
+            saved: self.rebuilds + self.declarations + self.labels.changes() + self.restarts.changes(),
         }
     }
 
@@ -176,6 +205,7 @@ impl Containers {
     pub(crate) fn rebuild(&mut self) -> BTreeSet<String> {
         let mut ids = self.interfaces.take_changed();
         ids.append(&mut self.changed);
+        self.rebuilds += u64::from(!ids.is_empty());
         for id in &ids {
             let built: Vec<_> = self.interfaces.of(id).map(|interface| Arc::new(self.build(interface))).collect();
             if built.is_empty() {
@@ -193,8 +223,15 @@ impl Containers {
         added: impl Fn(&str) -> bool,
         allocator: &mut impl Allocator,
         now: Instant,
-    ) -> bool {
-        self.declared.review([&mut self.local.values().flatten(), &mut self.remote.values()], added, allocator, now)
+    ) {
+        let saved = self.declared.saved();
+        let has_changed = self.declared.review(
+            [&mut self.local.values().flatten(), &mut self.remote.values()],
+            added,
+            allocator,
+            now,
+        );
+        self.declarations += u64::from(has_changed || saved != self.declared.saved());
     }
 
     /// Publishes these local containers, or `all` if the selectors have changed.

@@ -12,13 +12,14 @@ use weft_desired::service::Service;
 use weft_gossip::{Entry, Topic, WantedLabels};
 use weft_wire::PeerName;
 
+use crate::counted::Counted;
 use crate::mesh::Mesh;
 
 /// How long this peer asks for the labels of a dry run.
 const WANTED_LIFETIME: Duration = Duration::from_secs(5);
 
 /// The objects that select containers, from any source.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Selectors {
     pub(crate) policies: Vec<Arc<Policy>>,
     pub(crate) gateways: Vec<Arc<Gateway>>,
@@ -28,7 +29,7 @@ pub(crate) struct Selectors {
 /// The labels that dry runs ask for, by the peers on which they run. They are never saved.
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
-    keys: BTreeMap<PeerName, WantedLabels>,
+    keys: Counted<BTreeMap<PeerName, WantedLabels>>,
     /// When this peer's own request ends.
     until: Option<Instant>,
 }
@@ -78,21 +79,26 @@ impl Wanted {
         self.until = Some(now + WANTED_LIFETIME);
     }
 
-    /// Sets what another peer asks for; returns whether it asks or asked for any.
-    pub(crate) fn set(&mut self, peer: PeerName, keys: Option<WantedLabels>) -> bool {
-        let before = self.keys.remove(&peer);
-        self.keys.extend(keys.map(|keys| (peer, keys)));
-        before.is_some() || self.keys.contains_key(&peer)
+    /// Sets what another peer asks for.
+    pub(crate) fn set(&mut self, peer: PeerName, keys: Option<WantedLabels>) {
+        if let Some(keys) = keys {
+            self.keys.insert(peer, keys);
+        } else if self.keys.contains_key(&peer) {
+            self.keys.remove(&peer);
+        }
     }
 
-    /// Ends this peer's request if it is time; returns whether it was.
-    pub(crate) fn expire(&mut self, mesh: &mut Mesh, now: Instant) -> bool {
-        let has_ended = self.until.take_if(|until| *until <= now).is_some();
-        if has_ended {
+    /// Ends this peer's request if it is time.
+    pub(crate) fn expire(&mut self, mesh: &mut Mesh, now: Instant) {
+        if self.until.take_if(|until| *until <= now).is_some() {
             self.keys.remove(&mesh.name());
             mesh.withdraw(&Topic::WantedLabels, now);
         }
-        has_ended
+    }
+
+    /// Counts the changes of what is asked for.
+    pub(crate) fn changes(&self) -> u64 {
+        self.keys.changes()
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {

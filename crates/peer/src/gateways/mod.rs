@@ -50,6 +50,16 @@ pub(crate) struct Gateways {
     status: BTreeMap<String, GatewayStatus>,
     /// What other peers publish of those that they may carry.
     remote: BTreeMap<String, BTreeMap<PeerName, CarrierEntry>>,
+    /// How often the kernel or a peer has reported.
+    reports: u64,
+}
+
+/// This host's part in all gateways, as far as links and rules depend on it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Roles {
+    /// The gateways that this host may carry, each with whether it has their addresses.
+    candidacies: Vec<(Arc<Gateway>, bool)>,
+    with_uplink: Vec<Arc<Gateway>>,
 }
 
 /// This host's state for one gateway.
@@ -74,10 +84,27 @@ struct Local {
 impl Gateways {
     pub(crate) fn set_status(&mut self, status: BTreeMap<String, GatewayStatus>) {
         self.status = status;
+        self.reports += 1;
+    }
+
+    /// Counts the reports that call for a review at once. A withdrawal waits for the periodic review, since its peer may
+    /// be about to publish anew.
+    pub(crate) fn reports(&self) -> u64 {
+        self.reports
+    }
+
+    /// This host's part in `all` gateways, as of the last review.
+    pub(crate) fn roles(&self, all: &[Arc<Gateway>]) -> Roles {
+        let own = all.iter().filter(|gateway| self.local.contains_key(&gateway.spec().name));
+        Roles {
+            candidacies: own.map(|gateway| (gateway.clone(), self.is_active(gateway))).collect(),
+            with_uplink: self.with_uplink(all),
+        }
     }
 
     /// Another peer has published or withdrawn its state for a gateway.
     pub(crate) fn set_remote(&mut self, peer: PeerName, name: String, entry: Option<CarrierEntry>) {
+        self.reports += u64::from(entry.is_some());
         let peers = self.remote.entry(name).or_default();
         match entry {
             Some(entry) => peers.insert(peer, entry),

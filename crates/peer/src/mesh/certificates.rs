@@ -33,14 +33,14 @@ impl Mesh {
     }
 
     pub(crate) fn publish_relay_keys(&mut self, now: Instant) {
-        self.is_forwarding_stale = true;
+        self.changes.forwarding += 1;
         if let Some(keys) = self.router.tunnels().public_keys() {
             self.publish(Entry::RelayKeys(RelayKeys(keys)), now);
         }
     }
 
     pub(crate) fn on_relay_keys(&mut self, peer: PeerName, keys: Option<RelayKeys>) {
-        self.is_forwarding_stale = true;
+        self.changes.forwarding += 1;
         self.router.handle_relay_keys(peer, keys.map(|keys| keys.0));
     }
 }

@@ -47,12 +47,15 @@ impl Mesh {
                 self.on_binding(peer, (network, mac), &binding, now);
             }
             Entry::RelayKeys(keys) => self.on_relay_keys(peer, Some(keys)),
-            Entry::Certificate(ref certificate) => {
-                self.router.handle_certificate(peer, Some((**certificate).clone()));
+            Entry::Certificate(certificate) => {
+                self.changes.certificates += 1;
+                self.router.handle_certificate(peer, Some(*certificate));
+            }
+            Entry::Grant(_) => {
+                self.changes.certificates += 1;
                 self.events.push_back(Event::Published(peer, entry));
             }
             Entry::Network(_)
-            | Entry::Grant(_)
             | Entry::Password(..)
             | Entry::Shared(..)
             | Entry::Container(..)
@@ -113,7 +116,7 @@ impl Mesh {
         self.links.forget(peer);
         self.router.handle_certificate(peer, None);
         self.on_relay_keys(peer, None);
-        self.have_names_changed |= self.names.drop_origin(peer) > 0;
+        self.changes.names += u64::from(self.names.drop_origin(peer) > 0);
         self.forget_macs_of(peer, now);
         self.events.push_back(Event::Forget(peer));
     }

@@ -27,7 +27,7 @@ impl Mesh {
             RouterEvent::LinksChanged => return self.publish_links(now),
             RouterEvent::TunnelsChanged => return self.publish_relay_keys(now),
             RouterEvent::RoutesChanged => {
-                self.is_forwarding_stale = true;
+                self.changes.forwarding += 1;
                 let reachable = self.reachable();
                 return self.ipam.set_reachable(reachable, now);
             }
@@ -45,13 +45,15 @@ impl Mesh {
                 self.drop_barrier(*peer);
                 self.set_neighbours(now);
                 self.ipam.handle_disconnected(*peer, now);
-                self.is_forwarding_stale = true;
+                self.changes.forwarding += 1;
             }
-            RouterEvent::Established { .. } => self.is_forwarding_stale = true,
+            RouterEvent::Established { .. } => self.changes.forwarding += 1,
             RouterEvent::Remote { .. } => self.publish_links(now),
-            RouterEvent::TargetsChanged | RouterEvent::Refused { reason: RefusalReason::OwnAddress, .. } => {
-                self.count_targets(now)
+            RouterEvent::TargetsChanged => {
+                self.changes.targets += 1;
+                return self.count_targets(now);
             }
+            RouterEvent::Refused { reason: RefusalReason::OwnAddress, .. } => self.count_targets(now),
             RouterEvent::Dial { .. }
             | RouterEvent::Application(_)
             | RouterEvent::Adopt(_)
@@ -80,14 +82,22 @@ impl Mesh {
             IpamEvent::Announce { pool, digest } => return self.announce_ring(*pool, *digest, now),
             IpamEvent::Synced { peer } => return self.on_equal_rings(*peer, now),
             // This may have resolved a conflict.
-            IpamEvent::Persist(_) => self.is_forwarding_stale = true,
-            IpamEvent::Forget(pool) => self.gossip.withdraw(&Topic::Ring(pool.to_string()), now),
+            IpamEvent::Persist(_) => {
+                self.changes.pools += 1;
+                self.changes.forwarding += 1;
+            }
+            IpamEvent::Joined(_) => self.changes.pools += 1,
+            IpamEvent::Forget(pool) => {
+                self.changes.pools += 1;
+                self.gossip.withdraw(&Topic::Ring(pool.to_string()), now);
+            }
             // The container is cut off: the data plane drops its traffic, and its names are removed.
             IpamEvent::Conflict { container, .. } => {
-                self.is_forwarding_stale = true;
+                self.changes.pools += 1;
+                self.changes.forwarding += 1;
                 self.remove_names_of(container.as_str(), now);
             }
-            IpamEvent::Send { .. } | IpamEvent::Answer { .. } | IpamEvent::Joined(_) => {}
+            IpamEvent::Send { .. } | IpamEvent::Answer { .. } => {}
         }
         self.events.push_back(Event::Ipam(Box::new(event)));
     }

@@ -13,8 +13,6 @@ pub(crate) enum Event {
     Router(weft_router::Event),
     /// An allocator event: something to persist, send or answer, or news of a pool or an address.
     Ipam(Box<weft_ipam::Event>),
-    /// The names of this host's containers changed: persist them.
-    OwnNames,
     /// This MAC moved in the MAC table or became registered: update the bridge.
     Place(Key),
     /// Look up the bridge ports of these MACs, for [`super::Mesh::handle_port`].
@@ -28,8 +26,6 @@ pub(crate) enum Event {
     CaughtUp(PeerName),
     /// The peer is gone or is about to republish everything: forget what it published.
     Forget(PeerName),
-    /// A new run of this peer has begun: save its number.
-    Renewed,
     /// Something went wrong.
     Trouble(Trouble),
 }

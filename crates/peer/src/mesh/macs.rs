@@ -72,7 +72,7 @@ impl Mesh {
         let table = &mut self.macs.table;
         let claimed = table.claim(network, mac, at, Kind::Registered, now);
         self.macs.bindings.bind(network, mac, at, &addresses);
-        self.is_forwarding_stale = true;
+        self.changes.forwarding += 1;
         self.follow(key, claimed, now);
         Ok(())
     }
@@ -128,12 +128,12 @@ impl Mesh {
         if left_out > 0 {
             debug!(%peer, %mac, left_out, "addresses of a MAC are ignored: ARP requests for them are forwarded");
         }
-        self.is_forwarding_stale = true;
+        self.changes.forwarding += 1;
     }
 
     /// A peer is gone, and with it the MACs behind it.
     pub(crate) fn forget_macs_of(&mut self, peer: PeerName, now: Instant) {
-        self.is_forwarding_stale |= self.macs.bindings.remove_peer(peer);
+        self.changes.forwarding += u64::from(self.macs.bindings.remove_peer(peer));
         for (network, mac, _) in self.macs.table.remove_peer(peer) {
             self.place((network, mac), now);
         }
@@ -149,7 +149,7 @@ impl Mesh {
     pub(crate) fn withdraw_mac(&mut self, key: Key, at: Location, now: Instant) {
         let (network, mac) = key;
         self.macs.bindings.unbind(network, mac, at);
-        self.is_forwarding_stale = true;
+        self.changes.forwarding += 1;
         if self.macs.table.withdraw(network, mac, at).is_some() {
             self.place(key, now);
         }
@@ -169,7 +169,7 @@ impl Mesh {
 
     /// Propagates the move or removal of a MAC.
     fn place(&mut self, key: Key, now: Instant) {
-        self.is_forwarding_stale = true;
+        self.changes.forwarding += 1;
         let at = self.macs.table.lookup(key.0, key.1);
         self.macs.local.handle_placed(key, at, now);
         self.events.push_back(Event::Place(key));

@@ -53,6 +53,23 @@ pub(crate) struct Settings {
     pub generation: u64,
 }
 
+/// How often each subject of the mesh has changed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Changes {
+    /// Routes, keys, MACs and registered addresses: all that the data plane forwards by.
+    pub(crate) forwarding: u64,
+    /// The names of all containers.
+    pub(crate) names: u64,
+    /// The names of this host's containers.
+    pub(crate) own_names: u64,
+    /// The address pools, with their rings and conflicts.
+    pub(crate) pools: u64,
+    /// The router's targets.
+    pub(crate) targets: u64,
+    /// The certificates and grants that other peers publish.
+    pub(crate) certificates: u64,
+}
+
 /// The state machines that make peers one network.
 pub struct Mesh {
     pub(crate) router: Router,
@@ -64,7 +81,6 @@ pub struct Mesh {
     /// What gossip seals with, in a network with certificates.
     member: Option<Arc<Member>>,
     names: NameTable,
-    have_names_changed: bool,
     macs: Macs,
     links: Links,
     absent: absent::Absent,
@@ -72,9 +88,9 @@ pub struct Mesh {
     barriers: BTreeMap<PeerName, barrier::Barrier>,
     targets: targets::TargetCount,
     runs: runs::Runs,
-    is_forwarding_stale: bool,
-    /// Changes taken in during this turn.
-    changes: usize,
+    changes: Changes,
+    /// Events of gossip taken in during this turn.
+    taken_in: usize,
     events: VecDeque<Event>,
 }
 
@@ -97,14 +113,13 @@ impl Mesh {
             gossip,
             member: None,
             names,
-            have_names_changed: false,
             macs,
             links: Links::default(),
             absent: absent::Absent::new(now),
             barriers: BTreeMap::new(),
             targets: targets::TargetCount::default(),
-            is_forwarding_stale: true,
-            changes: 0,
+            changes: Changes::default(),
+            taken_in: 0,
             events: VecDeque::new(),
         })
     }
@@ -131,15 +146,15 @@ impl Mesh {
 
     /// Lets [`Self::poll_event`] take in more changes.
     pub(crate) fn end_turn(&mut self) {
-        self.changes = 0;
+        self.taken_in = 0;
     }
 
     /// The next event of gossip, unless it is time to yield.
     fn next_change(&mut self) -> Option<weft_gossip::Event> {
-        if self.changes >= MAX_CHANGES {
+        if self.taken_in >= MAX_CHANGES {
             return None;
         }
-        self.gossip.poll_event().inspect(|_| self.changes += 1)
+        self.gossip.poll_event().inspect(|_| self.taken_in += 1)
     }
 
     /// Whether there is more to do at once.
@@ -227,14 +242,9 @@ impl Mesh {
         self.gossip_entry(&Entry::Peer(self.settings.info.clone()), now);
     }
 
-    /// Whether forwarding has changed since the last call.
-    pub(crate) fn take_forwarding_change(&mut self) -> bool {
-        std::mem::take(&mut self.is_forwarding_stale)
-    }
-
-    /// Whether a name was added or removed since the last call.
-    pub(crate) fn take_name_change(&mut self) -> bool {
-        std::mem::take(&mut self.have_names_changed)
+    /// The counts of the mesh's changes.
+    pub(crate) fn changes(&self) -> Changes {
+        self.changes
     }
 
     /// This peer's name.

@@ -8,7 +8,7 @@ use weft_dns::{AddError, Filter, Name, NameTable, Record};
 use weft_gossip::Entry;
 use weft_wire::PeerName;
 
-use super::{Event, Mesh, Trouble};
+use super::{Mesh, Trouble};
 
 /// The gossip entry for a name.
 pub(crate) fn entry(record: &Record, names: &NameTable) -> Entry {
@@ -52,8 +52,8 @@ impl Mesh {
     }
 
     fn own_names_changed(&mut self) {
-        self.have_names_changed = true;
-        self.events.push_back(Event::OwnNames);
+        self.changes.names += 1;
+        self.changes.own_names += 1;
     }
 
     pub(crate) fn on_name(&mut self, origin: PeerName, fqdn: &str, container: String, addr: IpAddr, primary: bool) {
@@ -63,7 +63,7 @@ impl Mesh {
         let record = Record { name, container, origin, addr };
         match self.names.set(record.clone()) {
             Ok(is_new) => {
-                self.have_names_changed |= is_new | self.names.set_primary(&record, primary);
+                self.changes.names += u64::from(is_new | self.names.set_primary(&record, primary));
             }
             Err(error) => self.events.push_back(Trouble::from(error).into()),
         }
@@ -71,7 +71,7 @@ impl Mesh {
 
     pub(crate) fn on_name_gone(&mut self, origin: PeerName, fqdn: &str, container: &str, addr: IpAddr) {
         if let Some(name) = self.name_in_domain(origin, fqdn) {
-            self.have_names_changed |= self.names.unset(origin, &name, container, addr);
+            self.changes.names += u64::from(self.names.unset(origin, &name, container, addr));
         }
     }
 

@@ -18,7 +18,7 @@ use tracing::{error, info};
 use weft_gossip::{PeerInfo, UNREACHABLE_TIMEOUT};
 use weft_wire::PeerName;
 
-use super::{Event, Mesh, begin_gossip};
+use super::{Mesh, begin_gossip};
 
 /// The duplicate counts as gone after this much silence. A router that is holding off rejoins the mesh after a minute,
 /// and then hears of the other within seconds.
@@ -145,7 +145,6 @@ impl Mesh {
         if let Some(member) = &self.member {
             self.gossip.set_member(member.clone(), now);
         }
-        self.events.push_back(Event::Renewed);
         self.runs.unconfirmed = self.links.info().keys().copied().collect();
         self.runs.renewed = now;
         self.links.unpublish();

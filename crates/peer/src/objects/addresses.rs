@@ -33,9 +33,21 @@ pub(crate) struct Reservations {
     of_objects: BTreeSet<(String, Cidr)>,
     /// The requests since then, by holder and subnet.
     asked: BTreeMap<(String, Cidr), RequestId>,
+    /// How many requests the allocator has answered.
+    answers: u64,
 }
 
 impl Reservations {
+    /// The allocator has answered a request for which no command waits.
+    pub(crate) fn handle_answer(&mut self) {
+        self.answers += 1;
+    }
+
+    /// Counts the answers, after which [`Self::obtain`] may find an address.
+    pub(crate) fn answers(&self) -> u64 {
+        self.answers
+    }
+
     /// The address that a holder has in a subnet. If it has none, one is asked for.
     pub(crate) fn obtain(
         &mut self,

@@ -36,6 +36,7 @@ use self::password::{PasswordEdit, Passwords};
 use self::publishers::Publishers;
 use self::set::{Merged, Set, Stored};
 use self::signing::Signing;
+use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::{History, Sections, SharedState, State, TrustState};
 use crate::time::horizon;
@@ -79,19 +80,20 @@ pub(crate) struct Objects {
     /// In the order of [`Kind::ALL`].
     sets: [Set; Kind::ALL.len()],
     publishers: BTreeMap<Kind, Publishers>,
-    pub(crate) passwords: Passwords,
+    pub(crate) passwords: Counted<Passwords>,
     /// This host's place in a network with certificates.
     pub(crate) trust: Option<TrustState>,
     /// What follows from that, and from the objects.
     signing: Option<Signing>,
-    staged: Vec<Transaction>,
+    staged: Counted<Vec<Transaction>>,
     /// The last revision made on this host of each object, by kind and id.
     own: BTreeMap<String, BTreeMap<String, SharedState>>,
     /// Objects whose change on this host has lost to one made elsewhere at the same time.
     overruled: BTreeSet<(Kind, String)>,
     /// Objects of which it is to be decided again whether this peer publishes them.
     unpublished: BTreeSet<(Kind, String)>,
-    has_changed: bool,
+    /// How often a revision or `trust` has changed. Most revisions that peers publish are known, and change nothing.
+    changes: u64,
 }
 
 /// What a command changes, all or nothing.
@@ -128,14 +130,14 @@ impl Objects {
                 Set::of::<trust::Invitation>(),
             ],
             publishers: BTreeMap::new(),
-            passwords,
+            passwords: Counted::new(passwords),
             trust: state.sections.trust.clone(),
             signing: None,
-            staged: Vec::new(),
+            staged: Counted::default(),
             own: state.history.changes.clone(),
             overruled: BTreeSet::new(),
             unpublished: BTreeSet::new(),
-            has_changed: false,
+            changes: 0,
         };
         for (kind, saved) in &state.sections.objects {
             objects.sets[*kind as usize].load(saved);
@@ -298,7 +300,7 @@ impl Objects {
             }
         }
         let mut passwords = self.passwords.clone();
-        for transaction in &self.staged {
+        for transaction in self.staged.iter() {
             if let Edit::Password(edit) = &transaction.edit {
                 // One that has become impossible fails when it is committed.
                 let _ = edit.apply(&mut passwords);
@@ -311,15 +313,18 @@ impl Objects {
 
     /// A write has begun, with all that is staged.
     pub(crate) fn handle_submitted(&mut self) {
-        for transaction in &mut self.staged {
-            transaction.is_submitted = true;
+        if self.has_staged() {
+            self.staged.iter_mut().for_each(|transaction| transaction.is_submitted = true);
         }
     }
 
     /// A write has ended: puts its edits into force, or drops them with the `outcome`'s failure.
     pub(crate) fn handle_saved(&mut self, outcome: &Result<(), Failure>) -> Vec<Committed> {
+        if !self.has_staged() {
+            return Vec::new();
+        }
         let (written, staged) = self.staged.drain(..).partition(|transaction| transaction.is_submitted);
-        self.staged = staged;
+        *self.staged = staged;
         let finish = |transaction: Transaction| {
             let result = outcome.clone().and_then(|()| self.commit(transaction.edit));
             Some((transaction.ticket?, result))
@@ -332,7 +337,8 @@ impl Objects {
             Edit::Revisions(kind, revisions) => (kind, revisions),
             Edit::Password(edit) => return edit.commit(&mut self.passwords).map(|()| None),
             Edit::Trust(trust) => {
-                (self.trust, self.has_changed) = (Some(*trust), true);
+                self.trust = Some(*trust);
+                self.changes += 1;
                 return Ok(None);
             }
         };
@@ -349,12 +355,15 @@ impl Objects {
             self.unpublished.insert((kind, id));
         }
         own.retain(|id, _| set.knows(id));
-        self.has_changed = true;
+        self.changes += 1;
         Ok(Some(kind))
     }
 
     /// Fails the commands that have waited too long for the disk.
     pub(crate) fn handle_timeout(&mut self, now: Now) -> Vec<Committed> {
+        if self.poll_timeout().is_none_or(|deadline| now.instant < deadline) {
+            return Vec::new();
+        }
         let mut failed = Vec::new();
         self.staged.retain_mut(|transaction| {
             let Some(ticket) = transaction.ticket.take_if(|_| transaction.deadline <= now.instant) else {
@@ -407,7 +416,7 @@ impl Objects {
                 self.overruled.extend(was_own.then(|| key.clone()));
             }
         }
-        self.has_changed |= merged != Merged::Ignored;
+        self.changes += u64::from(merged != Merged::Ignored);
         self.unpublished.insert(key);
     }
 
@@ -425,9 +434,14 @@ impl Objects {
         }
     }
 
-    /// Whether any revision has changed since the last call.
-    pub(crate) fn take_change(&mut self) -> bool {
-        std::mem::take(&mut self.has_changed)
+    /// Counts the changes of the revisions in force and of this host's certificate.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// Counts the changes of what [`Self::save`] writes.
+    pub(crate) fn saved_changes(&self) -> u64 {
+        self.changes + self.staged.changes() + self.passwords.changes()
     }
 
     /// Publishes the revisions that this peer has become responsible for, and withdraws the others.
@@ -453,7 +467,7 @@ impl Objects {
     fn touch_all(&mut self) {
         let all: Vec<_> = self.stored().map(|(kind, id, _)| (kind, id.clone())).collect();
         self.unpublished.extend(all);
-        self.has_changed = true;
+        self.changes += 1;
     }
 
     /// Makes all revisions provisional that were not made on this host.

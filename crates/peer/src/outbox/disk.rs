@@ -134,7 +134,7 @@ impl Disk {
         }
     }
 
-    pub(super) fn last_change(&self) -> u64 {
+    pub(crate) fn last_change(&self) -> u64 {
         self.changed
     }
 

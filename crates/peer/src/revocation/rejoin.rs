@@ -40,6 +40,8 @@ pub(crate) struct Rejoining {
     is_caught_up: bool,
     /// When an object last came from a peer, or an address pool changed.
     pub(crate) last_change: Option<Instant>,
+    /// How often a neighbour has sent its standing, or gossip has caught up with one.
+    progress: u64,
 }
 
 /// The first message on a connection.
@@ -62,6 +64,12 @@ impl Rejoining {
     /// Gossip has caught up with a neighbour.
     pub(crate) fn handle_caught_up(&mut self) {
         self.is_caught_up = true;
+        self.progress += 1;
+    }
+
+    /// Counts the events, other than changes of objects, that may complete a rejoin.
+    pub(crate) fn progress(&self) -> u64 {
+        self.progress
     }
 }
 
@@ -103,6 +111,7 @@ impl Membership<'_> {
         }
         let now = self.now.instant;
         self.rejoining.neighbours.insert(from);
+        self.rejoining.progress += 1;
         match Standing::of(&self.objects.passwords).compare(&message.standing) {
             Some(Ordering::Less) => {
                 info!(peer = %from, "the network has revoked hosts without this one: its state is taken over");

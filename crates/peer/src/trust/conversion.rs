@@ -110,22 +110,23 @@ impl Peer {
         }
     }
 
-    /// Takes the next step, if there is one. Returns whether something is to be saved.
-    pub(crate) fn advance_conversion(&mut self, now: Now) -> bool {
-        let granted = self.objects.trust.iter().flat_map(|state| state.converting.iter().flatten());
-        for certificate in granted {
-            self.mesh.publish(Entry::Grant(certificate.clone().into()), now.instant);
+    /// Takes the next step, if there is one.
+    pub(crate) fn advance_conversion(&mut self, now: Now) {
+        // Grants that were withdrawn for a staged change stay withdrawn.
+        if self.objects.staged_trust() == self.objects.trust.as_ref() {
+            let granted = self.objects.trust.iter().flat_map(|state| state.converting.iter().flatten());
+            for certificate in granted {
+                self.mesh.publish(Entry::Grant(certificate.clone().into()), now.instant);
+            }
         }
         if self.objects.has_staged() || self.outbox.disk.ensure_writable().is_err() {
-            return false;
+            return;
         }
         let edits = self.next_edits(now).unwrap_or_default();
         if edits.iter().any(|edit| matches!(edit, Edit::Trust(_))) {
             self.mesh.withdraw_where(|topic| matches!(topic, Topic::Grant(_)), now.instant);
         }
-        let has_edits = !edits.is_empty();
         edits.into_iter().for_each(|edit| self.objects.stage(None, edit, now));
-        has_edits
     }
 
     fn next_edits(&self, now: Now) -> Result<Vec<Edit>, Failure> {

@@ -1,0 +1,160 @@
+//! Builds the desired links and rules from a peer's parts.
+//!
+//! Invariant: what is built here depends on the fields of [`Sources`] alone, so building it twice changes nothing.
+
+use std::collections::BTreeMap;
+
+use weft_desired::policy::{Host, Interface};
+use weft_desired::{
+    ContainerPort, Containers as DesiredContainers, Desired, Exposed, GatewayRules, HostFilter, HostFlows, Links,
+    PolicyRules, ServiceRules,
+};
+use weft_gossip::Kind;
+
+use super::Derived;
+use crate::containers::Containers;
+use crate::exposure::Exposure;
+use crate::gateways::{self, Gateways};
+use crate::kernel::Kernel;
+use crate::kubernetes::Cluster;
+use crate::mesh::Mesh;
+use crate::networks::Networks;
+use crate::objects::Objects;
+use crate::services::Services;
+use crate::{Config, convert};
+
+/// All that links and rules are built from.
+pub(super) struct Sources<'a> {
+    pub(super) config: &'a Config,
+    pub(super) mesh: &'a Mesh,
+    pub(super) objects: &'a Objects,
+    pub(super) containers: &'a Containers,
+    pub(super) networks: &'a Networks,
+    pub(super) exposure: &'a Exposure,
+    pub(super) gateways: &'a Gateways,
+    pub(super) services: &'a Services,
+    pub(super) cluster: &'a Cluster,
+    pub(super) derived: &'a Derived,
+    pub(super) kernel: &'a Kernel,
+}
+
+impl Sources<'_> {
+    /// The desired state with its links, the host's filter and the address ranges brought up to date.
+    pub(super) fn with_links(&self) -> Desired {
+        let mut desired = self.kernel.desired.clone();
+        let ranges: Vec<_> = self.mesh.ipam.iter().map(|pool| convert::api_cidr(&pool.pool())).collect();
+        desired.links.set(Links { exposed: self.exposure.cidrs(), networks: self.networks.desired() });
+        desired.filter.set(HostFilter {
+            bridges: self.networks.up().map(|(.., bridge)| bridge.to_owned()).collect(),
+            has_ipv6: ranges.iter().any(|range| range.addr().is_ipv6()),
+            needs_bridge_netfilter: self.cluster.is_node() && self.containers.local().next().is_some(),
+            exposed: (self.gateways.is_candidate() || self.exposure.is_exposed()).then(|| Exposed {
+                bridge: self.config.bridge.clone(),
+                control_port: self.config.mesh.port,
+                addresses: self.exposure.cidrs(),
+                masqueraded: self.exposure.masqueraded(),
+                ports: Option::clone(&self.derived.host_ports).unwrap_or_default(),
+            }),
+        });
+        desired.ranges.set(ranges);
+        desired
+    }
+
+    /// The desired state with the rules of policies, services and gateways brought up to date. A table that this host
+    /// never needed stays at version 0, so that the kernel is not asked for it.
+    pub(super) fn with_rules(&self) -> Desired {
+        let mut desired = self.kernel.desired.clone();
+        let all = &self.derived.selectors.services;
+        let services = self.services.rules(all, self.derived.is_up_to_date(), self.kernel, self.containers, self.mesh);
+        let of_host = self.services.host_rules(&services, self.gateways, self.exposure.is_exposed());
+        let had_gateways = self.objects.ever_had(Kind::Gateway) || self.objects.ever_had(Kind::Service);
+        let had_services = self.services.ever_had_tables();
+        desired.policies.set(self.policy_rules());
+        let ports = self.container_ports();
+        desired.containers.set(DesiredContainers { ports, services: had_services.then_some(services) });
+        if had_gateways || self.exposure.is_exposed() {
+            desired.flows.set(self.host_flows(of_host.clone()));
+        }
+        if had_services {
+            desired.services.set(of_host);
+            desired.listeners.set(self.services.published_at_own_addresses());
+        }
+        if had_gateways {
+            desired.gateway_rules.set(self.gateway_rules());
+        }
+        desired
+    }
+
+    fn host_flows(&self, services: ServiceRules) -> HostFlows {
+        let gateways = &self.derived.selectors.gateways;
+        let masqueraded = self.exposure.masqueraded();
+        let exposed = self.exposure.cidrs().into_iter();
+        HostFlows {
+            services,
+            ports: Option::clone(&self.derived.host_ports),
+            gateways: gateways.iter().map(|one| (one.clone(), self.gateways.is_active(one))).collect(),
+            containers: if gateways.is_empty() { Vec::new() } else { self.containers.all() },
+            exposed: exposed
+                .map(|cidr| (cidr, masqueraded.iter().any(|masqueraded| masqueraded.cidr == cidr)))
+                .collect(),
+        }
+    }
+
+    fn policy_rules(&self) -> PolicyRules {
+        let is_complete = self.derived.has_caught_up || self.derived.grace.is_none();
+        let policies = self.derived.selectors.policies.clone();
+        if policies.is_empty() {
+            return PolicyRules { is_complete, ..PolicyRules::default() };
+        }
+        let interfaces = self.containers.interfaces.iter().map(|interface| Interface {
+            container: interface.container.clone(),
+            port: interface.port.clone(),
+            mac: interface.mac,
+            addresses: interface.addresses.clone(),
+            is_up: interface.is_up(),
+        });
+        let (known_addresses, known_macs) = self.derived.registered.iter().unzip();
+        PolicyRules {
+            policies,
+            namespaces: self.cluster.namespaces(),
+            containers: self.containers.all(),
+            host: Host {
+                addresses: self.derived.own_addresses(self.config, self.exposure, self.kernel),
+                interfaces: interfaces.collect(),
+                known_addresses,
+                known_macs,
+            },
+            is_complete,
+        }
+    }
+
+    fn gateway_rules(&self) -> GatewayRules {
+        let gateways = self.gateways.with_uplink(&self.derived.carried);
+        GatewayRules {
+            bridge: self.config.bridge.clone(),
+            containers: if gateways.iter().all(|one| one.spec().to.is_empty()) {
+                Vec::new()
+            } else {
+                self.containers.all()
+            },
+            gateways,
+            is_candidate: self.gateways.is_candidate(),
+            is_exposed: self.exposure.is_exposed(),
+            is_complete: self.derived.is_up_to_date(),
+        }
+    }
+
+    fn container_ports(&self) -> BTreeMap<String, ContainerPort> {
+        let (all, has_routes) = (&self.derived.selectors.gateways, self.objects.ever_had(Kind::Gateway));
+        let ports = self.containers.interfaces.iter().map(|interface| {
+            let routes = (has_routes && interface.is_on_default_network()).then(|| {
+                gateways::routes(all, self.containers.labels(&interface.container).as_ref(), &interface.addresses)
+            });
+            (
+                interface.port.clone(),
+                ContainerPort { network: interface.key.map(|(network, _)| network), mac: interface.mac, routes },
+            )
+        });
+        ports.collect()
+    }
+}
