@@ -22,6 +22,7 @@
 //! | `routing` | who is connected with whom, and the routes that follow |
 //! | `fast_datapath` | which peers the kernel can carry frames to |
 //! | `applicant` | the connection of a new host that redeems an invitation |
+//! | `reason` | why a connection is not established, and what to do about it |
 //! | `router` | puts all of these together |
 //!
 //! Randomness comes from one seed given at the start, handshakes included, so that a run can be
@@ -44,6 +45,7 @@ mod key_rotation;
 mod neighbours;
 pub mod networks;
 mod probes;
+mod reason;
 mod router;
 pub mod routing;
 mod status;
@@ -57,5 +59,6 @@ pub use dialling::targets::{ParseTargetError, Target, TargetStatus};
 pub use event::{Application, Event, FastDatapathEvent};
 pub use fast_datapath::{Datapath, DatapathStatus};
 pub use identity::{Identity, PasswordId, Psk, PskError, name_of_key};
+pub use reason::{Reason, RemedyContext};
 pub use router::{HandedRouter, NetworkSettings, PeerInfo, Router, SendError, Usage};
 pub use status::{ConnectionState, ConnectionStatus, OwnLink};

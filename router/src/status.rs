@@ -7,18 +7,18 @@ use weft_wire::control::Suite;
 use weft_wire::{Nickname, PeerName};
 
 use crate::routing::topology::LinkState;
-use crate::{DatapathStatus, Target};
+use crate::{DatapathStatus, Reason, Target};
 
 /// The state of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConnectionState {
-    /// Connected, but not ready for frames; the info says what it waits for.
+    /// Connected, but not ready for frames; the reason says what it waits for.
     Pending,
     /// Frames may flow.
     Established,
-    /// It failed or has ended; the info says why, and it may be retried.
+    /// It failed or has ended; the reason says why, and it may be retried.
     Failed,
-    /// Being dialled again after a failure; the info says what that was.
+    /// Being dialled again after a failure; the reason says what that was.
     Retrying,
     /// Being dialled for the first time.
     Connecting,
@@ -52,8 +52,8 @@ pub struct ConnectionStatus {
     pub datagrams: Option<SocketAddr>,
     /// Whether control goes over other peers, since neither end can dial the other.
     pub relayed: bool,
-    /// What it waits for or why it failed, in words; empty if there is nothing to say.
-    pub info: String,
+    /// What it waits for or why it failed, if there is anything to say.
+    pub reason: Option<Reason>,
     /// When it will be dialled next.
     pub retry_at: Option<Instant>,
 }
@@ -66,6 +66,12 @@ impl ConnectionStatus {
             (None, Some(target)) => target.to_string(),
             (None, None) => String::new(),
         }
+    }
+
+    /// The text of the reason; empty if there is none.
+    #[cfg(test)]
+    pub(crate) fn info(&self) -> String {
+        self.reason.as_ref().map(Reason::to_string).unwrap_or_default()
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weft_peer::{Answer, Failure, Input, Now, Peer, Pending};
-use weft_router::ConnId;
+use weft_router::{ConnId, Reason};
 
 use super::{Daemon, Ending};
 
@@ -17,7 +17,7 @@ pub(crate) enum Event {
     /// Somebody connected to the control port.
     Accepted { stream: TcpStream, remote: SocketAddr },
     /// A dial ended.
-    Dialed { conn: ConnId, outcome: Result<(TcpStream, SocketAddr), String> },
+    Dialed { conn: ConnId, outcome: Result<(TcpStream, SocketAddr), Reason> },
     /// Bytes came over a control connection.
     Bytes { conn: ConnId, bytes: Vec<u8> },
     /// A control connection ended.

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::debug;
 use weft_linux::host_lookup::look_up;
-use weft_router::ConnId;
+use weft_router::{ConnId, Reason};
 
 use super::Event;
 
@@ -80,9 +80,8 @@ impl Streams {
         let inputs = self.inputs.clone();
         let (own, advertised) = (self.own, advertised.to_vec());
         let task = tokio::spawn(async move {
-            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised)).await.unwrap_or_else(|_| {
-                Err(format!("no answer from {host} port {port} within {} s", DIAL_TIMEOUT.as_secs()))
-            });
+            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised)).await;
+            let outcome = outcome.unwrap_or(Err(Reason::DialTimeout { host, port, waited: DIAL_TIMEOUT }));
             let _ = inputs.send(Event::Dialed { conn, outcome }).await;
         });
         self.dialling.insert(conn, task);
@@ -255,18 +254,23 @@ async fn connect(
     port: u16,
     own: OwnAddress,
     advertised: &[SocketAddr],
-) -> Result<(TcpStream, SocketAddr), String> {
-    let mut addresses = look_up(host, port).await.map_err(|e| format!("cannot resolve {host}: {e}"))?;
+) -> Result<(TcpStream, SocketAddr), Reason> {
+    let mut addresses = look_up(host, port)
+        .await
+        .map_err(|error| Reason::Unresolved { host: host.to_owned(), error: error.to_string() })?;
     addresses.truncate(MAX_ADDRESSES);
-    let mut why = format!("{host} has no address");
+    let mut why = Reason::NoAddress(host.to_owned());
     // A dead address must leave time for the others.
     let share = DIAL_TIMEOUT / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     for address in addresses {
         let address = own.way_to(host, address, advertised);
         match timeout(share, connect_one(address, own.host)).await {
             Ok(Ok(stream)) => return Ok((stream, weft_linux::udp::canonical(address))),
-            Ok(Err(e)) => why = format!("cannot connect to {address}: {e}"),
-            Err(_) => why = format!("no answer from {address} within {share:?}"),
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                why = Reason::PortClosed(address, error.to_string())
+            }
+            Ok(Err(error)) => why = Reason::ConnectFailed(address, error.to_string()),
+            Err(_) => why = Reason::NoAnswer(address, share),
         }
     }
     Err(why)

@@ -12,7 +12,9 @@ use weft_api::{Cidr as ApiCidr, ContainerId as ApiContainer};
 use weft_ipam::{
     AddPoolError, Addr, AddressRequest, Allocator, Cidr, ContainerId, PendingRequest, RemovePoolError, RequestError,
 };
-use weft_router::{ConnectionState, ConnectionStatus, DatapathStatus, Target, TargetState, TargetStatus};
+use weft_router::{
+    ConnectionState, ConnectionStatus, DatapathStatus, Reason, RemedyContext, Target, TargetState, TargetStatus,
+};
 use weft_wire::PeerName;
 use weft_wire::control::Suite;
 
@@ -49,7 +51,7 @@ pub(crate) fn countable(addresses: u128) -> u64 {
     u64::try_from(addresses).unwrap_or(u64::MAX)
 }
 
-/// Turns the state machines' failure reasons into explanations and advice for the user.
+/// The settings that the remedies of connections depend on.
 pub(crate) struct Reasons {
     /// The port we listen on, and dial where no other is named.
     pub(crate) port: u16,
@@ -59,33 +61,11 @@ pub(crate) struct Reasons {
 
 impl Reasons {
     /// A reason, with what to do about it.
-    pub(crate) fn explain(&self, target: Option<&Target>, why: &str) -> String {
-        let our_port = target.is_some_and(|target| target.port.is_none());
-        if let Some(address) = why.strip_prefix("no answer from ") {
-            let address = address.split(" within").next().unwrap_or_default();
-            let port = address.rsplit([':', ' ']).next().unwrap_or_default();
-            return format!("{why}: is TCP port {port} open?");
-        }
-        if why.contains("Connection refused") && our_port {
-            let port = self.port;
-            return format!(
-                "{why}: no weft listens there, or at another port than ours, {port}: then name it as HOST:PORT"
-            );
-        }
-        if why.contains(ONE_SIDE) {
-            let (we, they) = if self.password {
-                ("has one", "has none")
-            } else {
-                ("has none", "has one, or wants a line from `weft invite`")
-            };
-            return format!("{ONE_SIDE}: this host {we} and the other {they}");
-        }
-        why.to_owned()
+    pub(crate) fn explain(&self, target: Option<&Target>, reason: &Reason) -> String {
+        let implied_port = target.is_some_and(|target| target.port.is_none()).then_some(self.port);
+        reason.explain(RemedyContext { implied_port, has_password: self.password })
     }
 }
-
-/// The prefix of the reason given when only one of two peers has a password.
-const ONE_SIDE: &str = "password on one side only";
 
 /// The status of a target, derived from its dials and the current connections.
 pub(crate) fn target(status: TargetStatus, reasons: &Reasons, connections: &[out::Connection]) -> out::TargetStatus {
@@ -117,12 +97,13 @@ pub(crate) fn connection(status: ConnectionStatus, reasons: &Reasons, now: Insta
     let live = matches!(status.state, ConnectionState::Established | ConnectionState::Pending);
     let by_kernel = status.datapath_status == DatapathStatus::Kernel;
     let suite = status.suite.filter(|_| !by_kernel);
-    let info = match status.datapath_status {
-        DatapathStatus::Sealed(Some(why)) if status.state == ConnectionState::Established && status.info.is_empty() => {
-            format!("no fastdp: {why}")
+    let reason = match status.datapath_status {
+        DatapathStatus::Sealed(Some(why)) if status.state == ConnectionState::Established => {
+            status.reason.or(Some(Reason::NoFastDatapath(why)))
         }
-        DatapathStatus::Kernel | DatapathStatus::Sealed(_) => reasons.explain(status.target.as_ref(), &status.info),
+        DatapathStatus::Kernel | DatapathStatus::Sealed(_) => status.reason,
     };
+    let info = reason.map(|reason| reasons.explain(status.target.as_ref(), &reason)).unwrap_or_default();
     out::Connection {
         outbound: status.outbound,
         address,
@@ -258,30 +239,7 @@ pub(crate) fn request_error(error: RequestError) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use weft_wire::control::RefusalReason;
-
     use super::*;
-
-    #[test]
-    fn a_reason_comes_with_what_to_look_at() {
-        let explain = |password, target: &str, why: &str| {
-            let reasons = Reasons { port: 7000, password };
-            reasons.explain(Some(&target.parse().unwrap()), why)
-        };
-        let one_side = RefusalReason::PasswordOnOneSide.words();
-        let refused = "Connection refused (os error 111)";
-        for (password, why, end) in [
-            (true, one_side, "this host has one and the other has none"),
-            (false, one_side, "this host has none and the other has one, or wants a line from `weft invite`"),
-            (true, "no answer from 192.0.2.1:6783 within 5s", "is TCP port 6783 open?"),
-            (true, "no answer from h1 port 6783 within 5 s", "is TCP port 6783 open?"),
-            (true, refused, "than ours, 7000: then name it as HOST:PORT"),
-        ] {
-            let said = explain(password, "h1", why);
-            assert!(said.starts_with(why) && said.ends_with(end), "{said}");
-        }
-        assert_eq!(explain(true, "h1:6783", refused), refused);
-    }
 
     #[test]
     fn a_subnet_outside_the_range_is_refused_with_both_ways_out() {

@@ -10,7 +10,7 @@ use weft_api::{Cidr, ContainerId};
 use weft_desired::{Placement, Report};
 use weft_dns::Client;
 use weft_router::frames::macs::table::Location;
-use weft_router::{ConnId, Usage};
+use weft_router::{ConnId, Reason, Usage};
 use weft_wire::message::{Heartbeat, Probe};
 use weft_wire::{MacAddr, NetworkKey, Nickname, PeerName};
 
@@ -25,7 +25,7 @@ pub enum Input {
     /// The time of [`crate::Peer::poll_timeout`] has come.
     Timeout,
     /// A dial reached this address, or failed.
-    Dialed(ConnId, Result<SocketAddr, String>),
+    Dialed(ConnId, Result<SocketAddr, Reason>),
     /// Bytes came over a control connection.
     Bytes(ConnId, Vec<u8>),
     /// A control connection or a data stream ended, and why.

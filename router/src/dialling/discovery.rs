@@ -13,7 +13,7 @@ use weft_wire::control::RefusalReason;
 
 use crate::dialling::backoff::spread;
 use crate::dialling::schedule::{Dial, Ended};
-use crate::{ConnId, PeerInfo};
+use crate::{ConnId, PeerInfo, Reason};
 
 /// Known peers and their addresses.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ struct Known {
     /// It has a relayed connection, and is still dialled directly.
     upgrades: bool,
     /// Why the last relayed attempt failed, if the peer said so.
-    in_vain: Option<String>,
+    in_vain: Option<Reason>,
     dial: Dial,
 }
 
@@ -173,7 +173,7 @@ impl Discovery {
             // A refusal shows that the peer is reachable, and it would refuse a relayed connection too.
             known.relayed = !candidate.relayed && all_tried && ended.reason.is_none();
             let why = match &known.in_vain {
-                Some(in_vain) if !candidate.relayed => format!("{}; {in_vain}", ended.why),
+                Some(in_vain) if !candidate.relayed => ended.why.clone().and(in_vain.clone()),
                 Some(_) | None => ended.why.clone(),
             };
             // One address being ours does not mean that the peer is.
@@ -301,7 +301,13 @@ mod tests {
             tried.extend(due.iter().map(|c| c.address));
             discovery.dial(peer(2)).unwrap().begin(ConnId(n));
             assert_eq!(discovery.poll_timeout(), None);
-            discovery.failed(due[0], ConnId(n), &Ended::because("no answer"), &mut rng, now);
+            discovery.failed(
+                due[0],
+                ConnId(n),
+                &Ended::because(Reason::HandshakeTimeout(Duration::ZERO)),
+                &mut rng,
+                now,
+            );
         }
         assert_eq!(tried, [addr(1), addr(2), addr(1), addr(2)]);
         assert_eq!(discovery.failing().count(), 1);
@@ -316,7 +322,7 @@ mod tests {
             let due = discovery.due(|_| true, discovery.poll_timeout().unwrap());
             tried.push((due[0].address, due[0].relayed));
             discovery.dial(peer(2)).unwrap().begin(ConnId(n));
-            let ended = Ended::because("no answer");
+            let ended = Ended::because(Reason::HandshakeTimeout(Duration::ZERO));
             discovery.failed(due[0], ConnId(n), &ended, &mut rng, now);
         }
         let round = [(addr(1), false), (addr(2), false), (addr(1), true)];
@@ -326,7 +332,7 @@ mod tests {
         for n in 6..8 {
             let due = discovery.due(|_| false, discovery.poll_timeout().unwrap());
             discovery.dial(peer(2)).unwrap().begin(ConnId(n));
-            let ended = Ended::because("no answer");
+            let ended = Ended::because(Reason::HandshakeTimeout(Duration::ZERO));
             discovery.failed(due[0], ConnId(n), &ended, &mut rng, now);
         }
         let due = discovery.due(|_| false, discovery.poll_timeout().unwrap());
@@ -346,7 +352,7 @@ mod tests {
             assert!(now < at && at <= now + 2 * about, "{:?}", at - now);
             let due = discovery.due(|_| false, at);
             discovery.dial(peer(2)).unwrap().begin(ConnId(n + 1));
-            let ended = Ended::because("no answer");
+            let ended = Ended::because(Reason::HandshakeTimeout(Duration::ZERO));
             discovery.failed(due[0], ConnId(n + 1), &ended, &mut rng, now);
         }
     }
@@ -366,7 +372,7 @@ mod tests {
         let (mut discovery, mut rng, now) = start();
         discovery.heard(peer(2), &info(&[addr(1), addr(2)]), None, &mut rng, now);
         discovery.dial(peer(2)).unwrap().begin(ConnId(1));
-        let ended = Ended { ourselves: true, ..Ended::because("ourselves") };
+        let ended = Ended { ourselves: true, ..Ended::because(Reason::Postponed(RefusalReason::OwnAddress)) };
         let candidate = Candidate { peer: peer(2), address: addr(1), relayed: false };
         discovery.failed(candidate, ConnId(1), &ended, &mut rng, now);
         let due = discovery.due(|_| false, now + Duration::from_secs(60));
@@ -382,7 +388,7 @@ mod tests {
         discovery.heard(peer(2), &info(&[addr(1)]), Some(ConnId(1)), &mut rng, now);
         discovery.heard(peer(3), &info(&[]), None, &mut rng, now);
         assert_eq!(discovery.poll_timeout(), None);
-        discovery.peer_disconnected(peer(2), &Ended::because("gone"), &mut rng, now);
+        discovery.peer_disconnected(peer(2), &Ended::because(Reason::RelayClosed), &mut rng, now);
         assert!(discovery.poll_timeout().is_some());
         assert_eq!(discovery.gone(peer(2)), None);
         assert_eq!(discovery.poll_timeout(), None);

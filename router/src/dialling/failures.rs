@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use weft_wire::{Nickname, PeerName};
 
+use crate::Reason;
+
 /// The latest failures, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Failures {
@@ -18,8 +20,7 @@ pub(crate) struct Failures {
 pub(crate) struct Failure {
     pub(crate) remote: SocketAddr,
     pub(crate) peer: Option<(PeerName, Nickname)>,
-    /// Why, in words.
-    pub(crate) info: String,
+    pub(crate) reason: Reason,
     pub(crate) at: Instant,
 }
 
@@ -89,11 +90,6 @@ mod tests {
     }
 
     fn failure(n: u8, at: Instant) -> Failure {
-        Failure {
-            remote: SocketAddr::from(([192, 0, 2, n], 40_000)),
-            peer: None,
-            info: "wrong password".to_owned(),
-            at,
-        }
+        Failure { remote: SocketAddr::from(([192, 0, 2, n], 40_000)), peer: None, reason: Reason::Evicted, at }
     }
 }

@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use rand_core::Rng;
 use weft_wire::control::RefusalReason;
 
-use crate::ConnId;
 use crate::dialling::backoff::Backoff;
+use crate::{ConnId, Reason};
 
 /// The dial state of a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum TargetState {
 pub(crate) struct Dial {
     state: State,
     backoff: Backoff,
-    error: Option<String>,
+    error: Option<Reason>,
     /// How many passwords were refused there.
     refused: usize,
 }
@@ -51,9 +51,8 @@ enum State {
 /// How a dial, or the connection it made, ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ended {
-    /// Why, in words.
-    pub(crate) why: String,
-    /// The reason one of the two gave.
+    pub(crate) why: Reason,
+    /// The refusal that one of the two gave.
     pub(crate) reason: Option<RefusalReason>,
     /// How long the peer was connected, if it came that far.
     pub(crate) lived: Option<Duration>,
@@ -65,8 +64,8 @@ pub(crate) struct Ended {
 
 impl Ended {
     /// An ending that only calls for a retry.
-    pub(crate) fn because(why: impl Into<String>) -> Self {
-        Self { why: why.into(), reason: None, lived: None, ourselves: false, at_least: Duration::ZERO }
+    pub(crate) fn because(why: Reason) -> Self {
+        Self { why, reason: None, lived: None, ourselves: false, at_least: Duration::ZERO }
     }
 }
 
@@ -114,10 +113,10 @@ impl Dial {
     }
 
     /// Postpones the dial until this time, for a local reason.
-    pub(crate) fn put_off(&mut self, until: Instant, why: Option<&str>) {
+    pub(crate) fn put_off(&mut self, until: Instant, why: Option<Reason>) {
         self.state = State::Waiting { at: until };
         if let Some(why) = why {
-            self.error = Some(why.to_owned());
+            self.error = Some(why);
         }
     }
 
@@ -185,8 +184,8 @@ impl Dial {
     }
 
     /// Why it is not connected.
-    pub(crate) fn error(&self) -> Option<&str> {
-        self.error.as_deref()
+    pub(crate) fn error(&self) -> Option<&Reason> {
+        self.error.as_ref()
     }
 
     fn rest(&mut self) {
@@ -217,8 +216,8 @@ mod tests {
         assert!(dial.is_due(now));
         dial.begin(ConnId(1));
         assert!(!dial.is_due(now));
-        dial.failed(ConnId(1), &Ended::because("refused"), &mut rng, now);
-        assert_eq!(dial.error(), Some("refused"));
+        dial.failed(ConnId(1), &Ended::because(Reason::Evicted), &mut rng, now);
+        assert_eq!(dial.error(), Some(&Reason::Evicted));
         assert!(!dial.is_due(now));
         assert!(dial.is_due(now + Duration::from_secs(2)));
     }
@@ -228,7 +227,7 @@ mod tests {
         let (mut dial, mut rng, now) = start();
         dial.begin(ConnId(1));
         let at_least = Duration::from_secs(40);
-        dial.failed(ConnId(1), &Ended { at_least, ..Ended::because("") }, &mut rng, now);
+        dial.failed(ConnId(1), &Ended { at_least, ..Ended::because(Reason::Evicted) }, &mut rng, now);
         assert_eq!(dial.due_at(), Some(now + at_least));
         dial.hurry(now);
         assert!(dial.is_due(now));
@@ -238,7 +237,7 @@ mod tests {
     fn an_old_dial_that_fails_late_changes_nothing() {
         let (mut dial, mut rng, now) = start();
         dial.begin(ConnId(2));
-        dial.failed(ConnId(1), &Ended::because("late"), &mut rng, now);
+        dial.failed(ConnId(1), &Ended::because(Reason::Evicted), &mut rng, now);
         dial.superfluous(ConnId(1));
         assert_eq!(dial.conn(), Some(ConnId(2)));
         dial.connected(ConnId(1));
@@ -251,8 +250,8 @@ mod tests {
         dial.begin(ConnId(1));
         dial.superfluous(ConnId(1));
         assert_eq!((dial.state(), dial.due_at()), (TargetState::Connected, None));
-        dial.disconnected(&Ended::because("gone"), &mut rng, now);
-        assert_eq!((dial.state(), dial.error()), (TargetState::Waiting, Some("gone")));
+        dial.disconnected(&Ended::because(Reason::RelayClosed), &mut rng, now);
+        assert_eq!((dial.state(), dial.error()), (TargetState::Waiting, Some(&Reason::RelayClosed)));
     }
 
     fn start() -> (Dial, ChaCha20Rng, Instant) {

@@ -23,8 +23,8 @@ use rand_core::Rng;
 use thiserror::Error;
 use weft_wire::PeerName;
 
-use crate::ConnId;
 use crate::dialling::schedule::{Dial, Ended, TargetState};
+use crate::{ConnId, Reason};
 
 /// Where to connect to: a host name or an address, and a port unless it is the usual one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -104,8 +104,8 @@ pub struct TargetStatus {
     pub state: TargetState,
     /// The peer it led to last.
     pub peer: Option<PeerName>,
-    /// Why it is not connected, in words.
-    pub last_error: Option<String>,
+    /// Why it is not connected.
+    pub last_error: Option<Reason>,
     /// When it will be dialled next.
     pub retry_at: Option<Instant>,
 }
@@ -226,7 +226,7 @@ impl Targets {
             target: target.clone(),
             state: entry.dial.state(),
             peer: entry.peer,
-            last_error: entry.dial.error().map(str::to_owned),
+            last_error: entry.dial.error().cloned(),
             retry_at: entry.dial.due_at(),
         };
         self.entries.iter().map(status).collect()
@@ -327,7 +327,7 @@ mod tests {
         targets.leads_to(&target(), peer());
         targets.peer_connected(peer(), ConnId(1));
         assert_eq!(targets.statuses()[0].state, TargetState::Connected);
-        targets.peer_disconnected(peer(), &Ended::because("gone"), &mut rng, now);
+        targets.peer_disconnected(peer(), &Ended::because(Reason::RelayClosed), &mut rng, now);
         assert!(targets.poll_timeout().is_some());
         targets.peer_connected(peer(), ConnId(7));
         assert_eq!(targets.poll_timeout(), None);
@@ -338,7 +338,10 @@ mod tests {
         let (mut targets, mut rng, now) = start();
         let dial = targets.dial(&target()).unwrap();
         dial.begin(ConnId(1));
-        let ended = Ended { ourselves: true, ..Ended::because("ourselves") };
+        let ended = Ended {
+            ourselves: true,
+            ..Ended::because(Reason::Postponed(weft_wire::control::RefusalReason::OwnAddress))
+        };
         dial.failed(ConnId(1), &ended, &mut rng, now);
         assert_eq!(targets.poll_timeout(), None);
         assert_eq!(targets.statuses()[0].state, TargetState::Suspended);

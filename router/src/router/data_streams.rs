@@ -17,7 +17,7 @@ use super::Router;
 use crate::control::Side;
 use crate::neighbours::fallback::{DataStream, Stage};
 use crate::probes::liveness::Liveness;
-use crate::{ConnId, Event, Target};
+use crate::{ConnId, Event, Reason, Target};
 
 impl Router {
     /// Gets a stream under way: the accepting side issues a ticket, and the dialling side asks for one.
@@ -70,7 +70,7 @@ impl Router {
         let issued = |conn: &ConnId| self.conns.links.up(*conn)?.fallback.ticket;
         let conn = conns.find(|conn| issued(conn) == Some(ticket));
         let Some(conn) = conn.filter(|_| !self.conns.relays.contains(stream)) else {
-            return self.hang_up(stream, "its ticket for a data stream is not known", now);
+            return self.hang_up(stream, Reason::UnknownTicket, now);
         };
         let Some(link) = self.conns.links.remove(&stream) else {
             return;

@@ -8,7 +8,7 @@ use weft_wire::fast_datapath::{FastDatapathMessage, VxlanProbe};
 use weft_wire::{Cidr, PeerName};
 
 use crate::fast_datapath::{Conditions, DatapathStatus, Effect, FastDatapath};
-use crate::{ConnId, Event, FastDatapathEvent};
+use crate::{ConnId, Event, FastDatapathEvent, Reason};
 
 use super::Router;
 
@@ -35,7 +35,7 @@ impl Router {
             link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)
         });
         for conn in links.map(|(conn, _)| *conn).collect::<Vec<_>>() {
-            self.hang_up(conn, "recreated: the trusted subnets have changed", now);
+            self.hang_up(conn, Reason::TrustedSubnetsChanged, now);
         }
         self.finish(now);
     }

@@ -14,7 +14,7 @@ use weft_wire::control::{Control, RefusalReason, SessionKey};
 
 use crate::control::Side;
 use crate::neighbours::link::{HELLO_TIMEOUT, KEEPALIVE_TIMEOUT, Link, Stage};
-use crate::{ConnId, Event};
+use crate::{ConnId, Event, Reason};
 
 use super::name_of;
 use super::teardown::End;
@@ -114,12 +114,10 @@ impl Router {
             Stage::Greeting { deadline } | Stage::Contest { deadline, .. } | Stage::Standby { deadline, .. }
                 if now < *deadline => {}
             Stage::Greeting { .. } => {
-                let why = format!("no handshake within {} s", HELLO_TIMEOUT.as_secs());
-                self.end(conn, End::Closed(why), now);
+                self.hang_up(conn, Reason::HandshakeTimeout(HELLO_TIMEOUT), now);
             }
             Stage::Contest { over, .. } => {
-                let why = "it did not respond when its peer reconnected";
-                self.hang_up(*over, why, now);
+                self.hang_up(*over, Reason::Superseded, now);
             }
             Stage::Standby { .. } => {
                 let text = "the other connection between the two is kept";
@@ -127,8 +125,7 @@ impl Router {
             }
             Stage::Up(up) => {
                 if link.is_silent(now) {
-                    let why = format!("nothing was received over TCP for {} s", KEEPALIVE_TIMEOUT.as_secs());
-                    self.end(conn, End::Closed(why), now);
+                    self.hang_up(conn, Reason::KeepaliveTimeout(KEEPALIVE_TIMEOUT), now);
                 } else if Self::is_hopeless(up, now) {
                     let refusal = relayed_control::in_vain(up.liveness.remote());
                     self.end(conn, End::Refuse(refusal), now);

@@ -66,7 +66,7 @@ use crate::neighbours::selection::NeighbourSelection;
 use crate::routing::mesh::Mesh;
 use crate::routing::routes::Routes;
 use crate::routing::topology::{LinkState, Topology};
-use crate::{Config, ConnId, Event, Psk};
+use crate::{Config, ConnId, Event, Psk, Reason};
 use event_queue::EventQueue;
 use teardown::End;
 
@@ -251,7 +251,7 @@ impl Router {
         if let Some(lingering) = self.conns.lingering.remove(&conn) {
             self.close(conn, lingering.place, now);
         }
-        self.end(conn, End::Closed(why), now);
+        self.end(conn, End::Closed(Reason::Closed(why)), now);
         self.finish(now);
     }
 
@@ -513,7 +513,7 @@ impl Router {
         };
         match link.channel.send(message) {
             Ok(()) => self.transmit(conn, now),
-            Err(_) => self.hang_up(conn, "its encryption key has reached its usage limit", now),
+            Err(_) => self.hang_up(conn, Reason::KeyExhausted, now),
         }
     }
 

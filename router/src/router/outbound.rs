@@ -10,7 +10,7 @@ use crate::control::Side;
 use crate::dialling::backoff::spread;
 use crate::dialling::schedule::Ended;
 use crate::neighbours::link::Origin;
-use crate::{ConnId, Event, Target, TargetState, TargetStatus};
+use crate::{ConnId, Event, Reason, Target, TargetState, TargetStatus};
 
 use super::connection_budget::Slot;
 use super::{Conns, Router};
@@ -63,7 +63,7 @@ impl Router {
     }
 
     /// [`Event::Dial`] has failed.
-    pub fn handle_dial_failed(&mut self, conn: ConnId, why: String, now: Instant) {
+    pub fn handle_dial_failed(&mut self, conn: ConnId, why: Reason, now: Instant) {
         if let Some(origin) = self.conns.dials.remove(&conn) {
             self.dial_ended(&origin, conn, &Ended::because(why), now);
         } else if let Some(&owner) = self.conns.streams.get(&conn) {
@@ -101,12 +101,12 @@ impl Router {
                 continue;
             };
             if let Some(until) = off {
-                dial.put_off(until, Some(RefusalReason::Clone.words()));
+                dial.put_off(until, Some(Reason::Postponed(RefusalReason::Clone)));
                 continue;
             }
             if full {
                 let until = now + spread(WHILE_FULL, &mut self.rng);
-                dial.put_off(until, Some(RefusalReason::Limit.words()));
+                dial.put_off(until, Some(Reason::Postponed(RefusalReason::Limit)));
                 continue;
             }
             let conn = self.conns.next();
@@ -170,7 +170,7 @@ impl Router {
         if self.conns.dials.remove(&conn).is_some() {
             self.events.push_back(Event::Close { conn });
         } else if self.conns.links.get(&conn).is_some_and(|link| link.up().is_none()) {
-            self.hang_up(conn, "it is no longer needed", now);
+            self.hang_up(conn, Reason::Abandoned, now);
         }
     }
 
@@ -211,7 +211,7 @@ impl Router {
     /// An address gossip gave for one peer leads to another one: that address has failed.
     pub(super) fn found_another(&mut self, origin: &Origin, conn: ConnId, found: PeerName, now: Instant) {
         if matches!(origin, Origin::Discovered(candidate) if candidate.peer != found) {
-            let ended = Ended::because(format!("another peer is there, {found}"));
+            let ended = Ended::because(Reason::OtherPeer(found));
             self.dial_ended(origin, conn, &ended, now);
         }
     }

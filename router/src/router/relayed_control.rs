@@ -23,7 +23,7 @@ use crate::dialling::discovery::Candidate;
 use crate::identity::name_of_key;
 use crate::neighbours::link::{Origin, Up};
 use crate::neighbours::relayed::Relay;
-use crate::{ConnId, Event};
+use crate::{ConnId, Event, Reason};
 
 use super::Router;
 use super::teardown::End;
@@ -80,8 +80,7 @@ impl Router {
             (Part::End, Some(conn)) => {
                 self.conns.relays.remove(conn);
                 self.conns.lingering.remove(&conn);
-                let why = "the other side closed the connection".to_owned();
-                self.end(conn, End::Closed(why), now);
+                self.end(conn, End::Closed(Reason::RelayClosed), now);
             }
             // The peer still holds a connection that has ended here, or that predates our restart.
             (Part::Bytes(_), None) => self.send_part(relay, Part::End, now),

@@ -11,7 +11,7 @@ use crate::dialling::failures::Failure;
 use crate::dialling::schedule::Dial;
 use crate::dialling::targets::TargetStatus;
 use crate::neighbours::link::{Link, Origin, Stage, Up};
-use crate::{ConnId, ConnectionState, ConnectionStatus, DatapathStatus, OwnLink, TargetState};
+use crate::{ConnId, ConnectionState, ConnectionStatus, DatapathStatus, OwnLink, Reason, TargetState};
 
 use super::Router;
 
@@ -85,11 +85,13 @@ impl Router {
                 Some(peer) => self.datapath_status(peer),
                 None => DatapathStatus::Sealed(None),
             },
-            info: match &link.stage {
-                Stage::Greeting { .. } => "handshake".to_owned(),
-                Stage::Contest { .. } => "checking whether another connection of this peer is alive".to_owned(),
-                Stage::Standby { .. } => "the peer chooses between two connections".to_owned(),
-                Stage::Up(up) => self.over_others(conn, waits_for(up).or_else(|| flaw(up)).unwrap_or_default()),
+            reason: match &link.stage {
+                Stage::Greeting { .. } => Some(Reason::Handshake),
+                Stage::Contest { .. } => Some(Reason::Contest),
+                Stage::Standby { .. } => Some(Reason::Standby),
+                Stage::Up(up) => {
+                    waits_for(up).or_else(|| flaw(up)).into_iter().chain(self.relay(conn)).reduce(Reason::and)
+                }
             },
             datagrams: up.and_then(|up| up.liveness.rtt().map(|_| up.liveness.remote())),
             relayed: self.conns.relays.contains(conn),
@@ -98,15 +100,11 @@ impl Router {
     }
 
     /// Names the neighbour that a relayed connection goes through.
-    fn over_others(&self, conn: ConnId, waits_for: String) -> String {
+    fn relay(&self, conn: ConnId) -> Option<Reason> {
         if !self.conns.relays.contains(conn) {
-            return waits_for;
+            return None;
         }
-        let via = match self.relayed_via(conn) {
-            Some((_, nickname)) => format!("control over {nickname}"),
-            None => "no way for control".to_owned(),
-        };
-        if waits_for.is_empty() { via } else { format!("{waits_for}; {via}") }
+        Some(self.relayed_via(conn).map_or(Reason::NoRelay, |(_, nickname)| Reason::Relayed(nickname)))
     }
 
     fn of_dial(&self, origin: &Origin) -> Option<ConnectionStatus> {
@@ -121,46 +119,41 @@ impl Router {
                 let mut failing = self.discovery.failing();
                 let dial = failing.find(|(failing, _)| failing.peer == candidate.peer);
                 let error = dial.and_then(|(_, dial)| dial.error());
-                (candidate.address.into(), error.map(str::to_owned))
+                (candidate.address.into(), error.cloned())
             }
         };
         let state = match error {
             Some(_) => ConnectionState::Retrying,
             None => ConnectionState::Connecting,
         };
-        let info = error.unwrap_or_default();
-        Some(ConnectionStatus { target: Some(target), info, ..blank(true, state) })
+        Some(ConnectionStatus { target: Some(target), reason: error, ..blank(true, state) })
     }
 }
 
 /// What keeps frames from flowing, if anything does.
-fn waits_for(up: &Up) -> Option<String> {
+fn waits_for(up: &Up) -> Option<Reason> {
     let port = up.liveness.remote().port();
     Some(if !up.keys.can_send() {
-        "waiting for the peer's key".to_owned()
+        Reason::AwaitingKey
     } else if up.carrier().rtt().is_none() {
-        format!("waiting for a UDP heartbeat from port {port}")
+        Reason::AwaitingHeartbeat(port)
     } else if !up.synced {
-        "waiting for equal address rings and policies".to_owned()
+        Reason::AwaitingSync
     } else if !up.we_ready {
-        format!("UDP heartbeat lost: is UDP port {port} open?")
+        Reason::HeartbeatLost(port)
     } else if !up.they_ready {
-        "waiting for the peer to be ready".to_owned()
+        Reason::AwaitingPeer
     } else {
         return None;
     })
 }
 
 /// What is wrong with a path that frames can take.
-fn flaw(up: &Up) -> Option<String> {
+fn flaw(up: &Up) -> Option<Reason> {
     if up.fallback.in_use.is_some() {
-        let port = up.liveness.remote().port();
-        return Some(format!(
-            "UDP does not pass, so frames take TCP or a detour, which is slower: open UDP port {port} both ways"
-        ));
+        return Some(Reason::UdpBlocked(up.liveness.remote().port()));
     }
-    let lossy = "the path loses packets, so frames take a detour if there is one: check the network between the hosts";
-    up.liveness.quality.is_lossy().then(|| lossy.to_owned())
+    up.liveness.quality.is_lossy().then_some(Reason::Lossy)
 }
 
 /// Targets that are dialled or connected show as connections already.
@@ -172,7 +165,7 @@ fn of_target(status: &TargetStatus) -> Option<ConnectionStatus> {
     };
     Some(ConnectionStatus {
         target: Some(status.target.clone()),
-        info: status.last_error.clone().unwrap_or_default(),
+        reason: status.last_error.clone(),
         retry_at: status.retry_at,
         ..blank(true, state)
     })
@@ -181,7 +174,7 @@ fn of_target(status: &TargetStatus) -> Option<ConnectionStatus> {
 fn of_discovered((candidate, dial): (Candidate, &Dial)) -> Option<ConnectionStatus> {
     Some(ConnectionStatus {
         target: Some(candidate.address.into()),
-        info: dial.error()?.to_owned(),
+        reason: Some(dial.error()?.clone()),
         relayed: candidate.relayed,
         retry_at: Some(dial.due_at()?),
         ..blank(true, ConnectionState::Failed)
@@ -192,7 +185,7 @@ fn of_failure(failure: &Failure) -> ConnectionStatus {
     ConnectionStatus {
         remote: Some(failure.remote),
         peer: failure.peer.clone(),
-        info: failure.info.clone(),
+        reason: Some(failure.reason.clone()),
         ..blank(false, ConnectionState::Failed)
     }
 }
@@ -211,7 +204,7 @@ fn blank(outbound: bool, state: ConnectionState) -> ConnectionStatus {
         datapath_status: DatapathStatus::Sealed(None),
         datagrams: None,
         relayed: false,
-        info: String::new(),
+        reason: None,
         retry_at: None,
     }
 }

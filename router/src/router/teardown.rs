@@ -12,7 +12,7 @@ use crate::dialling::failures::Failure;
 use crate::dialling::schedule::Ended;
 use crate::handshake_limits::is_same;
 use crate::neighbours::link::{Link, Origin, Stage, Up};
-use crate::{ConnId, Event};
+use crate::{ConnId, Event, Reason};
 
 use super::{LINGER, Lingering, Router};
 
@@ -31,7 +31,7 @@ pub(super) enum End {
     /// The received data is invalid or cannot be decrypted.
     Broken(ChannelError),
     /// The stream closed, or we close it without sending a reason.
-    Closed(String),
+    Closed(Reason),
 }
 
 /// What a connection inherits from the one that it replaces.
@@ -92,8 +92,8 @@ impl Router {
     }
 
     /// Ends a connection without sending a reason.
-    pub(super) fn hang_up(&mut self, conn: ConnId, why: &str, now: Instant) {
-        self.end(conn, End::Closed(why.to_owned()), now);
+    pub(super) fn hang_up(&mut self, conn: ConnId, why: Reason, now: Instant) {
+        self.end(conn, End::Closed(why), now);
     }
 
     /// Abandons every dial and refuses every connection.
@@ -134,7 +134,7 @@ impl Router {
         let is_theirs = |link: &Link| takes_place(link) && is_same(link.remote.ip(), from);
         let conn = self.conns.links.iter().find(|(_, link)| is_theirs(link)).map(|(conn, _)| *conn);
         if let Some(conn) = conn {
-            self.hang_up(conn, "it was closed to make room for other connections", now);
+            self.hang_up(conn, Reason::Evicted, now);
         }
     }
 
@@ -171,7 +171,7 @@ impl Router {
             End::Closed(_) => link.up().is_some(),
         };
         if link.origin == Origin::Inbound && notified {
-            self.failures.add(Failure { remote: link.remote, peer: link.peer(), info: ended.why.clone(), at: now });
+            self.failures.add(Failure { remote: link.remote, peer: link.peer(), reason: ended.why.clone(), at: now });
         }
     }
 
@@ -218,7 +218,7 @@ impl Router {
     fn disconnected(&mut self, peer: PeerName, ended: &Ended, announced: bool, now: Instant) {
         self.targets.peer_disconnected(peer, ended, &mut self.rng, now);
         self.discovery.peer_disconnected(peer, ended, &mut self.rng, now);
-        let (why, reason) = (ended.why.clone(), ended.reason);
+        let (why, reason) = (ended.why.to_string(), ended.reason);
         self.peers_changed(now);
         if announced {
             let event = Event::Disconnected { peer, why, reason };
@@ -246,21 +246,14 @@ impl Router {
 
 /// Describes how a dial ended, for its schedule.
 fn describe(link: &Link, end: &End, our_key: &[u8; 32], now: Instant) -> Ended {
-    let (reason, why) = match end {
-        End::Refuse(refusal) => (Some(refusal.reason), in_our_words(refusal)),
-        End::Refused(refusal) => {
-            let Refusal { reason, text } = refusal;
-            (Some(*reason), format!("{} (peer says: {text})", reason.words()))
-        }
-        End::Broken(error) => match error.refusal() {
-            Some(refusal) => (Some(refusal.reason), in_our_words(&refusal)),
-            None => (None, error.to_string()),
-        },
-        End::Closed(why) if link.side == Side::Initiator && link.is_mute() => {
-            (None, format!("{why}; it may be busy, or not answering after wrong passwords"))
-        }
-        End::Closed(why) => (None, why.clone()),
+    let why = match end {
+        End::Refuse(refusal) => Reason::RefusedByUs(refusal.clone()),
+        End::Refused(refusal) => Reason::RefusedByPeer(refusal.clone()),
+        End::Broken(error) => error.refusal().map_or_else(|| Reason::Closed(error.to_string()), Reason::RefusedByUs),
+        End::Closed(why) if link.side == Side::Initiator && link.is_mute() => Reason::Mute(Box::new(why.clone())),
+        End::Closed(why) => why.clone(),
     };
+    let reason = why.refusal();
     let wrong_password = matches!(reason, Some(RefusalReason::WrongPassword | RefusalReason::Throttled));
     Ended {
         why,
@@ -275,10 +268,6 @@ fn describe(link: &Link, end: &End, our_key: &[u8; 32], now: Instant) -> Ended {
 /// Whether it is relayed and no datagram has got through yet, so that it need not be reported.
 fn is_attempt(link: &Link) -> bool {
     link.up().is_some_and(|up| !up.announced)
-}
-
-fn in_our_words(refusal: &Refusal) -> String {
-    format!("{}: {}", refusal.reason.words(), refusal.text)
 }
 
 fn is_harmless(reason: RefusalReason) -> bool {

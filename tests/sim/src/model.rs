@@ -169,7 +169,7 @@ impl World {
     #[cfg(test)]
     pub(crate) fn complaints(&self, n: usize) -> Vec<String> {
         let connections = self.peers[n].up().router().connections();
-        connections.into_iter().map(|connection| connection.info).collect()
+        connections.into_iter().filter_map(|connection| Some(connection.reason?.to_string())).collect()
     }
 
     /// A peer came back: its containers, which went on without it, still have their addresses.

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use weft_peer::Input;
-use weft_router::{ConnId, Target};
+use weft_router::{ConnId, Reason, Target};
 
 use crate::world::{Delivery, World};
 
@@ -142,12 +142,12 @@ impl World {
     pub(crate) fn dial(&mut self, end: End, target: &Target) {
         self.net.dialling.insert(end);
         let Some(to) = resolve(target).filter(|to| *to < self.peers.len()) else {
-            let why = format!("cannot resolve {}", target.host);
+            let why = Reason::NoAddress(target.host.clone());
             return self.later(Duration::ZERO, Delivery::DialFailed(end, why));
         };
         let delay = self.delay();
         self.later(delay, Delivery::Knock(end, to));
-        let why = format!("no answer from {target}");
+        let why = Reason::NoAnswer(address(to), DIAL_TIMEOUT);
         self.later(DIAL_TIMEOUT, Delivery::DialFailed(end, why));
     }
 
@@ -168,7 +168,7 @@ impl World {
         }
         if self.peers[to].up.is_none() || fails {
             let delay = self.delay();
-            let why = "connection refused".to_owned();
+            let why = Reason::PortClosed(address(to), "connection refused".to_owned());
             return self.later(delay, Delivery::DialFailed(end, why));
         }
         let port = 40_000 + u16::try_from(end.2.0 % 20_000).unwrap();
@@ -186,7 +186,7 @@ impl World {
         self.work(to);
     }
 
-    pub(crate) fn dial_failed(&mut self, end: End, why: String) {
+    pub(crate) fn dial_failed(&mut self, end: End, why: Reason) {
         if self.net.dialling.remove(&end) {
             self.close(end);
             self.tell_end(end, Input::Dialed(end.2, Err(why)));

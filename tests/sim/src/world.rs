@@ -13,7 +13,7 @@ use rand_core::{Rng, SeedableRng};
 use weft_desired::Part;
 use weft_ipam::Cidr;
 use weft_peer::{Input, Now};
-use weft_router::ConnId;
+use weft_router::{ConnId, Reason};
 use weft_wire::PeerName;
 
 use crate::broken::Broken;
@@ -82,7 +82,7 @@ pub(crate) struct Hosts {
 #[derive(Debug)]
 pub(crate) enum Delivery {
     Knock(End, usize),
-    DialFailed(End, String),
+    DialFailed(End, Reason),
     Pipe(End),
     Datagram(usize, usize, Vec<u8>),
     /// A write of this run of a peer ends.

@@ -132,12 +132,12 @@ impl Status<'_> {
             let why = match connection.state {
                 ConnectionState::Established => None,
                 ConnectionState::Pending if connection.peer.is_none() => {
-                    target.and_then(|status| status.last_error.as_ref())
+                    target.and_then(|status| status.last_error.as_ref()).map(ToString::to_string)
                 }
                 ConnectionState::Pending
                 | ConnectionState::Retrying
                 | ConnectionState::Failed
-                | ConnectionState::Connecting => Some(&connection.info).filter(|info| !info.is_empty()),
+                | ConnectionState::Connecting => Some(connection.info.clone()).filter(|info| !info.is_empty()),
             };
             if let Some(why) = why.filter(|_| is_ours && !is_us && !is_reached) {
                 lost.insert(connection.nickname.as_ref().unwrap_or(&connection.address), why);

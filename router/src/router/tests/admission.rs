@@ -19,7 +19,7 @@ fn one_connect_makes_an_established_connection_both_ends_agree_on() {
     assert_eq!(ours.address(), "10.0.0.2:6783");
     assert_eq!(ours.peer.as_ref().unwrap().1.as_str(), "n1");
     assert_eq!(ours.rtt, Some(Duration::from_millis(20)));
-    assert_eq!(ours.info, "");
+    assert_eq!(ours.info(), "");
     assert!(!net.statuses(1)[0].outbound);
     let targets = net.nodes[0].router.targets();
     assert_eq!(targets[0].state, TargetState::Connected);
@@ -83,15 +83,15 @@ fn a_wrong_password_shows_on_both_ends_and_does_not_bring_silence() {
     net.run_secs(1);
     let dialled = net.failure(0);
     assert_eq!(
-        dialled.info,
+        dialled.info(),
         "wrong password (peer says: the two passwords differ; both ends need the same --password)"
     );
     assert!(dialled.retry_at.is_some());
     let accepted = net.failure(1);
-    assert_eq!(accepted.info, "wrong password: the two passwords differ; both ends need the same --password");
+    assert_eq!(accepted.info(), "wrong password: the two passwords differ; both ends need the same --password");
     assert!(!accepted.outbound);
     net.run_secs(600);
-    assert!(net.failure(0).info.starts_with("wrong password (peer says"), "{}", net.failure(0).info);
+    assert!(net.failure(0).info().starts_with("wrong password (peer says"), "{}", net.failure(0).info());
     assert!((5..=16).contains(&net.dials(0)), "{}", net.dials(0));
     assert_eq!(net.pipes(), 0);
 }
@@ -104,12 +104,12 @@ fn whoever_tries_passwords_is_not_answered_for_a_while() {
         net.connect(0, "n1");
         net.run_secs(1);
     }
-    assert!(net.failure(0).info.contains("not answering after wrong passwords"), "{}", net.failure(0).info);
+    assert!(net.failure(0).info().contains("not answering after wrong passwords"), "{}", net.failure(0).info());
     assert!(refusals(&net.nodes[1]).last().unwrap().contains("10.0.0.1 is not answered for 30 s"));
     net.run_secs(31);
     net.connect(0, "n1");
     net.run_secs(1);
-    assert!(net.failure(0).info.starts_with("wrong password"), "{}", net.failure(0).info);
+    assert!(net.failure(0).info().starts_with("wrong password"), "{}", net.failure(0).info());
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn clusters_and_one_sided_passwords_are_told_apart_on_both_ends() {
         net.connect(0, "n1");
         net.run_secs(1);
         for n in 0..2 {
-            assert!(net.failure(n).info.starts_with(words), "{}", net.failure(n).info);
+            assert!(net.failure(n).info().starts_with(words), "{}", net.failure(n).info());
         }
         net.run_secs(60);
         assert!(!net.established(0, 1));
@@ -147,7 +147,7 @@ fn pools_that_overlap_are_refused_and_pools_apart_are_not() {
     net.connect(0, "n1");
     net.run_secs(1);
     for n in 0..2 {
-        let info = net.failure(n).info;
+        let info = net.failure(n).info();
         assert!(info.starts_with("address ranges differ") && info.contains("10.40.0.0/16"), "{info}");
     }
     for apart in [&[][..], &["10.32.0.0/12", "172.30.0.0/16"], &["10.48.0.0/12"]] {
@@ -168,9 +168,9 @@ fn a_name_given_twice_is_refused_while_the_first_lives() {
     net.run_secs(30);
     assert!(net.established(0, 1));
     assert_eq!(net.disconnects(0), 0);
-    let info = net.failure(2).info;
+    let info = net.failure(2).info();
     assert!(info.starts_with("name clash (peer says: with 10.0.0.2:"), "{info}");
-    assert!(net.failure(0).info.starts_with("name clash: with 10.0.0.2:"));
+    assert!(net.failure(0).info().starts_with("name clash: with 10.0.0.2:"));
 }
 
 #[test]
@@ -178,8 +178,8 @@ fn a_peer_with_our_own_name_is_refused() {
     let mut net = Net::new([config(0), Config { name: config(0).name, ..config(1) }]);
     net.connect(0, "n1");
     net.run_secs(1);
-    assert!(net.failure(0).info.starts_with("name clash"), "{}", net.failure(0).info);
-    assert!(net.failure(1).info.starts_with("name clash"), "{}", net.failure(1).info);
+    assert!(net.failure(0).info().starts_with("name clash"), "{}", net.failure(0).info());
+    assert!(net.failure(1).info().starts_with("name clash"), "{}", net.failure(1).info());
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn two_clones_refuse_each_other() {
     net.connect(0, "n1");
     net.run_secs(1);
     for n in 0..2 {
-        assert!(net.failure(n).info.contains("reset --identity"), "{}", net.failure(n).info);
+        assert!(net.failure(n).info().contains("reset --identity"), "{}", net.failure(n).info());
     }
 }
 
@@ -227,7 +227,7 @@ fn an_address_that_leads_to_ourselves_is_kept_and_dialled_once_a_minute() {
     let dials = net.dials(0);
     assert!((8..=10).contains(&dials), "{dials}");
     let failure = net.failure(0);
-    assert!(failure.info.starts_with("cannot connect to ourselves"), "{}", failure.info);
+    assert!(failure.info().starts_with("cannot connect to ourselves"), "{}", failure.info());
     assert_eq!(failure.retry_at, None);
     assert_eq!(net.nodes[0].router.targets()[0].state, TargetState::Suspended);
     net.connect(0, "n0");
@@ -245,7 +245,7 @@ fn a_connection_over_the_limit_is_refused_and_those_there_stay() {
     net.run_secs(60);
     assert!(net.established(0, 1));
     assert!(!net.established(0, 2));
-    assert!(net.failure(2).info.starts_with("connection limit reached (peer says"), "{}", net.failure(2).info);
+    assert!(net.failure(2).info().starts_with("connection limit reached (peer says"), "{}", net.failure(2).info());
     assert_eq!(net.dials(0), 0, "no use in dialling what would be refused");
     // Its place is free again when the first one goes.
     net.nodes[1].router.shutdown(net.now);
@@ -307,7 +307,7 @@ fn forgetting_stops_dialling_and_leaves_connections_alone() {
     net.cut.insert((0, 2));
     net.connect(0, "n2");
     net.run_secs(5);
-    assert!(net.failure(0).info.starts_with("no answer from n2"));
+    assert!(net.failure(0).info().starts_with("no answer from n2"));
     net.nodes[0].router.forget(&[target("n1"), target("n2")], net.now);
     net.work(0);
     assert!(net.nodes[0].router.targets().is_empty());
@@ -416,7 +416,7 @@ fn a_wrong_password_is_no_complaint_once_the_two_are_connected() {
     let mut net = Net::new([with_password(0, "old"), with_password(1, "new")]);
     net.connect(0, "n1");
     net.run_secs(60);
-    assert!(net.failure(0).info.contains("password"));
+    assert!(net.failure(0).info().contains("password"));
     let both = ["old", "new"].into_iter().filter_map(psk);
     net.nodes[0].router.set_passwords(both.collect());
     net.connect(1, "n0");

@@ -19,14 +19,14 @@ fn frames_wait_for_the_barrier() {
     net.connect(0, "n1");
     net.run_secs(120);
     assert!(!net.established(0, 1));
-    assert_eq!(net.statuses(0)[0].info, "waiting for equal address rings and policies");
+    assert_eq!(net.statuses(0)[0].info(), "waiting for equal address rings and policies");
     assert_eq!(net.nodes[0].router.connected().len(), 1);
     let (a, b) = (net.nodes[0].name, net.nodes[1].name);
     net.nodes[0].router.set_synced(b, net.now);
     net.work(0);
     net.run_secs(1);
     assert!(!net.established(0, 1), "one end is not enough");
-    assert_eq!(net.statuses(0)[0].info, "waiting for the peer to be ready");
+    assert_eq!(net.statuses(0)[0].info(), "waiting for the peer to be ready");
     net.nodes[1].router.set_synced(a, net.now);
     net.work(1);
     net.run_secs(1);
@@ -71,10 +71,10 @@ fn without_udp_or_a_data_stream_a_connection_fails_on_both_ends_with_the_port_to
     net.udp_shut.insert(1);
     net.connect(0, "n1");
     net.run_secs(2);
-    assert_eq!(net.statuses(0)[0].info, "waiting for a UDP heartbeat from port 6783");
+    assert_eq!(net.statuses(0)[0].info(), "waiting for a UDP heartbeat from port 6783");
     net.run_secs(29);
     for n in 0..2 {
-        let info = net.failure(n).info;
+        let info = net.failure(n).info();
         assert!(info.starts_with("no UDP heartbeat") && info.contains("is UDP port 6783 open?"), "{info}");
     }
     net.udp_shut.clear();
@@ -90,7 +90,7 @@ fn a_heartbeat_lost_for_a_while_takes_the_connection_out_of_the_routes() {
     net.udp_shut.insert(1);
     net.run_secs(9);
     assert!(!net.established(0, 1));
-    assert!(net.statuses(0)[0].info.contains("is UDP port 6783 open?"));
+    assert!(net.statuses(0)[0].info().contains("is UDP port 6783 open?"));
     assert!(net.nodes[0].router.routes().unicast.is_empty());
     net.udp_shut.clear();
     net.run_secs(2);
@@ -107,7 +107,7 @@ fn tcp_silence_ends_a_connection_and_it_comes_back() {
     net.run_secs(26);
     assert!(!net.established(0, 1));
     assert_eq!((net.disconnects(0), net.disconnects(1)), (1, 1));
-    assert!(net.failure(1).info.starts_with("nothing was received over TCP for 20 s"));
+    assert!(net.failure(1).info().starts_with("nothing was received over TCP for 20 s"));
     net.cut.clear();
     net.run_secs(15);
     assert!(net.established(0, 1));
@@ -330,7 +330,7 @@ fn when_a_router_stops_its_neighbours_know_at_once() {
     net.nodes[1].alive = false;
     net.run(Duration::from_millis(50));
     assert_eq!(net.disconnects(0), 1);
-    assert!(net.failure(0).info.starts_with("stopping (peer says"), "{}", net.failure(0).info);
+    assert!(net.failure(0).info().starts_with("stopping (peer says"), "{}", net.failure(0).info());
     assert_eq!(net.pipes(), 0);
     let from = "192.0.2.1:5000".parse().unwrap();
     assert_eq!(net.nodes[1].router.handle_accepted(from, net.now), None);

@@ -13,8 +13,8 @@ use weft_wire::packet::ReceiverIndex;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
 use crate::{
-    Config, ConnId, ConnectionState, ConnectionStatus, Datapath, Event, FastDatapathEvent, Identity, Psk, Router,
-    Target,
+    Config, ConnId, ConnectionState, ConnectionStatus, Datapath, Event, FastDatapathEvent, Identity, Psk, Reason,
+    Router, Target,
 };
 
 pub(super) const LATENCY: Duration = Duration::from_millis(10);
@@ -72,7 +72,7 @@ pub(super) struct Node {
 
 enum Delivery {
     Dialed(ConnId, SocketAddr),
-    DialFailed(ConnId, String),
+    DialFailed(ConnId, Reason),
     Bytes(ConnId, Vec<u8>),
     Closed(ConnId),
     Datagram(SessionKey, SocketAddr, Asked),
@@ -430,7 +430,9 @@ impl Net {
         let to = named.filter(|m| *m < self.nodes.len()).or_else(|| self.nodes.iter().position(at));
         let open = |to: &usize| !self.is_cut(n, *to) && !self.natted.contains(to) && self.nodes[*to].alive;
         let Some(to) = to.filter(open) else {
-            return self.deliver(n, Delivery::DialFailed(conn, format!("no answer from {target}")));
+            let port = target.port.unwrap_or(6783);
+            let why = Reason::DialTimeout { host: target.host.clone(), port, waited: Duration::ZERO };
+            return self.deliver(n, Delivery::DialFailed(conn, why));
         };
         let from = SocketAddr::new(self.nodes[n].addr.ip(), 40_000 + u16::try_from(conn.0 % 20_000).unwrap());
         let accepted = self.nodes[to].router.handle_accepted(from, self.now);

@@ -11,7 +11,7 @@ use super::super::teardown::End;
 use super::net::{Net, config};
 use crate::dialling::discovery::Candidate;
 use crate::neighbours::link::Origin;
-use crate::{ConnectionState, Event, PeerInfo};
+use crate::{ConnectionState, Event, PeerInfo, Reason};
 
 #[test]
 fn two_behind_nats_shake_hands_over_a_third_and_then_frames_go_directly() {
@@ -28,7 +28,7 @@ fn two_behind_nats_shake_hands_over_a_third_and_then_frames_go_directly() {
         assert!(!router.connected().contains(&name));
         let statuses = router.connections();
         let statuses = statuses.iter().find(|c| c.relayed).unwrap();
-        assert_eq!(statuses.info, "control over n0");
+        assert_eq!(statuses.info(), "control over n0");
         assert_eq!(statuses.datagrams, Some(net.nodes[there].udp_from));
     }
     // The one in between has its own connections with both.
@@ -52,7 +52,7 @@ fn an_attempt_that_comes_to_nothing_is_told_to_nobody_and_made_again_later() {
         let tries = net.count(here, |event| matches!(event, Event::Uninstall { .. }));
         assert!((3..40).contains(&tries), "{tries}");
         let statuses = node.router.connections();
-        let statuses = statuses.iter().find(|c| c.info.contains("a port of its own"));
+        let statuses = statuses.iter().find(|c| c.info().contains("a port of its own"));
         let failed = statuses.unwrap_or_else(|| panic!("{:?}", node.router.connections()));
         assert_ne!(failed.state, ConnectionState::Established);
         // Few and short: a third party whose address somebody tells gets no flood from it.
@@ -123,7 +123,7 @@ fn one_that_took_over_from_another_that_is_relayed_is_not_the_last_word() {
     net.deaf.clear();
     let now = net.now;
     let router = &mut net.nodes[2].router;
-    router.end(first, End::Closed("as a test".to_owned()), now);
+    router.end(first, End::Closed(Reason::RelayClosed), now);
     router.finish(now);
     net.work(2);
     net.run(Duration::from_secs(5));
@@ -152,7 +152,7 @@ fn a_peer_with_a_name_of_its_own_is_not_connected_over_others() {
         assert!(!net.nodes[here].router.own_links().contains_key(&name));
     }
     let statuses = net.statuses(1);
-    assert!(statuses.iter().any(|c| c.info.contains("--name")), "{statuses:?}");
+    assert!(statuses.iter().any(|c| c.info().contains("--name")), "{statuses:?}");
 }
 
 #[test]

@@ -121,7 +121,7 @@ fn words_in_clear_from_somebody_in_between_cannot_retire_a_target() {
     pair.router.handle_bytes(pair.conn, &forged, pair.now);
     let status = &pair.router.targets()[0];
     assert_eq!(status.state, TargetState::Waiting);
-    assert_eq!(status.last_error.as_deref(), Some("cannot connect to ourselves (peer says: forged)"));
+    assert_eq!(status.last_error.as_ref().unwrap().to_string(), "cannot connect to ourselves (peer says: forged)");
 }
 
 #[test]

@@ -16,9 +16,9 @@ use std::time::Instant;
 use tracing::info;
 use weft_api::types as api;
 use weft_gossip::{Entry, PasswordEntry, SecretKey, Topic};
+use weft_router::Reason;
 use weft_router::{PasswordId, Psk};
 use weft_wire::PeerName;
-use weft_wire::control::RefusalReason;
 
 pub use self::handover::Origin;
 use self::handover::Surroundings;
@@ -118,8 +118,10 @@ fn surroundings(passwords: &Passwords, mesh: &Mesh) -> Surroundings {
     let mut reached = mesh.reachable();
     reached.insert(mesh.name());
     let connections = mesh.router().connections();
-    let words = RefusalReason::WrongPassword.words();
-    let has_wrong_password = |outbound| connections.iter().any(|c| c.outbound == outbound && c.info.contains(words));
+    let has_wrong_password = |outbound| {
+        let connections = connections.iter().filter(|connection| connection.outbound == outbound);
+        connections.filter_map(|connection| connection.reason.as_ref()).any(Reason::suggests_wrong_password)
+    };
     Surroundings {
         reached: reached.len(),
         missing: mesh.address_owners().difference(&reached).count(),

@@ -1,0 +1,256 @@
+//! Why a connection is not established, has ended, or is slower than it could be.
+//!
+//! Each [`Reason`] has one text and at most one remedy. Code matches on the variants, never on the text.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use thiserror::Error;
+use weft_wire::control::{Refusal, RefusalReason};
+use weft_wire::{Nickname, PeerName};
+
+/// The reason for the state of a connection or a target.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum Reason {
+    /// The target's name could not be resolved.
+    #[error("cannot resolve {host}: {error}")]
+    Unresolved {
+        /// The name.
+        host: String,
+        /// The resolver's error.
+        error: String,
+    },
+    /// The target's name resolves to no address.
+    #[error("{0} has no address")]
+    NoAddress(String),
+    /// Nothing listens at the address. The text is the operating system's error.
+    #[error("cannot connect to {0}: {1}")]
+    PortClosed(SocketAddr, String),
+    /// The connection attempt failed with another error of the operating system.
+    #[error("cannot connect to {0}: {1}")]
+    ConnectFailed(SocketAddr, String),
+    /// One address did not answer within its share of the dial's time.
+    #[error("no answer from {0} within {1:?}")]
+    NoAnswer(SocketAddr, Duration),
+    /// The whole dial has timed out.
+    #[error("no answer from {host} port {port} within {} s", waited.as_secs())]
+    DialTimeout {
+        /// The name or address that was dialled.
+        host: String,
+        /// The TCP port.
+        port: u16,
+        /// The timeout.
+        waited: Duration,
+    },
+    /// An address that gossip gave for one peer leads to this other one.
+    #[error("another peer is there, {0}")]
+    OtherPeer(PeerName),
+    /// This host does not dial, because it would refuse the connection itself.
+    #[error("{}", .0.words())]
+    Postponed(RefusalReason),
+    /// This host has refused the connection.
+    #[error("{}: {}", .0.reason.words(), .0.text)]
+    RefusedByUs(Refusal),
+    /// The other host has refused the connection.
+    #[error("{} (peer says: {})", .0.reason.words(), .0.text)]
+    RefusedByPeer(Refusal),
+
+    /// The handshake is running.
+    #[error("handshake")]
+    Handshake,
+    /// The peer has another connection, which may be dead.
+    #[error("checking whether another connection of this peer is alive")]
+    Contest,
+    /// Both ends have dialled, and the peer decides which connection stays.
+    #[error("the peer chooses between two connections")]
+    Standby,
+    /// The peer has not sent its key for frames yet.
+    #[error("waiting for the peer's key")]
+    AwaitingKey,
+    /// No heartbeat has come from this UDP port yet.
+    #[error("waiting for a UDP heartbeat from port {0}")]
+    AwaitingHeartbeat(u16),
+    /// The two hosts have not exchanged their state yet.
+    #[error("waiting for equal address rings and policies")]
+    AwaitingSync,
+    /// The peer has not said that it is ready.
+    #[error("waiting for the peer to be ready")]
+    AwaitingPeer,
+    /// Heartbeats from this UDP port have stopped.
+    #[error("UDP heartbeat lost: is UDP port {0} open?")]
+    HeartbeatLost(u16),
+
+    /// Frames take TCP, because this UDP port is not reached.
+    #[error("UDP does not pass, so frames take TCP or a detour, which is slower: open UDP port {0} both ways")]
+    UdpBlocked(u16),
+    /// Many heartbeats are lost.
+    #[error("the path loses packets, so frames take a detour if there is one: check the network between the hosts")]
+    Lossy,
+    /// Control messages go over this neighbour, because neither end can dial the other.
+    #[error("control over {0}")]
+    Relayed(Nickname),
+    /// No neighbour passes on the control messages of a relayed connection.
+    #[error("no way for control")]
+    NoRelay,
+    /// The fast datapath was asked for, and the text says why it is not used.
+    #[error("no fastdp: {0}")]
+    NoFastDatapath(String),
+
+    /// The stream has ended. The text is the error of the socket or of the channel.
+    #[error("{0}")]
+    Closed(String),
+    /// The peer has ended a relayed connection.
+    #[error("the other side closed the connection")]
+    RelayClosed,
+    /// The handshake did not finish in this time.
+    #[error("no handshake within {} s", .0.as_secs())]
+    HandshakeTimeout(Duration),
+    /// The peer was silent for this long.
+    #[error("nothing was received over TCP for {} s", .0.as_secs())]
+    KeepaliveTimeout(Duration),
+    /// The peer has made a new connection, and the old one did not answer.
+    #[error("it did not respond when its peer reconnected")]
+    Superseded,
+    /// Too many handshakes were running.
+    #[error("it was closed to make room for other connections")]
+    Evicted,
+    /// The target was forgotten during the handshake.
+    #[error("it is no longer needed")]
+    Abandoned,
+    /// A data stream belongs to no connection.
+    #[error("its ticket for a data stream is not known")]
+    UnknownTicket,
+    /// The connection has to agree on its datapath again.
+    #[error("recreated: the trusted subnets have changed")]
+    TrustedSubnetsChanged,
+    /// The control channel cannot encrypt any more messages.
+    #[error("its encryption key has reached its usage limit")]
+    KeyExhausted,
+
+    /// The dialled host ended the connection for this reason without having sent a byte.
+    #[error("{0}; it may be busy, or not answering after wrong passwords")]
+    Mute(Box<Self>),
+    /// Two reasons hold, of which the first matters more.
+    #[error("{0}; {1}")]
+    Both(Box<Self>, Box<Self>),
+}
+
+/// The settings of this host that a remedy depends on.
+#[derive(Debug, Clone, Copy)]
+pub struct RemedyContext {
+    /// This host's port, if it was dialled because the target names none.
+    pub implied_port: Option<u16>,
+    /// Whether this host has a password.
+    pub has_password: bool,
+}
+
+impl Reason {
+    /// This reason, followed by one that matters less.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self::Both(Box::new(self), Box::new(other))
+    }
+
+    /// The text for the user: the reason, with its remedy.
+    pub fn explain(&self, context: RemedyContext) -> String {
+        let Some(remedy) = self.remedy(context) else {
+            return self.to_string();
+        };
+        match self.refusal() {
+            // The remedy says more than the refusal's own text, which cannot know who reads it.
+            Some(refusal @ RefusalReason::PasswordOnOneSide) => format!("{}: {remedy}", refusal.words()),
+            Some(_) | None => format!("{self}: {remedy}"),
+        }
+    }
+
+    /// Why either end has refused the connection, if one has.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons are no refusals")]
+    pub fn refusal(&self) -> Option<RefusalReason> {
+        match self {
+            Self::RefusedByUs(refusal) | Self::RefusedByPeer(refusal) => Some(refusal.reason),
+            Self::Postponed(reason) => Some(*reason),
+            Self::Both(first, second) => first.refusal().or(second.refusal()),
+            _ => None,
+        }
+    }
+
+    /// The first of several reasons, or the only one.
+    pub fn primary(&self) -> &Self {
+        if let Self::Both(first, _) = self { first.primary() } else { self }
+    }
+
+    /// Whether the passwords may differ. A host that has seen too many wrong ones stops answering.
+    pub fn suggests_wrong_password(&self) -> bool {
+        matches!(self.refusal(), Some(RefusalReason::WrongPassword | RefusalReason::Throttled))
+            || matches!(self.primary(), Self::Mute(_))
+    }
+
+    /// What to do about it, unless the text says so.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons have their remedy in their text, or none")]
+    fn remedy(&self, context: RemedyContext) -> Option<String> {
+        if self.refusal() == Some(RefusalReason::PasswordOnOneSide) {
+            let remedy = if context.has_password {
+                "this host has one and the other has none"
+            } else {
+                "this host has none and the other has one, or wants a line from `weft invite`"
+            };
+            return Some(remedy.to_owned());
+        }
+        match self.primary() {
+            Self::NoAnswer(address, _) => Some(format!("is TCP port {} open?", address.port())),
+            Self::DialTimeout { port, .. } => Some(format!("is TCP port {port} open?")),
+            Self::PortClosed(..) => context.implied_port.map(|port| {
+                format!("no weft listens there, or at another port than ours, {port}: then name it as HOST:PORT")
+            }),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_explained_with_its_remedy() {
+        let address = "192.0.2.1:6783".parse().unwrap();
+        let waited = Duration::from_secs(5);
+        let one_side = Reason::RefusedByPeer(Refusal::new(RefusalReason::PasswordOnOneSide, "details"));
+        let closed = Reason::PortClosed(address, "Connection refused".to_owned());
+        for (has_password, reason, text) in [
+            (true, one_side.clone(), "password on one side only: this host has one and the other has none"),
+            (
+                false,
+                one_side,
+                "password on one side only: this host has none and the other has one, or wants a line from `weft invite`",
+            ),
+            (
+                true,
+                Reason::NoAnswer(address, waited),
+                "no answer from 192.0.2.1:6783 within 5s: is TCP port 6783 open?",
+            ),
+            (
+                true,
+                Reason::DialTimeout { host: "h1".to_owned(), port: 6783, waited }.and(Reason::NoRelay),
+                "no answer from h1 port 6783 within 5 s; no way for control: is TCP port 6783 open?",
+            ),
+            (
+                true,
+                closed.clone(),
+                "cannot connect to 192.0.2.1:6783: Connection refused: no weft listens there, or at another port than ours, 7000: then name it as HOST:PORT",
+            ),
+        ] {
+            assert_eq!(reason.explain(RemedyContext { implied_port: Some(7000), has_password }), text);
+        }
+        assert_eq!(closed.explain(RemedyContext { implied_port: None, has_password: true }), closed.to_string());
+    }
+
+    #[test]
+    fn a_wrong_password_is_suspected_by_the_kind_of_reason_and_not_by_its_text() {
+        let refused = |reason, text| Reason::RefusedByPeer(Refusal::new(reason, text));
+        assert!(refused(RefusalReason::WrongPassword, "").suggests_wrong_password());
+        assert!(refused(RefusalReason::Throttled, "").suggests_wrong_password());
+        assert!(Reason::Mute(Box::new(Reason::RelayClosed)).suggests_wrong_password());
+        assert!(!refused(RefusalReason::OtherCluster, "wrong password").suggests_wrong_password());
+    }
+}
