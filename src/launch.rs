@@ -21,7 +21,7 @@ use weft_cli::commands::launch::{LogFormat, Password};
 use weft_cli::service::LAST_WORDS;
 use weft_cli::weave_name::is_heir;
 use weft_cli::{GlobalArgs, LaunchArgs, Output, exit};
-use weft_linux::executor::block_on;
+use weft_linux::system::executor::block_on;
 use weft_router::Target;
 use weft_wire::PeerName;
 
@@ -99,7 +99,7 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     let warnings: Vec<String> = weak.chain(forgotten).chain(confinement(args)).collect();
     if args.foreground {
         // Threads inherit them, so it comes before the first.
-        let confined = weft_linux::capability::keep_only_needed();
+        let confined = weft_linux::system::capability::keep_only_needed();
         let json = args.log_format == LogFormat::Json;
         let places = log_places(global, args).map(|dir| dir.join(LOG));
         let log = Log::start(&places, json).context("cannot start the thread of the log")?;
@@ -195,7 +195,7 @@ fn resumed(given: &[String], mut targets: Vec<String>) -> Vec<String> {
 }
 
 fn give_up(router: &Spawned, log: &Path) -> anyhow::Result<Report> {
-    weft_linux::process::kill(router.id())?;
+    weft_linux::system::process::kill(router.id())?;
     bail!("the router did not answer within {} s and was ended; its log is {}", START_TIMEOUT.as_secs(), log.display())
 }
 

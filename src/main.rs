@@ -91,7 +91,7 @@ enum Debug {
 
 fn main() -> ExitCode {
     // The kernel names a process after the path that was run, which is often /proc/self/exe or a link.
-    let _ = weft_linux::process::set_name(c"weft");
+    let _ = weft_linux::system::process::set_name(c"weft");
     let words: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = called_by_docker(&words) {
         return code;

@@ -19,8 +19,8 @@ use weft_cli::commands::launch::greeting;
 use weft_cli::variables::{ARGS, SOURCES};
 use weft_cli::weave_name::REVIVED;
 use weft_cli::{GlobalArgs, relaunch, service, summary};
-use weft_linux::descriptors::trusted_peer;
-use weft_linux::executor::block_on;
+use weft_linux::system::descriptors::trusted_peer;
+use weft_linux::system::executor::block_on;
 
 use crate::process::program::{DETACHED, STANDING_BY};
 

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use clap::Arg;
 use serde_json::Value;
-use weft_linux::files;
+use weft_linux::system::files;
 
 use crate::variables::Origin;
 

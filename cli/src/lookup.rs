@@ -11,8 +11,8 @@ use weft_api::report::Reach;
 use weft_api::service::{Port, ServiceStatus};
 use weft_api::{Client, Report};
 use weft_engines::Target;
-use weft_linux::attach::inspect;
-use weft_linux::netns::NetNs;
+use weft_linux::container::attach::inspect;
+use weft_linux::net::netns::NetNs;
 use weft_wire::PeerName;
 
 use crate::caller::Missing;

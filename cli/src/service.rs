@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow};
 use weft_api::routes::DEFAULT_SOCKET;
-use weft_linux::files;
+use weft_linux::system::files;
 
 use crate::flag_parsers::DEFAULT_STATE_DIR;
 

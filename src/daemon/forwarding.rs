@@ -12,7 +12,7 @@ use weft_dataplane::{
     PeerRoute, Receiver, Report, Streams, Taps, Traffic,
 };
 use weft_linux::reconcile::Kernel;
-use weft_linux::tap::Tap;
+use weft_linux::sockets::tap::Tap;
 use weft_peer::{Input, Now, Peer};
 use weft_router::frames::lanes;
 use weft_router::frames::macs::bindings::BindingView;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
-use weft_linux::executor::block_on;
-use weft_linux::tap::Tap;
+use weft_linux::sockets::tap::Tap;
+use weft_linux::system::executor::block_on;
 use weft_peer::Input;
 use weft_router::ConnId;
 use weft_wire::NetworkKey;

@@ -35,7 +35,7 @@ use weft_cli::weave_name;
 use weft_engines::docker::driver::{self, Plugin, Role};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker::watch;
-use weft_linux::executor;
+use weft_linux::system::executor;
 
 use crate::log;
 use crate::process::program::companion;

@@ -30,7 +30,7 @@ use weft_engines::docker::proxy::{
 };
 use weft_engines::docker::runtime::late::is_any_left;
 use weft_engines::docker::setup::{DAEMON_JSON, settings};
-use weft_linux::executor;
+use weft_linux::system::executor;
 
 use crate::log;
 use crate::process::program::companion;

@@ -20,7 +20,7 @@ use std::{env, fs};
 use anyhow::Context;
 use weft_cli::service::UNIT;
 use weft_cli::variables::{ARGS, Known, SOURCES};
-use weft_linux::files;
+use weft_linux::system::files;
 
 use self::review::Review;
 pub(crate) use self::sources::Circumstances;

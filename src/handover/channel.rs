@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use weft_linux::descriptors::trusted_peer;
+use weft_linux::system::descriptors::trusted_peer;
 use zeroize::Zeroizing;
 
 use super::Message;

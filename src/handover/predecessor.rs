@@ -11,7 +11,7 @@ use sd_notify::NotifyState;
 use tracing::info;
 use weft_api::Client;
 use weft_cli::commands::stop::wait_until_stopped;
-use weft_linux::descriptors;
+use weft_linux::system::descriptors;
 use weft_peer::Handover;
 
 use super::channel::{Channel, PATIENCE, is_gone};

@@ -6,7 +6,7 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixStream};
 
 use sd_notify::NotifyState;
-use weft_linux::descriptors;
+use weft_linux::system::descriptors;
 use weft_peer::{Handover, Now};
 
 use super::channel::{Channel, MAX_MESSAGE, PATIENCE, is_gone};

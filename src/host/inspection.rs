@@ -11,10 +11,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 use weft_api::inspection::{Inspect, Inspection, Passage};
 use weft_desired::policy::{self, denied};
-use weft_linux::executor::block_on;
-use weft_linux::packet::PacketReceiver;
-use weft_linux::poller::Poller;
-use weft_linux::{inside, nftables};
+use weft_linux::container::inside;
+use weft_linux::container::poller::Poller;
+use weft_linux::firewall::nftables;
+use weft_linux::sockets::packet::PacketReceiver;
+use weft_linux::system::executor::block_on;
 use weft_peer::{Failure, Site};
 
 /// How long the container is polled or a connection watched: well within the time that a survey waits.

@@ -19,7 +19,7 @@ use weft_api::{ContainerId, policy as api, routes};
 use weft_desired::nft::Element;
 use weft_desired::policy::{self, Container, Denied, Packet, PolicyId, Verdict, admit, compile, denied};
 use weft_gossip::Kind;
-use weft_linux::nftables;
+use weft_linux::firewall::nftables;
 use weft_peer::{Failure, PolicyInForce, PolicyView};
 
 use self::unique_keys::UniqueKeys;

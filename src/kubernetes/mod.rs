@@ -30,7 +30,7 @@ use weft_desired::policy::Labels;
 use weft_kubernetes::{
     Account, ApiError, Client, ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Pod, Times, Update, reflect,
 };
-use weft_linux::executor;
+use weft_linux::system::executor;
 use weft_peer::{ClusterView, Failure, Input, Now, Peer};
 
 pub(crate) use pod::{PodRef, with_attachment};

@@ -10,7 +10,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use weft_cli::LaunchArgs;
 use weft_kubernetes::{Account, ApiError, Client};
-use weft_linux::executor::block_on;
+use weft_linux::system::executor::block_on;
 
 use crate::state::Launched;
 

@@ -12,7 +12,7 @@ use std::{env, fs, io, thread};
 
 use weft_cli::commands::launch::Password;
 use weft_cli::weave_name::REVIVED;
-use weft_linux::process::is_alive;
+use weft_linux::system::process::is_alive;
 
 use crate::process::program::same_again;
 

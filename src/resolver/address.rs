@@ -7,8 +7,8 @@ use anyhow::Context;
 use tracing::info;
 use weft_api::Cidr;
 use weft_linux::Netlink;
-use weft_linux::bridge::note_of;
 use weft_linux::resolver_address::{self, station};
+use weft_linux::switch::bridge::note_of;
 use weft_peer::Peer;
 use weft_wire::MacAddr;
 

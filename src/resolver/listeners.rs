@@ -15,11 +15,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{info, warn};
-use weft_linux::bridge::BridgeError;
 use weft_linux::resolver_address::redirected::Redirection;
 use weft_linux::resolver_address::station::{Side, Station};
 use weft_linux::resolver_address::untracked::Untracked;
 use weft_linux::resolver_address::{dns_address, is_in_place};
+use weft_linux::switch::bridge::BridgeError;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::{MacAddr, NetworkKey};
 

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use weft_dns::{Client, Domain, NameTable};
 use weft_linux::NetlinkError;
-use weft_linux::executor;
+use weft_linux::system::executor;
 
 pub(crate) use self::address_networks::AddressNetworks;
 pub(crate) use self::listeners::Reach;

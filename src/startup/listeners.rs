@@ -10,7 +10,7 @@ use socket2::Type;
 use tokio::net::TcpSocket;
 use weft_cli::LaunchArgs;
 use weft_dataplane::UdpSockets;
-use weft_linux::busy_resources::retry_while_busy;
+use weft_linux::system::busy_resources::retry_while_busy;
 use weft_linux::udp::{bind_beside, bind_lane, bind_shared};
 use weft_wire::lane::Lanes;
 

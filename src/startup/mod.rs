@@ -23,8 +23,8 @@ use tracing::{debug, info, warn};
 use weft_cli::LaunchArgs;
 use weft_cli::commands::launch::Password;
 use weft_dataplane::{DataPlane, Forwarding};
-use weft_linux::executor;
 use weft_linux::reconcile::Kernel;
+use weft_linux::system::executor;
 use weft_peer::{Handover, Input, Peer, Start, run_number};
 use weft_router::Psk;
 use weft_wire::PeerUid;
@@ -100,8 +100,8 @@ pub fn run(args: &LaunchArgs, socket: &Path, password: Option<&Password>, read_a
             "weft needs the right to change the network (CAP_NET_ADMIN): run it as root, or give the container `--cap-add NET_ADMIN`"
         );
     }
-    weft_linux::allocator::use_one_heap();
-    if let Err(error) = weft_linux::process::raise_file_limit() {
+    weft_linux::system::allocator::use_one_heap();
+    if let Err(error) = weft_linux::system::process::raise_file_limit() {
         debug!(%error, "the limit of open files stays");
     }
     let derive = |password: &Password| Psk::derive(password.as_str(), &args.identity.cluster);
@@ -132,7 +132,7 @@ pub fn run(args: &LaunchArgs, socket: &Path, password: Option<&Password>, read_a
     };
     log::flush();
     // The new process has the priority of this thread.
-    if let Err(error) = weft_linux::priority::restore() {
+    if let Err(error) = weft_linux::system::priority::restore() {
         debug!(%error, "the event loop keeps its priority");
     }
     Err(again(password))
@@ -221,7 +221,7 @@ impl Launch<'_> {
             daemon.peer.handle(Input::Warning(warning), now());
         }
         announce(self.args, &config, &sources);
-        if let Err(error) = weft_linux::priority::raise_control() {
+        if let Err(error) = weft_linux::system::priority::raise_control() {
             debug!(%error, "the event loop runs at normal priority");
         }
         Ok(Running { daemon, files, _ports })
@@ -302,7 +302,7 @@ fn announce(args: &LaunchArgs, config: &Config, sources: &env_file::Sources) {
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     });
     info!(name = %peer.name, nickname = %peer.nickname, port = peer.mesh.port, "weft {} is up", peer.version);
-    if peer.ipam.default_subnets.len() > 1 && !weft_linux::attach::has_ipv6() {
+    if peer.ipam.default_subnets.len() > 1 && !weft_linux::container::attach::has_ipv6() {
         warn!("this host has no IPv6, so its containers get IPv4 addresses only");
     }
 }

@@ -16,8 +16,9 @@ use weft_engines::docker::adopt::endpoints_by_port;
 use weft_engines::docker::driver::HOLDER_PREFIX;
 use weft_engines::docker_client::ENDPOINT_PREFIX;
 use weft_ipam::{Allocation, ContainerId};
-use weft_linux::survey::{FoundInterface, survey};
-use weft_linux::{Netlink, NetlinkError, bridge};
+use weft_linux::container::survey::{FoundInterface, survey};
+use weft_linux::switch::bridge;
+use weft_linux::{Netlink, NetlinkError};
 use weft_wire::NetworkKey;
 
 use crate::config::Config;

@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
-use weft_linux::bridge_link;
+use weft_linux::switch::bridge_link;
 
 use crate::daemon::Handle;
 use crate::handover::Sockets;

@@ -9,8 +9,8 @@ use tokio::time::timeout;
 use weft_api::Client;
 use weft_cli::flag_parsers::{DEFAULT_STATE_DIR, runtime_copy_beside};
 use weft_cli::{GlobalArgs, Output};
-use weft_linux::executor::block_on;
-use weft_linux::files::remove_if_present;
+use weft_linux::system::executor::block_on;
+use weft_linux::system::files::remove_if_present;
 
 use super::editable_text::{self, LeaveOut, Nicknames};
 use super::store::{look, parse};

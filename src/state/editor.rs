@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use anyhow::{Context, bail};
-use weft_linux::files;
+use weft_linux::system::files;
 
 /// The variables that name the editor; the first that is set wins.
 const VARIABLES: [&str; 2] = ["VISUAL", "EDITOR"];

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use weft_linux::files::{self, remove_if_present};
+use weft_linux::system::files::{self, remove_if_present};
 
 /// Reads what [`save`] wrote; nothing if there is no such file.
 pub(crate) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use thiserror::Error;
 use weft_api::values::decoded;
-use weft_linux::busy_resources::retry_while_busy;
-use weft_linux::files::{self, try_lock};
+use weft_linux::system::busy_resources::retry_while_busy;
+use weft_linux::system::files::{self, try_lock};
 
 use super::private_file::{self, within};
 use super::{FORMAT, RuntimeCopy, State};

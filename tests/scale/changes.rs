@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use support::lab::Lab;
 use support::{ensure, eventually};
-use weft_linux::netns::{NetNs, run_in};
+use weft_linux::net::netns::{NetNs, run_in};
 
 use super::policies::apply;
 

@@ -15,7 +15,8 @@ use weft_engines::attach::{AttachOptions, attach, bits, make_ranges};
 use weft_engines::docker::runtime::hosts;
 use weft_engines::docker_client::Docker;
 use weft_engines::{AddressSpec, Container, ParseAddressError, ParseTargetError, Target};
-use weft_linux::{Netlink, bridge_link};
+use weft_linux::Netlink;
+use weft_linux::switch::bridge_link;
 use weft_wire::NetworkKey;
 
 use crate::caller::{Caller, Done, call};

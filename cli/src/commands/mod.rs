@@ -170,7 +170,7 @@ impl DebugCommand {
 pub fn run(command: ClientCommand, global: &GlobalArgs) -> ExitCode {
     let mut caller =
         Caller { client: Client::new(&global.socket).escaping(!global.json), output: Output::new(global.json) };
-    let done = match weft_linux::executor::new() {
+    let done = match weft_linux::system::executor::new() {
         Ok(runtime) => runtime.block_on(command.dispatch(&mut caller)),
         Err(error) => Err(anyhow::Error::from(error).context("cannot start")),
     };

@@ -17,7 +17,7 @@ use weft_api::inspection::Inspect;
 use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Report};
 use weft_api::service::Protocol;
 use weft_api::survey::Place;
-use weft_linux::poller::Poller;
+use weft_linux::container::poller::Poller;
 use weft_wire::PeerName;
 use weft_wire::frame::ETHERNET_HEADER;
 

@@ -35,7 +35,7 @@ pub(super) async fn run(caller: &mut Caller) -> Done {
 pub(super) fn forget_crash(client: &Client) {
     let file = client.socket().with_file_name("weft.pid");
     let noted = std::fs::read_to_string(&file).unwrap_or_default();
-    if noted.trim().parse().is_ok_and(|pid| !weft_linux::process::is_alive(pid)) {
+    if noted.trim().parse().is_ok_and(|pid| !weft_linux::system::process::is_alive(pid)) {
         let _ = std::fs::remove_file(file);
     }
 }

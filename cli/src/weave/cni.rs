@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 use weft_api::{Cidr, Client, ContainerId, routes};
-use weft_linux::executor::block_on;
+use weft_linux::system::executor::block_on;
 
 use crate::weave_name::{NAME, variable};
 use crate::with_causes;

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use weft_engines::docker::driver::DOCKER_NETWORK;
 use weft_linux::Netlink;
-use weft_linux::executor::block_on;
+use weft_linux::system::executor::block_on;
 
 use docker_host::{DockerHost, listening_on_loopback};
 

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use weft_linux::allocator::untouched_buffer;
-use weft_linux::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES};
+use weft_linux::sockets::datagrams::{MAX_TRAIN, MAX_TRAIN_BYTES};
+use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::fragment::Split;
 use weft_router::frames::offload::Segmenter;
@@ -237,9 +237,9 @@ pub(super) mod tests {
 
     use tokio::sync::mpsc;
     use weft_linux::Netlink;
-    use weft_linux::datagrams::frames_per_train;
-    use weft_linux::netns::{NetNs, run_in};
-    use weft_linux::tap::Tap;
+    use weft_linux::net::netns::{NetNs, run_in};
+    use weft_linux::sockets::datagrams::frames_per_train;
+    use weft_linux::sockets::tap::Tap;
     use weft_linux::udp::bind_udp;
     use weft_router::ConnId;
     use weft_router::frames::macs::table::Location;

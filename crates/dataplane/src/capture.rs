@@ -6,10 +6,10 @@ use std::os::fd::AsFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use weft_linux::datagrams::frames_per_train;
-use weft_linux::priority;
-use weft_linux::tap::{Queue, Tap, is_gone};
-use weft_linux::wait::Wait;
+use weft_linux::sockets::datagrams::frames_per_train;
+use weft_linux::sockets::tap::{Queue, Tap, is_gone};
+use weft_linux::sockets::wait::Wait;
+use weft_linux::system::priority;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::{Resegmenter, Segmenter, unpadded};
 use weft_wire::Network;

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use weft_linux::datagrams::{Sent, send_train};
+use weft_linux::sockets::datagrams::{Sent, send_train};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::session::SendSession;
 use weft_wire::lane::Lane;

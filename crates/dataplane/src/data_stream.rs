@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use socket2::SockRef;
-use weft_linux::datagrams::MAX_TRAIN_BYTES;
+use weft_linux::sockets::datagrams::MAX_TRAIN_BYTES;
 use weft_router::ConnId;
 use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader};
 

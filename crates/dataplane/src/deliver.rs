@@ -4,7 +4,7 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-use weft_linux::allocator::untouched_buffer;
+use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::offload::{Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header};

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the thread reads a borrowed queue before each poll of its socket, and returns it before it blocks.
 
-use weft_linux::tap::Queue;
+use weft_linux::sockets::tap::Queue;
 use weft_wire::Network;
 
 use super::forwarding::Snapshot;
@@ -88,7 +88,7 @@ mod tests {
     use std::sync::atomic::Ordering::Relaxed;
     use std::{fs, thread};
 
-    use weft_linux::tap::{HEADER_LEN, Tap};
+    use weft_linux::sockets::tap::{HEADER_LEN, Tap};
 
     use super::*;
     use crate::batch::tests::{in_namespace, shared};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, Cache};
 use foldhash::fast::RandomState;
-use weft_linux::tap::Tap;
+use weft_linux::sockets::tap::Tap;
 use weft_router::ConnId;
 use weft_router::frames::lanes::lane_of;
 use weft_router::frames::macs::bindings::{BindingView, answer};

@@ -1,7 +1,7 @@
 //! The buffer that a frame is read into from a TAP, with room around it to seal it in place.
 
-use weft_linux::allocator::untouched_buffer;
-use weft_linux::tap::HEADER_LEN;
+use weft_linux::sockets::tap::HEADER_LEN;
+use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::{HEADROOM, TAILROOM, VnetHeader};
 

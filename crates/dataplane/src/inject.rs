@@ -1,7 +1,7 @@
 //! Writes frames to the TAPs, and joins super-frames that arrive together into BIG TCP packets.
 
-use weft_linux::big_tcp::LIMIT;
-use weft_linux::tap::Tap;
+use weft_linux::container::big_tcp::LIMIT;
+use weft_linux::sockets::tap::Tap;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::{BigPacket, Coalesced};
 use weft_wire::Network;
@@ -119,7 +119,7 @@ pub(super) mod tests {
     use std::process::Command;
     use std::sync::atomic::Ordering::Relaxed;
 
-    use weft_linux::tap::HEADER_LEN;
+    use weft_linux::sockets::tap::HEADER_LEN;
     use weft_router::frames::offload::super_frame_header;
     use weft_wire::{MacAddr, PeerName};
 

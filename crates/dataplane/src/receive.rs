@@ -10,9 +10,9 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_linux::datagrams::{Inbox, Received as Train};
-use weft_linux::priority;
-use weft_linux::wait::Wait;
+use weft_linux::sockets::datagrams::{Inbox, Received as Train};
+use weft_linux::sockets::wait::Wait;
+use weft_linux::system::priority;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::pieces;

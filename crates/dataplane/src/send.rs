@@ -1,7 +1,7 @@
 //! Handles a captured frame or super-frame: decides once where it goes, and sends it sealed, in batches.
 
-use weft_linux::allocator::untouched_buffer;
-use weft_linux::tap::{HEADER_LEN, Tap};
+use weft_linux::sockets::tap::{HEADER_LEN, Tap};
+use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::offload::{HEADROOM, Segmenter, VnetHeader, payload_size, unpadded};

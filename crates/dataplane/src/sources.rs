@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use arc_swap::ArcSwap;
 use foldhash::fast::RandomState;
-use weft_linux::datagrams::UdpPath;
+use weft_linux::sockets::datagrams::UdpPath;
 
 /// Senders that are remembered: more than a peer has neighbours. They are asked again every few seconds.
 const MAX: usize = 1024;

@@ -7,9 +7,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use weft_linux::Netlink;
-use weft_linux::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
-use weft_linux::netns::{NetNs, run_in};
-use weft_linux::tap::{HEADER_LEN, Tap};
+use weft_linux::net::netns::{NetNs, run_in};
+use weft_linux::sockets::tap::{HEADER_LEN, Tap};
+use weft_linux::switch::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::offload::super_frame_header;
 use weft_wire::{MacAddr, Network, PeerName};

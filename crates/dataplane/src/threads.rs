@@ -11,7 +11,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{io, process};
 
-use weft_linux::interrupt::interrupt;
+use weft_linux::system::interrupt::interrupt;
 
 /// The exit code when a loop fails, the same as for a panic.
 pub(super) const FAILED: i32 = 101;

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use weft_linux::files;
+use weft_linux::system::files;
 
 pub use attach::address::{AddressSpec, ParseAddressError};
 pub use attach::find::Container;

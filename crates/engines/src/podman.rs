@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::ensure;
-use weft_linux::files::{self, remove_if_present};
+use weft_linux::system::files::{self, remove_if_present};
 
 use crate::cni;
 

@@ -25,8 +25,8 @@ use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use weft_linux::files;
 use weft_linux::host_lookup::look_up;
+use weft_linux::system::files;
 
 use crate::account::Account;
 use crate::error::{ApiError, Status};

@@ -13,11 +13,12 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use tracing::debug;
 use weft_desired::tables::resolver::{REDIRECTED, UNTRACKED};
 
-use crate::addresses::{destination_of, masked_v4};
-use crate::bridge::BridgeError;
-use crate::links::mac_of;
-use crate::netlink::{NetlinkResultExt, attribute};
-use crate::{Netlink, NetlinkError, nftables};
+use crate::firewall::nftables;
+use crate::net::addresses::{destination_of, masked_v4};
+use crate::net::links::mac_of;
+use crate::net::netlink::{NetlinkResultExt, attribute};
+use crate::switch::bridge::BridgeError;
+use crate::{Netlink, NetlinkError};
 
 /// Puts the resolver's address on the bridges, and has what is sent from it to the pools leave by them,
 /// whatever the host's own routes say of them. The host needs no address in a pool.
@@ -155,7 +156,7 @@ mod tests {
     use weft_wire::MacAddr;
 
     use super::*;
-    use crate::bridge::{BridgeConfig, ensure_bridge};
+    use crate::switch::bridge::{BridgeConfig, ensure_bridge};
     use crate::testing;
 
     const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);

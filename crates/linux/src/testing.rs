@@ -8,8 +8,8 @@ use std::pin::Pin;
 use tokio::runtime::Runtime;
 
 use crate::Netlink;
-use crate::capability::{SYS_ADMIN, holds};
-use crate::netns::{NetNs, run_in};
+use crate::net::netns::{NetNs, run_in};
+use crate::system::capability::{SYS_ADMIN, holds};
 
 /// Whether we may make namespaces and links. Where tests must not be skipped (`CI` is set) that is
 /// an error, elsewhere a note.

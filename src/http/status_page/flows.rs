@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use weft_api::Client;
 use weft_cli::commands::watch::{FlowRecord, WatchArgs, watch};
 use weft_cli::with_causes;
-use weft_linux::executor;
+use weft_linux::system::executor;
 
 /// How many are kept: `ROWS` in the page.
 const MAX_FLOWS: usize = 200;

@@ -20,8 +20,8 @@ use support::lab::{Lab, SOON};
 use support::tasks::probes::PORTS;
 use support::{Helper, ensure, eventually};
 use weft_desired::policy::{Builder, Container, Namespaces, Packet, PolicyRules, Verdict, admit, compile};
-use weft_linux::netns::{NetNs, run_in};
-use weft_linux::nftables;
+use weft_linux::firewall::nftables;
+use weft_linux::net::netns::{NetNs, run_in};
 
 use self::model::{ClusterPolicy, Dice, End, Pod, Policy, allows};
 

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use weft_api::Report;
 use weft_linux::Netlink;
-use weft_linux::packet::PacketReceiver;
+use weft_linux::sockets::packet::PacketReceiver;
 
 /// How much to capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,4 +107,4 @@ const NO_BRIDGES: &str = "cannot look at this host's bridges";
 /// Capacity of the frame queue.
 const MOST_FRAMES: usize = 4096;
 /// Large enough for frames that were coalesced.
-const LONGEST_FRAME: usize = weft_linux::big_tcp::LIMIT as usize;
+const LONGEST_FRAME: usize = weft_linux::container::big_tcp::LIMIT as usize;

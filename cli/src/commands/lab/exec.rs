@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitCode, ExitStatus};
 use std::{env, io};
 
 use anyhow::{Context, Result};
-use weft_linux::sandbox::{Caught, NamespacesOf, Signals, send_signal, with_open_signals};
+use weft_linux::system::sandbox::{Caught, NamespacesOf, Signals, send_signal, with_open_signals};
 
 use super::layout::Place;
 use super::mounts::BIN;

@@ -61,7 +61,7 @@ fn spawn(container: Place, layout: Layout) -> Result<Spawned> {
     let file = folder.join(container.to_string());
     fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
     File::create(&file).with_context(|| format!("cannot make {}", file.display()))?;
-    weft_linux::mounts::bind_mount(Path::new(&format!("/proc/{}/ns/net", spawned.pid)), &file)?;
+    weft_linux::system::mounts::bind_mount(Path::new(&format!("/proc/{}/ns/net", spawned.pid)), &file)?;
     spawned.go()?;
     Ok(spawned)
 }

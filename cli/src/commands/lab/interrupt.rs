@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use anyhow::{Context, Result};
-use weft_linux::sandbox::{Caught, Signals};
+use weft_linux::system::sandbox::{Caught, Signals};
 
 use super::say;
 use super::state::{LabDir, Record};

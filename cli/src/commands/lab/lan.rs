@@ -11,7 +11,7 @@ use std::thread;
 
 use anyhow::{Context, Result};
 use weft_linux::Netlink;
-use weft_linux::netns::NetNs;
+use weft_linux::net::netns::NetNs;
 
 use super::layout::{Layout, Place};
 use super::spawn_place::Spawned;

@@ -14,7 +14,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use weft_linux::mounts::{self, Held};
+use weft_linux::system::mounts::{self, Held};
 
 use super::DOMAIN;
 

@@ -6,7 +6,7 @@
 
 use std::fs;
 
-use weft_linux::process::{pids, stat_field};
+use weft_linux::system::process::{pids, stat_field};
 
 use super::layout::Place;
 use super::spawn_place;

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use weft_linux::sandbox;
+use weft_linux::system::sandbox;
 
 use super::layout::{Layout, Place};
 use super::process;

@@ -19,7 +19,7 @@ use std::os::unix::process::CommandExt;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 
 use anyhow::{Context, Result, bail};
-use weft_linux::sandbox;
+use weft_linux::system::sandbox;
 
 use super::layout::{Layout, Place};
 

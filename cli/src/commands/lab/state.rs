@@ -16,8 +16,8 @@ use std::{env, fmt, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
-use weft_linux::files::try_lock;
-use weft_linux::sandbox;
+use weft_linux::system::files::try_lock;
+use weft_linux::system::sandbox;
 
 use super::layout::Layout;
 use super::process;

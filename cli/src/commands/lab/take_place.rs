@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use anyhow::{Context, Result, bail};
 use weft_linux::Netlink;
-use weft_linux::sandbox::{self, Namespace};
+use weft_linux::system::sandbox::{self, Namespace};
 
 use super::layout::{Layout, Place};
 use super::spawn_place::{command, read_line};
@@ -61,12 +61,12 @@ fn inside(args: &RunAsArgs) -> Result<()> {
 }
 
 fn set_up(place: Place, layout: Layout) -> Result<()> {
-    weft_linux::mounts::cut_off()?;
-    weft_linux::mounts::mount_proc()?;
-    weft_linux::mounts::mount_sys()?;
+    weft_linux::system::mounts::cut_off()?;
+    weft_linux::system::mounts::mount_proc()?;
+    weft_linux::system::mounts::mount_sys()?;
     sandbox::set_hostname(&place.to_string())?;
     // For netlink. It starts no thread, which would prevent creating namespaces.
-    let runtime = weft_linux::executor::new().context("cannot start a runtime")?;
+    let runtime = weft_linux::system::executor::new().context("cannot start a runtime")?;
     match place {
         Place::Lan => runtime.block_on(lan::set_up(layout)),
         Place::Host(number) => runtime.block_on(host::set_up(number, layout)),

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use weft_desired::nft::{Chain, Family, Field, Hook, Rule, Set, Table, TableId, Type, Value};
-use weft_linux::files::try_lock;
-use weft_linux::nftables::{self, TableWriter};
+use weft_linux::firewall::nftables::{self, TableWriter};
+use weft_linux::system::files::try_lock;
 
 use super::layout::Place;
 use super::running::Lab;

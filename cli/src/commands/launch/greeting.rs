@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::report::{Encryption, Peer, Reach, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
-use weft_linux::executor::block_on;
+use weft_linux::system::executor::block_on;
 
 use crate::{GlobalArgs, Output};
 

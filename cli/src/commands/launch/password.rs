@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use weft_api::values::{decoded, secret};
-use weft_linux::files;
+use weft_linux::system::files;
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 /// The password in the first line of a file.

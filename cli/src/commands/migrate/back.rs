@@ -13,7 +13,8 @@ use weft_engines::attach::HOST_PREFIX;
 use weft_engines::docker::adopt::redirect_resolvers;
 use weft_engines::docker::driver::host_end;
 use weft_engines::docker_client::Docker;
-use weft_linux::{Netlink, ports};
+use weft_linux::Netlink;
+use weft_linux::container::ports;
 
 use super::found::members;
 use super::record::Record;

@@ -12,9 +12,10 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use weft_api::Client;
 use weft_api::types::Network;
-use weft_linux::files::try_lock;
+use weft_linux::Netlink;
 use weft_linux::host_lookup::look_up;
-use weft_linux::{Netlink, bridge_link};
+use weft_linux::switch::bridge_link;
+use weft_linux::system::files::try_lock;
 
 use super::found::Found;
 use super::settings::Settings;

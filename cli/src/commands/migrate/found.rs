@@ -9,7 +9,7 @@ use weft_engines::Container;
 use weft_engines::attach::IFNAME;
 use weft_engines::docker::adopt::waiting::waits;
 use weft_engines::docker_client::{Docker, Service};
-use weft_linux::attach::inspect;
+use weft_linux::container::attach::inspect;
 
 use super::BRIDGE;
 use super::weave_net::{Report, WeaveNet};

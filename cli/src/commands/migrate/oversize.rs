@@ -7,8 +7,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::sleep;
-use weft_linux::packet::{PacketReceiver, PacketSender};
-use weft_linux::{Netlink, bridge_link};
+use weft_linux::Netlink;
+use weft_linux::sockets::packet::{PacketReceiver, PacketSender};
+use weft_linux::switch::bridge_link;
 use weft_wire::frame::ETHERNET_HEADER;
 
 use super::BRIDGE;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use weft_api::Cidr;
-use weft_linux::files;
+use weft_linux::system::files;
 
 use super::boot::Boot;
 use crate::flag_parsers::DEFAULT_STATE_DIR;

@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use clap::{Args, Command};
 use serde_json::{Value, json};
 use weft_engines::docker_client::Service;
-use weft_linux::files::{self, remove_if_present};
+use weft_linux::system::files::{self, remove_if_present};
 
 use super::BRIDGE;
 use super::weave_net::{Report, USUAL_ADDRESS, flags};

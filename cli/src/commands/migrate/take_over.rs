@@ -13,8 +13,9 @@ use weft_api::{Cidr, Client};
 use weft_engines::AddressSpec;
 use weft_engines::attach::expose::{Masquerade, expose};
 use weft_engines::docker::adopt::adopt;
-use weft_linux::bridge::remove_address;
-use weft_linux::{Netlink, NetlinkError, ports};
+use weft_linux::container::ports;
+use weft_linux::switch::bridge::remove_address;
+use weft_linux::{Netlink, NetlinkError};
 
 use super::boot::Boot;
 use super::found::{Found, container_ids, members};

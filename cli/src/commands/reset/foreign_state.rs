@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use weft_api::values::decoded;
-use weft_linux::files;
+use weft_linux::system::files;
 
 /// Whether this file exists and is not a weft state file. A damaged file counts as weft's if it contains the word that
 /// every state file starts with, and so does an empty file.

@@ -21,11 +21,13 @@ use weft_engines::attach::list::list;
 use weft_engines::docker::proxy::{Daemon, own_socket, place, socket_beside};
 use weft_engines::docker::runtime::late;
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
-use weft_linux::bridge::note_of;
-use weft_linux::busy_resources::retry_while_busy;
-use weft_linux::files::try_lock;
+use weft_linux::firewall::forward;
 use weft_linux::resolver_address::remove_dns_address;
-use weft_linux::{Netlink, bridge_link, forward, ownership, reconcile};
+use weft_linux::switch::bridge::note_of;
+use weft_linux::switch::{bridge_link, ownership};
+use weft_linux::system::busy_resources::retry_while_busy;
+use weft_linux::system::files::try_lock;
+use weft_linux::{Netlink, reconcile};
 
 use crate::caller::{Caller, Done, is_interactive};
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
@@ -309,9 +311,9 @@ mod tests {
     use std::path::PathBuf;
     use std::time::Duration;
 
-    use weft_linux::bridge::enslave_tap;
-    use weft_linux::netns::{NetNs, run_in};
-    use weft_linux::tap::Tap;
+    use weft_linux::net::netns::{NetNs, run_in};
+    use weft_linux::sockets::tap::Tap;
+    use weft_linux::switch::bridge::enslave_tap;
 
     use super::*;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use clap::Parser;
-use weft_linux::files::{self, remove_if_present};
+use weft_linux::system::files::{self, remove_if_present};
 
 use super::SetupCommand;
 use crate::flag_parsers::DEFAULT_STATE_DIR;

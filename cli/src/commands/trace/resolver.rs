@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use weft_linux::inside::Root;
+use weft_linux::container::inside::Root;
 
 use super::sender::Sender;
 

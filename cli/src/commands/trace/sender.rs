@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::bail;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
-use weft_linux::inside::namespace_behind;
-use weft_linux::netns::{NetNs, run_in};
+use weft_linux::container::inside::namespace_behind;
+use weft_linux::net::netns::{NetNs, run_in};
 use weft_wire::NetworkKey;
 
 use crate::lookup::{Names, engine_namespace};

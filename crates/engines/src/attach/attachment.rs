@@ -8,9 +8,9 @@ use futures_util::future::{join_all, try_join_all};
 use weft_api::policy::is_health_only;
 use weft_api::types::{Bind, JoinNetwork, Network, RemoveNames};
 use weft_api::{CallError, Cidr, Client, ContainerId};
-use weft_linux::attach::{AttachError as InterfaceError, AttachSpec, Attached as Interface, InterfaceView};
-use weft_linux::gateway_routes::{self, Routes};
-use weft_linux::netns::NetNs;
+use weft_linux::container::attach::{AttachError as InterfaceError, AttachSpec, Attached as Interface, InterfaceView};
+use weft_linux::container::gateway_routes::{self, Routes};
+use weft_linux::net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::bandwidth::{BANDWIDTH_LABEL, bits};
@@ -129,7 +129,7 @@ impl<'a> Attachment<'a> {
     /// [`undo`](Self::undo) is due.
     pub(crate) async fn make(&mut self, routes: Vec<Route>) -> Result<Interface, AttachError> {
         let InterfaceRequest { ns, ifname, mac, .. } = &self.wanted;
-        let views = weft_linux::attach::inspect(ns, "").await?;
+        let views = weft_linux::container::attach::inspect(ns, "").await?;
         self.refuse_same_subnet(&views)?;
         let (mac, has) = plan_interface(&views, ifname, *mac)?;
         let spec = self.interface_spec(mac, has.is_empty(), routes)?;
@@ -142,7 +142,7 @@ impl<'a> Attachment<'a> {
         }
         self.forget_former_names().await;
         self.announce(&binding).await?;
-        let attached = weft_linux::attach::attach(self.wanted.ns, &spec).await;
+        let attached = weft_linux::container::attach::attach(self.wanted.ns, &spec).await;
         // A foreign interface has none of our configuration and must be left alone.
         let is_foreign = matches!(attached, Err(InterfaceError::Foreign { .. }));
         self.added = (!is_foreign).then_some(added);
@@ -345,7 +345,7 @@ impl<'a> Attachment<'a> {
             }
         }
         if let Some(added) = &self.added {
-            let _ = weft_linux::attach::detach(wanted.ns, &wanted.ifname, Some(&pairs(added))).await;
+            let _ = weft_linux::container::attach::detach(wanted.ns, &wanted.ifname, Some(&pairs(added))).await;
         }
         if let Some(former) = self.former_labels.clone() {
             // Such labels would be added to the new ones instead of replacing them.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use weft_api::Client;
 use weft_api::types::Bind;
-use weft_linux::attach::InterfaceView;
+use weft_linux::container::attach::InterfaceView;
 use weft_wire::MacAddr;
 
 use crate::calls::hint;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::report::Report;
 use weft_api::{Cidr, Client, ContainerId};
-use weft_linux::attach::inspect;
+use weft_linux::container::attach::inspect;
 
 use super::{AttachError, Attached, addresses_of, relabel};
 use crate::attach::find::FindError;

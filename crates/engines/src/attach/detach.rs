@@ -7,7 +7,7 @@ use anyhow::bail;
 use futures_util::future::try_join_all;
 use weft_api::types::Network;
 use weft_api::{Cidr, Client, ContainerId};
-use weft_linux::netns::NetNs;
+use weft_linux::net::netns::NetNs;
 
 use crate::attach::find::FindError;
 use crate::attach::obtain::or_default;
@@ -60,7 +60,7 @@ async fn detach_one(
     let mut meant = selected(addresses, &held, network);
     // An address the router forgot, by a reset say, may still be on the interface.
     let views = match &container.ns {
-        Some(ns) => weft_linux::attach::inspect(ns, IFNAME).await?,
+        Some(ns) => weft_linux::container::attach::inspect(ns, IFNAME).await?,
         None => Vec::new(),
     };
     let ours = views.iter().filter(|view| is_ifname(&view.name));
@@ -89,7 +89,7 @@ async fn detach_one(
     if let Some(ns) = container.ns.as_ref().filter(|_| !meant.is_empty()) {
         let pairs = pairs(&meant);
         for view in views.iter().filter(|view| is_ifname(&view.name)) {
-            weft_linux::attach::detach(ns, &view.name, Some(&pairs)).await?;
+            weft_linux::container::attach::detach(ns, &view.name, Some(&pairs)).await?;
         }
     }
     // The router has a container leave its networks with its last address, which counts where there is
@@ -105,7 +105,7 @@ async fn detach_one(
 
 /// Leaves the networks that the container has no interface on any more.
 async fn leave(client: &Client, id: &ContainerId, ns: &NetNs) -> anyhow::Result<()> {
-    let views = weft_linux::attach::inspect(ns, IFNAME).await?;
+    let views = weft_linux::container::attach::inspect(ns, IFNAME).await?;
     for used in client.networks_of(id).await? {
         let name = ifname(&used.network.key);
         if !views.iter().any(|view| view.name == name) {

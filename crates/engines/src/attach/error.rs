@@ -7,7 +7,7 @@ use std::time::Duration;
 use thiserror::Error;
 use weft_api::types::Bind;
 use weft_api::{CallError, Cidr};
-use weft_linux::attach::AttachError as InterfaceError;
+use weft_linux::container::attach::AttachError as InterfaceError;
 
 use crate::Target;
 use crate::attach::find::FindError;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 use weft_api::{ContainerId, ContainerIdError};
-use weft_linux::netns::NetNs;
-use weft_linux::process::stat_field;
+use weft_linux::net::netns::NetNs;
+use weft_linux::system::process::stat_field;
 
 use crate::Target;
 use crate::docker_client::{Docker, DockerError, DockerNames};

@@ -2,7 +2,7 @@
 
 use weft_api::service::{HealthSet, SetHealth};
 use weft_api::{CallError, Client};
-use weft_linux::netns::with_netlink;
+use weft_linux::net::netns::with_netlink;
 
 use crate::{Container, Target};
 

@@ -8,8 +8,8 @@ use std::str::FromStr;
 
 use weft_api::report::{Mac, Report};
 use weft_api::{CallError, Cidr, Client, ContainerId};
-use weft_linux::attach::InterfaceView;
-use weft_linux::netns::NetNs;
+use weft_linux::container::attach::InterfaceView;
+use weft_linux::net::netns::NetNs;
 use weft_wire::MacAddr;
 
 use crate::attach::{IFNAME, addresses_of, by_cni};
@@ -153,7 +153,7 @@ fn host(report: &Report) -> Listed {
 }
 
 async fn interfaces(container: &str, ns: &NetNs) -> anyhow::Result<Vec<Listed>> {
-    let views = weft_linux::attach::inspect(ns, IFNAME).await?;
+    let views = weft_linux::container::attach::inspect(ns, IFNAME).await?;
     let listed = |view: &InterfaceView| Listed {
         container: container.to_owned(),
         mac: view.mac,

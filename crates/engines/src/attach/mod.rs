@@ -36,8 +36,8 @@ use weft_api::policy::is_health_only;
 use weft_api::service::HEALTH_LABEL;
 use weft_api::{CallError, Cidr, Client, ContainerId, restart};
 use weft_linux::Netlink;
-use weft_linux::netns::NetNs;
-use weft_linux::ports::NotedPorts;
+use weft_linux::container::ports::NotedPorts;
+use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
 use self::obtain::Obtained;
@@ -150,7 +150,7 @@ pub async fn make_ranges(client: &Client, addresses: &[AddressSpec]) -> Result<(
 
 /// Whether a container has an interface of Docker's plugin: those are numbered.
 pub(crate) async fn has_plugin_interface(ns: &NetNs) -> bool {
-    let views = weft_linux::attach::inspect(ns, IFNAME).await;
+    let views = weft_linux::container::attach::inspect(ns, IFNAME).await;
     let is_numbered = |name: &str| name != IFNAME && !is_ifname(name);
     views.is_ok_and(|views| views.iter().any(|view| is_numbered(&view.name)))
 }
@@ -181,7 +181,7 @@ pub async fn attach_found(
             return Err(AttachError::LabelledByDocker(target.clone()));
         };
         let set = health::set_health(client, &target.to_string(), Some(health)).await?;
-        let views = weft_linux::attach::inspect(ns, IFNAME).await.unwrap_or_default();
+        let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap_or_default();
         let own = views.iter().flat_map(|view| &view.addresses).filter(|(addr, _)| set.addresses.contains(addr));
         let addresses = own.map(|(addr, prefix)| Cidr::of(*addr, *prefix)).collect();
         return Ok(Attached { addresses, names: Vec::new(), notes: Vec::new() });
@@ -317,7 +317,7 @@ mod tests {
             assert_eq!(on_interface(ns).await.unwrap(), attached.addresses);
             let [one, other] = ["10.32.0.1", "10.99.0.5"].map(|a| a.parse().unwrap());
             assert_eq!(router.names(), [("c1".to_owned(), one), ("c1".to_owned(), other)]);
-            let interface = &weft_linux::attach::inspect(ns, IFNAME).await.unwrap()[0];
+            let interface = &weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap()[0];
             let [binding] = &router.bindings()[..] else {
                 panic!("{:?}", router.bindings());
             };
@@ -528,7 +528,7 @@ mod tests {
 
             let apart = specs(&["10.50.0.7/16"]);
             attach(&router.client, target, &apart, &on_blue).await.unwrap();
-            let views = weft_linux::attach::inspect(ns, IFNAME).await.unwrap();
+            let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap();
             let names: Vec<_> = views.iter().map(|view| &*view.name).collect();
             assert_eq!(names, ["ethwe", "ethwe-blue"]);
             assert_eq!(router.books().users.len(), 1);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use thiserror::Error;
 use weft_api::types::Network;
 use weft_api::{CallError, Cidr, Client, ContainerId};
-use weft_linux::attach::has_ipv6;
+use weft_linux::container::attach::has_ipv6;
 
 use crate::AddressSpec;
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use weft_api::Client;
 use weft_api::policy::is_health_only;
-use weft_linux::netns::NetNs;
+use weft_linux::net::netns::NetNs;
 
 use super::ifname::IFNAME;
 use crate::Target;
@@ -20,7 +20,7 @@ pub(super) struct Selected {
 impl Selected {
     /// Asks the router, unless the container is not attached yet.
     pub(super) async fn observe(client: &Client, ns: &NetNs) -> Self {
-        let views = weft_linux::attach::inspect(ns, IFNAME).await;
+        let views = weft_linux::container::attach::inspect(ns, IFNAME).await;
         let addresses: Vec<IpAddr> =
             views.iter().flatten().flat_map(|view| &view.addresses).map(|(addr, _)| *addr).collect();
         Self::of(client, addresses).await

@@ -9,9 +9,9 @@ use weft_api::cni::{NOT_OBEYED_LABEL, PORT_MAPPINGS_LABEL, PortMapping};
 use weft_api::policy::MAX_LABEL;
 use weft_api::types::Network;
 use weft_api::{Cidr, Client};
-use weft_linux::attach::inspect;
-use weft_linux::attach::tuning::{RouteOptions, Tuning, tune};
-use weft_linux::netns::NetNs;
+use weft_linux::container::attach::inspect;
+use weft_linux::container::attach::tuning::{RouteOptions, Tuning, tune};
+use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
 use super::answer::Answer;

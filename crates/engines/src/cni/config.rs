@@ -15,7 +15,7 @@ use weft_api::cni::PortMapping;
 use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::service::Protocol;
 use weft_api::{Cidr, routes};
-use weft_linux::attach::tuning::RouteOptions;
+use weft_linux::container::attach::tuning::RouteOptions;
 use weft_wire::NetworkKey;
 
 use super::failure::Failure;

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use serde::Deserialize;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use weft_linux::process::stat_field;
+use weft_linux::system::process::stat_field;
 
 /// How far up an engine is looked for: netavark and a wrapper script may be in between.
 const ANCESTORS: usize = 3;

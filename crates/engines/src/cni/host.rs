@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use weft_api::{Cidr, Client};
-use weft_linux::forward::ip_forwarding;
+use weft_linux::firewall::forward::ip_forwarding;
 
 use super::config::Config;
 use super::failure::Failure;

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_api::Client;
-use weft_linux::executor::block_on;
+use weft_linux::system::executor::block_on;
 
 use call::{Call, variable};
 use config::{Config, VERSIONS};
@@ -48,7 +48,7 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Runs the command given by the environment and standard input, and prints the result.
 pub fn run() -> ExitCode {
     // A container waits for this. Where many start at once, it would wait for the start of all others, too.
-    let _ = weft_linux::priority::raise();
+    let _ = weft_linux::system::priority::raise();
     let mut text = String::new();
     let read = std::io::stdin().take(MAX_CONFIG).read_to_string(&mut text);
     let answer = read.and_then(|_| block_on(answer_to(&text))).unwrap_or_else(|error| Err(Failure::io(&error)));

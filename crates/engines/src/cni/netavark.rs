@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use weft_api::{Cidr, Client};
-use weft_linux::executor::block_on;
+use weft_linux::system::executor::block_on;
 use weft_wire::NetworkKey;
 
 use super::call::{Call, attachment_id};

@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use weft_linux::files;
+use weft_linux::system::files;
 
 use super::NAME;
 use super::portmap::{self, DEBIAN_BIN_DIR};

@@ -615,7 +615,7 @@ pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerCon
     Ok(DockerContainer {
         names: sources.names(),
         id: ContainerId::new(found.id)?,
-        stop_signal: weft_linux::process::signal_number(&found.config.stop_signal),
+        stop_signal: weft_linux::system::process::signal_number(&found.config.stop_signal),
         pid: pid.filter(|pid| state.running && *pid > 0),
     })
 }

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use tempfile::TempDir;
 use weft_api::Cidr;
 use weft_linux::Netlink;
-use weft_linux::netns::{NetNs, run_in};
+use weft_linux::net::netns::{NetNs, run_in};
 
 use crate::Target;
 
@@ -65,7 +65,7 @@ impl Netns {
 
 /// The addresses of a container's interface; none if it has no interface.
 pub(crate) async fn on_interface(ns: &NetNs) -> Option<Vec<Cidr>> {
-    let views = weft_linux::attach::inspect(ns, "ethwe").await.unwrap();
+    let views = weft_linux::container::attach::inspect(ns, "ethwe").await.unwrap();
     let view = views.into_iter().next()?;
     let cidr = |(addr, prefix)| Cidr::new(addr, prefix).unwrap();
     Some(view.addresses.into_iter().map(cidr).collect())

@@ -25,11 +25,12 @@ use weft_wire::fast_datapath::PROBE_ETHERTYPE;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::{Context, publish};
-use crate::nftables::{self, Synced, TableWriter};
-use crate::notices::Notices;
-use crate::packet::PacketReceiver;
-use crate::vxlan::{self, VxlanConfig};
-use crate::{Netlink, ownership};
+use crate::Netlink;
+use crate::firewall::nftables::{self, Synced, TableWriter};
+use crate::net::notices::Notices;
+use crate::sockets::packet::PacketReceiver;
+use crate::switch::ownership;
+use crate::switch::vxlan::{self, VxlanConfig};
 
 /// The device, while it is up.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -17,10 +17,10 @@ use weft_desired::{Exposed, HostFilter, HostPort, Subject, Versioned};
 use super::driver::{Outcome, Pace, Reconcile, trouble};
 use super::flows::Rewritten;
 use crate::Netlink;
-use crate::forward::changes::Changes;
-use crate::forward::ip_forwarding::{self, EnabledBy};
-use crate::forward::{self, ForwardError, Forwarding, routers};
-use crate::nftables::{self, Synced, TableWriter};
+use crate::firewall::forward::changes::Changes;
+use crate::firewall::forward::ip_forwarding::{self, EnabledBy};
+use crate::firewall::forward::{self, ForwardError, Forwarding, routers};
+use crate::firewall::nftables::{self, Synced, TableWriter};
 
 /// The part for the host's packet filter.
 pub(super) struct Filter {

@@ -11,7 +11,7 @@ use weft_desired::{HostFlows, Report, Tracker, Versioned};
 use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
 use crate::Netlink;
-use crate::nftables::conntrack::{self, SweepError, Usage};
+use crate::firewall::nftables::conntrack::{self, SweepError, Usage};
 
 /// When flows are compared after a change. Containers' routes and neighbours' ARP caches follow it seconds later, and
 /// until then their packets make stale flows anew.

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use tracing::debug;
 
-use crate::nftables::conntrack;
+use crate::firewall::nftables::conntrack;
 
 /// The name of that file in the state directory.
 pub const HOST_TIMEOUT_FILE: &str = "close_wait";

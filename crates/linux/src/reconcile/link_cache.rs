@@ -9,7 +9,7 @@ use rtnetlink::packet_route::link::LinkMessage;
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::notices::Notices;
+use crate::net::notices::Notices;
 use crate::{Netlink, NetlinkError};
 
 /// The host's links, by index.
@@ -85,7 +85,7 @@ fn link_of(notice: &[u8]) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::links::name_of;
+    use crate::net::links::name_of;
     use crate::testing::in_namespace;
 
     #[test]

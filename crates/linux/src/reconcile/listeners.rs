@@ -10,7 +10,7 @@ use weft_desired::service::Service;
 use weft_desired::{Subject, Versioned};
 
 use super::driver::{Outcome, Pace, Reconcile, trouble};
-use crate::inside::own_listeners;
+use crate::container::inside::own_listeners;
 
 /// The part for the services that this host publishes at its own addresses.
 pub(super) struct Listeners;

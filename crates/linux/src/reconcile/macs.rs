@@ -22,10 +22,11 @@ use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::fast_datapath::{Device, INHERITED_LIFETIME};
 use super::links::Switches;
-use crate::fdb::{self, Known};
-use crate::ownership::is_marked;
-use crate::packet::PacketSender;
-use crate::{Netlink, NetlinkError, vxlan};
+use crate::sockets::packet::PacketSender;
+use crate::switch::fdb::{self, Known};
+use crate::switch::ownership::is_marked;
+use crate::switch::vxlan;
+use crate::{Netlink, NetlinkError};
 
 /// A MAC in a network.
 type Key = (NetworkKey, MacAddr);

@@ -46,11 +46,14 @@ use weft_desired::tables::{expose, router_advertisements, vxlan_guard};
 use weft_desired::{Desired, LinkNames, Part, Placement, Report, Versioned, gateway, policy, service};
 use weft_wire::{MacAddr, NetworkKey, PeerName};
 
-use crate::bridge::BridgeError;
-use crate::links::{is_kind, name_of};
-use crate::netns::run_in;
-use crate::tap::{Tap, TapError};
-use crate::{Netlink, NetlinkError, executor, netns_lookup, nftables};
+use crate::container::netns_lookup;
+use crate::firewall::nftables;
+use crate::net::links::{is_kind, name_of};
+use crate::net::netns::run_in;
+use crate::sockets::tap::{Tap, TapError};
+use crate::switch::bridge::BridgeError;
+use crate::system::executor;
+use crate::{Netlink, NetlinkError};
 use containers::Containers;
 use driver::{Reconcile, Reports, drive};
 use fast_datapath::FastDatapath;
@@ -82,7 +85,7 @@ pub struct KernelConfig {
     pub vxlan_port: u16,
     /// How the names of the host's ends of containers' interfaces begin.
     pub port_prefix: &'static str,
-    /// The file that lists the bridges joined to the default one, see [`crate::bridge_link`].
+    /// The file that lists the bridges joined to the default one, see [`crate::switch::bridge_link`].
     pub bridge_links: PathBuf,
     /// The file that records the host's own timeout for half-closed connections while services need a longer one.
     pub host_timeout: PathBuf,

@@ -11,7 +11,7 @@ use weft_desired::Versioned;
 
 use super::Context;
 use super::driver::{Outcome, Pace, Reconcile};
-use crate::overlap::overlapping_routes;
+use crate::switch::overlap::overlapping_routes;
 
 /// The part for weft's ranges.
 pub(super) struct Ranges(pub(super) Context);

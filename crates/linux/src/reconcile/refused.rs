@@ -12,7 +12,7 @@ use weft_desired::{Subject, Trouble};
 
 use super::driver::trouble;
 use super::rules::Rules;
-use crate::nftables;
+use crate::firewall::nftables;
 
 /// The objects of one table that are closed, because the kernel refuses them.
 pub(super) struct Refused<R: Rules> {

@@ -15,7 +15,7 @@ use super::flows::Rewritten;
 use super::host_timeout::{self, restore_host_timeout};
 use super::refused::Refused;
 use super::rules::Rules;
-use crate::nftables::{self, Synced, TableWriter};
+use crate::firewall::nftables::{self, Synced, TableWriter};
 
 /// The part for one table.
 pub(super) struct HostTable<R: Rules> {

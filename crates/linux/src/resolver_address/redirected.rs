@@ -13,8 +13,8 @@ use weft_desired::nft::Ip;
 use weft_desired::tables::resolver::{REDIRECTED, redirected};
 
 use super::table::ResolverTable;
-use crate::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
-use crate::links::is_kind;
+use crate::firewall::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
+use crate::net::links::is_kind;
 use crate::{Netlink, NetlinkError};
 
 /// The rules, as they are kept.

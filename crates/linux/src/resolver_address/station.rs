@@ -23,10 +23,10 @@ use rtnetlink::packet_route::link::LinkFlags;
 use thiserror::Error;
 use weft_wire::MacAddr;
 
-use crate::bridge::{is_port, set_router_port};
-use crate::fdb::fdb_pin;
-use crate::links::{mtu_of, wait_until_forwarding};
-use crate::netns::{EnterError, NetNs, with_netlink};
+use crate::net::links::{mtu_of, wait_until_forwarding};
+use crate::net::netns::{EnterError, NetNs, with_netlink};
+use crate::switch::bridge::{is_port, set_router_port};
+use crate::switch::fdb::fdb_pin;
 use crate::{Netlink, NetlinkError};
 
 /// Who is to reach a station.
@@ -163,7 +163,7 @@ async fn lead_to_host(
 ) -> Result<(), NetlinkError> {
     here.set_mac(link, mac).await?;
     for (netlink, name) in [(here, link), (there, INSIDE)] {
-        let quiet = crate::links::change(name)?.arp(false);
+        let quiet = crate::net::links::change(name)?.arp(false);
         let action = || format!("have {name} ask for no MACs");
         netlink.apply(quiet, action).await?;
     }

@@ -7,7 +7,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 use weft_desired::nft::{Table, TableId};
 
-use crate::nftables::{Error, TableWriter};
+use crate::firewall::nftables::{Error, TableWriter};
 
 /// A table that most hosts can do without, so that a failure is only logged.
 #[derive(Debug)]

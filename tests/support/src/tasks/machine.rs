@@ -16,7 +16,7 @@ use std::{io, thread};
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_linux::Netlink;
-use weft_linux::tap::{HEADER_LEN, Tap};
+use weft_linux::sockets::tap::{HEADER_LEN, Tap};
 use weft_router::frames::offload::{Segmenter, VnetHeader};
 
 use super::frames::{self, Sent};

@@ -32,7 +32,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use socket2::{Domain, Protocol, Socket, Type};
 use weft_linux::Netlink;
-use weft_linux::fdb::{fdb_dump_extern, fdb_replace};
+use weft_linux::switch::fdb::{fdb_dump_extern, fdb_replace};
 use weft_wire::MacAddr;
 
 use crate::api_server;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use nix::net::if_::if_nametoindex;
 use socket2::{Domain, Socket, Type};
-use weft_linux::packet::PacketSender;
+use weft_linux::sockets::packet::PacketSender;
 use weft_wire::MacAddr;
 
 use super::report;

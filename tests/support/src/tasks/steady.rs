@@ -56,7 +56,7 @@ fn repeat(interval: Duration, mut attempt: impl FnMut(u64) -> Result<(), String>
 /// A thousand echo requests a second, none of which waits for the answer to another.
 fn ping(to: IpAddr) -> Tally {
     // The time that this process waits for a processor is not the network's.
-    let _ = weft_linux::priority::raise_highest();
+    let _ = weft_linux::system::priority::raise_highest();
     let socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4)).unwrap();
     socket.connect(&SocketAddr::new(to, 0).into()).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();

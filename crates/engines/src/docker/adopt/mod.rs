@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use weft_api::{Client, ContainerId};
-use weft_linux::attach::inspect;
+use weft_linux::container::attach::inspect;
 
 use crate::attach::names::of_container;
 use crate::attach::{AttachError, AttachOptions, IFNAME, addresses_of, attach_found};

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use weft_api::Cidr;
-use weft_linux::attach::by_engine::{expect_addresses, expect_routes};
-use weft_linux::fdb::fdb_keep;
+use weft_linux::container::attach::by_engine::{expect_addresses, expect_routes};
+use weft_linux::switch::fdb::fdb_keep;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::MacAddr;
 

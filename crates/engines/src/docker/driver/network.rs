@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use tracing::{debug, info, warn};
 use weft_api::types::{Bind, JoinNetwork, UsedNetwork};
 use weft_api::{Cidr, ContainerId};
-use weft_linux::attach::{InterfaceView, inspect};
-use weft_linux::netns::NetNs;
+use weft_linux::container::attach::{InterfaceView, inspect};
+use weft_linux::net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
 
 use super::link::Ends;

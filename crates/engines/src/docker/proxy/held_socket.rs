@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::net::UnixListener;
-use weft_linux::files::remove_if_present;
+use weft_linux::system::files::remove_if_present;
 
 use super::own_socket;
 use crate::cannot;

@@ -27,7 +27,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{RootCertStore, ServerConfig};
-use weft_linux::files::{MAX_SETTINGS, read};
+use weft_linux::system::files::{MAX_SETTINGS, read};
 
 /// Where dockerd leaves its process number.
 const DOCKERD_PID: &str = "/var/run/docker.pid";

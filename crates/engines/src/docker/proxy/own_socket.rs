@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use nix::errno::Errno;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, getsockopt, socket, sockopt};
-use weft_linux::files::remove_if_present;
+use weft_linux::system::files::remove_if_present;
 
 use crate::{beside, cannot};
 

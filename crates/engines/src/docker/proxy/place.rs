@@ -19,7 +19,7 @@ use anyhow::{bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::net::UnixListener;
-use weft_linux::files::{try_lock, try_lock_shared};
+use weft_linux::system::files::{try_lock, try_lock_shared};
 
 use super::held_socket::HeldSocket;
 use super::own_socket;

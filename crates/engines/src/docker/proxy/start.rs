@@ -7,7 +7,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use tracing::{debug, warn};
-use weft_linux::netns::NetNs;
+use weft_linux::net::netns::NetNs;
 
 use super::create::MARK;
 use super::{Body, Proxy, ProxyError};

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use weft_api::types::Network;
 use weft_api::{CallError, Client, ContainerId};
-use weft_linux::netns::NetNs;
+use weft_linux::net::netns::NetNs;
 
 use super::bundle::{Bundle, addresses, network};
 use super::files::{self, HOSTS, RESOLV_CONF};

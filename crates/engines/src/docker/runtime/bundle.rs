@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 use weft_api::values::{listed, unquoted};
-use weft_linux::files;
+use weft_linux::system::files;
 use weft_wire::NetworkKey;
 
 use crate::{AddressSpec, ParseAddressError, cannot, take_object};

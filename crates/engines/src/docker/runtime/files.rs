@@ -10,7 +10,7 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 use weft_api::values::decoded;
-use weft_linux::files;
+use weft_linux::system::files;
 
 use super::bundle::Bundle;
 

@@ -43,7 +43,7 @@ fn try_run(arguments: &[OsString]) -> anyhow::Result<()> {
     let which = arguments.next().and_then(|word| word.to_str());
     let socket = arguments.next().map_or(Path::new(routes::DEFAULT_SOCKET), Path::new);
     let client = Client::new(socket);
-    let runtime = weft_linux::executor::new().map_err(|error| anyhow!("cannot start: {error}"))?;
+    let runtime = weft_linux::system::executor::new().map_err(|error| anyhow!("cannot start: {error}"))?;
     match which {
         Some(ATTACH) => runtime.block_on(attach(&client, state()?)),
         Some(FREE) => runtime.block_on(free(&client, state()?)),

@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use weft_api::values::decoded;
-use weft_linux::files;
+use weft_linux::system::files;
 
 /// The text of such a file, whatever it was saved as; that of one which is not there is empty.
 pub(crate) fn read(path: &Path) -> String {

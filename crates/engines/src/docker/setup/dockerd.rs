@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
-use weft_linux::process::pids;
+use weft_linux::system::process::pids;
 
 /// A running dockerd that reads our files.
 #[derive(Debug, Clone, Copy)]

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use serde_json::{Map, Value};
-use weft_linux::files;
+use weft_linux::system::files;
 
 use super::Setup;
 use crate::{beside, cannot};

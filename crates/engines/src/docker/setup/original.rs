@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use serde_json::{Map, Value};
-use weft_linux::files::remove_if_present;
+use weft_linux::system::files::remove_if_present;
 
 use super::file::File;
 use crate::{beside, cannot};

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use weft_linux::files::{self, remove_if_present};
+use weft_linux::system::files::{self, remove_if_present};
 
 use crate::docker::runtime::resolv_conf::{self, name_servers, search_domains};
 use crate::{beside, cannot, read_json};

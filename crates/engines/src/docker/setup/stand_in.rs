@@ -7,7 +7,7 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use weft_linux::files;
+use weft_linux::system::files;
 
 use super::RUNTIMES;
 use super::file::File;

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 use weft_api::{CallError, Client, ContainerId};
 use weft_linux::Netlink;
-use weft_linux::attach::inspect;
-use weft_linux::netns::NetNs;
-use weft_linux::ports::NotedPorts;
+use weft_linux::container::attach::inspect;
+use weft_linux::container::ports::NotedPorts;
+use weft_linux::net::netns::NetNs;
 
 use super::reattach::attach_again;
 use crate::attach::{IFNAME, is_ifname};

@@ -4,7 +4,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use weft_api::service::HEALTH_LABEL;
 use weft_api::types::{AddName, Bind};
-use weft_linux::netns::NetNs;
+use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
 use super::*;
@@ -298,7 +298,7 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
             (ns, process)
         };
         let interfaces = async |ns: &NetNs| {
-            let views = weft_linux::attach::inspect(ns, "ethwe").await.unwrap();
+            let views = weft_linux::container::attach::inspect(ns, "ethwe").await.unwrap();
             views.into_iter().map(|view| view.name).collect::<Vec<_>>()
         };
         let (ns, process) = run();

@@ -27,12 +27,12 @@ use super::link_cache::LinkCache;
 use super::links::Switches;
 use super::{Context, KernelConfig};
 use crate::Netlink;
-use crate::fdb::{self, Known};
-use crate::gateway_routes::Routes;
-use crate::links::name_of;
-use crate::netns::Tour;
-use crate::netns_lookup::{Location, locate};
-use crate::nftables::Batches;
+use crate::container::gateway_routes::Routes;
+use crate::container::netns_lookup::{Location, locate};
+use crate::firewall::nftables::Batches;
+use crate::net::links::name_of;
+use crate::net::netns::Tour;
+use crate::switch::fdb::{self, Known};
 use container::{Container, Port, Visit};
 use services::{Services, Tables};
 

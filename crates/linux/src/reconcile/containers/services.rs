@@ -10,8 +10,8 @@ use weft_desired::service::{self, Builder};
 use weft_desired::{ServiceRules, Trouble};
 use weft_wire::Network;
 
-use crate::nftables::conntrack::{self, SweepError};
-use crate::nftables::{self, Batches, Synced, TableWriter};
+use crate::firewall::nftables::conntrack::{self, SweepError};
+use crate::firewall::nftables::{self, Batches, Synced, TableWriter};
 use crate::reconcile::refused::Refused;
 
 /// A table of services, and what it was built from.

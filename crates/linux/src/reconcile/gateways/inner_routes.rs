@@ -15,8 +15,8 @@ use rtnetlink::packet_route::link::InetDevConf;
 use weft_api::Cidr;
 use weft_desired::gateway::TO_CONTAINERS;
 
-use crate::addresses::{Route, destination_of, table_of};
-use crate::routing_rules::{self, Rule};
+use crate::net::addresses::{Route, destination_of, table_of};
+use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
 
 /// Replaces the routes and rules by those for these inner addresses.

@@ -34,12 +34,14 @@ use weft_wire::resolution::announcement;
 use super::Context;
 use super::driver::{Outcome, Pace, Reconcile, Reports};
 use super::flows::Rewritten;
-use crate::addresses::MAIN;
-use crate::bridge::allow_ipv6;
-use crate::forward::ip_forwarding;
-use crate::packet::PacketSender;
-use crate::routing_rules::{self, Rule};
-use crate::{Netlink, NetlinkError, link_local, nftables};
+use crate::firewall::forward::ip_forwarding;
+use crate::firewall::nftables;
+use crate::net::addresses::MAIN;
+use crate::net::link_local;
+use crate::net::routing_rules::{self, Rule};
+use crate::sockets::packet::PacketSender;
+use crate::switch::bridge::allow_ipv6;
+use crate::{Netlink, NetlinkError};
 use neighbours::{Neighbours, Presence};
 use uplink::{HostRoutes, LIFETIME, Uplink};
 
@@ -247,7 +249,7 @@ impl Gateways {
 
     async fn announce(&mut self, link: &str, addr: IpAddr) -> io::Result<()> {
         let link = self.netlink.link(link).await.map_err(io::Error::other)?;
-        let Some(mac) = crate::links::mac_of(&link) else {
+        let Some(mac) = crate::net::links::mac_of(&link) else {
             // A point-to-point link has no neighbours to tell.
             return Ok(());
         };

@@ -8,8 +8,8 @@ use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use weft_desired::gateway::TO_CONTAINERS;
 
 use crate::Netlink;
-use crate::addresses::{link_of, table_of};
-use crate::netlink::{NetlinkResultExt, attribute};
+use crate::net::addresses::{link_of, table_of};
+use crate::net::netlink::{NetlinkResultExt, attribute};
 
 /// The route that a packet takes.
 #[derive(Debug, Clone, Copy)]

@@ -10,9 +10,9 @@ use weft_desired::nft::Ip;
 
 use super::neighbours::{Neighbours, Presence};
 use super::route::{self, Taken};
-use crate::addresses::{HostAddress, MAIN, destination_of, is_in};
-use crate::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
-use crate::links::name_of;
+use crate::firewall::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
+use crate::net::addresses::{HostAddress, MAIN, destination_of, is_in};
+use crate::net::links::name_of;
 use crate::{Netlink, NetlinkError};
 
 /// The lifetime of a gateway's address that is not renewed: longer than a router restart, but shorter than an acceptable

@@ -8,11 +8,11 @@ use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
 use weft_wire::MacAddr;
 
 use super::{Switch, Switches};
-use crate::bridge::{is_as, is_container_port, is_router_port};
-use crate::bridge_link::{ends, listed};
-use crate::links::{group_at, group_of, is_kind, mac_of, master_of, name_of};
-use crate::ownership::is_marked;
+use crate::net::links::{group_at, group_of, is_kind, mac_of, master_of, name_of};
 use crate::reconcile::KernelConfig;
+use crate::switch::bridge::{is_as, is_container_port, is_router_port};
+use crate::switch::bridge_link::{ends, listed};
+use crate::switch::ownership::is_marked;
 
 /// What is on the host, beside what should be.
 pub(super) struct Comparison<'a> {

@@ -22,11 +22,12 @@ use weft_wire::NetworkKey;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
 use super::{Context, KernelConfig, StartError, Taps, publish};
-use crate::bridge::{self, BridgeConfig};
-use crate::busy_resources::retry_while_busy;
-use crate::overlap::routes_to;
-use crate::tap::{Tap, TapError};
-use crate::{Netlink, NetlinkError, ownership};
+use crate::sockets::tap::{Tap, TapError};
+use crate::switch::bridge::{self, BridgeConfig};
+use crate::switch::overlap::routes_to;
+use crate::switch::ownership;
+use crate::system::busy_resources::retry_while_busy;
+use crate::{Netlink, NetlinkError};
 use repair::Repairs;
 
 /// The networks that are up.

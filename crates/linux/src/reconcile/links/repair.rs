@@ -20,15 +20,17 @@ use weft_desired::{Subject, Trouble};
 
 use super::faults::{Comparison, Fault, Names};
 use super::{Switch, Switches};
-use crate::bridge::{
-    BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port, set_router_port,
-};
-use crate::links::{group_of, name_of};
+use crate::net::link_local;
+use crate::net::links::{group_of, name_of};
 use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::driver::trouble;
 use crate::reconcile::link_cache::LinkCache;
-use crate::{Netlink, NetlinkError, bridge_link, link_local};
+use crate::switch::bridge::{
+    BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port, set_router_port,
+};
+use crate::switch::bridge_link;
+use crate::{Netlink, NetlinkError};
 
 /// What is remembered between two rounds of repairs.
 pub(super) struct Repairs {

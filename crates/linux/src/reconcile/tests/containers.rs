@@ -4,8 +4,8 @@ use weft_desired::{ContainerPort, ServiceRules, Subject};
 
 use super::tables::services;
 use super::*;
-use crate::attach::by_engine::{expect_addresses, expect_routes};
-use crate::attach::{AttachSpec, attach};
+use crate::container::attach::by_engine::{expect_addresses, expect_routes};
+use crate::container::attach::{AttachSpec, attach};
 
 async fn bind(host: &mut Host, ports: &[impl ToString], services: Option<ServiceRules>) -> Vec<Trouble> {
     let port = ContainerPort {
@@ -180,7 +180,7 @@ fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
             sleep(Duration::from_millis(50)).await;
         }
         assert!(sh("ip -o addr show dev ethwe").contains("192.0.2.1/24"));
-        crate::attach::detach(&guest.ns, "ethwe", None).await.unwrap();
+        crate::container::attach::detach(&guest.ns, "ethwe", None).await.unwrap();
         bind(&mut host, &[END; 0], None).await;
         while !host.ports().restorable.is_empty() {
             sleep(Duration::from_millis(50)).await;

@@ -3,8 +3,8 @@
 use tokio::net::UdpSocket;
 
 use super::*;
-use crate::fdb::fdb_dump_extern;
-use crate::vxlan;
+use crate::switch::fdb::fdb_dump_extern;
+use crate::switch::vxlan;
 
 const VXLAN: &str = "weft-vx";
 const FRIEND: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);

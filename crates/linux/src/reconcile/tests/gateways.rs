@@ -6,7 +6,7 @@ use weft_desired::GatewayInstance;
 use weft_wire::resolution::announcement;
 
 use super::*;
-use crate::packet::PacketSender;
+use crate::sockets::packet::PacketSender;
 
 async fn set(host: &mut Host, is_active: bool) {
     let spec = r#"{"name": "out", "to": ["0.0.0.0/0"], "address": "192.0.2.7", "inner": "10.32.0.9/12"}"#;

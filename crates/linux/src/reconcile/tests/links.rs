@@ -4,10 +4,10 @@ use rtnetlink::packet_route::link::LinkFlags;
 use weft_desired::Subject;
 
 use super::*;
-use crate::bridge::{is_as, is_container_port, is_router_port};
-use crate::bridge_link;
-use crate::fdb::fdb_dump_extern;
-use crate::links::{group_at, group_of};
+use crate::net::links::{group_at, group_of};
+use crate::switch::bridge::{is_as, is_container_port, is_router_port};
+use crate::switch::bridge_link;
+use crate::switch::fdb::fdb_dump_extern;
 
 /// Long enough for a repair that should not happen.
 const QUIET: Duration = Duration::from_secs(1);
@@ -253,7 +253,7 @@ fn entries_of_an_earlier_run_stay_for_a_while_and_flushed_ones_come_back() {
         host.kernel.place(NetworkKey::Default, other, AT_ROUTER);
         let has = async |macs: &[MacAddr]| fdb_dump_extern(&netlink, TAP).await.unwrap() == macs;
         until("both", async || has(&[FAR, other]).await).await;
-        crate::fdb::fdb_del(&netlink, other, TAP).await.unwrap();
+        crate::switch::fdb::fdb_del(&netlink, other, TAP).await.unwrap();
         until("only the confirmed one", async || has(&[other]).await).await;
         assert!(begun.elapsed() > Duration::from_secs(5));
     });

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use weft_desired::{Applied, GatewayStatus, Ports, Trouble};
 
 use super::*;
-use crate::netns::NetNs;
+use crate::net::netns::NetNs;
 use crate::testing::in_namespace;
 
 const BRIDGE: &str = "weft";

@@ -1,0 +1,33 @@
+//! BIG TCP on the host's ends of containers' interfaces: TCP packets of more than 64 KiB pass them whole.
+//!
+//! The kernel segments a packet that is longer than its link allows, which costs more than the large packet saved.
+
+use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
+use tracing::debug;
+
+use crate::Netlink;
+use crate::net::links::change;
+use crate::net::netlink::attribute;
+
+/// Packets over IPv4 must be shorter than this many bytes. It is also the longest frame that Wireshark reads.
+pub const LIMIT: u32 = 256 << 10;
+
+impl Netlink {
+    /// Raises a link's `gso_ipv4_max_size` to [`LIMIT`], if the kernel has that (since Linux 6.3).
+    pub async fn allow_big_tcp(&self, name: &str) {
+        let allowed = async {
+            let change = change(name)?.append_extra_attribute(LinkAttribute::GsoIpv4MaxSize(LIMIT));
+            let action = || format!("allow BIG TCP at the link {name}");
+            self.apply(change, action).await
+        };
+        if let Err(error) = allowed.await {
+            debug!(%error, "a container gets packets of 64 KiB at most");
+        }
+    }
+}
+
+/// Whether packets below [`LIMIT`] pass this link whole.
+pub(crate) fn allows_big_tcp(link: &LinkMessage) -> bool {
+    let limit = attribute!(link.attributes, LinkAttribute::GsoIpv4MaxSize(limit) => *limit);
+    limit >= Some(LIMIT)
+}

@@ -1,0 +1,16 @@
+//! Containers as the kernel sees them, whichever engine runs them.
+//!
+//! * [`attach`]: creates and removes a container's interface; [`big_tcp`]: lets long packets through it.
+//! * [`survey`]: what is behind containers' ports; [`ports`]: the ports that are stale or were moved.
+//! * [`gateway_routes`]: a container's routes through gateways.
+//! * [`inside`]: a container's listening sockets and files; [`poller`]: whether it answers.
+
+mod arp;
+pub mod attach;
+pub mod big_tcp;
+pub mod gateway_routes;
+pub mod inside;
+pub(crate) mod netns_lookup;
+pub mod poller;
+pub mod ports;
+pub mod survey;

@@ -1,0 +1,7 @@
+//! The kernel's packet filter.
+//!
+//! * [`nftables`]: writes and reads weft's own tables.
+//! * [`forward`]: lets frames through the tables of other programs.
+
+pub mod forward;
+pub mod nftables;

@@ -1,0 +1,451 @@
+//! Addresses and routes.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, AddressMessage, CacheInfo};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourState};
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+use rtnetlink::packet_route::rule::RuleMessage;
+use rtnetlink::{IpVersion, RouteMessageBuilder, RouteNextHopBuilder};
+use weft_wire::MacAddr;
+
+use crate::net::netlink::{NetlinkResultExt, attribute};
+use crate::{Netlink, NetlinkError};
+pub(crate) use weft_wire::{masked, masked_v4, masked_v6};
+
+impl Netlink {
+    /// Adds an address and prefix length to a link. Succeeds if the link already has it. If only the prefix differs, it
+    /// is replaced, so an address appears once per link.
+    ///
+    /// # Errors
+    /// If there is no such link, or the prefix is longer than the address.
+    pub async fn add_address(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<(), NetlinkError> {
+        let index = self.link_index(name).await?;
+        let has = self.addresses_of(index).await?;
+        let has = has.iter().filter_map(cidr_of);
+        for (_, other) in has.filter(|(a, p)| *a == addr && *p != prefix) {
+            self.keep_secondary_addresses(name).await?;
+            self.del_address(name, addr, other).await?;
+        }
+        self.put_address((index, name), (addr, prefix), None).await
+    }
+
+    /// Adds an address that expires unless it is renewed. It brings no route to its subnet, and the host does not choose
+    /// such an IPv6 address by itself.
+    ///
+    /// # Errors
+    /// If there is no such link, or the prefix is longer than the address.
+    pub async fn add_temporary_address(
+        &self,
+        name: &str,
+        addr: IpAddr,
+        prefix: u8,
+        lifetime: Duration,
+    ) -> Result<(), NetlinkError> {
+        let index = self.link_index(name).await?;
+        // An address that is a subnet of its own has no secondaries, and its link may be the host's uplink.
+        if addr.is_ipv4() && prefix < 32 {
+            self.keep_secondary_addresses(name).await?;
+        }
+        let mut times = CacheInfo::default();
+        times.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
+        let times = AddressAttribute::CacheInfo(times);
+        self.put_address((index, name), (addr, prefix), Some(times)).await
+    }
+
+    async fn put_address(
+        &self,
+        (index, name): (u32, &str),
+        (addr, prefix): (IpAddr, u8),
+        times: Option<AddressAttribute>,
+    ) -> Result<(), NetlinkError> {
+        let mut request = self.handle().address().add(index, addr, prefix).replace();
+        // Skip duplicate address detection: the ring guarantees uniqueness, and DAD would leave the address unusable
+        // for a second.
+        let mut flags = AddressFlags::empty();
+        flags.set(AddressFlags::Nodad, addr.is_ipv6());
+        flags.set(AddressFlags::Noprefixroute, times.is_some());
+        let attributes = [AddressAttribute::Flags(flags)].into_iter().chain(times);
+        request.message_mut().attributes.extend(attributes);
+        let added = request.execute().await;
+        added.to(|| format!("add the address {addr}/{prefix} to {name}"))
+    }
+
+    /// Adds a permanent neighbour entry. It needs no address resolution and does not count towards the limit of the
+    /// kernel's neighbour table, which all network namespaces share (`net.ipv4.neigh.default.gc_thresh3`).
+    pub async fn add_neighbour(&self, name: &str, addr: IpAddr, mac: MacAddr) -> Result<(), NetlinkError> {
+        let index = self.link_index(name).await?;
+        let mut entry = self.handle().neighbours().add(index, addr).replace();
+        let lladdr = NeighbourAttribute::LinkLayerAddress(mac.to_bytes().to_vec());
+        entry.message_mut().attributes.push(lladdr);
+        entry.message_mut().header.state = NeighbourState::Permanent;
+        let added = entry.execute().await;
+        added.to(|| format!("add the neighbour {addr} to {name}"))
+    }
+
+    /// Removes an address from a link. Succeeds if it is already absent.
+    pub async fn del_address(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<(), NetlinkError> {
+        let index = self.link_index(name).await?;
+        let mut all = self.addresses_of(index).await?.into_iter();
+        let Some(message) = all.find(|message| cidr_of(message) == Some((addr, prefix))) else {
+            return Ok(());
+        };
+        let deleted = self.handle().address().del(message).execute().await;
+        deleted.to_unless(Errno::EADDRNOTAVAIL, || format!("delete the address {addr}/{prefix} from {name}"))
+    }
+
+    /// The addresses of a link with their prefixes, without those IPv6 gives itself (`fe80::/10`).
+    pub async fn list_addresses(&self, name: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+        let index = self.link_index(name).await?;
+        let messages = self.addresses_of(index).await?;
+        Ok(messages.iter().filter_map(cidr_of).filter(is_given).collect())
+    }
+
+    /// The same, excluding temporary addresses such as a gateway's.
+    pub async fn lasting_addresses(&self, name: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+        let index = self.link_index(name).await?;
+        let all = self.host_addresses().await?.into_iter();
+        let lasting = all.filter(|has| has.index == index && has.valid.is_none());
+        let lasting = lasting.map(|has| (has.addr, has.prefix));
+        Ok(lasting.filter(is_given).collect())
+    }
+
+    /// The addresses of all links with their prefixes, without those IPv6 gives itself.
+    pub async fn all_addresses(&self) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+        let all = self.addresses_by_link().await?.into_iter();
+        Ok(all.map(|(_, cidr)| cidr).collect())
+    }
+
+    /// The addresses of all links but this one, which need not exist.
+    ///
+    /// # Errors
+    /// If the kernel does not list them.
+    pub async fn addresses_except(&self, link: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+        let all = self.addresses_by_link().await?.into_iter();
+        let except = self.link_index(link).await.ok();
+        let others = all.filter(|(index, _)| Some(*index) != except);
+        Ok(others.map(|(_, cidr)| cidr).collect())
+    }
+
+    /// All addresses, each with the number of its link.
+    pub(crate) async fn addresses_by_link(&self) -> Result<Vec<(u32, (IpAddr, u8))>, NetlinkError> {
+        let all = self.host_addresses().await?.into_iter();
+        let all = all.map(|has| (has.index, (has.addr, has.prefix)));
+        Ok(all.filter(|(_, cidr)| is_given(cidr)).collect())
+    }
+
+    /// All addresses of this host, with their remaining lifetimes.
+    pub(crate) async fn host_addresses(&self) -> Result<Vec<HostAddress>, NetlinkError> {
+        let messages = self.dump(|ask| ask.address().get().execute());
+        let messages = messages.await.to(|| "list addresses".to_owned())?;
+        let address = |message: &AddressMessage| {
+            let (addr, prefix) = cidr_of(message)?;
+            let times = attribute!(message.attributes, AddressAttribute::CacheInfo(times) => *times);
+            let valid = times.map_or(u32::MAX, |times| times.ifa_valid);
+            let flags = attribute!(message.attributes, AddressAttribute::Flags(flags) => *flags);
+            Some(HostAddress {
+                has_route: !flags.is_some_and(|flags| flags.contains(AddressFlags::Noprefixroute)),
+                index: message.header.index,
+                addr,
+                prefix,
+                valid: (valid != u32::MAX).then(|| Duration::from_secs(valid.into())),
+            })
+        };
+        Ok(messages.iter().filter_map(address).collect())
+    }
+
+    async fn addresses_of(&self, index: u32) -> Result<Vec<AddressMessage>, NetlinkError> {
+        self.dump(|ask| ask.address().get().set_link_index_filter(index).execute())
+            .await
+            .to(|| "list addresses".to_owned())
+    }
+
+    /// Routes a subnet through a link, via a gateway if one is given. Replaces any route to the same subnet.
+    ///
+    /// # Errors
+    /// If there is no such link, or the gateway cannot be reached through it.
+    pub async fn add_route(
+        &self,
+        subnet: (IpAddr, u8),
+        gateway: Option<IpAddr>,
+        name: &str,
+    ) -> Result<(), NetlinkError> {
+        let index = self.link_index(name).await?;
+        self.replace_route(Route::new(subnet, gateway, index)).await
+    }
+
+    pub(crate) async fn replace_route(&self, route: Route) -> Result<(), NetlinkError> {
+        let request = self.handle().route().add(route.message()).replace();
+        request.execute().await.to(|| format!("add the route {route}"))
+    }
+
+    /// Routes a subnet through any of several links.
+    pub(crate) async fn replace_routes(
+        &self,
+        subnet: (IpAddr, u8),
+        through: &[u32],
+        table: u32,
+    ) -> Result<(), NetlinkError> {
+        let Some((&index, others)) = through.split_first() else {
+            return Ok(());
+        };
+        let route = Route { subnet, gateway: None, index, table };
+        let mut message = route.message();
+        if !others.is_empty() {
+            let hop = |index: &u32| RouteNextHopBuilder::new_ipv4().interface(*index).build();
+            let hops = RouteAttribute::MultiPath(through.iter().map(hop).collect());
+            let is_link = |part: &RouteAttribute| matches!(part, RouteAttribute::Oif(_));
+            message.attributes.retain(|part| !is_link(part));
+            message.attributes.push(hops);
+        }
+        let request = self.handle().route().add(message).replace();
+        request.execute().await.to(|| format!("add the route {route}"))
+    }
+
+    /// Adds a route unless there is one to that subnet already, through whatever link.
+    pub(crate) async fn add_missing_route(&self, route: Route) -> Result<(), NetlinkError> {
+        let request = self.handle().route().add(route.message());
+        request.execute().await.to_unless(Errno::EEXIST, || format!("add the route {route}"))
+    }
+
+    /// Adds the route to an address's subnet that the kernel makes with the address, if it is missing; says whether it was.
+    pub(crate) async fn add_subnet_route(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<bool, NetlinkError> {
+        let route = Route::new((addr, prefix), None, self.link_index(name).await?);
+        let mut message = route.message();
+        message.header.protocol = RouteProtocol::Kernel;
+        message.attributes.push(match addr {
+            // An address that is a subnet of its own has no such route.
+            IpAddr::V4(_) if prefix == 32 => return Ok(false),
+            IpAddr::V4(_) => RouteAttribute::PrefSource(RouteAddress::from(addr)),
+            IpAddr::V6(_) => RouteAttribute::Priority(IPV6_SUBNET_METRIC),
+        });
+        let added = self.handle().route().add(message).execute().await;
+        let added = added.map(|()| true);
+        added.to_unless(Errno::EEXIST, || format!("add the route {route}"))
+    }
+
+    /// All routes of a family, of every table.
+    pub(crate) async fn all_routes(&self, is_ipv4: bool) -> Result<Vec<RouteMessage>, NetlinkError> {
+        let wanted = match is_ipv4 {
+            true => RouteMessageBuilder::<Ipv4Addr>::new().build(),
+            false => RouteMessageBuilder::<Ipv6Addr>::new().build(),
+        };
+        let routes = self.dump(|ask| ask.route().get(wanted).execute());
+        routes.await.to(|| "list the routes".to_owned())
+    }
+
+    /// All unicast IPv4 routes of a table.
+    pub(crate) async fn list_routes(&self, table: u32) -> Result<Vec<RouteMessage>, NetlinkError> {
+        let mut routes = self.all_routes(true).await?;
+        routes.retain(|route| table_of(route) == table && route.header.kind == RouteType::Unicast);
+        Ok(routes)
+    }
+
+    /// All routing rules of a family, in the order they are asked in.
+    pub(crate) async fn routing_rules(&self, is_ipv4: bool) -> Result<Vec<RuleMessage>, NetlinkError> {
+        let family = match is_ipv4 {
+            true => IpVersion::V4,
+            false => IpVersion::V6,
+        };
+        let rules = self.dump(|ask| ask.rule().get(family).execute());
+        let action = || "list the routing rules".to_owned();
+        or_none(rules.await.to(action))
+    }
+
+    pub(crate) async fn del_rule(&self, rule: RuleMessage) -> Result<(), NetlinkError> {
+        let deleted = self.handle().rule().del(rule).execute().await;
+        deleted.to_unless(Errno::ENOENT, || "delete a routing rule".to_owned())
+    }
+
+    pub(crate) async fn del_route(&self, route: RouteMessage) -> Result<(), NetlinkError> {
+        let deleted = self.handle().route().del(route).execute().await;
+        deleted.to_unless(Errno::ESRCH, || "delete a route".to_owned())
+    }
+}
+
+/// A kernel without `CONFIG_IP_MULTIPLE_TABLES` has no rules.
+fn or_none(rules: Result<Vec<RuleMessage>, NetlinkError>) -> Result<Vec<RuleMessage>, NetlinkError> {
+    let unknown = [Errno::EOPNOTSUPP, Errno::EAFNOSUPPORT].map(Some);
+    match rules {
+        Err(error) if unknown.contains(&error.errno()) => Ok(Vec::new()),
+        rules => rules,
+    }
+}
+
+/// An address of this host.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HostAddress {
+    /// The number of its link.
+    pub(crate) index: u32,
+    pub(crate) addr: IpAddr,
+    pub(crate) prefix: u8,
+    /// Whether it brings a route to its subnet.
+    pub(crate) has_route: bool,
+    /// Remaining lifetime; `None` if permanent.
+    pub(crate) valid: Option<Duration>,
+}
+
+/// A route to a subnet.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Route {
+    pub(crate) subnet: (IpAddr, u8),
+    pub(crate) gateway: Option<IpAddr>,
+    /// The number of the link.
+    pub(crate) index: u32,
+    pub(crate) table: u32,
+}
+
+/// The main routing table.
+pub(crate) const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
+
+impl Route {
+    /// A route in the main table.
+    pub(crate) fn new(subnet: (IpAddr, u8), gateway: Option<IpAddr>, index: u32) -> Self {
+        Self { subnet, gateway, index, table: MAIN }
+    }
+
+    pub(crate) fn message(&self) -> RouteMessage {
+        let (addr, prefix) = self.subnet;
+        let mut message = match addr {
+            IpAddr::V4(addr) => RouteMessageBuilder::<Ipv4Addr>::new()
+                .destination_prefix(masked_v4(addr, prefix), prefix)
+                .output_interface(self.index)
+                .table_id(self.table)
+                .build(),
+            IpAddr::V6(addr) => RouteMessageBuilder::<Ipv6Addr>::new()
+                .destination_prefix(masked_v6(addr, prefix), prefix)
+                .output_interface(self.index)
+                .table_id(self.table)
+                .build(),
+        };
+        match self.gateway {
+            Some(gateway) => {
+                let gateway = RouteAttribute::Gateway(RouteAddress::from(gateway));
+                message.attributes.push(gateway);
+            }
+            None => message.header.scope = RouteScope::Link,
+        }
+        message
+    }
+}
+
+impl std::fmt::Display for Route {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "to {}/{}", self.subnet.0, self.subnet.1)
+    }
+}
+
+/// The metric of the routes that the kernel makes with IPv6 addresses (`IP6_RT_PRIO_ADDRCONF`).
+const IPV6_SUBNET_METRIC: u32 = 256;
+
+/// Whether an address was given to a link, and is not one that IPv6 gives every link (`fe80::/10`).
+fn is_given((addr, _): &(IpAddr, u8)) -> bool {
+    match addr {
+        IpAddr::V4(_) => true,
+        IpAddr::V6(addr) => !addr.is_unicast_link_local(),
+    }
+}
+
+/// The subnet a route leads to, of either family.
+pub(crate) fn destination_of(route: &RouteMessage) -> (IpAddr, u8) {
+    let to = attribute!(route.attributes, RouteAttribute::Destination(to) => to.clone());
+    let to = match to {
+        Some(RouteAddress::Inet(addr)) => addr.into(),
+        Some(RouteAddress::Inet6(addr)) => addr.into(),
+        // A default route says no destination.
+        _ if route.header.address_family == AddressFamily::Inet6 => Ipv6Addr::UNSPECIFIED.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    };
+    (to, route.header.destination_prefix_length)
+}
+
+/// The link a route leads through, by number; `None` if it has several.
+pub(crate) fn link_of(route: &RouteMessage) -> Option<u32> {
+    attribute!(route.attributes, RouteAttribute::Oif(index) => *index)
+}
+
+pub(crate) fn table_of(route: &RouteMessage) -> u32 {
+    let long = attribute!(route.attributes, RouteAttribute::Table(table) => *table);
+    long.unwrap_or(route.header.table.into())
+}
+
+/// A link's address and prefix; on a point-to-point link, that of the local end.
+fn cidr_of(message: &AddressMessage) -> Option<(IpAddr, u8)> {
+    let local = attribute!(message.attributes, AddressAttribute::Local(addr) => *addr);
+    let address = attribute!(message.attributes, AddressAttribute::Address(addr) => *addr);
+    Some((local.or(address)?, message.header.prefix_len))
+}
+
+/// Whether an address is in a subnet, given by any address of it.
+pub(crate) fn is_in(addr: IpAddr, (other, prefix): (IpAddr, u8)) -> bool {
+    masked(addr, prefix) == masked(other, prefix)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing;
+
+    #[test]
+    fn addresses_come_and_go_alone() {
+        testing::in_namespace(async |netlink, _| {
+            netlink.add_bridge("weft").await.unwrap();
+            netlink.keep_secondary_addresses("weft").await.unwrap();
+            let first = ("10.32.0.1".parse().unwrap(), 12);
+            let second = ("10.32.0.2".parse().unwrap(), 12);
+            let third = ("fd00::1".parse().unwrap(), 64);
+            for (addr, prefix) in [first, second, third, first, third] {
+                netlink.add_address("weft", addr, prefix).await.unwrap();
+            }
+            assert_eq!(netlink.list_addresses("weft").await.unwrap(), [first, second, third]);
+            // The second is in the subnet of the first, and would go with it by default.
+            netlink.del_address("weft", first.0, first.1).await.unwrap();
+            netlink.del_address("weft", first.0, first.1).await.unwrap();
+            assert_eq!(netlink.list_addresses("weft").await.unwrap(), [second, third]);
+        });
+    }
+
+    #[test]
+    fn routes_are_replaced_not_doubled() {
+        testing::in_namespace(async |netlink, _| {
+            netlink.add_bridge("weft").await.unwrap();
+            netlink.set_up("weft").await.unwrap();
+            let subnet = ("10.40.0.0".parse().unwrap(), 16);
+            netlink.add_route(subnet, None, "weft").await.unwrap();
+            netlink.add_route(subnet, None, "weft").await.unwrap();
+            let routes = netlink.list_routes(254).await.unwrap();
+            assert_eq!(routes.len(), 1);
+            assert_eq!(destination_of(&routes[0]), (IpAddr::from([10, 40, 0, 0]), 16));
+            assert_eq!(link_of(&routes[0]), Some(netlink.link_index("weft").await.unwrap()));
+            netlink.del_route(routes[0].clone()).await.unwrap();
+            assert!(netlink.list_routes(254).await.unwrap().is_empty());
+        });
+    }
+
+    #[test]
+    fn a_kernel_that_cannot_have_rules_has_none() {
+        let refused = |errno| {
+            let action = "list the routing rules".to_owned();
+            or_none(Err(NetlinkError::Refused { action, errno }))
+        };
+        assert_eq!(refused(Errno::EOPNOTSUPP).unwrap(), []);
+        assert!(refused(Errno::EPERM).is_err());
+    }
+
+    #[test]
+    fn a_gateway_must_be_reachable() {
+        testing::in_namespace(async |netlink, _| {
+            netlink.add_bridge("weft").await.unwrap();
+            netlink.set_up("weft").await.unwrap();
+            let subnet = ("10.40.0.0".parse().unwrap(), 16);
+            let gateway = "192.0.2.1".parse().unwrap();
+            let error = netlink.add_route(subnet, Some(gateway), "weft").await.unwrap_err();
+            assert!(error.to_string().starts_with("cannot add the route to 10.40.0.0/16: "), "{error}");
+        });
+    }
+}

@@ -1,0 +1,13 @@
+//! Network namespaces, and the links, addresses, routes and routing rules in them.
+//!
+//! [`netns`] names namespaces and runs code in them. `netlink` is the socket to the kernel's tables, and the other
+//! files add the requests of one subject each to [`Netlink`](crate::Netlink). `notices` tells when those tables change.
+
+pub(crate) mod addresses;
+mod bandwidth;
+pub(crate) mod link_local;
+pub(crate) mod links;
+pub(crate) mod netlink;
+pub mod netns;
+pub(crate) mod notices;
+pub(crate) mod routing_rules;

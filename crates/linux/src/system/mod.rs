@@ -1,0 +1,21 @@
+//! This process and its host, apart from the network. Nothing here uses another module of the crate.
+//!
+//! * [`files`]: deleting, replacing and locking files; [`process`]: `/proc`.
+//! * [`capability`], [`priority`], [`allocator`]: what this process may do, and how it uses processors and memory.
+//! * [`executor`]: a thread's tokio runtime; [`interrupt`]: wakes a thread that waits in a system call.
+//! * [`descriptors`]: passes open files to a successor.
+//! * [`busy_resources`]: waits for what an exiting router still holds.
+//! * [`sandbox`], [`mounts`]: processes in namespaces of their own, for `weft lab`.
+
+pub mod allocator;
+pub mod busy_resources;
+pub mod capability;
+pub mod descriptors;
+pub mod executor;
+pub mod files;
+pub mod interrupt;
+pub mod mounts;
+pub mod priority;
+pub mod process;
+pub mod sandbox;
+pub(crate) mod uptime;
