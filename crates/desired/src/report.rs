@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use thiserror::Error;
 use weft_api::Cidr;
 use weft_wire::{MacAddr, NetworkKey};
 
@@ -68,6 +69,8 @@ pub enum Subject {
     Host,
     /// An exposed address, or the rules that an exposed host needs.
     Exposed,
+    /// The connection tracking of a container.
+    Tracking,
     /// The policy, service or gateway of this name, and no other.
     Object(String),
     /// The gateway routes of the container behind this port.
@@ -104,15 +107,75 @@ pub struct OtherLink {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayStatus {
     /// Why this host cannot carry it, if so.
-    pub trouble: Option<String>,
+    pub trouble: Option<GatewayTrouble>,
     /// Whether the host has its addresses.
     pub has_address: bool,
 }
 
-/// The troubles that other hosts act on. Earlier releases take each for a reason not to carry a gateway.
-impl GatewayStatus {
+/// Why a host cannot carry a gateway, or should not.
+///
+/// Gossip and the handover carry the text, and the hosts of release 0.2.0 act on it, so it must not be reworded. Earlier
+/// releases take each trouble for a reason not to carry the gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum GatewayTrouble {
     /// The host can carry it, but any host with a route of its own to the destination is preferred.
-    pub const LAST_RESORT: &str = "only its default route leads to the destination";
-    /// How the trouble begins of a host that has found the outer address in use.
-    pub const IN_USE: &str = "another machine answers for";
+    #[error("{}", LAST_RESORT)]
+    LastResort,
+    /// The host has found the outer address in use.
+    #[error("{}{place}{}", IN_USE, IN_USE_REMEDY)]
+    AddressInUse {
+        /// The address and the link, as in `192.0.2.9 on eth0`.
+        place: String,
+    },
+    /// Any other fault.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl GatewayTrouble {
+    /// Reads the trouble that another router has sent.
+    pub fn from_wire(text: &str) -> Self {
+        if text == LAST_RESORT {
+            return Self::LastResort;
+        }
+        match text.strip_prefix(IN_USE) {
+            Some(rest) => Self::AddressInUse { place: rest.trim_end_matches(IN_USE_REMEDY).to_owned() },
+            None => Self::Other(text.to_owned()),
+        }
+    }
+
+    /// Whether another machine has the outer address.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::AddressInUse { .. })
+    }
+}
+
+impl From<String> for GatewayTrouble {
+    fn from(why: String) -> Self {
+        Self::Other(why)
+    }
+}
+
+const LAST_RESORT: &str = "only its default route leads to the destination";
+const IN_USE: &str = "another machine answers for ";
+const IN_USE_REMEDY: &str = ": choose a free address";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateways_trouble_travels_in_the_words_of_the_released_routers() {
+        for (trouble, text) in [
+            (GatewayTrouble::LastResort, "only its default route leads to the destination"),
+            (
+                GatewayTrouble::AddressInUse { place: "192.0.2.9 on eth0".to_owned() },
+                "another machine answers for 192.0.2.9 on eth0: choose a free address",
+            ),
+            (GatewayTrouble::Other("eth0 is down".to_owned()), "eth0 is down"),
+        ] {
+            assert_eq!(trouble.to_string(), text);
+            assert_eq!(GatewayTrouble::from_wire(text), trouble);
+        }
+    }
 }

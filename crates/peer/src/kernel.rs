@@ -50,7 +50,7 @@ impl Kernel {
     pub(crate) fn object_troubles(&self, part: Part) -> impl Iterator<Item = (&str, &str)> {
         self.troubles(part).iter().filter_map(|trouble| match &trouble.subject {
             Subject::Object(name) => Some((name.as_str(), trouble.why.as_str())),
-            Subject::Host | Subject::Exposed | Subject::Routes(_) | Subject::Services(_) => None,
+            Subject::Host | Subject::Exposed | Subject::Tracking | Subject::Routes(_) | Subject::Services(_) => None,
         })
     }
 

@@ -153,7 +153,7 @@ pub(super) async fn drive<R: Reconcile>(
 
 fn log(reconciler: &impl Reconcile, Trouble { subject, why }: &Trouble) {
     match subject {
-        Subject::Host | Subject::Exposed => warn!("{}", reconciler.describe(why)),
+        Subject::Host | Subject::Exposed | Subject::Tracking => warn!("{}", reconciler.describe(why)),
         Subject::Object(name) => warn!("{name}: {why}"),
         // Every container is in this state between its registration and its link.
         Subject::Routes(port) => debug!(port, why, "a container lacks its gateway routes"),

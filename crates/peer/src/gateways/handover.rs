@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use weft_desired::GatewayStatus;
+use weft_desired::{GatewayStatus, GatewayTrouble};
 
 use super::candidacy::Candidacy;
 use super::{Gateways, Local};
@@ -23,7 +23,7 @@ impl Gateways {
     pub(crate) fn hand_over(&self, now: Instant) -> BTreeMap<String, HandedGateway> {
         let handed = self.local.iter().filter_map(|(name, local)| {
             let gateway = HandedGateway {
-                trouble: self.status.get(name)?.trouble.clone(),
+                trouble: self.status.get(name)?.trouble.as_ref().map(ToString::to_string),
                 is_ready: local.candidacy.is_ready(now),
                 carries: local.candidacy.carries(),
                 is_active: local.is_active,
@@ -43,7 +43,8 @@ impl Gateways {
                 since: gateway.since,
                 ..Local::default()
             };
-            let status = GatewayStatus { trouble: gateway.trouble, has_address: gateway.is_active };
+            let trouble = gateway.trouble.as_deref().map(GatewayTrouble::from_wire);
+            let status = GatewayStatus { trouble, has_address: gateway.is_active };
             gateways.local.insert(name.clone(), local);
             gateways.status.insert(name, status);
         }

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use weft_desired::GatewayStatus;
+use weft_desired::GatewayTrouble;
 use weft_gossip::CarrierEntry;
 
 /// How long a host that has carried a gateway may still answer for its address.
@@ -23,15 +23,15 @@ impl Holder {
     /// Takes in this host's trouble, and what the others within reach say.
     pub(super) fn review<'a>(
         &mut self,
-        own: Option<&str>,
+        own: Option<&GatewayTrouble>,
         others: impl Iterator<Item = &'a CarrierEntry>,
         now: Instant,
     ) {
-        let is_conflict = |why: Option<&str>| why.is_some_and(|why| why.starts_with(GatewayStatus::IN_USE));
-        let (mut is_carried, mut is_suspect) = (false, is_conflict(own));
+        let mut is_carried = false;
+        let mut is_suspect = own.is_some_and(GatewayTrouble::is_conflict);
         for other in others {
             is_carried |= other.carries;
-            is_suspect |= is_conflict(other.trouble.as_deref());
+            is_suspect |= other.trouble.as_deref().is_some_and(|text| GatewayTrouble::from_wire(text).is_conflict());
         }
         self.carried_since = is_carried.then(|| self.carried_since.unwrap_or(now));
         // A host that was cut off finds the address in use by the one that has taken over.
@@ -54,13 +54,14 @@ mod tests {
     #[test]
     fn after_a_conflict_only_a_host_that_has_kept_the_address_explains_it() {
         let (mut holder, start) = (Holder::default(), crate::Now::for_test().instant);
+        let in_use = GatewayTrouble::AddressInUse { place: "192.0.2.9 on eth0".to_owned() };
         let mut may_be_rival = |seconds, own, carries| {
             let now = start + Duration::from_secs(seconds);
             let other = CarrierEntry { ready: true, carries, since: 0, trouble: None };
             holder.review(own, [&other].into_iter(), now);
             holder.may_be_rival(now)
         };
-        let conflict = Some(GatewayStatus::IN_USE);
+        let conflict = Some(&in_use);
         assert!(!may_be_rival(0, None, false));
         assert!(!may_be_rival(1, conflict, true), "the other one is still asking");
         assert!(may_be_rival(6, conflict, true));

@@ -24,7 +24,7 @@ use weft_api::{Cidr, gateway as api};
 use weft_desired::gateway::{Gateway, Rank};
 use weft_desired::policy::{Container, Labels};
 use weft_desired::service::Service;
-use weft_desired::{GatewayInstance, GatewayStatus, Part, Subject};
+use weft_desired::{GatewayInstance, GatewayStatus, GatewayTrouble, Part, Subject};
 use weft_gossip::{CarrierEntry, Entry, Topic};
 use weft_wire::PeerName;
 
@@ -67,7 +67,7 @@ pub(crate) struct Roles {
 struct Local {
     candidacy: Candidacy,
     /// Why it cannot carry it, if so.
-    trouble: Option<String>,
+    trouble: Option<GatewayTrouble>,
     /// The first version of the gateways' table that has its rules, and the gateway that those are for.
     rules: Option<(u64, Arc<Gateway>)>,
     /// It has the gateway's addresses: from when its rules are in force.
@@ -130,22 +130,22 @@ impl Gateways {
             let rules = kernel
                 .trouble(Part::GatewayRules, &Subject::Host)
                 .or_else(|| kernel.trouble(Part::GatewayRules, &Subject::Object(name.clone())))
-                .map(str::to_owned);
+                .map(|why| GatewayTrouble::Other(why.to_owned()));
             let trouble = rules.or_else(|| status?.trouble.clone());
-            let Some(rank) = ranked(gateway, mesh.name(), trouble.as_deref(), mesh) else {
+            let Some(rank) = ranked(gateway, mesh.name(), trouble.as_ref(), mesh) else {
                 continue;
             };
             let mut local = Local { trouble, ..before.remove(name).unwrap_or_default() };
             let own = Own {
                 rank,
-                can: status.is_some() && is_able(local.trouble.as_deref()),
+                can: status.is_some() && is_able(local.trouble.as_ref()),
                 // Nobody is waited for to give an ingress address up.
                 has: gateway.is_ingress() || status.is_some_and(|status| status.has_address),
             };
             let rivals = if yields { self.rivals(gateway, mesh) } else { Vec::new() };
             local.review(gateway, own, &rivals, kernel, now);
             let others = self.within_reach(gateway, mesh).map(|(_, entry)| entry);
-            local.holder.review(local.trouble.as_deref(), others, now.instant);
+            local.holder.review(local.trouble.as_ref(), others, now.instant);
             if status.is_some() && !gateway.is_ingress() {
                 mesh.publish(Entry::Carrier(name.clone(), local.entry(now.instant)), now.instant);
             }
@@ -172,12 +172,12 @@ impl Gateways {
     /// The other hosts within reach that may carry a gateway, and since when each does or does not carry it.
     fn rivals(&self, gateway: &Gateway, mesh: &Mesh) -> Vec<(Rival, u64)> {
         let rival = |(peer, entry): (PeerName, &CarrierEntry)| {
-            let trouble = entry.trouble.as_deref();
+            let trouble = trouble_of(entry);
             Some((
                 Rival {
-                    rank: ranked(gateway, peer, trouble, mesh)?,
-                    can: is_able(trouble),
-                    is_ready: entry.ready || trouble == Some(GatewayStatus::LAST_RESORT),
+                    rank: ranked(gateway, peer, trouble.as_ref(), mesh)?,
+                    can: is_able(trouble.as_ref()),
+                    is_ready: entry.ready || trouble == Some(GatewayTrouble::LastResort),
                 },
                 entry.since,
             ))
@@ -202,8 +202,8 @@ impl Gateways {
     }
 
     /// Why this host cannot carry a gateway, if so.
-    pub(crate) fn own_trouble(&self, gateway: &Gateway) -> Option<&str> {
-        self.local.get(&gateway.spec().name)?.trouble.as_deref()
+    pub(crate) fn own_trouble(&self, gateway: &Gateway) -> Option<&GatewayTrouble> {
+        self.local.get(&gateway.spec().name)?.trouble.as_ref()
     }
 
     /// Those of `all` gateways that this host may carry.
@@ -232,8 +232,7 @@ impl Gateways {
     /// Those of `all` gateways that need rules here: this host may carry them, and their uplinks are not known to be down.
     pub(crate) fn with_uplink(&self, all: &[Arc<Gateway>]) -> Vec<Arc<Gateway>> {
         let has_uplink = |name: &String| {
-            self.local.contains_key(name)
-                && self.status.get(name).is_none_or(|status| is_able(status.trouble.as_deref()))
+            self.local.contains_key(name) && self.status.get(name).is_none_or(|status| is_able(status.trouble.as_ref()))
         };
         all.iter().filter(|gateway| has_uplink(&gateway.spec().name)).cloned().collect()
     }
@@ -260,13 +259,13 @@ impl Gateways {
         }
         // If any host may carry it, most do not need to be able to.
         if !is_carried || !spec.hosts.is_empty() {
-            let own = self.local.get(&spec.name).map(|local| (mesh.name(), &local.trouble));
-            let others = self.within_reach(gateway, mesh).map(|(peer, entry)| (peer, &entry.trouble));
+            let own = self.local.get(&spec.name).map(|local| (mesh.name(), local.trouble.clone()));
+            let others = self.within_reach(gateway, mesh).map(|(peer, entry)| (peer, trouble_of(entry)));
             let all: Vec<_> = own.into_iter().chain(others).collect();
             // Where all go by their default routes, that is the way.
             let has_better = all.iter().any(|(peer, why)| Some(*peer) == carrier && why.is_none());
-            let unable = |(peer, why): (PeerName, &Option<String>)| {
-                let why = why.as_deref().filter(|why| has_better || !is_able(Some(why)))?;
+            let unable = |(peer, why): (PeerName, Option<GatewayTrouble>)| {
+                let why = why.filter(|why| has_better || !is_able(Some(why)))?;
                 Some(format!("{} cannot carry it: {why}", mesh.nickname(peer)))
             };
             trouble.extend(all.into_iter().filter_map(unable).take(MAX_NAMED));
@@ -289,15 +288,20 @@ pub(crate) fn missing_hosts(hosts: &[String], mesh: &Mesh) -> Vec<String> {
     hosts.iter().filter_map(missing).collect()
 }
 
+/// The trouble that another host publishes.
+fn trouble_of(entry: &CarrierEntry) -> Option<GatewayTrouble> {
+    entry.trouble.as_deref().map(GatewayTrouble::from_wire)
+}
+
 /// Whether a host that reports this can carry a gateway, if only as a last resort.
-fn is_able(trouble: Option<&str>) -> bool {
-    trouble.is_none_or(|why| why == GatewayStatus::LAST_RESORT)
+fn is_able(trouble: Option<&GatewayTrouble>) -> bool {
+    trouble.is_none_or(|why| *why == GatewayTrouble::LastResort)
 }
 
 /// A host's rank, with the last resorts behind all others.
-fn ranked(gateway: &Gateway, peer: PeerName, trouble: Option<&str>, mesh: &Mesh) -> Option<Rank> {
+fn ranked(gateway: &Gateway, peer: PeerName, trouble: Option<&GatewayTrouble>, mesh: &Mesh) -> Option<Rank> {
     let Rank(place, peer) = gateway.rank(peer, mesh.nickname(peer))?;
-    let behind = if trouble == Some(GatewayStatus::LAST_RESORT) { gateway.spec().hosts.len() + 1 } else { 0 };
+    let behind = if trouble == Some(&GatewayTrouble::LastResort) { gateway.spec().hosts.len() + 1 } else { 0 };
     Some(Rank(place + behind, peer))
 }
 
@@ -333,7 +337,7 @@ impl Local {
             ready: self.candidacy.is_ready(now) && self.trouble.is_none(),
             carries: self.candidacy.carries(),
             since: self.since,
-            trouble: self.trouble.clone(),
+            trouble: self.trouble.as_ref().map(ToString::to_string),
         }
     }
 }

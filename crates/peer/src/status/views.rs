@@ -221,8 +221,11 @@ impl Status<'_> {
         }
         if let Some(ingress) = self.services.ingress_of(service) {
             // One family will do.
-            let why = ingress.into_iter().map(|cidr| self.gateways.own_trouble(&Gateway::ingress(cidr))).min();
-            let why = why.unwrap_or(Some("it waits for an address in the network, see `weft network ranges`"));
+            let troubles = ingress.into_iter().map(|cidr| self.gateways.own_trouble(&Gateway::ingress(cidr)));
+            let why = troubles.map(|trouble| trouble.map(ToString::to_string)).min();
+            let why = why.unwrap_or_else(|| {
+                Some("it waits for an address in the network, see `weft network ranges`".to_owned())
+            });
             trouble.extend(why.map(|why| format!("this host does not publish it: {why}")));
         }
         trouble

@@ -153,8 +153,11 @@ impl Status<'_> {
         let (mesh, selectors) = (self.mesh, &self.derived.selectors);
         let mut warnings = self.warnings.lasting.clone();
         for part in [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges] {
-            let troubles =
-                self.kernel.troubles(part).iter().filter(|one| matches!(one.subject, Subject::Host | Subject::Exposed));
+            let troubles = self
+                .kernel
+                .troubles(part)
+                .iter()
+                .filter(|one| matches!(one.subject, Subject::Host | Subject::Exposed | Subject::Tracking));
             warnings.extend(troubles.map(|trouble| trouble.why.clone()));
         }
         warnings.dedup();

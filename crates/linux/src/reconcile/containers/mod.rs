@@ -316,7 +316,7 @@ impl Containers {
         let interfaces = self.known.values().filter_map(Container::trouble);
         let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, &why)).collect();
         let tracking: BTreeSet<_> = self.known.values().flat_map(Container::tracking_warnings).collect();
-        troubles.extend(tracking.iter().map(|why| trouble(Subject::Host, why)));
+        troubles.extend(tracking.iter().map(|why| trouble(Subject::Tracking, why)));
         troubles.extend(self.tables.troubles());
         for (first, namespace) in namespaces {
             let (routes, services) = match self.known.get(*first).filter(|known| known.is_present()) {

@@ -28,7 +28,7 @@ use weft_api::Cidr;
 use weft_desired::gateway::Gateway;
 use weft_desired::nft::Ip;
 use weft_desired::tables::expose;
-use weft_desired::{GatewayInstance, GatewayStatus, Report, Versioned};
+use weft_desired::{GatewayInstance, GatewayStatus, GatewayTrouble, Report, Versioned};
 use weft_wire::resolution::announcement;
 
 use super::Context;
@@ -61,7 +61,7 @@ pub(super) struct Gateways {
     is_steered: bool,
     rewritten: Rewritten,
     /// What could not be opened and why, and until when it is left to other hosts.
-    failed: BTreeMap<String, (Instant, Arc<Gateway>, String)>,
+    failed: BTreeMap<String, (Instant, Arc<Gateway>, GatewayTrouble)>,
     /// The statuses that were reported last, and for which version.
     reported: (u64, BTreeMap<String, GatewayStatus>),
 }
@@ -121,7 +121,7 @@ impl Gateways {
             let has_address = gateway.addresses().all(|addr| seen.has_temporary(addr));
             // A new run may not have decided yet whether it carries the gateway, whose connections go on meanwhile.
             inner_addresses.extend(gateway.inner().filter(|inner| seen.has_temporary(inner.addr())));
-            let mut done = seen.uplink(gateway, &mut self.neighbours).await;
+            let mut done = seen.uplink(gateway, &mut self.neighbours).await.map_err(GatewayTrouble::Other);
             if let (Ok(uplink), true) = (&done, instance.is_active) {
                 rules.extend(self.detours(instance, uplink));
                 if let Err(why) = self.open(instance, uplink, seen, &mut temporary).await {
@@ -131,15 +131,14 @@ impl Gateways {
                     inner_addresses.extend(gateway.inner());
                 }
             } else if let Some((until, failed, why)) = self.failed.get(name) {
-                let is_explained = !instance.probes && why.starts_with(GatewayStatus::IN_USE);
+                let is_explained = !instance.probes && why.is_conflict();
                 if Instant::now() < *until && failed == gateway && !is_explained {
                     done = done.and(Err(why.clone()));
                 } else {
                     self.failed.remove(name);
                 }
             }
-            let trouble =
-                done.map_or_else(Some, |uplink| uplink.is_last_resort.then(|| GatewayStatus::LAST_RESORT.to_owned()));
+            let trouble = done.map_or_else(Some, |uplink| uplink.is_last_resort.then_some(GatewayTrouble::LastResort));
             found.insert(name.clone(), GatewayStatus { trouble, has_address });
         }
         let is_steered = !rules.is_empty() || !inner_addresses.is_empty();
@@ -195,7 +194,7 @@ impl Gateways {
         uplink: &Uplink,
         seen: &HostRoutes,
         temporary: &mut BTreeSet<TemporaryAddress>,
-    ) -> Result<(), String> {
+    ) -> Result<(), GatewayTrouble> {
         let gateway = &instance.gateway;
         let outer = gateway.spec().address.zip(uplink.link.as_ref());
         if let Some((addr, link)) =
@@ -203,7 +202,7 @@ impl Gateways {
         {
             match self.neighbours.ask(&self.netlink, (link.index, addr)).await {
                 Presence::Answers => {
-                    return Err(format!("{} {addr} on {}: choose a free address", GatewayStatus::IN_USE, link.name));
+                    return Err(GatewayTrouble::AddressInUse { place: format!("{addr} on {}", link.name) });
                 }
                 Presence::Unknown => return Ok(()),
                 Presence::Silent => {}
@@ -217,9 +216,9 @@ impl Gateways {
                     return Ok(());
                 }
             } else if let Err(error) = ip_forwarding::enable_ipv4() {
-                return Err(format!(
+                return Err(GatewayTrouble::Other(format!(
                     "this host does not forward packets, and cannot be told to ({error}): run `sysctl -w net.ipv4.ip_forward=1`"
-                ));
+                )));
             }
         } else {
             allow_ipv6(&self.bridge);

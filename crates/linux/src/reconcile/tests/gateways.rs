@@ -25,7 +25,7 @@ async fn set(host: &mut Host, is_active: bool) {
 }
 
 fn says(host: &Host, text: &str) -> bool {
-    host.gateway("out").unwrap().trouble.is_some_and(|why| why.contains(text))
+    host.gateway("out").unwrap().trouble.is_some_and(|why| why.to_string().contains(text))
 }
 
 #[test]
