@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+pub use weft_wire::Protocol;
 
 use crate::Cidr;
 use crate::gateway::Carrier;
@@ -108,21 +109,6 @@ pub struct Port {
     pub port: u16,
     /// Where the containers listen, not 0.
     pub target: u16,
-}
-
-weft_wire::labelled! {
-    /// The transport protocol of a service's port.
-    #[derive(
-        Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
-    )]
-    #[serde(rename_all = "lowercase")]
-    pub enum Protocol {
-        /// TCP.
-        #[default]
-        Tcp = "tcp",
-        /// UDP.
-        Udp = "udp",
-    }
 }
 
 /// An invalid service port.

@@ -10,11 +10,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use weft_api::Cidr;
-use weft_api::service::{Port, Protocol};
+use weft_api::service::Port;
 
 use crate::HostPort;
 use crate::gateway::Gateway;
-use crate::nft::protocol::{TCP, UDP};
 use crate::policy::Container;
 use crate::service::{Service, ServiceRules, balance};
 
@@ -95,11 +94,7 @@ impl<'a> ServiceFlows<'a> {
 
 /// The one of these ports that a flow has asked for.
 fn port(flow: &Flow, mut ports: impl Iterator<Item = Port>) -> Option<Port> {
-    let number = |port: &Port| match port.protocol {
-        Protocol::Tcp => TCP,
-        Protocol::Udp => UDP,
-    };
-    ports.find(|port| (number(port), port.port) == (flow.protocol, flow.asked.port()))
+    ports.find(|port| (port.protocol.number(), port.port) == (flow.protocol, flow.asked.port()))
 }
 
 /// All that a host translates by.
@@ -167,7 +162,7 @@ impl HostFlows {
     /// The host port that a flow to an address of the host has asked for.
     fn host_port(&self, flow: &Flow) -> Option<&HostPort> {
         self.ports.iter().flatten().find(|port| {
-            (port.protocol_number(), port.port) == (flow.protocol, flow.asked.port()) && port.is_at(flow.asked.ip())
+            (port.protocol.number(), port.port) == (flow.protocol, flow.asked.port()) && port.is_at(flow.asked.ip())
         })
     }
 
@@ -228,7 +223,10 @@ impl HostFlows {
 mod tests {
     use serde_json::json;
 
+    use weft_wire::Protocol;
+
     use super::*;
+    use crate::nft::protocol::{TCP, UDP};
     use crate::policy::Labels;
     use crate::service::Publishing;
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use serde_json::json;
 use weft_api::policy::SetLabels;
 use weft_api::types::Bind;
-use weft_desired::policy::{Container, Packet, Policy, Protocol, Verdict, compile};
+use weft_desired::policy::{Container, Packet, Policy, PolicyProtocol, Verdict, compile};
 use weft_wire::NetworkKey;
 
 use crate::commands::Request;
@@ -186,7 +186,7 @@ impl World {
         for port in policies.iter().map(|policy| policy.port).chain([80]) {
             for (from, to) in addresses.iter().flat_map(|from| addresses.iter().map(|to| (*from, *to))) {
                 let should = lets_pass(from, to, port, true) && lets_pass(to, from, port, false);
-                let verdict = verdicts.judge(&Packet { from, to, port: Some((Protocol::Tcp, port)) });
+                let verdict = verdicts.judge(&Packet { from, to, port: Some((PolicyProtocol::Tcp, port)) });
                 self.model.checked(1);
                 if (verdict == Verdict::Allowed) != should {
                     return Some(format!(

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use etherparse::{ArpOperation, ArpPacketSlice, LaxNetSlice, LaxSlicedPacket, TransportSlice};
 use serde::Serialize;
 
-/// The protocol of a flow.
+/// What a flow carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Protocol {
+pub(crate) enum FlowKind {
     Tcp,
     Udp,
     /// An echo request; its port is the ping's identifier.
@@ -26,7 +26,7 @@ pub(crate) enum Protocol {
 /// One direction between two programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Flow {
-    pub(crate) protocol: Protocol,
+    pub(crate) protocol: FlowKind,
     pub(crate) from: (IpAddr, u16),
     pub(crate) to: (IpAddr, u16),
 }
@@ -78,7 +78,7 @@ impl Flows {
                     }
                 };
                 let first = !std::mem::replace(reported, true);
-                (first && flow.protocol != Protocol::Arp).then_some((flow.back(), verdict))
+                (first && flow.protocol != FlowKind::Arp).then_some((flow.back(), verdict))
             }
             (Sign::Question | Sign::Either, _) => {
                 if self.asked.len() < MOST_FLOWS {
@@ -140,21 +140,21 @@ fn read(frame: &[u8]) -> Option<(Flow, Sign)> {
                 (false, _, _) => return None,
             };
             let ports = (tcp.source_port(), tcp.destination_port());
-            Some((flow(Protocol::Tcp, ports), sign))
+            Some((flow(FlowKind::Tcp, ports), sign))
         }
         TransportSlice::Udp(udp) => {
             let ports = (udp.source_port(), udp.destination_port());
-            Some((flow(Protocol::Udp, ports), Sign::Either))
+            Some((flow(FlowKind::Udp, ports), Sign::Either))
         }
         TransportSlice::Icmpv4(icmp) => match icmp.type_u8() {
-            8 => Some((flow(Protocol::Ping, echo(icmp.bytes5to8())), Sign::Question)),
-            0 => Some((flow(Protocol::Ping, echo(icmp.bytes5to8())), Sign::Answer)),
+            8 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Sign::Question)),
+            0 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Sign::Answer)),
             3 => refused(icmp.payload()),
             _ => None,
         },
         TransportSlice::Icmpv6(icmp) => match icmp.type_u8() {
-            128 => Some((flow(Protocol::Ping, echo(icmp.bytes5to8())), Sign::Question)),
-            129 => Some((flow(Protocol::Ping, echo(icmp.bytes5to8())), Sign::Answer)),
+            128 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Sign::Question)),
+            129 => Some((flow(FlowKind::Ping, echo(icmp.bytes5to8())), Sign::Answer)),
             1 => refused(icmp.payload()),
             _ => None,
         },
@@ -177,7 +177,7 @@ fn read_arp(arp: &ArpPacketSlice<'_>) -> Option<(Flow, Sign)> {
         ArpOperation::REPLY => Sign::Answer,
         _ => return None,
     };
-    let flow = Flow { protocol: Protocol::Arp, from: (from, 0), to: (to, 0) };
+    let flow = Flow { protocol: FlowKind::Arp, from: (from, 0), to: (to, 0) };
     // Announcing one's own address is not a request.
     (from != to && !from.is_unspecified()).then_some((flow, sign))
 }
@@ -227,7 +227,7 @@ mod tests {
         ip(CLIENT, SERVER, 17, &[&ports[..], &[0, 12, 0, 0, 1, 2, 3, 4]].concat())
     }
 
-    fn flow(protocol: Protocol, ports: (u16, u16)) -> Flow {
+    fn flow(protocol: FlowKind, ports: (u16, u16)) -> Flow {
         Flow { protocol, from: (IpAddr::from(CLIENT), ports.0), to: (IpAddr::from(SERVER), ports.1) }
     }
 
@@ -240,12 +240,12 @@ mod tests {
         assert_eq!(flows.handle(&answer, now), None, "nobody asked");
         assert_eq!(flows.handle(&question(1000), now), None);
         let verdict = Verdict::Answered(Duration::from_millis(3));
-        let reported = Some((flow(Protocol::Tcp, (1000, 80)), verdict));
+        let reported = Some((flow(FlowKind::Tcp, (1000, 80)), verdict));
         assert_eq!(flows.handle(&answer, later), reported);
         assert_eq!(flows.handle(&answer, later), None);
         assert_eq!(flows.handle(&question(1001), now), None);
         let refusal = tcp((SERVER, 80), (CLIENT, 1001), RST | ACK);
-        let reported = Some((flow(Protocol::Tcp, (1001, 80)), Verdict::Refused));
+        let reported = Some((flow(FlowKind::Tcp, (1001, 80)), Verdict::Refused));
         assert_eq!(flows.handle(&refusal, later), reported);
     }
 
@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(flows.handle(&ping, now), None);
         assert_eq!(flows.handle_timeout(now + Duration::from_secs(2)), []);
         let after = |seconds| now + Duration::from_secs(seconds);
-        let reported = [flow(Protocol::Ping, (7, 7))];
+        let reported = [flow(FlowKind::Ping, (7, 7))];
         assert_eq!(flows.handle_timeout(after(3)), reported);
         assert_eq!(flows.handle(&ping, after(4)), None);
         assert_eq!(flows.handle_timeout(after(8)), []);
@@ -270,7 +270,7 @@ mod tests {
         let datagram = udp((500, 53));
         assert_eq!(flows.handle(&datagram, now), None);
         let unreachable = [&[3, 3, 0, 0, 0, 0, 0, 0], &datagram[14..42]].concat();
-        let reported = Some((flow(Protocol::Udp, (500, 53)), Verdict::Refused));
+        let reported = Some((flow(FlowKind::Udp, (500, 53)), Verdict::Refused));
         assert_eq!(flows.handle(&ip(SERVER, CLIENT, 1, &unreachable), now), reported);
         assert_eq!(flows.handle(&[], now), None);
         assert_eq!(flows.handle(&[0xff; 100], now), None);

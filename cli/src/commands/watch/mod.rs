@@ -24,7 +24,7 @@ use crate::commands::{ping, policy};
 use crate::lookup::{Found, Names, is_a_host};
 use crate::output::{micros, ms};
 use crate::with_causes;
-use flows::{Flow, Flows, Protocol, Verdict};
+use flows::{Flow, FlowKind, Flows, Verdict};
 
 /// Show connections of this host's containers as they begin, and why any fail
 ///
@@ -61,7 +61,7 @@ pub struct FlowRecord {
     to: String,
     /// None for a ping, or if nothing has the address.
     port: Option<u16>,
-    protocol: Protocol,
+    protocol: FlowKind,
     /// `answered`, `refused` or `unanswered`.
     verdict: &'static str,
     /// Time until the reply, in microseconds.
@@ -82,9 +82,9 @@ impl std::fmt::Display for FlowRecord {
         let seconds = self.time_ms / 1000 % 86_400;
         let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
         let what = match (self.protocol, self.port) {
-            (Protocol::Tcp, Some(port)) => format!("{}:{port}/tcp", self.to),
-            (Protocol::Udp, Some(port)) => format!("{}:{port}/udp", self.to),
-            (Protocol::Arp, _) => self.to.clone(),
+            (FlowKind::Tcp, Some(port)) => format!("{}:{port}/tcp", self.to),
+            (FlowKind::Udp, Some(port)) => format!("{}:{port}/udp", self.to),
+            (FlowKind::Arp, _) => self.to.clone(),
             (_, _) => format!("{} ping", self.to),
         };
         write!(f, "{hours:02}:{minutes:02}:{:02}Z ", seconds % 60)?;
@@ -160,14 +160,14 @@ pub async fn watch(client: &Client, args: &WatchArgs, mut show: impl FnMut(&Flow
 async fn explain(client: Client, names: Arc<Names>, flow: Flow, mut seen: FlowRecord) -> FlowRecord {
     let (from, to) = (flow.from.0, flow.to.0);
     let port = match flow.protocol {
-        Protocol::Tcp => Some(("tcp".to_owned(), flow.to.1)),
-        Protocol::Udp => Some(("udp".to_owned(), flow.to.1)),
-        Protocol::Ping | Protocol::Arp => None,
+        FlowKind::Tcp => Some(("tcp".to_owned(), flow.to.1)),
+        FlowKind::Udp => Some(("udp".to_owned(), flow.to.1)),
+        FlowKind::Ping | FlowKind::Arp => None,
     };
     let tested = client.test_policies(&TestPolicies { from, to, port }).await;
     let denied = tested.map(|tested| tested.denied).unwrap_or_default();
     let is_inside = names.report.all_pools().any(|pool| pool.range.contains(to));
-    seen.why = Some(if !denied.is_empty() && flow.protocol != Protocol::Arp {
+    seen.why = Some(if !denied.is_empty() && flow.protocol != FlowKind::Arp {
         policy::verdict(&denied)
     } else if !is_inside && names.container_at(to).is_none() {
         "it is not a container's address".to_owned()
@@ -237,7 +237,7 @@ impl Captions {
             time_ms: micros(now.unwrap_or_default()) / 1000,
             from: self.caption(flow.from.0),
             to: self.caption(flow.to.0),
-            port: matches!(flow.protocol, Protocol::Tcp | Protocol::Udp).then_some(flow.to.1),
+            port: matches!(flow.protocol, FlowKind::Tcp | FlowKind::Udp).then_some(flow.to.1),
             protocol: flow.protocol,
             verdict,
             answer_us,

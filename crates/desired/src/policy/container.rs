@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use weft_api::policy::PORTS_LABEL;
 
-use crate::policy::manifest::{Action, Peer, Policy, Protocol};
+use crate::policy::manifest::{Action, Peer, Policy, PolicyProtocol};
 use crate::policy::selector::{Labels, Namespaces, Selector, namespace};
 
 /// One interface of a container, as policies see it.
@@ -19,7 +19,7 @@ pub struct Container {
 }
 
 /// The number that a container gives a named port, in a label such as `web=80,dns=53/udp`.
-pub(crate) fn named_port(labels: &Labels, wanted: &str, protocol: Protocol) -> Option<u16> {
+pub(crate) fn named_port(labels: &Labels, wanted: &str, protocol: PolicyProtocol) -> Option<u16> {
     labels.get(PORTS_LABEL)?.split(',').filter_map(|part| part.trim().split_once('=')).find_map(|(name, port)| {
         let (port, of) = port.split_once('/').unwrap_or((port, "tcp"));
         let is_it = name == wanted && of.parse() == Ok(protocol);

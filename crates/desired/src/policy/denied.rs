@@ -3,7 +3,7 @@
 use weft_api::policy::{DeniedFlow, SPOOFED};
 
 use crate::nft::{Element, Value, protocol};
-use crate::policy::{Container, Protocol};
+use crate::policy::{Container, PolicyProtocol};
 
 /// The sets of [`TABLE`](super::TABLE) that count denied flows, one for each IP version.
 pub const DENIED_SETS: [&str; 2] = ["denied_ip", "denied_ip6"];
@@ -17,7 +17,7 @@ pub fn denied_flow(element: &Element) -> Option<DeniedFlow> {
     };
     let protocol = match u8::try_from(number).ok()? {
         protocol::ICMP | protocol::ICMPV6 => "icmp",
-        number => Protocol::ALL.into_iter().find(|one| one.number() == number)?.label(),
+        number => PolicyProtocol::ALL.into_iter().find(|one| one.number() == number)?.label(),
     };
     Some(DeniedFlow {
         from,

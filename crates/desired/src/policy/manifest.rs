@@ -110,7 +110,7 @@ pub(crate) struct IpBlock {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Port {
-    pub(crate) protocol: Protocol,
+    pub(crate) protocol: PolicyProtocol,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) port: Option<Number>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -137,11 +137,12 @@ weft_wire::labelled! {
 }
 
 weft_wire::labelled! {
-    /// A protocol with ports. The label is the spelling for nftables and for users.
+    /// A protocol that a policy can name. Unlike a [`weft_wire::Protocol`] it may be SCTP, and manifests spell it in
+    /// upper case. The label is the spelling for nftables and for users.
     #[derive(
         Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize,
     )]
-    pub enum Protocol {
+    pub enum PolicyProtocol {
         /// TCP.
         #[default]
         #[serde(rename = "TCP")]
@@ -155,18 +156,18 @@ weft_wire::labelled! {
     }
 }
 
-impl Protocol {
+impl PolicyProtocol {
     /// Its number in IP headers.
     pub const fn number(self) -> u8 {
         match self {
-            Self::Tcp => 6,
-            Self::Udp => 17,
+            Self::Tcp => weft_wire::Protocol::Tcp.number(),
+            Self::Udp => weft_wire::Protocol::Udp.number(),
             Self::Sctp => 132,
         }
     }
 }
 
-impl FromStr for Protocol {
+impl FromStr for PolicyProtocol {
     type Err = ManifestError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {

@@ -29,7 +29,7 @@ pub use admission::{Rejected, admit};
 pub use container::Container;
 pub use field::{ManifestError, Step};
 pub use id::{NameError, PolicyId};
-pub use manifest::{Direction, KIND, Policy, Protocol};
+pub use manifest::{Direction, KIND, Policy, PolicyProtocol};
 pub use selector::{Labels, Namespaces, namespace};
 pub use shared::{NegatedKeys, label_keys};
 pub use table::{Builder, Host, Interface, PolicyRules, TABLE};

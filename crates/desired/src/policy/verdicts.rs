@@ -4,7 +4,9 @@ use std::net::IpAddr;
 
 use crate::policy::container::{Container, PeerSelector, named_port};
 use crate::policy::id::PolicyId;
-use crate::policy::manifest::{Action, Direction, IpBlock, Number, Peer, Policy, PolicyRule, Port, Protocol, Tier};
+use crate::policy::manifest::{
+    Action, Direction, IpBlock, Number, Peer, Policy, PolicyProtocol, PolicyRule, Port, Tier,
+};
 use crate::policy::selector::{Labels, Namespaces};
 
 /// Policies, and the containers that they are about.
@@ -23,7 +25,7 @@ pub struct Packet {
     /// The destination address.
     pub to: IpAddr,
     /// The destination port; none for a ping.
-    pub port: Option<(Protocol, u16)>,
+    pub port: Option<(PolicyProtocol, u16)>,
 }
 
 /// Whether a new connection is allowed.

@@ -15,7 +15,7 @@ use weft_api::Cidr;
 use weft_api::service::Protocol;
 
 use crate::nft::Field::{Daddr, DaddrType, Dport, Iifname, L4proto, Saddr, SaddrType};
-use crate::nft::{Chain, Hook, Ip, LOCAL, Rule, Table, protocol};
+use crate::nft::{Chain, Hook, Ip, LOCAL, Rule, Table};
 
 /// After published services. Before the -100 of podman's own networks, whose default route ranks behind weft's.
 const PRIORITY: i32 = -105;
@@ -45,14 +45,6 @@ impl HostPort {
         self.target.addr().is_ipv4() && self.addr.is_none_or(|addr| addr.is_loopback())
     }
 
-    /// The number of its transport protocol.
-    pub(crate) fn protocol_number(&self) -> u8 {
-        match self.protocol {
-            Protocol::Tcp => protocol::TCP,
-            Protocol::Udp => protocol::UDP,
-        }
-    }
-
     /// Whether it is published at this address of the host.
     pub(crate) fn is_at(&self, addr: IpAddr) -> bool {
         let ip = Ip::of(self.target.addr());
@@ -68,7 +60,7 @@ pub(super) fn add_chains(table: &mut Table, bridge: &str, ports: &[HostPort]) {
     let (mut translate, mut leave) = (Vec::new(), Vec::new());
     for port in ports {
         let (target, ip) = (port.target.addr(), Ip::of(port.target.addr()));
-        let of_protocol = || Rule::new().ip(ip).eq(L4proto, port.protocol_number());
+        let of_protocol = || Rule::new().ip(ip).eq(L4proto, port.protocol.number());
         let mut asked = of_protocol().eq(Dport, port.port);
         if let Some(addr) = port.addr {
             asked = asked.eq(Daddr(ip), addr);

@@ -8,9 +8,11 @@
 //! the run in every field. Checksums are verified before they are dropped: a frame sent corrupt is delivered
 //! corrupt. Unfinished checksums are left to the kernel.
 
+use weft_wire::Protocol;
+
 use super::flow::{
-    DONT_FRAGMENT, Layout, MAX_SUPER_FRAME, PSH, Protocol, TCP_FLAGS, Version, coalescible, finish_super_frame,
-    has_same_headers, pair, put, quad,
+    DONT_FRAGMENT, Layout, MAX_SUPER_FRAME, PSH, TCP_FLAGS, Version, coalescible, finish_super_frame, has_same_headers,
+    pair, put, quad,
 };
 use super::{Partial, VnetHeader};
 

@@ -1,5 +1,7 @@
 //! Where the headers of a frame are, and whether it is one that may be coalesced with others.
 
+use weft_wire::Protocol;
+
 use super::checksum::Sum;
 use super::{Kind, Partial, Segments, VnetHeader};
 
@@ -8,13 +10,6 @@ use super::{Kind, Partial, Segments, VnetHeader};
 pub(super) enum Version {
     V4,
     V6,
-}
-
-/// What IP carries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Protocol {
-    Tcp,
-    Udp,
 }
 
 /// Where the headers of a frame begin, counted from its start.
@@ -173,12 +168,8 @@ fn addresses<'a>(frame: &'a [u8], layout: &Layout) -> Option<&'a [u8]> {
 /// The sum of the pseudo-header of a segment that is so long (RFC 9293 §3.1, RFC 8200 §8.1).
 fn pseudo_header(frame: &[u8], layout: &Layout, len: usize) -> Option<Sum> {
     let addresses = addresses(frame, layout)?;
-    let protocol = match layout.protocol {
-        Protocol::Tcp => TCP,
-        Protocol::Udp => UDP,
-    };
     let len = u32::try_from(len).ok()?;
-    Some(Sum::default().bytes(addresses).word(protocol.into()).bytes(&len.to_be_bytes()))
+    Some(Sum::default().bytes(addresses).word(layout.protocol.number().into()).bytes(&len.to_be_bytes()))
 }
 
 /// No options, no fragment, right length, right checksum.
@@ -270,8 +261,8 @@ pub(super) const UDP_CHECKSUM: u16 = 6;
 /// In the word of an IPv4 header that has the place of a fragment.
 pub(super) const DONT_FRAGMENT: u16 = 0x4000;
 
-const TCP: u8 = 6;
-const UDP: u8 = 17;
+const TCP: u8 = Protocol::Tcp.number();
+const UDP: u8 = Protocol::Udp.number();
 const IPV6_FRAGMENT: u8 = 44;
 const ETHERTYPE: usize = 12;
 const TAG: usize = 4;

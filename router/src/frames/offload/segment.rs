@@ -5,11 +5,12 @@
 //! ([`Segmenter::leave_unfinished`]).
 
 use thiserror::Error;
+use weft_wire::Protocol;
 
 use super::checksum::Sum;
 use super::flow::{
-    CWR, FIN, PSH, Protocol, TCP_CHECKSUM, TCP_FLAGS, TCP_LEN, UDP_CHECKSUM, UDP_LEN, V4_LEN, V6_LEN, Version,
-    checksum_place, finish_network, network, pair, put, quad,
+    CWR, FIN, PSH, TCP_CHECKSUM, TCP_FLAGS, TCP_LEN, UDP_CHECKSUM, UDP_LEN, V4_LEN, V6_LEN, Version, checksum_place,
+    finish_network, network, pair, put, quad,
 };
 use super::{Kind, Partial, Segments, VnetHeader};
 

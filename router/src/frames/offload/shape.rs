@@ -1,8 +1,8 @@
 //! How a TCP super-frame is made of segments, and whether another one continues it.
 
-use super::flow::{
-    Layout, MAX_SUPER_FRAME, Protocol, Version, checksum_place, coalescible, has_same_headers, pair, quad,
-};
+use weft_wire::Protocol;
+
+use super::flow::{Layout, MAX_SUPER_FRAME, Version, checksum_place, coalescible, has_same_headers, pair, quad};
 use super::{VnetHeader, payload_size};
 
 /// Where a super-frame's headers are, and the payload of each of its segments.

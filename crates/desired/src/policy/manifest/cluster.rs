@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::values::{cidr, number, number_or_name, protocol};
-use super::{Action, Direction, IpBlock, Number, Peer, Port, Protocol, Tier};
+use super::{Action, Direction, IpBlock, Number, Peer, PolicyProtocol, Port, Tier};
 use crate::policy::field::{Field, Read};
 use crate::policy::selector::Selector;
 
@@ -191,7 +191,7 @@ fn early_ports(field: &Field<'_>) -> Read<Vec<Port>> {
     Ok(vec![range(protocol(&of)?, &first, &last)?])
 }
 
-fn range(protocol: Protocol, start: &Field<'_>, end: &Field<'_>) -> Read<Port> {
+fn range(protocol: PolicyProtocol, start: &Field<'_>, end: &Field<'_>) -> Read<Port> {
     let (first, last) = (number(start)?, number(end)?);
     if last < first {
         return Err(end.error(format!("the end {last} is before the start {first}")));
@@ -202,7 +202,7 @@ fn range(protocol: Protocol, start: &Field<'_>, end: &Field<'_>) -> Read<Port> {
 /// A name stands for a port of whichever protocol the container gives it.
 fn named(field: &Field<'_>) -> Read<Vec<Port>> {
     let name = number_or_name(field)?;
-    Ok(Protocol::ALL.map(|protocol| Port { protocol, port: Some(name.clone()), end_port: None }).into())
+    Ok(PolicyProtocol::ALL.map(|protocol| Port { protocol, port: Some(name.clone()), end_port: None }).into())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use weft_api::Cidr;
 
-use super::{Number, Protocol};
+use super::{Number, PolicyProtocol};
 use crate::policy::field::{Field, Read};
 
 /// Reads a block as Kubernetes does: numbers may begin with zeros, and IPv4 may be mapped into IPv6.
@@ -22,8 +22,8 @@ pub(super) fn cidr(field: &Field<'_>) -> Read<Cidr> {
 }
 
 /// TCP if it is absent.
-pub(super) fn protocol(field: &Field<'_>) -> Read<Protocol> {
-    let known = [("TCP", Protocol::Tcp), ("UDP", Protocol::Udp), ("SCTP", Protocol::Sctp)];
+pub(super) fn protocol(field: &Field<'_>) -> Read<PolicyProtocol> {
+    let known = [("TCP", PolicyProtocol::Tcp), ("UDP", PolicyProtocol::Udp), ("SCTP", PolicyProtocol::Sctp)];
     Ok(field.optional(|field| field.keyword(&known))?.unwrap_or_default())
 }
 

@@ -15,7 +15,7 @@ use super::members::{PortName, Query};
 use crate::nft::{Chain, Field, Ip, Name, Rule};
 use crate::policy::container::PeerSelector;
 use crate::policy::manifest::{Action, IpBlock, Number, Peer, PolicyRule, Port};
-use crate::policy::{Direction, Policy, Protocol};
+use crate::policy::{Direction, Policy, PolicyProtocol};
 
 /// The longest label that fits into a chain's name, which the kernel limits to 255 bytes.
 const MAX_LABEL: usize = 200;
@@ -63,8 +63,8 @@ impl Compiler<'_> {
         let mut rules = Vec::new();
         for PolicyRule { action, peers, ports } in self.policy.rules(way.direction) {
             // A TCP segment is never judged as a reply.
-            let ports =
-                any_if_empty(ports).filter(|port| !way.is_reply || port.is_none_or(|p| p.protocol != Protocol::Tcp));
+            let ports = any_if_empty(ports)
+                .filter(|port| !way.is_reply || port.is_none_or(|p| p.protocol != PolicyProtocol::Tcp));
             for port in ports {
                 for peer in any_if_empty(peers) {
                     for ip in versions(peer, port, way) {

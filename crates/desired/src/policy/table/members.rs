@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::nft::{Ip, Key, Name, Set, Type, Value};
 use crate::policy::container::{PeerSelector, named_port};
-use crate::policy::{Container, Namespaces, Protocol};
+use crate::policy::{Container, Namespaces, PolicyProtocol};
 
 /// What a set holds.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -22,7 +22,7 @@ pub(super) enum Query {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct PortName {
     pub(super) name: String,
-    pub(super) protocol: Protocol,
+    pub(super) protocol: PolicyProtocol,
 }
 
 impl Query {

@@ -9,7 +9,7 @@ use weft_wire::MacAddr;
 
 use super::*;
 use crate::nft::{Change, Data, Rule, Step, Test, Value, Verdict, diff};
-use crate::policy::{self, Labels, Packet, Policy, Protocol, compile, denied};
+use crate::policy::{self, Labels, Packet, Policy, PolicyProtocol, compile, denied};
 
 fn labels(text: &str) -> Labels {
     let pairs = text.split_whitespace().filter_map(|pair| pair.split_once('='));
@@ -138,7 +138,7 @@ struct Frame<'a> {
     way: Way,
     port: &'a str,
     peer: IpAddr,
-    listening: Option<(Protocol, u16)>,
+    listening: Option<(PolicyProtocol, u16)>,
 }
 
 impl Frame<'_> {
@@ -212,13 +212,14 @@ impl Frame<'_> {
 fn assert_same_verdicts(table: &Table, rules: &PolicyRules) {
     let containers: Vec<Container> = rules.containers.iter().map(|one| (**one).clone()).collect();
     let verdicts = compile(rules.policies.iter().map(AsRef::as_ref), &containers, &rules.namespaces);
-    let ports = [(Protocol::Tcp, 80), (Protocol::Tcp, 81), (Protocol::Udp, 53), (Protocol::Udp, 54)];
+    let ports =
+        [(PolicyProtocol::Tcp, 80), (PolicyProtocol::Tcp, 81), (PolicyProtocol::Udp, 53), (PolicyProtocol::Udp, 54)];
     let ports = || ports.into_iter().map(Some).chain([None]);
     for (container, port) in containers.iter().filter_map(|one| Some((one, one.port.as_ref()?))) {
         for (way, peer) in
             Way::ALL.into_iter().flat_map(|way| (0..=CONTAINERS).flat_map(addresses).map(move |peer| (way, peer)))
         {
-            for listening in ports().filter(|port| !way.is_reply || matches!(port, Some((Protocol::Udp, _)))) {
+            for listening in ports().filter(|port| !way.is_reply || matches!(port, Some((PolicyProtocol::Udp, _)))) {
                 let (from, to) = match way.direction {
                     Direction::Ingress => (peer, container.addresses[0]),
                     Direction::Egress => (container.addresses[0], peer),
