@@ -3,30 +3,27 @@
 use std::time::Duration;
 
 use rand_core::Rng;
+use weft_wire::Backoff;
 
 /// Waits that grow from one second to one minute, each spread by half either way, so that peers
 /// that lost the same neighbour do not all come back at once.
 #[derive(Debug, Clone)]
-pub(crate) struct Backoff {
-    next: Duration,
-}
+pub(crate) struct DialBackoff(Backoff);
 
-impl Backoff {
+impl DialBackoff {
     pub(crate) fn new() -> Self {
-        Self { next: FIRST }
+        Self(Backoff::growing_by_half(FIRST, LONGEST))
     }
 
     /// The next wait.
     pub(crate) fn wait(&mut self, rng: &mut impl Rng) -> Duration {
-        let wait = spread(self.next, rng);
-        self.next = (self.next * 3 / 2).min(LONGEST);
-        wait.min(LONGEST)
+        spread(self.0.next_pause(), rng).min(LONGEST)
     }
 
     /// The wait after a connection ended. One that lasted resets the back-off.
     pub(crate) fn wait_after(&mut self, lived: Option<Duration>, rng: &mut impl Rng) -> Duration {
         if lived.is_some_and(|lived| lived > STABLE_AFTER) {
-            *self = Self::new();
+            self.0.reset();
         }
         self.wait(rng)
     }
@@ -54,7 +51,7 @@ mod tests {
     #[test]
     fn waits_grow_by_half_up_to_a_minute_and_are_spread_by_half() {
         let mut rng = ChaCha20Rng::seed_from_u64(1);
-        let mut backoff = Backoff::new();
+        let mut backoff = DialBackoff::new();
         let mut middle = 1.0_f64;
         for _ in 0..20 {
             let wait = backoff.wait(&mut rng).as_secs_f64();
@@ -66,7 +63,7 @@ mod tests {
     #[test]
     fn a_connection_that_lived_starts_the_waits_anew() {
         let mut rng = ChaCha20Rng::seed_from_u64(1);
-        let mut backoff = Backoff::new();
+        let mut backoff = DialBackoff::new();
         for _ in 0..20 {
             backoff.wait_after(Some(Duration::from_secs(59)), &mut rng);
         }

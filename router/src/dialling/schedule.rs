@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use rand_core::Rng;
 use weft_wire::control::RefusalReason;
 
-use crate::dialling::backoff::Backoff;
+use crate::dialling::backoff::DialBackoff;
 use crate::{ConnId, Reason};
 
 /// The dial state of a target.
@@ -34,7 +34,7 @@ pub enum TargetState {
 #[derive(Debug)]
 pub(crate) struct Dial {
     state: State,
-    backoff: Backoff,
+    backoff: DialBackoff,
     error: Option<Reason>,
     /// How many passwords were refused there.
     refused: usize,
@@ -72,7 +72,7 @@ impl Ended {
 impl Dial {
     /// To be dialled at that time.
     pub(crate) fn at(at: Instant) -> Self {
-        Self { state: State::Waiting { at }, backoff: Backoff::new(), error: None, refused: 0 }
+        Self { state: State::Waiting { at }, backoff: DialBackoff::new(), error: None, refused: 0 }
     }
 
     /// Dial at once, if nothing is under way.
@@ -80,7 +80,7 @@ impl Dial {
         match self.state {
             State::Waiting { .. } | State::Suspended => {
                 self.state = State::Waiting { at: now };
-                self.backoff = Backoff::new();
+                self.backoff = DialBackoff::new();
             }
             State::Dialling(_) | State::Connected => {}
         }

@@ -34,8 +34,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use rand_core::Rng;
-use weft_wire::PeerName;
 use weft_wire::fast_datapath::{FastDatapathMessage, TAG_LEN, VxlanProbe};
+use weft_wire::{Backoff, PeerName};
 
 use crate::ConnId;
 use conditions::{WhySealed, obstacle};
@@ -95,8 +95,8 @@ pub(crate) struct FastDatapath {
     why_sealed: WhySealed,
     /// Since when the kernel carries frames.
     in_use_since: Option<Instant>,
-    /// How long probes must be acknowledged before the kernel is used again.
-    damping: Duration,
+    /// How often in a row the kernel's path was given up soon after it came into use.
+    flaps: u32,
     effects: VecDeque<Effect>,
 }
 
@@ -127,7 +127,7 @@ impl FastDatapath {
             alternative_at: None,
             why_sealed: WhySealed::Unasked,
             in_use_since: None,
-            damping: Duration::ZERO,
+            flaps: 0,
             effects: VecDeque::new(),
         }
     }
@@ -335,7 +335,8 @@ impl FastDatapath {
         let (Some(addr), Some((port, _))) = (self.admitted, &probes.their_offer) else {
             return;
         };
-        let proven = probes.acks >= MIN_ACKS && now >= probes.acks_since + self.damping;
+        let damping = self.flaps.checked_sub(1).map_or(Duration::ZERO, |steps| DAMPING.pause_after(steps));
+        let proven = probes.acks >= MIN_ACKS && now >= probes.acks_since + damping;
         if !proven || !probes.established {
             return;
         }
@@ -357,11 +358,7 @@ impl FastDatapath {
         }
         if let Some(in_use_since) = self.in_use_since.take() {
             // A path that comes and goes must not make the datapath flap.
-            self.damping = if now < in_use_since + MAX_DAMPING {
-                (self.damping * 2).clamp(PROBE_INTERVAL, MAX_DAMPING)
-            } else {
-                Duration::ZERO
-            };
+            self.flaps = if now < in_use_since + MAX_DAMPING { self.flaps.saturating_add(1) } else { 0 };
         }
         self.switch_to(Datapath::Router);
     }
@@ -382,6 +379,8 @@ const ALTERNATIVE_DELAY: Duration = Duration::from_secs(3);
 const ALTERNATIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// If the kernel was given up sooner than this, the damping doubles each time, up to this long.
 const MAX_DAMPING: Duration = Duration::from_secs(60);
+/// How long a path that has flapped must work before it is used again.
+const DAMPING: Backoff = Backoff::doubling(PROBE_INTERVAL, MAX_DAMPING);
 
 #[cfg(test)]
 mod tests;

@@ -5,13 +5,15 @@
 
 use std::time::{Duration, Instant};
 
+use weft_wire::Backoff;
+
 use crate::probes::quality::Quality;
 
 /// A link's published cost.
 #[derive(Debug)]
 pub(crate) struct Cost {
     published: u16,
-    hold_down: Duration,
+    hold_down: Backoff,
     rose_at: Instant,
     /// When it fell, unless it has risen since.
     fell_at: Option<Instant>,
@@ -19,7 +21,7 @@ pub(crate) struct Cost {
 
 impl Cost {
     pub(crate) fn new(published: u16, now: Instant) -> Self {
-        Self { published, hold_down: HOLD_DOWN, rose_at: now, fell_at: None }
+        Self { published, hold_down: Backoff::doubling(HOLD_DOWN, MAX_HOLD_DOWN), rose_at: now, fell_at: None }
     }
 
     pub(crate) fn published(&self) -> u16 {
@@ -29,13 +31,13 @@ impl Cost {
     /// Follows the cost that was [`measure`]d; returns whether the published one has changed.
     pub(crate) fn update(&mut self, measured: u16, now: Instant) -> bool {
         if measured > self.published {
-            self.hold_down = match self.fell_at.take() {
-                Some(at) if now < at + RELAPSE => (self.hold_down * 2).min(MAX_HOLD_DOWN),
-                Some(_) => HOLD_DOWN,
-                None => self.hold_down,
-            };
+            match self.fell_at.take() {
+                Some(at) if now < at + RELAPSE => self.hold_down.grow(),
+                Some(_) => self.hold_down.reset(),
+                None => {}
+            }
             self.rose_at = now;
-        } else if measured < self.published && now >= self.rose_at + self.hold_down {
+        } else if measured < self.published && now >= self.rose_at + self.hold_down.pause() {
             self.fell_at = Some(now);
         } else {
             return false;

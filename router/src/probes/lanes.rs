@@ -8,6 +8,7 @@
 
 use std::time::{Duration, Instant};
 
+use weft_wire::Backoff;
 use weft_wire::lane::{Lane, Lanes};
 
 use crate::probes::path_mtu::Reachability;
@@ -23,7 +24,7 @@ pub(crate) struct LaneProbes {
     /// When open lanes may be probed again, and when closed ones.
     confirm_at: Instant,
     retry_at: Instant,
-    retry_interval: Duration,
+    retry_interval: Backoff,
 }
 
 impl LaneProbes {
@@ -35,7 +36,7 @@ impl LaneProbes {
             due: now,
             confirm_at: now,
             retry_at: now,
-            retry_interval: FIRST_RETRY,
+            retry_interval: Backoff::doubling(FIRST_RETRY, MAX_RETRY),
         }
     }
 
@@ -78,8 +79,7 @@ impl LaneProbes {
             self.asked = Lanes::NONE;
         } else if self.tries == 0 {
             self.open = self.open.without(std::mem::take(&mut self.asked));
-            self.retry_at = now + self.retry_interval;
-            self.retry_interval = (self.retry_interval * 2).min(MAX_RETRY);
+            self.retry_at = now + self.retry_interval.next_pause();
         } else {
             self.tries -= 1;
             self.due = now + SPACING.max(main.rtt.unwrap_or_default() / 2);

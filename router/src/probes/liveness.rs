@@ -24,6 +24,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use weft_wire::Backoff;
 use weft_wire::handover::Moment;
 use weft_wire::message::Heartbeat;
 
@@ -184,7 +185,7 @@ impl Liveness {
             // Another path keeps the connection alive.
             State::Unproven | State::Lost(_) if self.is_dead(now) => self.idle_interval,
             // The first ones may come before the peer has the keys.
-            State::Unproven => SEARCH_INTERVAL.min(FIRST_RETRY * 2_u32.pow(self.unanswered.min(5))),
+            State::Unproven => Backoff::doubling(FIRST_RETRY, SEARCH_INTERVAL).pause_after(self.unanswered),
             State::Lost(_) => SEARCH_INTERVAL,
             State::Alive if is_idle => REPLY_TIMEOUT.max(rtt * 2),
             // However long the round trip, many replies can arrive before the last request is sent.

@@ -21,6 +21,7 @@
 
 use std::time::{Duration, Instant};
 
+use weft_wire::Backoff;
 use weft_wire::frame::ETHERNET_HEADER;
 use weft_wire::lane::Lane;
 use weft_wire::message::{MAX_FRAME_HEADER, Probe};
@@ -46,7 +47,7 @@ pub(crate) struct PathMtu {
     /// When longer ones are tried again, if any are of use.
     raise_at: Option<Instant>,
     /// The interval between such attempts.
-    raise_interval: Duration,
+    raise_interval: Backoff,
 }
 
 /// A size being probed, the attempts left, and when the next is due.
@@ -79,7 +80,7 @@ impl PathMtu {
             confirmed: None,
             probing: None,
             raise_at: None,
-            raise_interval: RAISE_INTERVAL,
+            raise_interval: Backoff::doubling(RAISE_INTERVAL, MAX_RAISE_INTERVAL),
         };
         path.begin(now);
         path
@@ -98,7 +99,7 @@ impl PathMtu {
         self.limit = BASE_SIZE;
         self.since = self.number.wrapping_add(1);
         self.confirmed = None;
-        self.raise_interval = RAISE_INTERVAL;
+        self.raise_interval.reset();
         self.raise(now);
     }
 
@@ -202,10 +203,9 @@ impl PathMtu {
     fn search(&mut self, now: Instant) {
         (self.probing, self.raise_at) = (None, None);
         if self.limit == self.useful {
-            self.raise_interval = RAISE_INTERVAL;
+            self.raise_interval.reset();
         } else if self.too_long - self.limit <= SEARCH_STEP {
-            self.raise_at = Some(now + self.raise_interval);
-            self.raise_interval = (self.raise_interval * 2).min(MAX_RAISE_INTERVAL);
+            self.raise_at = Some(now + self.raise_interval.next_pause());
         } else {
             self.probe(self.limit.midpoint(self.too_long), MAX_PROBES, now);
         }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use weft_wire::Backoff;
+
 /// Recent repairs, and how often each was made.
 #[derive(Debug, Default)]
 pub(super) struct RepairBackoff {
@@ -38,12 +40,14 @@ fn pause(times: u32) -> Duration {
     if beyond == 0 {
         return Duration::ZERO;
     }
-    MAX_PAUSE.min(Duration::from_secs(1 << beyond.min(16)))
+    Backoff::doubling(FIRST_PAUSE, MAX_PAUSE).pause_after(beyond - 1)
 }
 
 /// Repairs in a row that are made without a delay.
 const AT_ONCE: u32 = 8;
-/// The longest delay; after those it doubles up to this.
+/// The delay after the next repair.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+/// The longest delay.
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 /// How long after its last delay a repair is forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);

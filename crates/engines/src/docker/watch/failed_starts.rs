@@ -9,16 +9,17 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 use weft_api::Client;
+use weft_wire::Backoff;
 
 use crate::docker_client::{Docker, DockerError};
 
 /// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a container that could not be started.
-const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(300));
+const RETRY_PAUSES: Backoff = Backoff::doubling(Duration::from_secs(10), Duration::from_secs(300));
 
-/// Failed tries by the container's id: when the next one is due, and the pause before it.
-type Tries = BTreeMap<String, (Instant, Duration)>;
+/// Failed tries by the container's id: when the next one is due, and the pause after it.
+type Tries = BTreeMap<String, (Instant, Backoff)>;
 
 /// Starts such containers, as long as the process runs. Docker's network for weft is called `network`.
 pub async fn start_given_up(router: Client, network: &str) {
@@ -50,10 +51,10 @@ pub(super) async fn start(docker: &Docker, tries: &mut Tries, network: &str) -> 
     let given_up = docker.given_up(network).await?;
     tries.retain(|id, _| given_up.iter().any(|(other, _)| other == id));
     for (id, name) in given_up {
-        let pause = match tries.get(&id) {
+        let mut backoff = match tries.get(&id) {
             Some((due, _)) if Instant::now() < *due => continue,
-            Some((_, pause)) => (*pause * 2).min(RETRY_PAUSES.1),
-            None => RETRY_PAUSES.0,
+            Some((_, backoff)) => *backoff,
+            None => RETRY_PAUSES,
         };
         match docker.start(&id).await {
             Ok(()) => {
@@ -64,8 +65,9 @@ pub(super) async fn start(docker: &Docker, tries: &mut Tries, network: &str) -> 
                 tries.remove(&id);
             }
             Err(error) => {
+                let pause = backoff.next_pause();
                 warn!(container = name, %error, again_in = ?pause, "Docker could not start the container because weft was not ready, and it still cannot be started");
-                tries.insert(id, (Instant::now() + pause, pause));
+                tries.insert(id, (Instant::now() + pause, backoff));
             }
         }
     }

@@ -24,6 +24,7 @@ use weft_api::restart::SuspendNames;
 use weft_api::types::is_engine_id;
 use weft_api::{Cidr, Client, ContainerId};
 use weft_linux::Netlink;
+use weft_wire::Backoff;
 
 use crate::attach::HOST_PREFIX;
 use crate::calls::{held, own_names, remove_names, unless_refused};
@@ -43,7 +44,7 @@ use reattach::attach_again;
 /// running.
 pub async fn watch(router: Client) {
     let mut watch = Watch::new(router);
-    let mut wait = RETRY.0;
+    let mut backoff = Backoff::doubling(RETRY.0, RETRY.1);
     let mut last_logged = String::new();
     loop {
         let begin = Instant::now();
@@ -53,8 +54,12 @@ pub async fn watch(router: Client) {
             info!(why, "Docker's containers are not watched for now");
             last_logged = why;
         }
-        wait = if begin.elapsed() > RETRY.1 { RETRY.0 } else { (wait * 2).min(RETRY.1) };
-        sleep(wait).await;
+        if begin.elapsed() > RETRY.1 {
+            backoff.reset();
+        } else {
+            backoff.grow();
+        }
+        sleep(backoff.pause()).await;
     }
 }
 

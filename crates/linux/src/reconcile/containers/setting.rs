@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_wire::Backoff;
 
 /// A value that one container should have.
 pub(super) struct Setting<T> {
     desired: Option<T>,
     /// When to write or check it; `None` if never.
     due: Option<Instant>,
-    /// Why the last attempt failed, and the pause after it.
-    failure: Option<(String, Duration)>,
+    /// Why the last attempt failed, and the pause after the next failure.
+    failure: Option<(String, Backoff)>,
     /// How often it is checked.
     interval: Duration,
 }
@@ -48,9 +49,10 @@ impl<T: Clone + PartialEq> Setting<T> {
 
     /// Notes an attempt. An empty value only removes what an earlier run left, so it is not checked again.
     pub(super) fn note(&mut self, result: Result<(), String>, is_empty: bool) {
-        let before = self.failure.take().map(|(_, pause)| pause);
-        let pause = before.map_or(FIRST_RETRY, |pause| self.interval.min(pause * 2));
-        self.failure = result.err().map(|why| (why, pause));
+        let mut backoff =
+            self.failure.take().map_or(Backoff::doubling(FIRST_RETRY, self.interval), |(_, backoff)| backoff);
+        let pause = backoff.next_pause();
+        self.failure = result.err().map(|why| (why, backoff));
         self.due = match self.failure {
             Some(_) if is_empty && pause == self.interval => None,
             Some(_) => Some(Instant::now() + pause),
