@@ -1,14 +1,16 @@
 //! Root-only files, replaced atomically.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use weft_linux::system::files::{self, remove_if_present};
+use weft_linux::system::files::{self, Durability};
+
+/// Only the owner may read or write.
+const MODE: u32 = 0o600;
 
 /// Reads what [`save`] wrote; nothing if there is no such file.
 pub(crate) fn load<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Result<Option<T>> {
@@ -25,23 +27,12 @@ pub(crate) fn save(dir: &Path, fresh: &str, name: &str, value: &impl Serialize) 
 
 /// Replaces a file in a directory via the temporary file `fresh`. It is durable once the directory is synced.
 pub(crate) fn replace(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::Result<()> {
-    create(dir, fresh, text)?.sync_all()?;
-    fs::rename(within(dir, fresh), within(dir, name))
+    files::replace(&within(dir, name), &within(dir, fresh), MODE, Durability::Synced, |file| file.write_all(text))
 }
 
 /// The same without waiting for the disk, for a file that need not outlast a power cut.
 pub(super) fn replace_unsynced(dir: &File, fresh: &str, name: &str, text: &[u8]) -> io::Result<()> {
-    create(dir, fresh, text)?;
-    fs::rename(within(dir, fresh), within(dir, name))
-}
-
-fn create(dir: &File, name: &str, text: &[u8]) -> io::Result<File> {
-    let path = within(dir, name);
-    // A file left by a crash may be world-readable.
-    remove_if_present(&path)?;
-    let mut file = File::options().create_new(true).write(true).mode(0o600).open(&path)?;
-    file.write_all(text)?;
-    Ok(file)
+    files::replace(&within(dir, name), &within(dir, fresh), MODE, Durability::Unsynced, |file| file.write_all(text))
 }
 
 /// The path of a file in an open directory, even if that has moved.

@@ -252,11 +252,8 @@ impl Store {
     }
 
     fn replace(&self, name: &str, text: &[u8]) -> io::Result<()> {
-        let replaced = private_file::replace(&self.dir, FRESH, name, text);
-        replaced.and_then(|()| self.dir.sync_all()).inspect_err(|_| {
-            // The partial file takes up needed space.
-            let _ = fs::remove_file(within(&self.dir, FRESH));
-        })
+        private_file::replace(&self.dir, FRESH, name, text)?;
+        self.dir.sync_all()
     }
 }
 

@@ -7,7 +7,7 @@
 //! Invariant: nothing of a lab lives outside its processes and this directory.
 
 use std::fs::{self, File, Permissions};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -16,7 +16,7 @@ use std::{env, fmt, thread};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
-use weft_linux::system::files::try_lock;
+use weft_linux::system::files::{self, Durability, try_lock};
 use weft_linux::system::sandbox;
 
 use super::layout::Layout;
@@ -247,13 +247,9 @@ pub(crate) struct LockedDir {
 impl LockedDir {
     /// Saves the record of a lab that is starting.
     pub(crate) fn save(&self, record: &Record) -> Result<()> {
-        // Write a new file and rename it, so that readers never see a partial record.
         let new = self.dir.path.join("lab.json.new");
         let path = self.dir.path.join(RECORD);
-        serde_json::to_vec(record)
-            .map_err(io::Error::from)
-            .and_then(|text| fs::write(&new, text))
-            .and_then(|()| fs::rename(&new, &path))
+        files::replace(&path, &new, 0o666, Durability::Unsynced, |file| file.write_all(&serde_json::to_vec(record)?))
             .with_context(|| cannot("write", &path))
     }
 

@@ -42,9 +42,8 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     files::write(&program, 0o755, File::open(env::current_exe()?)?)?;
     // It stays whole if an earlier release replaces the program.
     let fresh = bin.join(format!(".{}-{}", portmap::NAME, std::process::id()));
-    files::remove_if_present(&fresh)?;
-    fs::hard_link(&program, &fresh)?;
-    fs::rename(&fresh, bin.join(portmap::NAME))?;
+    files::replace_entry(&bin.join(portmap::NAME), &fresh, |fresh| fs::hard_link(&program, fresh))?;
+    // A rename leaves both names if they are links to the same file.
     files::remove_if_present(&fresh)?;
     Ok([program, describe(conf, has_portmap(bin), Kind::Node)?])
 }

@@ -17,7 +17,7 @@ use thiserror::Error;
 
 use crate::net::links::{is_kind, mtu_of};
 use crate::switch::ownership;
-use crate::system::files;
+use crate::system::files::{self, Durability};
 use crate::{Netlink, NetlinkError};
 
 /// Why two bridges are not joined.
@@ -101,9 +101,7 @@ fn write(list: &Path, bridges: &BTreeSet<String>) -> Result<(), JointError> {
 
 /// Replaces a file atomically, even on a full disk or a power cut.
 fn replace(file: &Path, text: &[u8]) -> io::Result<()> {
-    let fresh = file.with_extension("new");
-    let replaced = files::replace(file, &fresh, |file| file.write_all(text));
-    replaced.inspect_err(|_| drop(fs::remove_file(&fresh)))
+    files::replace(file, &file.with_extension("new"), 0o666, Durability::Synced, |file| file.write_all(text))
 }
 
 /// Joins a bridge to weft's bridge. Succeeds if it is already joined.

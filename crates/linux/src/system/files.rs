@@ -1,6 +1,6 @@
 //! Reading, deleting, replacing and locking files.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
@@ -8,6 +8,7 @@ use std::time::SystemTime;
 
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use tokio::net::UnixListener;
 
 /// The size limit of a file with settings, a password, a key or certificates, in bytes.
 pub const MAX_SETTINGS: u64 = 1 << 20;
@@ -37,13 +38,53 @@ pub fn remove_if_present(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Replaces a file atomically by way of `fresh`: readers find the old one or the new one, also after a power cut.
-pub fn replace(path: &Path, fresh: &Path, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-    let mut file = File::create(fresh)?;
-    let written = fill(&mut file).and_then(|()| file.sync_all());
-    // A program cannot be run while it is open for writing.
-    drop(file);
-    written.and_then(|()| fs::rename(fresh, path)).inspect_err(|_| drop(fs::remove_file(fresh)))
+/// Whether [`replace`] waits for the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Durability {
+    /// The content is on disk before it gets its name, so a power cut leaves the old file or the new one.
+    Synced,
+    /// The file need not outlast a power cut.
+    Unsynced,
+}
+
+/// Replaces a file atomically. The new one is created as `fresh` with `mode`, less the umask, and `fill` writes it.
+pub fn replace(
+    path: &Path,
+    fresh: &Path,
+    mode: u32,
+    durability: Durability,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    // The file is closed before it is renamed, because a program cannot be run while it is open for writing.
+    replace_entry(path, fresh, |fresh| {
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(fresh)?;
+        fill(&mut file)?;
+        match durability {
+            Durability::Synced => file.sync_all(),
+            Durability::Unsynced => Ok(()),
+        }
+    })
+}
+
+/// Replaces a unix socket atomically, so that callers always find one. Without a `mode`, the umask decides who may
+/// connect. Returns the listener and the metadata of its file. Call this within a tokio runtime.
+pub fn replace_socket(path: &Path, fresh: &Path, mode: Option<u32>) -> io::Result<(UnixListener, Metadata)> {
+    replace_entry(path, fresh, |fresh| {
+        let listener = UnixListener::bind(fresh)?;
+        if let Some(mode) = mode {
+            fs::set_permissions(fresh, Permissions::from_mode(mode))?;
+        }
+        Ok((listener, fs::symlink_metadata(fresh)?))
+    })
+}
+
+/// Replaces a directory entry of any kind atomically: `create` makes it as `fresh`, in the same directory, and it is
+/// then renamed. After a failure `path` is as it was, and `fresh` is gone.
+pub fn replace_entry<T>(path: &Path, fresh: &Path, create: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    // A crash may have left one, with another mode or owner.
+    remove_if_present(fresh)?;
+    let replaced = create(fresh).and_then(|created| fs::rename(fresh, path).map(|()| created));
+    replaced.inspect_err(|_| drop(fs::remove_file(fresh)))
 }
 
 /// Gives a file this content and mode, or leaves it as it was, as on a full disk.
@@ -52,8 +93,7 @@ pub fn write(path: &Path, mode: u32, mut content: impl Read) -> io::Result<()> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let fresh = path.with_extension(format!("{}.weft-new", now.as_nanos()));
     // Nobody else may open it before it has its mode.
-    File::options().write(true).create_new(true).mode(0o600).open(&fresh)?;
-    replace(path, &fresh, |file| {
+    replace(path, &fresh, 0o600, Durability::Synced, |file| {
         file.set_permissions(Permissions::from_mode(mode))?;
         io::copy(&mut content, file).map(drop)
     })
@@ -87,6 +127,28 @@ mod tests {
         assert_eq!(longest.unwrap().len() as u64, MAX_SETTINGS);
         let error = read("/dev/zero", MAX_SETTINGS).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
+    }
+
+    #[test]
+    fn a_file_left_by_a_crash_does_not_pass_on_its_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, fresh] = ["state", "fresh"].map(|name| dir.path().join(name));
+        write(&fresh, 0o644, b"left".as_slice()).unwrap();
+        replace(&path, &fresh, 0o600, Durability::Unsynced, |_| Ok(())).unwrap();
+        let replaced = fs::metadata(&path).unwrap();
+        assert_eq!((replaced.len(), replaced.permissions().mode() & 0o777), (0, 0o600));
+    }
+
+    #[tokio::test]
+    async fn callers_reach_the_socket_that_has_replaced_another() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, fresh] = ["api.sock", "fresh"].map(|name| dir.path().join(name));
+        let _old = replace_socket(&path, &fresh, None).unwrap();
+        let (new, file) = replace_socket(&path, &fresh, Some(0o600)).unwrap();
+        assert_eq!(file.permissions().mode() & 0o777, 0o600);
+        let _caller = std::os::unix::net::UnixStream::connect(&path).unwrap();
+        new.accept().await.unwrap();
+        assert!(!fresh.exists());
     }
 
     #[test]

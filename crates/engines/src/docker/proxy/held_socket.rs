@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::net::UnixListener;
-use weft_linux::system::files::remove_if_present;
+use weft_linux::system::files;
 
 use super::own_socket;
 use crate::cannot;
@@ -38,17 +38,9 @@ impl HeldSocket {
         if fs::symlink_metadata(path).is_ok() && !own_socket::is_own(path) {
             return Err(own_socket::foreign(path));
         }
-        // By way of another name, so that callers always find a socket.
         let fresh = path.with_file_name(format!(".{}", std::process::id()));
-        let listen = || {
-            remove_if_present(&fresh)?;
-            let listener = UnixListener::bind(&fresh)?;
-            fs::rename(&fresh, path)?;
-            Ok((listener, number(path)?))
-        };
-        let (listener, file) = listen().map_err(cannot("listen on", path))?;
-        let path = path.to_owned();
-        let held = Self { path, file };
+        let (listener, file) = files::replace_socket(path, &fresh, None).map_err(cannot("listen on", path))?;
+        let held = Self { path: path.to_owned(), file: (file.dev(), file.ino()) };
         own_socket::mark_as_ours(&held.path)?;
         Ok((held, listener))
     }

@@ -5,12 +5,13 @@
 
 use std::ffi::OsStr;
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use serde_json::{Map, Value, json};
 use weft_api::values::{listed, unquoted};
-use weft_linux::system::files;
+use weft_linux::system::files::{self, Durability};
 use weft_wire::NetworkKey;
 
 use crate::{AddressSpec, ParseAddressError, cannot, take_object};
@@ -111,13 +112,11 @@ impl Bundle {
     /// Writes it back atomically.
     pub fn save(&self) -> anyhow::Result<()> {
         let fresh = self.path.with_extension("json.weft");
-        let write = || {
-            let mode = fs::metadata(&self.path)?.permissions();
-            fs::write(&fresh, Value::Object(self.config.clone()).to_string())?;
-            fs::set_permissions(&fresh, mode)?;
-            fs::rename(&fresh, &self.path)
-        };
-        write().map_err(cannot("write", &self.path))
+        let saved = files::replace(&self.path, &fresh, 0o600, Durability::Unsynced, |file| {
+            file.set_permissions(fs::metadata(&self.path)?.permissions())?;
+            file.write_all(Value::Object(self.config.clone()).to_string().as_bytes())
+        });
+        saved.map_err(cannot("write", &self.path))
     }
 }
 

@@ -16,6 +16,7 @@ use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use weft_api::Client;
 use weft_api::values::one_line;
+use weft_linux::system::files::{self, Durability};
 
 use super::attach_at_start::{State, attach_container, is_absence};
 use crate::{beside, read_json};
@@ -65,9 +66,8 @@ pub(super) fn leave(router: &Path, state: &State) -> io::Result<()> {
     let path = path(router, &state.id);
     let mut fresh = OsString::from(UNFINISHED);
     fresh.push(path.file_name().unwrap_or_default());
-    let fresh = folder.join(fresh);
-    fs::write(&fresh, serde_json::to_vec(&note)?)?;
-    fs::rename(fresh, path)
+    let text = serde_json::to_vec(&note)?;
+    files::replace(&path, &folder.join(fresh), 0o666, Durability::Unsynced, |file| file.write_all(&text))
 }
 
 /// Removes a container's note. The folder stays: another hook may be about to write there.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
 use serde_json::{Map, Value};
-use weft_linux::system::files;
+use weft_linux::system::files::{self, Durability};
 
 use super::Setup;
 use crate::{beside, cannot};
@@ -86,7 +86,7 @@ impl File {
             }
             file.write_all(text)
         };
-        files::replace(path, &fresh, fill).map_err(cannot("write", path))
+        files::replace(path, &fresh, 0o666, Durability::Synced, fill).map_err(cannot("write", path))
     }
 }
 

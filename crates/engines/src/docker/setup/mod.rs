@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::{Map, Value, json};
+use weft_linux::system::files;
 
 use crate::docker::proxy::{RUNTIME, is_runc};
 use crate::docker::runtime::NAME;
@@ -64,8 +65,8 @@ pub fn link(program: &Path) -> anyhow::Result<PathBuf> {
         Ok(_) | Err(_) => {
             // A dangling link was left by a program that no longer exists.
             let fresh = link.with_extension(format!("{}", std::process::id()));
-            symlink(program.file_name().unwrap_or_default(), &fresh).map_err(cannot("make", &fresh))?;
-            fs::rename(&fresh, &link).map_err(cannot("make", &link))?;
+            let name = program.file_name().unwrap_or_default();
+            files::replace_entry(&link, &fresh, |fresh| symlink(name, fresh)).map_err(cannot("make", &link))?;
             Ok(link)
         }
     }
