@@ -451,11 +451,10 @@ fn start_mesh(
     let settings = mesh::Settings {
         name: config.name,
         info: config.peer_info(trust::subject(&start.identity, config.name), started),
-        domain,
         mac_gossip: config.mesh.mac_gossip,
         generation: config.generation,
     };
-    let mut mesh = Mesh::new(settings, router, ipam, names, now.instant)?;
+    let mut mesh = Mesh::new(settings, router, ipam, mesh::Names::new(names, domain), now.instant)?;
     mesh.set_latest(time::latest_run(now.unix_seconds()));
     if let Some(handover) = learned {
         mesh.resume_gossip(&handover.gossip, now.instant);

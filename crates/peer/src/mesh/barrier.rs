@@ -8,15 +8,19 @@
 //! Equal rings keep two containers with one address apart. The second condition keeps a host that was away from
 //! forwarding under the policies that it left with. A relayed connection carries no gossip, so it waits for those that do.
 
-use std::time::Instant;
+use std::collections::{BTreeMap, VecDeque};
 
 use weft_wire::PeerName;
 
-use super::{Event, Mesh};
+use super::Event;
+
+/// The connections that carry no frames yet.
+#[derive(Debug, Default)]
+pub(super) struct Barriers(BTreeMap<PeerName, Barrier>);
 
 /// What a connection that is still closed has achieved.
 #[derive(Debug)]
-pub(crate) struct Barrier {
+struct Barrier {
     is_relayed: bool,
     has_equal_rings: bool,
     rules: Rules,
@@ -30,64 +34,61 @@ enum Rules {
     InForce,
 }
 
-impl Mesh {
-    /// Answers [`Event::CaughtUp`]: the kernel enforces what was published before it.
-    pub(crate) fn handle_enforced(&mut self, peer: PeerName, now: Instant) {
-        self.advance_barrier(peer, now, |barrier| {
+impl Barriers {
+    /// Closes a connection that has come up.
+    pub(super) fn raise(&mut self, peer: PeerName, is_relayed: bool, events: &mut VecDeque<Event>) {
+        self.0.insert(peer, Barrier { is_relayed, has_equal_rings: false, rules: Rules::CatchingUp });
+        self.catch_up_relayed(events);
+    }
+
+    /// Forgets a connection that has ended.
+    pub(super) fn remove(&mut self, peer: PeerName, events: &mut VecDeque<Event>) {
+        self.0.remove(&peer);
+        self.catch_up_relayed(events);
+    }
+
+    /// Gossip has reported all that a neighbour knew.
+    pub(super) fn handle_caught_up(&mut self, peer: PeerName, events: &mut VecDeque<Event>) {
+        if let Some(barrier) = self.0.get_mut(&peer) {
+            barrier.rules = Rules::Loading;
+            events.push_back(Event::CaughtUp(peer));
+        }
+        self.catch_up_relayed(events);
+    }
+
+    /// The kernel enforces what a neighbour has brought. Returns whether its connection opens.
+    pub(super) fn handle_enforced(&mut self, peer: PeerName) -> bool {
+        self.advance(peer, |barrier| {
             if barrier.rules == Rules::Loading {
                 barrier.rules = Rules::InForce;
             }
-        });
+        })
     }
 
-    pub(crate) fn on_equal_rings(&mut self, peer: PeerName, now: Instant) {
-        self.advance_barrier(peer, now, |barrier| barrier.has_equal_rings = true);
+    /// A neighbour has the same address rings. Returns whether its connection opens.
+    pub(super) fn handle_equal_rings(&mut self, peer: PeerName) -> bool {
+        self.advance(peer, |barrier| barrier.has_equal_rings = true)
     }
 
-    pub(crate) fn on_caught_up(&mut self, peer: PeerName) {
-        if let Some(barrier) = self.barriers.get_mut(&peer) {
-            barrier.rules = Rules::Loading;
-            self.events.push_back(Event::CaughtUp(peer));
-        }
-        self.catch_up_relayed();
-    }
-
-    /// A connection came up.
-    pub(crate) fn raise_barrier(&mut self, peer: PeerName) {
-        let barrier = Barrier {
-            is_relayed: !self.router.connected().contains(&peer),
-            has_equal_rings: false,
-            rules: Rules::CatchingUp,
-        };
-        self.barriers.insert(peer, barrier);
-        self.catch_up_relayed();
-    }
-
-    /// A connection ended.
-    pub(crate) fn drop_barrier(&mut self, peer: PeerName) {
-        self.barriers.remove(&peer);
-        self.catch_up_relayed();
-    }
-
-    fn catch_up_relayed(&mut self) {
-        let is_behind = |barrier: &Barrier| barrier.rules == Rules::CatchingUp;
-        if self.barriers.values().any(|b| is_behind(b) && !b.is_relayed) {
+    fn catch_up_relayed(&mut self, events: &mut VecDeque<Event>) {
+        if self.0.values().any(|barrier| barrier.rules == Rules::CatchingUp && !barrier.is_relayed) {
             return;
         }
-        for (peer, barrier) in self.barriers.iter_mut().filter(|(_, b)| is_behind(b)) {
+        for (peer, barrier) in self.0.iter_mut().filter(|(_, barrier)| barrier.rules == Rules::CatchingUp) {
             barrier.rules = Rules::Loading;
-            self.events.push_back(Event::CaughtUp(*peer));
+            events.push_back(Event::CaughtUp(*peer));
         }
     }
 
-    fn advance_barrier(&mut self, peer: PeerName, now: Instant, step: impl FnOnce(&mut Barrier)) {
-        let Some(barrier) = self.barriers.get_mut(&peer) else {
-            return;
+    fn advance(&mut self, peer: PeerName, step: impl FnOnce(&mut Barrier)) -> bool {
+        let Some(barrier) = self.0.get_mut(&peer) else {
+            return false;
         };
         step(barrier);
-        if barrier.has_equal_rings && barrier.rules == Rules::InForce {
-            self.barriers.remove(&peer);
-            self.router.set_synced(peer, now);
+        let is_open = barrier.has_equal_rings && barrier.rules == Rules::InForce;
+        if is_open {
+            self.0.remove(&peer);
         }
+        is_open
     }
 }

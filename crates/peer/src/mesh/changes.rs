@@ -1,13 +1,14 @@
-//! Handles gossip events: changes from other peers, and messages to send to them.
+//! Drives gossip: passes on the changes from other peers and the messages for them, and restarts it as a new run.
 
 use std::time::Instant;
 
-use tracing::{debug, info};
-use weft_gossip::{Change, Entry, Event as GossipEvent};
+use tracing::{debug, error, info};
+use weft_gossip::{Change, Entry, Event as GossipEvent, RelayKeys};
 use weft_router::frames::macs::table::Location;
 use weft_wire::PeerName;
 
-use super::{Event, Mesh};
+use super::runs::Clash;
+use super::{Event, Mesh, Trouble, begin_gossip};
 
 impl Mesh {
     pub(crate) fn on_gossip(&mut self, event: GossipEvent, now: Instant) {
@@ -18,7 +19,7 @@ impl Mesh {
                 }
             }
             GossipEvent::Change(change) => self.on_change(change, now),
-            GossipEvent::CaughtUp { peer } => self.on_caught_up(peer),
+            GossipEvent::CaughtUp { peer } => self.barriers.handle_caught_up(peer, &mut self.events),
         }
     }
 
@@ -28,8 +29,16 @@ impl Mesh {
             Change::Withdrawn { peer, entry } => self.on_withdrawn(peer, entry, now),
             Change::Live { peer } => self.on_live(peer, now),
             Change::Dead { peer } => self.on_dead(peer, now),
-            Change::Duplicate { generation, info } => self.on_duplicate(generation, &info, now),
-            Change::Outrun { generation } => self.on_outrun(generation, now),
+            Change::Duplicate { generation, info } => {
+                match self.runs.handle_duplicate(self.settings.name, &self.settings.info, &info, generation, now) {
+                    Clash::Renew => self.renew(generation, now),
+                    Clash::HoldOff(why) => self.router.hold_off(&why, now),
+                }
+            }
+            Change::Outrun { generation } => {
+                info!(generation, "other peers know a later run of this peer: starting a newer one");
+                self.renew(generation, now);
+            }
         }
     }
 
@@ -42,9 +51,15 @@ impl Mesh {
                     self.ipam.handle_digest(peer, pool, digest, now);
                 }
             }
-            Entry::Name { fqdn, container, addr, primary } => self.on_name(peer, &fqdn, container, addr, primary),
+            Entry::Name { fqdn, container, addr, primary } => {
+                if let Err(error) = self.names.set(peer, &fqdn, container, addr, primary) {
+                    self.events.push_back(Trouble::from(error).into());
+                }
+            }
             Entry::Mac(network, mac, binding) => {
-                self.on_binding(peer, (network, mac), &binding, now);
+                if self.settings.mac_gossip {
+                    self.macs.handle_binding(peer, (network, mac), &binding, &mut self.events, now);
+                }
             }
             Entry::RelayKeys(keys) => self.on_relay_keys(peer, Some(keys)),
             Entry::Certificate(certificate) => {
@@ -69,7 +84,7 @@ impl Mesh {
     fn on_withdrawn(&mut self, peer: PeerName, entry: Entry, now: Instant) {
         match entry {
             Entry::Peer(_) => {
-                self.note_withdrawal(peer, now);
+                self.absent.note_withdrawal(peer, self.router.routes(), now);
                 self.links.remove_info(peer);
             }
             Entry::Link(to, _) => self.links.remove(peer, to),
@@ -78,8 +93,10 @@ impl Mesh {
                     self.ipam.handle_digest_gone(peer, pool);
                 }
             }
-            Entry::Name { fqdn, container, addr, .. } => self.on_name_gone(peer, &fqdn, &container, addr),
-            Entry::Mac(network, mac, _) => self.withdraw_mac((network, mac), Location::Peer(peer), now),
+            Entry::Name { fqdn, container, addr, .. } => self.names.unset(peer, &fqdn, &container, addr),
+            Entry::Mac(network, mac, _) => {
+                self.macs.withdraw((network, mac), Location::Peer(peer), &mut self.events, now)
+            }
             Entry::RelayKeys(_) => self.on_relay_keys(peer, None),
             Entry::Certificate(_) => self.router.handle_certificate(peer, None),
             Entry::Network(_)
@@ -116,8 +133,61 @@ impl Mesh {
         self.links.forget(peer);
         self.router.handle_certificate(peer, None);
         self.on_relay_keys(peer, None);
-        self.changes.names += u64::from(self.names.drop_origin(peer) > 0);
-        self.forget_macs_of(peer, now);
+        self.names.forget(peer);
+        self.macs.forget_peer(peer, &mut self.events, now);
         self.events.push_back(Event::Forget(peer));
+    }
+
+    fn on_relay_keys(&mut self, peer: PeerName, keys: Option<RelayKeys>) {
+        self.changes.forwarding += 1;
+        self.router.handle_relay_keys(peer, keys.map(|keys| keys.0));
+    }
+
+    /// Turns all that gossip has received into events now, so that nothing older follows them.
+    pub(crate) fn flush_gossip(&mut self, now: Instant) {
+        self.gossip.flush(now);
+        while let Some(event) = self.gossip.poll_event() {
+            self.on_gossip(event, now);
+        }
+    }
+
+    /// Listens to a muted neighbour again, and asks for what was dropped.
+    pub(crate) fn unmute(&mut self, peer: PeerName, now: Instant) {
+        if self.router.unmute(peer) {
+            self.gossip.handle_connected(peer);
+            self.set_neighbours(now);
+        }
+    }
+
+    /// Forgets the address rings and what other peers have published, and fetches both from the neighbours again.
+    /// Frames keep flowing where they do.
+    pub(crate) fn start_over(&mut self, now: Instant) {
+        for neighbour in self.router.connected() {
+            self.raise_barrier(neighbour);
+        }
+        self.ipam.forget_rings(now);
+        self.renew(self.settings.generation, now);
+    }
+
+    /// Restarts gossip, as a router restart would, with a run newer than `above`.
+    pub(crate) fn renew(&mut self, above: u64, now: Instant) {
+        let generation = above.max(self.settings.generation).saturating_add(1);
+        self.settings.generation = generation;
+        match begin_gossip(&self.settings, &self.published, &self.names, &self.macs, now) {
+            Ok(gossip) => self.gossip = gossip,
+            Err(error) => return error!(%error, "gossip cannot be restarted"),
+        }
+        self.gossip.set_latest(self.runs.latest);
+        if let Some(member) = &self.member {
+            self.gossip.set_member(member.clone(), now);
+        }
+        self.runs.handle_renewed(self.links.info().keys().copied().collect(), now);
+        self.links.unpublish();
+        self.set_neighbours(now);
+        self.publish_links(now);
+        let rings = self.ipam.iter().map(|a| (a.pool(), a.digest()));
+        for (pool, digest) in rings.collect::<Vec<_>>() {
+            self.announce_ring(pool, digest, now);
+        }
     }
 }

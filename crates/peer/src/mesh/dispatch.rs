@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use weft_gossip::{Entry, Topic};
+use weft_gossip::{Entry, RelayKeys, Topic};
 use weft_ipam::{Cidr, Digest, Event as IpamEvent};
 use weft_router::Event as RouterEvent;
 use weft_wire::PeerName;
@@ -42,7 +42,7 @@ impl Mesh {
             }
             RouterEvent::Disconnected { peer, .. } => {
                 self.router.unmute(*peer);
-                self.drop_barrier(*peer);
+                self.barriers.remove(*peer, &mut self.events);
                 self.set_neighbours(now);
                 self.ipam.handle_disconnected(*peer, now);
                 self.changes.forwarding += 1;
@@ -80,7 +80,12 @@ impl Mesh {
     pub(crate) fn on_ipam(&mut self, event: IpamEvent, now: Instant) {
         match &event {
             IpamEvent::Announce { pool, digest } => return self.announce_ring(*pool, *digest, now),
-            IpamEvent::Synced { peer } => return self.on_equal_rings(*peer, now),
+            IpamEvent::Synced { peer } => {
+                if self.barriers.handle_equal_rings(*peer) {
+                    self.router.set_synced(*peer, now);
+                }
+                return;
+            }
             // This may have resolved a conflict.
             IpamEvent::Persist(_) => {
                 self.changes.pools += 1;
@@ -117,6 +122,39 @@ impl Mesh {
         }
         if let Err(error) = self.ipam.handle_message(from, body, now) {
             self.events.push_back(Trouble::Message(from, error).into());
+        }
+    }
+
+    /// Keeps frames off a connection until both ends agree on rings and policies.
+    pub(super) fn raise_barrier(&mut self, peer: PeerName) {
+        let is_relayed = !self.router.connected().contains(&peer);
+        self.barriers.raise(peer, is_relayed, &mut self.events);
+    }
+
+    /// Publishes what changed of our own connections.
+    pub(super) fn publish_links(&mut self, now: Instant) {
+        let (ended, changed) = self.links.update_own(&self.router);
+        for peer in ended {
+            self.gossip.withdraw(&Topic::Link(peer), now);
+        }
+        for (peer, link) in changed {
+            self.gossip_entry(&Entry::Link(peer, link), now);
+        }
+    }
+
+    fn publish_relay_keys(&mut self, now: Instant) {
+        self.changes.forwarding += 1;
+        if let Some(keys) = self.router.tunnels().public_keys() {
+            self.publish(Entry::RelayKeys(RelayKeys(keys)), now);
+        }
+    }
+
+    /// Passes the number of other target peers to the allocator, if it has changed.
+    pub(super) fn count_targets(&mut self, now: Instant) {
+        if let Some(others) = self.targets.count(self.settings.name, &self.router.targets()) {
+            self.ipam.set_targets(others);
+            // A pending bootstrap may be possible now.
+            self.ipam.handle_timeout(now);
         }
     }
 }

@@ -7,14 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use tracing::warn;
-use weft_gossip::{Entry, Link, PeerInfo, Topic};
+use weft_gossip::{Link, PeerInfo};
 use weft_ipam::MAX_CONFLICTING;
 use weft_router::dialling::address_preference;
 use weft_router::routing::topology::{LinkState, MAX_PEERS};
-use weft_router::{MAX_DISCOVERED, OwnLink};
+use weft_router::{MAX_DISCOVERED, OwnLink, Router};
 use weft_wire::{Cidr, Nickname, PeerName};
-
-use super::Mesh;
 
 /// The peer information and connections that peers publish.
 #[derive(Debug, Default)]
@@ -100,58 +98,40 @@ impl Links {
     pub(crate) fn unpublish(&mut self) {
         self.published.clear();
     }
-}
 
-impl Mesh {
     /// Sets the subnets this host is in: peers there are dialled at these addresses first.
-    pub(crate) fn set_subnets(&mut self, subnets: Vec<Cidr>) {
-        self.links.subnets = subnets;
+    pub(super) fn set_subnets(&mut self, subnets: Vec<Cidr>) {
+        self.subnets = subnets;
     }
 
-    /// How often data from other peers was ignored because of a limit, by consequence.
-    pub fn left_out(&self) -> [(&'static str, u64); 3] {
-        [
-            ("unrouted", self.router.topology().left_out()),
-            ("undialled", self.router.undialled()),
-            ("unshown", self.ipam.left_out()),
-        ]
-    }
-
-    /// Publishes what changed of our own connections.
-    pub(crate) fn publish_links(&mut self, now: Instant) {
-        let ports = &self.links.ports;
-        let links = self.router.published_links(|peer| ports.get(&peer).copied());
-        let links: BTreeMap<_, _> = links.into_iter().map(|(to, l)| (to, as_published(l))).collect();
-        let old = std::mem::replace(&mut self.links.published, links.clone());
-        for peer in old.keys().filter(|peer| !links.contains_key(peer)) {
-            self.gossip.withdraw(&Topic::Link(*peer), now);
-        }
-        for (peer, link) in links {
-            if old.get(&peer) != Some(&link) {
-                self.gossip_entry(&Entry::Link(peer, link), now);
-            }
-        }
+    /// Takes our own connections from the router. Returns those to withdraw, and those to publish.
+    pub(super) fn update_own(&mut self, router: &Router) -> (Vec<PeerName>, Vec<(PeerName, Link)>) {
+        let links = router.published_links(|peer| self.ports.get(&peer).copied());
+        let links = links.into_iter().map(|(to, link)| (to, as_published(link))).collect();
+        let old = std::mem::replace(&mut self.published, links);
+        let ended = old.keys().filter(|peer| !self.published.contains_key(peer));
+        let changed = self.published.iter().filter(|(peer, link)| old.get(peer) != Some(link));
+        (ended.copied().collect(), changed.map(|(peer, link)| (*peer, *link)).collect())
     }
 
     /// Passes changed connections and addresses to the router, once per batch of gossip. Returns whether there were
     /// any.
-    pub(crate) fn update_router(&mut self, now: Instant) -> bool {
-        let relinked = std::mem::take(&mut self.links.relinked);
-        let readdressed = std::mem::take(&mut self.links.readdressed);
+    pub(super) fn update_router(&mut self, us: PeerName, router: &mut Router, now: Instant) -> bool {
+        let relinked = std::mem::take(&mut self.relinked);
+        let readdressed = std::mem::take(&mut self.readdressed);
         for peer in &relinked {
-            self.update_links(*peer, now);
+            self.update_links(*peer, router, now);
         }
-        for peer in &readdressed {
-            self.update_addresses(*peer, now);
+        for peer in readdressed.iter().filter(|peer| **peer != us) {
+            self.update_addresses(*peer, router, now);
         }
-        self.warn_of_bounds();
         !relinked.is_empty() || !readdressed.is_empty()
     }
 
-    /// Warns once for each exceeded limit; the counts are in [`Self::left_out`].
-    fn warn_of_bounds(&mut self) {
-        for (reason, times) in self.left_out() {
-            if times == 0 || !self.links.warned.insert(reason) {
+    /// Warns once for each limit by which something was `left_out`.
+    pub(super) fn warn_of_bounds(&mut self, left_out: [(&'static str, u64); 3]) {
+        for (reason, times) in left_out {
+            if times == 0 || !self.warned.insert(reason) {
                 continue;
             }
             match reason {
@@ -169,31 +149,28 @@ impl Mesh {
     }
 
     /// Passes a peer's connections to the router, but only once its peer information is known.
-    fn update_links(&mut self, peer: PeerName, now: Instant) {
-        if !self.links.info.contains_key(&peer) {
+    fn update_links(&self, peer: PeerName, router: &mut Router, now: Instant) {
+        if !self.info.contains_key(&peer) {
             return;
         }
         let state = |link: &Link| LinkState { established: link.established, relayed: link.relayed, cost: link.cost };
-        let links = self.links.of(peer);
+        let links = self.of(peer);
         let links = links.map(|(to, link)| (to, state(link))).collect();
-        self.router.handle_links(peer, links, now);
+        router.handle_links(peer, links, now);
     }
 
     /// Gives the router the addresses for discovery to dial: those a peer advertises, and those at which others have
     /// reached it.
-    fn update_addresses(&mut self, peer: PeerName, now: Instant) {
-        if peer == self.settings.name {
-            return;
-        }
-        let advertised = self.links.info.get(&peer).map(|info| &info.addresses);
+    fn update_addresses(&self, peer: PeerName, router: &mut Router, now: Instant) {
+        let advertised = self.info.get(&peer).map(|info| &info.addresses);
         let addresses = address_preference::in_order(
             advertised.map_or(&[], Vec::as_slice),
-            self.links.remote.dialled(peer),
-            &self.links.subnets,
+            self.remote.dialled(peer),
+            &self.subnets,
         );
-        let datagrams = self.links.remote.datagrams(peer);
+        let datagrams = self.remote.datagrams(peer);
         let info = weft_router::PeerInfo { addresses, datagrams };
-        self.router.handle_peer_info(peer, info, now);
+        router.handle_peer_info(peer, info, now);
     }
 }
 

@@ -6,20 +6,21 @@
 //!   registrations ──┘                       └──▶ local MACs ─▶ gossip
 //! ```
 //!
-//! Invariant: every move of a MAC in the table goes through [`Mesh::place`], so that the host, the data plane and other
+//! Invariant: every move of a MAC in the table goes through `Macs::place`, so that the host, the data plane and other
 //! peers stay in sync.
 
+use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Instant;
 
 use tracing::{debug, info};
-use weft_gossip::{Binding, Entry, Topic};
+use weft_gossip::{Binding, Entry};
 use weft_router::frames::macs::bindings::Bindings;
-use weft_router::frames::macs::local::{self, Full, LocalMacs, Port};
+use weft_router::frames::macs::local::{Full, LocalMacs};
 use weft_router::frames::macs::table::{Kind, Learned, Location, MacTable};
 use weft_wire::PeerName;
 
-use super::{Event, Mesh, Trouble};
+use super::{Event, Trouble};
 
 pub use weft_router::frames::macs::local::Key;
 
@@ -29,6 +30,7 @@ pub struct Macs {
     table: MacTable,
     bindings: Bindings,
     pub(crate) local: LocalMacs,
+    changes: u64,
 }
 
 impl Macs {
@@ -48,135 +50,129 @@ impl Macs {
         let entry = |(key, kind, addresses): (Key, Kind, &[_])| entry(key, kind, addresses);
         published.map(entry).collect()
     }
-}
 
-impl Mesh {
-    /// A frame came from where the MAC table does not expect its sender.
-    ///
-    /// MACs from unknown peers are not learned: the frame may be the last from a peer that just left, and nothing would
-    /// remove its MACs from the table.
-    pub(crate) fn handle_sighting(&mut self, (network, mac): Key, at: Location, now: Instant) {
-        if at.peer().is_none_or(|peer| self.links.knows(peer)) {
-            let learned = self.macs.table.learn(network, mac, at, now);
-            self.follow((network, mac), learned, now);
-        }
+    /// Counts the changes of the table and of the bindings.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// A frame came from where the table does not expect its sender.
+    pub(super) fn learn(&mut self, key: Key, at: Location, events: &mut VecDeque<Event>, now: Instant) {
+        let learned = self.table.learn(key.0, key.1, at, now);
+        self.follow(key, learned, events, now);
     }
 
     /// Registers the MAC and addresses of a local container.
     ///
     /// # Errors
     /// There are too many; the container is still reachable once it has sent a frame.
-    pub(crate) fn register_mac(&mut self, key: Key, addresses: Vec<IpAddr>, now: Instant) -> Result<(), Full> {
+    pub(super) fn register(
+        &mut self,
+        key: Key,
+        addresses: Vec<IpAddr>,
+        events: &mut VecDeque<Event>,
+        now: Instant,
+    ) -> Result<(), Full> {
         let ((network, mac), at) = (key, Location::Local);
-        self.macs.local.register(key, addresses.clone())?;
-        let table = &mut self.macs.table;
+        self.local.register(key, addresses.clone())?;
+        let table = &mut self.table;
         let claimed = table.claim(network, mac, at, Kind::Registered, now);
-        self.macs.bindings.bind(network, mac, at, &addresses);
-        self.changes.forwarding += 1;
-        self.follow(key, claimed, now);
+        self.bindings.bind(network, mac, at, &addresses);
+        self.changes += 1;
+        self.follow(key, claimed, events, now);
         Ok(())
     }
 
     /// Unregisters the MAC of a local container.
-    pub(crate) fn unregister_mac(&mut self, key: Key, now: Instant) {
-        self.macs.local.forget(key);
-        self.withdraw_mac(key, Location::Local, now);
+    pub(super) fn unregister(&mut self, key: Key, events: &mut VecDeque<Event>, now: Instant) {
+        self.local.forget(key);
+        self.withdraw(key, Location::Local, events, now);
     }
 
-    /// Answers [`Event::FindPorts`] for one MAC: its port, or none if it is behind no port of a bridge.
-    pub(crate) fn handle_port(&mut self, key: Key, port: Option<Port>, now: Instant) {
-        self.macs.local.handle_port(key, port, now);
-    }
-
-    pub(crate) fn find_ports(&mut self, now: Instant) {
-        if self.macs.local.is_due(now) {
-            let keys = self.macs.local.next_lookups(now);
-            self.events.push_back(Event::FindPorts(keys));
-        }
-    }
-
-    /// Handles an event about this host's MACs.
-    pub(crate) fn on_local_macs(&mut self, event: local::Event, now: Instant) {
-        if !self.settings.mac_gossip {
-            return;
-        }
-        match event {
-            local::Event::Publish { key, kind, addresses } => self.gossip_entry(&entry(key, kind, &addresses), now),
-            local::Event::Withdraw { key: (network, mac) } => self.gossip.withdraw(&Topic::Mac(network, mac), now),
+    /// Asks for the bridge ports of the local MACs that are due.
+    pub(super) fn find_ports(&mut self, events: &mut VecDeque<Event>, now: Instant) {
+        if self.local.is_due(now) {
+            events.push_back(Event::FindPorts(self.local.next_lookups(now)));
         }
     }
 
     /// A peer says that a MAC is on its host.
-    pub(crate) fn on_binding(&mut self, peer: PeerName, key: Key, binding: &Binding, now: Instant) {
-        if !self.settings.mac_gossip {
-            return;
-        }
+    pub(super) fn handle_binding(
+        &mut self,
+        peer: PeerName,
+        key: Key,
+        binding: &Binding,
+        events: &mut VecDeque<Event>,
+        now: Instant,
+    ) {
         let ((network, mac), at) = (key, Location::Peer(peer));
         let (kind, addresses) = if binding.registered {
             (Kind::Registered, binding.addresses.as_slice())
         } else {
             (Kind::Learned, [].as_slice())
         };
-        let was_registered = self.macs.table.is_registered(network, mac);
-        let claimed = self.macs.table.claim(network, mac, at, kind, now);
-        self.follow(key, claimed, now);
+        let was_registered = self.table.is_registered(network, mac);
+        let claimed = self.table.claim(network, mac, at, kind, now);
+        self.follow(key, claimed, events, now);
         if claimed == Learned::Known && kind == Kind::Registered && !was_registered {
             // The MAC has not moved, but from now on learning cannot move it.
-            self.place(key, now);
+            self.place(key, events, now);
         }
-        let left_out = self.macs.bindings.bind(network, mac, at, addresses);
+        let left_out = self.bindings.bind(network, mac, at, addresses);
         if left_out > 0 {
             debug!(%peer, %mac, left_out, "addresses of a MAC are ignored: ARP requests for them are forwarded");
         }
-        self.changes.forwarding += 1;
+        self.changes += 1;
     }
 
     /// A peer is gone, and with it the MACs behind it.
-    pub(crate) fn forget_macs_of(&mut self, peer: PeerName, now: Instant) {
-        self.changes.forwarding += u64::from(self.macs.bindings.remove_peer(peer));
-        for (network, mac, _) in self.macs.table.remove_peer(peer) {
-            self.place((network, mac), now);
+    pub(super) fn forget_peer(&mut self, peer: PeerName, events: &mut VecDeque<Event>, now: Instant) {
+        self.changes += u64::from(self.bindings.remove_peer(peer));
+        for (network, mac, _) in self.table.remove_peer(peer) {
+            self.place((network, mac), events, now);
         }
     }
 
     /// Expires MACs that have not been seen for a long time.
-    pub(crate) fn age_macs(&mut self, now: Instant) {
-        for (network, mac, _) in self.macs.table.age_out(now) {
-            self.place((network, mac), now);
+    pub(super) fn expire(&mut self, events: &mut VecDeque<Event>, now: Instant) {
+        for (network, mac, _) in self.table.age_out(now) {
+            self.place((network, mac), events, now);
         }
     }
 
-    pub(crate) fn withdraw_mac(&mut self, key: Key, at: Location, now: Instant) {
+    /// A MAC is no longer at this location.
+    pub(super) fn withdraw(&mut self, key: Key, at: Location, events: &mut VecDeque<Event>, now: Instant) {
         let (network, mac) = key;
-        self.macs.bindings.unbind(network, mac, at);
-        self.changes.forwarding += 1;
-        if self.macs.table.withdraw(network, mac, at).is_some() {
-            self.place(key, now);
+        self.bindings.unbind(network, mac, at);
+        self.changes += 1;
+        if self.table.withdraw(network, mac, at).is_some() {
+            self.place(key, events, now);
         }
     }
 
     /// Propagates the table's response to a sighting or a claim.
-    fn follow(&mut self, key: Key, learned: Learned, now: Instant) {
-        let at = self.macs.table.lookup(key.0, key.1);
+    fn follow(&mut self, key: Key, learned: Learned, events: &mut VecDeque<Event>, now: Instant) {
+        let at = self.table.lookup(key.0, key.1);
         match learned {
             Learned::Known | Learned::Kept { .. } | Learned::Group => return,
-            Learned::Full => return self.events.push_back(Trouble::MacTableFull.into()),
+            Learned::Full => return events.push_back(Trouble::MacTableFull.into()),
             Learned::New => debug!(mac = %key.1, ?at, "learned"),
             Learned::Moved { from } => info!(mac = %key.1, ?at, ?from, "moved"),
         }
-        self.place(key, now);
+        self.place(key, events, now);
     }
 
     /// Propagates the move or removal of a MAC.
-    fn place(&mut self, key: Key, now: Instant) {
-        self.changes.forwarding += 1;
-        let at = self.macs.table.lookup(key.0, key.1);
-        self.macs.local.handle_placed(key, at, now);
-        self.events.push_back(Event::Place(key));
+    fn place(&mut self, key: Key, events: &mut VecDeque<Event>, now: Instant) {
+        self.changes += 1;
+        let at = self.table.lookup(key.0, key.1);
+        self.local.handle_placed(key, at, now);
+        events.push_back(Event::Place(key));
     }
 }
 
-fn entry((network, mac): Key, kind: Kind, addresses: &[IpAddr]) -> Entry {
+/// The gossip entry for a MAC of this host.
+pub(super) fn entry((network, mac): Key, kind: Kind, addresses: &[IpAddr]) -> Entry {
     let binding = Binding { registered: kind == Kind::Registered, addresses: addresses.to_vec() };
     Entry::Mac(network, mac, binding)
 }

@@ -1,19 +1,19 @@
 //! The mesh: router, address allocator, gossip, names and MACs, and the wiring between them.
 //!
-//! These state machines never call each other. `dispatch` passes on the events of router and allocator, and `changes`
-//! what gossip brings; the rest of the peer gets an [`Event`]. `links` has the topology, `names` and `macs` the
-//! containers, `runs` the case where another peer has our name, `absent` the hosts that are down, and `barrier`
-//! decides when a connection may carry frames.
+//! These state machines never call each other. `dispatch` passes on the events of router and allocator, `changes` what
+//! gossip brings, and `containers` the names and MACs of this host; the rest of the peer gets an [`Event`]. The other
+//! modules are parts with state of their own: `links` has the topology, `names` and `macs` the containers, `runs` the
+//! case where another peer has our name, `absent` the hosts that are down, and `barrier` decides when a connection may
+//! carry frames.
 
 mod absent;
 mod barrier;
-mod certificates;
 mod changes;
+mod containers;
 mod dispatch;
 mod event;
 mod links;
 mod macs;
-mod muting;
 mod names;
 mod roster;
 mod runs;
@@ -23,16 +23,17 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
-use weft_dns::{Domain, NameTable};
+use weft_dns::NameTable;
 use weft_gossip::{Entry, Gossip, HandedGossip, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
-use weft_router::Router;
+use weft_router::{Psk, Router, Target};
 use weft_trust::Member;
-use weft_wire::PeerName;
+use weft_wire::{Cidr, PeerName};
 
 pub(crate) use event::{Event, Trouble};
 pub use links::Links;
 pub use macs::{Key, Macs};
+pub(crate) use names::Names;
 pub use runs::Duplicate;
 
 /// Changes from other peers to process before [`Mesh::poll_event`] yields, since they come in bursts.
@@ -45,8 +46,6 @@ pub(crate) struct Settings {
     pub name: PeerName,
     /// The information it publishes about itself.
     pub info: PeerInfo,
-    /// The domain of containers' names; none without DNS.
-    pub domain: Option<Domain>,
     /// Whether peers gossip their MACs.
     pub mac_gossip: bool,
     /// The number of this run, greater than that of any run before.
@@ -80,14 +79,14 @@ pub struct Mesh {
     gossip: Gossip,
     /// What gossip seals with, in a network with certificates.
     member: Option<Arc<Member>>,
-    names: NameTable,
+    names: Names,
     macs: Macs,
     links: Links,
     absent: absent::Absent,
-    /// The connections that carry no frames yet.
-    barriers: BTreeMap<PeerName, barrier::Barrier>,
+    barriers: barrier::Barriers,
     targets: targets::TargetCount,
     runs: runs::Runs,
+    /// The changes that the wiring counts. [`Mesh::changes`] adds those of names and MACs.
     changes: Changes,
     /// Events of gossip taken in during this turn.
     taken_in: usize,
@@ -99,7 +98,7 @@ impl Mesh {
         settings: Settings,
         router: Router,
         ipam: Pools,
-        names: NameTable,
+        names: Names,
         now: Instant,
     ) -> Result<Self, StartError> {
         let (published, macs) = (BTreeMap::new(), Macs::default());
@@ -116,7 +115,7 @@ impl Mesh {
             macs,
             links: Links::default(),
             absent: absent::Absent::new(now),
-            barriers: BTreeMap::new(),
+            barriers: barrier::Barriers::default(),
             targets: targets::TargetCount::default(),
             changes: Changes::default(),
             taken_in: 0,
@@ -138,7 +137,8 @@ impl Mesh {
                 self.on_local_macs(event, now);
             } else if let Some(event) = self.next_change() {
                 self.on_gossip(event, now);
-            } else if !self.update_router(now) {
+            } else if !self.links.update_router(self.settings.name, &mut self.router, now) {
+                self.links.warn_of_bounds(self.left_out());
                 return None;
             }
         }
@@ -167,7 +167,7 @@ impl Mesh {
         self.router.handle_timeout(now);
         self.ipam.handle_timeout(now);
         self.gossip.handle_timeout(now);
-        self.find_ports(now);
+        self.macs.find_ports(&mut self.events, now);
     }
 
     /// When [`Self::handle_timeout`] is due, and why.
@@ -183,12 +183,66 @@ impl Mesh {
 
     /// Expires stale MACs and peers. Call every few seconds.
     pub(crate) fn maintain(&mut self, now: Instant) {
-        self.age_macs(now);
-        self.drop_unconfirmed(now);
-        self.end_duplicate(now);
+        self.macs.expire(&mut self.events, now);
+        for peer in self.runs.take_departed(now) {
+            self.on_dead(peer, now);
+        }
+        if let Some(generation) = self.runs.expire_duplicate(self.settings.name, now) {
+            self.renew(generation, now);
+        }
         self.router.dismiss_muted(now);
         self.count_targets(now);
-        self.review_absent(now);
+        let owners = self.address_owners();
+        self.absent.review(&owners, &self.links, self.router.routes(), self.names.table(), now);
+    }
+
+    /// Answers [`Event::CaughtUp`]: the kernel enforces what was published before it.
+    pub(crate) fn handle_enforced(&mut self, peer: PeerName, now: Instant) {
+        if self.barriers.handle_enforced(peer) {
+            self.router.set_synced(peer, now);
+        }
+    }
+
+    /// Dials some targets from now on, and others no more.
+    pub(crate) fn change_targets(&mut self, added: &[Target], removed: &[Target], now: Instant) {
+        if !added.is_empty() {
+            self.router.connect(added, false, now);
+        }
+        if !removed.is_empty() {
+            self.router.forget(removed, now);
+        }
+    }
+
+    /// Sets the subnets this host is in: peers there are dialled at these addresses first.
+    pub(crate) fn set_subnets(&mut self, subnets: Vec<Cidr>) {
+        self.links.set_subnets(subnets);
+    }
+
+    /// Sets the highest run number that any peer can have by now. Higher ones are rejected.
+    pub(crate) fn set_latest(&mut self, generation: u64) {
+        self.runs.latest = generation;
+        self.gossip.set_latest(generation);
+    }
+
+    /// This host has got a certificate, and its handshakes have these keys for good.
+    pub(crate) fn leave_passwords(&mut self, psks: Vec<Psk>, now: Instant) {
+        self.router.set_passwords(psks);
+        self.router.settings_mut().adoptable.clear();
+        self.withdraw_where(|topic| matches!(topic, Topic::Password(_)), now);
+        self.update_info(|info| info.subject = None, now);
+    }
+
+    /// Sets what router and gossip sign with and judge by. The two differ only where the simulation breaks a rule.
+    pub(crate) fn set_member(&mut self, of_router: Arc<Member>, of_gossip: Arc<Member>, now: Instant) {
+        self.router.forget_peers(&of_router.authority.all_revoked(), now);
+        self.router.set_member(of_router, now);
+        self.gossip.set_member(of_gossip.clone(), now);
+        self.member = Some(of_gossip);
+    }
+
+    /// Has gossip report all objects that peers publish once more.
+    pub(crate) fn repeat_objects(&mut self) {
+        self.gossip.repeat_objects();
     }
 
     /// All of the first entries are published, so other peers may drop those of the last run.
@@ -244,7 +298,12 @@ impl Mesh {
 
     /// The counts of the mesh's changes.
     pub(crate) fn changes(&self) -> Changes {
-        self.changes
+        Changes {
+            forwarding: self.changes.forwarding + self.macs.changes(),
+            names: self.names.changes(),
+            own_names: self.names.own_changes(),
+            ..self.changes
+        }
     }
 
     /// This peer's name.
@@ -279,7 +338,7 @@ impl Mesh {
 
     /// The names of all containers.
     pub fn names(&self) -> &NameTable {
-        &self.names
+        self.names.table()
     }
 
     /// The MAC state.
@@ -290,6 +349,20 @@ impl Mesh {
     /// The peer information and connections that other peers publish.
     pub fn links(&self) -> &Links {
         &self.links
+    }
+
+    /// The other router with our name, if there is one.
+    pub fn duplicate(&self) -> Option<&Duplicate> {
+        self.runs.duplicate()
+    }
+
+    /// How often data from other peers was ignored because of a limit, by consequence.
+    pub fn left_out(&self) -> [(&'static str, u64); 3] {
+        [
+            ("unrouted", self.router.topology().left_out()),
+            ("undialled", self.router.undialled()),
+            ("unshown", self.ipam.left_out()),
+        ]
     }
 
     /// What gossip has sent, received and dropped.
@@ -313,14 +386,13 @@ impl Mesh {
 fn begin_gossip(
     settings: &Settings,
     published: &BTreeMap<Topic, Entry>,
-    names: &NameTable,
+    names: &Names,
     macs: &Macs,
     now: Instant,
 ) -> Result<Gossip, StartError> {
     let own = [Entry::Peer(settings.info.clone())].into_iter();
-    let names = names.own().map(|record| names::entry(record, names));
     let macs = settings.mac_gossip.then(|| macs.entries());
-    let all = own.chain(names).chain(published.values().cloned());
+    let all = own.chain(names.entries()).chain(published.values().cloned());
     let all = all.chain(macs.into_iter().flatten()).collect();
     Gossip::new(settings.name, settings.generation, all, now)
 }

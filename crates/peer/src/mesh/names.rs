@@ -1,83 +1,102 @@
-//! Container names: publishes ours and imports those of other peers.
+//! The names of all containers: this host's, which it publishes, and those that other peers publish.
 
 use std::net::IpAddr;
-use std::time::Instant;
 
 use tracing::debug;
-use weft_dns::{AddError, Filter, Name, NameTable, Record};
-use weft_gossip::Entry;
+use weft_dns::{AddError, Domain, Filter, Name, NameTable, Record, SetError};
+use weft_gossip::{Entry, Topic};
 use weft_wire::PeerName;
 
-use super::{Mesh, Trouble};
-
-/// The gossip entry for a name.
-pub(crate) fn entry(record: &Record, names: &NameTable) -> Entry {
-    Entry::Name {
-        fqdn: record.name.to_string(),
-        container: record.container.clone(),
-        addr: record.addr,
-        primary: names.is_primary(record),
-    }
+/// The table of names, and the counts of its changes.
+#[derive(Debug)]
+pub(crate) struct Names {
+    table: NameTable,
+    /// The domain of containers' names; none without DNS.
+    domain: Option<Domain>,
+    changes: u64,
+    own_changes: u64,
 }
 
-impl Mesh {
-    /// Gives a container of this host a name.
-    ///
-    /// # Errors
-    /// There are too many names already.
-    pub(crate) fn add_name(&mut self, name: Name, container: &str, addr: IpAddr, now: Instant) -> Result<(), AddError> {
-        if let Some(record) = self.names.add_own(name, container, addr)? {
-            self.gossip_entry(&entry(&record, &self.names), now);
-            self.own_names_changed();
-        }
+impl Names {
+    pub(crate) fn new(table: NameTable, domain: Option<Domain>) -> Self {
+        Self { table, domain, changes: 0, own_changes: 0 }
+    }
+
+    pub(super) fn table(&self) -> &NameTable {
+        &self.table
+    }
+
+    /// Counts the changes of all names.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes + self.own_changes
+    }
+
+    /// Counts the changes of this host's names.
+    pub(super) fn own_changes(&self) -> u64 {
+        self.own_changes
+    }
+
+    /// The gossip entries for all names of this host.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.table.own().map(|record| self.entry(record))
+    }
+
+    /// Gives a local container a name. Returns the entry to publish, unless the container has the name already.
+    pub(super) fn add_own(&mut self, name: Name, container: &str, addr: IpAddr) -> Result<Option<Entry>, AddError> {
+        let added = self.table.add_own(name, container, addr)?;
+        self.own_changes += u64::from(added.is_some());
+        Ok(added.map(|record| self.entry(&record)))
+    }
+
+    /// Removes the matching names of local containers. Returns the topics to withdraw.
+    pub(super) fn remove_own(&mut self, filter: &Filter) -> Vec<Topic> {
+        let removed = self.table.remove_own(filter);
+        self.own_changes += u64::from(!removed.is_empty());
+        removed.iter().map(|record| self.entry(record).topic()).collect()
+    }
+
+    /// Takes a name that another peer publishes.
+    pub(super) fn set(
+        &mut self,
+        origin: PeerName,
+        fqdn: &str,
+        container: String,
+        addr: IpAddr,
+        primary: bool,
+    ) -> Result<(), SetError> {
+        let Some(name) = self.name_in_domain(origin, fqdn) else {
+            return Ok(());
+        };
+        let record = Record { name, container, origin, addr };
+        let is_new = self.table.set(record.clone())?;
+        self.changes += u64::from(is_new | self.table.set_primary(&record, primary));
         Ok(())
     }
 
-    /// Removes the matching names of local containers and returns how many there were.
-    pub(crate) fn remove_names(&mut self, filter: &Filter, now: Instant) -> usize {
-        let removed = self.names.remove_own(filter);
-        for record in &removed {
-            self.gossip.withdraw(&entry(record, &self.names).topic(), now);
-        }
-        if !removed.is_empty() {
-            self.own_names_changed();
-        }
-        removed.len()
-    }
-
-    /// Removes all names of a local container.
-    pub(crate) fn remove_names_of(&mut self, container: &str, now: Instant) {
-        let filter = Filter { container: Some(container.to_owned()), ..Filter::default() };
-        self.remove_names(&filter, now);
-    }
-
-    fn own_names_changed(&mut self) {
-        self.changes.names += 1;
-        self.changes.own_names += 1;
-    }
-
-    pub(crate) fn on_name(&mut self, origin: PeerName, fqdn: &str, container: String, addr: IpAddr, primary: bool) {
-        let Some(name) = self.name_in_domain(origin, fqdn) else {
-            return;
-        };
-        let record = Record { name, container, origin, addr };
-        match self.names.set(record.clone()) {
-            Ok(is_new) => {
-                self.changes.names += u64::from(is_new | self.names.set_primary(&record, primary));
-            }
-            Err(error) => self.events.push_back(Trouble::from(error).into()),
-        }
-    }
-
-    pub(crate) fn on_name_gone(&mut self, origin: PeerName, fqdn: &str, container: &str, addr: IpAddr) {
+    /// Removes a name that another peer has withdrawn.
+    pub(super) fn unset(&mut self, origin: PeerName, fqdn: &str, container: &str, addr: IpAddr) {
         if let Some(name) = self.name_in_domain(origin, fqdn) {
-            self.changes.names += u64::from(self.names.unset(origin, &name, container, addr));
+            self.changes += u64::from(self.table.unset(origin, &name, container, addr));
+        }
+    }
+
+    /// Removes all names of a peer that is gone.
+    pub(super) fn forget(&mut self, origin: PeerName) {
+        self.changes += u64::from(self.table.drop_origin(origin) > 0);
+    }
+
+    fn entry(&self, record: &Record) -> Entry {
+        Entry::Name {
+            fqdn: record.name.to_string(),
+            container: record.container.clone(),
+            addr: record.addr,
+            primary: self.table.is_primary(record),
         }
     }
 
     /// A name of our domain; nothing without DNS.
     fn name_in_domain(&self, origin: PeerName, fqdn: &str) -> Option<Name> {
-        let name = Name::new(fqdn, self.settings.domain.as_ref()?);
+        let name = Name::new(fqdn, self.domain.as_ref()?);
         if name.is_err() {
             debug!(peer = %origin, fqdn, "a name outside our domain");
         }

@@ -1,8 +1,10 @@
 //! Who the other peers are, what people call them, and how they are reached.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use weft_api::report::Reach;
+use weft_dns::Record;
 use weft_wire::PeerName;
 
 use super::Mesh;
@@ -34,6 +36,23 @@ impl Mesh {
         hosts.extend(self.down());
         hosts.remove(&self.name());
         hosts
+    }
+
+    /// The hosts that gossip has forgotten and that have neither left nor been removed.
+    pub(crate) fn down(&self) -> BTreeSet<PeerName> {
+        let mut down = self.absent.down(self.address_owners(), &self.links, self.router.routes());
+        down.remove(&self.name());
+        down
+    }
+
+    /// The names that the containers of a dead peer had.
+    pub(crate) fn last_names(&self, peer: PeerName) -> Option<Arc<[Record]>> {
+        self.absent.last_names(peer)
+    }
+
+    /// A peer was removed, so it is no longer missed.
+    pub(crate) fn dismiss(&mut self, peer: PeerName) {
+        self.absent.dismiss(peer, &self.links);
     }
 
     /// Whether a local container holds any address.

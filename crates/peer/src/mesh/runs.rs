@@ -18,8 +18,6 @@ use tracing::{error, info};
 use weft_gossip::{PeerInfo, UNREACHABLE_TIMEOUT};
 use weft_wire::PeerName;
 
-use super::{Mesh, begin_gossip};
-
 /// The duplicate counts as gone after this much silence. A router that is holding off rejoins the mesh after a minute,
 /// and then hears of the other within seconds.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -51,11 +49,20 @@ impl Duplicate {
     }
 }
 
+/// What this router does about another one with its name.
+#[derive(Debug)]
+pub(super) enum Clash {
+    /// This router started first, and begins a run that is newer than the other's.
+    Renew,
+    /// The other router started first, so this one leaves the mesh for this reason.
+    HoldOff(String),
+}
+
 /// Which run of ours this is, and what is left of the one before.
 #[derive(Debug)]
 pub(crate) struct Runs {
     /// The highest run number that any peer can have by now.
-    latest: u64,
+    pub(super) latest: u64,
     duplicate: Option<Duplicate>,
     /// Peers known before gossip restarted and not confirmed since.
     unconfirmed: BTreeSet<PeerName>,
@@ -71,88 +78,54 @@ impl Runs {
     pub(crate) fn confirm(&mut self, peer: PeerName) -> bool {
         self.unconfirmed.remove(&peer)
     }
-}
 
-impl Mesh {
-    /// The other router with our name, if there is one.
-    pub fn duplicate(&self) -> Option<&Duplicate> {
-        self.runs.duplicate.as_ref()
+    pub(super) fn duplicate(&self) -> Option<&Duplicate> {
+        self.duplicate.as_ref()
     }
 
-    /// Sets the highest run number that any peer can have by now. Higher ones are rejected.
-    pub(crate) fn set_latest(&mut self, generation: u64) {
-        self.runs.latest = generation;
-        self.gossip.set_latest(generation);
-    }
-
-    /// Handles a newer run by another router with our name.
-    pub(crate) fn on_duplicate(&mut self, generation: u64, other: &PeerInfo, now: Instant) {
-        let us = &self.settings.info;
+    /// Handles a newer run by another router with our `name`.
+    pub(super) fn handle_duplicate(
+        &mut self,
+        name: PeerName,
+        us: &PeerInfo,
+        other: &PeerInfo,
+        generation: u64,
+        now: Instant,
+    ) -> Clash {
         let is_ours = (us.started, us.uid) < (other.started, other.uid);
         let found =
             Duplicate { seen: now, generation, who: format!("{} (run {})", other.nickname, other.uid), is_ours };
-        let known = self.runs.duplicate.as_ref();
-        if known.is_none_or(|known| known.who != found.who) {
-            error!(name = %self.settings.name, "{}", found.warning());
+        if self.duplicate.as_ref().is_none_or(|known| known.who != found.who) {
+            error!(%name, "{}", found.warning());
         }
-        self.runs.duplicate = Some(found);
+        self.duplicate = Some(found);
         if is_ours {
-            return self.renew(generation, now);
+            return Clash::Renew;
         }
-        let why = format!(
+        Clash::HoldOff(format!(
             "with {}, which has the same name and started before; give one of them another --name, or run `weft reset --identity` if its disk is a copy",
             other.nickname
-        );
-        self.router.hold_off(&why, now);
+        ))
     }
 
-    /// Other peers know a departed run of ours with a higher number, so they treat our entries as outdated.
-    pub(crate) fn on_outrun(&mut self, generation: u64, now: Instant) {
-        info!(generation, "other peers know a later run of this peer: starting a newer one");
-        self.renew(generation, now);
+    /// Expires the duplicate. If it started first, returns its run: this router takes over the name with a newer one.
+    pub(super) fn expire_duplicate(&mut self, name: PeerName, now: Instant) -> Option<u64> {
+        let other = self.duplicate.take_if(|other| now.saturating_duration_since(other.seen) > DUPLICATE_TIMEOUT)?;
+        info!(%name, "the other router with our name, {}, is gone", other.who);
+        (!other.is_ours).then_some(other.generation)
     }
 
-    /// Expires the duplicate. If it started first and is now gone, this router takes over the name.
-    pub(crate) fn end_duplicate(&mut self, now: Instant) {
-        let gone = |other: &mut Duplicate| now.saturating_duration_since(other.seen) > DUPLICATE_TIMEOUT;
-        let Some(other) = self.runs.duplicate.take_if(gone) else {
-            return;
-        };
-        info!(name = %self.settings.name, "the other router with our name, {}, is gone", other.who);
-        if !other.is_ours {
-            self.renew(other.generation, now);
-        }
+    /// Gossip has restarted while these peers were known.
+    pub(super) fn handle_renewed(&mut self, known: BTreeSet<PeerName>, now: Instant) {
+        self.unconfirmed = known;
+        self.renewed = now;
     }
 
-    /// Drops peers that left while gossip restarted, since nothing else reports their departure.
-    pub(crate) fn drop_unconfirmed(&mut self, now: Instant) {
-        if now.saturating_duration_since(self.runs.renewed) > UNREACHABLE_TIMEOUT {
-            for peer in std::mem::take(&mut self.runs.unconfirmed) {
-                self.on_dead(peer, now);
-            }
+    /// Takes the peers that left while gossip restarted, since nothing else reports their departure.
+    pub(super) fn take_departed(&mut self, now: Instant) -> BTreeSet<PeerName> {
+        if now.saturating_duration_since(self.renewed) <= UNREACHABLE_TIMEOUT {
+            return BTreeSet::new();
         }
-    }
-
-    /// Restarts gossip, as a router restart would, with a run newer than `above`.
-    pub(crate) fn renew(&mut self, above: u64, now: Instant) {
-        let generation = above.max(self.settings.generation).saturating_add(1);
-        self.settings.generation = generation;
-        match begin_gossip(&self.settings, &self.published, &self.names, &self.macs, now) {
-            Ok(gossip) => self.gossip = gossip,
-            Err(error) => return error!(%error, "gossip cannot be restarted"),
-        }
-        self.gossip.set_latest(self.runs.latest);
-        if let Some(member) = &self.member {
-            self.gossip.set_member(member.clone(), now);
-        }
-        self.runs.unconfirmed = self.links.info().keys().copied().collect();
-        self.runs.renewed = now;
-        self.links.unpublish();
-        self.set_neighbours(now);
-        self.publish_links(now);
-        let rings = self.ipam.iter().map(|a| (a.pool(), a.digest()));
-        for (pool, digest) in rings.collect::<Vec<_>>() {
-            self.announce_ring(pool, digest, now);
-        }
+        std::mem::take(&mut self.unconfirmed)
     }
 }

@@ -3,12 +3,9 @@
 //! A list shared by all hosts includes each host's own name, and a peer may be listed twice.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use weft_router::{Target, TargetState, TargetStatus};
 use weft_wire::PeerName;
-
-use super::Mesh;
 
 /// How many other peers the targets lead to.
 #[derive(Debug, Default)]
@@ -21,7 +18,7 @@ pub(crate) struct TargetCount {
 
 impl TargetCount {
     /// The number of other peers, if it has changed.
-    fn count(&mut self, us: PeerName, targets: &[TargetStatus]) -> Option<usize> {
+    pub(super) fn count(&mut self, us: PeerName, targets: &[TargetStatus]) -> Option<usize> {
         self.ours.retain(|ours| targets.iter().any(|t| t.target == *ours));
         for status in targets {
             match status.state {
@@ -37,28 +34,6 @@ impl TargetCount {
         let unknown = others.iter().filter(|t| t.peer.is_none()).count();
         let others = known.len() + unknown;
         (self.others.replace(others) != Some(others)).then_some(others)
-    }
-}
-
-impl Mesh {
-    /// Dials some targets from now on, and others no more.
-    pub(crate) fn change_targets(&mut self, added: &[Target], removed: &[Target], now: Instant) {
-        if !added.is_empty() {
-            self.router.connect(added, false, now);
-        }
-        if !removed.is_empty() {
-            self.router.forget(removed, now);
-        }
-    }
-
-    /// Passes the number of other target peers to the allocator, if it has changed.
-    pub(crate) fn count_targets(&mut self, now: Instant) {
-        let targets = self.router.targets();
-        if let Some(others) = self.targets.count(self.settings.name, &targets) {
-            self.ipam.set_targets(others);
-            // A pending bootstrap may be possible now.
-            self.ipam.handle_timeout(now);
-        }
     }
 }
 
