@@ -15,6 +15,7 @@
 //! end of each round, `derive` brings all that follows from the parts up to date.
 #![forbid(unsafe_code)]
 
+mod checksum;
 mod commands;
 mod config;
 mod containers;

@@ -20,7 +20,6 @@ pub(crate) mod trust;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,6 +35,7 @@ use self::password::{PasswordEdit, Passwords};
 use self::publishers::Publishers;
 use self::set::{Merged, Set, Stored};
 use self::signing::Signing;
+use crate::checksum::Checksum;
 use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::{History, Sections, SharedState, State, TrustState};
@@ -504,10 +504,13 @@ impl Objects {
     }
 
     /// Adds all revisions to a checksum. A manifest's text is not the same on all hosts, but its JSON is.
-    pub(crate) fn hash(&self, hasher: &mut impl Hasher) {
+    pub(crate) fn add_to(&self, checksum: &mut Checksum) {
         for (kind, id, stored) in self.stored() {
             let saved = stored.saved();
-            (kind.label(), id, saved.since, saved.manifest.map(|json| json.to_string())).hash(hasher);
+            checksum.text(kind.label());
+            checksum.text(id);
+            checksum.number(saved.since);
+            checksum.optional_text(saved.manifest.map(|json| json.to_string()).as_deref());
         }
     }
 

@@ -19,7 +19,6 @@ mod rejoin;
 mod standing;
 
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -30,6 +29,7 @@ use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
 pub(crate) use self::rejoin::Rejoining;
+use crate::checksum::Checksum;
 use crate::host_message::{REVOCATION, header, is_understood_by};
 use crate::mesh::Mesh;
 use crate::objects::password::table::{Passwords, key_from_hex};
@@ -180,12 +180,16 @@ impl Membership<'_> {
     }
 
     fn snapshot(&self) -> Snapshot {
-        let mut hasher = DefaultHasher::new();
-        self.objects.hash(&mut hasher);
+        let mut checksum = Checksum::new();
+        self.objects.add_to(&mut checksum);
         // Hosts differ in which pool is their default one, and so comes first.
         let rings = self.mesh.ipam.iter().map(|pool| format!("{} {}", pool.pool(), pool.digest()));
-        rings.collect::<BTreeSet<_>>().hash(&mut hasher);
-        Snapshot { revisions: self.objects.count_confirmed(), digest: hasher.finish() }
+        let rings: BTreeSet<String> = rings.collect();
+        checksum.number(rings.len() as u64);
+        for ring in &rings {
+            checksum.text(ring);
+        }
+        Snapshot { revisions: self.objects.count_confirmed(), digest: checksum.finish() }
     }
 
     /// The order matters: see the module's description.
