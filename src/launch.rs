@@ -32,10 +32,10 @@ use crate::docker::sockets::DockerSockets;
 use crate::env_file::{Circumstances, Sources};
 use crate::handover::standby;
 use crate::log::{self, Log};
+use crate::process::crash;
 use crate::process::program::{
     DETACHED, PASSWORD, ReadAgain, Spawned, hide_password, is_service, same_again, start_over,
 };
-use crate::process::supervisor;
 use crate::startup::{self, AlreadyRunning};
 use crate::state::{Launched, make_directory};
 
@@ -52,8 +52,8 @@ pub fn launch(global: &GlobalArgs, args: &LaunchArgs, read_again: ReadAgain) -> 
     crate::kubernetes::range::adopt(args, tell)?;
     hide_password(args)?;
     let password = args.identity.password()?;
-    if let Some(router) = supervisor::watched() {
-        supervisor::run(router, &global.socket, password.as_ref());
+    if let Some(router) = crash::watched() {
+        crash::run(router, &global.socket, password.as_ref());
         return Ok(());
     }
     if args.kubernetes.kubernetes && password.is_none() && std::env::var_os(PASSWORD).is_some() {
@@ -158,7 +158,7 @@ fn in_background(global: &GlobalArgs, args: &LaunchArgs, password: Option<&Passw
         if is_router(router.id(), &global.socket) {
             if let Some(report) = running(global) {
                 if is_heir(args.host.bridge.as_str()) && !args.weave.no_restart && !is_service() {
-                    let arranged = supervisor::arrange(router.id(), password);
+                    let arranged = crash::arrange(router.id(), password);
                     arranged.context("the router runs, but will not be started again after a crash")?;
                 }
                 return Ok(report);

@@ -15,7 +15,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use axum::Router;
@@ -27,7 +27,7 @@ use clap::Args;
 use clap::builder::FalseyValueParser;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing::{info, warn};
+use tracing::info;
 use weft_api::Client;
 use weft_cli::commands::launch::{HostArgs, LogLevel};
 use weft_cli::flag_parsers::{self, DEFAULT_PLUGIN_SOCKET};
@@ -40,6 +40,7 @@ use weft_linux::system::executor;
 use crate::log;
 use crate::process::program::companion;
 use crate::process::scope;
+use crate::process::supervisor::{Restart, Supervisor};
 
 /// Serve Docker's network plugin `weft`
 ///
@@ -182,34 +183,16 @@ pub(crate) fn docker_is_here() -> bool {
 pub(crate) fn keep_running(router: PathBuf, host: &HostArgs, level: LogLevel) {
     let (plugin_socket, bridge) = (host.plugin_socket.clone(), host.bridge.clone());
     let docker = host.docker_socket.0.clone().filter(|socket| overrules_docker_host(socket));
-    let watch = move || {
-        while !docker_is_here() {
-            std::thread::sleep(INSTALLED);
+    SUPERVISOR.spawn("weft-plugin", docker_is_here, move || {
+        let mut command = program(&router, &plugin_socket, level);
+        if let Some(socket) = &docker {
+            command.env("DOCKER_HOST", format!("unix://{}", socket.display()));
         }
-        let mut wait = RESTART.0;
-        loop {
-            let started = Instant::now();
-            let mut command = program(&router, &plugin_socket, level);
-            if let Some(socket) = &docker {
-                command.env("DOCKER_HOST", format!("unix://{}", socket.display()));
-            }
-            if weave_name::is_heir(bridge.as_str()) {
-                weave_name::call(&mut command);
-            }
-            match spawn(command).and_then(|mut child| child.wait()) {
-                Ok(status) => {
-                    warn!(%status, "Docker's network plugin has ended; starting it again")
-                }
-                Err(error) => warn!(%error, "Docker's network plugin cannot be started"),
-            }
-            wait = if started.elapsed() > RESTART.1 { RESTART.0 } else { (wait * 2).min(RESTART.1) };
-            std::thread::sleep(wait);
+        if weave_name::is_heir(bridge.as_str()) {
+            weave_name::call(&mut command);
         }
-    };
-    let thread = std::thread::Builder::new().name("weft-plugin".to_owned());
-    if let Err(error) = thread.spawn(watch) {
-        warn!(%error, "Docker's network plugin is not started");
-    }
+        spawn(command)
+    });
 }
 
 /// Whether the plugin is to use this socket of Docker's rather than the `DOCKER_HOST` that it inherits: if that is no
@@ -254,10 +237,12 @@ const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1.2+json";
 const MAX_BODY: usize = 1 << 20;
 /// How often the socket is checked.
 const SOCKET_INTERVAL: Duration = Duration::from_secs(1);
-/// How often to check whether Docker was installed.
-const INSTALLED: Duration = Duration::from_secs(2);
-/// The shortest and the longest wait before a plugin that ended is started again.
-const RESTART: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const SUPERVISOR: Supervisor = Supervisor {
+    name: "Docker's network plugin",
+    restart: Restart::Always,
+    shortest_pause: Duration::from_secs(1),
+    longest_pause: Duration::from_secs(30),
+};
 
 #[cfg(test)]
 mod tests {

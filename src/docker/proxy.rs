@@ -7,7 +7,6 @@
 //! Its TCP ports do not outlive the router. The router holds the other end of the proxy's standard input, so the ports
 //! close however it ends, and the next router starts a proxy of its own for them.
 
-use std::ffi::OsString;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
@@ -15,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use tokio::signal::unix::{SignalKind, signal};
@@ -35,6 +34,7 @@ use weft_linux::system::executor;
 use crate::log;
 use crate::process::program::companion;
 use crate::process::scope;
+use crate::process::supervisor::{Restart, Supervisor};
 
 /// Runs `weft proxy` until it is told to end.
 ///
@@ -197,100 +197,35 @@ fn is_wanted(docker: &Path) -> bool {
 /// Starts the proxy as a process that outlives us as soon as Docker is present, and restarts it when it exits. Also
 /// attaches containers that started while no router was running.
 pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
-    let docker = args.docker_socket.0.clone().filter(|_| !args.no_proxy);
-    let is_port = |at: &String| matches!(at.parse(), Ok(Endpoint::Tcp(_)));
-    if docker.is_some() && flags.docker_host.iter().any(is_port) {
-        // Its ports are closed. Not left to the thread: `weft launch` would take it for the new one.
-        place::end(&socket_beside(router));
+    if let Some(docker) = args.docker_socket.0.as_deref().filter(|_| !args.no_proxy) {
+        supervise_proxy(router, docker, flags);
     }
-    let mut proxy = docker.map(|docker| Keeper {
-        socket: socket_beside(router),
-        router: router.to_owned(),
-        docker,
-        flags: flags.words(),
-        child: None,
-        pause: Pause::default(),
-    });
+    let mut command = companion(["hook", "late"]);
+    command.arg(router);
     let router = router.to_owned();
-    let keep = move || {
-        if let Some(proxy) = proxy.as_mut().filter(|proxy| place::is_other(&proxy.socket, &proxy.flags)) {
-            proxy.start();
-        }
-        let mut late = None;
-        loop {
-            if let Some(proxy) = &mut proxy {
-                proxy.look();
-            }
-            if !runs(&mut late) && is_any_left(&router) {
-                let started = start(companion(["hook", "late"]).arg(&router));
-                late = said(started, "containers that started without a router are not attached");
-            }
-            thread::sleep(INTERVAL);
-        }
+    LATE_ATTACH.spawn("weft-late", move || is_any_left(&router), move || start(&mut command));
+}
+
+fn supervise_proxy(router: &Path, docker: &Path, flags: &ProxyFlags) {
+    let socket = socket_beside(router);
+    if flags.docker_host.iter().any(|at| matches!(at.parse(), Ok(Endpoint::Tcp(_)))) {
+        // Its ports are closed. Not left to the thread: `weft launch` would take it for the new one.
+        place::end(&socket);
+    }
+    let arguments = flags.words();
+    let mut command = companion(["proxy", "--socket"]);
+    command.arg(router).args(&arguments).stdin(Stdio::piped()).env(STDIN_IS_ROUTER, "1");
+    if std::env::var_os(DOCKER_HOST).is_none() {
+        command.env(DOCKER_HOST, format!("unix://{}", docker.display()));
+    }
+    let docker = docker.to_owned();
+    // Another proxy is replaced only at the start. One that appears later belongs to this router's successor.
+    let mut is_first_check = true;
+    let is_needed = move || {
+        let replaces_other = std::mem::take(&mut is_first_check) && place::is_other(&socket, &arguments);
+        replaces_other || (is_wanted(&docker) && !place::is_taken(&socket))
     };
-    let thread = thread::Builder::new().name("weft-proxy".to_owned());
-    if let Err(error) = thread.spawn(keep) {
-        warn!(%error, "the proxy for Docker's API is not started");
-    }
-}
-
-struct Keeper {
-    router: PathBuf,
-    socket: PathBuf,
-    docker: PathBuf,
-    /// Its additional arguments.
-    flags: Vec<OsString>,
-    /// The process we started last, until it is found to have ended. It has our end of the pipe.
-    child: Option<Child>,
-    pause: Pause,
-}
-
-impl Keeper {
-    /// Starts the proxy if it should run and does not.
-    fn look(&mut self) {
-        if runs(&mut self.child) || !is_wanted(&self.docker) || place::is_taken(&self.socket) || !self.pause.is_over() {
-            return;
-        }
-        self.start();
-    }
-
-    /// Starts the proxy, in the place of one that is running.
-    fn start(&mut self) {
-        let mut command = companion(["proxy", "--socket"]);
-        command.arg(&self.router).args(&self.flags);
-        command.stdin(Stdio::piped()).env(STDIN_IS_ROUTER, "1");
-        if std::env::var_os(DOCKER_HOST).is_none() {
-            command.env(DOCKER_HOST, format!("unix://{}", self.docker.display()));
-        }
-        let started = start(&mut command).inspect(|child| scope::separate(child, "proxy"));
-        self.child = said(started, "there is no proxy for Docker's API");
-    }
-}
-
-/// The backoff between starts. It grows, because a proxy that cannot bind its socket logs that each time.
-#[derive(Default)]
-struct Pause {
-    last: Option<Instant>,
-    length: Duration,
-}
-
-impl Pause {
-    /// Whether it is time to start again; if so, the start is recorded.
-    fn is_over(&mut self) -> bool {
-        let since = self.last.map(|last| last.elapsed());
-        if since.is_some_and(|since| since < self.length) {
-            return false;
-        }
-        let lasted = since.is_none_or(|since| since > LONGEST_PAUSE * 2);
-        self.length = if lasted { INTERVAL } else { (self.length * 2).min(LONGEST_PAUSE) };
-        self.last = Some(Instant::now());
-        true
-    }
-}
-
-fn runs(child: &mut Option<Child>) -> bool {
-    let running = |child: &mut Child| matches!(child.try_wait(), Ok(None));
-    child.as_mut().is_some_and(running)
+    PROXY.spawn("weft-proxy", is_needed, move || start(&mut command).inspect(|child| scope::separate(child, "proxy")));
 }
 
 fn start(command: &mut Command) -> io::Result<Child> {
@@ -306,15 +241,21 @@ fn is_pipe(descriptor: u8) -> bool {
     found.is_ok_and(|found| found.file_type().is_fifo())
 }
 
-fn said(started: io::Result<Child>, without: &str) -> Option<Child> {
-    started.inspect_err(|error| warn!(%error, "a process cannot be started: {without}")).ok()
-}
-
 /// Where dockerd is, for the proxy; if it is set, that is not a socket to wait for.
 const DOCKER_HOST: &str = "WEFT_DOCKER_HOST";
 /// Set for a proxy whose standard input is a pipe from the router.
 const STDIN_IS_ROUTER: &str = "WEFT_STDIN_IS_ROUTER";
-/// The check interval; each check costs a few system calls.
-const INTERVAL: Duration = Duration::from_secs(2);
 const DRAIN_POLL: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const PROXY: Supervisor = Supervisor {
+    name: "the proxy for Docker's API",
+    restart: Restart::Always,
+    shortest_pause: Duration::from_secs(1),
+    longest_pause: Duration::from_secs(60),
+};
+/// The pause does not grow, since containers are without a network meanwhile.
+const LATE_ATTACH: Supervisor = Supervisor {
+    name: "the process that attaches containers that started without a router",
+    restart: Restart::Always,
+    shortest_pause: Duration::from_secs(2),
+    longest_pause: Duration::from_secs(2),
+};

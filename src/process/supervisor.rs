@@ -1,60 +1,140 @@
-//! Starts a router again after a crash, where Docker's restart policy did that for Weave Net.
+//! Keeps a child process running: starts it when it is needed, and again after it ends.
 //!
-//! A process beside the router waits for its end. A router that is stopped removes its PID file, and one that is
-//! replaced leaves it to its successor, which has such a process of its own. So a PID file that names a dead process
-//! means a crash. Removing it, as `weft stop` does, ends the attempts.
+//! The pause between two starts grows while the child keeps ending early, since each failure is logged.
 
-use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
-use std::{env, fs, io, thread};
+use std::io;
+use std::process::{Child, ExitStatus};
+use std::thread;
+use std::time::{Duration, Instant};
 
-use weft_cli::commands::launch::Password;
-use weft_cli::weave_name::REVIVED;
-use weft_linux::system::process::is_alive;
+use tracing::{debug, warn};
+use weft_wire::Backoff;
 
-use crate::process::program::same_again;
+/// How often a supervisor asks again whether its child is needed. Each check costs a few system calls.
+const POLL: Duration = Duration::from_secs(2);
 
-/// The variable that makes `weft launch` such a process, with the router's process id.
-const WATCHED: &str = "WEFT_WATCHED";
-const POLL: Duration = Duration::from_millis(200);
-/// The longest pause between two attempts.
-const MAX_PAUSE: Duration = Duration::from_secs(30);
-
-/// Starts the process that waits for this router.
-pub(crate) fn arrange(router: u32, password: Option<&Password>) -> io::Result<()> {
-    let mut command = same_again(password);
-    command.env(WATCHED, router.to_string()).process_group(0);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    command.spawn().map(drop)
+/// The rules for one child process.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Supervisor {
+    /// What the log calls the child.
+    pub(crate) name: &'static str,
+    pub(crate) restart: Restart,
+    pub(crate) shortest_pause: Duration,
+    /// The pause stops growing here. A child that has run for longer is back at the shortest pause.
+    pub(crate) longest_pause: Duration,
 }
 
-/// The router that this process was started to wait for, if it was.
-pub(crate) fn watched() -> Option<u32> {
-    env::var(WATCHED).ok()?.parse().ok()
+/// After which exits a child is started again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Restart {
+    Always,
+    OnFailure,
 }
 
-/// Waits for the end of the router, and launches another if it has crashed. That one logs why it cannot start.
-pub(crate) fn run(router: u32, socket: &Path, password: Option<&Password>) {
-    while is_alive(router) {
-        thread::sleep(POLL);
+/// When a child that is not running should be started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Demand {
+    Now,
+    Later,
+    Never,
+}
+
+impl Supervisor {
+    /// Supervises the child on a thread with this name, for as long as this process runs.
+    pub(crate) fn spawn(
+        self,
+        thread_name: &str,
+        mut is_needed: impl FnMut() -> bool + Send + 'static,
+        start: impl FnMut() -> io::Result<Child> + Send + 'static,
+    ) {
+        let demand = move || if is_needed() { Demand::Now } else { Demand::Later };
+        if let Err(error) = thread::Builder::new().name(thread_name.to_owned()).spawn(move || self.run(demand, start)) {
+            warn!(%error, "{} is not started", self.name);
+        }
     }
-    let has_crashed = || {
-        let noted = fs::read_to_string(socket.with_file_name("weft.pid")).unwrap_or_default();
-        noted.trim().parse().is_ok_and(|pid| !is_alive(pid))
-    };
-    let mut pause = POLL;
-    loop {
-        thread::sleep(pause);
-        if !has_crashed() {
-            return;
+
+    /// Supervises the child on this thread, until it is not to be started again.
+    pub(crate) fn run(self, mut demand: impl FnMut() -> Demand, mut start: impl FnMut() -> io::Result<Child>) {
+        let mut backoff = Backoff::doubling(self.shortest_pause, self.longest_pause);
+        loop {
+            match demand() {
+                Demand::Now => {}
+                Demand::Later => {
+                    thread::sleep(POLL);
+                    continue;
+                }
+                Demand::Never => return,
+            }
+            let started = Instant::now();
+            match start().and_then(wait) {
+                Ok(status) if status.success() && self.restart == Restart::OnFailure => return,
+                Ok(status) if status.success() => debug!("{} has ended", self.name),
+                Ok(status) => warn!(%status, "{} has ended; starting it again", self.name),
+                Err(error) => warn!(%error, "{} cannot be started", self.name),
+            }
+            thread::sleep(self.pause(&mut backoff, started.elapsed()));
         }
-        let mut launch = same_again(password);
-        launch.env_remove(WATCHED).env("WEFT_FOREGROUND", "false").env(REVIVED, "true");
-        if launch.status().is_ok_and(|status| status.success()) {
-            return;
+    }
+
+    /// The pause after a run of this length, which counts towards the back-off.
+    fn pause(&self, backoff: &mut Backoff, run_time: Duration) -> Duration {
+        if run_time > self.longest_pause {
+            backoff.reset();
         }
-        pause = (pause * 2).min(MAX_PAUSE);
+        backoff.next_pause().saturating_sub(run_time).max(self.shortest_pause)
+    }
+}
+
+/// Waits for a child and keeps its standard input open meanwhile. `Child::wait` would close that pipe, which the proxy
+/// takes for the end of the router.
+fn wait(mut child: Child) -> io::Result<ExitStatus> {
+    let _stdin = child.stdin.take();
+    child.wait()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    const MILLISECOND: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn the_pause_grows_until_the_child_lasts() {
+        let supervisor = supervisor(Restart::Always);
+        let mut backoff = Backoff::doubling(supervisor.shortest_pause, supervisor.longest_pause);
+        let pauses = [0, 0, 0, 3, 0, 9, 0].map(|run| supervisor.pause(&mut backoff, run * MILLISECOND).as_millis());
+        assert_eq!(pauses, [1, 2, 4, 5, 8, 1, 2]);
+    }
+
+    #[test]
+    fn a_child_is_started_again_until_it_succeeds_or_is_not_needed() {
+        for (restart, expected) in [(Restart::OnFailure, 3), (Restart::Always, 4)] {
+            let mut demands = [Demand::Now; 4].into_iter();
+            let mut starts = 0;
+            supervisor(restart).run(
+                || demands.next().unwrap_or(Demand::Never),
+                || {
+                    starts += 1;
+                    match starts {
+                        1 => Err(io::ErrorKind::NotFound.into()),
+                        2 => Command::new("false").spawn(),
+                        _ => Command::new("true").spawn(),
+                    }
+                },
+            );
+            assert_eq!(starts, expected, "{restart:?}");
+        }
+    }
+
+    #[test]
+    fn the_standard_input_of_a_child_stays_open() {
+        let child = Command::new("timeout").args(["0.2", "cat"]).stdin(Stdio::piped()).spawn().unwrap();
+        assert!(!wait(child).unwrap().success(), "cat has read the end of its input");
+    }
+
+    fn supervisor(restart: Restart) -> Supervisor {
+        Supervisor { name: "the child", restart, shortest_pause: MILLISECOND, longest_pause: 8 * MILLISECOND }
     }
 }

@@ -1,0 +1,60 @@
+//! Starts a router again after a crash, where Docker's restart policy did that for Weave Net.
+//!
+//! A process beside the router waits for its end. A router that is stopped removes its PID file, and one that is
+//! replaced leaves it to its successor, which has such a process of its own. So a PID file that names a dead process
+//! means a crash. Removing it, as `weft stop` does, ends the attempts.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+use std::{env, fs, io, thread};
+
+use weft_cli::commands::launch::Password;
+use weft_cli::weave_name::REVIVED;
+use weft_linux::system::process::is_alive;
+
+use super::program::same_again;
+use super::supervisor::{Demand, Restart, Supervisor};
+
+/// The variable that makes `weft launch` such a process, with the router's process id.
+const WATCHED: &str = "WEFT_WATCHED";
+const POLL: Duration = Duration::from_millis(200);
+const SUPERVISOR: Supervisor = Supervisor {
+    name: "the launch after a crash",
+    // A launch that succeeds leaves such a process beside the new router.
+    restart: Restart::OnFailure,
+    shortest_pause: POLL,
+    longest_pause: Duration::from_secs(30),
+};
+
+/// Starts the process that waits for this router.
+pub(crate) fn arrange(router: u32, password: Option<&Password>) -> io::Result<()> {
+    let mut command = same_again(password);
+    command.env(WATCHED, router.to_string()).process_group(0);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.spawn().map(drop)
+}
+
+/// The router that this process was started to wait for, if it was.
+pub(crate) fn watched() -> Option<u32> {
+    env::var(WATCHED).ok()?.parse().ok()
+}
+
+/// Waits for the end of the router, and launches another if it has crashed. That one logs why it cannot start.
+pub(crate) fn run(router: u32, socket: &Path, password: Option<&Password>) {
+    while is_alive(router) {
+        thread::sleep(POLL);
+    }
+    // A successor may still be writing the PID file.
+    thread::sleep(POLL);
+    SUPERVISOR.run(
+        || if has_crashed(socket) { Demand::Now } else { Demand::Never },
+        || same_again(password).env_remove(WATCHED).env("WEFT_FOREGROUND", "false").env(REVIVED, "true").spawn(),
+    );
+}
+
+fn has_crashed(socket: &Path) -> bool {
+    let noted = fs::read_to_string(socket.with_file_name("weft.pid")).unwrap_or_default();
+    noted.trim().parse().is_ok_and(|pid| !is_alive(pid))
+}
