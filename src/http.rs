@@ -5,6 +5,7 @@
 
 mod addresses;
 mod diagnosis;
+pub(crate) mod frontend;
 mod gateways;
 mod policies;
 mod services;
@@ -262,7 +263,7 @@ async fn join_network(
 }
 
 async fn list_settings(State(daemon): State<Handle>) -> Reply<Json<api::Settings>> {
-    let settings = daemon.call(|daemon, _| daemon.settings.clone()).await?;
+    let settings = daemon.call(|daemon, _| daemon.settings.listed()).await?;
     Ok(Json(api::Settings { settings }))
 }
 
@@ -290,7 +291,7 @@ struct NewPassword {
 }
 
 async fn add_password(State(daemon): State<Handle>, Body(body): Body<NewPassword>) -> Reply<Json<api::AddedPassword>> {
-    let origin = if weft_cli::commands::password::is_of_revocation(&body.password) {
+    let origin = if weft_settings::password::is_of_revocation(&body.password) {
         Origin::Revocation
     } else if body.generated {
         Origin::Generated

@@ -8,12 +8,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow};
 use weft_api::routes::DEFAULT_SOCKET;
+pub(crate) use weft_daemon::process::program::UNIT;
 use weft_linux::system::files;
+use weft_settings::paths::DEFAULT_STATE_DIR;
 
-use crate::flag_parsers::DEFAULT_STATE_DIR;
-
-/// The service's name.
-pub const UNIT: &str = "weft.service";
 /// The prefix of the log line that gives the reason for exiting.
 pub const LAST_WORDS: &str = "weft: error: ";
 /// The unit, for a host that has the program from no package.

@@ -2,9 +2,7 @@
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Command, Error};
-
-/// The command whose arguments are the router's settings.
-pub(crate) const LAUNCH: &str = "launch";
+use weft_settings::{Settings, Source};
 
 /// Further arguments of `weft launch`, for a service.
 pub const ARGS: &str = "WEFT_ARGS";
@@ -129,42 +127,34 @@ fn is_in_word(c: char) -> bool {
 
 /// The flags that were set by a variable or by the configuration file, each with its origin.
 #[derive(Debug, Default)]
-pub struct Variables(Vec<(String, Origin)>);
+pub struct Variables(Vec<Origin>);
 
 /// Where the value of a flag comes from.
-#[derive(Debug, Default)]
-pub(crate) struct Origin {
-    /// The variable, or the key and its file.
-    pub(crate) name: String,
-    /// The line in that file.
-    pub(crate) line: Option<usize>,
-    /// The values in that file, unless they are secret.
-    pub(crate) values: Vec<String>,
-}
-
-impl Origin {
-    pub(crate) fn variable(name: &str) -> Self {
-        Self { name: name.to_owned(), ..Self::default() }
-    }
-
-    /// The origin as errors name it.
-    fn with_line(&self) -> String {
-        match self.line {
-            Some(line) => format!("{}:{line}", self.name),
-            None => self.name.clone(),
-        }
-    }
+#[derive(Debug)]
+struct Origin {
+    /// The flag; none for operands.
+    flag: Option<String>,
+    /// The variable, or the key with its file and line.
+    place: String,
+    /// The values, if they are in the configuration file and not secret.
+    values: Vec<String>,
 }
 
 impl Variables {
     /// Records the origin of a flag's value.
-    pub(crate) fn add(&mut self, flag: String, origin: Origin) {
-        self.0.push((flag, origin));
+    pub(crate) fn add(&mut self, flag: String, place: String) {
+        self.0.push(Origin { flag: Some(flag), place, values: Vec::new() });
     }
 
-    /// Where the value of a flag comes from, unless it was typed.
-    pub(crate) fn origin(&self, flag: &str) -> Option<&Origin> {
-        self.0.iter().find(|(given, _)| given == flag).map(|(_, origin)| origin)
+    /// Records the origins of the router's settings.
+    pub(crate) fn add_settings(&mut self, settings: &Settings) {
+        for value in settings.values() {
+            if let Some(place) = value.source.place() {
+                let values =
+                    if matches!(value.source, Source::File { .. }) { value.public_items() } else { Vec::new() };
+                self.0.push(Origin { flag: value.definition.flag(), place, values });
+            }
+        }
     }
 
     /// Replaces the flags in a text with the variables or keys that set them. A text that has none, but quotes a value
@@ -172,12 +162,10 @@ impl Variables {
     pub fn named(&self, text: &str) -> String {
         let words: Vec<String> = text.split(' ').map(|word| self.renamed(word)).collect();
         let named = words.join(" ");
-        let quoted = self
-            .0
-            .iter()
-            .find(|(_, origin)| origin.values.iter().any(|value| value.len() > 1 && mentions(text, value)));
+        let quoted =
+            self.0.iter().find(|origin| origin.values.iter().any(|value| value.len() > 1 && mentions(text, value)));
         match quoted {
-            Some((_, origin)) if named == text => format!("{}: {text}", origin.with_line()),
+            Some(origin) if named == text => format!("{}: {text}", origin.place),
             Some(_) | None => named,
         }
     }
@@ -185,24 +173,22 @@ impl Variables {
     fn renamed(&self, word: &str) -> String {
         self.0
             .iter()
-            .filter(|(flag, _)| flag.starts_with('-'))
-            .find_map(|(flag, origin)| {
-                let rest = word.strip_prefix(flag.as_str())?;
+            .find_map(|origin| {
+                let rest = word.strip_prefix(origin.flag.as_deref()?)?;
                 let whole = !rest.starts_with(|c: char| c.is_alphanumeric() || c == '-');
-                whole.then(|| format!("{}{rest}", origin.with_line()))
+                whole.then(|| format!("{}{rest}", origin.place))
             })
             .unwrap_or_else(|| word.to_owned())
     }
 
     /// Rewrites an error to name the variable that the value came from.
     pub(crate) fn blame(&self, mut error: Error) -> Error {
-        let blamed = match error.get(ContextKind::InvalidArg) {
-            Some(ContextValue::String(arg)) => arg.split([' ', '[']).next().and_then(|flag| self.origin(flag)),
+        let flag = match error.get(ContextKind::InvalidArg) {
+            Some(ContextValue::String(arg)) => arg.split([' ', '[']).next(),
             _ => None,
         };
-        if let Some(variable) = blamed {
-            let variable = ContextValue::String(variable.with_line());
-            error.insert(ContextKind::InvalidArg, variable);
+        if let Some(origin) = flag.and_then(|flag| self.0.iter().find(|origin| origin.flag.as_deref() == Some(flag))) {
+            error.insert(ContextKind::InvalidArg, ContextValue::String(origin.place.clone()));
         }
         error
     }
@@ -259,7 +245,8 @@ mod tests {
 
     #[test]
     fn an_error_names_the_variable_that_was_used() {
-        let variables = Variables(vec![("--port".to_owned(), Origin::variable("WEFT_PORT"))]);
+        let mut variables = Variables::default();
+        variables.add("--port".to_owned(), "WEFT_PORT".to_owned());
         let message = variables.named("--fastdp-port 1 is the --port of --port: no");
         assert_eq!(message, "--fastdp-port 1 is the WEFT_PORT of WEFT_PORT: no");
     }

@@ -5,12 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 use thiserror::Error;
 use tracing::warn;
-use weft_cli::LaunchArgs;
+use weft_settings::Settings;
 
-use crate::config::Config;
 use crate::state::{Launched, State};
 
 /// The router has to start again with these settings, by the names of their flags.
@@ -20,26 +19,34 @@ pub(crate) struct Adopted(pub(crate) BTreeMap<String, String>);
 
 impl Adopted {
     /// Notes them for the next start. If they cannot work, that keeps the present ones, and asks nobody again.
-    pub(crate) fn save(&self, args: &LaunchArgs, password: bool) -> anyhow::Result<()> {
-        let mut next = args.clone();
-        let handed = Launched::adopting(self.0.clone(), password).hand_down(&mut next);
-        if let Err(why) = handed.map_err(|why| anyhow!(why)).and_then(|()| Ok(Config::check(&next)?)) {
-            warn!("the network's settings do not fit this host's, which stay: {why}");
-            next = args.clone();
-        }
-        let mut launched = Launched::new(&next.settings, password);
+    pub(crate) fn save(&self, settings: &Settings, password: bool) -> anyhow::Result<()> {
+        let mut launched = match self.applied_to(settings) {
+            Ok(next) => Launched::new(&next, password),
+            Err(why) => {
+                warn!("the network's settings do not fit this host's, which stay: {why}");
+                Launched::new(settings, password)
+            }
+        };
         launched.adopted = true;
-        launched.save(&args.host.state_dir).context("cannot save the network's settings")
+        launched.save(&settings.state_dir).context("cannot save the network's settings")
+    }
+
+    fn applied_to(&self, settings: &Settings) -> anyhow::Result<Settings> {
+        let next = settings.with_network(self.0.clone())?;
+        super::check(&next)?;
+        Ok(next)
     }
 }
 
-/// Fills in the network's settings, on a host that has adopted them or has a certificate. Returns whether it has one.
-pub(crate) fn inherit(args: &mut LaunchArgs) -> bool {
-    let dir = &args.host.state_dir;
+/// Adds the network's settings, on a host that has adopted them or has a certificate. Returns whether it has one.
+pub fn inherit(settings: &mut Settings) -> bool {
+    let dir = &settings.state_dir;
     let is_certified = State::peek(dir).is_some_and(|state| state.trust.is_some());
-    let last = Launched::last(dir).filter(|last| is_certified || last.adopted && !args.no_resume);
-    if let Some(Err(why)) = last.map(|last| last.hand_down(args)) {
-        warn!("the network's settings are not used: {why}");
+    if let Some(last) = Launched::last(dir).filter(|last| is_certified || last.adopted && !settings.no_resume) {
+        match settings.with_network(last.into_settings()) {
+            Ok(merged) => *settings = merged,
+            Err(why) => warn!("the network's settings are not used: {why}"),
+        }
     }
     is_certified
 }

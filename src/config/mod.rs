@@ -1,9 +1,8 @@
-//! The router's configuration: the arguments of `launch`, parsed and validated once.
+//! The router's configuration: the [`Settings`], checked against each other and arranged for the parts that use them.
 //!
-//! Every error that can be found from the arguments alone is found here, before the host is touched. No later code sees
-//! raw arguments.
+//! Every error that can be found from the settings alone is found here, before the host is touched.
 
-pub(crate) mod adoption;
+pub mod adoption;
 
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
@@ -13,10 +12,6 @@ use std::time::Instant;
 use thiserror::Error;
 use weft_api::Cidr as ApiCidr;
 use weft_api::values::trimmed;
-use weft_cli::LaunchArgs;
-use weft_cli::commands::launch::FASTDP_PORT;
-use weft_cli::flag_parsers::IpallocInit;
-use weft_cli::flag_parsers::MIN_IPV6_MTU;
 use weft_desired::LinkNames;
 use weft_dns::Domain;
 use weft_engines::attach::HOST_PREFIX;
@@ -28,10 +23,15 @@ use weft_linux::switch::bridge_link;
 use weft_peer::{IpamConfig, MeshConfig, convert};
 use weft_router::ParseTargetError;
 use weft_router::ciphers::by_speed;
+use weft_settings::Settings;
+use weft_settings::parse::{IpallocInit, MIN_IPV6_MTU};
 use weft_wire::{Nickname, PeerName, PeerUid};
 
 use crate::kubernetes::KubernetesConfig;
 use crate::resolver::DnsConfig;
+
+/// The default of `--fastdp-port`.
+const FASTDP_PORT: u16 = 6784;
 
 /// Everything about one run of the router.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ pub(crate) struct HostConfig {
     pub(crate) is_status_private: bool,
 }
 
-/// Invalid or conflicting arguments.
+/// Invalid or conflicting settings.
 #[derive(Debug, Error)]
 pub(crate) enum ConfigError {
     #[error(transparent)]
@@ -100,7 +100,7 @@ pub(crate) enum ConfigError {
     NodeName(String),
 }
 
-/// Facts about this run that do not depend on the arguments.
+/// Facts about this run that do not depend on the settings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Run {
     /// The name that goes with our key.
@@ -111,20 +111,22 @@ pub(crate) struct Run {
 }
 
 impl Config {
-    /// Parses the arguments.
+    /// Checks and arranges the settings.
     ///
     /// # Errors
     /// [`ConfigError`], naming the flag.
-    pub(crate) fn new(args: &LaunchArgs, socket: &Path, run: Run) -> Result<Self, ConfigError> {
-        let nickname = args.identity.nickname.clone().unwrap_or_else(host_name);
-        let threads = args.host.threads.and_then(NonZeroUsize::new);
-        let (mut mesh, ipam, dns) = (mesh(args, run.password)?, ipam(args)?, dns(args)?);
+    pub(crate) fn new(settings: &Settings, socket: &Path, run: Run) -> Result<Self, ConfigError> {
+        let nickname = settings.nickname.clone().unwrap_or_else(host_name);
+        let (mut mesh, ipam, dns) = (mesh(settings, run.password)?, ipam(settings)?, dns(settings)?);
+        if settings.after_crash {
+            mesh.targets.clear();
+        }
         if mesh.ciphers.is_empty() {
             mesh.ciphers = by_speed(aes_in_hardware(), Instant::now);
         }
         Ok(Self {
             peer: weft_peer::Config {
-                name: args.identity.name.unwrap_or(run.own),
+                name: settings.name.unwrap_or(run.own),
                 nickname: Nickname::new(trimmed(&nickname)),
                 uid: run.uid,
                 generation: run.generation,
@@ -136,33 +138,25 @@ impl Config {
                     listen: dns.listen,
                     ttl: dns.ttl,
                 }),
-                bridge: args.host.bridge.as_str().to_owned(),
+                bridge: settings.bridge.as_str().to_owned(),
                 copied_state: None,
-                untold: crate::state::Launched::untold(&args.settings),
+                untold: settings.left_to_network(),
                 verify: weft_trust::verify,
                 broken: None,
             },
             dns,
             host: HostConfig {
-                state_dir: args.host.state_dir.clone(),
-                address: args.mesh.host,
-                tap: args.host.tap.as_str().to_owned(),
-                vxlan: args.host.vxlan.as_str().to_owned(),
-                threads: threads.unwrap_or_else(weft_dataplane::default_threads),
+                state_dir: settings.state_dir.clone(),
+                address: settings.host,
+                tap: settings.tap.as_str().to_owned(),
+                vxlan: settings.vxlan.as_str().to_owned(),
+                threads: settings.threads.unwrap_or_else(weft_dataplane::default_threads),
                 socket: socket.to_owned(),
-                is_status_private: args.host.status_private,
-                status_addr: args.host.status_addr.0.map(|at| at.0),
+                is_status_private: settings.status_private,
+                status_addr: settings.status_addr,
             },
-            kubernetes: kubernetes(args)?,
+            kubernetes: kubernetes(settings)?,
         })
-    }
-
-    /// Refuses the arguments that no run could start with.
-    pub(crate) fn check(args: &LaunchArgs) -> Result<(), ConfigError> {
-        mesh(args, false)?;
-        ipam(args)?;
-        dns(args)?;
-        kubernetes(args).map(drop)
     }
 
     /// The configured address pools in API form, the default one first.
@@ -186,65 +180,76 @@ impl Config {
     }
 }
 
-/// The part of the arguments that is about connections.
-pub(crate) fn mesh(args: &LaunchArgs, password: bool) -> Result<MeshConfig, ConfigError> {
-    let args_mesh = &args.mesh;
-    let advertised = args_mesh.advertise_address.iter();
-    let advertised = advertised.map(|at| SocketAddr::new(at.ip, at.port.unwrap_or(args_mesh.port)));
+/// Refuses the settings that no router could start with.
+///
+/// # Errors
+/// The error names the flags that are at fault.
+pub fn check(settings: &Settings) -> anyhow::Result<()> {
+    mesh(settings, false)?;
+    ipam(settings)?;
+    dns(settings)?;
+    kubernetes(settings)?;
+    Ok(())
+}
+
+/// The part of the settings that is about connections.
+pub(crate) fn mesh(settings: &Settings, password: bool) -> Result<MeshConfig, ConfigError> {
+    let advertised = settings.advertise_address.iter();
+    let advertised = advertised.map(|at| SocketAddr::new(at.ip, at.port.unwrap_or(settings.port)));
     if advertised.len() > PeerInfo::MAX_ADDRESSES {
         return Err(ConfigError::TooManyAddresses);
     }
-    let trusted = args_mesh.trusted_subnets.iter().map(|cidr| cidr.subnet());
+    let trusted = settings.trusted_subnets.iter().map(|cidr| cidr.subnet());
     let trusted: Vec<ApiCidr> = trusted.collect();
     let parsed = trusted.iter().map(|cidr| Cidr::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
     let trusted_subnets = parsed.collect::<Result<_, _>>()?;
-    let fast_port = match args_mesh.fastdp_port {
+    let fast_port = match settings.fastdp_port {
         // A user who moves the main port here may not know about the fastdp port. Use the next port, as usual.
-        FASTDP_PORT if args_mesh.port == FASTDP_PORT => args_mesh.port + 1,
-        port if port == args_mesh.port => return Err(ConfigError::SamePort(port)),
+        FASTDP_PORT if settings.port == FASTDP_PORT => settings.port + 1,
+        port if port == settings.port => return Err(ConfigError::SamePort(port)),
         port => port,
     };
     Ok(MeshConfig {
         advertised: advertised.collect(),
-        cluster: args.identity.cluster.clone(),
+        cluster: settings.cluster.clone(),
         password,
-        port: args_mesh.port,
-        discovery: !args_mesh.no_discovery,
-        conn_limit: args_mesh.conn_limit,
+        port: settings.port,
+        discovery: !settings.no_discovery,
+        conn_limit: settings.conn_limit,
         trusted,
         trusted_subnets,
-        ciphers: args_mesh.ciphers.clone(),
-        fast_port: (!args_mesh.no_fastdp).then_some(fast_port),
-        mtu: args_mesh.mtu,
-        mac_gossip: !args_mesh.no_mac_gossip,
-        arp_answers: !args_mesh.no_arp_answers,
-        big_tcp: !args_mesh.no_big_tcp,
-        targets: args.peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>()?,
-        resume: args.resumes(),
+        ciphers: settings.ciphers.clone(),
+        fast_port: (!settings.no_fastdp).then_some(fast_port),
+        mtu: settings.mtu,
+        mac_gossip: !settings.no_mac_gossip,
+        arp_answers: !settings.no_arp_answers,
+        big_tcp: !settings.no_big_tcp,
+        targets: settings.peers.iter().map(|peer| peer.parse()).collect::<Result<_, _>>()?,
+        resume: settings.resume,
     })
 }
 
-fn ipam(args: &LaunchArgs) -> Result<IpamConfig, ConfigError> {
+fn ipam(settings: &Settings) -> Result<IpamConfig, ConfigError> {
     let mut pools = Vec::new();
-    for range in args.ipam.ipalloc_range.iter().filter_map(|range| range.0) {
+    for &range in &settings.ipalloc_range {
         pools.push(pool(range, &pools)?);
     }
-    if pools.is_empty() && args.ipam.ipalloc_default_subnet.is_some() {
+    if pools.is_empty() && settings.ipalloc_default_subnet.is_some() {
         return Err(ConfigError::NoRange);
     }
     pools.sort_by_key(|pool| pool.is_ipv6());
-    if let Some(pool) = pools.last().filter(|pool| pool.is_ipv6() && args.mesh.mtu < MIN_IPV6_MTU) {
-        return Err(ConfigError::MtuForIpv6(args.mesh.mtu, *pool));
+    if let Some(pool) = pools.last().filter(|pool| pool.is_ipv6() && settings.mtu < MIN_IPV6_MTU) {
+        return Err(ConfigError::MtuForIpv6(settings.mtu, *pool));
     }
-    let default_subnets = default_subnets(args.ipam.ipalloc_default_subnet, &pools)?;
-    let init = match &args.ipam.ipalloc_init {
+    let default_subnets = default_subnets(settings.ipalloc_default_subnet, &pools)?;
+    let init = match &settings.ipalloc_init {
         _ if pools.is_empty() => Init::Observer,
         IpallocInit::Consensus(count) => Init::Consensus(*count),
         IpallocInit::Seed(peers) => Init::Seed(peers.clone()),
         IpallocInit::Observer => Init::Observer,
     };
     Ok(IpamConfig {
-        shared: args.ipam.ipalloc_shared && !pools.is_empty(),
+        shared: settings.ipalloc_shared && !pools.is_empty(),
         pools,
         default_subnets,
         init,
@@ -289,39 +294,38 @@ fn default_subnets(named: Option<ApiCidr>, pools: &[Cidr]) -> Result<Vec<Cidr>, 
     Ok(subnets)
 }
 
-fn dns(args: &LaunchArgs) -> Result<Option<DnsConfig>, ConfigError> {
-    if args.dns.no_dns {
+fn dns(settings: &Settings) -> Result<Option<DnsConfig>, ConfigError> {
+    if settings.no_dns {
         return Ok(None);
     }
-    let text = &args.dns.dns_domain;
+    let text = &settings.dns_domain;
     let domain = text.parse::<Domain>().map_err(|e| ConfigError::Domain(text.clone(), e.to_string()))?;
-    let listen = match args.dns.dns_listen_address.0 {
+    let listen = match settings.dns_listen_address {
         SocketAddr::V4(listen) => listen,
         SocketAddr::V6(listen) => return Err(ConfigError::DnsAddress((*listen.ip()).into())),
     };
     Ok(Some(DnsConfig {
         domain,
         listen,
-        also_listen: args.dns.dns_also_listen.iter().map(|at| at.0).collect(),
-        ttl: args.dns.dns_ttl,
-        resolv_conf: args.dns.resolv_conf.clone(),
-        fallback_timeout: args.dns.dns_fallback_timeout,
+        also_listen: settings.dns_also_listen.clone(),
+        ttl: settings.dns_ttl,
+        resolv_conf: settings.resolv_conf.clone(),
+        fallback_timeout: settings.dns_fallback_timeout,
     }))
 }
 
-fn kubernetes(args: &LaunchArgs) -> Result<Option<KubernetesConfig>, ConfigError> {
-    let given = &args.kubernetes;
-    if !given.kubernetes {
+fn kubernetes(settings: &Settings) -> Result<Option<KubernetesConfig>, ConfigError> {
+    if !settings.kubernetes {
         return Ok(None);
     }
-    let account = Account::new(&given.kubernetes_account, |name| std::env::var(name).ok())?;
-    let node = given.kubernetes_node.clone().unwrap_or_else(host_name);
+    let account = Account::new(&settings.kubernetes_account, |name| std::env::var(name).ok())?;
+    let node = settings.kubernetes_node.clone().unwrap_or_else(host_name);
     let node = node.trim().to_lowercase();
     let fits = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, b'-' | b'.');
     if node.is_empty() || !node.bytes().all(fits) {
         return Err(ConfigError::NodeName(node));
     }
-    Ok(Some(KubernetesConfig { account, node, state_dir: args.host.state_dir.clone() }))
+    Ok(Some(KubernetesConfig { account, node, state_dir: settings.state_dir.clone() }))
 }
 
 /// The host name; empty if it cannot be read.

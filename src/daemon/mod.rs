@@ -19,10 +19,10 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_api::Report;
-use weft_api::types::Setting;
 use weft_desired::Part;
 use weft_desired::Tracker;
 use weft_peer::{Input, Now, Peer};
+use weft_settings::Settings;
 use weft_wire::Nickname;
 
 pub(crate) use self::forwarding::{Forwarder, dns_address};
@@ -54,8 +54,8 @@ const SETTINGS_PATIENCE: Duration = Duration::from_secs(2);
 pub(crate) struct Daemon {
     pub(crate) peer: Peer,
     pub(crate) io: Io,
-    /// All settings, as they were given.
-    pub(crate) settings: Vec<Setting>,
+    /// The settings in force.
+    pub(crate) settings: Settings,
     /// Held while a scrape reads the kernel's counters, so that readings are taken in order.
     pub(crate) denials: Arc<Mutex<Denials>>,
     sources: Sources,
@@ -81,7 +81,7 @@ pub(crate) struct Sources {
 }
 
 impl Daemon {
-    pub(crate) fn new(peer: Peer, io: Io, sources: Sources, settings: Vec<Setting>) -> Self {
+    pub(crate) fn new(peer: Peer, io: Io, sources: Sources, settings: Settings) -> Self {
         let mut sampling = interval(SAMPLE_INTERVAL);
         sampling.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut daemon = Self {

@@ -2,4 +2,4 @@
 
 pub mod plugin;
 pub mod proxy;
-pub(crate) mod sockets;
+pub mod sockets;

@@ -23,44 +23,35 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use clap::Args;
-use clap::builder::FalseyValueParser;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::info;
 use weft_api::Client;
-use weft_cli::commands::launch::{HostArgs, LogLevel};
-use weft_cli::flag_parsers::{self, DEFAULT_PLUGIN_SOCKET};
-use weft_cli::weave_name;
+use weft_api::types::LogLevel;
 use weft_engines::docker::driver::{self, Plugin, Role};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker::watch;
 use weft_linux::system::executor;
+use weft_settings::parse::log_level_name;
+use weft_settings::{Settings, weave};
 
 use crate::log;
 use crate::process::program::companion;
 use crate::process::scope;
 use crate::process::supervisor::{Restart, Supervisor};
 
-/// Serve Docker's network plugin `weft`
-///
-/// `weft launch` does so by itself, unless told --no-plugin. Ends when its socket is deleted.
-#[derive(Debug, Clone, Args)]
-#[command(after_help = "\
-Example:
-  weft plugin")]
-pub struct PluginArgs {
-    /// Where dockerd looks for the plugin; the file's name is the driver's
-    #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = flag_parsers::socket())]
-    pub plugin_socket: PathBuf,
-    /// Do not make the Docker network `weft`, nor look after it
-    #[arg(long, env = "WEFT_NO_DOCKER_NETWORK", value_parser = FalseyValueParser::new())]
-    pub no_docker_network: bool,
-    /// Serve a swarm, as a plugin that Docker itself runs: see `weft setup docker-plugin`
-    #[arg(long)]
-    pub swarm: bool,
-    /// What is logged
-    #[arg(long, env = "WEFT_LOG_LEVEL", value_name = "LEVEL", default_value = "info")]
+/// What a plugin process serves.
+#[derive(Debug, Clone)]
+pub struct PluginConfig {
+    /// The router's control socket.
+    pub router: PathBuf,
+    /// Where dockerd looks for the plugin.
+    pub socket: PathBuf,
+    /// Whether the plugin creates its Docker network, and again if that is removed.
+    pub maintains_network: bool,
+    /// Whether Docker itself runs the plugin, for a swarm.
+    pub is_for_swarm: bool,
+    /// What is logged.
     pub log_level: LogLevel,
 }
 
@@ -68,24 +59,24 @@ pub struct PluginArgs {
 ///
 /// # Errors
 /// The socket cannot be made.
-pub fn run(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
-    log::begin_on_stderr(args.log_level);
-    executor::block_on(serve(socket, args))?
+pub fn run(config: &PluginConfig) -> anyhow::Result<()> {
+    log::begin_on_stderr(config.log_level);
+    executor::block_on(serve(config))?
 }
 
-async fn serve(socket: &Path, args: &PluginArgs) -> anyhow::Result<()> {
-    let path = &args.plugin_socket;
+async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
+    let path = &config.socket;
     let (listener, number) =
         listen(path).with_context(|| format!("cannot make the plugin's socket {}", path.display()))?;
     info!(socket = %path.display(), "Docker's network plugin is up");
     link(path)?;
-    let router = Client::new(socket);
-    let role = if args.swarm { Role::Swarm } else { Role::Host };
-    let network = weave_name::docker_network(weave_name::is_called());
+    let router = Client::new(&config.router);
+    let role = if config.is_for_swarm { Role::Swarm } else { Role::Host };
+    let network = docker_network(weave::is_called());
     let plugin = Arc::new(Plugin::new(router.patient(), role));
     // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
-        tokio::spawn(driver::maintain(Arc::clone(&plugin), (!args.no_docker_network).then_some(network)));
+        tokio::spawn(driver::maintain(Arc::clone(&plugin), config.maintains_network.then_some(network)));
         tokio::spawn(watch::watch(router.clone()));
         tokio::spawn(watch::start_given_up(router, network));
     }
@@ -150,7 +141,7 @@ fn has_drivers_name(path: &Path) -> bool {
 
 /// Links the driver names that Weave Net scripts use to the plugin. A socket that has a listener is left alone.
 fn link(socket: &Path) -> io::Result<()> {
-    for driver in weave_name::drivers(weave_name::is_called()) {
+    for driver in drivers(weave::is_called()) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         let left = UnixStream::connect(&link).is_err_and(|e| e.kind() != io::ErrorKind::NotFound);
         let kind = fs::symlink_metadata(&link).map(|file| file.file_type());
@@ -173,6 +164,16 @@ async fn lose(path: PathBuf, number: u64) {
     }
 }
 
+/// The name of the Docker network that is created automatically.
+pub fn docker_network(uses_weave_names: bool) -> &'static str {
+    if uses_weave_names { weave::NAME } else { driver::DOCKER_NETWORK }
+}
+
+/// Additional names of the plugin: those that Weave Net's has.
+pub fn drivers(uses_weave_names: bool) -> &'static [&'static str] {
+    if uses_weave_names { &[weave::NAME, "weavemesh"] } else { &[] }
+}
+
 /// Whether there is, or was, a Docker on this host.
 pub(crate) fn docker_is_here() -> bool {
     let signs = ["/run/docker", "/var/run/docker.sock", "/etc/docker", "/var/lib/docker"];
@@ -180,16 +181,18 @@ pub(crate) fn docker_is_here() -> bool {
 }
 
 /// Starts the plugin as a process that outlives us, as soon as there is Docker, and again when it ends.
-pub(crate) fn keep_running(router: PathBuf, host: &HostArgs, level: LogLevel) {
-    let (plugin_socket, bridge) = (host.plugin_socket.clone(), host.bridge.clone());
-    let docker = host.docker_socket.0.clone().filter(|socket| overrules_docker_host(socket));
+pub(crate) fn keep_running(router: PathBuf, settings: &Settings) {
+    let plugin_socket = settings.plugin_socket.clone();
+    let level = settings.log_level;
+    let uses_weave_names = weave::uses_weave_names(settings.bridge.as_str());
+    let docker = settings.docker_socket.clone().filter(|socket| overrules_docker_host(socket));
     SUPERVISOR.spawn("weft-plugin", docker_is_here, move || {
         let mut command = program(&router, &plugin_socket, level);
         if let Some(socket) = &docker {
             command.env("DOCKER_HOST", format!("unix://{}", socket.display()));
         }
-        if weave_name::is_heir(bridge.as_str()) {
-            weave_name::call(&mut command);
+        if uses_weave_names {
+            weave::call(&mut command);
         }
         spawn(command)
     });
@@ -204,7 +207,12 @@ fn overrules_docker_host(socket: &Path) -> bool {
 
 fn program(router: &Path, plugin_socket: &Path, level: LogLevel) -> Command {
     let mut command = companion(["--socket"]);
-    command.arg(router).args(["plugin", "--plugin-socket"]).arg(plugin_socket).arg("--log-level").arg(level.as_str());
+    command
+        .arg(router)
+        .args(["plugin", "--plugin-socket"])
+        .arg(plugin_socket)
+        .arg("--log-level")
+        .arg(log_level_name(level));
     command
 }
 

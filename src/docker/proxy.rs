@@ -20,9 +20,7 @@ use anyhow::{Context, bail};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 use weft_api::Client;
-use weft_cli::commands::launch::{HostArgs, LogLevel};
-use weft_cli::weave::ProxyFlags;
-use weft_cli::{GlobalArgs, LaunchArgs, ProxyArgs};
+use weft_api::types::LogLevel;
 use weft_engines::docker::proxy::place::{self, Place};
 use weft_engines::docker::proxy::{
     CreateOptions, Daemon, Endpoint, HostNames, Listener, Proxy, TlsFiles, own_socket, socket_beside,
@@ -30,37 +28,38 @@ use weft_engines::docker::proxy::{
 use weft_engines::docker::runtime::late::is_any_left;
 use weft_engines::docker::setup::{DAEMON_JSON, settings};
 use weft_linux::system::executor;
+use weft_settings::{ProxySettings, Settings};
 
 use crate::log;
 use crate::process::program::companion;
 use crate::process::scope;
 use crate::process::supervisor::{Restart, Supervisor};
 
-/// Runs `weft proxy` until it is told to end.
+/// Serves the proxy for the router with this control socket and for the dockerd at this URL, until it is told to end.
 ///
 /// # Errors
 /// Its socket cannot be bound, or dockerd's address is invalid.
-pub fn run(global: &GlobalArgs, args: &ProxyArgs) -> anyhow::Result<()> {
+pub fn run(router: &Path, docker: &str, flags: &ProxySettings) -> anyhow::Result<()> {
     log::begin_on_stderr(LogLevel::Info);
-    let daemon: Daemon = args.docker.parse()?;
-    let socket = socket_beside(&global.socket);
+    let daemon: Daemon = docker.parse()?;
+    let socket = socket_beside(router);
     let runtime = executor::new()?;
     let docker = daemon.0.clone();
     let take = || Place::take(&socket, &docker, false);
     let is_of_router = std::env::var_os(STDIN_IS_ROUTER).is_some();
     let place = runtime.block_on(async { Place::take(&socket, &docker, is_of_router) })?;
     info!(socket = %socket.display(), docker = %daemon, "serving Docker's API");
-    let options = create_options(&args.flags)?;
-    let proxy = Arc::new(Proxy::new(daemon, Client::new(&global.socket).patient(), options));
+    let options = create_options(flags)?;
+    let proxy = Arc::new(Proxy::new(daemon, Client::new(router).patient(), options));
     let (mut ports, mut paths) = (Vec::new(), Vec::new());
-    for at in &args.flags.docker_host {
+    for at in &flags.docker_host {
         match at.parse()? {
             Endpoint::Tcp(address) => ports.push(address),
             Endpoint::Unix(path) => paths.push(path),
         }
     }
     if !ports.is_empty() {
-        serve_ports(&proxy, &ports, tls_files(&args.flags)?.as_ref())?;
+        serve_ports(&proxy, &ports, tls_files(flags)?.as_ref())?;
     }
     runtime.block_on(async {
         let mut stop = signal(SignalKind::terminate()).context("cannot wait for a signal")?;
@@ -119,7 +118,7 @@ async fn router_ended() {
     let _ = tokio::task::spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await;
 }
 
-fn create_options(flags: &ProxyFlags) -> anyhow::Result<CreateOptions> {
+fn create_options(flags: &ProxySettings) -> anyhow::Result<CreateOptions> {
     let given = [&flags.hostname_from_label, &flags.hostname_match];
     let host_names = given.iter().any(|given| given.is_some()).then(|| {
         let pattern = flags.hostname_match.as_deref().unwrap_or("(.*)");
@@ -137,7 +136,7 @@ fn create_options(flags: &ProxyFlags) -> anyhow::Result<CreateOptions> {
 }
 
 /// The TLS files for TCP ports: those given by flags, or else dockerd's own.
-fn tls_files(flags: &ProxyFlags) -> anyhow::Result<Option<TlsFiles>> {
+fn tls_files(flags: &ProxySettings) -> anyhow::Result<Option<TlsFiles>> {
     let files = [&flags.tlscacert, &flags.tlscert, &flags.tlskey];
     if !flags.tls && !flags.tlsverify && files.iter().all(|file| file.is_none()) {
         return if flags.no_detect_tls {
@@ -158,16 +157,19 @@ fn tls_files(flags: &ProxyFlags) -> anyhow::Result<Option<TlsFiles>> {
     }))
 }
 
-/// The socket of the proxy, if these arguments and this host's Docker have the router start one now.
-pub(crate) fn expected_socket(args: &HostArgs, router: &Path) -> Option<PathBuf> {
-    let docker = args.docker_socket.0.as_ref().filter(|_| !args.no_proxy)?;
+/// The socket of the proxy, if these settings and this host's Docker have the router start one now.
+pub(crate) fn expected_socket(settings: &Settings, router: &Path) -> Option<PathBuf> {
+    let docker = settings.docker_socket.as_ref().filter(|_| !settings.no_proxy)?;
     is_wanted(docker).then(|| socket_beside(router))
 }
 
-/// Fails if the proxy of a router with these arguments could not listen, while whoever launches it can still be told.
-pub(crate) fn check_listeners(args: &LaunchArgs, router: &Path) -> anyhow::Result<()> {
-    let flags = &args.weave.proxy_flags;
-    if expected_socket(&args.host, router).is_none() {
+/// Fails if the proxy of a router with these settings could not listen, while whoever launches it can still be told.
+///
+/// # Errors
+/// An address is taken, or a setting of the proxy is invalid.
+pub fn check_listeners(settings: &Settings, router: &Path) -> anyhow::Result<()> {
+    let flags = &settings.proxy;
+    if expected_socket(settings, router).is_none() {
         return Ok(());
     }
     create_options(flags)?;
@@ -196,9 +198,9 @@ fn is_wanted(docker: &Path) -> bool {
 
 /// Starts the proxy as a process that outlives us as soon as Docker is present, and restarts it when it exits. Also
 /// attaches containers that started while no router was running.
-pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
-    if let Some(docker) = args.docker_socket.0.as_deref().filter(|_| !args.no_proxy) {
-        supervise_proxy(router, docker, flags);
+pub(crate) fn keep_running(router: &Path, settings: &Settings) {
+    if let Some(docker) = settings.docker_socket.as_deref().filter(|_| !settings.no_proxy) {
+        supervise_proxy(router, docker, &settings.proxy);
     }
     let mut command = companion(["hook", "late"]);
     command.arg(router);
@@ -206,13 +208,13 @@ pub(crate) fn keep_running(router: &Path, args: &HostArgs, flags: &ProxyFlags) {
     LATE_ATTACH.spawn("weft-late", move || is_any_left(&router), move || start(&mut command));
 }
 
-fn supervise_proxy(router: &Path, docker: &Path, flags: &ProxyFlags) {
+fn supervise_proxy(router: &Path, docker: &Path, flags: &ProxySettings) {
     let socket = socket_beside(router);
     if flags.docker_host.iter().any(|at| matches!(at.parse(), Ok(Endpoint::Tcp(_)))) {
         // Its ports are closed. Not left to the thread: `weft launch` would take it for the new one.
         place::end(&socket);
     }
-    let arguments = flags.words();
+    let arguments = flags.arguments();
     let mut command = companion(["proxy", "--socket"]);
     command.arg(router).args(&arguments).stdin(Stdio::piped()).env(STDIN_IS_ROUTER, "1");
     if std::env::var_os(DOCKER_HOST).is_none() {

@@ -12,15 +12,15 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
-use weft_cli::LaunchArgs;
 use weft_engines::docker::driver;
 use weft_engines::docker::proxy::place;
+use weft_settings::Settings;
 
 use crate::docker::{plugin, proxy};
 
 /// The sockets that a router's child processes open on this host.
 #[derive(Debug)]
-pub(crate) struct DockerSockets {
+pub struct DockerSockets {
     plugin: Option<PathBuf>,
     proxy: Option<PathBuf>,
     /// The proxy's arguments.
@@ -28,12 +28,14 @@ pub(crate) struct DockerSockets {
 }
 
 impl DockerSockets {
-    /// The sockets expected for these arguments and the router with this control socket.
-    pub(crate) fn expected(args: &LaunchArgs, router: &Path) -> Self {
-        let flags = args.weave.proxy_flags.words();
-        let args = &args.host;
-        let plugin = !args.no_plugin && plugin::docker_is_here();
-        Self { plugin: plugin.then(|| args.plugin_socket.clone()), proxy: proxy::expected_socket(args, router), flags }
+    /// The sockets expected for these settings and the router with this control socket.
+    pub fn expected(settings: &Settings, router: &Path) -> Self {
+        let has_plugin = !settings.no_plugin && plugin::docker_is_here();
+        Self {
+            plugin: has_plugin.then(|| settings.plugin_socket.clone()),
+            proxy: proxy::expected_socket(settings, router),
+            flags: settings.proxy.arguments(),
+        }
     }
 
     /// Waits until all sockets are open, for up to half a minute. A process that cannot open its socket logs the
@@ -51,7 +53,7 @@ impl DockerSockets {
     }
 
     /// Also waits until Docker has the network `weft` or the failure is known. Times out soon: dockerd may hang.
-    pub(crate) async fn network(&self) {
+    pub async fn network(&self) {
         self.open().await;
         if let Some(plugin) = &self.plugin {
             let _ = timeout(NETWORK_TIMEOUT, ask_for_network(plugin)).await;

@@ -24,7 +24,7 @@ mod channel;
 pub(crate) mod gate;
 mod predecessor;
 mod sockets;
-pub(crate) mod standby;
+pub mod standby;
 mod successor;
 
 use std::net::{IpAddr, SocketAddr};

@@ -10,13 +10,13 @@ use anyhow::{Context, anyhow};
 use sd_notify::NotifyState;
 use tracing::info;
 use weft_api::Client;
-use weft_cli::commands::stop::wait_until_stopped;
 use weft_linux::system::descriptors;
 use weft_peer::Handover;
 
 use super::channel::{Channel, PATIENCE, is_gone};
 use super::{Message, STORED, Sessions, Sockets};
 use crate::host::clock::now;
+use crate::process::stop::wait_until_stopped;
 
 /// An older offer is of no use: neighbours have given its connections up, and other hosts have taken its gateways.
 const MAX_AGE: Duration = Duration::from_secs(10);

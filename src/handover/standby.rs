@@ -15,7 +15,10 @@ use crate::state::{StateError, Store};
 const POLL: Duration = Duration::from_millis(100);
 
 /// Waits until no router holds the state; returns false if a signal ends the wait.
-pub(crate) async fn until_needed(state_dir: &Path) -> io::Result<bool> {
+///
+/// # Errors
+/// Signals cannot be received.
+pub async fn until_needed(state_dir: &Path) -> io::Result<bool> {
     // The first process of a container gets only the signals that it handles.
     let (mut end, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     while matches!(Store::open(state_dir), Err(StateError::Locked(_))) {

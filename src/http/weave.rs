@@ -6,17 +6,20 @@ use std::net::IpAddr;
 
 use axum::extract::{Path, RawQuery, State};
 use axum::routing::get;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use serde_json::{Value, json};
 use weft_api::{Cidr, Report};
-use weft_cli::{Paint, status, weave, weave_name};
 use weft_peer::Failure;
 
+use super::frontend::Frontend;
 use super::{Refusal, Reply, metrics};
 use crate::daemon::Handle;
 
+/// How a handler gets the [`Frontend`].
+type Formats = Extension<&'static dyn Frontend>;
+
 /// All routes of this port.
-pub(crate) fn pages(daemon: Handle) -> Router {
+pub(crate) fn pages(daemon: Handle, frontend: &'static dyn Frontend) -> Router {
     let text = |of: fn(&Report) -> Option<String>| {
         get(move |State(daemon): State<Handle>| async move {
             let report = super::report(&daemon).await?;
@@ -24,15 +27,15 @@ pub(crate) fn pages(daemon: Handle) -> Router {
         })
     };
     Router::new()
-        .route("/status", text(|report| Some(weave::status::overview(report))))
-        .route("/status/{part}", get(part))
+        .route("/status", get(status))
+        .route("/status/{part}", get(status))
         .route("/report", get(report))
         .route("/metrics", get(metrics))
         .route("/domain", text(|report| Some(report.dns.as_ref()?.domain.clone())))
         .route("/dns-address", text(|report| Some(report.network.dns?.to_string())))
         .route("/ipinfo/defaultsubnet", text(|report| Some(report.network.default_subnet?.to_string())))
         .route("/dns-address-port", text(|report| Some(report.dns.as_ref()?.addresses.first()?.to_string())))
-        .route("/proxyaddrs", text(|_| Some(weave::proxy_addresses()?.join("\n") + "\n")))
+        .route("/proxyaddrs", get(proxy_addresses))
         // It names what keeps routes in step with the ring, which weft has no need of.
         .route("/ipinfo/tracker", text(|report| report.ipam.as_ref().map(|_| "\n".to_owned())))
         .route("/ring", get(ring))
@@ -45,30 +48,38 @@ pub(crate) fn pages(daemon: Handle) -> Router {
                     .hint("use the commands, such as `weave connect`, or weft's own socket"),
             )
         })
+        .layer(Extension(frontend))
         .with_state(daemon)
 }
 
-async fn part(State(daemon): State<Handle>, Path(part): Path<String>) -> Reply<String> {
+async fn status(
+    State(daemon): State<Handle>,
+    Extension(frontend): Formats,
+    part: Option<Path<String>>,
+) -> Reply<String> {
     let report = super::report(&daemon).await?;
-    let router = &report.router;
-    match part.as_str() {
-        "targets" => Ok(status::targets(&router.targets)),
-        "connections" => Ok(weave::status::connections(&router.connections)),
-        "peers" => Ok(status::peers(&router.peers, Paint::Plain)),
-        "dns" => Ok(report.dns.as_ref().map(status::names).unwrap_or_default()),
-        "ipam" => Ok(weave::status::ipam(&report)),
-        other => Err(Failure::missing(format!("the status has no part {other}")).into()),
-    }
+    let part = part.as_deref().map(String::as_str);
+    let text = frontend.weave_status(&report, part);
+    text.ok_or_else(|| Failure::missing(format!("the status has no part {}", part.unwrap_or_default())).into())
 }
 
-async fn report(State(daemon): State<Handle>, RawQuery(query): RawQuery) -> Reply<Json<Value>> {
+async fn proxy_addresses(Extension(frontend): Formats) -> Reply<String> {
+    let addresses = frontend.proxy_addresses().ok_or_else(|| Failure::missing("that part is switched off"))?;
+    Ok(addresses.join("\n") + "\n")
+}
+
+async fn report(
+    State(daemon): State<Handle>,
+    Extension(frontend): Formats,
+    RawQuery(query): RawQuery,
+) -> Reply<Json<Value>> {
     if query.is_some() {
         // Loops in a template would let any local user keep the router busy.
         let refusal = Failure::bad("this port fills in no templates");
         return Err(refusal.hint("use `weave report -f`, or read the JSON").into());
     }
     let report = super::report(&daemon).await?;
-    Ok(Json(weave::report(&report)))
+    Ok(Json(frontend.weave_report(&report)))
 }
 
 /// Succeeds once the range is divided. Unlike Weave Net's, it does not bring that about.
@@ -82,30 +93,33 @@ async fn ring(State(daemon): State<Handle>) -> Reply<()> {
     Ok(())
 }
 
-async fn owned(State(daemon): State<Handle>) -> Reply<Json<Value>> {
-    let all = weave::owned(&super::report(&daemon).await?).into_iter();
+async fn owned(State(daemon): State<Handle>, Extension(frontend): Formats) -> Reply<Json<Value>> {
+    let all = frontend.weave_addresses(&super::report(&daemon).await?, None).into_iter();
     let all = all.map(|(id, cidrs)| json!({ "containerid": id, "addrs": cidrs }));
     Ok(Json(json!({ "owned": Vec::from_iter(all) })))
 }
 
-async fn in_default_subnet(State(daemon): State<Handle>, Path(id): Path<String>) -> Reply<String> {
+async fn in_default_subnet(
+    State(daemon): State<Handle>,
+    Extension(frontend): Formats,
+    Path(id): Path<String>,
+) -> Reply<String> {
     let report = super::report(&daemon).await?;
-    Ok(addresses(&report, &id, report.network.default_subnet))
+    Ok(addresses(frontend, &report, &id, report.network.default_subnet))
 }
 
 async fn in_subnet(
     State(daemon): State<Handle>,
+    Extension(frontend): Formats,
     Path((id, addr, prefix)): Path<(String, IpAddr, u8)>,
 ) -> Reply<String> {
     let subnet = Cidr::new(addr, prefix).map_err(|error| Failure::bad(error.to_string()))?;
-    Ok(addresses(&super::report(&daemon).await?, &id, Some(subnet)))
+    Ok(addresses(frontend, &super::report(&daemon).await?, &id, Some(subnet)))
 }
 
 /// A container's addresses in a subnet, separated by spaces.
-fn addresses(report: &Report, container: &str, subnet: Option<Cidr>) -> String {
-    let is_it = |id: &str| weave_name::holder(id) == weave_name::holder(container);
-    let owned = weave::owned(report).into_iter();
-    let held = owned.filter(|(id, _)| is_it(id)).flat_map(|(_, cidrs)| cidrs);
+fn addresses(frontend: &dyn Frontend, report: &Report, container: &str, subnet: Option<Cidr>) -> String {
+    let held = frontend.weave_addresses(report, Some(container)).into_iter().flat_map(|(_, cidrs)| cidrs);
     let inside = held.filter(|cidr| subnet.is_none_or(|subnet| subnet.contains(cidr.addr())));
     Vec::from_iter(inside.map(|cidr| cidr.to_string())).join(" ")
 }

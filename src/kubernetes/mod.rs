@@ -12,7 +12,7 @@
 mod cache;
 mod condition;
 mod pod;
-pub(crate) mod range;
+pub mod range;
 mod view;
 
 use std::path::{Path, PathBuf};

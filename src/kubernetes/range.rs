@@ -8,9 +8,9 @@ use std::{env, thread};
 use anyhow::Context;
 use serde_json::Value;
 use tokio::time::timeout;
-use weft_cli::LaunchArgs;
 use weft_kubernetes::{Account, ApiError, Client};
 use weft_linux::system::executor::block_on;
+use weft_settings::Settings;
 
 use crate::state::Launched;
 
@@ -27,20 +27,20 @@ const RETRY: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// There is no service account, or the program cannot be run.
-pub(crate) fn adopt(args: &LaunchArgs, tell: impl Fn(&str)) -> anyhow::Result<()> {
-    if !args.kubernetes.kubernetes_range {
+pub fn adopt(settings: &Settings, tell: impl Fn(&str)) -> anyhow::Result<()> {
+    if !settings.kubernetes_range {
         return Ok(());
     }
-    let client = Client::new(Account::new(&args.kubernetes.kubernetes_account, |name| env::var(name).ok())?);
+    let client = Client::new(Account::new(&settings.kubernetes_account, |name| env::var(name).ok())?);
     let range = loop {
         match (
             block_on(async {
                 timeout(PATIENCE, of_cluster(&client)).await.unwrap_or(Err(ApiError::Silent(PATIENCE)))
             })?,
-            Launched::last(&args.host.state_dir),
+            Launched::last(&settings.state_dir),
         ) {
             (Ok(named), _) => break named,
-            (Err(_), Some(last)) => break last.into_range(),
+            (Err(_), Some(last)) => break last.into_settings().remove("ipalloc-range"),
             (Err(error), None) => tell(&format!("waiting for the API server to name the range of pods: {error}")),
         }
         thread::sleep(RETRY);

@@ -5,7 +5,6 @@ use std::io::{self, IsTerminal};
 use std::process::Command;
 use std::sync::OnceLock;
 
-use clap::ValueEnum;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
@@ -16,7 +15,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 use weft_api::types::LogLevel;
 use weft_api::values::one_line;
-use weft_cli::commands::launch::{LogFormat, LogLevel as Wanted};
+use weft_settings::parse::LogFormat;
 
 static FILTER: OnceLock<Handle<LevelFilter, Registry>> = OnceLock::new();
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();
@@ -24,11 +23,11 @@ static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 const FORMAT_VARIABLE: &str = "WEFT_LOG_FORMAT";
 
 /// Sends lines of this level and above to `writer` from now on.
-pub(crate) fn begin<W>(level: Wanted, format: LogFormat, writer: W)
+pub(crate) fn begin<W>(level: LogLevel, format: LogFormat, writer: W)
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    let (filter, handle) = Changeable::new(filter(level.into()));
+    let (filter, handle) = Changeable::new(filter(level));
     let lines = fmt::layer().with_target(false).with_ansi(io::stderr().is_terminal()).with_writer(writer);
     let lines = match format {
         LogFormat::Text => lines.fmt_fields(OneLine).boxed(),
@@ -52,9 +51,9 @@ impl<'writer> FormatFields<'writer> for OneLine {
 }
 
 /// As [`begin`], for a child of the router, which logs to the same destination.
-pub(crate) fn begin_on_stderr(level: Wanted) {
+pub(crate) fn begin_on_stderr(level: LogLevel) {
     let format = env::var(FORMAT_VARIABLE).ok();
-    let format = format.and_then(|format| LogFormat::from_str(&format, true).ok());
+    let format = format.and_then(|format| format.parse().ok());
     begin(level, format.unwrap_or(LogFormat::Text), io::stderr);
 }
 

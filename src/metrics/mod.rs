@@ -125,7 +125,7 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) 
         page.gauge("process_resident_memory_bytes", "Memory in use", bytes);
     }
     let mut text = page.text();
-    if weft_cli::weave_name::is_heir(&report.network.bridge) {
+    if weft_settings::weave::uses_weave_names(&report.network.bridge) {
         let theirs = weave::page(report, counts.terminations);
         text = text.trim_end_matches(END).to_owned() + &theirs.text();
     }

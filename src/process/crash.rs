@@ -10,9 +10,9 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{env, fs, io, thread};
 
-use weft_cli::commands::launch::Password;
-use weft_cli::weave_name::REVIVED;
 use weft_linux::system::process::is_alive;
+use weft_settings::Password;
+use weft_settings::weave::AFTER_CRASH;
 
 use super::program::same_again;
 use super::supervisor::{Demand, Restart, Supervisor};
@@ -29,7 +29,10 @@ const SUPERVISOR: Supervisor = Supervisor {
 };
 
 /// Starts the process that waits for this router.
-pub(crate) fn arrange(router: u32, password: Option<&Password>) -> io::Result<()> {
+///
+/// # Errors
+/// The process cannot be started.
+pub fn arrange(router: u32, password: Option<&Password>) -> io::Result<()> {
     let mut command = same_again(password);
     command.env(WATCHED, router.to_string()).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
@@ -37,12 +40,12 @@ pub(crate) fn arrange(router: u32, password: Option<&Password>) -> io::Result<()
 }
 
 /// The router that this process was started to wait for, if it was.
-pub(crate) fn watched() -> Option<u32> {
+pub fn watched() -> Option<u32> {
     env::var(WATCHED).ok()?.parse().ok()
 }
 
 /// Waits for the end of the router, and launches another if it has crashed. That one logs why it cannot start.
-pub(crate) fn run(router: u32, socket: &Path, password: Option<&Password>) {
+pub fn run(router: u32, socket: &Path, password: Option<&Password>) {
     while is_alive(router) {
         thread::sleep(POLL);
     }
@@ -50,7 +53,7 @@ pub(crate) fn run(router: u32, socket: &Path, password: Option<&Password>) {
     thread::sleep(POLL);
     SUPERVISOR.run(
         || if has_crashed(socket) { Demand::Now } else { Demand::Never },
-        || same_again(password).env_remove(WATCHED).env("WEFT_FOREGROUND", "false").env(REVIVED, "true").spawn(),
+        || same_again(password).env_remove(WATCHED).env("WEFT_FOREGROUND", "false").env(AFTER_CRASH, "true").spawn(),
     );
 }
 

@@ -2,21 +2,18 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::io;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use anyhow::Context;
-use weft_cli::LaunchArgs;
-use weft_cli::commands::launch::Password;
+use weft_settings::{Password, Settings};
 
 use crate::log;
 
 /// The variable with the network's password.
-pub(crate) const PASSWORD: &str = "WEFT_PASSWORD";
+pub const PASSWORD: &str = "WEFT_PASSWORD";
 /// The variable with an invitation, for `weft join`.
-pub(crate) const TOKEN: &str = "WEFT_TOKEN";
+pub const TOKEN: &str = "WEFT_TOKEN";
 /// A switch: its value, if it has one, is in the same word.
 const FOREGROUND: &str = "--foreground";
 /// Environment variables that other processes must not inherit.
@@ -24,18 +21,22 @@ const SECRETS: [&str; 2] = [PASSWORD, "NOTIFY_SOCKET"];
 /// Its contents were arguments of the first process, and some do not apply to the next.
 const ARGS: &str = "WEFT_ARGS";
 
-/// Marks a router that `weft launch` has put into the background, and one that stands by.
-pub(crate) const DETACHED: &str = "WEFT_DETACHED";
-pub(crate) const STANDING_BY: &str = "WEFT_STANDING_BY";
+/// Marks a router that `weft launch` has put into the background.
+pub const DETACHED: &str = "WEFT_DETACHED";
+/// Marks a router that stands by.
+pub const STANDING_BY: &str = "WEFT_STANDING_BY";
 
-/// Reads the arguments of `launch` again, or says what is wrong with them.
-pub type ReadAgain = fn() -> Result<LaunchArgs, String>;
+/// The name of the router's systemd service.
+pub const UNIT: &str = "weft.service";
 
 /// Starts this program over with the password in the environment, if it is among the arguments.
-pub(crate) fn hide_password(args: &LaunchArgs) -> anyhow::Result<()> {
+///
+/// # Errors
+/// The program cannot be run.
+pub fn hide_password(settings: &Settings) -> anyhow::Result<()> {
     let given: Vec<_> = env::args_os().skip(1).collect();
     let kept = without(&["--password"], &given);
-    let (Some(password), true) = (&args.identity.password, kept.len() < given.len()) else {
+    let (Some(password), true) = (&settings.password, kept.len() < given.len()) else {
         return Ok(());
     };
     let error =
@@ -45,7 +46,7 @@ pub(crate) fn hide_password(args: &LaunchArgs) -> anyhow::Result<()> {
 
 /// This program with the same arguments, always in the foreground: a background run would restart itself forever. The
 /// password file may be a pipe that can be read only once, so its contents are passed on.
-pub(crate) fn same_again(password: Option<&Password>) -> Command {
+pub fn same_again(password: Option<&Password>) -> Command {
     let given: Vec<_> = env::args_os().skip(1).collect();
     let mut command = Command::new("/proc/self/exe");
     command
@@ -76,7 +77,7 @@ pub(crate) fn companion<const N: usize>(words: [&str; N]) -> Command {
 }
 
 /// Re-executes the router as if it were launched now; returns only on failure.
-pub(crate) fn start_over(password: Option<&Password>) -> anyhow::Error {
+pub fn start_over(password: Option<&Password>) -> anyhow::Error {
     let error = same_again(password).exec();
     anyhow::Error::from(error).context("cannot start the router over")
 }
@@ -88,46 +89,8 @@ pub(crate) fn stand_by(password: Option<&Password>) -> anyhow::Error {
     anyhow::Error::from(error).context("cannot stand by")
 }
 
-/// A process that was started.
-pub(crate) enum Spawned {
-    Child(Child),
-    Orphan(u32),
-}
-
-impl Spawned {
-    /// Starts this program as a command says, but as systemd's child. systemd waits for no other main process to end: it
-    /// would kill the router at the next stop or restart.
-    pub(crate) fn orphan(command: &Command) -> io::Result<Self> {
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", r#""$0" "$@" >&2 & echo $!"#]).arg(env::current_exe()?).args(command.get_args());
-        for (name, value) in command.get_envs() {
-            match value {
-                Some(value) => shell.env(name, value),
-                None => shell.env_remove(name),
-            };
-        }
-        let said = shell.stderr(Stdio::inherit()).output()?.stdout;
-        String::from_utf8_lossy(&said).trim().parse().map(Self::Orphan).map_err(io::Error::other)
-    }
-
-    pub(crate) fn id(&self) -> u32 {
-        match self {
-            Self::Child(child) => child.id(),
-            Self::Orphan(pid) => *pid,
-        }
-    }
-
-    /// Whether it has ended, with its exit code if that is known.
-    pub(crate) fn ended(&mut self) -> io::Result<Option<Option<i32>>> {
-        Ok(match self {
-            Self::Child(child) => child.try_wait()?.map(|status| status.code()),
-            Self::Orphan(pid) => (!Path::new(&format!("/proc/{pid}")).exists()).then_some(None),
-        })
-    }
-}
-
 /// Whether systemd runs this process, and listens to it.
-pub(crate) fn is_service() -> bool {
+pub fn is_service() -> bool {
     env::var_os("NOTIFY_SOCKET").is_some()
 }
 

@@ -5,9 +5,8 @@
 use std::process::{Child, Command, Stdio};
 
 use tracing::debug;
-use weft_cli::service::UNIT;
 
-use crate::process::program::is_service;
+use crate::process::program::{UNIT, is_service};
 
 /// Gives a child the scope `weft-ROLE-PID.scope`, if the router is a service. Without D-Bus the child stays where it
 /// is, and works all the same.

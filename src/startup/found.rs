@@ -53,7 +53,7 @@ impl Found {
                 set_aside = Some(store.set_aside()?);
                 if state.trust.is_some() {
                     // No later launch may take this for a host that never was in a network, and admit anybody.
-                    Launched::new(&[], true).save(dir)?;
+                    Launched::with_password().save(dir)?;
                     bail!(
                         "the state is a copy of another host's, with that host's certificate: this one needs an invitation of its own, see `weft invite --reusable`"
                     );

@@ -8,16 +8,17 @@ use std::net::{SocketAddr, TcpListener};
 use anyhow::Context;
 use socket2::Type;
 use tokio::net::TcpSocket;
-use weft_cli::LaunchArgs;
 use weft_dataplane::UdpSockets;
 use weft_linux::system::busy_resources::retry_while_busy;
 use weft_linux::udp::{bind_beside, bind_lane, bind_shared};
+use weft_settings::Settings;
 use weft_wire::lane::Lanes;
 
 use crate::config::Config;
 use crate::daemon::{Handle, streams};
 use crate::handover::gate::Gate;
 use crate::handover::{Kept, Sockets};
+use crate::http::frontend::Frontend;
 use crate::http::status_page::flows::RecentFlows;
 use crate::http::{self, status_page};
 
@@ -31,7 +32,8 @@ pub(crate) struct Listeners {
 impl Listeners {
     /// Binds all ports; also returns the sockets for frames.
     pub(crate) async fn bind(
-        args: &LaunchArgs,
+        settings: &Settings,
+        frontend: &'static dyn Frontend,
         config: &Config,
         daemon: &Handle,
         sockets: &Sockets,
@@ -66,7 +68,7 @@ impl Listeners {
             all_kept.push(kept);
         }
         let mut pages = Vec::new();
-        for (flag, addr, routes) in wanted_pages(args, config, daemon) {
+        for (flag, addr, routes) in wanted_pages(settings, frontend, config, daemon) {
             let listen = || listen_for_pages(addr, sockets.share_port(Type::STREAM, addr.port()));
             let (listener, kept) = sockets.open(format!("page {addr}"), listen).with_context(|| {
                 format!("cannot listen for status requests on {addr}: choose another {flag} (empty: none)")
@@ -90,17 +92,21 @@ impl Listeners {
 }
 
 /// Each with the flag that gives its address.
-fn wanted_pages(args: &LaunchArgs, config: &Config, daemon: &Handle) -> Vec<(&'static str, SocketAddr, axum::Router)> {
-    let pages = http::pages(daemon.clone(), RecentFlows::new(&config.host.socket));
-    let [http, metrics] = [&args.weave.http_addr, &args.weave.metrics_addr].map(|at| Some(at.as_ref()?.0?.0));
+fn wanted_pages(
+    settings: &Settings,
+    frontend: &'static dyn Frontend,
+    config: &Config,
+    daemon: &Handle,
+) -> Vec<(&'static str, SocketAddr, axum::Router)> {
+    let pages = http::pages(daemon.clone(), RecentFlows::new(&config.host.socket, frontend));
     let status = match config.host.is_status_private {
         true => status_page::private(pages.clone()),
         false => pages.clone(),
     };
     let all = [
         ("--status-addr", config.host.status_addr, status),
-        ("--http-addr", http, http::weave::pages(daemon.clone())),
-        ("--metrics-addr", metrics, pages),
+        ("--http-addr", settings.http_addr, http::weave::pages(daemon.clone(), frontend)),
+        ("--metrics-addr", settings.metrics_addr, pages),
     ];
     all.into_iter().filter_map(|(flag, addr, routes)| Some((flag, addr?, routes))).collect()
 }

@@ -1,11 +1,13 @@
 //! Assembles and runs a router: the startup order, and the ways it can fail.
 //!
-//! Arguments, permissions and the absence of a second router are checked before the host is touched. All that can fail is
+//! Settings, permissions and the absence of a second router are checked before the host is touched. All that can fail is
 //! done before a predecessor is told to stop. The control socket comes up last, so that clients always find a complete
 //! router.
 
 mod found;
+pub mod join;
 mod listeners;
+pub mod log_file;
 mod recovery;
 mod runtime_files;
 
@@ -14,19 +16,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use arc_swap::ArcSwap;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
-use weft_cli::LaunchArgs;
-use weft_cli::commands::launch::Password;
 use weft_dataplane::{DataPlane, Forwarding};
 use weft_linux::reconcile::Kernel;
 use weft_linux::system::executor;
 use weft_peer::{Handover, Input, Peer, Start, run_number};
 use weft_router::Psk;
+use weft_settings::parse::LogFormat;
+use weft_settings::{Password, Settings};
 use weft_wire::PeerUid;
 
 use self::found::Found;
@@ -34,21 +36,20 @@ use self::listeners::Listeners;
 use self::runtime_files::{Api, RuntimeFiles};
 use crate::config::adoption::Adopted;
 use crate::config::{Config, Run};
+use crate::daemon::settings::reload;
 use crate::daemon::streams::Streams;
-use crate::daemon::{
-    Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiting, dns_address, inherited_taps, settings,
-};
+use crate::daemon::{Daemon, Ending, Forwarder, Handle, Io, Sources, Succession, Waiting, dns_address, inherited_taps};
 use crate::docker::sockets::DockerSockets;
 use crate::docker::{plugin, proxy};
-use crate::env_file;
 use crate::handover::gate::Gate;
 use crate::handover::{Kept, Predecessor, PredecessorGone, Sessions, Sockets, Successor};
 use crate::host::clock::now;
 use crate::host::machine_identity::AnotherMachine;
 use crate::host::random;
+use crate::http::frontend::Frontend;
 use crate::kubernetes::Kubernetes;
-use crate::log;
-use crate::process::program::{ReadAgain, is_service, stand_by, start_over};
+use crate::log::{self, Log};
+use crate::process::program::{is_service, stand_by, start_over};
 use crate::resolver::{self, Resolver};
 use crate::state::{Launched, Writer};
 
@@ -63,11 +64,27 @@ const TOOLS_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct AlreadyRunning(pub String);
 
 /// What a router is launched with.
-struct Launch<'a> {
-    args: &'a LaunchArgs,
-    socket: &'a Path,
+pub struct Launch<'a> {
+    /// The settings, with those of the network.
+    pub settings: &'a Settings,
+    /// The control socket.
+    pub socket: &'a Path,
+    /// The network's password.
+    pub password: Option<&'a Password>,
+    /// Whether the password was read as it is written.
+    pub is_password_exact: bool,
+    /// Warnings for the beginning of the log.
+    pub log_warnings: Vec<String>,
+    /// Warnings about the file of variables, for the status.
+    pub variable_warnings: Vec<String>,
+    /// The output of commands that the router's pages show.
+    pub frontend: &'static dyn Frontend,
+}
+
+/// A launch whose key is derived.
+struct Starter<'a> {
+    launch: &'a Launch<'a>,
     psk: Option<Psk>,
-    read_again: ReadAgain,
 }
 
 /// A router that is ready to run.
@@ -94,7 +111,30 @@ enum End {
 }
 
 /// Runs the router in this process until it is stopped or replaced. The state stays locked until the process ends.
-pub fn run(args: &LaunchArgs, socket: &Path, password: Option<&Password>, read_again: ReadAgain) -> anyhow::Result<()> {
+///
+/// # Errors
+/// The router cannot start, for example because another is [`AlreadyRunning`].
+pub fn run(launch: &Launch<'_>) -> anyhow::Result<()> {
+    let settings = launch.settings;
+    // Threads inherit capabilities, so this comes before the first thread.
+    let confined = weft_linux::system::capability::keep_only_needed();
+    let paths = log_file::paths(&settings.state_dir, launch.socket);
+    let log =
+        Log::start(&paths, settings.log_format == LogFormat::Json).context("cannot start the thread of the log")?;
+    log::begin(settings.log_level, settings.log_format, log);
+    for warning in &launch.log_warnings {
+        warn!("{warning}");
+    }
+    if let Err(error) = confined {
+        warn!(%error, "the router keeps capabilities that it does not use");
+    }
+    let done = run_with_log(launch);
+    log::flush();
+    done
+}
+
+fn run_with_log(launch: &Launch<'_>) -> anyhow::Result<()> {
+    let &Launch { settings, socket, password, .. } = launch;
     if !weft_linux::has_net_admin() {
         bail!(
             "weft needs the right to change the network (CAP_NET_ADMIN): run it as root, or give the container `--cap-add NET_ADMIN`"
@@ -104,16 +144,16 @@ pub fn run(args: &LaunchArgs, socket: &Path, password: Option<&Password>, read_a
     if let Err(error) = weft_linux::system::process::raise_file_limit() {
         debug!(%error, "the limit of open files stays");
     }
-    let derive = |password: &Password| Psk::derive(password.as_str(), &args.identity.cluster);
+    let derive = |password: &Password| Psk::derive(password.as_str(), &settings.cluster);
     let psk = password.map(derive).transpose()?;
     let runtime = executor::new()?;
-    if let (true, true, Some(password)) = (args.kubernetes.kubernetes, args.takeover, password) {
+    if let (true, true, Some(password)) = (settings.kubernetes, settings.takeover, password) {
         runtime.block_on(announce_password(socket, password));
     }
-    let end = Launch { args, socket, psk, read_again }.run(&runtime);
+    let end = Starter { launch, psk }.run(&runtime);
     runtime.shutdown_timeout(TOOLS_TIMEOUT);
     let again: fn(Option<&Password>) -> anyhow::Error = match end {
-        Ok(End::Replaced) if args.takeover && !args.detached && !is_service() => stand_by,
+        Ok(End::Replaced) if settings.takeover && !settings.detached && !is_service() => stand_by,
         Ok(End::Stopped | End::Replaced) => return Ok(()),
         Ok(End::Again(why)) => {
             warn!("{why}: starting again");
@@ -125,7 +165,7 @@ pub fn run(args: &LaunchArgs, socket: &Path, password: Option<&Password>, read_a
         }
         Err(error) => {
             let adopted = error.downcast::<Adopted>()?;
-            adopted.save(args, password.is_some())?;
+            adopted.save(settings, password.is_some())?;
             info!(settings = ?adopted.0, "{adopted}: starting again");
             start_over
         }
@@ -150,10 +190,12 @@ async fn announce_password(socket: &Path, password: &Password) {
     }
 }
 
-impl Launch<'_> {
+impl Starter<'_> {
     fn run(&self, runtime: &Runtime) -> anyhow::Result<End> {
         let predecessor = match Predecessor::of_service() {
-            None if self.args.takeover => runtime.block_on(Predecessor::ask(self.socket, random::number()?))?,
+            None if self.launch.settings.takeover => {
+                runtime.block_on(Predecessor::ask(self.launch.socket, random::number()?))?
+            }
             stored => stored,
         };
         let has_ended = predecessor.as_ref().is_some_and(Predecessor::has_ended);
@@ -196,7 +238,7 @@ impl Launch<'_> {
         let streams = handover.iter().flat_map(Handover::streams).collect();
         let sockets = sockets.unwrap_or_default();
         let Assembled { config, mut daemon, handle, listeners } = self.assemble(handover, &sockets).await?;
-        listen_to_signals(&handle, self.args.takeover && is_service(), self.read_again)?;
+        listen_to_signals(&handle, self.launch.settings.takeover && is_service())?;
         let sessions = match &mut predecessor {
             Some(predecessor) => predecessor.sessions()?,
             None => Sessions { next_flood: random::number()? as u32, ..Sessions::default() },
@@ -216,11 +258,10 @@ impl Launch<'_> {
             info!("took over from the last router");
         }
         sockets.close_unused();
-        let sources = env_file::Sources::inherited();
-        for warning in sources.warnings() {
+        for warning in self.launch.variable_warnings.iter().cloned() {
             daemon.peer.handle(Input::Warning(warning), now());
         }
-        announce(self.args, &config, &sources);
+        announce(self.launch, &config);
         if let Err(error) = weft_linux::system::priority::raise_control() {
             debug!(%error, "the event loop runs at normal priority");
         }
@@ -229,20 +270,20 @@ impl Launch<'_> {
 
     /// Makes the peer and all that it acts on. Nothing is read from or sent to the network yet.
     async fn assemble(&self, handover: Option<Handover>, sockets: &Sockets) -> anyhow::Result<Assembled> {
-        let args = self.args;
-        let mut found = Found::open(&args.host.state_dir, sockets).await?;
+        let settings = self.launch.settings;
+        let mut found = Found::open(&settings.state_dir, sockets).await?;
         let run = Run {
             own: found.identity.peer_name(),
             uid: PeerUid(random::number()?),
             generation: run_number(now().unix_seconds(), random::number()?, found.state.generation),
             password: self.psk.is_some() || found.state.trust.is_some(),
         };
-        let mut config = Config::new(args, self.socket, run)?;
+        let mut config = Config::new(settings, self.launch.socket, run)?;
         config.peer.copied_state = found.set_aside.as_ref().map(|path| path.display().to_string());
         let disk_failure = found.begin_run(&config, handover.as_ref()).await?;
         let (events, mailbox) = mpsc::channel(MAX_EVENTS);
         let handle = Handle(events.clone());
-        let (listeners, udp) = Listeners::bind(args, &config, &handle, sockets).await?;
+        let (listeners, udp) = Listeners::bind(settings, self.launch.frontend, &config, &handle, sockets).await?;
         let started = Kernel::start(config.kernel(), inherited_taps(sockets)).await?;
         if let Some(dns) = &config.dns {
             let netlink = started.kernel.netlink();
@@ -281,22 +322,23 @@ impl Launch<'_> {
             gate: Gate::default(),
         };
         let sources = Sources { mailbox, data_plane, kernel: started.reports };
-        let daemon = Daemon::new(peer, io, sources, args.settings.clone());
+        let daemon = Daemon::new(peer, io, sources, settings.clone());
         Ok(Assembled { config, daemon, handle, listeners })
     }
 }
 
 /// Starts what needs a complete router, and tells the service manager.
-fn announce(args: &LaunchArgs, config: &Config, sources: &env_file::Sources) {
+fn announce(launch: &Launch<'_>, config: &Config) {
+    let settings = launch.settings;
     let (peer, socket) = (&config.peer, &config.host.socket);
-    let mut launched = Launched::new(&args.settings, peer.mesh.password);
-    launched.exact_password = !sources.alters_password();
+    let mut launched = Launched::new(settings, peer.mesh.password);
+    launched.exact_password = launch.is_password_exact;
     if let Err(error) = launched.save(&config.host.state_dir) {
         warn!(%error, "cannot save the launch settings for the next run");
     }
-    start_plugin(args, socket);
-    proxy::keep_running(socket, &args.host, &args.weave.proxy_flags);
-    let docker = DockerSockets::expected(args, socket);
+    start_plugin(settings, socket);
+    proxy::keep_running(socket, settings);
+    let docker = DockerSockets::expected(settings, socket);
     tokio::spawn(async move {
         docker.open().await;
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
@@ -309,7 +351,7 @@ fn announce(args: &LaunchArgs, config: &Config, sources: &env_file::Sources) {
 
 /// Stops the router on a termination signal and reloads its settings on SIGHUP. A SIGHUP from a closed terminal stops
 /// it too. A service that `may_be_restarted` cannot tell that from a stop, so it always leaves a handover.
-fn listen_to_signals(daemon: &Handle, may_be_restarted: bool, read_again: ReadAgain) -> io::Result<()> {
+fn listen_to_signals(daemon: &Handle, may_be_restarted: bool) -> io::Result<()> {
     for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
         let (mut signals, daemon) = (signal(kind)?, daemon.clone());
         tokio::spawn(async move {
@@ -326,23 +368,22 @@ fn listen_to_signals(daemon: &Handle, may_be_restarted: bool, read_again: ReadAg
     let (mut hangups, daemon) = (signal(SignalKind::hangup())?, daemon.clone());
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {
-            match read_again() {
-                _ if io::stdin().is_terminal() => daemon.end(Ending::Stop).await,
-                Ok(args) => settings::reload(&daemon, args).await,
-                Err(why) => warn!("the settings stay as they are: {}", why.trim()),
+            if io::stdin().is_terminal() {
+                daemon.end(Ending::Stop).await;
+            } else {
+                reload(&daemon).await;
             }
         }
     });
     Ok(())
 }
 
-fn start_plugin(args: &LaunchArgs, socket: &Path) {
-    let host = &args.host;
-    if host.no_plugin {
+fn start_plugin(settings: &Settings, socket: &Path) {
+    if settings.no_plugin {
         return;
     }
     if !plugin::docker_is_here() {
         info!("no Docker on this host: the network plugin will start once Docker is installed");
     }
-    plugin::keep_running(socket.to_owned(), host, args.log_level);
+    plugin::keep_running(socket.to_owned(), settings);
 }

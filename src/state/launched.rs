@@ -3,59 +3,49 @@
 //!
 //! They are in a separate file, since the previous release would reject a state file with extra fields.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use weft_api::types::Setting;
-use weft_cli::LaunchArgs;
-use weft_cli::commands::launch::parse_launch;
-use weft_router::NetworkSettings;
+use weft_settings::{Settings, Source};
 
 use super::{State, private_file};
 
 /// `weft reset` deletes both.
 const FILE: &str = "launched.json";
 const FRESH: &str = ".state-launched";
-/// What must be the same on all hosts, beside the password.
-const SHARED: [&str; 6] = [
-    "cluster",
-    NetworkSettings::DOMAIN,
-    NetworkSettings::RANGES,
-    NetworkSettings::SUBNET,
-    NetworkSettings::MTU,
-    "port",
-];
-/// Where a setting comes from that was not given, and one that the network has.
-const DEFAULT: &str = "default";
-const NETWORK: &str = "the network";
 
 /// The settings of a run that its peers depend on.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Launched {
+pub struct Launched {
     /// Whether it had the network's password, or a certificate.
-    pub(crate) password: bool,
+    pub password: bool,
     /// Whether it is known that the password was read as it was written. Releases before 0.3.0 do not say.
     #[serde(default)]
     pub(crate) exact_password: bool,
     /// Whether they are the network's.
     #[serde(default)]
     pub(crate) adopted: bool,
-    /// Those of [`SHARED`], by name.
+    /// The settings that must be the same on all hosts, by name.
     #[serde(default)]
     settings: BTreeMap<String, String>,
 }
 
 impl Launched {
-    pub(crate) fn new(settings: &[Setting], password: bool) -> Self {
-        let shared = settings.iter().filter(|setting| SHARED.contains(&&*setting.name));
+    pub(crate) fn new(settings: &Settings, password: bool) -> Self {
+        let shared = settings.values().iter().filter(|value| value.definition.is_shared);
         Self {
             password,
             exact_password: false,
-            adopted: settings.iter().any(|setting| setting.from == NETWORK),
-            settings: shared.map(|setting| (setting.name.clone(), setting.value.clone())).collect(),
+            adopted: settings.values().iter().any(|value| value.source == Source::Network),
+            settings: shared.map(|value| (value.definition.name.to_owned(), value.to_string())).collect(),
         }
+    }
+
+    /// A run of which it is only known that it had a password or a certificate.
+    pub(crate) fn with_password() -> Self {
+        Self { password: true, ..Self::default() }
     }
 
     /// The next launch is to have the network's settings.
@@ -64,60 +54,22 @@ impl Launched {
     }
 
     /// Whether the run may have had its password from a line that is read otherwise than it is written.
-    pub(crate) fn may_have_altered_password(&self) -> bool {
+    pub fn may_have_altered_password(&self) -> bool {
         self.password && !self.exact_password
     }
 
-    /// The shared settings that are left to the network. A default subnet goes with its range.
-    pub(crate) fn untold(settings: &[Setting]) -> BTreeSet<String> {
-        let untold = settings.iter().filter(|it| it.from == DEFAULT && SHARED.contains(&&*it.name));
-        let mut untold: BTreeSet<String> = untold.map(|setting| setting.name.clone()).collect();
-        if !untold.contains(NetworkSettings::RANGES) {
-            untold.remove(NetworkSettings::SUBNET);
-        }
-        untold
-    }
-
-    /// Gives a launch these settings where it has none of its own.
-    ///
-    /// # Errors
-    /// One of them is no value for its flag.
-    pub(crate) fn hand_down(&self, args: &mut LaunchArgs) -> Result<(), String> {
-        let untold = Self::untold(&args.settings);
-        let inherited = || self.settings.iter().filter(|(name, _)| untold.contains(*name));
-        let is_given = |(name, value): &(&String, &String)| !value.is_empty() || *name == NetworkSettings::RANGES;
-        let words: Vec<String> =
-            inherited().filter(is_given).map(|(name, value)| format!("--{name}={value}")).collect();
-        let parsed = parse_launch(&Vec::from_iter(words.iter().map(String::as_str)))?;
-        for (name, value) in inherited() {
-            match name.as_str() {
-                NetworkSettings::DOMAIN => args.dns.dns_domain.clone_from(&parsed.dns.dns_domain),
-                NetworkSettings::RANGES => args.ipam.ipalloc_range.clone_from(&parsed.ipam.ipalloc_range),
-                NetworkSettings::SUBNET => args.ipam.ipalloc_default_subnet = parsed.ipam.ipalloc_default_subnet,
-                NetworkSettings::MTU => args.mesh.mtu = parsed.mesh.mtu,
-                "port" => args.mesh.port = parsed.mesh.port,
-                _ => args.identity.cluster.clone_from(&parsed.identity.cluster),
-            }
-            for setting in args.settings.iter_mut().filter(|setting| setting.name == *name) {
-                (setting.value, setting.from) = (value.clone(), NETWORK.to_owned());
-            }
-        }
-        Ok(())
-    }
-
     /// The last run with this state directory; none if there was none, or nothing is known of it.
-    pub(crate) fn last(dir: &Path) -> Option<Self> {
+    pub fn last(dir: &Path) -> Option<Self> {
         private_file::load(dir, FILE).ok()?.or_else(|| {
             // Up to release 0.1.0 only a password that took the place of another left a trace.
             let state = State::peek(dir)?;
-            let password = !state.passwords.is_empty();
-            password.then(|| Self { password, ..Self::default() })
+            (!state.passwords.is_empty()).then(Self::with_password)
         })
     }
 
-    /// Its `--ipalloc-range`.
-    pub(crate) fn into_range(mut self) -> Option<String> {
-        self.settings.remove("ipalloc-range")
+    /// The shared settings of that run, by name.
+    pub(crate) fn into_settings(self) -> BTreeMap<String, String> {
+        self.settings
     }
 
     pub(crate) fn save(&self, dir: &Path) -> io::Result<()> {
@@ -125,49 +77,57 @@ impl Launched {
     }
 
     /// The flags of that run that are missing among these settings, where the default is something else.
-    pub(crate) fn missing(&self, now: &[Setting]) -> Vec<String> {
-        let of_default = now.iter().filter(|setting| setting.from == DEFAULT);
-        let changed = of_default.filter_map(|setting| {
-            let before = self.settings.get(&setting.name)?;
-            let value = if before.is_empty() { "''" } else { before };
-            (*before != setting.value).then(|| format!("--{} {value}", setting.name))
-        });
-        changed.collect()
+    pub fn missing(&self, now: &Settings) -> Vec<String> {
+        let mut flags = Vec::new();
+        for value in now.values().iter().filter(|value| value.source == Source::Default) {
+            let name = value.definition.name;
+            if let Some(before) = self.settings.get(name).filter(|before| **before != value.to_string()) {
+                flags.push(format!("--{name} {}", if before.is_empty() { "''" } else { before }));
+            }
+        }
+        flags
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_router::NetworkSettings;
+    use weft_settings::Layers;
+
     use super::super::tests::{released, sample};
     use super::super::{PasswordState, Store};
     use super::*;
 
-    fn setting(name: &str, value: &str, from: &str) -> Setting {
-        let [name, value, from] = [name, value, from].map(str::to_owned);
-        Setting { name, value, from }
+    fn settings(flags: &[(&'static str, &str)]) -> Settings {
+        let flags = flags.iter().map(|&(name, value)| (name, vec![value.into()])).collect();
+        Settings::merge(Layers { flags, ..Layers::default() }).unwrap()
+    }
+
+    #[test]
+    fn the_stored_settings_have_the_names_that_routers_exchange() {
+        let stored = Launched::new(&settings(&[]), false).into_settings();
+        let expected = [
+            "cluster",
+            NetworkSettings::DOMAIN,
+            NetworkSettings::SUBNET,
+            NetworkSettings::RANGES,
+            NetworkSettings::MTU,
+            "port",
+        ];
+        assert_eq!(Vec::from_iter(stored.into_keys()), expected);
     }
 
     #[test]
     fn what_the_next_launch_leaves_out_is_known() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Launched::last(dir.path()), None);
-        let given = [
-            setting("port", "7000", "command line"),
-            setting("ipalloc-range", "", "WEFT_IPALLOC_RANGE"),
-            setting("mtu", "1376", "default"),
-            setting("log-level", "debug", "command line"),
-        ];
+        let given = settings(&[("port", "7000"), ("ipalloc-range", ""), ("log-level", "debug")]);
         let launched = Launched::new(&given, true);
         launched.save(dir.path()).unwrap();
         let last = Launched::last(dir.path()).unwrap();
         assert_eq!(last, launched);
         assert_eq!(last.missing(&given), Vec::<String>::new());
-        let later = [
-            setting("port", "6783", "default"),
-            setting("ipalloc-range", "10.32.0.0/12", "default"),
-            setting("mtu", "9000", "command line"),
-            setting("log-level", "info", "default"),
-        ];
+        let later = settings(&[("mtu", "9000")]);
         assert_eq!(last.missing(&later), ["--port 7000", "--ipalloc-range ''"]);
     }
 

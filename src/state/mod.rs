@@ -9,12 +9,11 @@
 //!   state.json ──store──▶ State ──draft, readable──▶ text ──editor──▶ text ──draft, check──▶ State
 //! ```
 //!
-//! The second half is `weft state`, in `command`.
+//! The second half is `weft state`, in [`edit`].
 
 mod check;
-pub mod command;
+pub mod edit;
 mod editable_text;
-mod editor;
 pub(crate) mod history;
 mod launched;
 pub(crate) mod neighbours;
@@ -46,7 +45,7 @@ use weft_wire::Malformed;
 use weft_wire::hex::{hex, unhex};
 
 use crate::host::machine_identity::Machine;
-pub(crate) use launched::Launched;
+pub use launched::Launched;
 use readable::{Misfit, Pool};
 pub(crate) use runtime_copy::RuntimeCopy;
 pub(crate) use store::{StateError, Store, make as make_directory};

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
-use weft_cli::flag_parsers::runtime_copy_beside;
+use weft_settings::paths::runtime_copy_beside;
 use weft_wire::PeerName;
 
 use super::{State, private_file};

@@ -34,6 +34,20 @@ fn pure_crates_use_only_pure_crates() {
 }
 
 #[test]
+fn the_daemon_knows_no_command_line() {
+    let dependencies = normal_dependencies();
+    let mut next = vec!["weft-daemon"];
+    while let Some(name) = next.pop() {
+        for used in &dependencies[name] {
+            assert!(used != "weft-cli" && !used.starts_with("clap"), "the daemon uses {name}, which uses {used}");
+            if dependencies.contains_key(used) {
+                next.push(used);
+            }
+        }
+    }
+}
+
+#[test]
 fn every_source_file_says_what_it_is() {
     let silent: Vec<_> = sources()
         .into_iter()

@@ -7,12 +7,12 @@ use anyhow::{Context, bail};
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
 use weft_api::trust::{Convert, Host, Lock, NetworkKey, Recover, Role, Trust};
+use weft_settings::parse::duration;
+use weft_settings::password::read_password;
 
 use crate::caller::{Caller, Done};
-use crate::commands::launch::read_password;
 use crate::output::{joined, lines};
 use crate::table::Table;
-use crate::values::duration;
 
 /// How long hosts may take to get their certificates.
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);

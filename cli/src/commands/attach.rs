@@ -17,13 +17,12 @@ use weft_engines::docker_client::Docker;
 use weft_engines::{AddressSpec, Container, ParseAddressError, ParseTargetError, Target};
 use weft_linux::Netlink;
 use weft_linux::switch::bridge_link;
+use weft_settings::parse::{Ifname, duration};
 use weft_wire::NetworkKey;
 
 use crate::caller::{Caller, Done, call};
-use crate::flag_parsers::Ifname;
 use crate::labels::{label, labels};
 use crate::output::{joined, lines};
-use crate::values::duration;
 use crate::weave::AttachFlags;
 
 /// Put a container or this host on the network

@@ -10,12 +10,11 @@ use clap::Args;
 use serde::Serialize;
 use weft_api::report::{Connection, ConnectionState};
 use weft_api::survey::{Host, Silence, Survey};
+use weft_settings::parse::{MIN_IPV6_MTU, duration, peer_name};
 
 use crate::caller::{Caller, Done, Missing, verdict};
 use crate::commands::launch::greeting::OPEN;
-use crate::flag_parsers::{self, MIN_IPV6_MTU};
 use crate::output::{Paint, count, joined, lines};
-use crate::values::duration;
 
 /// Check all hosts and their connections for problems
 ///
@@ -130,7 +129,7 @@ impl Outcome {
     pub(super) fn about(survey: Survey, host: &str) -> Option<Self> {
         let silent = survey.silent.iter().map(|h| (h.name, &h.nickname));
         let known = survey.hosts.iter().map(|h| (h.name, &h.nickname));
-        let name = flag_parsers::peer_name(host).ok();
+        let name = peer_name(host).ok();
         let mut meant: Vec<String> = known
             .chain(silent)
             .filter(|(peer, nickname)| Some(*peer) == name || nickname.to_lowercase() == host.to_lowercase())

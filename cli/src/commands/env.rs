@@ -15,7 +15,7 @@ use weft_engines::docker_client::{DockerError, socket};
 
 use super::dns;
 use crate::caller::{Caller, Done};
-use crate::weave::ProxyFlags;
+use crate::weave::proxy_listeners;
 use crate::weave_name;
 
 /// Make `docker run` in this shell use the network
@@ -132,7 +132,7 @@ fn url(socket: &Path) -> String {
 /// For `weave` in a shell that reaches Docker over TCP: the proxy's TCP address, if it has one.
 fn tcp_address(proxy: &Path, docker_host: &str) -> Option<String> {
     let docker = docker_host.strip_prefix("tcp://").filter(|_| weave_name::is_called())?;
-    let address = ProxyFlags::in_force(proxy)?.addresses().find(|at| at.starts_with("tcp://"))?;
+    let address = proxy_listeners(proxy)?.into_iter().find(|at| at.starts_with("tcp://"))?;
     let host = docker.rsplit_once(':').map_or(docker, |(host, _)| host);
     let host = weave_name::variable("PROXY_HOST").unwrap_or_else(|| host.to_owned());
     Some(address.replace("//0.0.0.0:", &format!("//{host}:")))

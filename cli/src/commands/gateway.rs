@@ -7,15 +7,14 @@ use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
 use weft_api::gateway::{Gateway, GatewayInfo};
+use weft_settings::parse::{Ifname, address};
 
 use crate::caller::{Caller, Done};
 use crate::commands::missed::Missed;
-use crate::flag_parsers::Ifname;
 use crate::labels::{label, labels};
 use crate::output::{count, joined};
 use crate::status::span;
 use crate::table::Table;
-use crate::values::address;
 
 /// Route containers to other subnets, or out by a fixed address
 ///

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use weft_api::trust::Invite;
+use weft_settings::parse::duration;
 
 use crate::caller::{Caller, Done};
 use crate::output::lines;
 use crate::service;
-use crate::values::duration;
 
 /// How the names of links begin that lead to this host's containers and machines, and not to other hosts.
 const INNER_LINKS: [&str; 10] = ["lo", "docker", "br-", "weft", "weave", "cni", "podman", "veth", "virbr", "nomad"];

@@ -1,7 +1,7 @@
 //! One module per command or small family of commands, with its arguments, examples, action and output.
 //!
-//! To add a command, write its module, name it in [`ClientCommand`] and in its `dispatch`, and give it a heading in the
-//! root package's `help`. The doc comments of arguments are the help text, so they are written for operators: a machine
+//! To add a command, write its module, name it in [`ClientCommand`] and in its `dispatch`, and give it a heading in
+//! `program::help`. The doc comments of arguments are the help text, so they are written for operators: a machine
 //! is a host, and the router is the process on it. `earlier` has the spellings that have left the help.
 #![allow(rustdoc::broken_intra_doc_links, reason = "the texts are help for people, who read [:PORT] as optional")]
 
@@ -15,24 +15,28 @@ mod env;
 mod gateway;
 mod host;
 mod invite;
+pub(crate) mod join;
 pub mod lab;
 pub mod launch;
 mod migrate;
 mod missed;
 mod network;
-pub mod password;
+mod password;
 mod ping;
+pub(crate) mod plugin;
 mod policy;
-pub mod proxy;
+pub(crate) mod proxy;
 mod ps;
 mod report;
 mod reset;
+pub(crate) mod restart;
 mod revoke;
 mod service;
 mod settings;
 mod setup;
+pub(crate) mod state;
 mod status;
-pub mod stop;
+mod stop;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -51,7 +55,7 @@ use self::dns::DnsArgs;
 use self::status::StatusPart;
 use crate::Output;
 use crate::caller::{Caller, Done};
-use crate::flag_parsers::socket;
+use crate::flags::socket;
 
 /// What every command understands.
 #[derive(Debug, Clone, Args)]
@@ -96,7 +100,7 @@ pub enum ClientCommand {
     Settings(settings::SettingsArgs),
     Check(check::CheckArgs),
     Trace(trace::TraceArgs),
-    // The root package defines it, since it adds to these commands.
+    // `program` defines it, since it adds to these commands.
     #[command(skip)]
     Debug(DebugCommand),
     Uninstall(uninstall::UninstallArgs),

@@ -2,14 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::anyhow;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use weft_api::types::{AddPassword, PasswordInfo, RemovePassword};
+use weft_settings::password::{fresh_password, read_password};
 
 use crate::caller::{Caller, Done};
-use crate::commands::launch::read_password;
 use crate::commands::missed::Missed;
 use crate::output::lines;
 use crate::table::Table;
@@ -33,7 +32,7 @@ pub struct PasswordArgs {
 
 /// How the network's password is replaced.
 #[derive(Debug, Clone, Subcommand)]
-pub enum PasswordCommand {
+enum PasswordCommand {
     /// Print a random password of 128 bits, and change nothing
     New,
     /// List the ids of the valid passwords
@@ -129,56 +128,6 @@ pub(crate) fn given_or(
         None => {
             let made = fresh()?;
             Ok((made.clone(), Some(made)))
-        }
-    }
-}
-
-/// A password of 120 bits that [`is_of_revocation`] recognises.
-pub(crate) fn fresh_revocation_password() -> anyhow::Result<String> {
-    let mut password = fresh_password()?;
-    password.replace_range(..REVOCATION_MARK.len(), REVOCATION_MARK);
-    Ok(password)
-}
-
-/// Whether `weft revoke` has made this password. A host that does not know it has missed that revocation.
-pub fn is_of_revocation(password: &str) -> bool {
-    password.len() == LENGTH
-        && password.starts_with(REVOCATION_MARK)
-        && password.bytes().all(|byte| ALPHABET.contains(&byte))
-}
-
-pub(crate) fn fresh_password() -> anyhow::Result<String> {
-    let mut bits = [0; 16];
-    getrandom::fill(&mut bits).map_err(|error| anyhow!("the system provides no random numbers: {error}"))?;
-    Ok(spelled(u128::from_be_bytes(bits)))
-}
-
-/// 128 bits in 26 characters that are not mistaken for each other when read out.
-pub(crate) fn spelled(bits: u128) -> String {
-    let digit = |i: usize| {
-        let five_bits = (bits >> (5 * i)) & 31;
-        let index = usize::try_from(five_bits).unwrap_or_default();
-        ALPHABET.get(index).copied().map(char::from)
-    };
-    (0..LENGTH).rev().filter_map(digit).collect()
-}
-
-/// Digits and letters without i, l, o and u (Crockford's base 32, in lower case).
-const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
-/// The characters of a generated password.
-const LENGTH: usize = 26;
-/// How the password of a revocation begins; other generated ones begin with a digit.
-const REVOCATION_MARK: &str = "rv";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_password_of_a_revocation_is_taken_for_one() {
-        assert!(is_of_revocation(&fresh_revocation_password().unwrap()));
-        for other in [&spelled(u128::MAX), "rv", "rv is what my password is."] {
-            assert!(!is_of_revocation(other), "{other}");
         }
     }
 }

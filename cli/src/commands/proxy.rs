@@ -1,19 +1,25 @@
-//! The arguments of `weft proxy`, as typed.
+//! `weft proxy`: serves Docker's API.
 
 use clap::Args;
+use weft_daemon::docker::proxy;
+use weft_settings::{Flags, Layers, Settings};
 
-use crate::weave::ProxyFlags;
+use crate::{GlobalArgs, flags};
 
 /// Put what is created through Docker's API on the network
 ///
 /// `weft launch` starts it where there is Docker, and `weft env` leads to it. It stays when the
 /// router stops; `weft reset` ends it.
 #[derive(Debug, Clone, Args)]
-pub struct ProxyArgs {
+#[command(args = flags::of_proxy())]
+pub(crate) struct ProxyArgs {
     /// Where dockerd is: unix:///PATH
     #[arg(long, env = "WEFT_DOCKER_HOST", value_name = "URL", default_value = "unix:///var/run/docker.sock")]
-    pub docker: String,
-    /// What else it was told.
-    #[command(flatten)]
-    pub flags: ProxyFlags,
+    docker: String,
+}
+
+pub(crate) fn run(global: &GlobalArgs, args: &ProxyArgs, flags: Flags) -> anyhow::Result<()> {
+    // The router has merged the other layers into these flags.
+    let settings = Settings::merge(Layers { flags, ..Layers::default() })?;
+    proxy::run(&global.socket, &args.docker, &settings.proxy)
 }

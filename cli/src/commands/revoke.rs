@@ -13,11 +13,12 @@ use tokio::time::{Instant, sleep};
 use weft_api::trust::RevokeHosts;
 use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
+use weft_settings::password::{fresh_revocation_password, is_of_revocation};
 
 use crate::caller::{Caller, Done};
 use crate::commands::admin::nicknames;
 use crate::commands::missed::Missed;
-use crate::commands::password::{fresh_revocation_password, given_or, is_of_revocation};
+use crate::commands::password::given_or;
 use crate::output::lines;
 
 /// Ban compromised hosts for good

@@ -1,10 +1,10 @@
 //! `weft settings`: the settings of the running router.
 
 use clap::{Args, Subcommand};
-use weft_api::types::{ChangeSetting, Setting};
+use weft_api::types::{ChangeSetting, LogLevel, Setting};
 
 use crate::caller::{Caller, Done};
-use crate::commands::launch::LogLevel;
+use crate::flags;
 use crate::table::Table;
 
 /// List and change the router's settings
@@ -52,7 +52,7 @@ pub struct SetArgs {
 #[derive(Debug, Clone, Args)]
 pub struct LogLevelArgs {
     /// Log lines of this level and above
-    #[arg(value_name = "LEVEL")]
+    #[arg(value_name = "LEVEL", value_parser = flags::log_level())]
     level: LogLevel,
 }
 
@@ -77,7 +77,7 @@ pub(super) async fn set(caller: &mut Caller, args: &SetArgs) -> Done {
 }
 
 pub(super) async fn log_level(caller: &mut Caller, args: &LogLevelArgs) -> Done {
-    Ok(caller.client.set_log_level(args.level.into()).await?)
+    Ok(caller.client.set_log_level(args.level).await?)
 }
 
 /// The settings: explicit ones first, then defaults.

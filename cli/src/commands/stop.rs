@@ -1,10 +1,8 @@
 //! `weft stop`: stops the router, and waits until it no longer answers.
 
-use std::time::Duration;
-
-use anyhow::Context;
 use clap::Args;
 use weft_api::{CallError, Client};
+use weft_daemon::process::stop::wait_until_stopped;
 
 use crate::caller::{Caller, Done};
 
@@ -39,23 +37,3 @@ pub(super) fn forget_crash(client: &Client) {
         let _ = std::fs::remove_file(file);
     }
 }
-
-/// Waits until nothing answers on the socket.
-///
-/// # Errors
-/// The router still answers after some seconds.
-pub async fn wait_until_stopped(client: &Client) -> anyhow::Result<()> {
-    let gone = async {
-        while !matches!(client.network().await, Err(CallError::NotRunning { .. })) {
-            tokio::time::sleep(STOP_POLL).await;
-        }
-    };
-    tokio::time::timeout(STOP_TIMEOUT, gone).await.ok().with_context(|| {
-        let socket = client.socket().display();
-        format!("the router on {socket} still answers after {STOP_TIMEOUT:?}: look at its log")
-    })
-}
-
-/// How long a router may take to stop: it notifies its peers and flushes its state.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-const STOP_POLL: Duration = Duration::from_millis(50);

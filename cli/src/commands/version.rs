@@ -12,7 +12,7 @@ use crate::weave_name;
 Example:
   weft version")]
 pub struct VersionArgs {
-    /// The commit that the program is built from, if that is known. The program's `main` fills it in.
+    /// The commit that the program is built from, if that is known. `main` fills it in.
     #[arg(skip)]
     pub commit: Option<&'static str>,
 }

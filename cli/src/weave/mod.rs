@@ -10,5 +10,6 @@ pub(crate) mod programs;
 pub(crate) mod report;
 pub mod status;
 
-pub use flags::{AttachFlags, LaunchFlags, ProxyFlags, is_off};
+pub use flags::AttachFlags;
+pub(crate) use flags::{launch_notes, proxy_listeners};
 pub use report::{owned, proxy_addresses, report};

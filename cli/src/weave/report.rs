@@ -11,7 +11,7 @@ use weft_api::report::{Connection, Dns, Encryption, Ipam, Overlay, Peer, Router}
 use weft_api::{Cidr, Report, routes};
 use weft_engines::docker::proxy::socket_beside;
 
-use super::{ProxyFlags, cni};
+use super::{cni, proxy_listeners};
 use crate::status;
 use crate::weave_name::{self, NAME, VERSION};
 
@@ -21,8 +21,9 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 /// Where the proxy listens, the socket that `weft env` selects last; none if it does not run.
 pub fn proxy_addresses() -> Option<Vec<String>> {
     let socket = socket_beside(Path::new(routes::DEFAULT_SOCKET));
-    let flags = ProxyFlags::in_force(&socket)?;
-    Some(flags.addresses().chain([format!("unix://{}", socket.display())]).collect())
+    let mut addresses = proxy_listeners(&socket)?;
+    addresses.push(format!("unix://{}", socket.display()));
+    Some(addresses)
 }
 
 /// The text about a connection, with Weave Net's name for the path through the router.

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use weft_api::Report;
 use weft_api::report::{Connection, Encryption};
+use weft_settings::paths::DEFAULT_PLUGIN_SOCKET;
 
 use super::report::{as_sleeve, proxy_addresses};
-use crate::flag_parsers::DEFAULT_PLUGIN_SOCKET;
 use crate::output::{Paint, lines};
 use crate::status::{self, Lines, enabled, mesh_lines, pool_lines, resolver_lines};
 use crate::weave_name::{NAME, VERSION};

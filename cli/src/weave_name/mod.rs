@@ -10,20 +10,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::process::Command;
 
-use weft_engines::docker::driver::DOCKER_NETWORK;
 use weft_linux::Netlink;
 use weft_linux::system::executor::block_on;
+use weft_settings::weave::CALLED;
+pub(crate) use weft_settings::weave::{NAME, is_called};
 
 use docker_host::{DockerHost, listening_on_loopback};
 
-/// The name that scripts invoke.
-pub const NAME: &str = "weave";
 /// The Weave Net release whose commands and output are emulated.
 pub(crate) const VERSION: &str = "2.8.1";
-/// Set when the program was invoked as `weave`.
-const CALLED: &str = "WEFT_CALLED_AS_WEAVE";
-/// Set for a router that is launched because the last one has crashed.
-pub const REVIVED: &str = "WEFT_REVIVED";
 /// Where Weave Net's proxy listens unless it is told otherwise.
 pub(crate) const PROXY_SOCKET: &str = "/var/run/weave/weave.sock";
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";
@@ -61,8 +56,6 @@ const REMOVED: [&str; 9] = [
 ];
 /// Holders that are not containers, with their names in weft and in Weave Net.
 const HOLDERS: [(&str, &str); 2] = [("weft:expose", "weave:expose"), ("weft:extern", "weave:extern")];
-/// Weave Net's names for the Docker plugin; the first is also the name of its network.
-const DRIVERS: [&str; 2] = [NAME, "weavemesh"];
 
 /// The error for `weave WORDS`, if that command has been removed.
 pub fn removed(words: &[OsString]) -> Option<String> {
@@ -224,11 +217,6 @@ pub(crate) fn container_name() -> String {
     variable("WEAVE_CONTAINER_NAME").unwrap_or_else(|| NAME.to_owned())
 }
 
-/// Whether the program was invoked as `weave`.
-pub fn is_called() -> bool {
-    std::env::var_os(CALLED).is_some()
-}
-
 /// A container as scripts know it.
 pub(crate) fn container(id: &str) -> String {
     if is_called() { their_holder(id) } else { id }.to_owned()
@@ -240,30 +228,9 @@ pub(crate) fn their_holder(ours: &str) -> &str {
     found.map_or(ours, |(_, theirs)| theirs)
 }
 
-/// Whether a host with this bridge also uses Weave Net's names, in Docker and in the metrics: either Weave Net scripts
-/// launched weft there, or weft replaced Weave Net.
-pub fn is_heir(bridge: &str) -> bool {
-    is_called() || bridge == NAME
-}
-
-/// Makes a command behave as if invoked as `weave`.
-pub fn call(command: &mut Command) {
-    command.env(CALLED, "1");
-}
-
 /// Translates a Weave Net holder name to weft's.
 pub fn holder(theirs: &str) -> &str {
     HOLDERS.iter().find(|(_, known)| theirs == *known).map_or(theirs, |(ours, _)| ours)
-}
-
-/// The name of the Docker network that is created automatically.
-pub fn docker_network(weave: bool) -> &'static str {
-    if weave { NAME } else { DOCKER_NETWORK }
-}
-
-/// Additional names of the Docker plugin.
-pub fn drivers(weave: bool) -> &'static [&'static str] {
-    if weave { &DRIVERS } else { &[] }
 }
 
 #[cfg(test)]

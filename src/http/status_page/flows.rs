@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use serde_json::Value;
 use tokio::time::sleep;
 use weft_api::Client;
-use weft_cli::commands::watch::{FlowRecord, WatchArgs, watch};
-use weft_cli::with_causes;
 use weft_linux::system::executor;
+
+use crate::http::frontend::Frontend;
 
 /// How many are kept: `ROWS` in the page.
 const MAX_FLOWS: usize = 200;
@@ -22,6 +22,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 pub(crate) struct RecentFlows {
     router: Client,
+    frontend: &'static dyn Frontend,
     state: Arc<Mutex<State>>,
 }
 
@@ -31,7 +32,7 @@ enum State {
     Idle,
     Watching {
         asked: Instant,
-        newest_first: VecDeque<FlowRecord>,
+        newest_first: VecDeque<Value>,
     },
     /// Reported to the next request; the one after that starts a new watch.
     Failed(String),
@@ -39,21 +40,21 @@ enum State {
 
 impl RecentFlows {
     /// Those of the router with this control socket. Nothing is watched yet.
-    pub(crate) fn new(socket: &Path) -> Self {
-        Self { router: Client::new(socket), state: Arc::default() }
+    pub(crate) fn new(socket: &Path, frontend: &'static dyn Frontend) -> Self {
+        Self { router: Client::new(socket), frontend, state: Arc::default() }
     }
 
     /// The latest flows, newest first. The first request starts the watch, and gets none.
     ///
     /// # Errors
     /// Why frames cannot be watched.
-    pub(crate) fn get(&self) -> Result<VecDeque<FlowRecord>, String> {
+    pub(crate) fn get(&self) -> Result<VecDeque<Value>, String> {
         let mut state = self.state();
         let newest_first = match std::mem::take(&mut *state) {
             State::Failed(why) => return Err(why),
             State::Watching { newest_first, .. } => newest_first,
             State::Idle => {
-                self.start().map_err(|error| with_causes(&error))?;
+                self.start()?;
                 VecDeque::new()
             }
         };
@@ -62,39 +63,33 @@ impl RecentFlows {
     }
 
     /// Watches on a thread of its own, since containers decide how much there is to see.
-    fn start(&self) -> anyhow::Result<()> {
+    fn start(&self) -> Result<(), String> {
         let flows = self.clone();
         let thread = thread::Builder::new().name("flows".to_owned());
         let started = thread.spawn(move || {
             *flows.state() = match flows.watch_until_idle() {
                 Ok(()) => State::Idle,
-                Err(error) => State::Failed(with_causes(&error)),
+                Err(error) => State::Failed(error),
             };
         });
-        started.map(drop).context("cannot start a thread")
+        started.map(drop).map_err(|error| format!("cannot start a thread: {error}"))
     }
 
-    fn watch_until_idle(&self) -> anyhow::Result<()> {
-        let keep = |flow: &FlowRecord| {
-            // Every connection by name begins with one, so they would crowd out the rest.
-            if flow.is_answered_query() {
-                return true;
-            }
+    fn watch_until_idle(&self) -> Result<(), String> {
+        let keep = |flow| {
             if let State::Watching { newest_first, .. } = &mut *self.state() {
                 newest_first.truncate(MAX_FLOWS - 1);
-                newest_first.push_front(flow.clone());
+                newest_first.push_front(flow);
             }
-            true
         };
         let idle = async {
             while self.is_wanted() {
                 sleep(IDLE_TIMEOUT / 5).await;
             }
         };
-        let all = WatchArgs::default();
-        executor::new()?.block_on(async {
+        executor::new().map_err(|error| error.to_string())?.block_on(async {
             tokio::select! {
-                ended = watch(&self.router, &all, keep) => ended,
+                ended = self.frontend.watch_flows(&self.router, &keep) => ended,
                 () = idle => Ok(()),
             }
         })

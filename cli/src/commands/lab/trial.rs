@@ -6,13 +6,13 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use serde::Serialize;
 use serde_json::Value;
+use weft_settings::password::fresh_password;
 
 use super::layout::{Layout, Place};
 use super::matrix::{Cell, Matrix};
 use super::state::{LabDir, LabName};
 use super::up::{Attached, Rising, UpOptions};
 use super::{NameArgs, say, tun};
-use crate::commands::password::fresh_password;
 
 /// Bring a lab up: hosts on a virtual LAN, a router on each, containers attached
 #[derive(Debug, clap::Args)]

@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use weft_api::Client;
 use weft_api::types::Network;
+use weft_daemon::process::stop::wait_until_stopped;
 use weft_linux::Netlink;
 use weft_linux::host_lookup::look_up;
 use weft_linux::switch::bridge_link;
@@ -21,7 +22,6 @@ use super::found::Found;
 use super::settings::Settings;
 use super::weave_net::Report;
 use super::{BRIDGE, SECOND_BRIDGE, names, oversize, router};
-use crate::commands::stop::wait_until_stopped;
 
 /// The offset of weft's port from Weave Net's.
 const PORT_STEP: u16 = 10;

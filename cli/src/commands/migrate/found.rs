@@ -83,7 +83,7 @@ pub(super) async fn container_ids(docker: &Docker) -> anyhow::Result<BTreeSet<St
 
 /// The containers of this Docker that use the network, by name.
 pub(super) async fn members(docker: &Docker) -> anyhow::Result<Vec<Member>> {
-    let is_plugin = |driver: &str| weave_name::drivers(true).contains(&driver);
+    let is_plugin = |driver: &str| weft_daemon::docker::plugin::drivers(true).contains(&driver);
     let networks = docker.containers_on(is_plugin).await?;
     let of_plugin: Vec<String> = networks.into_iter().flat_map(|(_, names)| names).collect();
     let mut members = Vec::new();

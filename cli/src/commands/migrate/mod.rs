@@ -31,7 +31,7 @@ use clap::{Args, Subcommand};
 
 use crate::caller::{Caller, Done};
 use crate::output::count;
-use crate::{config_file, with_causes};
+use crate::with_causes;
 use found::Found;
 use plan::Plan;
 use record::Record;
@@ -173,7 +173,7 @@ async fn take_over(caller: &mut Caller, found: &Found, settings: Settings, role:
     caller.output.note(&format!(
         "weft has taken over from Weave Net on this host, with {}. Its settings are in {}; `weft migrate back` goes back",
         containers.trim_end_matches([':', ' ']),
-        config_file::USUAL
+        weft_settings::file::USUAL
     ));
     if !moved.faults.is_empty() {
         bail!("not all has arrived: {}", moved.faults.join("; "));

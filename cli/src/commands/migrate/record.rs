@@ -8,9 +8,9 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize};
 use weft_api::Cidr;
 use weft_linux::system::files;
+use weft_settings::paths::DEFAULT_STATE_DIR;
 
 use super::boot::Boot;
-use crate::flag_parsers::DEFAULT_STATE_DIR;
 
 const FILE: &str = "weave-net.json";
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use tokio::time::{Instant, sleep};
 use weft_api::Client;
+use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 
 use crate::commands::reset::ResetArgs;
-use crate::flag_parsers::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR};
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(10);

@@ -7,17 +7,16 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, bail};
-use clap::{Args, Command};
 use serde_json::{Value, json};
 use weft_engines::docker_client::Service;
 use weft_linux::system::files::{self, remove_if_present};
+use weft_settings::weave::is_off;
+use weft_settings::{Flags, Layers, file, table};
 
 use super::BRIDGE;
 use super::weave_net::{Report, USUAL_ADDRESS, flags};
 use crate::output::{joined, lines};
-use crate::weave::is_off;
 use crate::weave_name::PROXY_SOCKET;
-use crate::{LaunchArgs, config_file};
 
 /// The first line of a file that this module wrote.
 const HEADER: &str = "# Written by `weft migrate`, from the settings of Weave Net.";
@@ -197,7 +196,7 @@ impl Settings {
     /// # Errors
     /// It cannot be written; a file that somebody else wrote stays as it is.
     pub(super) fn write(&self) -> anyhow::Result<()> {
-        let path = Path::new(config_file::USUAL);
+        let path = Path::new(file::USUAL);
         if path.exists() && !is_generated(path) {
             bail!(
                 "there is a {} already: move it away, and put into the new one afterwards what it should say",
@@ -230,11 +229,11 @@ fn is_among(names: &str, name: &str) -> bool {
 
 /// Why `weft launch` does not take this value.
 fn refusal(name: &str, value: &str) -> Option<String> {
-    let launch = LaunchArgs::augment_args(Command::new("launch"));
-    let launch = launch.mut_args(|arg| arg.env(None::<&'static str>));
-    let error = launch.try_get_matches_from(["launch", &format!("--{name}={value}")]).err()?;
-    let text = error.to_string();
-    Some(text.lines().next()?.trim_start_matches("error: ").to_owned())
+    let flags = match table::find(name) {
+        Ok(definition) => Flags::from([(definition.name, vec![value.into()])]),
+        Err(error) => return Some(error.to_string()),
+    };
+    weft_settings::Settings::merge(Layers { flags, ..Layers::default() }).err().map(|error| error.to_string())
 }
 
 /// Where a file of a container is on the host, if it is mounted from there.
@@ -248,7 +247,7 @@ fn on_host(file: &Path, service: &Service) -> Option<String> {
 
 /// Removes the files that were written.
 pub(super) fn remove() -> anyhow::Result<()> {
-    let path = Path::new(config_file::USUAL);
+    let path = Path::new(file::USUAL);
     if !is_generated(path) {
         return Ok(());
     }
@@ -274,7 +273,6 @@ fn not_written(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config_file::ConfigFile;
 
     fn settings(arguments: &str) -> Settings {
         let report = include_str!("../../../tests/weave-net-report.json");
@@ -296,11 +294,7 @@ mod tests {
              --no-default-ipalloc --hostname-from-label app --log-level=info --log-level=debug host2",
         );
         let text = settings.with_peers(["10.77.0.9".to_owned()]).text(Path::new("/etc/weft/password"));
-        let dir = tempfile::TempDir::new().unwrap();
-        let path = dir.path().join("weft.toml");
-        fs::write(&path, &text).unwrap();
-        let launch = LaunchArgs::augment_args(Command::new("launch"));
-        ConfigFile::open(&path).unwrap().check(launch.get_arguments()).unwrap();
+        file::ConfigFile::parse(Path::new("weft.toml"), &text).unwrap();
         for line in [
             r#""10.77.0.9"]"#,
             r#"ipalloc-range = "10.32.0.0/12""#,

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::time::timeout;
+use weft_daemon::docker::plugin;
 use weft_engines::docker::driver::{is_our_driver, remove_docker_network};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker_client::{Docker, DockerError};
-
-use crate::weave_name;
 
 /// Removes Docker's network `weft`, which needs the plugin, and then stops the plugin by deleting its socket. `docker`
 /// is Docker's own socket.
@@ -27,8 +26,8 @@ pub(super) async fn end_plugin(
         let socket = socket.display();
         return Ok(vec![format!("{socket} stays: it is not the socket of weft's plugin")]);
     }
-    let weave = weave_name::is_heir(bridge);
-    let network = weave_name::docker_network(weave);
+    let weave = weft_settings::weave::uses_weave_names(bridge);
+    let network = plugin::docker_network(weave);
     let mut notes = Vec::new();
     match docker {
         Ok(docker) => {
@@ -38,7 +37,7 @@ pub(super) async fn end_plugin(
         }
         Err(error) => notes.push(not_removed(network, &error.to_string())),
     }
-    for driver in weave_name::drivers(weave) {
+    for driver in plugin::drivers(weave) {
         let link = socket.with_file_name(format!("{driver}.sock"));
         if fs::read_link(&link).is_ok_and(|to| Some(to.as_os_str()) == socket.file_name()) {
             let _ = fs::remove_file(link);

@@ -16,6 +16,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, bail};
 use clap::Args;
 use weft_api::{CallError, Client, ContainerId};
+use weft_daemon::process::stop::wait_until_stopped;
 use weft_engines::attach::HOST_PREFIX;
 use weft_engines::attach::list::list;
 use weft_engines::docker::proxy::{Daemon, own_socket, place, socket_beside};
@@ -28,12 +29,13 @@ use weft_linux::switch::{bridge_link, ownership};
 use weft_linux::system::busy_resources::retry_while_busy;
 use weft_linux::system::files::try_lock;
 use weft_linux::{Netlink, reconcile};
+use weft_settings::parse::Ifname;
+use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, runtime_copy_beside};
 
 use crate::caller::{Caller, Done, is_interactive};
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
-use crate::commands::stop::wait_until_stopped;
-use crate::flag_parsers::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, Ifname, runtime_copy_beside, socket};
+use crate::flags::socket;
 use crate::output::joined;
 use docker::end_plugin;
 

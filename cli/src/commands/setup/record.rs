@@ -8,9 +8,9 @@ use std::{env, fs};
 
 use clap::Parser;
 use weft_linux::system::files::{self, remove_if_present};
+use weft_settings::paths::DEFAULT_STATE_DIR;
 
 use super::SetupCommand;
-use crate::flag_parsers::DEFAULT_STATE_DIR;
 
 /// The words after `weft setup` that undo a setup.
 type Words = Vec<String>;

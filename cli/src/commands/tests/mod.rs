@@ -15,7 +15,6 @@ use tokio::net::UnixListener;
 use weft_api::routes;
 
 use super::*;
-use crate::commands::password::spelled;
 use crate::exit;
 use crate::testing::{assert_snapshot, busy, fresh};
 
@@ -205,6 +204,4 @@ async fn passwords_are_fresh_and_of_the_promised_length() {
     let other = weft(nowhere, "password").await.results;
     assert_ne!(one, other);
     assert_eq!(one.trim_end().len(), 26);
-    assert_eq!(spelled(0), "0".repeat(26));
-    assert_eq!(spelled(u128::MAX), format!("7{}", "z".repeat(25)));
 }

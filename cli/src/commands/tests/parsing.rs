@@ -19,7 +19,7 @@ struct Weft {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Launch(Box<LaunchArgs>),
+    Launch(LaunchArgs),
     #[command(flatten)]
     Client(ClientCommand),
 }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weft_api::Client;
 use weft_api::types::{AddPassword, RemovePassword};
+use weft_settings::password::read_password;
 
 use crate::caller::Caller;
-use crate::commands::launch::read_password;
 use crate::commands::missed::Missed;
 
 /// How often the file is read, and an unfinished rotation is taken further.

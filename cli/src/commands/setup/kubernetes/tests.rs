@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use clap::{Arg, Args, Command, FromArgMatches, Parser};
+use clap::{Arg, Args, Command, Parser};
 use serde_json::{Value, json};
 use weft_kubernetes::{ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Object, Pod};
+use weft_settings::{Layers, Settings};
 
-use crate::LaunchArgs;
 use crate::commands::policy::documents;
 use crate::commands::setup::{SetupArgs, SetupCommand};
+use crate::{LaunchArgs, flags};
 
 const MANIFEST: &str = include_str!("../../../../../dist/kubernetes.yaml");
 
@@ -55,15 +56,15 @@ fn the_router_understands_all_it_is_told() {
         }
     }
     let matches = command.clone().try_get_matches_from(&words).unwrap();
-    let args = LaunchArgs::from_arg_matches(&matches).unwrap();
-    assert!(args.foreground && args.takeover && args.kubernetes.kubernetes);
-    let page = args.host.status_addr.0.unwrap().0;
-    assert!(page.ip().is_unspecified() && args.host.status_private);
+    let args = Settings::merge(Layers { flags: flags::typed(&matches), ..Layers::default() }).unwrap();
+    assert!(args.foreground && args.takeover && args.kubernetes);
+    let page = args.status_addr.unwrap();
+    assert!(page.ip().is_unspecified() && args.status_private);
     for probe in ["livenessProbe", "readinessProbe"] {
         assert_eq!(router[probe]["httpGet"]["port"], page.port());
     }
     assert_eq!(object("Service")["spec"]["ports"][0]["port"], page.port());
-    assert_mounted(&router, &[args.host.state_dir.as_path(), Path::new("/run/weft")]);
+    assert_mounted(&router, &[args.state_dir.as_path(), Path::new("/run/weft")]);
 }
 
 #[test]

@@ -12,17 +12,19 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use clap::Args;
 use weft_api::Client;
-use weft_cli::commands::launch::greeting;
-use weft_cli::variables::{ARGS, SOURCES};
-use weft_cli::weave_name::REVIVED;
-use weft_cli::{GlobalArgs, relaunch, service, summary};
+use weft_daemon::process::program::{DETACHED, STANDING_BY};
 use weft_linux::system::descriptors::trusted_peer;
 use weft_linux::system::executor::block_on;
+use weft_settings::weave::AFTER_CRASH;
+use weft_settings::{Flags, Syntax, table};
 
-use crate::process::program::{DETACHED, STANDING_BY};
+use crate::commands::launch::{self, greeting};
+use crate::values::LAUNCH;
+use crate::variables::{ARGS, SOURCES};
+use crate::{GlobalArgs, service};
 
 /// Restart the router without losing traffic, to upgrade it or change settings
 ///
@@ -34,20 +36,22 @@ Examples:
   weft restart                        after installing a new release
   weft restart --dns-ttl 5            with one setting changed
   weft restart --no-fastdp=false      with a switch turned off again")]
-pub struct RestartArgs {
+pub(crate) struct RestartArgs {
     /// Settings to change, as for `weft launch`
     #[arg(value_name = "LAUNCH_ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true)]
-    pub arguments: Vec<OsString>,
+    arguments: Vec<OsString>,
 }
 
 /// The variables that say how a process was started, and are no settings.
-const OF_PROCESS: [&str; 6] = [ARGS, SOURCES, "WEFT_FOREGROUND", DETACHED, STANDING_BY, REVIVED];
+const OF_PROCESS: [&str; 6] = [ARGS, SOURCES, "WEFT_FOREGROUND", DETACHED, STANDING_BY, AFTER_CRASH];
+/// The flags that are about one launch, and are not kept.
+const OF_LAUNCH: [&str; 2] = ["foreground", "no-resume"];
 
-/// Runs `weft restart`. `definition` is that of the whole command line.
+/// Runs `weft restart`.
 ///
 /// # Errors
 /// No router runs here, or the new one has not started.
-pub fn run(global: &GlobalArgs, args: &RestartArgs, definition: &clap::Command) -> anyhow::Result<()> {
+pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()> {
     let router = Process::behind(&global.socket)?;
     if let Some(unit) = router.unit() {
         if !args.arguments.is_empty() {
@@ -64,8 +68,9 @@ pub fn run(global: &GlobalArgs, args: &RestartArgs, definition: &clap::Command) 
             "the router runs in a container: start a container of the new image beside it, with the same options, and then remove the old one"
         );
     }
-    let words = relaunch::words(definition, &router.list("cmdline")?, &args.arguments)
-        .map_err(|error| anyhow!(summary(&error)))?;
+    let before = launch::flags_of_command_line(&router.list("cmdline")?)?;
+    let changes = launch::flags_of_arguments(&args.arguments)?;
+    let words = successor_arguments(&before, &changes, |name| std::env::var_os(name).is_some());
     let environment = router.list("environ")?;
     let settings = environment.iter().filter_map(|entry| {
         let (name, value) = entry.as_bytes().split_at(entry.as_bytes().iter().position(|byte| *byte == b'=')?);
@@ -81,12 +86,43 @@ pub fn run(global: &GlobalArgs, args: &RestartArgs, definition: &clap::Command) 
     Err(error).context("cannot launch the new router")
 }
 
+/// The arguments that launch a router to take over from one that has the flags `before`. A setting that is among the
+/// `changes`, or whose variable `is_set`, loses its earlier flag.
+fn successor_arguments(before: &Flags, changes: &Flags, is_set: impl Fn(&str) -> bool) -> Vec<OsString> {
+    let mut replaced: Vec<&str> = table::definitions()
+        .filter(|definition| changes.contains_key(definition.name) || definition.variable.is_some_and(&is_set))
+        .map(|definition| definition.name)
+        .chain(OF_LAUNCH)
+        .collect();
+    // The earlier password file would win over a new password.
+    if replaced.contains(&"password") {
+        replaced.push("password-file");
+    }
+    let mut words = vec![LAUNCH.into(), "--takeover".into()];
+    let mut peers = vec!["--".into()];
+    for definition in table::definitions().filter(|definition| definition.name != "takeover") {
+        let is_replaced = replaced.contains(&definition.name);
+        let flags = if is_replaced { changes } else { before };
+        for mut value in flags.get(definition.name).cloned().unwrap_or_default() {
+            // A new path leads from the caller's directory, and the new router runs in that of the old one.
+            if is_replaced && definition.syntax == Syntax::Path {
+                value = std::path::absolute(&value).map_or(value, Into::into);
+            }
+            match definition.flag() {
+                Some(flag) => words.push(OsString::from_iter([format!("{flag}=").into(), value])),
+                None => peers.push(value),
+            }
+        }
+    }
+    [words, peers].concat()
+}
+
 /// Runs `weft probe`: succeeds if the router at the control socket is in this container, and not in another one that
 /// shares the socket.
 ///
 /// # Errors
 /// It is not.
-pub fn probe(global: &GlobalArgs) -> anyhow::Result<()> {
+pub(crate) fn probe(global: &GlobalArgs) -> anyhow::Result<()> {
     match Process::behind(&global.socket)?.is_here() {
         true => Ok(()),
         false => bail!("the router of this container has not taken over"),
@@ -134,5 +170,47 @@ impl Process {
             fs::read(&path).with_context(|| format!("cannot read the router's settings in {}", path.display()))?;
         let entries = bytes.strip_suffix(&[0]).unwrap_or(&bytes).split(|byte| *byte == 0);
         Ok(entries.map(|entry| OsStr::from_bytes(entry).to_owned()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn relaunched(before: &str, changes: &str) -> String {
+        relaunched_with(before, changes, "")
+    }
+
+    fn relaunched_with(before: &str, changes: &str, variable: &str) -> String {
+        let list = |text: &str| text.split_whitespace().map(OsString::from).collect::<Vec<_>>();
+        let before = launch::flags_of_command_line(&list(before)).unwrap();
+        let changes = launch::flags_of_arguments(&list(changes)).unwrap();
+        successor_arguments(&before, &changes, |name| name == variable).join(" ".as_ref()).into_string().unwrap()
+    }
+
+    #[test]
+    fn a_variable_replaces_its_flag_and_a_password_replaces_the_file() {
+        let before = "weft launch --mtu 1400 --password-file /f";
+        assert_eq!(relaunched_with(before, "", "WEFT_MTU"), "launch --takeover --password-file=/f --");
+        assert_eq!(relaunched_with(before, "", "WEFT_PASSWORD"), "launch --takeover --mtu=1400 --");
+    }
+
+    #[test]
+    fn what_is_not_given_again_stays() {
+        assert_eq!(
+            relaunched("weft launch --foreground --no-resume --mtu 1400 --nickname a host1", "--nickname b"),
+            "launch --takeover --nickname=b --mtu=1400 -- host1"
+        );
+    }
+
+    #[test]
+    fn lists_and_switches_are_replaced_whole() {
+        assert_eq!(
+            relaunched(
+                "weft launch --takeover --no-dns --trusted-subnets 10.0.0.0/8 --trusted-subnets 11.0.0.0/8 host1",
+                "--no-dns=false --trusted-subnets 12.0.0.0/8 host2"
+            ),
+            "launch --takeover --trusted-subnets=12.0.0.0/8 --no-dns=false -- host2"
+        );
     }
 }

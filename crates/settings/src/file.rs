@@ -9,35 +9,40 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use clap::Arg;
 use serde_json::Value;
 use weft_linux::system::files;
 
-use crate::variables::Origin;
+use crate::table;
+use crate::value::Source;
 
 /// The variable with the file's path; an empty value disables the file.
 const VARIABLE: &str = "WEFT_CONFIG";
-pub(crate) const USUAL: &str = "/etc/weft/weft.toml";
+/// The path of the file unless `WEFT_CONFIG` names another.
+pub const USUAL: &str = "/etc/weft/weft.toml";
 /// Settings need a depth of one; the rest lets a mistake get the error that names its key.
 const MAX_DEPTH: usize = 16;
 
-/// The file's settings, by key.
-#[derive(Debug, Default)]
-pub(crate) struct ConfigFile {
+/// The file's settings, by key. It has no `Debug`, since it may hold the password.
+#[derive(Clone, Default)]
+pub struct ConfigFile {
     path: PathBuf,
-    settings: BTreeMap<String, Vec<String>>,
+    settings: BTreeMap<String, Vec<OsString>>,
     /// The line of each key.
     lines: BTreeMap<String, usize>,
 }
 
 impl ConfigFile {
     /// Reads the file that `WEFT_CONFIG` names, or the default file if it exists.
-    pub(crate) fn read() -> anyhow::Result<Self> {
+    ///
+    /// # Errors
+    /// The file cannot be read, or [`ConfigFile::parse`] refuses it.
+    pub fn read() -> anyhow::Result<Self> {
         match std::env::var_os(VARIABLE) {
             Some(path) if path.is_empty() => Ok(Self::default()),
             Some(path) => Self::open(Path::new(&path)),
@@ -46,16 +51,24 @@ impl ConfigFile {
         }
     }
 
-    pub(crate) fn open(path: &Path) -> anyhow::Result<Self> {
+    fn open(path: &Path) -> anyhow::Result<Self> {
+        let bytes =
+            files::read(path, files::MAX_SETTINGS).with_context(|| format!("cannot read {}", path.display()))?;
+        Self::parse(path, &weft_api::values::decoded(&bytes))
+    }
+
+    /// Parses the text of the file with this path.
+    ///
+    /// # Errors
+    /// The text is no TOML, or has a key that is no setting.
+    pub fn parse(path: &Path, text: &str) -> anyhow::Result<Self> {
         let file = path.display();
-        let text = files::read(path, files::MAX_SETTINGS).with_context(|| format!("cannot read {file}"))?;
-        let text = weft_api::values::decoded(&text);
-        if let Some(line) = too_deep(&text) {
+        if let Some(line) = too_deep(text) {
             bail!("{file}:{line}: this is nested too deeply: a setting is one value, or a list");
         }
-        let found: BTreeMap<String, Value> = basic_toml::from_str(&text).with_context(|| file.to_string())?;
-        let mut settings = BTreeMap::new();
-        let lines = lines_of_keys(&text);
+        let found: BTreeMap<String, Value> = basic_toml::from_str(text).with_context(|| file.to_string())?;
+        let mut settings = BTreeMap::<String, _>::new();
+        let lines = lines_of_keys(text);
         for (written, value) in found {
             let key = written.replace('_', "-");
             let line = in_line(&lines, &key);
@@ -66,38 +79,22 @@ impl ConfigFile {
                 bail!("{file}: {written} is set twice, with - and with _{line}: remove one");
             }
         }
-        let path = path.to_owned();
-        Ok(Self { path, settings, lines })
-    }
-
-    /// The file's values for an argument, and a description of where they are.
-    pub(crate) fn get(&self, arg: &Arg) -> Option<(&[String], Origin)> {
-        let key = key(arg)?;
-        let values = self.settings.get(&key)?;
-        let origin = Origin {
-            name: format!("{key} in {}", self.path.display()),
-            line: self.lines.get(&key).copied(),
-            values: if arg.is_hide_env_values_set() { Vec::new() } else { values.clone() },
-        };
-        Some((values, origin))
-    }
-
-    /// Ignores a key.
-    pub(crate) fn leave_out(&mut self, key: &str) {
-        self.settings.remove(key);
-    }
-
-    /// Fails on a key that matches none of these arguments.
-    pub(crate) fn check<'a>(&self, args: impl Iterator<Item = &'a Arg>) -> anyhow::Result<()> {
-        let known: Vec<String> = args.filter_map(key).collect();
-        if let Some(key) = self.settings.keys().find(|key| !known.contains(key)) {
-            let file = self.path.display();
-            let line = in_line(&self.lines, key);
+        if let Some(key) = settings.keys().find(|key| table::find(key).is_err()) {
+            let line = in_line(&lines, key);
             bail!(
                 "{file}: {key} is not a setting{line}: its keys are `peers` and the long flags of `weft launch`, without the dashes in front"
             );
         }
-        Ok(())
+        Ok(Self { path: path.to_owned(), settings, lines })
+    }
+
+    /// The file's values for a key as they would be typed, and their place.
+    pub fn get(&self, key: &str) -> Option<(&[OsString], Source)> {
+        let values = self.settings.get(key)?;
+        Some((
+            values,
+            Source::File { key: key.to_owned(), path: self.path.clone(), line: self.lines.get(key).copied() },
+        ))
     }
 }
 
@@ -164,20 +161,11 @@ fn is_missing(path: &Path) -> bool {
     fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
 }
 
-/// An argument's key in the file.
-fn key(arg: &Arg) -> Option<String> {
-    if arg.is_positional() {
-        return Some(arg.get_id().as_str().to_owned());
-    }
-    let short = || arg.get_short().map(String::from);
-    arg.get_long().map(str::to_owned).or_else(short)
-}
-
 /// A value as it would be typed, or several.
-fn texts(value: &Value) -> Option<Vec<String>> {
+fn texts(value: &Value) -> Option<Vec<OsString>> {
     match value {
-        Value::String(text) => Some(vec![text.clone()]),
-        Value::Bool(_) | Value::Number(_) => Some(vec![value.to_string()]),
+        Value::String(text) => Some(vec![text.into()]),
+        Value::Bool(_) | Value::Number(_) => Some(vec![value.to_string().into()]),
         Value::Array(list) => list.iter().map(|one| texts(one).filter(|texts| texts.len() == 1)?.pop()).collect(),
         Value::Null | Value::Object(_) => None,
     }
@@ -186,6 +174,18 @@ fn texts(value: &Value) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mistake_names_its_key_or_the_file() {
+        for (text, message) in [
+            ("socket = '/run/x'", "socket is not a setting (line 1)"),
+            ("port = ", "weft.toml"),
+            ("[port]", "port is neither"),
+        ] {
+            let error = ConfigFile::parse(Path::new("weft.toml"), text).err().unwrap();
+            assert!(error.to_string().contains(message), "{text}: {error}");
+        }
+    }
 
     #[test]
     fn deep_nesting_is_found_outside_strings_and_comments() {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use weft_api::values::{secret, without_remark};
-use weft_cli::variables::Known;
+use weft_daemon::process::program::{PASSWORD, TOKEN};
 
 use super::sources::{Doubt, Risk, Sources};
 use super::syntax::{Assignment, Entry, Oddity};
-use crate::process::program::{PASSWORD, TOKEN};
+use crate::variables::Known;
 
 /// What a file does to the router's environment.
 pub(super) struct Review {
@@ -180,10 +180,10 @@ fn doubtful_value(assignment: &Assignment) -> Option<Doubt> {
 #[cfg(test)]
 mod tests {
     use clap::{Args, Command};
-    use weft_cli::LaunchArgs;
 
     use super::super::syntax::entries;
     use super::*;
+    use crate::LaunchArgs;
 
     fn review(text: &str, inherited: Option<&str>) -> Result<Review, String> {
         let known = Known::of(&LaunchArgs::augment_args(Command::new("launch")));

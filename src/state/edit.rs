@@ -1,82 +1,62 @@
-//! `weft state`: shows the state file in readable form and, while the router is stopped, edits it.
+//! The work behind `weft state`: the state as readable text, and a checked edit while the router is stopped.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use clap::{Args, Subcommand};
 use tokio::time::timeout;
 use weft_api::Client;
-use weft_cli::flag_parsers::{DEFAULT_STATE_DIR, runtime_copy_beside};
-use weft_cli::{GlobalArgs, Output};
 use weft_linux::system::executor::block_on;
 use weft_linux::system::files::remove_if_present;
+use weft_settings::paths::runtime_copy_beside;
 
 use super::editable_text::{self, LeaveOut, Nicknames};
 use super::store::{look, parse};
-use super::{State, StateError, Store, check, editor};
+use super::{State, StateError, Store, check};
 use crate::host::clock::now;
 
 /// How long a router may take to say what peers are called.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Show or edit this host's state file
-///
-/// It has the address ranges with their owners, and the addresses of this host's containers.
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Examples:
-  weft debug state show   while the router runs, too
-  weft debug state edit   after `weft stop`; what you save is checked")]
-pub struct StateArgs {
-    #[command(subcommand)]
-    command: StateCommand,
-    /// Directory of the state, as given to `weft launch`
-    #[arg(long, global = true, env = "WEFT_STATE_DIR", value_name = "DIR", default_value = DEFAULT_STATE_DIR)]
-    state_dir: PathBuf,
-}
-
-#[derive(Debug, Subcommand)]
-enum StateCommand {
-    /// Print it as JSON
-    Show {
-        /// Print the host's key and the network's passwords, too
-        #[arg(long)]
-        secrets: bool,
-    },
-    /// Change it in your editor ($VISUAL, $EDITOR) while the router is stopped
+/// The person who edits the state.
+pub trait Operator {
+    /// Returns the text as edited.
     ///
-    /// What you save is checked before it is written. The file as it was is kept beside it, as before-edit-SECONDS.json.
-    Edit,
+    /// # Errors
+    /// The edit was given up, or could not begin.
+    fn edit(&mut self, text: &str) -> anyhow::Result<String>;
+    /// Whether to edit a text again that was not accepted, because of these problems if there are any.
+    fn tries_again(&mut self, problems: &[String]) -> bool;
+    /// Whether to write a valid state despite these dangers.
+    fn accepts(&mut self, dangers: &[String]) -> bool;
 }
 
-/// Shows the state, or has it edited.
+/// The state in a directory as readable JSON. A router on the socket contributes the names of peers.
 ///
 /// # Errors
-/// There is none, it cannot be read or written, or it is in use.
-pub fn run(global: &GlobalArgs, args: &StateArgs) -> anyhow::Result<()> {
-    let dir = &args.state_dir;
-    let none = || {
+/// There is no state, or it cannot be read.
+pub fn readable(dir: &Path, socket: &Path, with_secrets: bool) -> anyhow::Result<String> {
+    let state = parse(dir, &stored_text(dir)?)?;
+    let leave_out = if with_secrets { LeaveOut::Nothing } else { LeaveOut::Secrets };
+    Ok(editable_text::write(&state, &nicknames(&state, socket), leave_out)?)
+}
+
+fn stored_text(dir: &Path) -> anyhow::Result<String> {
+    look(dir)?.with_context(|| {
         format!(
             "there is no state in {}: weft did not run on this host yet, or with another --state-dir",
             dir.display()
         )
-    };
-    let text = look(dir)?.with_context(none)?;
-    let mut output = Output::new(global.json);
-    match args.command {
-        StateCommand::Show { secrets } => {
-            let state = parse(dir, &text)?;
-            let nicknames = nicknames(&state, &global.socket);
-            let leave_out = if secrets { LeaveOut::Nothing } else { LeaveOut::Secrets };
-            output.text(&editable_text::write(&state, &nicknames, leave_out)?)?;
-        }
-        StateCommand::Edit => edit(dir, &global.socket, &mut output)?,
-    }
-    Ok(())
+    })
 }
 
-fn edit(dir: &Path, socket: &Path, output: &mut Output) -> anyhow::Result<()> {
+/// Has the state edited. If it was changed, returns the path of the copy of the previous file.
+///
+/// # Errors
+/// There is no state, it cannot be read or written, or it is in use.
+pub fn edit(dir: &Path, socket: &Path, operator: &mut impl Operator) -> anyhow::Result<Option<PathBuf>> {
+    // Opening the store would create the directory.
+    stored_text(dir)?;
     // Held to the end, so that no router starts with what is about to be replaced.
     let store = match block_on(Store::open_when_free(dir))? {
         Err(StateError::Locked(_)) => bail!(
@@ -91,9 +71,8 @@ fn edit(dir: &Path, socket: &Path, output: &mut Output) -> anyhow::Result<()> {
         Err(StateError::Damaged { .. }) => None,
         state => Some(state?),
     };
-    let Some(state) = edited(text, before.as_ref(), dir, output)? else {
-        output.note("nothing was changed");
-        return Ok(());
+    let Some(state) = edited(text, before.as_ref(), dir, operator)? else {
+        return Ok(None);
     };
     let kept = store.keep_copy(now().unix_seconds())?;
     store.save(&state)?;
@@ -107,15 +86,16 @@ fn edit(dir: &Path, socket: &Path, output: &mut Output) -> anyhow::Result<()> {
         let copy = runtime_copy_beside(socket);
         remove_if_present(&copy).with_context(|| format!("cannot delete {}", copy.display()))?;
     }
-    output.note(&format!(
-        "the state is written, and `weft launch` starts with it; the file as it was is {}",
-        kept.display()
-    ));
-    Ok(())
+    Ok(Some(kept))
 }
 
 /// Lets the user edit the previous state or an invalid text; `None` if they leave it unchanged.
-fn edited(text: String, before: Option<&State>, dir: &Path, output: &mut Output) -> anyhow::Result<Option<State>> {
+fn edited(
+    text: String,
+    before: Option<&State>,
+    dir: &Path,
+    operator: &mut impl Operator,
+) -> anyhow::Result<Option<State>> {
     let known = before.map(check::problems).unwrap_or_default();
     let (mut text, mut complaints) = match before {
         Some(state) => {
@@ -129,7 +109,7 @@ fn edited(text: String, before: Option<&State>, dir: &Path, output: &mut Output)
         }
     };
     loop {
-        let changed = editable_text::body(&editor::edit(&editable_text::headed(&complaints, &text))?);
+        let changed = editable_text::body(&operator.edit(&editable_text::headed(&complaints, &text))?);
         if changed == text {
             return Ok(None);
         }
@@ -138,25 +118,23 @@ fn edited(text: String, before: Option<&State>, dir: &Path, output: &mut Output)
             Ok(state) => {
                 let mut found = check::problems(&state);
                 found.retain(|problem| !known.contains(problem));
-                if found.is_empty() && is_meant(before, &state, output) {
+                if found.is_empty() && is_meant(before, &state, operator) {
                     return Ok(Some(state));
                 }
                 found
             }
             Err(why) => vec![why],
         };
-        complaints.iter().for_each(|why| output.error(why, None));
-        if !editor::agrees("Edit it again?", true) {
+        if !operator.tries_again(&complaints) {
             bail!("the state stays as it was");
         }
     }
 }
 
 /// Whether a change does no harm, or is wanted all the same.
-fn is_meant(before: Option<&State>, after: &State, output: &mut Output) -> bool {
+fn is_meant(before: Option<&State>, after: &State, operator: &mut impl Operator) -> bool {
     let dangers = check::dangers(before, after);
-    dangers.iter().for_each(|danger| output.note(danger));
-    dangers.is_empty() || editor::agrees("Write it all the same?", false)
+    dangers.is_empty() || operator.accepts(&dangers)
 }
 
 /// The peers' nicknames: from the router if it is running, or else from the state.

@@ -7,17 +7,17 @@ use std::env;
 
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
-use weft_cli::variables::{ARGS, SOURCES, mentions};
+use weft_daemon::process::program::PASSWORD;
 
 use super::syntax::words;
-use crate::process::program::PASSWORD;
+use crate::variables::{ARGS, SOURCES, mentions};
 
 /// The most doubts of one risk that are kept.
 const MAX_DOUBTS: usize = 8;
 
 /// The file of variables of this process. It is empty if there is none.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Sources {
+pub(crate) struct Sources {
     path: String,
     /// The line of each variable in force.
     pub(super) lines: BTreeMap<String, usize>,
@@ -68,7 +68,7 @@ impl Sources {
     }
 
     /// The sources that this process was told of.
-    pub fn inherited() -> Self {
+    pub(crate) fn inherited() -> Self {
         let text = env::var(SOURCES).unwrap_or_default();
         serde_json::from_str(&text).unwrap_or_default()
     }
@@ -112,7 +112,7 @@ impl Sources {
     }
 
     /// An error with the file and line in front, if it names a variable of the file or quotes a part of its value.
-    pub fn locate(&self, error: &str) -> Option<String> {
+    pub(crate) fn locate(&self, error: &str) -> Option<String> {
         if mentions(error, &self.path) {
             return None;
         }

@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
-use weft_cli::values;
+use weft_settings::{Layers, Settings, SettingsError};
 
-use crate::Weft;
+use crate::program::Weft;
+use crate::values;
 
 #[test]
 fn every_command_that_is_recommended_can_be_typed() {
     let (mut wrong, mut count) = (Vec::new(), 0);
-    for path in texts(Path::new(env!("CARGO_MANIFEST_DIR"))) {
+    for path in texts(Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()) {
         let text = fs::read_to_string(&path).unwrap();
         let is_code = path.extension().is_some_and(|ext| ext == "rs");
         let commands = if is_code { in_code(&text) } else { in_page(&text) };
@@ -121,7 +122,10 @@ fn can_be_typed(command: &str) -> Result<(), String> {
     for value in ["c1", "10.32.0.5/12", "10.32.0.5", "status", "2"] {
         let filled = words.iter().map(|word| OsString::from(fill(word, value)));
         match values::parse::<Weft>(&filled.collect::<Vec<_>>()) {
-            Ok(_) => return Ok(()),
+            Ok(command) => match Settings::merge(Layers { flags: command.flags, ..Layers::default() }) {
+                Ok(_) | Err(SettingsError::RangeWithoutKubernetes) => return Ok(()),
+                Err(error) => why = error.to_string(),
+            },
             Err(error) if is_help(error.kind()) || is_mention(error.kind()) => return Ok(()),
             Err(error) => why = error.to_string().lines().next().unwrap().to_owned(),
         }

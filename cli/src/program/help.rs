@@ -44,10 +44,10 @@ mod tests {
     use std::{env, fs};
 
     use clap::CommandFactory;
-    use weft_cli::values;
 
     use super::*;
-    use crate::Weft;
+    use crate::program::Weft;
+    use crate::values;
 
     #[test]
     fn the_help_names_every_command_that_is_not_hidden() {
@@ -71,7 +71,7 @@ mod tests {
     fn every_short_help_fits_two_screens() {
         let mut all = String::new();
         short_helps(&Weft::command(), &["weft"], &mut all);
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/cli/tests/snapshots/help.txt");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/snapshots/help.txt");
         if env::var_os("UPDATE_SNAPSHOTS").is_some() {
             fs::write(path, &all).unwrap();
         }

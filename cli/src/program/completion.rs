@@ -36,7 +36,7 @@ mod tests {
     use clap::{CommandFactory, ValueEnum};
 
     use super::*;
-    use crate::Weft;
+    use crate::program::Weft;
 
     #[test]
     fn every_shell_offers_the_visible_commands_and_each_has_a_page() {

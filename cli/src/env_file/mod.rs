@@ -18,14 +18,12 @@ use std::process::Command;
 use std::{env, fs};
 
 use anyhow::Context;
-use weft_cli::service::UNIT;
-use weft_cli::variables::{ARGS, Known, SOURCES};
+use weft_daemon::process::program::{PASSWORD, UNIT, is_service};
 use weft_linux::system::files;
 
 use self::review::Review;
-pub(crate) use self::sources::Circumstances;
-pub use self::sources::Sources;
-use crate::process::program::{PASSWORD, is_service};
+pub(crate) use self::sources::{Circumstances, Sources};
+use crate::variables::{ARGS, Known, SOURCES};
 
 /// How a unit names the file, right after `launch`. A release that cannot read the file refuses this argument, and so
 /// does not start without its password.
@@ -36,7 +34,7 @@ const USUAL: &str = "/etc/default/weft";
 ///
 /// # Errors
 /// The file cannot be read, or has a line that hides a setting.
-pub fn apply(words: &[OsString], definition: fn() -> clap::Command) -> anyhow::Result<()> {
+pub(crate) fn apply(words: &[OsString], definition: fn() -> clap::Command) -> anyhow::Result<()> {
     let Some((path, arguments)) = file_of(words) else {
         return Ok(());
     };

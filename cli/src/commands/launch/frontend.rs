@@ -1,0 +1,55 @@
+//! The output of commands that a router also serves on its pages.
+
+use serde_json::Value;
+use weft_api::{Cidr, Client, Report};
+use weft_daemon::{Frontend, Watch};
+
+use crate::commands::watch::{FlowRecord, WatchArgs, watch};
+use crate::{Paint, status, weave, weave_name, with_causes};
+
+/// The commands of this program, as the router's [`Frontend`].
+pub(super) struct Commands;
+
+impl Frontend for Commands {
+    fn weave_status(&self, report: &Report, part: Option<&str>) -> Option<String> {
+        let router = &report.router;
+        match part {
+            None => Some(weave::status::overview(report)),
+            Some("targets") => Some(status::targets(&router.targets)),
+            Some("connections") => Some(weave::status::connections(&router.connections)),
+            Some("peers") => Some(status::peers(&router.peers, Paint::Plain)),
+            Some("dns") => Some(report.dns.as_ref().map(status::names).unwrap_or_default()),
+            Some("ipam") => Some(weave::status::ipam(report)),
+            Some(_) => None,
+        }
+    }
+
+    fn weave_report(&self, report: &Report) -> Value {
+        weave::report(report)
+    }
+
+    fn weave_addresses(&self, report: &Report, holder: Option<&str>) -> Vec<(String, Vec<Cidr>)> {
+        let mut owned = weave::owned(report);
+        if let Some(holder) = holder {
+            owned.retain(|(id, _)| weave_name::holder(id) == weave_name::holder(holder));
+        }
+        owned
+    }
+
+    fn proxy_addresses(&self) -> Option<Vec<String>> {
+        weave::proxy_addresses()
+    }
+
+    fn watch_flows<'a>(&self, router: &'a Client, show: &'a dyn Fn(Value)) -> Watch<'a> {
+        let show_flow = move |flow: &FlowRecord| {
+            // Every connection by name begins with a query, so those would crowd out the rest.
+            if !flow.is_answered_query() {
+                show(serde_json::json!(flow));
+            }
+            true
+        };
+        Box::pin(
+            async move { watch(router, &WatchArgs::default(), show_flow).await.map_err(|error| with_causes(&error)) },
+        )
+    }
+}

@@ -1,0 +1,43 @@
+//! `weft plugin`: serves Docker's network plugin.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use clap::builder::FalseyValueParser;
+use weft_api::types::LogLevel;
+use weft_daemon::docker::plugin::{self, PluginConfig};
+use weft_settings::paths::DEFAULT_PLUGIN_SOCKET;
+
+use crate::{GlobalArgs, flags};
+
+/// Serve Docker's network plugin `weft`
+///
+/// `weft launch` does so by itself, unless told --no-plugin. Ends when its socket is deleted.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "\
+Example:
+  weft plugin")]
+pub(crate) struct PluginArgs {
+    /// Where dockerd looks for the plugin; the file's name is the driver's
+    #[arg(long, env = "WEFT_PLUGIN_SOCKET", value_name = "PATH", default_value = DEFAULT_PLUGIN_SOCKET, value_parser = flags::socket())]
+    plugin_socket: PathBuf,
+    /// Do not make the Docker network `weft`, nor look after it
+    #[arg(long, env = "WEFT_NO_DOCKER_NETWORK", value_parser = FalseyValueParser::new())]
+    no_docker_network: bool,
+    /// Serve a swarm, as a plugin that Docker itself runs: see `weft setup docker-plugin`
+    #[arg(long)]
+    swarm: bool,
+    /// What is logged
+    #[arg(long, env = "WEFT_LOG_LEVEL", value_name = "LEVEL", default_value = "info", value_parser = flags::log_level())]
+    log_level: LogLevel,
+}
+
+pub(crate) fn run(global: &GlobalArgs, args: PluginArgs) -> anyhow::Result<()> {
+    plugin::run(&PluginConfig {
+        router: global.socket.clone(),
+        socket: args.plugin_socket,
+        maintains_network: !args.no_docker_network,
+        is_for_swarm: args.swarm,
+        log_level: args.log_level,
+    })
+}

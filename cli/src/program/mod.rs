@@ -1,0 +1,151 @@
+//! The whole program: the list of its commands, and the way from its arguments to an exit code.
+
+mod completion;
+mod help;
+mod other_names;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use clap_complete::Shell;
+use weft_daemon::startup::AlreadyRunning;
+use weft_settings::weave::is_called;
+use weft_settings::{Layers, Settings};
+
+use self::help::Headings;
+use crate::commands::lab::{self, LabArgs};
+use crate::commands::launch::{self, LaunchArgs};
+use crate::commands::proxy::{self, ProxyArgs};
+use crate::commands::state::{self, StateArgs};
+use crate::commands::{self, ClientCommand, DebugCommand, GlobalArgs, join, plugin, restart};
+use crate::env_file::{self, Sources};
+use crate::values::{self, ParsedCommand};
+use crate::{Output, exit, summary, with_causes};
+
+/// One network for containers on many hosts
+#[derive(Parser)]
+#[command(name = "weft", version, max_term_width = 100, with_headings())]
+struct Weft {
+    #[command(flatten)]
+    global: GlobalArgs,
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    #[command(alias = "up")]
+    Launch(LaunchArgs),
+    Join(join::JoinArgs),
+    Restart(restart::RestartArgs),
+    /// Succeed once the router of this container has taken over; the startup probe of a pod
+    #[command(hide = true)]
+    Probe,
+    /// Serve Docker's API; started by `launch`
+    #[command(hide = true)]
+    Proxy(ProxyArgs),
+    #[command(flatten)]
+    Client(ClientCommand),
+    /// Emulate a network of several hosts on this machine
+    #[command(override_usage = "weft lab [OPTIONS] [-- <LAUNCH_ARGUMENT>...]\n       weft lab <COMMAND> [OPTIONS]")]
+    Lab(LabArgs),
+    #[command(subcommand)]
+    Debug(Debug),
+    #[command(hide = true)]
+    Plugin(plugin::PluginArgs),
+    /// The same as `weft debug state`
+    #[command(hide = true)]
+    State(StateArgs),
+    /// Generate shell completions
+    #[command(after_help = "Example:\n  source <(weft completion bash)")]
+    Completion {
+        /// The shell
+        #[arg(value_name = "SHELL")]
+        shell: Shell,
+    },
+    /// Write manual pages, as packages have them
+    #[command(hide = true)]
+    ManPages {
+        /// Where to put the pages, one for each command
+        #[arg(value_name = "DIR")]
+        to: PathBuf,
+    },
+}
+
+/// Watch and capture traffic, and inspect the router
+#[derive(Subcommand)]
+#[command(after_help = "\
+Examples:
+  weft debug watch --dropped            connections that fail, and why
+  weft debug report --bundle weft.txt   everything for a bug report, without secrets")]
+enum Debug {
+    #[command(flatten)]
+    Client(DebugCommand),
+    State(StateArgs),
+}
+
+/// Runs the program with the arguments of this process. `commit` is the one that it is built from, if that is known.
+pub fn main(commit: Option<&'static str>) -> ExitCode {
+    // The kernel names a process after the path that was run, which is often /proc/self/exe or a link.
+    let _ = weft_linux::system::process::set_name(c"weft");
+    let words: Vec<OsString> = std::env::args_os().collect();
+    if let Some(code) = other_names::run(&words) {
+        return code;
+    }
+    if let Err(error) = env_file::apply(&words, Weft::command) {
+        Output::new(false).error(&with_causes(&error), None);
+        return exit::ERROR.into();
+    }
+    let ParsedCommand { parsed: Weft { global, command }, mut variables, flags } =
+        values::parse::<Weft>(&words).unwrap_or_else(|error| exit_with_usage(&error));
+    let done = match command {
+        Command::Lab(args) => return lab::run(args),
+        Command::Client(ClientCommand::Version(mut args)) => {
+            args.commit = commit;
+            return commands::run(ClientCommand::Version(args), &global);
+        }
+        Command::Client(command) => return commands::run(command, &global),
+        Command::Debug(Debug::Client(command)) => return commands::run(ClientCommand::Debug(command), &global),
+        Command::Launch(LaunchArgs) => {
+            let settings = Layers::read(flags)
+                .and_then(Settings::merge)
+                .unwrap_or_else(|error| exit_with_usage(&values::usage_error(&error)));
+            variables.add_settings(&settings);
+            launch::run(&global, settings, &Weft::command())
+        }
+        Command::Restart(args) => restart::run(&global, &args),
+        Command::Join(args) => join::run(&global, &args),
+        Command::Probe => restart::probe(&global),
+        Command::Plugin(args) => plugin::run(&global, args),
+        Command::Proxy(args) => proxy::run(&global, &args, flags),
+        Command::State(args) | Command::Debug(Debug::State(args)) => state::run(&global, &args),
+        Command::Completion { shell } => completion::complete(shell, &Weft::command()).map_err(Into::into),
+        Command::ManPages { to } => completion::pages(&to, Weft::command()).map_err(Into::into),
+    };
+    let Err(error) = done else {
+        return exit::OK.into();
+    };
+    let text = variables.named(&with_causes(&error));
+    let text = Sources::inherited().locate(&text).unwrap_or(text);
+    Output::new(global.json).error(&text, None);
+    ExitCode::from(if error.is::<AlreadyRunning>() { exit::ALREADY_RUNNING } else { exit::ERROR })
+}
+
+/// Prints the help or a mistake in the arguments, and exits.
+fn exit_with_usage(error: &clap::Error) -> ! {
+    if !error.use_stderr() {
+        error.exit();
+    }
+    if let Some(located) = Sources::inherited().locate(&summary(error)) {
+        Output::new(false).error(&located, None);
+        std::process::exit(error.exit_code());
+    }
+    let _ = error.print();
+    // Weave Net scripts expect a single exit code for all errors.
+    std::process::exit(if is_called() { exit::ERROR.into() } else { error.exit_code() })
+}
+
+#[cfg(test)]
+mod advice;

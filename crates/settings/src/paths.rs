@@ -1,0 +1,13 @@
+//! Paths that the router and the commands must agree on.
+
+use std::path::{Path, PathBuf};
+
+/// The default state directory.
+pub const DEFAULT_STATE_DIR: &str = "/var/lib/weft";
+/// Where dockerd looks for the plugin `weft`.
+pub const DEFAULT_PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
+
+/// Where the router with this control socket keeps its copy of the running containers' state.
+pub fn runtime_copy_beside(socket: &Path) -> PathBuf {
+    socket.with_extension("containers")
+}

@@ -1,0 +1,40 @@
+//! Strips from a value what shells, editors and files of variables leave around it.
+
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+
+use weft_api::values::{decoded_variable, listed, secret, unquoted, without_remark};
+
+use crate::definition::Syntax;
+
+/// The values that `raw` stands for. None of them is empty, so a blank `raw` gives an empty list.
+///
+/// Returns `None` if `raw` is UTF-16 text that a shell has truncated.
+pub fn clean(raw: &OsStr, syntax: Syntax, is_list: bool) -> Option<Vec<OsString>> {
+    let text = match raw.to_str() {
+        Some(text) => text.to_owned(),
+        None if syntax == Syntax::Path => return Some(vec![raw.to_owned()]),
+        None => decoded_variable(raw.as_bytes())?,
+    };
+    let values = match syntax {
+        Syntax::Secret => vec![secret(&text)],
+        Syntax::Text => vec![text.as_str()],
+        Syntax::Name | Syntax::Path => split(&text, is_list),
+        Syntax::Switch | Syntax::Plain | Syntax::Keyword(_) => split(without_remark(&text), is_list),
+    };
+    Some(values.into_iter().filter(|value| !value.is_empty()).map(OsString::from).collect())
+}
+
+fn split(text: &str, is_list: bool) -> Vec<&str> {
+    if is_list { listed(text).collect() } else { vec![unquoted(text)] }
+}
+
+/// Whether a switch with this cleaned value is on; none if the word means neither. Any other word turns a switch on if
+/// it is that of a variable, since scripts often test only whether a variable is set.
+pub fn switch(value: &OsStr, is_variable: bool) -> Option<bool> {
+    match value.to_string_lossy().to_lowercase().as_str() {
+        "false" | "f" | "no" | "n" | "off" | "0" | "disable" | "disabled" | "none" | "never" => Some(false),
+        "true" | "t" | "yes" | "y" | "on" | "1" | "enable" | "enabled" | "always" => Some(true),
+        _ => is_variable.then_some(true),
+    }
+}

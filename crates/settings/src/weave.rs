@@ -1,0 +1,31 @@
+//! Whether weft stands in for Weave Net, and so uses its names.
+
+use std::process::Command;
+
+/// The name that scripts for Weave Net invoke, which is also that of its bridge and of its Docker network.
+pub const NAME: &str = "weave";
+/// The variable that is set when the program was invoked as `weave`.
+pub const CALLED: &str = "WEFT_CALLED_AS_WEAVE";
+/// The variable that is set for a router that is launched because the last one has crashed.
+pub const AFTER_CRASH: &str = "WEFT_REVIVED";
+
+/// Whether the program was invoked as `weave`.
+pub fn is_called() -> bool {
+    std::env::var_os(CALLED).is_some()
+}
+
+/// Makes a command behave as if it were invoked as `weave`.
+pub fn call(command: &mut Command) {
+    command.env(CALLED, "1");
+}
+
+/// Whether a host with this bridge also uses Weave Net's names, in Docker and in the metrics: either Weave Net scripts
+/// launched weft there, or weft replaced Weave Net.
+pub fn uses_weave_names(bridge: &str) -> bool {
+    is_called() || bridge == NAME
+}
+
+/// Whether one of Weave Net's switches was turned off, as in `--proxy=false`.
+pub fn is_off(switch: Option<&str>) -> bool {
+    switch.is_some_and(|text| ["false", "f", "no", "off", "0"].contains(&text.to_lowercase().as_str()))
+}
