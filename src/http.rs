@@ -5,12 +5,14 @@
 
 mod addresses;
 mod diagnosis;
+mod endpoints;
 pub(crate) mod frontend;
 mod gateways;
 mod policies;
 mod services;
 pub(crate) mod status_page;
 mod trust;
+mod unique_keys;
 pub(crate) mod weave;
 
 use std::any::Any;
@@ -29,10 +31,9 @@ use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weft_api::service::ServiceStatuses;
-use weft_api::{ContainerId, Report, restart, routes, types as api};
+use weft_api::{Report, restart, routes, types as api};
 use weft_peer::{Failure, FailureKind, Now, Origin, Peer, Pending};
 use weft_router::Psk;
-use weft_wire::NetworkKey;
 
 use self::status_page::Overview;
 use self::status_page::flows::RecentFlows;
@@ -73,8 +74,8 @@ fn readable() -> Router<Handle> {
 fn control() -> Router<Handle> {
     readable()
         .merge(host_routes())
-        .merge(address_routes())
-        .merge(container_routes())
+        .merge(range_routes())
+        .merge(endpoints::routes())
         .merge(diagnosis::routes())
         .merge(policies::routes())
         .merge(gateways::routes())
@@ -105,42 +106,14 @@ fn host_routes() -> Router<Handle> {
         .route(routes::HANDOVER, post(hand_over))
 }
 
-fn address_routes() -> Router<Handle> {
-    let lookup = query(|peer, Segment(container)| Ok(peer.status().lookup(&container)));
-    let free_all = command(|peer, Segment(container), now| peer.free_all(&container, now));
-    let free = command(|peer, Segment((container, addr)), now| peer.free(&container, addr, now));
+fn range_routes() -> Router<Handle> {
     let add_pool = command(|peer, Body::<api::AddPool>(new), now| peer.add_pool(new.subnet, now));
     let remove_pool = command(|peer, Body::<api::RemovePool>(old), now| peer.remove_pool(old.pool, now));
     Router::new()
-        .route(routes::IP, post(allocate).put(claim).get(lookup).delete(free_all))
-        .route(routes::IP_ADDR, delete(free))
-        .route(routes::HOLDERS, get(query(|peer, Segment(addr)| Ok(peer.status().holders(addr)))))
         .route(routes::PRIME, post(command(|peer, (), now| peer.prime(now))))
         .route(routes::POOL, put(add_pool).delete(remove_pool))
         .route(routes::RESET_PREPARE, post(command(|peer, (), now| peer.prepare_reset(now))))
         .route(routes::PEER, delete(command(|peer, Segment::<String>(name), now| peer.remove_peer(&name, now))))
-}
-
-fn container_routes() -> Router<Handle> {
-    let leave_network = command(|peer, Segment((key, user)), now| peer.leave_network(&key, &user, now));
-    let add_name = command(|peer, Body(new), now| peer.add_name(&new, now));
-    let remove_names = command(|peer, Body(which), now| peer.remove_names(which, now));
-    let suspend_names = command(|peer, (Segment(container), Body::<restart::SuspendNames>(names)), now| {
-        peer.suspend_names(&container, &names.of_engine, now)
-    });
-    let unbind = command(|peer, Body::<api::Unbind>(old), now| peer.unbind(&old.container, now));
-    let attachments = query(|peer, Segment(container)| Ok(peer.status().attachments(&container)));
-    Router::new()
-        .route(routes::NETWORK, get(query(|peer, ()| Ok(peer.status().network()))))
-        .route(routes::NETWORK_OF, get(query(|peer, Segment(key)| peer.status().network_of(&key))))
-        .route(routes::NETWORK_USER, put(join_network).delete(leave_network))
-        .route(routes::NETWORKS, get(query(|peer, ()| Ok(peer.status().network_users()))))
-        .route(routes::NETWORKS_OF, get(query(|peer, Segment(user)| Ok(peer.status().networks_of(&user)))))
-        .route(routes::NAME, put(add_name).delete(remove_names))
-        .route(routes::NAME_LOOKUP, get(query(|peer, Segment::<String>(name)| peer.status().find_name(&name))))
-        .route(routes::NAMES, delete(suspend_names))
-        .route(routes::BINDING, put(bind).delete(unbind))
-        .route(routes::ATTACHMENTS, get(attachments).put(record_attachment))
 }
 
 type Responding = Pin<Box<dyn Future<Output = Response> + Send>>;
@@ -214,52 +187,6 @@ async fn ready(State(daemon): State<Handle>) -> Reply<&'static str> {
         Some(why) => Err(Failure::unavailable(why).into()),
         None => Ok("ready\n"),
     }
-}
-
-async fn allocate(
-    State(daemon): State<Handle>,
-    Segment(container): Segment<ContainerId>,
-    Body(wanted): Body<api::Allocate>,
-) -> Reply<Json<api::Address>> {
-    let cidr = addresses::obtain(&daemon, move |peer, now| peer.allocate(container, wanted.subnet, now)).await?;
-    Ok(Json(api::Address { cidr }))
-}
-
-async fn claim(
-    State(daemon): State<Handle>,
-    Segment(container): Segment<ContainerId>,
-    Body(wanted): Body<api::Claim>,
-) -> Reply<Json<api::Address>> {
-    let cidr = addresses::obtain(&daemon, move |peer, now| peer.claim(container, wanted.cidr, now)).await?;
-    Ok(Json(api::Address { cidr }))
-}
-
-async fn bind(State(daemon): State<Handle>, Body(interface): Body<api::Bind>) -> Reply<StatusCode> {
-    daemon.call(|daemon, now| daemon.peer.bind(interface, now)).await??;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn record_attachment(
-    State(daemon): State<Handle>,
-    Segment(container): Segment<ContainerId>,
-    Body(attachment): Body<restart::Attachment>,
-) -> Reply<StatusCode> {
-    daemon.call(move |daemon, _| daemon.peer.record_attachment(&container, attachment)).await?;
-    Ok(StatusCode::NO_CONTENT)
-}
-
-async fn join_network(
-    State(daemon): State<Handle>,
-    Segment((key, user)): Segment<(NetworkKey, ContainerId)>,
-    Body(how): Body<api::JoinNetwork>,
-) -> Reply<Json<api::Network>> {
-    let joined = key.clone();
-    daemon.command(move |peer, _| peer.join_network(&joined, &user, &how)).await?;
-    let (network, listening) =
-        daemon.call(move |daemon, _| (daemon.peer.status().network_of(&key), daemon.io.resolver_listening())).await?;
-    // The container that it is for asks for names at once.
-    listening.await;
-    Ok(Json(network?))
 }
 
 async fn list_settings(State(daemon): State<Handle>) -> Reply<Json<api::Settings>> {
@@ -377,6 +304,7 @@ impl IntoResponse for Refusal {
             FailureKind::Missing => StatusCode::NOT_FOUND,
             FailureKind::Taken => StatusCode::CONFLICT,
             FailureKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            FailureKind::TimedOut => StatusCode::GATEWAY_TIMEOUT,
         };
         (status, Json(api::Refusal { error, hint })).into_response()
     }

@@ -6,6 +6,7 @@
 
 mod addresses;
 mod diagnosis;
+mod endpoints;
 mod error;
 mod gateway;
 mod policy;

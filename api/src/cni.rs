@@ -1,13 +1,15 @@
 //! What the CNI plugin and podman's driver tell the router of an attachment beyond its addresses and names.
 //!
-//! It travels among the engine's labels, so it is saved with the attachment and goes with it. The plugin removes these
-//! labels from those that the engine reports, and the router heeds them only under the ids of attachments: an image
-//! cannot set them.
+//! The state file, and plugins of release 0.2.0, have it among the engine's labels. The router heeds these labels only
+//! under the ids of attachments, and the plugin removes them from those that the engine reports: an image cannot set them.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::str::FromStr;
 
 use crate::ContainerId;
+use crate::policy::MAX_LABEL;
 use crate::service::Protocol;
 
 /// What the id of an attachment begins with: `cni:NETWORK:CONTAINER:INTERFACE`.
@@ -21,6 +23,58 @@ impl ContainerId {
     /// Whether this is the id of an attachment by CNI or by podman's driver.
     pub fn is_cni(&self) -> bool {
         self.as_str().starts_with(PREFIX)
+    }
+}
+
+/// What an attachment asks of its host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CniSettings {
+    /// The host's ports that lead to the container.
+    pub ports: Vec<PortMapping>,
+    /// The keys of the network's configuration that were ignored, separated by commas.
+    pub ignored_keys: String,
+}
+
+impl CniSettings {
+    /// The settings of an attachment with these ports and ignored keys.
+    pub fn new(ports: Vec<PortMapping>, ignored_keys: &[String]) -> Self {
+        Self { ports, ignored_keys: ignored_keys.join(", ") }
+    }
+
+    /// Takes the settings out of an engine's labels.
+    pub fn take(labels: &mut BTreeMap<String, String>) -> Self {
+        let ports = labels.remove(PORT_MAPPINGS_LABEL).unwrap_or_default();
+        let ignored_keys = labels.remove(NOT_OBEYED_LABEL).unwrap_or_default();
+        Self { ports: PortMapping::parse_all(&ports).collect(), ignored_keys }
+    }
+
+    /// Puts the settings among an engine's labels, in place of any that are there.
+    pub fn write(&self, labels: &mut BTreeMap<String, String>) {
+        for (label, value) in [(PORT_MAPPINGS_LABEL, self.ports_text()), (NOT_OBEYED_LABEL, self.ignored_keys.clone())]
+        {
+            labels.remove(label);
+            if !value.is_empty() {
+                labels.insert(label.to_owned(), value);
+            }
+        }
+    }
+
+    /// Refuses more ports than the router publishes, or than the state file takes.
+    ///
+    /// # Errors
+    /// The text says how many a container can have.
+    pub fn check(&self) -> Result<(), String> {
+        let count: usize = self.ports.iter().map(|mapping| usize::from(mapping.count)).sum();
+        if count > PortMapping::MAX_PORTS || PORT_MAPPINGS_LABEL.len() + self.ports_text().len() > MAX_LABEL {
+            let most = PortMapping::MAX_PORTS;
+            return Err(format!("too many ports are published: a container can have {most}, in about 40 ranges"));
+        }
+        Ok(())
+    }
+
+    fn ports_text(&self) -> String {
+        Vec::from_iter(self.ports.iter().map(PortMapping::to_string)).join(",")
     }
 }
 
@@ -67,6 +121,17 @@ impl PortMapping {
     pub fn ports(self) -> impl Iterator<Item = (u16, u16)> {
         let pairs = (self.host_port..=u16::MAX).zip(self.container_port..=u16::MAX);
         pairs.take(self.count.into())
+    }
+}
+
+weft_wire::serde_as_text!(PortMapping);
+
+impl FromStr for PortMapping {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mapping = Self::parse_all(text).next().filter(|_| !text.contains(','));
+        mapping.ok_or_else(|| format!("{text:?} is not a port mapping, such as tcp//8080/80/1"))
     }
 }
 

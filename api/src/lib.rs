@@ -1,6 +1,7 @@
 //! The API between clients and the router: HTTP/1.1 with JSON bodies on a root-only unix socket.
 //!
 //! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
+//! [`endpoint`] the records of local containers,
 //! [`survey`] the status of all hosts, [`directory`] their containers, [`inspection`] what a host sees of one,
 //! [`policy`] network policies, [`gateway`] gateways, [`service`] services, [`trust`] certificates and invitations,
 //! [`bypass`] the ways round policies, [`project`] the names of Compose projects, [`restart`] the state restored to
@@ -16,6 +17,7 @@ mod cidr;
 pub mod client;
 pub mod cni;
 pub mod directory;
+pub mod endpoint;
 pub mod gateway;
 pub mod inspection;
 pub mod policy;

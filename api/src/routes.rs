@@ -1,7 +1,7 @@
 //! The API's paths, shared by client and server. Each lists its methods, with the request body and the response.
 //!
 //! Errors are a [`Refusal`] with 400 (bad request), 404 (no such container, name or peer, or the feature is disabled),
-//! 409 (held by someone else) or 503 (temporarily unavailable). `POST /ip`, `PUT /ip`, `POST /prime` and `DELETE /pool`
+//! 409 (held by someone else) or 503 (temporarily unavailable). `PUT /endpoints/…`, `POST /ip`, `PUT /ip`, `POST /prime` and `DELETE /pool`
 //! may wait for other peers; a caller that disconnects cancels its request. `GET /status`, `/metrics`, `/healthz` and
 //! `/ready` are also served on the status address.
 
@@ -13,7 +13,8 @@ use weft_wire::NetworkKey;
 use crate::ContainerId;
 #[cfg(doc)]
 use crate::{
-    Report, directory::*, gateway::*, inspection::*, policy::*, restart::*, service::*, survey::*, trust::*, types::*,
+    Report, directory::*, endpoint::*, gateway::*, inspection::*, policy::*, restart::*, service::*, survey::*,
+    trust::*, types::*,
 };
 
 /// The router's default socket; root only.
@@ -107,6 +108,12 @@ pub const HANDOVER: &str = "/handover";
 pub const RESET_PREPARE: &str = "/reset-prepare";
 /// `DELETE`, by name or nickname: [`TakenOver`].
 pub const PEER: &str = "/peer/{peer}";
+/// `GET`: [`Endpoints`].
+/// `PUT` with [`Sync`](crate::endpoint::Sync): [`Synced`].
+pub const ENDPOINTS: &str = "/endpoints";
+/// `PUT` with [`Attach`]: [`Attached`], when the record is saved and its policies are in force.
+/// `DELETE` with [`Detach`]: 204.
+pub const ENDPOINT: &str = "/endpoints/{container}";
 /// `POST` with [`Allocate`]: [`Address`], when there is one.
 /// `PUT` with [`Claim`]: [`Address`].
 /// `GET`: [`Addresses`], none is no error.
@@ -171,6 +178,7 @@ filled! {
     gateway_routes(container: &ContainerId) = GATEWAY_ROUTES;
     labels(container: &ContainerId) = LABELS;
     peer(peer: &str) = PEER;
+    endpoint(container: &ContainerId) = ENDPOINT;
     ip(container: &ContainerId) = IP;
     ip_addr(container: &ContainerId, addr: IpAddr) = IP_ADDR;
     holders(addr: IpAddr) = HOLDERS;

@@ -9,7 +9,7 @@ use tracing::debug;
 use weft_dataplane::Leftovers;
 use weft_engines::attach::find;
 use weft_linux::reconcile::Kernel;
-use weft_peer::{Answer, Effect, Ended, Failure, Input, Peer, Ticket};
+use weft_peer::{Answer, Effect, Failure, Input, Peer, Ticket};
 use weft_router::{ConnId, Event as RouterEvent};
 
 use super::streams::Streams;
@@ -57,16 +57,7 @@ impl Io {
         match effect {
             Effect::Router(event) => return self.route(event, peer),
             Effect::Release(message) => return Some(Input::Send(message)),
-            Effect::FindEnded(containers) => {
-                let ended = containers.into_iter().filter_map(|container| {
-                    let how = match find::ended(&container)? {
-                        find::Ended::ForGood => Ended::ForGood,
-                        find::Ended::ForNow => Ended::ForNow,
-                    };
-                    Some((container, how))
-                });
-                return Some(Input::Ended(ended.collect()));
-            }
+            Effect::FindEnded(ids) => return Some(Input::Ended(ids.into_iter().filter(find::has_ended).collect())),
             Effect::Inspect(asker, site, request) => {
                 let daemon = Handle(self.streams.inputs.clone());
                 tokio::spawn(async move {

@@ -76,8 +76,7 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     let plugin = Arc::new(Plugin::new(router.patient(), role));
     // Once-per-host work is left to the host's own plugin.
     if role == Role::Host {
-        tokio::spawn(driver::maintain(Arc::clone(&plugin), config.maintains_network.then_some(network)));
-        tokio::spawn(watch::watch(router.clone()));
+        tokio::spawn(watch::watch(Arc::clone(&plugin), router.clone(), config.maintains_network.then_some(network)));
         tokio::spawn(watch::start_given_up(router, network));
     }
     let calls = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);

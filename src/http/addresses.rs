@@ -13,7 +13,9 @@ pub(super) async fn obtain(
 ) -> Result<Cidr, Failure> {
     match daemon.request(|daemon, now| command(&mut daemon.peer, now)).await? {
         ((), Answer::Address(cidr)) => Ok(cidr),
-        ((), Answer::Done | Answer::Survey(..)) => Err(Failure::unavailable("the allocator returned no address")),
+        ((), Answer::Done | Answer::Attached(_) | Answer::Survey(..)) => {
+            Err(Failure::unavailable("the allocator returned no address"))
+        }
     }
 }
 
@@ -29,10 +31,10 @@ pub(super) async fn of_object(
     match (wanted, before) {
         (Some(subnet), before) if subnet == subnet.subnet() && subnet.size() > 2 => match before {
             Some(before) if before.subnet() == subnet => Ok(before),
-            _ => obtain(daemon, move |peer, now| peer.allocate(holder, Some(subnet), now)).await,
+            _ => obtain(daemon, move |peer, now| peer.endpoints(now).allocate(&holder, Some(subnet))).await,
         },
         (Some(wanted), before) if before != Some(wanted) => {
-            obtain(daemon, move |peer, now| peer.claim(holder, wanted, now)).await
+            obtain(daemon, move |peer, now| peer.endpoints(now).claim(&holder, wanted)).await
         }
         (_, Some(before)) if before.addr().is_ipv4() == is_ipv4 => Ok(before),
         _ => {
@@ -41,7 +43,7 @@ pub(super) async fn of_object(
                 Failure::missing("this host has no address range of that family")
                     .hint("say which address it is to have in the network")
             })?;
-            obtain(daemon, move |peer, now| peer.allocate(holder, Some(subnet), now)).await
+            obtain(daemon, move |peer, now| peer.endpoints(now).allocate(&holder, Some(subnet))).await
         }
     }
 }

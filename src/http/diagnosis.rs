@@ -31,7 +31,9 @@ pub(super) async fn ask(
 ) -> Result<(Survey, BTreeMap<PeerName, Details>), Failure> {
     match daemon.request(|daemon, now| begin(&mut daemon.peer, now)).await? {
         ((), Answer::Survey(survey, details)) => Ok((survey, details)),
-        ((), Answer::Done | Answer::Address(_)) => Err(Failure::unavailable("the survey has no result")),
+        ((), Answer::Done | Answer::Address(_) | Answer::Attached(_)) => {
+            Err(Failure::unavailable("the survey has no result"))
+        }
     }
 }
 

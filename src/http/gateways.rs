@@ -78,9 +78,14 @@ async fn container_routes(
     State(daemon): State<Handle>,
     Segment(container): Segment<ContainerId>,
 ) -> Reply<Json<api::GatewayRoutes>> {
+    Ok(Json(routes_of(&daemon, container).await?))
+}
+
+/// A local container's routes through gateways, once it may use them.
+pub(super) async fn routes_of(daemon: &Handle, container: ContainerId) -> Result<api::GatewayRoutes, Failure> {
     let found = daemon.query(move |peer| peer.status().gateway_routes(&container)).await?;
     if !found.routes.is_empty() {
         sleep(RULES_DELAY).await;
     }
-    Ok(Json(found))
+    Ok(found)
 }

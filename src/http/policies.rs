@@ -1,7 +1,5 @@
 //! API handlers for network policies.
 
-mod unique_keys;
-
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,24 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::routing::{delete, get, post, put};
+use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weft_api::bypass::{Bypass, Bypasses};
-use weft_api::{ContainerId, policy as api, routes};
+use weft_api::{policy as api, routes};
 use weft_desired::nft::Element;
 use weft_desired::policy::{self, Container, Denied, Packet, PolicyId, Verdict, admit, compile, denied};
 use weft_gossip::Kind;
 use weft_linux::firewall::nftables;
 use weft_peer::{Failure, PolicyInForce, PolicyView};
 
-use self::unique_keys::UniqueKeys;
+use super::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, command};
-use crate::daemon::{Daemon, Handle};
+use crate::daemon::Handle;
 use crate::host::clock::now;
-use crate::kubernetes::{PodRef, with_attachment};
 use crate::metrics::Totals;
 
 pub(super) fn routes() -> Router<Handle> {
@@ -40,47 +37,6 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::POLICIES_TEST, post(test).delete(remove_test))
         .route(routes::POLICIES_DENIED, get(denied_traffic).delete(remove_denied))
         .route(routes::BYPASSES, get(bypasses))
-        .route(routes::LABELS, put(set_labels))
-}
-
-async fn set_labels(
-    State(daemon): State<Handle>,
-    Segment(container): Segment<ContainerId>,
-    Body(UniqueKeys(mut labels)): Body<UniqueKeys<api::SetLabels>>,
-) -> Reply<Json<api::FormerLabels>> {
-    for (index, (key, value)) in labels.operator.iter().flatten().enumerate() {
-        if index == api::MAX_LABELS {
-            return Err(Failure::bad(format!("there are more than {index} labels")).into());
-        }
-        api::check_label(key, value).map_err(|error| Failure::bad(format!("{key:?}: {error}")))?;
-    }
-    if labels.operator.is_some() {
-        daemon.command(|peer, _| peer.probe_disk()).await?;
-    }
-    // The API server has more to say about a pod.
-    let pod = labels.engine.as_ref().and_then(PodRef::of);
-    let reported = labels.engine.clone().unwrap_or_default();
-    if let Some(pod) = pod.clone() {
-        let fetching = daemon.call(|daemon, _| Some(daemon.io.kubernetes.as_ref()?.fetch_labels(pod))).await?;
-        if let Some(fetching) = fetching {
-            labels.engine = fetching.await?.or(labels.engine);
-        }
-    }
-    let set = move |daemon: &mut Daemon, now| {
-        if let Some(pod) = pod {
-            // The policies that were known when the pod's labels came have to hold by now, and its labels may have changed since.
-            daemon.follow_cluster(now);
-            labels.engine = daemon
-                .io
-                .kubernetes
-                .as_ref()
-                .and_then(|cluster| cluster.known_labels(&pod))
-                .or(labels.engine)
-                .map(|all| with_attachment(all, &reported));
-        }
-        daemon.peer.set_labels(&container, labels, now)
-    };
-    Ok(Json(daemon.request(set).await?.0))
 }
 
 pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
@@ -266,9 +222,5 @@ mod tests {
         };
         let refused = apply(daemon(), Body(UniqueKeys(twice))).await.unwrap_err().0;
         assert!(refused.error.contains("two different"), "{refused:?}");
-        let long = api::SetLabels { engine: None, operator: Some([("role".to_owned(), "x".repeat(1024))].into()) };
-        let container = Segment(ContainerId::new("c1").unwrap());
-        let refused = set_labels(daemon(), container, Body(UniqueKeys(long))).await;
-        assert!(refused.unwrap_err().0.error.contains("longer than"));
     }
 }

@@ -192,7 +192,7 @@ async fn subnets_of(daemon: &Handle, spec: &api::Service) -> Result<Vec<Cidr>, F
 }
 
 async fn set_health(State(daemon): State<Handle>, Body(request): Body<api::SetHealth>) -> Reply<Json<api::HealthSet>> {
-    let addresses: Vec<IpAddr> = daemon.command(move |peer, now| peer.set_health(&request, now)).await?;
+    let addresses: Vec<IpAddr> = daemon.command(move |peer, now| peer.endpoints(now).set_health(&request)).await?;
     let own = addresses.clone();
     let selecting = move |view: &ServiceView| {
         let those = view.services.iter().filter(|one| selected(&one.service, view).any(|addr| own.contains(addr)));
@@ -228,7 +228,12 @@ async fn hosts_behind(daemon: &Handle, addresses: &[IpAddr], counts_older: bool)
 
 /// Waits until a container has the rules for services: the caller is about to start it.
 async fn client(State(daemon): State<Handle>, Segment(container): Segment<ContainerId>) -> Reply<StatusCode> {
-    let version = daemon.query(|peer| peer.desired().containers.version()).await?;
-    daemon.until(MAX_START_DELAY, move |peer| peer.status().reaches_services(&container, version)).await?;
+    await_table(&daemon, container).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+/// Waits a moment until a local container has the table of services.
+pub(super) async fn await_table(daemon: &Handle, container: ContainerId) -> Result<(), Failure> {
+    let version = daemon.query(|peer| peer.desired().containers.version()).await?;
+    daemon.until(MAX_START_DELAY, move |peer| peer.status().reaches_services(&container, version)).await
 }

@@ -33,7 +33,7 @@ use weft_kubernetes::{
 use weft_linux::system::executor;
 use weft_peer::{ClusterView, Failure, Input, Now, Peer};
 
-pub(crate) use pod::{PodRef, with_attachment};
+pub(crate) use pod::PodRef;
 use view::Mirrored;
 use view::{Kind, View};
 
@@ -114,15 +114,10 @@ impl Kubernetes {
             let pods: Vec<(ContainerId, Labels)> = peer
                 .status()
                 .engine_labels()
-                .filter_map(|(id, labels)| {
-                    Some((
-                        ContainerId::new(id).ok()?,
-                        pod::with_attachment(view.labels(&PodRef::of(labels)?)?.clone(), labels),
-                    ))
-                })
+                .filter_map(|(id, labels)| Some((id.clone(), view.labels(&PodRef::of(labels)?)?.clone())))
                 .collect();
             for (container, labels) in pods {
-                peer.relabel(&container, SetLabels { engine: Some(labels), operator: None }, now);
+                peer.endpoints(now).relabel(&container, SetLabels { engine: Some(labels), operator: None }, None);
             }
         }
         self.given = view;

@@ -2,7 +2,6 @@
 
 use std::fmt::{self, Write};
 
-use weft_api::cni::{NOT_OBEYED_LABEL, PORT_MAPPINGS_LABEL};
 use weft_api::policy::{NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL, PORTS_LABEL, selectable};
 use weft_api::service::{HEALTH_LABEL, STOPPING};
 use weft_desired::policy::Labels;
@@ -70,15 +69,6 @@ pub(crate) fn labels(pod: &Pod) -> Labels {
         labels.insert(HEALTH_LABEL.to_owned(), STOPPING.to_owned());
     }
     selectable(labels)
-}
-
-/// A pod's labels with what the plugin has `reported` of its attachment, in which the pod has no say.
-pub(crate) fn with_attachment(mut labels: Labels, reported: &Labels) -> Labels {
-    for key in [PORT_MAPPINGS_LABEL, NOT_OBEYED_LABEL] {
-        labels.remove(key);
-        labels.extend(reported.get_key_value(key).map(|(key, value)| (key.clone(), value.clone())));
-    }
-    labels
 }
 
 /// `web=80/tcp,dns=53/udp`

@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::warn;
 use weft_api::Cidr;
+use weft_api::endpoint::Owner;
 use weft_api::types::{Bind, is_engine_id};
 use weft_engines::attach::HOST_PREFIX;
 use weft_engines::docker::adopt::endpoints_by_port;
-use weft_engines::docker::driver::HOLDER_PREFIX;
 use weft_engines::docker_client::ENDPOINT_PREFIX;
 use weft_ipam::{Allocation, ContainerId};
 use weft_linux::container::survey::{FoundInterface, survey};
@@ -128,7 +128,8 @@ fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&Stri
         (id.clone(), id.clone(), found.addresses.clone(), is_engine_id(&id))
     } else {
         let id = endpoint.cloned().unwrap_or_else(|| format!("{ENDPOINT_PREFIX}{digits}"));
-        (id, format!("{HOLDER_PREFIX}{digits}"), noted, endpoint.is_some())
+        let holder = Owner::DockerAddress.id(digits).map_or_else(|_| found.port.clone(), |id| id.to_string());
+        (id, holder, noted, endpoint.is_some())
     };
     if addresses.is_empty() {
         warn!(

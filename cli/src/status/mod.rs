@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 
 use weft_api::ContainerId;
+use weft_api::endpoint::Owner;
 use weft_api::report::{
     Connection, ConnectionState, Dns, Encryption, Ipam, Link, Mac, Network, Peer, Reach, Reclaim, Report, Router,
 };
 use weft_engines::Target;
-use weft_engines::docker::driver::HOLDER_PREFIX;
 use weft_wire::{NetworkKey, PeerName};
 
 pub(crate) use self::lines::Lines;
@@ -429,7 +429,7 @@ fn new_address(container: &ContainerId, cidr: &impl Display) -> String {
     }
     match Target::of_id(container) {
         Some(target) => format!("weft attach {target}; weft detach {cidr} {target}"),
-        None if container.as_str().starts_with(HOLDER_PREFIX) => {
+        None if Owner::of(container.as_str()) == Owner::DockerAddress => {
             "docker restart NAME (the container with that address)".to_owned()
         }
         None => "recreate the container".to_owned(),

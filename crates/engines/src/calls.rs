@@ -1,11 +1,9 @@
-//! Calls to the router, and readings of its answers, that several commands share.
+//! Calls to the router that several commands share.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use weft_api::report::{Name, Report};
 use weft_api::types::{AddName, RemoveNames};
-use weft_api::{CallError, Cidr, Client, ContainerId};
+use weft_api::{CallError, Client, ContainerId};
 
 /// Registers a name for one address of a container.
 pub(crate) async fn add_name(client: &Client, id: &ContainerId, name: &str, addr: IpAddr) -> Result<(), CallError> {
@@ -33,29 +31,7 @@ pub(crate) fn unless_not_found(done: Result<(), CallError>) -> Result<(), CallEr
     }
 }
 
-/// Treats a refusal as success, for calls about what may be switched off, such as names.
-pub(crate) fn unless_refused(done: Result<(), CallError>) -> Result<(), CallError> {
-    match done {
-        Err(CallError::Refused { .. }) => Ok(()),
-        done => done,
-    }
-}
-
 /// The router's hint in parentheses, to follow an error's text; empty if there is none.
 pub(crate) fn hint(error: &CallError) -> String {
     error.hint().map(|hint| format!(" ({hint})")).unwrap_or_default()
-}
-
-/// All names registered on this host. Containers of other hosts may have the same ids.
-pub(crate) fn own_names(report: &Report) -> impl Iterator<Item = &Name> {
-    report.dns.iter().flat_map(|dns| &dns.entries).filter(|name| name.origin == report.router.name)
-}
-
-/// The addresses that each container holds.
-pub(crate) fn held(report: &Report) -> BTreeMap<&ContainerId, Vec<Cidr>> {
-    let mut held = BTreeMap::<_, Vec<_>>::new();
-    for holder in report.holders() {
-        held.entry(&holder.container).or_default().push(holder.cidr);
-    }
-    held
 }

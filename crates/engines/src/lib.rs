@@ -1,6 +1,6 @@
 //! Attaches containers to the network from outside the router, through its API and netlink.
 //!
-//! The router allocates addresses and names and owns the bridge; the process that attaches a container creates the
+//! The router keeps each container's [record](weft_api::endpoint) and owns the bridge; the process that attaches it creates the
 //! interface, in its own namespaces. So anything with a network namespace can be attached, and the router needs no
 //! knowledge of Docker.
 //!
@@ -28,10 +28,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use weft_linux::system::files;
 
-pub use attach::address::{AddressSpec, ParseAddressError};
 pub use attach::find::Container;
 pub use attach::target::{ParseTargetError, Target};
 pub use docker_client::DockerNames;
+pub use weft_api::endpoint::{AddressSpec, ParseAddressError};
 
 /// Adds the failed action and the file's path to a system error.
 pub(crate) fn cannot(action: &str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {

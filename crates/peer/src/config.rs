@@ -137,6 +137,10 @@ pub enum Rule {
     Seals,
     /// A revoked host's certificate does not count.
     Revocations,
+    /// An attach that fails, or gets no interface, is taken back.
+    Undo,
+    /// A record ends when its owner no longer has it.
+    Endings,
 }
 
 impl Config {

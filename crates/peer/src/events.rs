@@ -1,16 +1,15 @@
 //! Routes what happens, on the host and in the mesh, to the parts that it concerns.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::net::SocketAddr;
 use std::time::Instant;
 
 use tracing::{debug, error, info, warn};
+use weft_api::Cidr;
 use weft_api::survey::Host;
-use weft_api::{Cidr, ContainerId};
 use weft_desired::Report;
 use weft_gossip::{Entry, Kind};
-use weft_ipam::{Answer as Allocation, Event as IpamEvent, RequestError, RequestId};
+use weft_ipam::{Answer as Allocation, Event as IpamEvent, RequestError};
 use weft_router::dialling::address_preference::subnet_of;
 use weft_router::frames::macs::local::Port;
 use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
@@ -25,7 +24,7 @@ use crate::outbox::{Enforce, Save};
 use crate::revocation::Membership;
 use crate::survey::{self, Topic};
 use crate::{
-    AddressMessage, Answer, Asker, Details, Effect, Ended, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
+    AddressMessage, Answer, Asker, Details, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
     REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, time,
 };
 
@@ -64,7 +63,7 @@ impl Peer {
                 self.on_committed(committed, now);
             }
             Input::Kernel(report) => self.on_kernel(report, now),
-            Input::Ended(ended) => self.on_ended(ended, now),
+            Input::Ended(ended) => self.endpoints(now).handle_ended(&ended),
             Input::Cluster(view) => self.cluster.set_view(*view, &self.config.mesh.targets, &mut self.mesh, at),
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
@@ -73,12 +72,7 @@ impl Peer {
             }
             Input::Warning(warning) => self.warnings.add(warning),
             Input::WarningOver(warning) => self.warnings.remove(&warning),
-            Input::Cancel(ticket) => {
-                self.outbox.cancel(ticket);
-                if self.allocations.remove(&ticket).is_some() {
-                    self.mesh.ipam.cancel(RequestId(ticket.0));
-                }
-            }
+            Input::Cancel(ticket) => self.endpoints(now).cancel(ticket),
         }
     }
 
@@ -93,6 +87,7 @@ impl Peer {
             self.derive_trust(now);
         }
         self.containers.wanted.expire(&mut self.mesh, at);
+        self.endpoints(now).expire_attaches();
         if self.needs_reviews() && self.upkeep.next_review <= at {
             self.upkeep.next_review = at + REVIEW_INTERVAL;
             self.upkeep.reviews += 1;
@@ -122,11 +117,10 @@ impl Peer {
 
     /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
     fn maintain(&mut self, now: Now) {
-        self.release_ended_attachments(now);
+        self.endpoints(now).maintain();
         self.drop_void_objects(now.instant);
         let of_services = self.services.addresses(&self.containers);
         let (mesh, at) = (&mut self.mesh, now.instant);
-        self.containers.expire(mesh, at);
         self.cluster.review(mesh, at);
         self.objects.withdraw_evicted(mesh, at);
         self.upkeep.reservations.review(
@@ -140,41 +134,6 @@ impl Peer {
         self.warnings.review_macs(mesh);
         mesh.set_latest(time::latest_run(now.unix_seconds()));
         mesh.maintain(at);
-
-        // The exit of a container that was attached by process or namespace is never reported.
-        let bound: BTreeSet<&str> = self.containers.interfaces.iter().map(|one| one.container.as_str()).collect();
-        let holders = mesh.ipam.holders().map(|(id, ..)| id.as_str());
-        let named = mesh.names().own().map(|record| record.container.as_str());
-        let unbound: BTreeSet<&str> = holders.chain(named).filter(|id| !bound.contains(id)).collect();
-        self.effects
-            .push_back(Effect::FindEnded(unbound.into_iter().filter_map(|id| ContainerId::new(id).ok()).collect()));
-    }
-
-    fn release_ended_attachments(&mut self, now: Now) {
-        let ended = self.containers.ended_attachments(&self.mesh, now.instant);
-        for container in ended.into_iter().filter_map(|id| ContainerId::new(id).ok()) {
-            info!(%container, "the container has no interface any more: its addresses and names are freed");
-            self.set_uptime(now);
-            self.mesh.remove_names_of(container.as_str(), now.instant);
-            self.release(&container, now);
-        }
-    }
-
-    /// A process is found ended twice before its resources are freed, as it may be being attached from somewhere we cannot
-    /// see it. A namespace that is recreated at the same path is the same container, so it keeps its addresses.
-    fn on_ended(&mut self, ended: BTreeMap<ContainerId, Ended>, now: Now) {
-        let suspects = std::mem::take(&mut self.upkeep.ended);
-        for (container, how) in ended {
-            match how {
-                Ended::ForNow => self.suspend(container.as_str(), &[], now),
-                Ended::ForGood if suspects.contains(&container) => {
-                    info!(%container, "the process has ended: its addresses and names are freed");
-                    self.mesh.remove_names_of(container.as_str(), now.instant);
-                    self.release(&container, now);
-                }
-                Ended::ForGood => drop(self.upkeep.ended.insert(container)),
-            }
-        }
     }
 
     fn on_committed(&mut self, committed: Vec<Committed>, now: Now) {
@@ -210,10 +169,10 @@ impl Peer {
             }
             Report::Addresses(addresses) => self.set_addresses(addresses),
             Report::Ports(ports) => {
-                if self.containers.interfaces.handle_ports(ports, &mut self.mesh, at) {
+                if self.containers.endpoints.set_ports(ports) {
                     self.effects.push_back(Effect::Forwarding);
                 }
-                self.release_ended_attachments(now);
+                self.endpoints(now).follow_ports();
             }
             Report::Tracking(tracker, percent) => {
                 self.kernel.tracking.insert(tracker, percent);
@@ -506,6 +465,7 @@ impl Peer {
             // The status says how to give it a new address.
             IpamEvent::Conflict { container, addr, holder } => {
                 error!(%container, %addr, %holder, "address conflict: two rings met, and {holder} holds {addr} in the one that stays");
+                self.endpoints(now).remove_names_of(container.as_str());
             }
             // The mesh handles these itself.
             IpamEvent::Announce { .. } | IpamEvent::Joined(_) | IpamEvent::Synced { .. } => {}

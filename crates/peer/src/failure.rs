@@ -22,6 +22,8 @@ pub enum FailureKind {
     Taken,
     /// The request is valid but cannot be served now.
     Unavailable,
+    /// The time that the caller has allowed is over.
+    TimedOut,
 }
 
 impl Failure {
@@ -47,6 +49,18 @@ impl Failure {
     /// See [`FailureKind::Unavailable`].
     pub fn unavailable(error: impl ToString) -> Self {
         Self::new(FailureKind::Unavailable, error)
+    }
+
+    /// See [`FailureKind::TimedOut`].
+    pub(crate) fn timed_out(error: impl ToString) -> Self {
+        Self::new(FailureKind::TimedOut, error)
+    }
+
+    /// Says which step of a longer command has failed.
+    #[must_use]
+    pub(crate) fn during(mut self, step: impl std::fmt::Display) -> Self {
+        self.error = format!("{step}: {}", self.error);
+        self
     }
 
     /// Adds advice.

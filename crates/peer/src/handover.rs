@@ -85,7 +85,7 @@ impl Peer {
             gossip: mesh.hand_over_gossip(at),
             leases: mesh.ipam.leases(),
             gateways: self.gateways.hand_over(at),
-            expected_ports: self.containers.interfaces.expected_ports(),
+            expected_ports: self.containers.endpoints.expected_ports(),
             standings: self.rejoining.neighbours.clone(),
             is_up_to_date: self.derived.is_up_to_date(),
         })

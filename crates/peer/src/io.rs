@@ -17,7 +17,7 @@ use weft_wire::{MacAddr, NetworkKey, Nickname, PeerName};
 use crate::kubernetes::ClusterView;
 use crate::mesh::Key;
 use crate::state::{Changes, Neighbours};
-use crate::{Failure, MeshConfig};
+use crate::{Failure, MeshConfig, Registered};
 
 /// Something that has happened on the host.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ pub enum Input {
     /// Answers [`Effect::Inspect`]; with nothing if the host could not look.
     Inspected(Asker, Option<Inspection>),
     /// Answers [`Effect::FindEnded`].
-    Ended(BTreeMap<ContainerId, Ended>),
+    Ended(BTreeSet<ContainerId>),
     /// What the Kubernetes API server says now.
     Cluster(Box<ClusterView>),
     /// A setting has a new value, which is in these.
@@ -91,7 +91,7 @@ pub enum Effect {
     FindPorts(Vec<(NetworkKey, MacAddr)>),
     /// Send a frame through the VXLAN to a peer's bridge at this address.
     ProbeVxlan(PeerName, (Ipv4Addr, u16), Vec<u8>),
-    /// Find out which of these containers have ended.
+    /// Find out which of these processes and namespaces have ended.
     FindEnded(Vec<ContainerId>),
     /// Look at a local container for another peer.
     Inspect(Asker, Site, Inspect),
@@ -121,15 +121,6 @@ pub enum Setting {
     Targets,
     /// [`MeshConfig::trusted`].
     Trusted,
-}
-
-/// How a container that was attached by process or namespace has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
-    /// Its id will not be used again.
-    ForGood,
-    /// Its namespace may be made anew under the same path.
-    ForNow,
 }
 
 /// Another peer's question that awaits its answer.
@@ -177,6 +168,8 @@ pub enum Answer {
     Done,
     /// The address that a container holds.
     Address(Cidr),
+    /// What an attach has given a container.
+    Attached(Registered),
     /// What the hosts said of themselves, and what else the others told.
     Survey(Survey, BTreeMap<PeerName, Details>),
 }

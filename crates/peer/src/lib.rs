@@ -23,6 +23,7 @@ pub mod convert;
 mod counted;
 mod datapaths;
 mod derive;
+mod endpoints;
 mod events;
 mod exposure;
 mod failure;
@@ -49,7 +50,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
-use weft_api::{Cidr, ContainerId};
+use weft_api::Cidr;
 use weft_desired::Desired;
 use weft_dns::{Name, NameTable};
 use weft_ipam::{Pools, PoolsConfig};
@@ -58,11 +59,10 @@ use weft_wire::{PeerName, PeerUid};
 
 pub use self::config::{Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
+pub use self::endpoints::{EndpointCommands, Registered, check_labels};
 pub use self::failure::{Failure, FailureKind};
 pub use self::handover::Handover;
-pub use self::io::{
-    AddressMessage, Answer, Asker, Details, Effect, Ended, Followed, Input, Pending, Setting, Site, Ticket,
-};
+pub use self::io::{AddressMessage, Answer, Asker, Details, Effect, Followed, Input, Pending, Setting, Site, Ticket};
 pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
@@ -78,6 +78,7 @@ pub use self::trust::joining::{Joined, Joining};
 use self::containers::Containers;
 use self::datapaths::Datapaths;
 use self::derive::Derived;
+use self::endpoints::{AddressRequest, Attaches};
 use self::exposure::Exposure;
 use self::gateways::Gateways;
 use self::kernel::Kernel;
@@ -158,7 +159,8 @@ pub struct Peer {
     adopted: Option<BTreeMap<String, String>>,
     surveys: Surveys,
     /// The commands that wait for the allocator, with the address that each is about.
-    allocations: BTreeMap<Ticket, Option<commands::AddressRequest>>,
+    allocations: BTreeMap<Ticket, Option<AddressRequest>>,
+    attaches: Attaches,
     upkeep: Upkeep,
     warnings: Warnings,
     derived: Derived,
@@ -178,8 +180,6 @@ struct Upkeep {
     uptime_set: Instant,
     reservations: Reservations,
     neighbours: Neighbours,
-    /// Processes that had exited at the last look but still held resources.
-    ended: BTreeSet<ContainerId>,
     host_name: Option<weft_wire::Nickname>,
     /// Connections that ended after they were established.
     terminations: u64,
@@ -236,6 +236,7 @@ impl Peer {
             adopted: None,
             surveys: Surveys::default(),
             allocations: BTreeMap::new(),
+            attaches: Attaches::default(),
             upkeep: Upkeep {
                 next_review: at,
                 next_maintenance: at,
@@ -244,7 +245,6 @@ impl Peer {
                 uptime_set: at,
                 reservations: Reservations::default(),
                 neighbours: if config.mesh.resume { state.neighbours.clone() } else { Neighbours::new() },
-                ended: BTreeSet::new(),
                 host_name: None,
                 terminations: 0,
                 troubles: 0,
@@ -276,7 +276,7 @@ impl Peer {
     /// Brings the parts to where the predecessor's were, before anything is derived from them.
     fn resume(&mut self, handover: Handover, now: Now) {
         self.gateways = Gateways::resume(handover.gateways, now.instant);
-        self.containers.interfaces.expect(&handover.expected_ports, now.instant);
+        self.containers.endpoints.expect(&handover.expected_ports, now.instant);
         self.handle_mesh_events(now);
         self.mesh.router.finish_resuming(now.instant);
         self.handle_mesh_events(now);
@@ -299,13 +299,20 @@ impl Peer {
     }
 
     /// The next effect for the host; `None` when there are none left, or when it is time for the host to look at its inputs.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other effects are the host's")]
     pub fn poll_effect(&mut self, now: Now) -> Option<Effect> {
         self.set_uptime(now);
         // The counts of the mesh at the end of the round. It may change later without an event for the peer.
         let mut derived_from = None;
         loop {
             if let Some(effect) = self.effects.pop_front() {
-                return Some(effect);
+                match effect {
+                    Effect::Reply(step, result) if self.attaches.awaits(step) => {
+                        self.endpoints(now).handle_step(step, result);
+                        derived_from = None;
+                    }
+                    effect => return Some(effect),
+                }
             } else if let Some(event) = self.mesh.poll_event(now.instant) {
                 self.on_mesh(event, now);
                 derived_from = None;
@@ -332,6 +339,7 @@ impl Peer {
             (self.surveys.poll_timeout(), "survey"),
             (self.trust.poll_timeout(), "lent key"),
             (self.containers.wanted.poll_timeout(), "dry run"),
+            (self.attaches.poll_timeout(), "attach"),
         ];
         let timers = timers.into_iter().filter_map(|(at, why)| Some((at?, why)));
         timers.chain(self.mesh.poll_timeout()).fold((self.upkeep.next_maintenance, "maintenance"), Ord::min)

@@ -179,6 +179,11 @@ pub struct Conflict {
 }
 
 impl Allocator {
+    /// Whether this peer gives out no new address, because it lacks a lease.
+    pub fn is_fenced(&self) -> bool {
+        !self.is_leased(self.clock.read_at())
+    }
+
     /// The current status.
     pub fn status(&self) -> Status {
         let ring = self.ring.as_ref();

@@ -6,6 +6,7 @@ use weft_ipam::{Rule, Rules};
 
 use crate::chaos::chaos;
 use crate::decisions::decisions;
+use crate::endpoints::endpoints;
 use crate::operations::{conversion, objects, revocation, rotation};
 use crate::paths::paths;
 use crate::peer::Settings;
@@ -69,10 +70,14 @@ pub(crate) enum Broken {
     NoSeals,
     /// A revocation changes nothing.
     NoRevocations,
+    /// An attach that is cut short keeps what it has got.
+    NoUndo,
+    /// Only a detach ends a record.
+    NoEndings,
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 26] = [
+    pub(crate) const ALL: [Self; 28] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -99,6 +104,8 @@ impl Broken {
         Self::NoCertificates,
         Self::NoSeals,
         Self::NoRevocations,
+        Self::NoUndo,
+        Self::NoEndings,
     ];
 
     /// What the rule is called on the command line.
@@ -131,6 +138,8 @@ impl Broken {
             Self::NoCertificates => "certificates",
             Self::NoSeals => "seals",
             Self::NoRevocations => "revocations",
+            Self::NoUndo => "undo",
+            Self::NoEndings => "endings",
         }
     }
 
@@ -164,6 +173,8 @@ impl Broken {
             Self::NoCertificates => "a neighbour needs a certificate that an admin has signed",
             Self::NoSeals => "a host's entries count only under its seal",
             Self::NoRevocations => "a revoked host's certificate does not count",
+            Self::NoUndo => "an attach that fails or gets no interface is taken back",
+            Self::NoEndings => "a record ends when its owner no longer has it",
         }
     }
 
@@ -198,6 +209,8 @@ impl Broken {
             Self::NoCertificates => &["has admitted a stranger"],
             Self::NoSeals => &["has a name that its host never gave"],
             Self::NoRevocations => &["still talks to the revoked host"],
+            Self::NoUndo => &["was cut short and has left"],
+            Self::NoEndings => &["outlives its container"],
         }
     }
 
@@ -229,6 +242,7 @@ impl Broken {
             | Self::NoCertificates
             | Self::NoSeals
             | Self::NoRevocations => rogue,
+            Self::NoUndo | Self::NoEndings => endpoints,
             _ => story,
         }
     }
@@ -248,6 +262,8 @@ impl Broken {
             Self::NoCertificates => Some(weft_peer::Rule::Certificates),
             Self::NoSeals => Some(weft_peer::Rule::Seals),
             Self::NoRevocations => Some(weft_peer::Rule::Revocations),
+            Self::NoUndo => Some(weft_peer::Rule::Undo),
+            Self::NoEndings => Some(weft_peer::Rule::Endings),
             _ => None,
         }
     }
@@ -276,8 +292,9 @@ const NARROW: u64 = 4;
 /// Tells the run of a seed, with a rule switched off or not.
 pub(crate) type Story = fn(u64, Broken) -> World;
 
-/// The stories of networks with certificates, which are asked for by name.
-pub(crate) const NAMED: [(&str, Story); 3] = [("rogue", rogue), ("conversion", conversion), ("paths", paths)];
+/// The stories that are asked for by name.
+pub(crate) const NAMED: [(&str, Story); 4] =
+    [("endpoints", endpoints), ("rogue", rogue), ("conversion", conversion), ("paths", paths)];
 
 /// What a seed stands for: one narrow story, faults of all kinds, or a network that is operated among faults.
 pub(crate) fn story(seed: u64, broken: Broken) -> World {

@@ -5,10 +5,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use weft_api::endpoint::{AddressSpec, Attach, Detach, Names};
 use weft_api::types as api;
 use weft_ipam::{Addr, Cidr};
 use weft_peer::convert::api_cidr;
-use weft_peer::{Answer, Failure, Now, Peer, Pending, Ticket};
+use weft_peer::{Answer, Failure, FailureKind, Now, Peer, Pending, Ticket};
+use weft_wire::NetworkKey;
 
 use crate::objects::Outcome;
 use crate::policies::PolicyModel;
@@ -17,8 +19,11 @@ use crate::world::{Delivery, World};
 /// A command that waits for its reply. Containers, changes and passwords go by their numbers.
 #[derive(Debug)]
 pub(crate) enum Request {
-    Allocate(usize),
+    /// With the container's role and the policies that isolated it when it was sent, if it gets an interface.
+    Attach(usize, Option<(&'static str, Vec<PolicyModel>)>),
     Claim(usize),
+    /// A step of a client in the story `endpoints`.
+    Client(usize),
     Name(usize),
     /// With the policies that isolated the container when it was sent.
     Labels(usize, Vec<PolicyModel>),
@@ -28,6 +33,12 @@ pub(crate) enum Request {
     Revoke(usize),
     /// One whose reply tells the model nothing.
     Other,
+}
+
+impl Request {
+    pub(crate) fn is_of_client(&self, c: usize) -> bool {
+        matches!(self, Self::Client(of) if *of == c)
+    }
 }
 
 impl World {
@@ -72,10 +83,15 @@ impl World {
             self.replay()
         );
         match (request, answer) {
-            (Request::Allocate(c), Answer::Address(cidr)) => {
-                self.note_address(c, cidr.addr().into());
-                self.later(Duration::ZERO, Delivery::Attach(c));
+            (Request::Attach(c, labelled), Answer::Attached(registered)) => {
+                let addr = registered.addresses[0].addr();
+                self.note_address(c, addr.into());
+                if let Some((role, isolating)) = labelled {
+                    self.note_interface(c, addr, role);
+                    self.note_labels(c, &isolating);
+                }
             }
+            (Request::Client(c), Answer::Attached(registered)) => self.note_client_reply(c, Ok(registered)),
             (Request::Claim(c), _) => self.model.note_answer(c),
             (Request::Labels(c, isolating), _) => self.note_labels(c, &isolating),
             (Request::Change(number), _) => self.note_change(number, Outcome::Done),
@@ -89,10 +105,14 @@ impl World {
 
     fn on_refusal(&mut self, n: usize, request: &Request, failure: Failure, outcome: Outcome) {
         match *request {
-            Request::Allocate(c) | Request::Claim(c) => {
+            Request::Attach(c, _) | Request::Claim(c) => {
                 self.model.note_answer(c);
+                if matches!(request, Request::Attach(..)) && failure.kind == FailureKind::Unavailable {
+                    self.later(Duration::from_millis(500), Delivery::Attach(c));
+                }
                 self.model.errors.push((c, failure));
             }
+            Request::Client(c) => self.note_client_reply(c, Err(failure)),
             Request::Change(number) => self.note_change(number, outcome),
             Request::AddPassword(_) | Request::RemovePassword(_) | Request::Revoke(_) => {
                 self.note_password(n, request, outcome)
@@ -113,20 +133,26 @@ impl World {
     fn is_on_disk(&self, n: usize, request: &Request) -> bool {
         let (disk, model) = (&self.peers[n].disk, &self.model);
         match *request {
-            Request::Allocate(c) | Request::Claim(c) => disk.has_address(&model.containers[c].id),
+            Request::Attach(c, ref labelled) => {
+                self.is_on_disk(n, &Request::Claim(c))
+                    && self.is_on_disk(n, &Request::Name(c))
+                    && labelled.as_ref().is_none_or(|(role, _)| self.are_labels_saved(c, role))
+            }
+            Request::Claim(c) => disk.has_address(&model.containers[c].id),
             Request::Name(c) => disk.names.iter().any(|name| name.container == model.containers[c].id.as_str()),
-            Request::Labels(c, _) => self.are_labels_saved(c),
+            Request::Labels(c, _) => model.containers[c].interface.is_some_and(|it| self.are_labels_saved(c, it.role)),
             Request::Change(number) => model.changes[number].is_on(disk, self.broken),
             Request::AddPassword(number) | Request::Revoke(number) => model.keyring.is_on(disk, number, false),
             Request::RemovePassword(number) => model.keyring.is_on(disk, number, true),
-            Request::Other => true,
+            // What a client was told, the crashes of its story put to the test.
+            Request::Client(_) | Request::Other => true,
         }
     }
 
     /// Whether a container has lost what it asked for, so that no write may ever have had it.
     fn is_outdated(&self, n: usize, request: &Request) -> bool {
         match *request {
-            Request::Allocate(c) | Request::Claim(c) => {
+            Request::Attach(c, _) | Request::Claim(c) => {
                 self.peers[n].up().ipam().lookup(&self.model.containers[c].id).is_empty()
             }
             Request::Name(c) | Request::Labels(c, _) => self.model.gone.contains(&c),
@@ -138,7 +164,7 @@ impl World {
     pub(crate) fn is_idle(&self, n: usize) -> bool {
         let up = self.peers[n].up();
         !up.writer.is_writing
-            && up.requests.values().all(|(request, _)| matches!(request, Request::Allocate(_) | Request::Claim(_)))
+            && up.requests.values().all(|(request, _)| matches!(request, Request::Attach(..) | Request::Claim(_)))
     }
 
     /// `weft rmpeer` for every peer that is gone for good.
@@ -169,7 +195,7 @@ impl World {
         c
     }
 
-    /// Asks for a container's address, again if the asker was cut off by a crash.
+    /// Attaches a container, again if the asker was cut off by a crash.
     pub(crate) fn ask(&mut self, c: usize) {
         let container = self.model.containers[c].clone();
         let (n, subnet) = (container.host, container.subnet.as_ref().map(api_cidr));
@@ -177,7 +203,19 @@ impl World {
             self.command(n, Request::Other, |peer, now| Ok(peer.add_pool(subnet, now).unwrap()));
         }
         if self.peers[n].up.is_some() && self.model.asked.insert(c) {
-            self.command(n, Request::Allocate(c), |peer, now| peer.allocate(container.api_id(), subnet, now));
+            let wanted = subnet.map_or(AddressSpec::DefaultSubnet, AddressSpec::Subnet);
+            let mut request = Attach::new(NetworkKey::Default, vec![wanted]);
+            request.names = Names::Chosen(format!("c{c}"));
+            let labelled = self.has_objects.then(|| self.add_interface(c, &mut request));
+            let attach = |peer: &mut Peer, now| peer.endpoints(now).attach(container.api_id(), request);
+            self.command(n, Request::Attach(c, labelled), attach);
+        }
+    }
+
+    /// An engine whose attach has failed for the disk or the kernel tries again.
+    pub(crate) fn retry_attach(&mut self, c: usize) {
+        if !self.model.gone.contains(&c) && self.model.address(c).is_none() {
+            self.ask(c);
         }
     }
 
@@ -187,24 +225,15 @@ impl World {
         let id = self.model.containers[c].api_id();
         let cidr = weft_api::Cidr::of(addr.into(), self.peers[n].settings.pools[0].prefix());
         self.model.asked.insert(c);
-        self.command(n, Request::Claim(c), |peer, now| peer.claim(id, cidr, now));
+        let request = Attach::new(NetworkKey::Default, vec![AddressSpec::Exact(cidr)]);
+        self.command(n, Request::Claim(c), |peer, now| peer.endpoints(now).attach(id, request));
         c
-    }
-
-    /// Gives a container that has its address all else that `weft attach` does.
-    pub(crate) fn attach(&mut self, c: usize) {
-        if let Some(addr) = self.model.address(c) {
-            self.add_name(c, &format!("c{c}"), addr.into());
-        }
-        if self.has_objects && !self.model.gone.contains(&c) {
-            self.bind(c);
-        }
     }
 
     pub(crate) fn add_name(&mut self, c: usize, name: &str, addr: IpAddr) {
         let container = &self.model.containers[c];
         let name = api::AddName { name: name.to_owned(), container: container.api_id(), addr };
-        self.command(container.host, Request::Name(c), |peer, now| Ok(peer.add_name(&name, now).unwrap()));
+        self.command(container.host, Request::Name(c), |peer, now| Ok(peer.endpoints(now).add_name(&name).unwrap()));
     }
 
     /// Ends a container, as `weft detach` does.
@@ -215,8 +244,6 @@ impl World {
         }
         self.model.holding.remove(&who);
         self.model.gone.insert(c);
-        self.command(who.0, Request::Other, |peer, now| peer.free_all(&id, now));
-        let names = api::RemoveNames { container: Some(id), ..api::RemoveNames::default() };
-        self.command(who.0, Request::Other, |peer, now| peer.remove_names(names, now));
+        self.command(who.0, Request::Other, |peer, now| peer.endpoints(now).detach(&id, &Detach::All));
     }
 }

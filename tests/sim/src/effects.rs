@@ -133,8 +133,9 @@ impl World {
             }
             // Nobody trusts anybody here: routers carry all frames.
             Effect::ProbeVxlan(..) => panic!("a probe of the fast datapath without trust"),
-            // There is no bridge to be told, no container is a bare process, and none is of a Compose project.
-            Effect::Place(..) | Effect::FindEnded(_) | Effect::Inspect(..) | Effect::Clients(_) => {}
+            Effect::FindEnded(asked) => self.input(n, Input::Ended(self.model.engines.ended(&asked))),
+            // There is no bridge to be told, and no container is of a Compose project.
+            Effect::Place(..) | Effect::Inspect(..) | Effect::Clients(_) => {}
         }
     }
 

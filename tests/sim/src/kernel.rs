@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_desired::{Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, Ports, Report, Subject, Trouble};
+use weft_desired::{Applied, Desired, GatewayRules, GatewayStatus, Part, PolicyRules, Report, Subject, Trouble};
 use weft_peer::Input;
 
 use crate::world::{Delivery, World};
@@ -138,13 +138,7 @@ impl World {
                 };
                 return Some(Report::Gateways(desired.gateways.iter().map(name).map(status).collect()));
             }
-            Part::Containers => {
-                return Some(Report::Ports(Ports {
-                    version: desired.containers.version(),
-                    present: self.model.ports(n),
-                    ..Ports::default()
-                }));
-            }
+            Part::Containers => return Some(Report::Ports(self.model.port_list(n, desired.containers.version()))),
             Part::Links
             | Part::Filter
             | Part::FastDatapath

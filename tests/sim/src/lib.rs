@@ -9,7 +9,7 @@
 //!   `underlay`, `dataplane`, `disk`, `kernel` and `clock` carry that out, and `commands` is the operator.
 //! * The checks: `model` has what must be true at any moment, and `settled` what must be true once all is quiet.
 //!   `objects`, `policies`, `passwords` and `certificates` each have what an operator does to these, and what must come of it.
-//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions`, `operations`, `rogue` and `paths`. `broken` tells them with a rule
+//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions`, `operations`, `endpoints`, `rogue` and `paths`. `broken` tells them with a rule
 //!   switched off, and `seeds` counts what came of many.
 //! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones` and `pools`.
 //!
@@ -38,6 +38,7 @@ mod decisions;
 mod declared;
 mod disk;
 mod effects;
+mod endpoints;
 mod handover;
 mod kernel;
 #[cfg(test)]

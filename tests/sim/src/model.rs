@@ -10,11 +10,13 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
+use weft_desired::Ports;
 use weft_dns::Domain;
 use weft_ipam::{Addr, Allocator, Cidr, ContainerId};
 use weft_peer::Failure;
 use weft_wire::{Frame, MacAddr};
 
+use crate::endpoints::Engines;
 use crate::objects::Change;
 use crate::passwords::Keyring;
 use crate::policies::Interface;
@@ -28,6 +30,8 @@ pub(crate) struct Model {
     pub(crate) containers: Vec<Container>,
     /// The commands that apply or remove objects, in order.
     pub(crate) changes: Vec<Change>,
+    /// The containers of the story `endpoints`, which send no frames.
+    pub(crate) engines: Engines,
     pub(crate) keyring: Keyring,
     pub(crate) rogue: Option<Rogue>,
     /// Containers that ended.
@@ -130,9 +134,11 @@ impl Model {
         (self.recheck, self.recheck_rings) = (true, true);
     }
 
-    /// The host's ends of the interfaces of its containers.
-    pub(crate) fn ports(&self, host: usize) -> BTreeSet<String> {
-        self.on(host).into_iter().map(port).collect()
+    /// The host's ends of the interfaces of its containers, as its driver lists them after this version.
+    pub(crate) fn port_list(&self, host: usize, version: u64) -> Ports {
+        let (mut present, containers): (BTreeSet<_>, _) = self.engines.ports(host).into_iter().unzip();
+        present.extend(self.on(host).into_iter().map(port));
+        Ports { version, present, containers, ..Ports::default() }
     }
 
     pub(crate) fn deliveries(&self, frame: usize, n: usize, run: u64) -> u64 {

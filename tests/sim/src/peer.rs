@@ -247,7 +247,7 @@ impl World {
         let uid = PeerUid(self.rng.next_u64());
         let seeds = [self.seed_bytes(), self.seed_bytes()];
         let (random, flood_start) = (self.rng.next_u64(), self.rng.next_u32());
-        let ports = self.model.ports(n);
+        let ports = self.model.port_list(n, 0).present;
         let broken = self.unkept_rule(n);
         let peer = &mut self.peers[n];
         peer.is_dark = false;
@@ -300,11 +300,12 @@ impl World {
     /// Lets a run begin.
     pub(crate) fn begin(&mut self, n: usize, up: Up) {
         self.peers[n].up = Some(up);
+        self.model.engines.note_start(n);
         self.check_kept(n);
         self.work(n);
         // Callers that got no answer, because the peer went, ask again.
         for c in self.model.on(n) {
-            self.attach(c);
+            self.resend_labels(c);
         }
     }
 

@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::json;
+use weft_api::endpoint::{self, Attach};
 use weft_api::policy::SetLabels;
-use weft_api::types::Bind;
 use weft_desired::policy::{Container, Packet, Policy, PolicyProtocol, Verdict, compile};
-use weft_wire::NetworkKey;
 
 use crate::commands::Request;
 use crate::model::port;
@@ -31,7 +30,7 @@ pub(crate) struct PolicyModel {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Interface {
     addr: IpAddr,
-    role: &'static str,
+    pub(crate) role: &'static str,
     /// Whether the peer has said that it knows both.
     is_confirmed: bool,
 }
@@ -74,26 +73,27 @@ impl World {
         }
     }
 
-    /// Registers a container's interface and labels, unless its peer has confirmed them.
-    pub(crate) fn bind(&mut self, c: usize) {
-        let (role, addr) = (ROLES[self.pick(ROLES.len())], self.model.address(c));
-        let container = &mut self.model.containers[c];
-        let (n, new) = (container.host, addr.map(|addr| Interface { addr: addr.into(), role, is_confirmed: false }));
-        container.interface = container.interface.or(new);
-        let Some(interface) = container.interface.filter(|interface| !interface.is_confirmed) else {
-            return;
-        };
-        let bind = Bind {
-            container: container.api_id(),
-            network: NetworkKey::Default,
-            mac: container.mac,
-            port: port(c),
-            addresses: vec![interface.addr],
-        };
-        let now = self.now_at(n);
-        if let Some(up) = &mut self.peers[n].up {
-            up.bind(bind, now).unwrap();
-            self.work(n);
+    /// Adds an interface and labels to a container's attach; returns its role and the policies that isolate it.
+    pub(crate) fn add_interface(&mut self, c: usize, request: &mut Attach) -> (&'static str, Vec<PolicyModel>) {
+        let role = ROLES[self.pick(ROLES.len())];
+        let container = &self.model.containers[c];
+        request.interface = Some(endpoint::Interface::new(container.mac, port(c), Vec::new()));
+        request.labels.operator = Some(labels(role));
+        (role, self.isolating(container.host, role))
+    }
+
+    fn isolating(&self, n: usize, role: &str) -> Vec<PolicyModel> {
+        self.policies(n).into_iter().filter(|policy| policy.isolates(role)).collect()
+    }
+
+    /// A container has been attached.
+    pub(crate) fn note_interface(&mut self, c: usize, addr: IpAddr, role: &'static str) {
+        self.model.containers[c].interface = Some(Interface { addr, role, is_confirmed: false });
+    }
+
+    /// Sends a container's labels again, unless its peer has confirmed them.
+    pub(crate) fn resend_labels(&mut self, c: usize) {
+        if let Some(interface) = self.model.containers[c].interface.filter(|interface| !interface.is_confirmed) {
             self.send_labels(c, interface.role);
         }
     }
@@ -124,18 +124,17 @@ impl World {
         if self.peers[n].up.is_none() {
             return;
         }
-        let mut isolating = self.policies(n);
-        isolating.retain(|policy| policy.isolates(role));
+        let isolating = self.isolating(n, role);
         let labels = SetLabels { engine: None, operator: Some(labels(role)) };
-        self.command(n, Request::Labels(c, isolating), |peer, now| Ok(peer.set_labels(&id, labels, now).unwrap()));
+        self.command(n, Request::Labels(c, isolating), |peer, now| peer.endpoints(now).set_labels(&id, labels, None));
     }
 
     /// Whether the disk of a container's host has its interface and labels.
-    pub(crate) fn are_labels_saved(&self, c: usize) -> bool {
+    pub(crate) fn are_labels_saved(&self, c: usize, role: &str) -> bool {
         let container = &self.model.containers[c];
         let (id, saved) = (container.id.as_str(), &self.peers[container.host].disk.sections);
         saved.bindings.iter().any(|binding| binding.container == id)
-            && saved.operator_labels.get(id) == container.interface.map(|interface| labels(interface.role)).as_ref()
+            && saved.operator_labels.get(id) == Some(&labels(role))
     }
 
     /// A peer confirms the labels of a container that these policies isolated when they were sent.

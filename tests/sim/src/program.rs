@@ -17,7 +17,8 @@ cargo xtask sim [--seeds N] [--from S] [--seed S] [--story NAME] [--break RULE]
   --seeds N      run the seeds 0 to N-1 (1000 unless told otherwise)
   --from S       begin with this seed instead of 0
   --seed S       run this seed alone, as a failing one says
-  --story NAME   another story: rogue or conversion (certificates), paths (bad links)
+  --story NAME   another story: rogue or conversion (certificates), paths (bad links),
+                 endpoints (attaches that are cut short)
   --break RULE   switch a rule off: the runs must fail. RULE is one of
 ";
 

@@ -89,6 +89,7 @@ pub(crate) enum Delivery {
     Written(usize, u64),
     /// The driver of this run of a peer is done with a part.
     Reconciled(usize, u64, Part),
+    /// A container's engine tries again to attach it.
     Attach(usize),
     Start(usize),
 }
@@ -278,7 +279,7 @@ impl World {
             Delivery::Written(n, run) | Delivery::Reconciled(n, run, _) if self.peers[n].run != run => {}
             Delivery::Written(n, _) => self.end_write(n),
             Delivery::Reconciled(n, _, part) => self.end_part(n, part),
-            Delivery::Attach(c) => self.attach(c),
+            Delivery::Attach(c) => self.retry_attach(c),
             Delivery::Start(n) => self.start(n),
         }
     }

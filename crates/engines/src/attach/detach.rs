@@ -4,15 +4,13 @@
 //! dead one's addresses can be freed.
 
 use anyhow::bail;
-use futures_util::future::try_join_all;
+use weft_api::endpoint::Detach;
 use weft_api::types::Network;
 use weft_api::{Cidr, Client, ContainerId};
-use weft_linux::net::netns::NetNs;
 
 use crate::attach::find::FindError;
 use crate::attach::obtain::or_default;
-use crate::attach::{IFNAME, ifname, is_ifname, pairs};
-use crate::calls::{remove_names, unless_not_found};
+use crate::attach::{IFNAME, is_ifname, pairs};
 use crate::{AddressSpec, Container, Target};
 
 /// Removes the given addresses from a container, or by default those in the default subnet. Returns the addresses
@@ -38,10 +36,9 @@ async fn found(client: &Client, target: &Target) -> anyhow::Result<Vec<Container
             return Err(error.into());
         }
     };
-    let report = client.status().await?;
-    let mut ids: Vec<ContainerId> = report.holders().map(|h| h.container.clone()).collect();
+    let endpoints = client.endpoints().await?.endpoints.into_iter();
+    let mut ids: Vec<ContainerId> = endpoints.map(|endpoint| endpoint.id).collect();
     ids.retain(|id| Container::is_of_pid(id, pid));
-    ids.dedup();
     if ids.is_empty() {
         return Err(error.into());
     }
@@ -81,38 +78,16 @@ async fn detach_one(
         let held = held.join(", ");
         bail!("{target} holds no such address; it holds {held}: name the one to take back");
     }
-    for cidr in &meant {
-        if network.domain.is_some() {
-            remove_names(client, &container.id, None, Some(cidr.addr())).await?;
-        }
+    if meant.is_empty() {
+        return Ok(meant);
     }
-    if let Some(ns) = container.ns.as_ref().filter(|_| !meant.is_empty()) {
-        let pairs = pairs(&meant);
+    if let Some(ns) = &container.ns {
         for view in views.iter().filter(|view| is_ifname(&view.name)) {
-            weft_linux::container::attach::detach(ns, &view.name, Some(&pairs)).await?;
+            weft_linux::container::attach::detach(ns, &view.name, Some(&pairs(&meant))).await?;
         }
     }
-    // The router has a container leave its networks with its last address, which counts where there is
-    // no interface to look at any more.
-    let free = async |cidr: &Cidr| unless_not_found(client.free(&container.id, cidr.addr()).await);
-    // Free concurrently: each request waits for the disk, and upkeep restores interfaces from the addresses held.
-    try_join_all(meant.iter().map(free)).await?;
-    if let Some(ns) = container.ns.as_ref().filter(|_| !meant.is_empty()) {
-        leave(client, &container.id, ns).await?;
-    }
+    client.detach(&container.id, &Detach::Addresses(meant.iter().map(|cidr| cidr.addr()).collect())).await?;
     Ok(meant)
-}
-
-/// Leaves the networks that the container has no interface on any more.
-async fn leave(client: &Client, id: &ContainerId, ns: &NetNs) -> anyhow::Result<()> {
-    let views = weft_linux::container::attach::inspect(ns, IFNAME).await?;
-    for used in client.networks_of(id).await? {
-        let name = ifname(&used.network.key);
-        if !views.iter().any(|view| view.name == name) {
-            client.leave_network(&used.network.key, id).await?;
-        }
-    }
-    Ok(())
 }
 
 /// The held addresses that are meant.

@@ -5,13 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thiserror::Error;
-use weft_api::types::Bind;
 use weft_api::{CallError, Cidr};
 use weft_linux::container::attach::AttachError as InterfaceError;
 
 use crate::Target;
 use crate::attach::find::FindError;
-use crate::attach::obtain::ObtainError;
 use crate::attach::target::NETNS_DIR;
 
 /// Why a container is not attached.
@@ -35,7 +33,7 @@ pub enum AttachError {
     /// The router refused, or is not running.
     #[error("{0}")]
     Call(#[from] CallError),
-    /// Its labels could not be stored, or the policies that select it could not be enforced.
+    /// Its new labels could not be stored, or the policies that select it could not be enforced.
     #[error("cannot attach a container until its labels are stored and any policies apply: {0}")]
     Policies(#[source] CallError),
     /// Its interface takes its labels from Docker.
@@ -46,23 +44,15 @@ pub enum AttachError {
     /// Its bandwidth label is invalid.
     #[error("{0:?} is not a bandwidth: give bits per second, such as 500k, 50M or 1G; at least 8k")]
     Bandwidth(String),
-    /// There is no address for it.
-    #[error("{0}")]
-    Obtain(#[from] ObtainError),
+    /// There is no range to allocate from.
+    #[error("net:default cannot be allocated: address allocation is switched off, so name each address as A.B.C.D/N")]
+    NoAllocation,
     /// The interface cannot be made.
     #[error("{0}")]
     Interface(#[from] InterfaceError),
     /// There is no MAC for it.
     #[error("the system provides no random numbers: {0}")]
     Random(#[from] getrandom::Error),
-    /// The name could not be registered.
-    #[error("the name {name} is not registered: {source}")]
-    Name {
-        /// The name.
-        name: String,
-        /// What the router says.
-        source: CallError,
-    },
     /// A name was requested, but DNS is off.
     #[error("the name {0} cannot be registered: DNS is switched off")]
     NoDns(String),
@@ -78,12 +68,6 @@ pub enum AttachError {
         /// A subnet that would do.
         free: Cidr,
     },
-    /// Its interface would have this many addresses, which is more than the router takes.
-    #[error(
-        "an interface has at most {most} addresses, and this one would have {0}: ask for fewer, or remove some with `weft detach`",
-        most = Bind::MAX_ADDRESSES
-    )]
-    TooManyAddresses(usize),
     /// The user pressed Ctrl-C.
     #[error("interrupted: nothing was attached")]
     Interrupted,

@@ -4,13 +4,14 @@
 //! as for any container.
 
 use anyhow::bail;
+use weft_api::endpoint::Detach;
 use weft_api::types::Expose;
-use weft_api::{Cidr, Client, ContainerId};
+use weft_api::{Called, Cidr, Client, ContainerId};
 
 use crate::AddressSpec;
 use crate::attach::detach::selected;
-use crate::attach::obtain::Obtained;
-use crate::calls::{add_name, remove_names, unless_not_found};
+use crate::attach::{AttachError, obtain};
+use crate::calls::{add_name, unless_not_found};
 
 /// Whose addresses are replaced by the host's in traffic between the network and the rest of the world.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,31 +36,24 @@ pub async fn expose(
     masquerade: Masquerade,
 ) -> anyhow::Result<Vec<Cidr>> {
     let id = ContainerId::expose();
-    let mut obtained = Obtained::begin(client, &id).await?;
-    if let Err(error) = run(client, &mut obtained, addresses, name, masquerade).await {
-        for cidr in obtained.fresh() {
-            let _ = remove_names(client, &id, None, Some(cidr.addr())).await;
-            let _ = client.hide(cidr).await;
+    let (network, held) = tokio::try_join!(client.network(), client.addresses(&id))?;
+    let request = obtain::request(addresses, &network, None)?;
+    let obtained = match obtain::send(client, &id, &request, &held).await {
+        Err(AttachError::Interrupted) => bail!("interrupted: nothing was exposed"),
+        attached => attached?.addresses,
+    };
+    if let Err(error) = put_on_bridge(client, &obtained, name, masquerade).await {
+        for cidr in obtained.iter().filter(|cidr| !held.contains(cidr)) {
+            let _ = client.hide(*cidr).await;
         }
-        obtained.release().await;
-        return Err(error);
+        obtain::undo(client, &id, &held).await;
+        return Err(error.into());
     }
-    Ok(obtained.all)
+    Ok(obtained)
 }
 
-async fn run(
-    client: &Client,
-    obtained: &mut Obtained<'_>,
-    addresses: &[AddressSpec],
-    name: Option<&str>,
-    masquerade: Masquerade,
-) -> anyhow::Result<()> {
-    let network = client.network().await?;
-    tokio::select! {
-        done = obtained.obtain(addresses, &network) => done?,
-        _ = tokio::signal::ctrl_c() => bail!("interrupted: nothing was exposed"),
-    }
-    for cidr in obtained.all.iter().copied() {
+async fn put_on_bridge(client: &Client, addresses: &[Cidr], name: Option<&str>, masquerade: Masquerade) -> Called<()> {
+    for cidr in addresses.iter().copied() {
         let request = Expose {
             cidr,
             masquerade: masquerade != Masquerade::Nobody,
@@ -84,11 +78,8 @@ pub async fn hide(client: &Client, addresses: &[AddressSpec]) -> anyhow::Result<
     let held = client.addresses(&id).await?;
     let meant = selected(addresses, &held, &network);
     for cidr in &meant {
-        if network.domain.is_some() {
-            remove_names(client, &id, None, Some(cidr.addr())).await?;
-        }
         unless_not_found(client.hide(*cidr).await)?;
-        unless_not_found(client.free(&id, cidr.addr()).await)?;
+        client.detach(&id, &Detach::Addresses(vec![cidr.addr()])).await?;
     }
     Ok(meant)
 }

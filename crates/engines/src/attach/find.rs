@@ -9,6 +9,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
+use weft_api::endpoint::Owner;
 use weft_api::{ContainerId, ContainerIdError};
 use weft_linux::net::netns::NetNs;
 use weft_linux::system::process::stat_field;
@@ -65,63 +66,57 @@ impl Container {
 
     /// Finds the container an id was made for; none if it is gone, or was never a container.
     pub async fn of_id(id: &ContainerId, docker: Option<&Docker>) -> Option<Self> {
-        if let Some(path) = id.as_str().strip_prefix(NETNS) {
+        if let Some(path) = Owner::Namespace.key(id.as_str()) {
             return by_path(Path::new(path)).ok();
         }
-        if let Some(rest) = id.as_str().strip_prefix(PID) {
-            let (pid, _start) = rest.split_once('-')?;
-            let found = by_pid(pid.parse().ok()?).ok()?;
-            return Some(found).filter(|found| found.id == *id);
+        if let Some((pid, _)) = process_of(id) {
+            return by_pid(pid).ok().filter(|found| found.id == *id);
         }
         by_docker(docker?, id.as_str()).await.ok()
     }
 
     /// Whether an id was made for a process of this number, at whatever time it ran.
     pub fn is_of_pid(id: &ContainerId, pid: u32) -> bool {
-        let rest = id.as_str().strip_prefix(PID);
-        rest.and_then(|rest| rest.split_once('-')).map(|(n, _)| n).is_some_and(|n| n == pid.to_string())
+        process_of(id).is_some_and(|(number, _)| number == pid)
     }
 }
 
-/// How a container that was attached by process or namespace has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
-    /// Its id will not be used again.
-    ForGood,
-    /// The namespace may be made anew under its path.
-    ForNow,
-}
-
-/// Whether such a container is gone; none too if that cannot be seen, or if others look after it.
-pub fn ended(id: &ContainerId) -> Option<Ended> {
+/// Whether the process or namespace that an id was made for is gone; not if that cannot be seen.
+pub fn has_ended(id: &ContainerId) -> bool {
     let is_missing = |path: &Path| {
         let found = fs::symlink_metadata(path);
         found.is_err_and(|error| error.kind() == ErrorKind::NotFound)
     };
-    if let Some(path) = id.as_str().strip_prefix(NETNS) {
-        return is_missing(Path::new(path)).then_some(Ended::ForNow);
+    if let Some(path) = Owner::Namespace.key(id.as_str()) {
+        return is_missing(Path::new(path));
     }
-    let (pid, start) = id.as_str().strip_prefix(PID)?.split_once('-')?;
-    let (pid, start): (u32, u64) = (pid.parse().ok()?, start.parse().ok()?);
+    let Some((pid, start)) = process_of(id) else {
+        return false;
+    };
     let process = PathBuf::from(format!("/proc/{pid}"));
-    let is_gone = match fs::read_to_string(process.join("stat")) {
+    match fs::read_to_string(process.join("stat")) {
         Ok(stat) => is_zombie(&stat) || start_time(&stat).is_some_and(|found| found != start),
         // Without /proc all would seem to be gone.
         Err(_) => is_missing(&process) && !is_missing(Path::new("/proc/self")),
-    };
-    is_gone.then_some(Ended::ForGood)
+    }
+}
+
+/// The number and the start time of the process that an id was made for.
+pub(super) fn process_of(id: &ContainerId) -> Option<(u32, u64)> {
+    let (pid, start) = Owner::Process.key(id.as_str())?.split_once('-')?;
+    Some((pid.parse().ok()?, start.parse().ok()?))
 }
 
 fn by_pid(pid: u32) -> Result<Container, FindError> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).map_err(|_| FindError::NoProcess(pid))?;
     let start = start_time(&stat).ok_or(FindError::NoProcess(pid))?;
     let ns = NetNs::of_pid(pid).map_err(|source| FindError::Open { target: format!("process {pid}"), source })?;
-    Ok(Container { id: ContainerId::new(format!("{PID}{pid}-{start}"))?, ns: Some(ns), docker: None })
+    Ok(Container { id: Owner::Process.id(&format!("{pid}-{start}"))?, ns: Some(ns), docker: None })
 }
 
 fn by_path(path: &Path) -> Result<Container, FindError> {
     let path = settled(path);
-    let id = ContainerId::new(format!("{NETNS}{}", path.display()))?;
+    let id = Owner::Namespace.id(&path.display().to_string())?;
     let ns = match NetNs::open(&path) {
         Ok(ns) => Some(ns),
         Err(error) if error.kind() == ErrorKind::NotFound => None,
@@ -163,9 +158,6 @@ fn is_zombie(stat: &str) -> bool {
     matches!(stat_field(stat, 3), Some('Z' | 'X'))
 }
 
-const PID: &str = "pid-";
-const NETNS: &str = "netns:";
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -185,15 +177,15 @@ mod tests {
     fn what_is_gone_is_told_from_what_runs_and_from_what_others_look_after() {
         let id = |text: &str| ContainerId::new(text).unwrap();
         let us = by_pid(std::process::id()).unwrap().id;
-        assert_eq!(ended(&us), None);
+        assert!(!has_ended(&us));
         let earlier = format!("pid-{}-1", std::process::id());
         for gone in [earlier.as_str(), "pid-4000000001-5"] {
-            assert_eq!(ended(&id(gone)), Some(Ended::ForGood), "{gone}");
+            assert!(has_ended(&id(gone)), "{gone}");
         }
         let gone = id("netns:/run/netns/none-such");
-        assert_eq!(ended(&gone), Some(Ended::ForNow));
+        assert!(has_ended(&gone));
         for other in ["netns:/proc/self/ns/net", "pid-x", "weft:expose", "cni:a"] {
-            assert_eq!(ended(&id(other)), None, "{other}");
+            assert!(!has_ended(&id(other)), "{other}");
         }
     }
 

@@ -6,14 +6,13 @@
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
-use weft_api::report::{Mac, Report};
+use weft_api::endpoint::{Endpoint, Endpoints, Owner};
 use weft_api::{CallError, Cidr, Client, ContainerId};
 use weft_linux::container::attach::InterfaceView;
 use weft_linux::net::netns::NetNs;
 use weft_wire::MacAddr;
 
 use crate::attach::{IFNAME, addresses_of, by_cni};
-use crate::calls::held;
 use crate::docker_client::{Docker, DockerError};
 use crate::{Container, ParseTargetError, Target};
 
@@ -58,7 +57,7 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
     for which in which {
         let target = match which {
             Which::Host => {
-                listed.push(host(&client.status().await?));
+                listed.push(host(&client.endpoints().await?));
                 continue;
             }
             Which::Container(target) => target,
@@ -75,7 +74,7 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
             Ok(Container { ns: Some(ns), .. }) => interfaces(&name, ns).await?,
             Ok(_) | Err(_) => Vec::new(),
         };
-        for one in attached_by_cni(&client.status().await?, attachments) {
+        for one in attachments.iter().filter_map(attached_by_cni) {
             if own.iter().all(|other| other.mac != one.mac) {
                 own.push(Listed { container: name.clone(), ..one });
             }
@@ -87,13 +86,13 @@ pub async fn list(client: &Client, which: &[Which]) -> anyhow::Result<Vec<Listed
 
 /// The host, then every container that Docker runs or that holds an address.
 async fn all(client: &Client) -> anyhow::Result<Vec<Listed>> {
-    let report = match client.status().await {
+    let records = match client.endpoints().await {
         Err(error @ CallError::NotRunning { .. }) => return of_docker(error).await,
         answered => answered?,
     };
     match Docker::open().await {
-        Ok(docker) => of_holders(&report, Some(&docker)).await,
-        Err(DockerError::Absent { .. }) => of_holders(&report, None).await,
+        Ok(docker) => of_holders(&records, Some(&docker)).await,
+        Err(DockerError::Absent { .. }) => of_holders(&records, None).await,
         Err(error) => Err(error.into()),
     }
 }
@@ -120,35 +119,34 @@ async fn of_containers(
     Ok(listed)
 }
 
-async fn of_holders(report: &Report, docker: Option<&Docker>) -> anyhow::Result<Vec<Listed>> {
-    let mut ids: BTreeSet<ContainerId> = held(report).into_keys().cloned().collect();
+async fn of_holders(records: &Endpoints, docker: Option<&Docker>) -> anyhow::Result<Vec<Listed>> {
+    let holders = records.endpoints.iter().filter(|endpoint| !endpoint.addresses.is_empty());
+    let mut ids: BTreeSet<ContainerId> = holders.map(|endpoint| endpoint.id.clone()).collect();
     if let Some(docker) = docker {
         ids.extend(docker.running().await?);
     }
-    let mut listed = vec![host(report)];
+    let mut listed = vec![host(records)];
     listed.extend(of_containers(ids, docker).await?);
-    listed.extend(attached_by_cni(report, by_cni::all(report)));
+    listed.extend(records.of(Owner::Cni).filter_map(attached_by_cni));
     Ok(listed)
 }
 
-/// Containers of podman and others, whose namespaces only their engines know: as the router has them.
-fn attached_by_cni(report: &Report, attached: by_cni::Attachments) -> Vec<Listed> {
-    attached
-        .into_iter()
-        .filter_map(|(id, addresses)| {
-            let has = |mac: &&Mac| addresses.iter().any(|cidr| mac.addresses.contains(&cidr.addr()));
-            Some(Listed { container: id.short().to_owned(), mac: report.router.macs.iter().find(has)?.mac, addresses })
-        })
-        .collect()
+/// A container of podman or another engine that alone knows its namespace, as the router has it.
+fn attached_by_cni(attachment: &Endpoint) -> Option<Listed> {
+    Some(Listed {
+        container: attachment.id.short().to_owned(),
+        mac: attachment.interfaces.first()?.mac,
+        addresses: attachment.addresses.clone(),
+    })
 }
 
 /// The host: its bridge has the address made from the router's name.
-fn host(report: &Report) -> Listed {
-    let exposed = held(report).remove(&ContainerId::expose());
+fn host(records: &Endpoints) -> Listed {
+    let exposed = records.get(&ContainerId::expose());
     Listed {
         container: ContainerId::EXPOSE.to_owned(),
-        mac: report.router.name.to_mac(),
-        addresses: exposed.unwrap_or_default(),
+        mac: records.peer.to_mac(),
+        addresses: exposed.map(|host| host.addresses.clone()).unwrap_or_default(),
     }
 }
 
@@ -181,7 +179,7 @@ mod tests {
             let exposed = vec![cidr("10.32.0.200/16")];
             router.books().held.insert(ContainerId::expose(), exposed.clone());
 
-            let listed = of_holders(&router.client.status().await.unwrap(), None).await;
+            let listed = of_holders(&router.client.endpoints().await.unwrap(), None).await;
             let [host, one] = &listed.unwrap()[..] else {
                 panic!("two are on the network");
             };

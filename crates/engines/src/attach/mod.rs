@@ -1,20 +1,16 @@
 //! Attaching a container: addresses from the router, an interface on the bridge, names.
 //!
 //! ```text
-//!   find the container -> addresses -> binding -> interface -> names
-//!                            |                       |          |
-//!       on a failure, freed <-             removed <-  removed <-
+//!   find the container ──▶ Attach ──▶ make the interface ──▶ Attach again, as made
+//!                                        └─ on a failure: Detach::Undo
 //! ```
-//! The binding (which MAC and addresses the interface will have) goes with the addresses.
 //! Ctrl-C while addresses are waited for, which may be long, counts as a failure.
 //!
 //! [`Target`] and [`AddressSpec`] are what people type; [`find`] turns the first into a [`Container`]. [`detach`],
 //! [`expose`], [`names`] and [`list`] are one command each.
 
-pub mod address;
 mod attachment;
 mod bandwidth;
-mod binding;
 mod by_cni;
 pub mod detach;
 mod error;
@@ -32,20 +28,20 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::time::Duration;
 
-use weft_api::policy::is_health_only;
+use weft_api::endpoint::Names;
+use weft_api::policy::{SetLabels, is_health_only};
 use weft_api::service::HEALTH_LABEL;
+use weft_api::types::Network;
 use weft_api::{CallError, Cidr, Client, ContainerId, restart};
 use weft_linux::Netlink;
 use weft_linux::container::ports::NotedPorts;
 use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
-use self::obtain::Obtained;
 use crate::{AddressSpec, Container, Target};
 
-pub(crate) use attachment::{Attachment, InterfaceRequest, Names, addresses_of, overlap, pairs};
+pub(crate) use attachment::{Attachment, InterfaceRequest, addresses_of, overlap, pairs};
 pub use bandwidth::bits;
-pub(crate) use binding::register_binding;
 pub use error::AttachError;
 pub(crate) use ifname::is_ifname;
 pub use ifname::{HOST_PREFIX, IFNAME, ifname};
@@ -168,9 +164,8 @@ pub async fn attach_found(
 ) -> Result<Attached, AttachError> {
     let ns = foreign_namespace(target, container)?;
     let _alone = lock(ns).await;
-    let held = Obtained::begin(client, &container.id);
-    let (network, held) = tokio::try_join!(client.network(), held)?;
-    if held.held_any() {
+    let (network, held) = tokio::try_join!(client.network(), client.addresses(&container.id))?;
+    if !held.is_empty() {
         remove_stale_ports(&container.id, ns).await;
     }
     if let (Some(name), None, true) = (&options.name, &network.domain, options.dns) {
@@ -186,32 +181,21 @@ pub async fn attach_found(
         let addresses = own.map(|(addr, prefix)| Cidr::of(*addr, *prefix)).collect();
         return Ok(Attached { addresses, names: Vec::new(), notes: Vec::new() });
     }
-    let docker = container.docker.as_ref();
-    let given = || match docker.zip(network.domain.as_ref()) {
-        Some((docker, domain)) => {
-            let (mut all, primary) = (names::of_container(docker, domain), names::primary(docker, domain));
-            all.sort_by_key(|name| Some(name) != primary.as_ref());
-            all
-        }
-        None => Vec::new(),
-    };
-    let names = match &options.name {
-        Some(name) => Names::Asked(name.clone()),
-        None if options.own_names => Names::Given(given()),
-        None => Names::AsBefore,
+    let mut request = obtain::request(addresses, &network, options.timeout)?;
+    request.network = options.network.clone();
+    request.names = wanted_names(container, options, &network);
+    request.labels = SetLabels {
+        engine: container.docker.as_ref().map(|docker| docker.labels.clone()),
+        operator: Some(options.labels.clone()).filter(|labels| !labels.is_empty()),
     };
     let wanted = InterfaceRequest {
         container: &container.id,
+        held,
         ns,
         ifname: ifname(&options.network),
-        network: options.network.clone(),
         mac: None,
         multicast_route: options.multicast_route,
         dns: options.dns,
-        names,
-        timeout: options.timeout,
-        engine_labels: docker.map(|docker| docker.labels.clone()),
-        operator_labels: Some(options.labels.clone()).filter(|labels| !labels.is_empty()),
         bandwidth: options.bandwidth,
         hairpin: false,
     };
@@ -221,25 +205,39 @@ pub async fn attach_found(
         relabel::Selected::observe(client, ns).await
     };
     make_ranges(client, addresses).await?;
-    let mut attachment = Attachment::begin(client, wanted, held, network).await?;
+    let mut attachment = Attachment::begin(client, wanted, request).await?;
+    let at_restart = container.docker.is_some().then(|| at_restart(&attachment.attached.addresses, options));
     let making = async {
-        attachment.obtain(addresses).await?;
-        attachment.make(Vec::new()).await
+        attachment.make(Vec::new()).await?;
+        attachment.confirm(at_restart).await
     };
     if let Err(error) = making.await {
         attachment.undo().await;
         return Err(error);
     }
-    let former = attachment.former_labels.take().unwrap_or_default();
-    let notes = &mut attachment.notes;
-    notes.extend(relabel::lost_labels(target, &former, &options.labels));
-    notes.extend(selected.lost_policies(client, target).await);
-    if docker.is_some() {
-        // If this fails, the container is still reattached after a restart, but without these options.
-        let kept = kept(&attachment, options);
-        let _ = client.keep_attachment(&container.id, &kept).await;
+    let mut attached = attachment.attached;
+    if !options.labels.is_empty() {
+        attached.notes.extend(relabel::lost_labels(target, &attached.former_labels, &options.labels));
+        attached.notes.extend(selected.lost_policies(client, target).await);
     }
-    Ok(Attached { addresses: attachment.addresses().to_vec(), names: attachment.names, notes: attachment.notes })
+    Ok(Attached { addresses: attached.addresses, names: attached.names, notes: attached.notes })
+}
+
+fn wanted_names(container: &Container, options: &AttachOptions, network: &Network) -> Names {
+    let Some(domain) = network.domain.as_ref().filter(|_| options.dns) else {
+        return Names::Unchanged;
+    };
+    match (&options.name, &container.docker) {
+        (Some(name), _) => Names::Chosen(name.clone()),
+        (None, _) if !options.own_names => Names::Unchanged,
+        (None, None) => Names::OfEngine(Vec::new()),
+        (None, Some(docker)) => {
+            let primary = names::primary(docker, domain);
+            let mut all = names::of_container(docker, domain);
+            all.sort_by_key(|name| Some(name) != primary.as_ref());
+            Names::OfEngine(all)
+        }
+    }
 }
 
 /// Keeps other processes from attaching the same container meanwhile. The wait is bounded, since the container itself
@@ -265,10 +263,9 @@ async fn remove_stale_ports(id: &ContainerId, present: &NetNs) {
 }
 
 /// What Docker does not know of a container that it may restart.
-fn kept(attachment: &Attachment<'_>, options: &AttachOptions) -> restart::Attachment {
-    let addresses = attachment.addresses().iter().map(|cidr| cidr.addr());
+fn at_restart(addresses: &[Cidr], options: &AttachOptions) -> restart::Attachment {
     restart::Attachment {
-        addresses: addresses.collect(),
+        addresses: addresses.iter().map(|cidr| cidr.addr()).collect(),
         network: options.network.clone(),
         multicast_route: options.multicast_route,
         dns: options.dns,
@@ -437,7 +434,7 @@ mod tests {
             router.books().refuse_names = true;
             let wanted = specs(&["net:default", "net:10.40.0.0/24"]);
             let done = attach(&router.client, target, &wanted, &named(Some("c2"))).await;
-            assert!(matches!(done, Err(AttachError::Name { .. })), "{done:?}");
+            assert_eq!(done.unwrap_err().to_string(), "the name c2 is not registered: that is no name");
             assert_eq!(router.held(), first);
             assert_eq!(on_interface(ns).await, Some(first));
             assert_eq!(router.names().len(), 1);
@@ -524,7 +521,7 @@ mod tests {
             let refused = attach(&router.client, target, &same, &on_blue).await;
             let message = refused.unwrap_err().to_string();
             assert!(message.contains("interface ethwe on another network"), "{message}");
-            assert_eq!((router.held().len(), router.books().users.len()), (1, 0));
+            assert_eq!(router.held().len(), 1);
 
             let apart = specs(&["10.50.0.7/16"]);
             attach(&router.client, target, &apart, &on_blue).await.unwrap();
@@ -535,7 +532,7 @@ mod tests {
 
             let taken = crate::attach::detach::detach(&router.client, target, &apart).await;
             assert_eq!(taken.unwrap(), [cidr("10.50.0.7/16")]);
-            assert_eq!(router.books().users.len(), 0);
+            assert_eq!(router.held(), [cidr("10.32.0.1/16")]);
             assert_eq!(on_interface(ns).await.unwrap().len(), 1);
         });
     }

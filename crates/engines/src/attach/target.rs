@@ -10,6 +10,8 @@ use std::str::FromStr;
 use thiserror::Error;
 use weft_api::ContainerId;
 
+use super::find::process_of;
+
 /// A container, as typed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Target {
@@ -38,12 +40,10 @@ pub enum ParseTargetError {
 impl Target {
     /// How to name the container an id was made for; none for what is no container.
     pub fn of_id(id: &ContainerId) -> Option<Self> {
-        let id = id.as_str();
-        if let Some(process) = id.strip_prefix("pid-") {
-            let (pid, _start) = process.split_once('-')?;
-            return pid.parse().ok().map(Self::Pid);
+        match process_of(id) {
+            Some((pid, _)) => Some(Self::Pid(pid)),
+            None => id.as_str().parse().ok(),
         }
-        id.parse().ok()
     }
 }
 

@@ -1,16 +1,15 @@
 //! `ADD` creates a container's interface; `CHECK` verifies that it is unchanged.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
 use tokio::time::timeout;
-use weft_api::cni::{NOT_OBEYED_LABEL, PORT_MAPPINGS_LABEL, PortMapping};
-use weft_api::policy::MAX_LABEL;
+use weft_api::cni::CniSettings;
+use weft_api::endpoint::{Attach, Attached, Names};
 use weft_api::types::Network;
 use weft_api::{Cidr, Client};
-use weft_linux::container::attach::inspect;
 use weft_linux::container::attach::tuning::{RouteOptions, Tuning, tune};
+use weft_linux::container::attach::{Attached as Interface, inspect};
 use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
@@ -20,8 +19,7 @@ use super::config::{Config, Route};
 use super::failure::Failure;
 use super::identity::Identity;
 use super::{ADDRESS_TIMEOUT, addresses, del, engine, host, note};
-use crate::attach::obtain::Obtained;
-use crate::attach::{AttachError, Attachment, InterfaceRequest, Names, addresses_of};
+use crate::attach::{AttachError, Attachment, InterfaceRequest, addresses_of, obtain};
 
 /// The least MTU of IPv4 and of IPv6. Below it the kernel takes a link's addresses away.
 const MIN_MTU: [u32; 2] = [68, 1280];
@@ -29,10 +27,10 @@ const MIN_MTU: [u32; 2] = [68, 1280];
 /// Puts a container on the network. If that fails, all is as it was before.
 pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Result<Answer, Failure> {
     let (ns, path) = namespace(call)?;
-    let asking = async { tokio::try_join!(client.network(), Obtained::begin(client, &call.id)) };
+    let asking = async { tokio::try_join!(client.network(), client.addresses(&call.id)) };
     let (asked, described) = tokio::join!(asking, engine::describe(&call.container));
     let (default, held) = asked?;
-    if !held.held_any() {
+    if held.is_empty() {
         ensure_name_is_free(&ns, call).await?;
     }
     let described = described.inspect_err(|error| note(&format!("the container's labels are unknown: {error:#}")));
@@ -41,50 +39,39 @@ pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Res
     let mac = config.mac.as_deref().or(call.arg("MAC")).map(str::parse);
     let wanted = InterfaceRequest {
         container: &call.id,
+        held: held.clone(),
         ns: &ns,
-        network: config.network.clone(),
         ifname: call.ifname.clone(),
         mac: mac.transpose().map_err(Failure::config)?,
         multicast_route: false,
         dns: true,
-        names: Names::Given(identity.names(default.domain.as_deref())),
-        timeout: None,
-        engine_labels: Some(for_router(identity.labels, &config)?),
-        operator_labels: None,
         bandwidth: None,
         hairpin: config.services || config.hairpin || !config.ports.is_empty(),
     };
-    let mut attachment = Attachment::begin(client, wanted, held, default).await?;
-    let making = async {
-        let routes = timeout(ADDRESS_TIMEOUT, obtain(client, &config, call, &mut attachment)).await;
-        let routes = routes.map_err(|_| AttachError::NoAddressYet(ADDRESS_TIMEOUT))??;
-        let (plain, tuned): (Vec<_>, Vec<_>) = routes
-            .iter()
-            .filter_map(|route| Some(((route.dst.addr(), route.dst.prefix()), route.gw?, route.options)))
-            .partition(|(.., options)| *options == RouteOptions::default());
-        let interface = attachment.make(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect()).await?;
-        let tuning = Tuning {
-            mtu: config.mtu,
-            ingress_rate: config.ingress_rate,
-            egress_rate: config.egress_rate,
-            routes: tuned,
-        };
-        tune(&ns, &call.ifname, &interface.host_ifname, tuning).await.map_err(Failure::attaching)?;
-        if !config.ports.is_empty() {
-            // The ports have become part of its rules.
-            host::become_gateway(client, &config, attachment.addresses()).await?;
-        }
-        Ok::<_, Failure>((interface, routes))
+    let begun = async {
+        let request = request(client, &config, call, identity, &default).await?;
+        Ok::<_, Failure>(Attachment::begin(client, wanted, request).await?)
     };
-    let made = making.await;
+    let mut attachment = match begun.await {
+        Ok(attachment) => attachment,
+        Err(failure) => {
+            // An address of a partial range is claimed before the request.
+            if config.ranges.iter().any(|set| addresses::whole_subnet(set).is_none()) {
+                obtain::undo(client, &call.id, &held).await;
+            }
+            return Err(failure);
+        }
+    };
+    let made = make(client, &config, call, &ns, &mut attachment).await;
     if made.is_err() {
         attachment.undo().await;
     }
     let (interface, routes) = made?;
-    attachment.notes.iter().for_each(|text| note(text));
+    let attached = attachment.attached;
+    attached.notes.iter().for_each(|text| note(text));
     let mut dns = config.dns;
     if let (true, Some(resolver), Some(domain)) =
-        (dns.nameservers.is_empty(), attachment.network.dns, &attachment.network.domain)
+        (dns.nameservers.is_empty(), attached.network.dns, &attached.network.domain)
     {
         dns.nameservers.push(resolver.into());
         if dns.search.is_empty() {
@@ -95,9 +82,9 @@ pub(super) async fn add(client: &Client, mut config: Config, call: &Call) -> Res
         ifname: call.ifname.clone(),
         netns: path.display().to_string(),
         mac: interface.mac,
-        mtu: config.mtu.unwrap_or(attachment.network.mtu.into()),
+        mtu: config.mtu.unwrap_or(attached.network.mtu.into()),
         port: interface.host_ifname,
-        addresses: attachment.addresses().to_vec(),
+        addresses: attached.addresses,
         routes,
         dns,
     })
@@ -147,35 +134,57 @@ fn set_aside_impossible(config: &mut Config, network: &Network) {
     }
 }
 
-/// The container's labels with what else the router is to know, see [`weft_api::cni`].
-fn for_router(mut labels: BTreeMap<String, String>, config: &Config) -> Result<BTreeMap<String, String>, Failure> {
-    let ports = config.ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let count: usize = config.ports.iter().map(|mapping| usize::from(mapping.count)).sum();
-    if count > PortMapping::MAX_PORTS || PORT_MAPPINGS_LABEL.len() + ports.len() > MAX_LABEL {
-        return Err(Failure::config(format!(
-            "too many ports are published: a container can have {}, in about 40 ranges",
-            PortMapping::MAX_PORTS
-        )));
-    }
-    for (label, value) in [(PORT_MAPPINGS_LABEL, ports), (NOT_OBEYED_LABEL, config.not_obeyed.join(", "))] {
-        labels.remove(label);
-        if !value.is_empty() {
-            labels.insert(label.to_owned(), value);
-        }
-    }
-    Ok(labels)
-}
-
-/// Obtains the container's addresses, and prepares the host for them. Returns its routes, each with a gateway.
-async fn obtain(
+/// What the router is to know of the attachment.
+async fn request(
     client: &Client,
     config: &Config,
     call: &Call,
+    identity: Identity,
+    default: &Network,
+) -> Result<Attach, Failure> {
+    CniSettings::new(config.ports.clone(), &config.not_obeyed).check().map_err(Failure::config)?;
+    let specs = timeout(ADDRESS_TIMEOUT, addresses::choose(client, config, call, default)).await;
+    let specs = specs.map_err(|_| AttachError::NoAddressYet(ADDRESS_TIMEOUT))??;
+    let mut request = obtain::request(&specs, default, Some(ADDRESS_TIMEOUT))?;
+    request.network = config.network.clone();
+    if let Some(domain) = &default.domain {
+        request.names = Names::OfEngine(identity.names(Some(domain)));
+    }
+    request.labels.engine = Some(identity.labels);
+    request.ports.clone_from(&config.ports);
+    request.ignored_keys.clone_from(&config.not_obeyed);
+    Ok(request)
+}
+
+/// Makes the interface as the configuration says; returns it with its routes.
+async fn make(
+    client: &Client,
+    config: &Config,
+    call: &Call,
+    ns: &NetNs,
     attachment: &mut Attachment<'_>,
-) -> Result<Vec<Route>, Failure> {
-    let specs = addresses::choose(client, config, call, &attachment.network).await?;
-    attachment.obtain(&specs).await?;
-    let addresses = attachment.addresses();
+) -> Result<(Interface, Vec<Route>), Failure> {
+    let routes = timeout(ADDRESS_TIMEOUT, prepare_host(client, config, &attachment.attached)).await;
+    let routes = routes.map_err(|_| AttachError::NoAddressYet(ADDRESS_TIMEOUT))??;
+    let (plain, tuned): (Vec<_>, Vec<_>) = routes
+        .iter()
+        .filter_map(|route| Some(((route.dst.addr(), route.dst.prefix()), route.gw?, route.options)))
+        .partition(|(.., options)| *options == RouteOptions::default());
+    let interface = attachment.make(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect()).await?;
+    let tuning =
+        Tuning { mtu: config.mtu, ingress_rate: config.ingress_rate, egress_rate: config.egress_rate, routes: tuned };
+    tune(ns, &call.ifname, &interface.host_ifname, tuning).await.map_err(Failure::attaching)?;
+    if !config.ports.is_empty() {
+        // The ports have become part of its rules.
+        host::become_gateway(client, config, &attachment.attached.addresses).await?;
+    }
+    attachment.confirm(None).await?;
+    Ok((interface, routes))
+}
+
+/// Prepares the host for the container's addresses. Returns the container's routes, each with a gateway.
+async fn prepare_host(client: &Client, config: &Config, attached: &Attached) -> Result<Vec<Route>, Failure> {
+    let addresses = &attached.addresses;
     if config.services {
         host::enable_bridge_netfilter(addresses);
     }
@@ -183,7 +192,7 @@ async fn obtain(
     if routes.iter().all(|route| route.gw.is_some()) {
         return Ok(routes);
     }
-    let known = |own: &Cidr| attachment.network.gateways.iter().copied().find(|host| own.contains(host.addr()));
+    let known = |own: &Cidr| attached.network.gateways.iter().copied().find(|host| own.contains(host.addr()));
     let known: Option<Vec<Cidr>> = addresses.iter().map(known).collect();
     let hosts = match known.filter(|_| config.ip_masq && config.is_default_gateway) {
         Some(hosts) => hosts,

@@ -25,13 +25,21 @@ pub(super) async fn choose(
     let mut specs = named(config, call, network)?;
     if specs.is_empty() {
         for set in &config.ranges {
-            specs.push(match set[..] {
-                [Range { subnet, start: None, end: None }] => AddressSpec::Subnet(subnet),
-                _ => AddressSpec::Exact(claim_any(client, &call.id, set).await?),
+            specs.push(match whole_subnet(set) {
+                Some(subnet) => AddressSpec::Subnet(subnet),
+                None => AddressSpec::Exact(claim_any(client, &call.id, set).await?),
             });
         }
     }
     Ok(specs)
+}
+
+/// The subnet that a set of ranges amounts to, if it is a whole one.
+pub(super) fn whole_subnet(set: &[Range]) -> Option<Cidr> {
+    match set {
+        [Range { subnet, start: None, end: None }] => Some(*subnet),
+        _ => None,
+    }
 }
 
 fn subnets(config: &Config) -> impl Iterator<Item = Cidr> {
@@ -61,16 +69,16 @@ fn named(config: &Config, call: &Call, network: &Network) -> Result<Vec<AddressS
 
 /// Claims an address of the first of these ranges that has one. The allocator knows only whole subnets.
 async fn claim_any(client: &Client, id: &ContainerId, set: &[Range]) -> Result<Cidr, Failure> {
-    let report = client.status().await?;
-    let is_within = |cidr: &Cidr| set.iter().any(|range| range.subnet.contains(cidr.addr()));
-    let own = report.holders().filter(|holder| holder.container == *id);
-    if let Some(held) = own.map(|holder| holder.cidr).find(is_within) {
-        return Ok(held);
+    let records = client.endpoints().await?;
+    let mut own = records.get(id).into_iter().flat_map(|endpoint| &endpoint.addresses);
+    if let Some(held) = own.find(|cidr| set.iter().any(|range| range.subnet.contains(cidr.addr()))) {
+        return Ok(*held);
     }
-    let taken: BTreeSet<IpAddr> = report.holders().map(|holder| holder.cidr.addr()).collect();
+    let held = records.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
+    let taken: BTreeSet<IpAddr> = held.map(|cidr| cidr.addr()).collect();
     // Each host begins at a place of its own, so that few claims are refused and its addresses stay together.
     let mut place = DefaultHasher::new();
-    report.router.name.hash(&mut place);
+    records.peer.hash(&mut place);
     let all = set.iter().flat_map(|range| candidates(*range, place.finish()));
     for cidr in all.filter(|cidr| !taken.contains(&cidr.addr())) {
         match client.claim(id, cidr).await {

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 use weft_api::cni::PREFIX;
-use weft_api::types::RemoveNames;
+use weft_api::endpoint::{Detach, Endpoint};
 use weft_api::{Client, ContainerId};
 use weft_linux::{Netlink, NetlinkError};
 
@@ -18,9 +18,7 @@ pub(super) async fn del(client: &Client, id: &ContainerId) {
     if let Err(error) = remove_interface(id).await {
         return note(&format!("{id} keeps its interface: {error}"));
     }
-    let names = RemoveNames { container: Some(id.clone()), ..RemoveNames::default() };
-    // Both wait for the disk, so together. Where names are switched off there are none to remove.
-    let (_, freed) = tokio::join!(client.remove_names(&names), client.free_all(id));
+    let freed = client.detach(id, &Detach::All).await;
     if let Some(error) = freed.err().filter(|error| !error.is_absence()) {
         note(&format!("{id} keeps its addresses for now: {error}"));
     }
@@ -34,13 +32,11 @@ pub(super) async fn collect(client: &Client, network: &str, config: &Value) -> R
     let id = |one: &Value| attachment_id(network, one["containerID"].as_str()?, one["ifname"].as_str()?).ok();
     let valid: Option<Vec<ContainerId>> = listed.as_array().into_iter().flatten().map(id).collect();
     let valid = valid.ok_or_else(|| Failure::config("an attachment has no `containerID` or `ifname`"))?;
-    let report = client.status().await?;
     let ours = format!("{PREFIX}{network}:");
-    let mut held: Vec<ContainerId> = report.holders().map(|h| h.container.clone()).collect();
-    held.retain(|id| id.as_str().starts_with(&ours) && !valid.contains(id));
-    held.dedup();
-    for id in held {
-        del(client, &id).await;
+    for Endpoint { id, .. } in client.endpoints().await?.endpoints {
+        if id.as_str().starts_with(&ours) && !valid.contains(&id) {
+            del(client, &id).await;
+        }
     }
     Ok(())
 }

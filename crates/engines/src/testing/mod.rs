@@ -1,4 +1,7 @@
 //! What the tests share: a router that keeps books and nothing else, and namespaces to attach.
+//!
+//! The router has the calls of release 0.2.0, so these tests also cover the client's way with such a router. Beside those
+//! it takes an engine's report, which it only keeps: what follows from one is tested with real peers, in `tests/sim`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -11,6 +14,7 @@ use axum::routing::{any, get};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
+use weft_api::endpoint::{Sync, Synced};
 use weft_api::policy::SetLabels;
 use weft_api::types::{
     AddName, AddPool, Address, Addresses, Allocate, Bind, Claim, Expose, Hide, Holders, JoinNetwork, Network,
@@ -48,6 +52,9 @@ pub(crate) struct Books {
     pub(crate) refuse_exposing: bool,
     /// Whether the router has a lease; without one it gives out nothing new.
     pub(crate) leased: bool,
+    /// The last report of an engine, and the answer to the next.
+    pub(crate) report: Sync,
+    pub(crate) synced: Synced,
     kept: restart::Kept,
     next: u8,
 }
@@ -77,6 +84,8 @@ impl FakeRouter {
             refuse_bindings: false,
             refuse_exposing: false,
             leased: true,
+            report: Sync::default(),
+            synced: Synced::default(),
             kept: restart::Kept::default(),
             next: 1,
         };
@@ -89,7 +98,9 @@ impl FakeRouter {
             .route(routes::NETWORKS, get(network_users))
             .route(routes::NETWORKS_OF, get(networks_of))
             .route(routes::POOL, axum::routing::put(add_pool))
+            .route(routes::NETWORK_OF, get(network_of))
             .route(routes::STATUS, get(status))
+            .route(routes::ENDPOINTS, axum::routing::put(sync))
             .route(routes::IP, ip)
             .route(routes::IP_ADDR, any(free))
             .route(routes::HOLDERS, get(holders))
@@ -160,6 +171,16 @@ fn refused(status: StatusCode, error: &str) -> Response {
 
 async fn network(State(books): State<Shared>) -> Json<Network> {
     Json(books.lock().unwrap().network.clone())
+}
+
+async fn network_of(State(books): State<Shared>, Path(key): Path<NetworkKey>) -> Json<Network> {
+    Json(network_as(&books.lock().unwrap(), &key))
+}
+
+async fn sync(State(books): State<Shared>, Json(report): Json<Sync>) -> Json<Synced> {
+    let mut books = books.lock().unwrap();
+    books.report = report;
+    Json(std::mem::take(&mut books.synced))
 }
 
 /// No more of a report than what is read of it here.

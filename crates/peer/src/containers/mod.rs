@@ -1,18 +1,14 @@
 //! The containers of all hosts, with the labels and addresses by which objects select them.
 //!
 //! ```text
-//!   interfaces + labels ──▶ local containers ──▶ gossip, with the labels that something selects by
-//!   gossip ───────────────▶ remote containers
+//!   records of endpoints ──▶ local containers ──▶ gossip, with the labels that something selects by
+//!   gossip ────────────────▶ remote containers
 //! ```
 //!
 //! A container is rebuilt only when it changes, and keeps its `Arc` otherwise, so that rules can be built incrementally.
 
-mod cni;
 pub(crate) mod declared;
-mod interfaces;
-mod labels;
 pub(crate) mod projects;
-mod restarts;
 mod selectors;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,26 +16,20 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_api::ContainerId;
 use weft_api::bypass::{Bypass, OTHER_NETWORKS_LABEL, OtherNetwork};
-use weft_api::policy::{FormerLabels, SetLabels};
 use weft_api::project::project_of;
-use weft_api::{ContainerId, types as api};
 use weft_desired::OtherLink;
 use weft_desired::policy::{Container, Direction, Labels, Namespaces};
 use weft_dns::{Client, Domain};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
-use weft_router::networks::Networks;
 use weft_wire::PeerName;
 
-use self::cni::Attaching;
 use self::declared::{ADDRESSES_LABEL, Allocator, Declared};
-pub(crate) use self::interfaces::{Interface, Interfaces};
-use self::labels::KnownLabels;
 use self::projects::{Membership, Projects};
-pub(crate) use self::restarts::Restarts;
 pub(crate) use self::selectors::{Selectors, Wanted};
-use crate::Failure;
 use crate::counted::Counted;
+use crate::endpoints::{self, Endpoints, Interface};
 use crate::mesh::Mesh;
 use crate::state::Sections;
 
@@ -49,19 +39,16 @@ const MAX_WARNINGS: usize = 8;
 /// Local and remote containers.
 #[derive(Debug)]
 pub(crate) struct Containers {
-    pub(crate) interfaces: Interfaces,
-    pub(crate) restarts: Counted<Restarts>,
+    pub(crate) endpoints: Endpoints,
     pub(crate) wanted: Wanted,
     pub(crate) declared: Declared,
-    attaching: Attaching,
-    labels: Counted<KnownLabels>,
     projects: Projects,
     /// The interfaces of local containers to networks that are not weft's, by the containers' ports.
     other_links: BTreeMap<String, Vec<OtherLink>>,
     /// One for each interface, by container id.
     local: BTreeMap<String, Vec<Arc<Container>>>,
     remote: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
-    /// The local containers that have to be rebuilt for a reason other than their interfaces.
+    /// The local containers that have to be rebuilt for a reason other than their records.
     changed: BTreeSet<String>,
     /// How often local containers were rebuilt.
     rebuilds: u64,
@@ -86,12 +73,9 @@ impl Containers {
     /// Restores the containers of the last run. `ports` are those that exist, if that is known.
     pub(crate) fn new(state: &Sections, ports: Option<&BTreeSet<String>>, mesh: &Mesh, now: Instant) -> Self {
         Self {
-            attaching: Attaching::new(state, mesh, now),
-            interfaces: Interfaces::new(&state.bindings, ports),
-            restarts: Counted::new(Restarts::new(state)),
+            endpoints: Endpoints::new(state, ports, mesh, now),
             wanted: Wanted::default(),
             declared: Declared::new(&state.declared_services, now),
-            labels: Counted::new(KnownLabels::new(state, now)),
             projects: Projects::default(),
             other_links: BTreeMap::new(),
             local: BTreeMap::new(),
@@ -107,82 +91,23 @@ impl Containers {
             local: self.rebuilds,
             remote: self.remote.changes(),
             declared: self.declarations,
-            saved: self.rebuilds + self.declarations + self.labels.changes() + self.restarts.changes(),
+            saved: self.rebuilds + self.declarations,
         }
     }
 
     pub(crate) fn save(&self, state: &mut Sections, selectors: &Selectors) {
-        state.bindings = self.interfaces.saved();
-        [state.operator_labels, state.engine_labels] = self.labels.saved(!selectors.is_empty());
-        self.restarts.save(state);
+        self.endpoints.save(state, !selectors.is_empty());
         state.declared_services = self.declared.saved();
     }
 
-    /// Registers an interface that a container has or is about to get.
-    pub(crate) fn bind(
-        &mut self,
-        mut new: api::Bind,
-        version: u64,
-        networks: &Networks,
-        mesh: &mut Mesh,
-        now: Instant,
-    ) -> Result<(), Failure> {
-        interfaces::check(&new)?;
-        if networks.number(&new.network).is_none() {
-            return Err(Failure::missing(format!("this host is not in the network {}", new.network)));
-        }
-        // Attached again under another id, a container keeps its port and its labels, and so its policies.
-        if let Some(former) = self.interfaces.renamed(&new) {
-            new.port.clone_from(&former.port);
-            self.labels.inherit(&former.container, new.container.as_str(), now);
-        }
-        self.attaching.end(new.container.as_str());
-        self.interfaces.add(new, version, networks, mesh, now)
-    }
-
-    /// Updates the labels of a local container; returns its previous operator labels.
-    pub(crate) fn set_labels(&mut self, container: &ContainerId, labels: SetLabels, now: Instant) -> FormerLabels {
-        let operator = self.labels.of_operator(container.as_str());
-        if self.labels.set(container, labels, now) {
-            self.changed.insert(container.to_string());
-        }
-        FormerLabels { operator }
-    }
-
-    /// Overrides what its engine says of a local container's health, or ends that.
-    pub(crate) fn set_health(&mut self, container: &str, health: Option<&String>, now: Instant) {
-        self.labels.set_health(container, health, now);
-        self.changed.insert(container.to_owned());
-    }
-
     /// The labels of a local container; `None` while they are not known.
-    pub(crate) fn labels(&self, container: &str) -> Option<Labels> {
-        self.labels.of(container)
-    }
-
-    /// The labels that a local container's engine has reported.
-    pub(crate) fn engine_labels(&self, container: &str) -> Option<&Labels> {
-        self.labels.of_engine(container)
-    }
-
-    /// Forgets the labels of a container that holds no address, unless it has an interface.
-    pub(crate) fn forget_labels(&mut self, container: &str) {
-        if self.interfaces.of(container).next().is_none() {
-            self.labels.forget(container);
-        }
-    }
-
-    /// Forgets what is known of containers that are gone.
-    pub(crate) fn expire(&mut self, mesh: &mut Mesh, now: Instant) {
-        self.interfaces.expire(mesh, now);
-        let bound: BTreeSet<&str> = self.interfaces.iter().map(|interface| interface.container.as_str()).collect();
-        self.labels.retain(now, |id| bound.contains(id) || mesh.holds_address(id));
-        self.restarts.retain(|id, _| mesh.holds_address(id));
+    pub(crate) fn labels(&self, container: &ContainerId) -> Option<Labels> {
+        self.endpoints.labels(container.as_str())
     }
 
     pub(crate) fn set_other_links(&mut self, links: BTreeMap<String, Vec<OtherLink>>) {
-        let changed = self.interfaces.iter().filter(|one| links.get(&one.port) != self.other_links.get(&one.port));
-        self.changed.extend(changed.map(|interface| interface.container.clone()));
+        let changed = self.endpoints.interfaces().filter(|one| links.get(&one.port) != self.other_links.get(&one.port));
+        self.changed.extend(changed.map(|interface| interface.container.to_string()));
         self.other_links = links;
     }
 
@@ -203,11 +128,12 @@ impl Containers {
 
     /// Rebuilds the local containers that have changed, and returns their ids.
     pub(crate) fn rebuild(&mut self) -> BTreeSet<String> {
-        let mut ids = self.interfaces.take_changed();
+        let mut ids = self.endpoints.take_edited();
         ids.append(&mut self.changed);
         self.rebuilds += u64::from(!ids.is_empty());
         for id in &ids {
-            let built: Vec<_> = self.interfaces.of(id).map(|interface| Arc::new(self.build(interface))).collect();
+            let interfaces = self.endpoints.interfaces_of(id).filter(|interface| interface.container.as_str() == id);
+            let built: Vec<_> = interfaces.map(|interface| Arc::new(self.build(interface))).collect();
             if built.is_empty() {
                 self.local.remove(id);
             } else if self.local.get(id) != Some(&built) {
@@ -265,7 +191,7 @@ impl Containers {
 
     /// An interface as selectors see it, with the label for its container's other networks.
     fn build(&self, interface: &Interface) -> Container {
-        let mut labels = self.labels.of(&interface.container);
+        let mut labels = self.labels(&interface.container);
         if let Some(labels) = &mut labels {
             // An image has no say in it.
             labels.remove(OTHER_NETWORKS_LABEL);
@@ -296,13 +222,14 @@ impl Containers {
     /// The local containers whose Compose project decides what some names mean, by their addresses.
     pub(crate) fn clients(&mut self, mesh: &Mesh, domain: &Domain, now: Instant) -> BTreeMap<IpAddr, Client> {
         let mut local = BTreeMap::new();
-        for Interface { container, addresses, .. } in self.interfaces.iter() {
-            let membership = match self.labels.of_engine(container) {
+        for record in self.endpoints.iter() {
+            let membership = match &record.labels.engine {
                 Some(labels) => project_of(labels).map(Membership::Project),
-                None => self.labels.are_awaited(container).then_some(Membership::Unknown),
+                None => record.labels.are_awaited().then_some(Membership::Unknown),
             };
             if let Some(membership) = membership {
-                local.extend(addresses.iter().map(|addr| (*addr, membership.clone())));
+                let addresses = record.interfaces.iter().flat_map(|interface| &interface.addresses);
+                local.extend(addresses.map(|addr| (*addr, membership.clone())));
             }
         }
         let is_reachable = |peer| peer == mesh.name() || mesh.router().routes().control.contains_key(&peer);
@@ -320,8 +247,8 @@ impl Containers {
         if selectors.is_empty() {
             return self.not_obeyed().collect();
         }
-        let unmatched = self.interfaces.iter().filter_map(|interface| {
-            let trouble = self.labels.trouble(&interface.container)?;
+        let unmatched = self.endpoints.interfaces().filter_map(|interface| {
+            let trouble = self.endpoints.get(interface.container.as_str())?.labels.trouble()?;
             Some(format!("the container at {} {trouble}", interface.addresses.first()?))
         });
         let bypasses = self.local().filter_map(|container| {
@@ -333,5 +260,14 @@ impl Containers {
             Some(bypass.round(has_egress)?.to_string())
         });
         unmatched.take(MAX_WARNINGS).chain(bypasses.take(MAX_WARNINGS)).chain(self.not_obeyed()).collect()
+    }
+
+    /// Warnings about networks whose configuration has keys that their running containers did not get.
+    fn not_obeyed(&self) -> impl Iterator<Item = String> {
+        endpoints::ignored_keys(&self.endpoints).into_iter().take(MAX_WARNINGS).map(|(network, keys)| {
+            format!(
+                "these settings of the container network {network} are not obeyed: {keys}; correct or remove them, and restart its containers"
+            )
+        })
     }
 }

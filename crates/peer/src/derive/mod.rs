@@ -35,7 +35,7 @@ use crate::mesh::{Key, Mesh};
 use crate::objects::service;
 use crate::services::{self, ServiceAllocator};
 use crate::state::Sections;
-use crate::{Config, Effect, Now, Peer, Rule};
+use crate::{Config, Effect, Now, Peer, Rule, endpoints};
 
 /// How long a new run waits for its peers and the API server to bring it up to date. The tables of the last run stay until then.
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
@@ -220,7 +220,7 @@ impl Peer {
 
     /// Registers interfaces under their networks' new numbers, and places the MACs that those numbers have.
     fn follow_networks(&mut self, now: Now) {
-        self.containers.interfaces.renumber(self.networks.numbers(), &mut self.mesh, now.instant);
+        self.containers.endpoints.renumber(self.networks.numbers(), &mut self.mesh, now.instant);
         let numbers: BTreeMap<_, _> = self.networks.up().map(|(key, number, _)| (key.clone(), number)).collect();
         let before = std::mem::replace(&mut self.derived.numbers, numbers.clone());
         for (key, number) in numbers.into_iter().filter(|(key, number)| before.get(key) != Some(number)) {
@@ -339,7 +339,7 @@ impl Peer {
 
     fn derive_links(&mut self, now: Instant) {
         self.exposure.register(self.gateways.is_candidate(), &mut self.mesh, now);
-        let ports = self.containers.host_ports(&self.exposure.cidrs());
+        let ports = endpoints::host_ports(&self.containers.endpoints, &self.exposure.cidrs());
         if !ports.is_empty() || self.derived.host_ports.is_some() {
             self.derived.host_ports.update(Some(ports));
         }

@@ -106,8 +106,8 @@ impl Sources<'_> {
         if policies.is_empty() {
             return PolicyRules { is_complete, ..PolicyRules::default() };
         }
-        let interfaces = self.containers.interfaces.iter().map(|interface| Interface {
-            container: interface.container.clone(),
+        let interfaces = self.containers.endpoints.interfaces().map(|interface| Interface {
+            container: interface.container.to_string(),
             port: interface.port.clone(),
             mac: interface.mac,
             addresses: interface.addresses.clone(),
@@ -146,7 +146,7 @@ impl Sources<'_> {
 
     fn container_ports(&self) -> BTreeMap<String, ContainerPort> {
         let (all, has_routes) = (&self.derived.selectors.gateways, self.objects.ever_had(Kind::Gateway));
-        let ports = self.containers.interfaces.iter().map(|interface| {
+        let ports = self.containers.endpoints.interfaces().map(|interface| {
             let routes = (has_routes && interface.is_on_default_network()).then(|| {
                 gateways::routes(all, self.containers.labels(&interface.container).as_ref(), &interface.addresses)
             });

@@ -31,12 +31,6 @@ impl Mesh {
         topics.len()
     }
 
-    /// Removes all names of a local container.
-    pub(crate) fn remove_names_of(&mut self, container: &str, now: Instant) {
-        let filter = Filter { container: Some(container.to_owned()), ..Filter::default() };
-        self.remove_names(&filter, now);
-    }
-
     /// Registers the MAC and addresses of a local container.
     ///
     /// # Errors

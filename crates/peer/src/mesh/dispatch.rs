@@ -96,11 +96,10 @@ impl Mesh {
                 self.changes.pools += 1;
                 self.gossip.withdraw(&Topic::Ring(pool.to_string()), now);
             }
-            // The container is cut off: the data plane drops its traffic, and its names are removed.
-            IpamEvent::Conflict { container, .. } => {
+            // The container is cut off: the data plane drops its traffic.
+            IpamEvent::Conflict { .. } => {
                 self.changes.pools += 1;
                 self.changes.forwarding += 1;
-                self.remove_names_of(container.as_str(), now);
             }
             IpamEvent::Send { .. } | IpamEvent::Answer { .. } => {}
         }

@@ -55,11 +55,6 @@ impl Mesh {
         self.absent.dismiss(peer, &self.links);
     }
 
-    /// Whether a local container holds any address.
-    pub(crate) fn holds_address(&self, container: &str) -> bool {
-        !self.ipam.lookup(&weft_ipam::ContainerId::new(container)).is_empty()
-    }
-
     /// The nickname that a peer publishes; empty if it publishes none.
     pub(crate) fn nickname(&self, peer: PeerName) -> &str {
         if peer == self.name() {

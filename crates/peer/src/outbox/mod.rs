@@ -102,6 +102,22 @@ impl Outbox {
         self.replies.push(Reply { ticket, answer, save, enforce, awaited: None });
     }
 
+    /// Holds the reply of a new command that has nothing to tell; returns its ticket.
+    pub(crate) fn reply(&mut self, kernel: &mut Kernel, save: Save, enforce: Enforce) -> Ticket {
+        // Rules that have failed are tried again at once.
+        let has_failed = |part| !kernel.troubles(part).is_empty();
+        match enforce {
+            Enforce::Policies | Enforce::SharedPolicies if has_failed(Part::Policies) => {
+                kernel.desired.policies.touch()
+            }
+            Enforce::Exposure if has_failed(Part::Filter) => kernel.desired.filter.touch(),
+            Enforce::No | Enforce::Policies | Enforce::SharedPolicies | Enforce::Exposure | Enforce::Removal => {}
+        }
+        let ticket = self.ticket();
+        self.hold(ticket, Answer::Done, save, enforce);
+        ticket
+    }
+
     /// Holds an allocator's message until the pools are on the disk as they are now.
     pub(crate) fn hold_message(&mut self, message: AddressMessage) {
         if self.bytes + message.bytes.len() <= MAX_BYTES {
@@ -127,6 +143,12 @@ impl Outbox {
     /// Drops the reply to a caller that has gone away, if it may wait without end.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
         self.replies.retain(|reply| reply.ticket != ticket || !matches!(reply.save, Save::Address(_)));
+    }
+
+    /// Drops a reply, whatever it waits for; returns whether there was one.
+    pub(crate) fn discard(&mut self, ticket: Ticket) -> bool {
+        let position = self.replies.iter().position(|reply| reply.ticket == ticket);
+        position.map(|position| self.replies.remove(position)).is_some()
     }
 
     /// Ends a round; returns the replies that are due.

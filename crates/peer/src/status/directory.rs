@@ -14,7 +14,7 @@ use weft_wire::{Network, NetworkKey, PeerName};
 
 use super::Status;
 use crate::Site;
-use crate::containers::Interface;
+use crate::endpoints::Interface;
 
 /// The ids of what holds addresses or names and is no container, such as the host itself.
 const NOT_A_CONTAINER: &str = "weft:";
@@ -60,7 +60,7 @@ impl Status<'_> {
 
     /// Where the local container with this address is plugged in.
     pub fn site(&self, address: IpAddr) -> Option<Site> {
-        let mut interfaces = self.containers.interfaces.iter();
+        let mut interfaces = self.containers.endpoints.interfaces();
         let interface = interfaces.find(|one| one.addresses.contains(&address))?;
         Some(Site {
             bridge: self.networks.bridge(&interface.network)?.to_owned(),
@@ -91,13 +91,13 @@ impl Status<'_> {
     fn local_containers(&self) -> impl Iterator<Item = Container> {
         let suffix = self.name_suffix();
         let container = move |interface: &Interface| {
-            let id = ContainerId::new(interface.container.as_str()).ok()?;
+            let id = interface.container.clone();
             let addresses = interface.addresses.iter();
             let mut names = Vec::new();
             for name in addresses.flat_map(|addr| self.mesh.names().reverse(*addr)) {
                 add_once(&mut names, short(&name, &suffix));
             }
-            Some(Container {
+            Container {
                 name: names.first().map_or(id.short(), String::as_str).to_owned(),
                 names,
                 addresses: interface.addresses.clone(),
@@ -108,11 +108,11 @@ impl Status<'_> {
                 labels: self.containers.labels(&interface.container),
                 port: Some(interface.port.clone()),
                 id,
-            })
+            }
         };
-        let interfaces = self.containers.interfaces.iter();
-        let interfaces = interfaces.filter(|one| !one.container.starts_with(NOT_A_CONTAINER));
-        interfaces.filter_map(container)
+        let interfaces = self.containers.endpoints.interfaces();
+        let interfaces = interfaces.filter(|one| !one.container.as_str().starts_with(NOT_A_CONTAINER));
+        interfaces.map(container)
     }
 
     fn name_suffix(&self) -> String {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use weft_api::survey::{Located, Place};
-use weft_api::{ContainerId, gateway, restart, types as api};
+use weft_api::{ContainerId, endpoint, gateway, restart, types as api};
 use weft_desired::policy::Labels;
 use weft_desired::service::Service;
 use weft_desired::{Part, Subject, Tracker};
@@ -27,6 +27,7 @@ pub(crate) use self::warnings::Warnings;
 use crate::containers::Containers;
 use crate::datapaths::Datapaths;
 use crate::derive::Derived;
+use crate::endpoints::Endpoint;
 use crate::exposure::Exposure;
 use crate::gateways::{self, Gateways};
 use crate::kernel::Kernel;
@@ -225,27 +226,34 @@ impl<'a> Status<'a> {
     /// The registered MACs and addresses of local containers that may get TCP packets of more than 64 KiB.
     pub fn big_tcp_interfaces(&self) -> impl Iterator<Item = (Key, &'a [IpAddr])> + use<'a> {
         let is_on = self.config.mesh.big_tcp;
-        let interfaces = self.containers.interfaces.with_big_tcp().filter(move |_| is_on);
+        let interfaces = self.containers.endpoints.with_big_tcp().filter(move |_| is_on);
         interfaces.filter_map(|interface| Some((interface.key?, interface.addresses.as_slice())))
     }
 
     /// The local containers with an interface, each with the labels that its engine has reported.
-    pub fn engine_labels(&self) -> impl Iterator<Item = (&'a str, &'a Labels)> + use<'a> {
-        let containers = self.containers;
-        let ids = containers.interfaces.iter().map(|interface| interface.container.as_str());
-        ids.filter_map(move |id| Some((id, containers.engine_labels(id)?)))
+    pub fn engine_labels(&self) -> impl Iterator<Item = (&'a ContainerId, &'a Labels)> + use<'a> {
+        let attached = self.containers.endpoints.iter().filter(|record| !record.interfaces.is_empty());
+        attached.filter_map(|record| Some((&record.id, record.labels.engine.as_ref()?)))
+    }
+
+    /// The records of this host's containers.
+    pub fn endpoints(&self) -> endpoint::Endpoints {
+        let pools = self.mesh.ipam().iter().filter(|pool| pool.is_fenced());
+        let fenced = pools.map(|pool| convert::api_cidr(&pool.pool())).collect();
+        endpoint::Endpoints::new(self.mesh.name(), self.network(), fenced, self.containers.endpoints.list(self.mesh))
     }
 
     /// How a container was attached.
     pub fn attachments(&self, container: &ContainerId) -> restart::Attachments {
-        self.containers.restarts.attachments(container.as_str(), self.mesh.names())
+        self.containers.endpoints.get(container.as_str()).map(Endpoint::at_restart).unwrap_or_default()
     }
 
     /// The routes that a local container gets through gateways.
     pub fn gateway_routes(&self, container: &ContainerId) -> gateway::GatewayRoutes {
-        let interfaces = self.containers.interfaces.of(container.as_str()).filter(|one| one.is_on_default_network());
+        let interfaces =
+            self.containers.endpoints.interfaces_of(container.as_str()).filter(|one| one.is_on_default_network());
         let addresses: Vec<IpAddr> = interfaces.flat_map(|interface| interface.addresses.clone()).collect();
-        let labels = self.containers.labels(container.as_str());
+        let labels = self.containers.labels(container);
         let routes = gateways::routes(&self.derived.selectors.gateways, labels.as_ref(), &addresses);
         gateway::GatewayRoutes {
             routes: routes.into_iter().map(|(to, via)| gateway::GatewayRoute { to, via }).collect(),
@@ -259,7 +267,7 @@ impl<'a> Status<'a> {
 
     /// Whether a local container has the table of services, if there are any, as of this `version` of the desired containers.
     pub fn reaches_services(&self, container: &ContainerId, version: u64) -> bool {
-        let mut interfaces = self.containers.interfaces.of(container.as_str());
+        let mut interfaces = self.containers.endpoints.interfaces_of(container.as_str());
         let has_table =
             |port: &String| self.kernel.trouble(Part::Containers, &Subject::Services(port.clone())).is_none();
         self.derived.selectors.services.is_empty()

@@ -30,7 +30,7 @@ impl Status<'_> {
         let default = ipam.default_allocator();
         let further = ipam.iter().filter(|pool| Some(pool.pool()) != default.map(|default| default.pool()));
         let unlabelled =
-            self.containers.interfaces.iter().filter(|one| self.containers.labels(&one.container).is_none());
+            self.containers.endpoints.interfaces().filter(|one| self.containers.labels(&one.container).is_none());
         let mut report = Report {
             version: self.config.version.to_owned(),
             router: self.router_report(now),
@@ -41,7 +41,7 @@ impl Status<'_> {
             copied_state: self.config.copied_state.clone(),
             networks: self.networks.report(),
             policies: self.derived.selectors.policies.len(),
-            unlabelled: unlabelled.map(|interface| interface.container.clone()).collect(),
+            unlabelled: unlabelled.map(|interface| interface.container.to_string()).collect(),
             kubernetes: self.cluster.report(),
             // Missing connections come first.
             warnings: [self.missing_hosts(now), Vec::from_iter(self.without_udp()), self.own_warnings(now)].concat(),

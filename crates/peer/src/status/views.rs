@@ -179,7 +179,7 @@ impl Status<'_> {
         subject: fn(String) -> Subject,
         consequence: &str,
     ) -> impl Iterator<Item = String> {
-        self.containers.interfaces.iter().filter_map(move |interface| {
+        self.containers.endpoints.interfaces().filter_map(move |interface| {
             let why = self.kernel.trouble(Part::Containers, &subject(interface.port.clone()))?;
             Some(format!("the container {} {consequence}: {why}", interface.container))
         })

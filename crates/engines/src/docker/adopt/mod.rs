@@ -16,7 +16,7 @@ use weft_linux::container::attach::inspect;
 
 use crate::attach::names::of_container;
 use crate::attach::{AttachError, AttachOptions, IFNAME, addresses_of, attach_found};
-use crate::calls::{add_name, own_names, remove_names};
+use crate::calls::{add_name, remove_names};
 use crate::docker::driver::{adopt_endpoint, host_end};
 use crate::docker::runtime::files;
 use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, RunningEndpoint, names_holder};
@@ -76,13 +76,13 @@ pub async fn adopt(router: &Client, docker: &Docker, multicast_route: bool) -> R
 
 /// Files the names that Docker gives a container on its networks under the endpoint, so that they end with it.
 async fn hand_names_over(router: &Client, docker: &Docker, endpoint: &RunningEndpoint) -> anyhow::Result<()> {
-    let (report, container) = (router.status().await?, docker.inspect(&endpoint.container).await?);
-    let (Some(dns), Some(holder)) = (&report.dns, names_holder(&endpoint.id)) else {
+    let (records, container) = (router.endpoints().await?, docker.inspect(&endpoint.container).await?);
+    let (Some(domain), Some(holder)) = (&records.network.domain, names_holder(&endpoint.id)) else {
         return Ok(());
     };
-    let of_docker = of_container(&container.names.at(&endpoint.id), &dns.domain);
-    for record in own_names(&report).filter(|record| record.container == container.id) {
-        let (name, addr) = (record.name.trim_end_matches('.'), record.address);
+    let of_docker = of_container(&container.names.at(&endpoint.id), domain);
+    for record in records.names().filter(|record| record.container == container.id) {
+        let (name, addr) = (&record.name, record.addr);
         let is_its = endpoint.addresses.iter().any(|cidr| cidr.addr() == addr);
         if is_its && of_docker.iter().any(|known| known == name) {
             add_name(router, &holder, name, addr).await?;

@@ -3,13 +3,10 @@
 
 use std::time::Duration;
 
-use anyhow::Context;
-use tokio::time::timeout;
 use tracing::warn;
 use weft_api::{Cidr, Client, ContainerId};
 
-use crate::attach::make_ranges;
-use crate::attach::obtain::Obtained;
+use crate::attach::{make_ranges, obtain};
 use crate::docker::runtime::bundle::{addresses, wanted_cidr};
 use crate::docker::runtime::hosts;
 use crate::docker_client::{Docker, Service};
@@ -46,13 +43,8 @@ pub(crate) async fn prepare(
     if held.is_empty() {
         let wanted = addresses(wanted_cidr(container.variables.iter().map(String::as_str)))?;
         make_ranges(router, &wanted).await?;
-        let mut obtained = Obtained::begin(router, id).await?;
-        let done = timeout(ADDRESS_TIMEOUT, obtained.obtain(&wanted, &network)).await;
-        if !matches!(done, Ok(Ok(()))) {
-            obtained.release().await;
-        }
-        done.context("no address is free: see `weft network ranges`")??;
-        held = obtained.all;
+        let request = obtain::request(&wanted, &network, Some(ADDRESS_TIMEOUT))?;
+        held = obtain::send(router, id, &request, &[]).await?.addresses;
     }
     let own: Vec<_> = held.iter().map(|cidr| cidr.addr()).collect();
     if let Err(error) = hosts::rewrite(docker, id.as_str(), &own, &[]).await {

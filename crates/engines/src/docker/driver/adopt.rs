@@ -1,14 +1,15 @@
 //! Adopts containers on Docker networks that used Weave Net's driver, which this plugin replaces when it runs under
 //! that name.
 
+use weft_api::endpoint::{AddressSpec, Owner};
 use weft_api::{Cidr, Client};
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
-use super::ipam::Holder;
+use super::ipam::{new_holder, reserve};
 use super::link::Ends;
-use super::{HOLDER_PREFIX, PluginError, network};
-use crate::attach::{HOST_PREFIX, register_binding};
+use super::{PluginError, network};
+use crate::attach::HOST_PREFIX;
 use crate::docker_client::RunningEndpoint;
 
 /// What the host's ends began with; the rest is as with ours.
@@ -23,18 +24,16 @@ pub(crate) async fn adopt_endpoint(router: &Client, endpoint: &RunningEndpoint) 
         return Ok(false);
     }
     for cidr in &endpoint.addresses {
-        let holder = Holder::new(router, HOLDER_PREFIX)?;
-        router.claim(&holder.id, *cidr).await?;
-        holder.commit();
+        reserve(router, &new_holder(Owner::DockerAddress)?, AddressSpec::Exact(*cidr)).await?;
     }
     links.rename(&before, &host).await?;
     let addresses: Vec<String> = endpoint.addresses.iter().map(Cidr::to_string).collect();
     let note = format!("{} {}", endpoint.sandbox, addresses.join(" "));
     links.set_note(&host, &note).await?;
-    let (id, mac) = (&endpoint.id, endpoint.mac);
-    let binding = network::binding(id, NetworkKey::Default, mac, &host, &endpoint.addresses)?;
+    let (holder, request) =
+        network::record(&endpoint.id, NetworkKey::Default, endpoint.mac, &host, &endpoint.addresses)?;
     // Others learn where it is from what it sends, if not from this.
-    let _ = register_binding(router, &binding).await;
+    let _ = router.attach(&holder, &request.made(&[])).await;
     Ok(true)
 }
 

@@ -57,7 +57,7 @@ impl Plugin {
             | "NetworkDriver.RevokeExternalConnectivity"
             | "NetworkDriver.DiscoverNew"
             | "NetworkDriver.DiscoverDelete" => {}
-            READY => self.ready().await,
+            READY => self.checks.ready().await,
             _ => return self.ask(call, body).await,
         }
         Ok(Some(json!({})))

@@ -13,12 +13,13 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 use tracing::info;
-use weft_api::{CallError, Cidr, Client, ContainerId};
+use weft_api::endpoint::{AddressSpec, Attach, Detach, Owner};
+use weft_api::{CallError, Called, Cidr, Client, ContainerId};
+use weft_wire::NetworkKey;
 
 use super::pool::{Pool, Space};
 use super::protocol::{ReleasePool, RequestAddress, RequestPool};
-use super::{HOLDER_PREFIX, PART, Plugin, PluginError, RESERVED_PREFIX, Role, SWARM_PREFIX};
-use crate::calls::unless_not_found;
+use super::{PART, Plugin, PluginError, Role};
 
 /// The longest time in which dockerd creates a network; it needs far less between its calls.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -85,10 +86,9 @@ impl Plugin {
         // It is left over if this fails.
         self.reserved_addresses.request_scan();
         let router = self.router().await?;
-        let holders = router.holders(addr).await?;
-        for holder in holders.iter().filter(|id| is_ours(id)) {
+        for holder in router.holders(addr).await?.iter().filter(|id| is_ours(id)) {
             if !self.keeps(router, holder, addr).await? {
-                unless_not_found(router.free(holder, addr).await)?;
+                router.detach(holder, &Detach::Addresses(vec![addr])).await?;
             }
         }
         Ok(())
@@ -98,39 +98,37 @@ impl Plugin {
     /// it, because dockerd also does that at startup, when the router may be down.
     async fn allocate(&self, pool: &Pool) -> Result<IpAddr, PluginError> {
         let router = self.router().await?;
-        let holder = Holder::new(router, prefix(pool, false))?;
-        self.reserved_addresses.begin(&holder.id);
+        let holder = new_holder(owner(pool, false))?;
+        self.reserved_addresses.begin(&holder);
         let limit = self.time_limit.saturating_sub(SPARE);
         let allocated = async {
             router.add_pool(pool.subnet).await?;
-            if let Some(addr) = self.reclaim(pool, None).await? {
-                return Ok(addr);
+            match self.reclaim(pool, None).await? {
+                Some(addr) => Ok::<_, PluginError>(Some(addr)),
+                None => Ok(reserve(router, &holder, AddressSpec::Subnet(pool.range)).await?),
             }
-            let cidr = router.allocate(&holder.id, Some(pool.range)).await?;
-            Ok::<_, PluginError>(cidr.addr())
         };
-        let no_address = |_| {
-            self.reserved_addresses.request_scan();
-            PluginError::NoAddress { range: pool.range.to_string(), limit }
-        };
-        let addr = timeout(limit, allocated).await.map_err(no_address)??;
-        holder.commit();
-        Ok(addr)
+        if let Some(addr) = timeout(limit, allocated).await.unwrap_or(Ok(None))? {
+            return Ok(addr);
+        }
+        // The router takes the request back, unless it has answered just now.
+        self.reserved_addresses.request_scan();
+        Err(PluginError::NoAddress { range: pool.range.to_string(), limit })
     }
 
     /// Just this address. One that is set aside in the network on every host (`shared`) may be held by
     /// another host already.
     async fn claim(&self, pool: &Pool, addr: IpAddr, shared: bool) -> Result<(), PluginError> {
         let router = self.router().await?;
-        let holder = Holder::new(router, prefix(pool, shared))?;
+        let holder = new_holder(owner(pool, shared))?;
         let cidr = Cidr::new(addr, pool.subnet.prefix()).map_err(anyhow::Error::from)?;
         router.add_pool(pool.subnet).await?;
         if !shared && self.reclaim(pool, Some(addr)).await?.is_some() {
             return Ok(());
         }
-        self.reserved_addresses.begin(&holder.id);
-        match router.claim(&holder.id, cidr).await {
-            Ok(_) => holder.commit(),
+        self.reserved_addresses.begin(&holder);
+        match reserve(router, &holder, AddressSpec::Exact(cidr)).await {
+            Ok(_) => {}
             Err(CallError::Refused { status: 409, refusal }) if shared => {
                 info!(%addr, why = refusal.error, "the address is already reserved");
             }
@@ -199,50 +197,29 @@ impl Plugin {
     }
 }
 
-/// The prefix of the holder ids for a pool's addresses.
-const fn prefix(pool: &Pool, shared: bool) -> &'static str {
+/// Whose record holds an address of a pool.
+const fn owner(pool: &Pool, shared: bool) -> Owner {
     match pool.space {
-        Space::Global => SWARM_PREFIX,
-        Space::Local if shared => RESERVED_PREFIX,
-        Space::Local => HOLDER_PREFIX,
+        Space::Global => Owner::SwarmAddress,
+        Space::Local if shared => Owner::DockerReserved,
+        Space::Local => Owner::DockerAddress,
     }
 }
 
 /// Whether an address is held for one of Docker's networks.
 fn is_ours(id: &ContainerId) -> bool {
-    let ours = [HOLDER_PREFIX, RESERVED_PREFIX, SWARM_PREFIX];
-    ours.iter().any(|prefix| id.as_str().starts_with(prefix))
+    matches!(Owner::of(id.as_str()), Owner::DockerAddress | Owner::DockerReserved | Owner::SwarmAddress)
 }
 
-/// A new holder id. Unless it is kept, any address given to it is freed, even if the call times out while the router is
-/// still allocating.
-pub(super) struct Holder<'a> {
-    pub(super) id: ContainerId,
-    router: &'a Client,
-    kept: bool,
+/// The id of a new record for one address.
+pub(super) fn new_holder(owner: Owner) -> Result<ContainerId, PluginError> {
+    Ok(owner.id(&format!("{:016x}", getrandom::u64()?)).map_err(anyhow::Error::from)?)
 }
 
-impl<'a> Holder<'a> {
-    pub(super) fn new(router: &'a Client, prefix: &str) -> Result<Self, PluginError> {
-        let id = format!("{prefix}{:016x}", getrandom::u64()?);
-        // Such an id is short and has no blanks.
-        let id = ContainerId::new(id).unwrap_or_else(|_| ContainerId::external());
-        Ok(Self { id, router, kept: false })
-    }
-
-    pub(super) fn commit(mut self) {
-        self.kept = true;
-    }
-}
-
-impl Drop for Holder<'_> {
-    fn drop(&mut self) {
-        if !self.kept {
-            let (router, id) = (self.router.clone(), self.id.clone());
-            // What cannot be freed shows in `weft status ipam`, until the next look at what Docker has.
-            tokio::spawn(async move { router.free_all(&id).await });
-        }
-    }
+/// Reserves an address for an interface that dockerd has yet to ask for.
+pub(super) async fn reserve(router: &Client, holder: &ContainerId, spec: AddressSpec) -> Called<Option<IpAddr>> {
+    let reserved = router.attach(holder, &Attach::new(NetworkKey::Default, vec![spec])).await?;
+    Ok(reserved.addresses.first().map(|cidr| cidr.addr()))
 }
 
 /// The address named in a call, if one is. dockerd leaves the prefix length out.

@@ -1,30 +1,22 @@
 //! Keeps the router's list of Docker's networks correct.
 //!
 //! The plugin notifies the router when Docker creates or removes a network. If either was down or lost its state, the
-//! list is wrong: networks unknown to the router are then registered again, and those that Docker lacks are withdrawn.
-//! Docker lists a new network only after a delay, so a network is withdrawn only after it is missing in two checks a
-//! minute apart.
-
-use std::collections::BTreeSet;
+//! list is wrong: networks unknown to the router are then registered again, and the router ends those that Docker lacks.
 
 use tracing::{info, warn};
 use weft_api::types::{self, JoinNetwork};
 use weft_api::{Cidr, Client, ContainerId};
 
-use super::network_options::{NetworkOptions, USER_PREFIX, user};
+use super::network_options::{NetworkOptions, user};
 use super::{PluginError, Role, is_our_driver};
 use crate::docker_client::Docker;
 use crate::docker_client::model::Network;
 
-/// Compares; `missing` is what Docker did not have the last time, and the answer what it does not have now.
-pub(super) async fn reconcile(
-    docker: &Docker,
-    router: &Client,
-    missing: &BTreeSet<ContainerId>,
-) -> anyhow::Result<BTreeSet<ContainerId>> {
+/// Registers the networks that the router lacks; returns the ids of all that Docker has.
+pub(super) async fn register_all(docker: &Docker, router: &Client) -> anyhow::Result<Vec<ContainerId>> {
     let known = router.network_users().await?;
     let default = router.network().await?;
-    let mut there = BTreeSet::new();
+    let mut ids = Vec::new();
     let mut networks = docker.networks(is_our_driver).await?;
     // Swarm networks, which a manager lists wherever they are, are handled by the managed plugin.
     networks.retain(|network| network.scope != "swarm");
@@ -34,27 +26,13 @@ pub(super) async fn reconcile(
         };
         if !known.contains(&id) {
             match register_network(router, &network, &id, &default).await {
-                Ok(()) => {
-                    info!(network = %id, "a Docker network was registered with the router again")
-                }
+                Ok(()) => info!(network = %id, "a Docker network was registered with the router again"),
                 Err(error) => warn!(network = %id, %error, "cannot register a Docker network"),
             }
         }
-        there.insert(id);
+        ids.push(id);
     }
-    let gone = known.into_iter().filter(|id| id.as_str().starts_with(USER_PREFIX) && !there.contains(id));
-    let mut left = BTreeSet::new();
-    for id in gone {
-        if !missing.contains(&id) {
-            left.insert(id);
-            continue;
-        }
-        info!(network = %id, "the Docker network no longer exists");
-        for used in router.networks_of(&id).await? {
-            router.leave_network(&used.network.key, &id).await?;
-        }
-    }
-    Ok(left)
+    Ok(ids)
 }
 
 async fn register_network(
@@ -89,8 +67,8 @@ mod tests {
                 "IPAM": { "Config": [{ "Subnet": subnet }] } })
         };
         docker.contents().networks = vec![network("a", "local", "10.50.0.0/16"), network("b", "swarm", "10.60.0.0/16")];
-        let missing = reconcile(&docker.open().await, &router.client, &BTreeSet::new()).await;
-        assert!(missing.unwrap().is_empty());
+        let ids = register_all(&docker.open().await, &router.client).await.unwrap();
+        assert_eq!(ids, ["docker-network:a".parse().unwrap()]);
         let users = router.books().users.clone();
         let known: Vec<_> = users.keys().map(|(user, key)| format!("{user} {key}")).collect();
         assert_eq!(known, ["docker-network:a subnet:10.50.0.0/16"]);

@@ -122,7 +122,7 @@ pub fn host_end(endpoint: &str) -> Option<String> {
 }
 
 /// The addresses of all endpoints there are, of whatever network.
-pub(super) async fn addresses_in_use() -> Result<BTreeSet<IpAddr>, NetlinkError> {
+pub(crate) async fn addresses_in_use() -> Result<BTreeSet<IpAddr>, NetlinkError> {
     let notes = Netlink::new()?.list_notes(HOST_PREFIX).await?;
     let addresses = notes.iter().flat_map(|note| noted_addresses(note));
     Ok(addresses.map(Cidr::addr).collect())

@@ -47,12 +47,14 @@ use crate::calls::hint;
 
 pub(crate) use adopt::adopt_endpoint;
 pub use docker_network::{DOCKER_NETWORK, remove_docker_network};
+pub(crate) use link::addresses_in_use;
 pub use link::host_end;
 use pool::Pool;
 use reserved_addresses::ReservedAddresses;
 pub use swarm::Role;
 use upkeep::Checks;
-pub use upkeep::{READY, maintain};
+pub use upkeep::READY;
+pub(crate) use upkeep::{Upkeep, needed};
 
 /// How long dockerd waits for an answer at most.
 pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,14 +72,6 @@ pub fn is_our_driver(name: &str) -> bool {
     let leads_to = || std::fs::read_link(link).is_ok_and(|to| to.ends_with("weft.sock"));
     name.starts_with(DRIVER) || (!name.contains('/') && leads_to())
 }
-
-/// The id prefix under which the router holds addresses of Docker's networks.
-pub const HOLDER_PREFIX: &str = "docker:";
-/// The same for addresses that are set aside in a network and no container's.
-pub const RESERVED_PREFIX: &str = "docker-reserved:";
-
-/// The same for addresses that a swarm's manager has given to tasks, wherever they run.
-pub const SWARM_PREFIX: &str = "docker-swarm:";
 
 /// The plugin. It keeps no state that must survive a crash.
 #[derive(Debug)]

@@ -8,8 +8,9 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use tracing::{debug, info, warn};
-use weft_api::types::{Bind, JoinNetwork, UsedNetwork};
-use weft_api::{Cidr, ContainerId};
+use weft_api::endpoint::{Attach, Detach, Interface, Owner};
+use weft_api::types::{JoinNetwork, UsedNetwork};
+use weft_api::{CallError, Cidr, ContainerId};
 use weft_linux::container::attach::{InterfaceView, inspect};
 use weft_linux::net::netns::NetNs;
 use weft_wire::{MacAddr, NetworkKey};
@@ -19,8 +20,7 @@ use super::network_options::{NetworkOptions, user};
 use super::pool::Space;
 use super::protocol::{CreateEndpoint, CreateNetwork, OfEndpoint, OfNetwork};
 use super::{Plugin, PluginError, Role};
-use crate::attach::{IFNAME, addresses_of, is_ifname, overlap, register_binding};
-use crate::docker_client::ENDPOINT_PREFIX;
+use crate::attach::{IFNAME, addresses_of, is_ifname, overlap};
 
 /// Multicast, to which a container on weft gets a route.
 const MULTICAST: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 0);
@@ -56,10 +56,7 @@ impl Plugin {
 
     pub(super) async fn delete_network(&self, gone: &OfNetwork) -> Result<(), PluginError> {
         let user = user(&gone.network, self.role)?;
-        let router = self.router().await?;
-        for used in router.networks_of(&user).await? {
-            router.leave_network(&used.network.key, &user).await?;
-        }
+        self.router().await?.detach(&user, &Detach::All).await?;
         info!(network = gone.network, "Docker removed a network");
         Ok(())
     }
@@ -82,13 +79,17 @@ impl Plugin {
         };
         let addresses = [&asked.interface.address, &asked.interface.address_ipv6];
         let addresses: Vec<Cidr> = addresses.iter().flat_map(|text| text.parse()).collect();
-        let binding = binding(&asked.endpoint, network.key, mac, &ends.host, &addresses)?;
-        if let Some(note) = register_binding(&self.router, &binding).await {
+        // Docker reports the labels only once the container runs; until then every policy isolates it.
+        let (holder, request) = record(&asked.endpoint, network.key, mac, &ends.host, &addresses)?;
+        for note in router.attach(&holder, &request).await?.notes {
             warn!(endpoint = asked.endpoint, "{note}");
         }
-        // Docker reports the labels only once the container runs; until then every policy isolates it.
-        router.set_labels(&binding.container, None, None).await?;
         ends.make(&network.bridge, network.mtu, mac, &addresses).await?;
+        // A router that has restarted meanwhile has dropped the interface from the record. The next one finds it.
+        if let Err(refusal @ CallError::Refused { .. }) = router.attach(&holder, &request.made(&[])).await {
+            ends.remove().await?;
+            return Err(refusal.into());
+        }
         // Only what dockerd left to us.
         let interface =
             if asked.interface.mac_address.is_empty() { json!({ "MacAddress": mac.to_string() }) } else { json!({}) };
@@ -121,8 +122,8 @@ impl Plugin {
     pub(super) async fn remove_endpoint(&self, gone: &OfEndpoint) -> Result<(), PluginError> {
         Ends::of(&gone.endpoint)?.remove().await?;
         let holder = holder(&gone.endpoint)?;
-        let unbound = async { Ok::<_, PluginError>(self.router().await?.unbind(&holder).await?) };
-        if let Err(error) = unbound.await {
+        let detached = async { Ok::<_, PluginError>(self.router().await?.detach(&holder, &Detach::All).await?) };
+        if let Err(error) = detached.await {
             // The router finds out by itself that the interface is gone.
             debug!(endpoint = gone.endpoint, %error, "cannot notify the router that the endpoint was removed");
         }
@@ -157,24 +158,20 @@ fn on_link(network: Ipv4Addr, prefix: u8) -> Value {
 
 /// The id under which the router knows an endpoint's interface.
 fn holder(endpoint: &str) -> Result<ContainerId, PluginError> {
-    ContainerId::new(format!("{ENDPOINT_PREFIX}{endpoint}")).map_err(|_| PluginError::Endpoint(endpoint.to_owned()))
+    Owner::DockerEndpoint.id(endpoint).map_err(|_| PluginError::Endpoint(endpoint.to_owned()))
 }
 
-/// What the endpoint's interface will be like.
-pub(super) fn binding(
+/// The id of an endpoint's record, and the request for it. Its addresses were reserved before dockerd named it.
+pub(super) fn record(
     endpoint: &str,
     network: NetworkKey,
     mac: MacAddr,
     port: &str,
     addresses: &[Cidr],
-) -> Result<Bind, PluginError> {
-    Ok(Bind {
-        container: holder(endpoint)?,
-        network,
-        mac,
-        port: port.to_owned(),
-        addresses: addresses.iter().map(|cidr| cidr.addr()).collect(),
-    })
+) -> Result<(ContainerId, Attach), PluginError> {
+    let mut request = Attach::new(network, Vec::new());
+    request.interface = Some(Interface::new(mac, port.to_owned(), addresses.iter().map(|cidr| cidr.addr()).collect()));
+    Ok((holder(endpoint)?, request))
 }
 
 /// A MAC for an endpoint: locally administered, from its IPv4 address, or else its id.

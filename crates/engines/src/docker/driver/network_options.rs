@@ -4,18 +4,13 @@
 //! network with its own subnet is identified by that subnet; any other is the default network.
 
 use serde_json::Value;
+use weft_api::endpoint::Owner;
 use weft_api::types::Network;
 use weft_api::{Cidr, ContainerId};
 use weft_wire::{NetworkKey, NetworkKeyError};
 
 use super::protocol::Options;
 use super::{PluginError, Role};
-
-/// The id prefix under which Docker's networks use the router's networks.
-pub(crate) const USER_PREFIX: &str = "docker-network:";
-
-/// The same for networks of a swarm.
-const SWARM_USER_PREFIX: &str = "docker-swarm-network:";
 
 /// The options of `docker network create -o`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,11 +68,11 @@ impl NetworkOptions {
 
 /// The id under which a network of Docker's uses one of the router's.
 pub(super) fn user(network: &str, role: Role) -> Result<ContainerId, PluginError> {
-    let prefix = match role {
-        Role::Host => USER_PREFIX,
-        Role::Swarm => SWARM_USER_PREFIX,
+    let owner = match role {
+        Role::Host => Owner::DockerNetwork,
+        Role::Swarm => Owner::SwarmNetwork,
     };
-    ContainerId::new(format!("{prefix}{network}")).map_err(|_| PluginError::Network(network.to_owned()))
+    owner.id(network).map_err(|_| PluginError::Network(network.to_owned()))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! dockerd does not say which container a request is for. A container alone on its network gets its address back;
 //! several may swap theirs.
 //!
-//! Unclaimed addresses are freed like other leftovers, see [`super::upkeep`].
+//! The router frees an address that nobody reclaims, once Docker has reported it unused for a minute.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,12 +17,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tracing::info;
-use weft_api::report::Holder;
+use weft_api::endpoint::{AddressSpec, Owner};
 use weft_api::{CallError, Client, ContainerId};
 
+use super::ipam::reserve;
 use super::link::addresses_in_use;
 use super::pool::Pool;
-use super::{HOLDER_PREFIX, Plugin, PluginError};
+use super::{Plugin, PluginError};
 use crate::docker_client::Docker;
 
 /// The longest time between the request for an address and its interface; dockerd needs far less.
@@ -101,13 +102,10 @@ impl ReservedAddresses {
 impl Plugin {
     /// Whether an address that dockerd gives back stays with its holder, for a container that comes again.
     pub(super) async fn keeps(&self, router: &Client, holder: &ContainerId, addr: IpAddr) -> Result<bool, CallError> {
-        if !holder.as_str().starts_with(HOLDER_PREFIX) {
+        if Owner::of(holder.as_str()) != Owner::DockerAddress {
             return Ok(false);
         }
-        let kept = self.reserved_addresses.docker_is_away().await || {
-            let report = router.status().await?;
-            report.all_pools().any(|pool| pool.fenced && pool.range.contains(addr))
-        };
+        let kept = self.reserved_addresses.docker_is_away().await || router.endpoints().await?.is_fenced(addr);
         if kept {
             info!(%addr, "Docker released the address; it is kept for a container that restarts");
             self.reserved_addresses.end(holder);
@@ -127,22 +125,19 @@ impl Plugin {
         }
         let router = self.router().await?;
         // The order matters: an interface created meanwhile belongs to an address not yet seen.
-        let report = router.status().await?;
+        let records = router.endpoints().await?;
         let used = addresses_in_use().await?;
-        let is_left = |held: &&Holder| {
-            let ours = held.container.as_str().starts_with(HOLDER_PREFIX);
-            ours && !used.contains(&held.cidr.addr())
-        };
-        for held in report.holders().filter(is_left) {
+        let held = records.of(Owner::DockerAddress).flat_map(|one| one.addresses.iter().map(|cidr| (&one.id, *cidr)));
+        for (holder, cidr) in Vec::from_iter(held.filter(|(_, cidr)| !used.contains(&cidr.addr()))) {
             // There may be more such addresses.
             self.reserved_addresses.request_scan();
-            let addr = held.cidr.addr();
+            let addr = cidr.addr();
             let fits = wanted.map_or(pool.range.contains(addr), |wanted| wanted == addr);
-            if !fits || !self.reserved_addresses.begin(&held.container) {
+            if !fits || !self.reserved_addresses.begin(holder) {
                 continue;
             }
             // It is its holder's already, so there is nothing to wait for; unless another host has it now.
-            match router.claim(&held.container, held.cidr).await {
+            match reserve(router, holder, AddressSpec::Exact(cidr)).await {
                 Ok(_) => return Ok(Some(addr)),
                 Err(CallError::Refused { .. }) => {}
                 Err(error) => return Err(error.into()),

@@ -2,21 +2,17 @@
 
 mod holding;
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
-
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio::time::timeout;
-use weft_api::ContainerId;
+use weft_api::endpoint::Owner;
+use weft_api::{Cidr, ContainerId};
 use weft_linux::Netlink;
 use weft_wire::NetworkKey;
 
-use super::link::addresses_in_use;
 use super::reserved_addresses::Daemon;
-use super::upkeep::free_unused;
 use super::*;
 use crate::testing::{FakeRouter, cidr, on_a_host};
 
@@ -118,11 +114,13 @@ fn released(pool: &str, address: &str) -> Value {
     json!({ "PoolID": pool, "Address": address })
 }
 
-/// Looks for addresses that nobody has, and frees what was suspected.
-async fn scan(dockerd: &Dockerd, suspects: &BTreeSet<(ContainerId, IpAddr)>) -> BTreeSet<(ContainerId, IpAddr)> {
-    let report = dockerd.0.router.status().await.unwrap();
+/// The addresses of containers whose records Docker's next report would leave out.
+async fn unneeded(router: &FakeRouter) -> Vec<Cidr> {
+    let records = router.client.endpoints().await.unwrap();
     let used = addresses_in_use().await.unwrap();
-    free_unused(&dockerd.0, &report, &used, &Default::default(), suspects).await.unwrap()
+    let needed = needed(&records, Owner::DockerAddress, |addr| used.contains(&addr));
+    let others = records.of(Owner::DockerAddress).filter(|record| !needed.contains(&record.id));
+    others.flat_map(|record| record.addresses.clone()).collect()
 }
 
 /// The links a container's interface is made of.

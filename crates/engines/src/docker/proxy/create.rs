@@ -115,15 +115,14 @@ impl Proxy {
             return Ok(answer);
         }
         // Without a router it has Docker's alone.
-        let report = self.router.status().await;
+        let records = self.router.endpoints().await.ok();
         let show = |found: &mut Value| {
             let id = found["Id"].as_str().and_then(|id| ContainerId::new(id).ok());
-            if let (Some(id), Ok(report)) = (id, report) {
-                if let Some(held) = report.holders().find(|holder| holder.container == id) {
-                    let mut macs = report.router.macs.iter();
-                    let mac = macs.find(|mac| mac.addresses.contains(&held.cidr.addr()));
-                    show_address(found, held.cidr, mac.map(|mac| mac.mac));
-                }
+            let endpoint = records.as_ref().zip(id).and_then(|(records, id)| records.get(&id));
+            if let Some((endpoint, cidr)) = endpoint.and_then(|endpoint| Some((endpoint, *endpoint.addresses.first()?)))
+            {
+                let interface = endpoint.interfaces.iter().find(|one| one.addresses.contains(&cidr.addr()));
+                show_address(found, cidr, interface.map(|interface| interface.mac));
             }
         };
         changed(answer, show).await

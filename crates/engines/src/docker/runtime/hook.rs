@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{anyhow, bail};
-use weft_api::restart::SuspendNames;
+use weft_api::endpoint::Detach;
 use weft_api::values::one_line;
 use weft_api::{Client, ContainerId, routes};
 
@@ -22,7 +22,7 @@ use super::bundle::{ATTACH, Bundle, FREE};
 use super::late;
 use super::record::Record;
 use crate::attach::names::of_container;
-use crate::calls::{hint, unless_refused};
+use crate::calls::hint;
 
 /// Runs a hook; the arguments are which, and the router's socket if it is not the usual one.
 pub fn run(arguments: &[OsString]) -> ExitCode {
@@ -83,16 +83,15 @@ async fn free(client: &Client, state: State) -> anyhow::Result<()> {
     let bundle = Bundle::open(&state.bundle).ok();
     let record = Record::of(bundle.as_ref(), &state.id);
     let container = ContainerId::new(&state.id)?;
-    let domain = client.network().await?.domain;
-    let of_engine = record.as_ref().zip(domain).map(|(record, domain)| of_container(&record.names, &domain));
-    let names = SuspendNames { of_engine: of_engine.unwrap_or_default() };
-    unless_refused(client.suspend_names(&container, &names).await)?;
-    unless_refused(client.unbind(&container).await)?;
-    // If the engine keeps no record of a container, no later event will report its removal.
-    if record.is_none_or(|record| record.auto_remove) {
-        client.free_all(&container).await?;
-    }
-    Ok(())
+    let request = match record.filter(|record| !record.auto_remove) {
+        Some(record) => {
+            let domain = client.network().await?.domain;
+            Detach::Stop { of_engine: domain.map(|domain| of_container(&record.names, &domain)).unwrap_or_default() }
+        }
+        // If the engine keeps no record of a container, no later event will report its removal.
+        None => Detach::All,
+    };
+    Ok(client.detach(&container, &request).await?)
 }
 
 /// The word for what the router has done about containers that started without it.

@@ -2,34 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_api::endpoint::{Endpoints, Owner};
 use weft_api::project::{CLAIM_ADDRESS, Claim};
-use weft_api::{CallError, Client, ContainerId, Report};
+use weft_api::{CallError, Client, ContainerId};
 
 use crate::DockerNames;
 use crate::attach::names::claims;
-use crate::calls::{add_name, own_names, remove_names};
+use crate::calls::{add_name, remove_names};
 use crate::docker_client::ListedContainer;
-
-/// What the id of a claim's holder begins with. Under the container's own id it would be suspended with its names.
-const HOLDER_PREFIX: &str = "compose:";
 
 /// Makes the registered claims those of the containers that Docker has. `called` has the names of running ones.
 pub(super) async fn reconcile(
     router: &Client,
-    report: &Report,
+    records: &Endpoints,
     seen: &[ListedContainer],
     called: &BTreeMap<ListedContainer, DockerNames>,
 ) -> anyhow::Result<()> {
-    let Some(domain) = report.dns.as_ref().map(|dns| &dns.domain) else {
+    let Some(domain) = &records.network.domain else {
         return Ok(());
     };
-    let registered: BTreeSet<(ContainerId, Claim)> = own_names(report)
-        .filter(|record| record.container.as_str().starts_with(HOLDER_PREFIX))
+    let registered: BTreeSet<(ContainerId, Claim)> = records
+        .of(Owner::Compose)
+        .flat_map(|holder| &holder.names)
         .filter_map(|record| Some((record.container.clone(), Claim::parse(&record.name, domain)?)))
         .collect();
     let mut wanted = BTreeSet::new();
     for container in seen {
-        let holder = ContainerId::new(format!("{HOLDER_PREFIX}{}", container.id.short()))?;
+        // Under the container's own id a claim would be suspended with its names.
+        let holder = Owner::Compose.id(container.id.short())?;
         let held = |claim: Claim| (holder.clone(), claim);
         wanted.extend(container.service.clone().map(held));
         match called.get(container) {

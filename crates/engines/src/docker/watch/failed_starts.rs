@@ -36,7 +36,10 @@ pub async fn start_given_up(router: Client, network: &str) {
 
 /// Whether the router is there and gives out addresses.
 async fn is_ready(router: &Client) -> bool {
-    router.status().await.is_ok_and(|report| report.ipam.is_none_or(|ipam| !ipam.fenced))
+    router
+        .endpoints()
+        .await
+        .is_ok_and(|records| records.network.pool.is_none_or(|pool| !records.fenced.contains(&pool)))
 }
 
 async fn retry(tries: &mut Tries, network: &str) -> Result<(), DockerError> {

@@ -1,14 +1,11 @@
-//! Follows Docker's events for containers that weft is not called for in time: registers names of those on Docker's
-//! networks, attaches restarted ones again, and cleans up after removed ones.
+//! The one loop that follows Docker's events. It reports to the router all that Docker has, registers the names of
+//! containers on Docker's networks, attaches restarted containers again, and lets the plugin look after its networks.
 //!
-//! An event only triggers a check. A check compares Docker's containers with the router's records and corrects the
-//! differences, so events that were missed do no harm.
+//! An event only triggers a check. A check compares Docker's containers with the router's records, so events that were
+//! missed do no harm. Which records have ended, the router decides: see [`Sync`].
 //!
 //! It runs in the plugin's process: that one is there whenever Docker is, lives on when the router stops,
 //! and may wait for Docker as long as it takes, which the router may not.
-//!
-//! Invariant: what somebody else attached or named is not touched. A container is Docker's only if Docker
-//! says so, or if it has Docker's form of id and no interface on this host.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,15 +16,12 @@ use anyhow::anyhow;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
-use weft_api::report::Report;
-use weft_api::restart::SuspendNames;
-use weft_api::types::is_engine_id;
-use weft_api::{Cidr, Client, ContainerId};
+use weft_api::endpoint::{Endpoints, Owner, Sync};
+use weft_api::{Client, ContainerId};
 use weft_linux::Netlink;
-use weft_wire::Backoff;
 
+use super::driver::{Plugin, Upkeep, addresses_in_use, needed};
 use crate::attach::HOST_PREFIX;
-use crate::calls::{held, own_names, remove_names, unless_refused};
 use crate::docker_client::{Docker, Event, ListedContainer, NO_EVENTS};
 
 mod claims;
@@ -40,37 +34,29 @@ pub use failed_starts::start_given_up;
 use naming::Naming;
 use reattach::attach_again;
 
-/// Checks for the life of the process: at startup, on Docker's events, and periodically. Waits for Docker if it is not
-/// running.
-pub async fn watch(router: Client) {
+/// Follows Docker for the life of the process, and waits for it while it is not running. If a name is given, Docker gets
+/// a weft network of that name.
+pub async fn watch(plugin: Arc<Plugin>, router: Client, docker_network: Option<&'static str>) {
+    let upkeep = Upkeep { plugin: &plugin, docker_network };
     let mut watch = Watch::new(router);
-    let mut backoff = Backoff::doubling(RETRY.0, RETRY.1);
     let mut last_logged = String::new();
+    upkeep.handle_docker_away();
     loop {
-        let begin = Instant::now();
-        let error = watch.until_docker_ends().await;
+        let error = match Docker::open().await.map(Arc::new) {
+            Ok(docker) => tokio::select! {
+                error = watch.until_events_end(&docker, || upkeep.handle_network_event()) => error,
+                never = upkeep.reconcile_forever(&docker) => never,
+            },
+            Err(error) => error.into(),
+        };
+        upkeep.handle_docker_away();
         let why = error.to_string();
         if why != last_logged {
-            info!(why, "Docker's containers are not watched for now");
+            info!(why, "Docker's containers and networks are not watched for now");
             last_logged = why;
         }
-        if begin.elapsed() > RETRY.1 {
-            backoff.reset();
-        } else {
-            backoff.grow();
-        }
-        sleep(backoff.pause()).await;
+        upkeep.wait_for_docker(&error).await;
     }
-}
-
-/// A problem with a container that has no interface.
-enum Leftover<'a> {
-    /// It is running and holds these addresses: Docker restarted it.
-    Loose(&'a [Cidr]),
-    /// It does not run, but has names.
-    Named,
-    /// Docker does not have it.
-    Gone,
 }
 
 /// What only Docker's events show.
@@ -89,25 +75,16 @@ struct RecentEvents {
 struct Watch {
     router: Client,
     naming: Naming,
-    /// Containers with leftover addresses or names, and since when.
-    suspects: BTreeMap<ContainerId, Instant>,
     news: Arc<Mutex<RecentEvents>>,
 }
 
 impl Watch {
     fn new(router: Client) -> Self {
-        Self { router, naming: Naming::default(), suspects: BTreeMap::new(), news: Arc::default() }
-    }
-
-    async fn until_docker_ends(&mut self) -> anyhow::Error {
-        match Docker::open().await {
-            Ok(docker) => self.until_events_end(&docker).await,
-            Err(error) => error.into(),
-        }
+        Self { router, naming: Naming::default(), news: Arc::default() }
     }
 
     /// Runs a check on each event; returns when the event stream ends.
-    async fn until_events_end(&mut self, docker: &Docker) -> anyhow::Error {
+    async fn until_events_end(&mut self, docker: &Docker, on_network_event: impl Fn()) -> anyhow::Error {
         // Any number of notifications during a check cause one more check.
         let wakeup = Notify::new();
         let news = Arc::clone(&self.news);
@@ -123,7 +100,7 @@ impl Watch {
                     Event::Began(id) => drop(news.ended.remove(&id)),
                     Event::Renamed(id, before) => news.renamed.push((id, before)),
                     Event::Changed => {}
-                    Event::Network => return,
+                    Event::Network => return on_network_event(),
                 }
             }
             wakeup.notify_one();
@@ -148,10 +125,9 @@ impl Watch {
             }
             stirred = restarts::follow_all(&self.router, docker, stirred).await;
             let until = match self.reconcile(docker).await {
-                Ok(()) if !self.just_ended().is_empty() => MIN_INTERVAL,
-                Ok(()) if woken || !stirred.is_empty() => RECHECK_DELAY,
-                Ok(()) if self.suspects.is_empty() => IDLE,
-                Ok(()) => SETTLE_DELAY,
+                Ok(_) if !self.just_ended().is_empty() => MIN_INTERVAL,
+                Ok(_) if woken || !stirred.is_empty() => RECHECK_DELAY,
+                Ok(again) => again.unwrap_or(IDLE).min(IDLE),
                 // A daemon that is away ends its events; nothing else here lasts.
                 Err(error) => {
                     let why = error.to_string();
@@ -159,8 +135,7 @@ impl Watch {
                         debug!(why, "Docker's containers cannot be compared with the router's records");
                         last_logged = why;
                     }
-                    self.suspects.clear();
-                    SETTLE_DELAY
+                    RETRY_DELAY
                 }
             };
             sleep(MIN_INTERVAL).await;
@@ -168,11 +143,12 @@ impl Watch {
         }
     }
 
-    /// Compares Docker's containers with the router's records and corrects the differences.
-    async fn reconcile(&mut self, docker: &Docker) -> anyhow::Result<()> {
+    /// Compares Docker's containers with the router's records and corrects the differences. Returns when the router
+    /// wants the next report.
+    async fn reconcile(&mut self, docker: &Docker) -> anyhow::Result<Option<Duration>> {
         let ended = self.just_ended();
         // The order matters: a container that starts meanwhile shows only in the later lists, and needs no repair.
-        let report = self.router.status().await?;
+        let records = self.router.endpoints().await?;
         let links = Netlink::new()?;
         let ends = links.list_links(HOST_PREFIX).await?.into_iter().collect();
         let attached = links.list_notes(HOST_PREFIX).await?.into_iter().collect();
@@ -186,8 +162,16 @@ impl Watch {
             names.learn_former(std::mem::take(&mut news.renamed));
             names.signals.clone_from(&news.signals);
         }
-        names.follow(&self.router, docker, &report, &seen, &ends, &attached).await?;
-        self.settle(docker, &report, &seen, &attached, &ended).await
+        names.follow(&self.router, docker, &records, &seen, &ends, &attached).await?;
+        let synced = self.router.sync(&report(&records, &seen, addresses_in_use().await?, ended)).await?;
+        for record in synced.unplugged.iter().filter_map(|id| records.get(id)) {
+            let container = record.id.short();
+            match attach_again(&self.router, docker, &record.id, &record.addresses).await {
+                Ok(()) => info!(container, "the container restarted: it is attached again"),
+                Err(error) => warn!(container, %error, "the container restarted, but cannot be attached again"),
+            }
+        }
+        Ok(synced.again_in_ms.map(Duration::from_millis))
     }
 
     /// Containers that ended a moment ago, as far as they may have something left.
@@ -198,86 +182,42 @@ impl Watch {
         news.ended.retain(|_, since| since.elapsed() < JUST_ENDED);
         news.ended.keys().cloned().collect()
     }
-
-    /// Handles containers that have addresses or names but no interface. Each must be seen twice, since its interface
-    /// may be about to be created, unless Docker reported that it ended.
-    async fn settle(
-        &mut self,
-        docker: &Docker,
-        report: &Report,
-        seen: &[ListedContainer],
-        attached: &BTreeSet<String>,
-        ended: &BTreeSet<ContainerId>,
-    ) -> anyhow::Result<()> {
-        let known: BTreeMap<_, _> = seen.iter().map(|c| (&c.id, c.running)).collect();
-        let named: BTreeSet<_> = own_names(report).map(|name| &name.container).filter(|id| is_dockers(id)).collect();
-        let mut held = held(report);
-        held.retain(|id, _| is_dockers(id));
-        let mut suspects = BTreeMap::new();
-        let all: BTreeSet<&ContainerId> = named.iter().chain(held.keys()).copied().collect();
-        for id in all.into_iter().filter(|id| !attached.contains(id.as_str())) {
-            let amiss = match (known.get(id), held.get(id)) {
-                (Some(true), Some(cidrs)) => Leftover::Loose(cidrs),
-                (Some(false), _) if named.contains(id) => Leftover::Named,
-                // Named by hand, or it will want its addresses again.
-                (Some(_), _) => continue,
-                (None, _) => Leftover::Gone,
-            };
-            // One that starts again has its interface registered before that is there.
-            let is_its = |addr: &IpAddr| held.get(id).into_iter().flatten().any(|c| c.addr() == *addr);
-            let is_bound = || report.router.macs.iter().any(|mac| mac.addresses.iter().any(is_its));
-            let since = self.suspects.get(id).copied().unwrap_or_else(Instant::now);
-            if since.elapsed() < SETTLE_DELAY && (!ended.contains(id) || is_bound()) {
-                suspects.insert(id.clone(), since);
-                continue;
-            }
-            self.make_good(docker, id, amiss).await?;
-        }
-        self.suspects = suspects;
-        Ok(())
-    }
-
-    async fn make_good(&self, docker: &Docker, id: &ContainerId, amiss: Leftover<'_>) -> anyhow::Result<()> {
-        let container = id.short();
-        match amiss {
-            Leftover::Loose(cidrs) => match attach_again(&self.router, docker, id, cidrs).await {
-                Ok(()) => info!(container, "the container restarted: it is attached again"),
-                Err(error) => {
-                    warn!(container, %error, "the container restarted, but cannot be attached again")
-                }
-            },
-            Leftover::Named => {
-                info!(container, "the container has stopped: its names are removed until it starts again");
-                let all = SuspendNames::default();
-                unless_refused(self.router.suspend_names(id, &all).await)?;
-            }
-            Leftover::Gone => {
-                info!(container, "the container was removed: its addresses and names are freed");
-                unless_refused(remove_names(&self.router, id, None, None).await.map(drop))?;
-                self.router.free_all(id).await?;
-            }
-        }
-        Ok(())
-    }
 }
 
-/// Whether an id has the form of Docker's. Other engines have such ids too.
-fn is_dockers(id: &ContainerId) -> bool {
-    is_engine_id(id.as_str())
+/// All that Docker has: its containers, their endpoints, and the addresses of those and of the interfaces in `used`.
+fn report(
+    records: &Endpoints,
+    seen: &[ListedContainer],
+    mut used: BTreeSet<IpAddr>,
+    ended: BTreeSet<ContainerId>,
+) -> Sync {
+    let mut report = Sync::new([Owner::Docker, Owner::DockerEndpoint, Owner::DockerAddress]);
+    for container in seen {
+        if !container.running {
+            report.stopped.push(container.id.clone());
+            continue;
+        }
+        report.running.push(container.id.clone());
+        for endpoint in &container.endpoints {
+            report.running.extend(Owner::DockerEndpoint.id(&endpoint.id));
+            used.extend(&endpoint.addresses);
+        }
+    }
+    report.running.extend(needed(records, Owner::DockerAddress, |addr| used.contains(&addr)));
+    report.just_ended = ended.into_iter().collect();
+    report
 }
 
 /// How often to check if Docker reports nothing.
 const IDLE: Duration = Duration::from_secs(60);
-/// How long a difference must persist before it is corrected.
-const SETTLE_DELAY: Duration = Duration::from_secs(5);
+/// How long to wait after a check that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Delay of a second check after each event, since Docker's list of containers lags behind its events.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);
 /// How long a container counts as just ended. The router notices its missing interface within half that time.
 const JUST_ENDED: Duration = Duration::from_secs(2);
 /// The shortest time between two checks.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
-/// The shortest and the longest wait for Docker.
-const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
 
 #[cfg(test)]
 mod tests;

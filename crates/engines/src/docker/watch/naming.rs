@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use tracing::warn;
+use weft_api::endpoint::{Endpoints, Owner};
 use weft_api::service::{HEALTH_LABEL, STOPPING};
-use weft_api::{CallError, Client, ContainerId, Report};
+use weft_api::{CallError, Client, ContainerId};
 
 use super::claims;
 use crate::DockerNames;
 use crate::attach::names::{of_container, primary};
-use crate::calls::{add_name, own_names, remove_names};
+use crate::calls::{add_name, remove_names};
 use crate::docker::driver::host_end;
 use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer, names_holder};
 
@@ -69,32 +70,32 @@ impl Naming {
         &mut self,
         router: &Client,
         docker: &Docker,
-        report: &Report,
+        records: &Endpoints,
         seen: &[ListedContainer],
         ends: &BTreeSet<String>,
         attached: &BTreeSet<String>,
     ) -> anyhow::Result<()> {
         // First, since Docker is slow to describe a container that is starting.
-        claims::reconcile(router, report, seen, &self.called).await?;
+        claims::reconcile(router, records, seen, &self.called).await?;
         let is_attached = |c: &ListedContainer| attached.contains(c.id.as_str());
         self.learn(docker, seen, |c| is_attached(c) || ours(c, ends).next().is_some()).await?;
-        self.label(router, report, ends, attached).await;
-        let Some(dns) = &report.dns else {
+        self.label(router, records, ends, attached).await;
+        let Some(domain) = &records.network.domain else {
             return Ok(());
         };
         let attached: BTreeSet<&ContainerId> = self.called.keys().filter(|c| is_attached(c)).map(|c| &c.id).collect();
-        let is_ours = |id: &ContainerId| id.as_str().starts_with(ENDPOINT_PREFIX) || attached.contains(id);
-        let registered = registered(report, is_ours);
+        let is_ours = |id: &ContainerId| Owner::of(id.as_str()) == Owner::DockerEndpoint || attached.contains(id);
+        let registered = registered(records, is_ours);
         let mut wanted = BTreeSet::new();
         let mut now = BTreeMap::new();
         for (container, called) in &self.called {
             for (holder, endpoint) in ours(container, ends) {
-                for name in of_container(&called.at(&endpoint.id), &dns.domain) {
+                for name in of_container(&called.at(&endpoint.id), domain) {
                     let addresses = endpoint.addresses.iter();
                     wanted.extend(addresses.map(|addr| Record::new(&name, &holder, *addr)));
                 }
             }
-            let names = of_container(called, &dns.domain);
+            let names = of_container(called, domain);
             if attached.contains(&container.id) {
                 let held = || registered.iter().filter(|r| r.holder == container.id);
                 let before = self.before.get(&container.id).cloned();
@@ -105,13 +106,13 @@ impl Naming {
                 for name in self.former.get(&container.id).into_iter().flatten() {
                     let name = name.clone();
                     let former = DockerNames { name, ..DockerNames::default() };
-                    before.extend(of_container(&former, &dns.domain));
+                    before.extend(of_container(&former, domain));
                 }
                 wanted.extend(renamed(held(), &before, &names));
                 now.insert(container.id.clone(), names);
             }
         }
-        let first = self.called.values().filter_map(|called| primary(called, &dns.domain));
+        let first = self.called.values().filter_map(|called| primary(called, domain));
         self.correct(router, &wanted, &registered, &first.collect()).await?;
         self.before = now;
         // One that has stopped gets its names back, and then this counts.
@@ -124,7 +125,15 @@ impl Naming {
 
     /// Sends the router any labels it lacks, without which every policy isolates a container, and any changes in
     /// health.
-    async fn label(&mut self, router: &Client, report: &Report, ends: &BTreeSet<String>, attached: &BTreeSet<String>) {
+    async fn label(
+        &mut self,
+        router: &Client,
+        records: &Endpoints,
+        ends: &BTreeSet<String>,
+        attached: &BTreeSet<String>,
+    ) {
+        let unlabelled = records.endpoints.iter().filter(|record| record.lacks_labels);
+        let unlabelled: BTreeSet<&str> = unlabelled.map(|record| record.id.as_str()).collect();
         let mut published = BTreeMap::new();
         for (seen, called) in &self.called {
             let endpoint = |endpoint: &Endpoint| {
@@ -141,7 +150,7 @@ impl Naming {
             for (id, is_ours) in interfaces {
                 let health = labels.get(HEALTH_LABEL).filter(|_| is_ours);
                 let is_news = is_ours && self.health.get(&id) != health;
-                if is_news || report.unlabelled.contains(&id) {
+                if is_news || unlabelled.contains(id.as_str()) {
                     let Ok(container) = ContainerId::new(&id) else {
                         continue;
                     };
@@ -245,9 +254,10 @@ fn renamed<'a>(held: impl Iterator<Item = &'a Record>, before: &[String], now: &
 }
 
 /// The names registered on this host under such ids.
-fn registered(report: &Report, ids: impl Fn(&ContainerId) -> bool) -> BTreeSet<Record> {
-    own_names(report)
+fn registered(records: &Endpoints, ids: impl Fn(&ContainerId) -> bool) -> BTreeSet<Record> {
+    records
+        .names()
         .filter(|name| ids(&name.container))
-        .map(|name| Record::new(name.name.trim_end_matches('.'), &name.container, name.address))
+        .map(|name| Record::new(&name.name, &name.container, name.addr))
         .collect()
 }

@@ -2,8 +2,9 @@
 
 use serde_json::json;
 use tokio::sync::mpsc;
+use weft_api::endpoint::Detach;
 use weft_api::service::HEALTH_LABEL;
-use weft_api::types::{AddName, Bind};
+use weft_api::types::AddName;
 use weft_linux::net::netns::NetNs;
 use weft_wire::NetworkKey;
 
@@ -29,12 +30,9 @@ fn id(text: &str) -> ContainerId {
     ContainerId::new(text).unwrap()
 }
 
-/// Looks, and looks again when what was amiss then is amiss for good.
+/// Checks twice: a project's claims to the aliases of a container follow when its names are known.
 async fn reconcile_twice(watch: &mut Watch, docker: &Docker) {
     watch.reconcile(docker).await.unwrap();
-    tokio::time::pause();
-    tokio::time::advance(SETTLE_DELAY).await;
-    tokio::time::resume();
     watch.reconcile(docker).await.unwrap();
 }
 
@@ -130,49 +128,34 @@ fn the_router_hears_what_a_health_check_says_when_that_changes() {
 
 #[test]
 #[ignore = "needs root"]
-fn what_a_container_had_that_is_gone_is_taken_back_at_the_second_look() {
+fn the_router_hears_what_runs_what_is_stopped_and_what_has_just_ended() {
     on_a_host(|| async {
         let (router, docker) = (FakeRouter::start(), FakeDocker::start());
         let mut watch = Watch::new(router.client.clone());
-        docker.put(WEB, "web", false, "");
+        docker.put(WEB, "web", true, "10.32.0.7");
         docker.put(DB, "db", false, "");
-        let name = |label: &str, holder: &str, last| AddName {
-            name: format!("{label}.weft.local"),
-            container: id(holder),
-            addr: [10, 32, 0, last].into(),
-        };
-        for (holder, address) in [(WEB, "10.32.0.1/16"), (DB, "10.32.0.2/16"), ("pid-7-7", "10.32.0.3/16")] {
+        for (holder, address) in
+            [("docker:1", "10.32.0.7/16"), ("docker:2", "10.32.0.8/16"), ("docker:3", "10.32.0.9/16")]
+        {
             router.client.claim(&id(holder), cidr(address)).await.unwrap();
         }
-        for record in [name("web", WEB, 1), name("db", DB, 2), name("p", "pid-7-7", 3)] {
-            router.client.add_name(&record).await.unwrap();
-        }
-        docker.remove(DB);
+        // A container that is starting has its interface before Docker lists it.
+        interface("weftpl0", "10.32.0.8/16").await;
         let api = docker.open().await;
         watch.reconcile(&api).await.unwrap();
-        assert_eq!((router.names().len(), router.held().len()), (3, 3));
-        reconcile_twice(&mut watch, &api).await;
-        // The one that is stopped keeps its address.
-        let names: Vec<_> = router.names().into_iter().map(|(name, _)| name).collect();
-        assert_eq!(names, ["p.weft.local"]);
-        assert_eq!(router.held(), [cidr("10.32.0.1/16"), cidr("10.32.0.3/16")]);
-    });
-}
+        let report = router.books().report.clone();
+        let endpoint = id(&format!("{ENDPOINT_PREFIX}{ENDPOINT}"));
+        assert_eq!(report.running, [id(WEB), endpoint, id("docker:1"), id("docker:2")]);
+        assert_eq!((report.stopped, report.just_ended), (vec![id(DB)], vec![]));
 
-#[test]
-#[ignore = "needs root"]
-fn a_container_that_docker_does_not_know_but_has_an_interface_is_somebody_elses() {
-    on_a_host(|| async {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
-        let mut watch = Watch::new(router.client.clone());
-        router.client.claim(&id(WEB), cidr("10.32.0.1/16")).await.unwrap();
-        interface("weftpl0", WEB).await;
-        let api = docker.open().await;
-        reconcile_twice(&mut watch, &api).await;
-        assert_eq!(router.held(), [cidr("10.32.0.1/16")]);
-        Netlink::new().unwrap().del_link("weftpl0").await.unwrap();
-        reconcile_twice(&mut watch, &api).await;
-        assert_eq!(router.held(), []);
+        // Docker's list lags behind its events, and no new address can be had.
+        watch.news.lock().unwrap().ended.insert(id(WEB), Instant::now());
+        router.books().leased = false;
+        router.books().synced.again_in_ms = Some(1500);
+        assert_eq!(watch.reconcile(&api).await.unwrap(), Some(Duration::from_millis(1500)));
+        let report = router.books().report.clone();
+        assert_eq!(report.running, ["docker:1", "docker:2", "docker:3"].map(id));
+        assert_eq!((report.stopped, report.just_ended), (vec![id(WEB), id(DB)], vec![id(WEB)]));
     });
 }
 
@@ -186,7 +169,7 @@ fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
         let mut watch = Watch::new(router.client.clone());
         let api = docker.open().await;
         interface(&host_end(ENDPOINT).unwrap(), "10.32.0.7/16").await;
-        let listening = watch.until_events_end(&api);
+        let listening = watch.until_events_end(&api, || {});
         let happening = async {
             let named = async |count| {
                 while router.names().len() != count {
@@ -203,44 +186,6 @@ fn each_event_leads_to_a_look_and_the_end_of_docker_to_a_pause() {
         };
         let (ended, ()) = tokio::join!(listening, happening);
         assert_eq!(ended.to_string(), NO_EVENTS);
-    });
-}
-
-#[test]
-#[ignore = "needs root"]
-fn names_of_a_container_that_ended_go_at_once_unless_it_starts_again() {
-    on_a_host(|| async {
-        let (router, docker) = (FakeRouter::start(), FakeDocker::start());
-        let mut watch = Watch::new(router.client.clone());
-        for (holder, last) in [(WEB, 1), (DB, 2)] {
-            let name =
-                AddName { name: format!("c{last}.weft.local"), container: id(holder), addr: [10, 32, 0, last].into() };
-            router.client.add_name(&name).await.unwrap();
-        }
-        // Docker's list may lag behind: both seem to run.
-        docker.put(WEB, "c1", true, "");
-        docker.put(DB, "c2", true, "");
-        let api = docker.open().await;
-        let mut names = async || {
-            let ended = (id(WEB), Instant::now());
-            watch.news.lock().unwrap().ended.extend([ended]);
-            watch.reconcile(&api).await.unwrap();
-            router.names().into_iter().map(|(name, _)| name).collect::<Vec<_>>()
-        };
-        // It starts again, and its interface is just being made.
-        let address = cidr("10.32.0.1/16");
-        router.client.claim(&id(WEB), address).await.unwrap();
-        let binding = Bind {
-            container: id(WEB),
-            network: NetworkKey::Default,
-            mac: "02:00:00:00:00:09".parse().unwrap(),
-            port: "weftpl9".to_owned(),
-            addresses: vec![address.addr()],
-        };
-        router.client.bind(&binding).await.unwrap();
-        assert_eq!(names().await, ["c1.weft.local", "c2.weft.local"]);
-        router.client.unbind(&id(WEB)).await.unwrap();
-        assert_eq!(names().await, ["c2.weft.local"]);
     });
 }
 
@@ -320,10 +265,11 @@ fn a_container_that_docker_restarts_is_attached_as_it_was() {
         }
         docker.put(WEB, "web", false, "");
         let mut watch = Watch::new(router.client.clone());
-        reconcile_twice(&mut watch, &api).await;
+        router.client.detach(&id(WEB), &Detach::Stop { of_engine: Vec::new() }).await.unwrap();
         assert_eq!(router.names(), []);
         let (ns, _process) = run();
-        reconcile_twice(&mut watch, &api).await;
+        router.books().synced.unplugged.push(id(WEB));
+        watch.reconcile(&api).await.unwrap();
         assert_eq!((interfaces(&ns).await, router.names()), (vec!["ethwe-blue".to_owned()], names.to_vec()));
     });
 }

@@ -53,15 +53,14 @@ fn an_address_a_task_has_elsewhere_is_not_left_over() {
         let manager = Dockerd::of_swarm(&router);
         let pool = manager.pool_in("weftglobal", "", "").await;
         let task = manager.address(&pool, "").await;
-        let none = BTreeSet::new();
-        assert_eq!(scan(&manager, &none).await, none);
+        assert_eq!(unneeded(&router).await, []);
         assert_eq!(router.held(), [cidr(&task)]);
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn an_address_without_an_interface_is_freed_at_the_second_look() {
+fn only_a_containers_address_without_an_interface_is_left_over() {
     on_a_host(|| async {
         let router = FakeRouter::start();
         let dockerd = Dockerd::of(&router);
@@ -73,18 +72,9 @@ fn an_address_without_an_interface_is_freed_at_the_second_look() {
         let other = ContainerId::new("pid-7-7").unwrap();
         router.client.claim(&other, cidr("10.32.8.8/16")).await.unwrap();
 
-        let none = BTreeSet::new();
-        assert_eq!(scan(&dockerd, &none).await, none);
+        assert_eq!(unneeded(&router).await, []);
         let left = dockerd.address(&pool, "").await;
-        let suspects = scan(&dockerd, &none).await;
-        assert_eq!((suspects.len(), router.held().len()), (1, 4));
-        // A moment later it is on its way still.
-        assert_eq!(scan(&dockerd, &suspects).await, suspects);
-        let later = Dockerd::of(&router);
-        assert_eq!(scan(&later, &suspects).await, none);
-        assert_eq!(router.held().len(), 3);
-        assert!(!router.held().contains(&cidr(&left)));
-        assert!(router.held().contains(&cidr(&used)));
+        assert_eq!(unneeded(&router).await, [cidr(&left)]);
     });
 }
 

@@ -9,7 +9,8 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use thiserror::Error;
-use weft_api::{Cidr, ParseCidrError};
+
+use crate::{Cidr, ParseCidrError};
 
 /// Which address is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -37,6 +38,19 @@ pub enum ParseAddressError {
 }
 
 impl AddressSpec {
+    /// One request for each address that this one stands for. A host `without_ipv6` leaves that family out of the
+    /// default, unless nothing would remain: the attempt then says what is wrong.
+    pub fn resolve(self, default_subnets: impl Iterator<Item = Cidr>, without_ipv6: bool) -> Vec<Self> {
+        let mut subnets: Vec<Cidr> = default_subnets.collect();
+        if self != Self::DefaultSubnet || subnets.is_empty() {
+            return vec![self];
+        }
+        if without_ipv6 && subnets.iter().any(|subnet| subnet.addr().is_ipv4()) {
+            subnets.retain(|subnet| subnet.addr().is_ipv4());
+        }
+        subnets.into_iter().map(Self::Subnet).collect()
+    }
+
     /// Whether a held address matches this request.
     pub fn selects(self, held: Cidr, mut default_subnets: impl Iterator<Item = Cidr>) -> bool {
         match self {
@@ -46,6 +60,8 @@ impl AddressSpec {
         }
     }
 }
+
+weft_wire::serde_as_text!(AddressSpec);
 
 impl FromStr for AddressSpec {
     type Err = ParseAddressError;
@@ -86,6 +102,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_host_without_ipv6_leaves_that_family_out_unless_there_is_no_other() {
+        let [ipv4, ipv6] = ["10.32.0.0/12", "fd57::/64"].map(|text| text.parse::<Cidr>().unwrap());
+        let both = [ipv4, ipv6].map(AddressSpec::Subnet);
+        let default = AddressSpec::DefaultSubnet;
+        assert_eq!(default.resolve([ipv4, ipv6].into_iter(), false), both);
+        assert_eq!(default.resolve([ipv4, ipv6].into_iter(), true), both[..1]);
+        assert_eq!(default.resolve([ipv6].into_iter(), true), both[1..]);
+        assert_eq!(both[1].resolve([ipv4].into_iter(), true), both[1..]);
+    }
 
     fn spec(text: &str) -> AddressSpec {
         text.parse().unwrap()

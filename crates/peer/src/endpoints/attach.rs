@@ -1,0 +1,401 @@
+//! Takes an [`Attach`] through its steps, and takes it back if one fails or no interface follows.
+//!
+//! ```text
+//!   probe the disk ──▶ join the network ──▶ each address ──▶ interface, labels, names ──▶ the answer
+//!                      its links are up     is on the disk   are on the disk and in force
+//! ```
+//!
+//! Each step is a command with a ticket of its own, whose reply comes here instead of going to the host. An address is
+//! thus on the disk before a name or a MAC tells other hosts of it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use weft_api::cni::CniSettings;
+use weft_api::endpoint::{AddressSpec, Attach, Names};
+use weft_api::types::JoinNetwork;
+use weft_api::{Cidr, ContainerId};
+use weft_desired::policy::Labels;
+use weft_ipam::RequestId;
+use weft_wire::NetworkKey;
+
+use super::interface::{self, PORT_TIMEOUT};
+use super::record::Reservation;
+use super::{EndpointCommands, check_labels};
+use crate::commands::Outcome;
+use crate::outbox::{Enforce, Save};
+use crate::{Answer, Effect, Failure, Rule, Ticket, convert};
+
+/// The attaches that are under way, by the ticket of the step that each waits for.
+#[derive(Debug, Default)]
+pub(crate) struct Attaches(BTreeMap<Ticket, Attaching>);
+
+/// What an attach has given a container.
+#[derive(Debug, Default)]
+pub struct Registered {
+    /// The addresses in the order of the request, without repetition.
+    pub addresses: Vec<Cidr>,
+    /// The names that were registered.
+    pub names: Vec<String>,
+    /// The labels that an operator had given the container before.
+    pub former_labels: Labels,
+    /// What went wrong without failing the attach.
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Attaching {
+    /// The ticket that the caller waits for.
+    ticket: Ticket,
+    container: ContainerId,
+    request: Attach,
+    /// The steps that are left, the present one first.
+    steps: VecDeque<Step>,
+    /// When the container must have its addresses.
+    deadline: Option<Instant>,
+    /// Whether the caller has gone or was refused, while the present step could not be withdrawn.
+    is_abandoned: bool,
+    registered: Registered,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Step {
+    /// An operator's labels would be in force before they are saved, so a full disk must show first.
+    ProbeDisk,
+    Join,
+    /// One of the addresses that the caller has `wanted`.
+    Obtain {
+        wanted: AddressSpec,
+        spec: AddressSpec,
+    },
+    Register,
+}
+
+impl Attaches {
+    /// Whether the reply with this ticket ends a step.
+    pub(crate) fn awaits(&self, ticket: Ticket) -> bool {
+        self.0.contains_key(&ticket)
+    }
+
+    /// When the wait for an address ends next.
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.0.values().filter_map(|attach| attach.deadline).min()
+    }
+
+    pub(super) fn has(&self, container: &ContainerId) -> bool {
+        self.0.values().any(|attach| attach.container == *container)
+    }
+
+    fn steps_of(&self, matches: impl Fn(&Attaching) -> bool) -> Vec<Ticket> {
+        let open = self.0.iter().filter(|(_, attach)| !attach.is_abandoned && matches(attach));
+        open.map(|(step, _)| *step).collect()
+    }
+}
+
+impl EndpointCommands<'_> {
+    /// Gives a container its record, or adds to that. The reply carries what was [`Registered`]; after a failure the
+    /// record is as it was.
+    pub fn attach(&mut self, container: ContainerId, request: Attach) -> Outcome<()> {
+        check_labels(&request.labels)?;
+        CniSettings::new(request.ports.clone(), &request.ignored_keys).check().map_err(Failure::bad)?;
+        if let Names::Chosen(name) = &request.names {
+            self.config.parse_name(name).map_err(|failure| unnamed(name, failure))?;
+        }
+        let ticket = self.outbox.ticket();
+        let steps = self.plan(&container, &request);
+        let addresses = self.held(&container);
+        let record = self.edit(&container);
+        // An earlier attach stays as it is, since its caller may have made the interface.
+        if !request.is_made {
+            record.reservation = Some(Reservation {
+                ticket,
+                addresses,
+                names: record.names.clone(),
+                suspended_names: record.suspended_names.clone(),
+                labels: None,
+                joined: steps.contains(&Step::Join).then(|| request.network.clone()),
+                port: None,
+                answered: None,
+            });
+        }
+        let deadline = request.timeout_ms.and_then(|ms| self.now.checked_add(Duration::from_millis(ms)));
+        let registered = Registered::default();
+        self.advance(Attaching { ticket, container, request, steps, deadline, is_abandoned: false, registered });
+        Ok(ticket.with(()))
+    }
+
+    fn plan(&self, container: &ContainerId, request: &Attach) -> VecDeque<Step> {
+        let mut steps = VecDeque::new();
+        if request.labels.operator.is_some() && !request.is_made {
+            steps.push_back(Step::ProbeDisk);
+        }
+        let network = &request.network;
+        let is_joined = self.networks.bridge(network).is_some()
+            && (*network == NetworkKey::Default || self.networks_of(container).contains(network));
+        if !is_joined && !request.addresses.is_empty() {
+            steps.push_back(Step::Join);
+        }
+        for wanted in request.addresses.iter().copied() {
+            let defaults = self.config.ipam.default_subnets.iter().map(convert::api_cidr);
+            let specs = wanted.resolve(defaults, request.without_ipv6);
+            steps.extend(specs.into_iter().map(|spec| Step::Obtain { wanted, spec }));
+        }
+        steps.push_back(Step::Register);
+        steps
+    }
+
+    /// Begins the next step, or answers if there is none.
+    fn advance(&mut self, mut attach: Attaching) {
+        let container = attach.container.clone();
+        let begun = match attach.steps.front().copied() {
+            None => return self.finish(attach),
+            Some(Step::ProbeDisk) => {
+                self.outbox.disk.touch();
+                Ok(self.outbox.reply(self.kernel, Save::Reservation, Enforce::No).with(()))
+            }
+            Some(Step::Join) => self.join_network(&attach.request.network, &container, &JoinNetwork::default()),
+            Some(Step::Obtain { spec: AddressSpec::Exact(cidr), .. })
+                if attach.request.is_made && self.held(&container).contains(&cidr.addr()) =>
+            {
+                let held = self.outbox.ticket();
+                self.outbox.hold(held, Answer::Address(cidr), Save::No, Enforce::No);
+                Ok(held.with(()))
+            }
+            Some(Step::Obtain { wanted, spec }) => match spec {
+                AddressSpec::Exact(cidr) => self.claim(&container, cidr),
+                AddressSpec::Subnet(subnet) => self.allocate(&container, Some(subnet)),
+                AddressSpec::DefaultSubnet => self.allocate(&container, None),
+            }
+            .map_err(|failure| failure.during(wanted)),
+            Some(Step::Register) => self.register(&mut attach),
+        };
+        match begun {
+            Ok(step) => drop(self.attaches.0.insert(step.ticket, attach)),
+            Err(failure) => self.fail(&attach, failure),
+        }
+    }
+
+    /// Takes the reply to a step.
+    pub(crate) fn handle_step(&mut self, step: Ticket, result: Result<Answer, Failure>) {
+        let Some(mut attach) = self.attaches.0.remove(&step) else {
+            return;
+        };
+        if attach.is_abandoned {
+            return self.take_back(&attach);
+        }
+        match (attach.steps.pop_front(), result) {
+            (Some(Step::Obtain { wanted, .. }), Err(failure)) => self.fail(&attach, failure.during(wanted)),
+            (Some(Step::ProbeDisk | Step::Register), Err(failure)) => {
+                let step = "cannot attach a container until its labels are stored and any policies apply";
+                self.fail(&attach, failure.during(step));
+            }
+            (Some(Step::Join) | None, Err(failure)) => self.fail(&attach, failure),
+            (_, Ok(answer)) => {
+                if let Answer::Address(cidr) = answer {
+                    if !attach.registered.addresses.contains(&cidr) {
+                        attach.registered.addresses.push(cidr);
+                    }
+                }
+                self.advance(attach);
+            }
+        }
+    }
+
+    /// Enters interface, labels and names in the record in one round, so that no rule is ever derived from a part of them.
+    fn register(&mut self, attach: &mut Attaching) -> Outcome<()> {
+        attach.deadline = None;
+        let container = attach.container.clone();
+        let labels = self.endpoints.labels(container.as_str());
+        let is_plugged = self.register_interface(attach)?;
+        let request = &attach.request;
+        let cni =
+            request.labels.engine.is_some().then(|| CniSettings::new(request.ports.clone(), &request.ignored_keys));
+        attach.registered.former_labels = self.relabel(&container, request.labels.clone(), cni).operator;
+        if let Some(reservation) = self.reservation(attach).filter(|_| request.labels.operator.is_some()) {
+            reservation.labels = Some(attach.registered.former_labels.clone());
+        }
+        self.register_names(attach)?;
+        if let Some(attachment) = attach.request.at_restart.clone() {
+            self.record_attachment(&container, attachment);
+        }
+        let is_new =
+            is_plugged || attach.request.interface.is_some() && labels != self.endpoints.labels(container.as_str());
+        let save = if is_new || !attach.request.is_made { Save::Reservation } else { Save::No };
+        let enforce = if is_new { self.enforcement(&container) } else { Enforce::No };
+        Ok(self.outbox.reply(self.kernel, save, enforce).with(()))
+    }
+
+    /// Returns whether the interface had to be registered.
+    fn register_interface(&mut self, attach: &mut Attaching) -> Result<bool, Failure> {
+        let Attaching { container, request, registered, .. } = &*attach;
+        let Some(wanted) = &request.interface else {
+            return Ok(false);
+        };
+        let binding = wanted.binding(container, &request.network, &registered.addresses).map_err(Failure::bad)?;
+        interface::check(&binding, self.networks.numbers())?;
+        if request.is_made && self.endpoints.interfaces_of(container.as_str()).any(|known| known.is(&binding)) {
+            return Ok(false);
+        }
+        if matches!(request.names, Names::Chosen(_)) {
+            self.edit(container).suspended_names.clear();
+        }
+        let plugged = self.plug(binding);
+        let mut interfaces = self.endpoints.interfaces_of(container.as_str());
+        let port = interfaces.find(|known| known.mac == wanted.mac).map(|known| known.port.clone());
+        drop(interfaces);
+        if let Some(reservation) = self.reservation(attach) {
+            reservation.port = port;
+        }
+        if let Err(Failure { error, hint, .. }) = plugged {
+            let hint = hint.map(|hint| format!(" ({hint})")).unwrap_or_default();
+            attach
+                .registered
+                .notes
+                .push(format!("other hosts do not know its MAC until it sends something: {error}{hint}"));
+        }
+        Ok(true)
+    }
+
+    fn register_names(&mut self, attach: &mut Attaching) -> Result<(), Failure> {
+        let Attaching { container, request, registered, .. } = attach;
+        let names = match &request.names {
+            Names::Unchanged => Vec::new(),
+            Names::Chosen(name) => vec![name.clone()],
+            Names::OfEngine(names) if names.is_empty() => {
+                let present = self.edit(container).names.iter().map(|name| name.name.clone());
+                present.collect::<BTreeSet<_>>().into_iter().collect()
+            }
+            Names::OfEngine(names) => names.clone(),
+        };
+        for name in names {
+            match registered.addresses.iter().try_for_each(|cidr| self.name(container, &name, cidr.addr())) {
+                Ok(()) => registered.names.push(name),
+                Err(failure) if matches!(request.names, Names::Chosen(_)) => return Err(unnamed(&name, failure)),
+                Err(failure) => registered.notes.push(format!("a name was not registered: {}", failure.error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// The reservation of an attach, unless a later one for the same container has replaced it.
+    fn reservation(&mut self, attach: &Attaching) -> Option<&mut Reservation> {
+        let reservation = self.endpoints.reservation(&attach.container)?;
+        reservation.as_mut().filter(|reservation| reservation.ticket == attach.ticket)
+    }
+
+    fn finish(&mut self, attach: Attaching) {
+        let now = self.now;
+        match self.reservation(&attach).filter(|reservation| reservation.port.is_some()) {
+            Some(reservation) => reservation.answered = Some(now),
+            // No interface is left to wait for. And what this caller is told, no other attach may take back.
+            None => drop(self.endpoints.reservation(&attach.container).map(Option::take)),
+        }
+        self.effects.push_back(Effect::Reply(attach.ticket, Ok(Answer::Attached(attach.registered))));
+    }
+
+    fn fail(&mut self, attach: &Attaching, failure: Failure) {
+        self.take_back(attach);
+        self.effects.push_back(Effect::Reply(attach.ticket, Err(failure)));
+    }
+
+    fn take_back(&mut self, attach: &Attaching) {
+        if self.reservation(attach).is_some() {
+            self.undo(&attach.container);
+        }
+    }
+
+    /// Puts a record back as it was before its last attach, if the interface of that is not known to be made.
+    pub(super) fn undo(&mut self, container: &ContainerId) {
+        let reservation = self.endpoints.reservation(container).and_then(Option::take);
+        let Some(before) = reservation.filter(|_| self.config.keeps(Rule::Undo)) else {
+            return;
+        };
+        // An interface that is there must stay registered, or it would escape its policies.
+        if let Some(port) = before.port.filter(|port| !self.endpoints.may_have_port(port)) {
+            self.endpoints
+                .remove_interfaces(self.mesh, self.now, |one| one.container == *container && one.port == port);
+        }
+        let record = self.edit(container);
+        record.suspended_names = before.suspended_names;
+        if let Some(labels) = before.labels {
+            record.labels.operator = labels;
+        }
+        for name in record.names.clone().iter().filter(|name| !before.names.contains(name)) {
+            self.withdraw_name(name);
+        }
+        if let Some(network) = before.joined {
+            self.leave(&network, container);
+        }
+        self.drop_addresses_but(container, &before.addresses);
+        if self.endpoints.interfaces_of(container.as_str()).next().is_none() {
+            self.forget_if_bare(container);
+        }
+    }
+
+    /// Ends the reservations whose callers have had their time: those with an interface stay, the others are taken back.
+    pub(super) fn expire_reservations(&mut self) {
+        let due = self.endpoints.ids(|record| {
+            let answered = record.reservation.as_ref().and_then(|reservation| reservation.answered);
+            answered.is_some_and(|answered| answered + PORT_TIMEOUT <= self.now)
+        });
+        for container in due {
+            let port = self.endpoints.reservation(&container).and_then(|it| it.as_ref()?.port.clone());
+            if port.is_some_and(|port| self.endpoints.may_have_port(&port)) {
+                self.endpoints.reservation(&container).map(Option::take);
+            } else {
+                self.undo(&container);
+            }
+        }
+    }
+
+    /// Refuses the attaches whose addresses have not come in time.
+    pub(crate) fn expire_attaches(&mut self) {
+        for step in self.attaches.steps_of(|attach| attach.deadline.is_some_and(|deadline| deadline <= self.now)) {
+            let failure =
+                Failure::timed_out("no address came in time").hint("`weft network ranges` on this host says why");
+            self.abort(step, Some(failure));
+        }
+    }
+
+    /// The caller of a command has gone away.
+    pub(crate) fn cancel(&mut self, ticket: Ticket) {
+        self.outbox.cancel(ticket);
+        self.cancel_allocation(ticket);
+        for step in self.attaches.steps_of(|attach| attach.ticket == ticket) {
+            self.abort(step, None);
+        }
+    }
+
+    /// Refuses the attaches of a container that is losing addresses, since they may have counted on those.
+    pub(super) fn abort_attaches(&mut self, container: &ContainerId) {
+        for step in self.attaches.steps_of(|attach| attach.container == *container) {
+            self.abort(step, Some(Failure::unavailable("the container was detached meanwhile")));
+        }
+    }
+
+    fn abort(&mut self, step: Ticket, failure: Option<Failure>) {
+        let Some(attach) = self.attaches.0.get_mut(&step).filter(|attach| !attach.is_abandoned) else {
+            return;
+        };
+        attach.is_abandoned = true;
+        attach.deadline = None;
+        self.effects.extend(failure.map(|failure| Effect::Reply(attach.ticket, Err(failure))));
+        // A step that cannot be withdrawn ends by itself, and the attach is taken back then.
+        if self.cancel_allocation(step) || self.outbox.discard(step) {
+            self.handle_step(step, Ok(Answer::Done));
+        }
+    }
+
+    /// Withdraws a command that waits for the allocator; returns whether there was one.
+    fn cancel_allocation(&mut self, ticket: Ticket) -> bool {
+        let is_waiting = self.allocations.remove(&ticket).is_some();
+        if is_waiting {
+            self.mesh.ipam.cancel(RequestId(ticket.0));
+        }
+        is_waiting
+    }
+}
+
+fn unnamed(name: &str, failure: Failure) -> Failure {
+    failure.during(format_args!("the name {name} is not registered"))
+}

@@ -1,0 +1,466 @@
+//! The commands that change a record: `Detach`, and one for each of its parts.
+//!
+//! An attach is made of the commands for the parts. Programs of release 0.2.0 call them one by one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
+use std::time::Instant;
+
+use tracing::warn;
+use weft_api::cni::CniSettings;
+use weft_api::endpoint::{Detach, Owner};
+use weft_api::policy::{FormerLabels, SetLabels};
+use weft_api::service::SetHealth;
+use weft_api::{Cidr, ContainerId, restart, types as api};
+use weft_desired::policy::Policy;
+use weft_dns::Filter;
+use weft_ipam::RequestId;
+use weft_wire::NetworkKey;
+
+use super::interface::{self, Interface};
+use super::record::{Endpoint, matches};
+use super::{Attaches, Endpoints};
+use crate::commands::Outcome;
+use crate::kernel::Kernel;
+use crate::kubernetes::Cluster;
+use crate::mesh::Mesh;
+use crate::networks::Networks;
+use crate::objects::Objects;
+use crate::outbox::{Enforce, Outbox, Save};
+use crate::state::{NameState, UserState};
+use crate::status::Warnings;
+use crate::{Answer, Config, Effect, Failure, Ticket, convert};
+
+/// The commands about the containers of this host. Each either fails and has changed nothing, or returns a pending result.
+pub struct EndpointCommands<'a> {
+    pub(crate) endpoints: &'a mut Endpoints,
+    pub(crate) attaches: &'a mut Attaches,
+    pub(crate) allocations: &'a mut BTreeMap<Ticket, Option<AddressRequest>>,
+    pub(crate) mesh: &'a mut Mesh,
+    pub(crate) networks: &'a mut Networks,
+    pub(crate) kernel: &'a mut Kernel,
+    pub(crate) outbox: &'a mut Outbox,
+    pub(crate) warnings: &'a mut Warnings,
+    pub(crate) effects: &'a mut VecDeque<Effect>,
+    pub(crate) config: &'a Config,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) objects: &'a Objects,
+    pub(crate) now: Instant,
+}
+
+/// A request for an address that the allocator has not answered yet.
+#[derive(Debug)]
+pub(crate) struct AddressRequest {
+    pub(crate) container: ContainerId,
+    /// The address, if the caller has chosen it.
+    pub(crate) claimed: Option<Cidr>,
+    /// The addresses that the container had been given before.
+    pub(crate) held: Vec<IpAddr>,
+}
+
+/// The whole record.
+impl EndpointCommands<'_> {
+    /// Ends a record, or a part of it.
+    pub fn detach(&mut self, container: &ContainerId, request: &Detach) -> Outcome<()> {
+        match request {
+            Detach::All => self.end(container),
+            Detach::Addresses(addresses) => self.drop_addresses(container, addresses),
+            Detach::Stop { of_engine } => {
+                self.suspend(container, of_engine);
+                self.unplug(container);
+            }
+            Detach::Undo { keep } => {
+                self.abort_attaches(container);
+                self.undo(container);
+                self.drop_addresses_but(container, keep);
+            }
+        }
+        Ok(self.reply_after_release().with(()))
+    }
+
+    /// Ends a record with all that it has.
+    pub(super) fn end(&mut self, container: &ContainerId) {
+        let Some(record) = self.endpoints.get(container.as_str()) else {
+            return;
+        };
+        let (id, names) = (record.id.clone(), record.names.clone());
+        for name in &names {
+            self.withdraw_name(name);
+        }
+        self.release(&id);
+        self.endpoints.remove(&id);
+    }
+
+    pub(super) fn edit(&mut self, container: &ContainerId) -> &mut Endpoint {
+        self.endpoints.edit(container, self.now)
+    }
+
+    /// Edits a record without making one.
+    fn edit_existing(&mut self, container: &ContainerId) -> Option<&mut Endpoint> {
+        self.endpoints.get(container.as_str())?;
+        Some(self.edit(container))
+    }
+
+    /// Replies once what was freed is on the disk or the write has failed, and the links of a network that was left are gone.
+    fn reply_after_release(&mut self) -> Ticket {
+        self.outbox.reply(self.kernel, Save::Attempted, Enforce::Removal)
+    }
+}
+
+/// Addresses. A request for one may wait without end; its caller can cancel it.
+impl EndpointCommands<'_> {
+    /// Gives a container an address, which the reply carries.
+    pub fn allocate(&mut self, container: &ContainerId, subnet: Option<Cidr>) -> Outcome<()> {
+        self.cluster.ensure_nodes_known(self.mesh)?;
+        let subnet = subnet.map(convert::subnet).transpose()?;
+        let ticket = self.await_allocator(container, None);
+        self.mesh.ipam.allocate(RequestId(ticket.0), convert::container(container), subnet, self.now);
+        Ok(ticket.with(()))
+    }
+
+    /// Gives a container this address.
+    pub fn claim(&mut self, container: &ContainerId, cidr: Cidr) -> Outcome<()> {
+        self.cluster.ensure_nodes_known(self.mesh)?;
+        ensure_assignable(cidr.addr(), self.config)?;
+        let ticket = self.await_allocator(container, Some(cidr));
+        let holder = convert::container(container);
+        self.mesh.ipam.claim(RequestId(ticket.0), holder, cidr.addr().into(), cidr.prefix(), self.now);
+        Ok(ticket.with(()))
+    }
+
+    fn await_allocator(&mut self, container: &ContainerId, claimed: Option<Cidr>) -> Ticket {
+        self.edit(container).awaits_interface = true;
+        // An address that still waits for the disk has not been given yet.
+        let is_waiting = self.outbox.waiting_containers().any(|other| other == container);
+        let held = if is_waiting { Vec::new() } else { self.held(container) };
+        let ticket = self.outbox.ticket();
+        self.allocations.insert(ticket, Some(AddressRequest { container: container.clone(), claimed, held }));
+        ticket
+    }
+
+    /// The addresses that a container holds.
+    pub(super) fn held(&self, container: &ContainerId) -> Vec<IpAddr> {
+        self.mesh.ipam.lookup(&convert::container(container)).into_iter().map(|(addr, _)| addr.into()).collect()
+    }
+
+    /// Frees one address of a container, and leaves its names.
+    pub fn free(&mut self, container: &ContainerId, addr: IpAddr) -> Outcome<()> {
+        self.free_address(container, addr)?;
+        Ok(self.reply_after_release().with(()))
+    }
+
+    /// Frees all addresses of a container and removes its interfaces, and leaves its names.
+    pub fn free_all(&mut self, container: &ContainerId) -> Outcome<api::Addresses> {
+        let freed = self.release(container);
+        Ok(self.reply_after_release().with(freed))
+    }
+
+    /// Frees addresses with their names. The container leaves a network with its last interface there.
+    fn drop_addresses(&mut self, container: &ContainerId, addresses: &[IpAddr]) {
+        let mut left: Vec<_> =
+            self.endpoints.interfaces_of(container.as_str()).map(|one| one.network.clone()).collect();
+        for addr in addresses {
+            self.remove_matching(&Filter { container: Some(container.to_string()), name: None, addr: Some(*addr) });
+            // An address that is not held is gone already, or lies outside all pools.
+            let _ = self.free_address(container, *addr);
+        }
+        left.retain(|network| self.endpoints.interfaces_of(container.as_str()).all(|one| one.network != *network));
+        for network in left {
+            self.leave(&network, container);
+        }
+    }
+
+    pub(super) fn drop_addresses_but(&mut self, container: &ContainerId, keep: &[IpAddr]) {
+        let mut addresses = self.held(container);
+        addresses.retain(|addr| !keep.contains(addr));
+        self.drop_addresses(container, &addresses);
+    }
+
+    fn free_address(&mut self, container: &ContainerId, addr: IpAddr) -> Result<(), Failure> {
+        self.abort_attaches(container);
+        let is_last = |one: &Interface| one.container == *container && one.addresses == [addr];
+        self.endpoints.remove_interfaces(self.mesh, self.now, is_last);
+        let has_it = |one: &Interface| one.container == *container && one.addresses.contains(&addr);
+        self.endpoints.edit_interfaces(self.now, has_it, |interface| {
+            interface.addresses.retain(|other| *other != addr);
+            // If there is no room for the MAC, there was none before.
+            let _ = interface.register(self.networks.numbers(), self.mesh, self.now);
+        });
+        let freed = self.mesh.ipam.free(&convert::container(container), addr.into(), self.now);
+        if let Some(record) = self.edit_existing(container) {
+            record.forget_address(addr);
+        }
+        self.forget_if_bare(container);
+        freed.map_err(Failure::missing)
+    }
+
+    fn release(&mut self, container: &ContainerId) -> api::Addresses {
+        self.abort_attaches(container);
+        self.unplug(container);
+        let freed = self.mesh.ipam.free_all(&convert::container(container), self.now);
+        self.forget_if_bare(container);
+        convert::addresses(freed)
+    }
+
+    /// A container that holds no address uses no network. Without an interface it has no labels either.
+    pub(super) fn forget_if_bare(&mut self, container: &ContainerId) {
+        if !self.held(container).is_empty() {
+            return;
+        }
+        for network in self.networks_of(container) {
+            self.leave(&network, container);
+        }
+        match self.endpoints.get(container.as_str()) {
+            Some(record) if !record.interfaces.is_empty() || self.is_waiting(record) => {}
+            Some(record) if record.names.is_empty() => self.endpoints.remove(container),
+            Some(_) => self.edit(container).forget_settings(),
+            None => {}
+        }
+    }
+}
+
+/// Interfaces and labels.
+impl EndpointCommands<'_> {
+    /// Registers an interface that a container has or is about to get. The caller sends labels next, and that reply
+    /// confirms that the interface is on the disk.
+    pub fn bind(&mut self, binding: api::Bind) -> Result<(), Failure> {
+        interface::check(&binding, self.networks.numbers())?;
+        self.plug(binding)
+    }
+
+    /// Registers a valid interface in place of those with its MAC or port, and restores the container's names. It fails
+    /// only if other peers cannot be told of the MAC.
+    pub(super) fn plug(&mut self, mut binding: api::Bind) -> Result<(), Failure> {
+        let container = binding.container.clone();
+        // Attached again under another id, a container keeps its port and its labels, and so its policies.
+        if let Some(former) = self.endpoints.renamed(&binding) {
+            binding.port.clone_from(&former.port);
+            if let Some(labels) = self.endpoints.get(former.container.as_str()).map(|record| record.labels.clone()) {
+                self.edit(&container).labels.inherit(labels);
+            }
+        }
+        let mut new = Interface::new(binding);
+        // The MAC stays registered meanwhile.
+        let mac = new.mac;
+        self.endpoints.edit_interfaces(self.now, |old| old.mac == mac, |old| new.key = old.key.take());
+        self.endpoints.remove_interfaces(self.mesh, self.now, |old| old.mac == mac || old.port == new.port);
+        // Even an interface that is known already needs a list of ports that is newer than this.
+        self.kernel.desired.containers.touch();
+        new.expect(self.kernel.desired.containers.version(), self.now);
+        let registered = new.register(self.networks.numbers(), self.mesh, self.now);
+        let record = self.edit(&container);
+        record.interfaces.push(new);
+        record.awaits_interface = false;
+        for name in std::mem::take(&mut record.suspended_names) {
+            if let Err(failure) = self.name(&container, &name.name, name.addr) {
+                warn!(container = container.short(), why = failure.error, "cannot restore a container's name");
+            }
+        }
+        registered
+    }
+
+    /// Removes a container's interfaces.
+    pub fn unbind(&mut self, container: &ContainerId) -> Outcome<()> {
+        self.unplug(container);
+        Ok(self.reply_after_release().with(()))
+    }
+
+    /// A container that gives up an interface has had it, so its attach is not taken back later.
+    fn unplug(&mut self, container: &ContainerId) {
+        self.endpoints.remove_interfaces(self.mesh, self.now, |interface| interface.container == *container);
+        if let Some(record) = self.edit_existing(container) {
+            record.reservation = None;
+        }
+    }
+
+    /// Sets a container's labels, and what its CNI plugin has sent among them. The reply waits until the policies that may
+    /// select the container are in force.
+    pub fn set_labels(
+        &mut self,
+        container: &ContainerId,
+        labels: SetLabels,
+        cni: Option<CniSettings>,
+    ) -> Outcome<FormerLabels> {
+        let former = self.relabel(container, labels, cni);
+        let enforce = self.enforcement(container);
+        Ok(self.outbox.reply(self.kernel, Save::Required, enforce).with(former))
+    }
+
+    /// Sets a container's labels for a caller that does not wait.
+    pub fn relabel(&mut self, container: &ContainerId, labels: SetLabels, cni: Option<CniSettings>) -> FormerLabels {
+        let record = self.edit(container);
+        let operator = record.labels.operator.clone();
+        record.labels.set(labels);
+        if record.owner == Owner::Cni {
+            // Neither an image nor a pod has a say in the settings, which are saved among these labels.
+            record.labels.engine.as_mut().map(CniSettings::take);
+            record.cni = cni.unwrap_or(std::mem::take(&mut record.cni));
+        }
+        FormerLabels { operator }
+    }
+
+    /// What the kernel must have before a container with its present labels may send.
+    pub(super) fn enforcement(&self, container: &ContainerId) -> Enforce {
+        let labels = self.endpoints.labels(container.as_str());
+        let namespaces = self.cluster.namespaces();
+        let of_cluster = self.cluster.policies().iter().map(|one| one.policy.clone());
+        let is_selected = self.objects.all::<Policy>().chain(of_cluster).any(|policy| {
+            policy.isolates() && labels.as_ref().is_none_or(|labels| policy.selects(labels, &namespaces))
+        });
+        if is_selected { Enforce::Policies } else { Enforce::No }
+    }
+
+    /// Overrides what its engine says of a local container's health; returns its addresses.
+    pub fn set_health(&mut self, request: &SetHealth) -> Outcome<Vec<IpAddr>> {
+        let mut named = Vec::new();
+        for text in &request.container {
+            match text.parse() {
+                Ok(addr) => named.push(addr),
+                Err(_) => named.extend(self.config.parse_name(text).iter().flat_map(|it| self.mesh.names().lookup(it))),
+            }
+        }
+        let interfaces =
+            self.endpoints.interfaces().filter(|one| one.addresses.iter().any(|addr| named.contains(addr)));
+        let found: Vec<_> = interfaces.map(|one| (one.container.clone(), one.addresses.clone())).collect();
+        if found.is_empty() {
+            let error = format!("{} is not attached on this host", request.container.join(" "));
+            return Err(
+                Failure::missing(error).hint("run this on the container's host; `weft ps` lists those of this one")
+            );
+        }
+        for (container, _) in &found {
+            self.edit(container).labels.set_health(request.health.as_ref());
+        }
+        let addresses = found.into_iter().flat_map(|(_, addresses)| addresses).collect();
+        Ok(self.outbox.reply(self.kernel, Save::Attempted, Enforce::No).with(addresses))
+    }
+
+    /// Remembers how a container was attached. It runs already, so nobody waits for the disk.
+    pub fn record_attachment(&mut self, container: &ContainerId, attachment: restart::Attachment) {
+        self.edit(container).remember(attachment);
+    }
+}
+
+/// Names.
+impl EndpointCommands<'_> {
+    /// Gives a container a name.
+    pub fn add_name(&mut self, new: &api::AddName) -> Outcome<()> {
+        self.name(&new.container, &new.name, new.addr)?;
+        Ok(self.outbox.reply(self.kernel, Save::Required, Enforce::No).with(()))
+    }
+
+    pub(super) fn name(&mut self, container: &ContainerId, text: &str, addr: IpAddr) -> Result<(), Failure> {
+        // The runtime's hook lets the container start anyway, and then nobody sees the hook's output.
+        let name = self.config.parse_name(text);
+        let name = name.inspect_err(|failure| self.warnings.log_refused_name(container, text, failure))?;
+        let new = NameState { name: name.to_string(), container: container.to_string(), addr };
+        self.mesh.add_name(name, container.as_str(), addr, self.now).map_err(Failure::unavailable)?;
+        let record = self.edit(container);
+        if !record.names.contains(&new) {
+            record.names.push(new);
+        }
+        Ok(())
+    }
+
+    /// Removes the matching names of local containers.
+    pub fn remove_names(&mut self, which: api::RemoveNames) -> Outcome<api::RemovedNames> {
+        self.config.domain()?;
+        let filter = Filter {
+            name: which.name.map(|name| self.config.parse_name(&name)).transpose()?,
+            container: which.container.map(|container| container.to_string()),
+            addr: which.addr,
+        };
+        let mut removed = 0;
+        for id in self.endpoints.ids(|record| record.suspended_names.iter().any(|name| matches(&filter, name))) {
+            let suspended = &mut self.edit(&id).suspended_names;
+            removed += suspended.iter().filter(|name| matches(&filter, name)).count();
+            suspended.retain(|name| !matches(&filter, name));
+        }
+        if !which.suspended {
+            removed += self.remove_matching(&filter);
+        }
+        Ok(self.reply_after_release().with(api::RemovedNames { removed: removed as u64 }))
+    }
+
+    /// Removes all names of a container, as when it has lost an address to another host.
+    pub(crate) fn remove_names_of(&mut self, container: &str) {
+        self.remove_matching(&Filter { container: Some(container.to_owned()), ..Filter::default() });
+    }
+
+    pub(super) fn withdraw_name(&mut self, name: &NameState) {
+        if let Ok(parsed) = self.config.parse_name(&name.name) {
+            let container = Some(name.container.clone());
+            self.remove_matching(&Filter { container, name: Some(parsed), addr: Some(name.addr) });
+        }
+    }
+
+    /// Removes names that resolve; returns how many.
+    fn remove_matching(&mut self, filter: &Filter) -> usize {
+        for id in self.endpoints.ids(|record| record.names.iter().any(|name| matches(filter, name))) {
+            self.edit(&id).names.retain(|name| !matches(filter, name));
+        }
+        self.mesh.remove_names(filter, self.now)
+    }
+
+    /// Suspends a container's names until it has an interface again, except those `of_engine`, which it gets anyway.
+    pub fn suspend_names(&mut self, container: &ContainerId, of_engine: &[String]) -> Outcome<()> {
+        self.suspend(container, of_engine);
+        Ok(self.reply_after_release().with(()))
+    }
+
+    pub(super) fn suspend(&mut self, container: &ContainerId, of_engine: &[String]) {
+        let own = self.mesh.names().own_primary_first().filter(|record| record.container == container.as_str());
+        let mut kept: Vec<_> = own.map(NameState::from).collect();
+        kept.retain(|name| !of_engine.iter().any(|other| other == name.name.trim_end_matches('.')));
+        self.remove_names_of(container.as_str());
+        if let Some(record) = self.edit_existing(container) {
+            record.suspended_names.extend(kept);
+        }
+    }
+}
+
+/// Networks.
+impl EndpointCommands<'_> {
+    /// Adds a local user to a network. The reply waits until the network's links are up.
+    pub fn join_network(&mut self, key: &NetworkKey, user: &ContainerId, how: &api::JoinNetwork) -> Outcome<()> {
+        self.outbox.disk.ensure_writable()?;
+        let ticket = self.outbox.ticket();
+        if self.networks.join(key, user.to_string(), UserState { multicast: how.multicast }, ticket)? {
+            self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
+        }
+        self.edit(user);
+        Ok(ticket.with(()))
+    }
+
+    /// Removes a local user from a network. The last one to leave takes it down.
+    pub fn leave_network(&mut self, key: &NetworkKey, user: &ContainerId) -> Outcome<()> {
+        self.leave(key, user);
+        Ok(self.reply_after_release().with(()))
+    }
+
+    pub(super) fn leave(&mut self, key: &NetworkKey, user: &ContainerId) {
+        if self.networks.leave(key, user.as_str(), self.mesh, self.now) {
+            self.endpoints.remove_interfaces(self.mesh, self.now, |interface| interface.network == *key);
+        }
+    }
+
+    pub(super) fn networks_of(&self, user: &ContainerId) -> Vec<NetworkKey> {
+        let used = self.networks.users().filter(|(_, other, _)| *other == user.as_str());
+        used.map(|(key, ..)| key.clone()).collect()
+    }
+}
+
+/// Refuses an address that identifies no single host, or is the resolver's on every host.
+fn ensure_assignable(addr: IpAddr, config: &Config) -> Result<(), Failure> {
+    let is_broadcast = matches!(addr, IpAddr::V4(addr) if addr.is_broadcast());
+    let what = if config.dns.as_ref().is_some_and(|dns| *dns.listen.ip() == addr) {
+        "the address of the resolver"
+    } else if addr.is_loopback() {
+        "a loopback address"
+    } else if addr.is_multicast() || addr.is_unspecified() || is_broadcast {
+        "not the address of one host"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::taken(format!("{addr} is {what}: leave it out, and the container gets a free one")))
+}

@@ -1,0 +1,141 @@
+//! An interface of a local container: the MAC and addresses that are registered when it is attached.
+//!
+//! An interface is registered before its first frame, so that other peers already know where the container is when it
+//! starts sending. It is saved, because it is not registered again after a restart. A container's removal may go
+//! unreported, so an interface ends when its port disappears.
+
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use weft_api::ContainerId;
+use weft_api::types::Bind;
+use weft_desired::Ports;
+use weft_router::networks::Networks;
+use weft_wire::{MacAddr, NetworkKey};
+
+use crate::Failure;
+use crate::mesh::{Key, Mesh};
+use crate::state::BindingState;
+
+/// How long after its registration an interface may still be missing: it is registered before it is made.
+pub(super) const PORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest link name (`IFNAMSIZ` includes the terminator).
+const MAX_IFNAME: usize = 15;
+
+/// An interface of a local container.
+#[derive(Debug)]
+pub(crate) struct Interface {
+    pub(crate) container: ContainerId,
+    pub(crate) network: NetworkKey,
+    pub(crate) mac: MacAddr,
+    /// The host's end of it.
+    pub(crate) port: String,
+    pub(crate) addresses: Vec<IpAddr>,
+    /// What it is registered as in the MAC table.
+    pub(crate) key: Option<Key>,
+    /// Until its port is seen: when it was registered, and the first version of the desired containers that has it.
+    expected: Option<(Instant, u64)>,
+}
+
+impl Interface {
+    /// An interface that is not registered yet.
+    pub(super) fn new(binding: Bind) -> Self {
+        let Bind { container, network, mac, port, addresses } = binding;
+        Self { container, network, mac, port, addresses, key: None, expected: None }
+    }
+
+    pub(super) fn restore(saved: &BindingState) -> Option<Self> {
+        Some(Self::new(Bind {
+            container: saved.container.parse().ok()?,
+            network: saved.network.parse().ok()?,
+            mac: saved.mac.parse().ok()?,
+            port: saved.port.clone(),
+            addresses: saved.addresses.clone(),
+        }))
+    }
+
+    pub(super) fn saved(&self) -> BindingState {
+        BindingState {
+            container: self.container.to_string(),
+            network: self.network.to_string(),
+            mac: self.mac.to_string(),
+            port: self.port.clone(),
+            addresses: self.addresses.clone(),
+        }
+    }
+
+    /// Whether it is just as the binding says.
+    pub(super) fn is(&self, binding: &Bind) -> bool {
+        self.network == binding.network
+            && self.mac == binding.mac
+            && self.port == binding.port
+            && self.addresses == binding.addresses
+    }
+
+    /// Whether it exists already, and so may have open flows.
+    pub(crate) fn is_up(&self) -> bool {
+        self.key.is_some() && !self.is_expected()
+    }
+
+    /// Whether it is on the network that has gateways.
+    pub(crate) fn is_on_default_network(&self) -> bool {
+        self.network == NetworkKey::Default
+    }
+
+    /// Whether its port is about to be made.
+    pub(super) fn is_expected(&self) -> bool {
+        self.expected.is_some()
+    }
+
+    /// Waits for its port, in lists of this version of the desired containers or later. An older list may show an earlier
+    /// link of the same name.
+    pub(super) fn expect(&mut self, version: u64, now: Instant) {
+        self.expected = Some((now, version));
+    }
+
+    /// Whether the port that it waits for has come, or has had its time.
+    pub(super) fn is_wait_over(&self, ports: &Ports, now: Instant) -> bool {
+        self.expected.is_some_and(|(since, version)| {
+            ports.version >= version && (ports.present.contains(&self.port) || since + PORT_TIMEOUT <= now)
+        })
+    }
+
+    pub(super) fn end_wait(&mut self) {
+        self.expected = None;
+    }
+
+    /// Enters it in the MAC table as it is now. Policies apply to an interface even if there is no room for its MAC.
+    pub(super) fn register(&mut self, networks: &Networks, mesh: &mut Mesh, now: Instant) -> Result<(), Failure> {
+        let key = networks.number(&self.network).map(|number| (number, self.mac));
+        if let Some(old) = std::mem::replace(&mut self.key, key).filter(|old| Some(*old) != key) {
+            mesh.unregister_mac(old, now);
+        }
+        let registered = key.map_or(Ok(()), |key| mesh.register_mac(key, self.addresses.clone(), now));
+        registered.map_err(|full| {
+            Failure::unavailable(full).hint(
+                "it can be reached all the same, once it has sent something; detach containers that are not needed",
+            )
+        })
+    }
+}
+
+/// Refuses an interface that cannot exist.
+pub(super) fn check(new: &Bind, networks: &Networks) -> Result<(), Failure> {
+    if new.port.is_empty() || new.port.len() > MAX_IFNAME {
+        return Err(Failure::bad(format!("no link is called {:?}", new.port)));
+    }
+    if new.mac.is_multicast() || new.mac == MacAddr::from_bytes([0; 6]) {
+        return Err(Failure::bad(format!("no interface has the MAC {}", new.mac)));
+    }
+    let count = new.addresses.len();
+    if count > Bind::MAX_ADDRESSES {
+        let most = Bind::MAX_ADDRESSES;
+        return Err(Failure::bad(format!(
+            "{count} addresses are more than the {most} per interface that are announced to peers"
+        )));
+    }
+    if networks.number(&new.network).is_none() {
+        return Err(Failure::missing(format!("this host is not in the network {}", new.network)));
+    }
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! The labels of a local container, by which policies select it.
+
+use weft_api::endpoint::Owner;
+use weft_api::policy::{LABELS_LOST, MAX_LABELS, NAMESPACE_LABEL, SetLabels, check_label, is_health_only, selectable};
+use weft_api::project::project_of;
+use weft_api::service::HEALTH_LABEL;
+use weft_desired::policy::{Labels, PolicyId, namespace};
+
+use crate::Failure;
+
+/// What is known of a container's labels.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct KnownLabels {
+    /// The engine's labels; `None` until it has reported them.
+    pub(crate) engine: Option<Labels>,
+    /// The operator's labels, which take precedence.
+    pub(super) operator: Labels,
+    /// Whether the plugin can ask the engine for them at any time, as it can ask Docker. Other engines report them once.
+    is_reported_again: bool,
+}
+
+impl KnownLabels {
+    pub(super) fn new(owner: Owner) -> Self {
+        let is_reported_again = matches!(owner, Owner::Docker | Owner::DockerEndpoint);
+        Self { engine: None, operator: Labels::new(), is_reported_again }
+    }
+
+    /// Applies reported labels.
+    pub(super) fn set(&mut self, reported: SetLabels) {
+        if let Some(engine) = reported.engine {
+            self.engine = Some(selectable(engine));
+        }
+        match reported.operator {
+            None => {}
+            Some(health) if is_health_only(&health) => self.operator.extend(health),
+            Some(all) => {
+                self.operator = all;
+                if let Some(engine) = &mut self.engine {
+                    engine.remove(LABELS_LOST);
+                }
+            }
+        }
+    }
+
+    /// Sets or removes the operator's word on the container's health.
+    pub(super) fn set_health(&mut self, health: Option<&String>) {
+        self.operator.remove(HEALTH_LABEL);
+        self.operator.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.clone())));
+    }
+
+    /// Takes over the labels that the container has under another id, such as that of one of its processes.
+    pub(super) fn inherit(&mut self, former: Self) {
+        self.engine = former.engine.or(self.engine.take());
+        self.operator = former.operator;
+    }
+
+    /// The labels for selectors; `None` if the engine has not reported them yet, or too many to keep them all, or if they
+    /// were lost.
+    pub(crate) fn selectable(&self) -> Option<Labels> {
+        if self.are_awaited() || self.are_too_many() || self.are_lost() {
+            return None;
+        }
+        let mut labels = self.engine.clone().unwrap_or_default();
+        labels.extend(self.operator.clone());
+        Some(labels)
+    }
+
+    /// Whether the engine has yet to report its labels.
+    pub(crate) fn are_awaited(&self) -> bool {
+        self.engine.is_none() && self.is_reported_again
+    }
+
+    fn are_lost(&self) -> bool {
+        self.engine.as_ref().is_some_and(|labels| labels.contains_key(LABELS_LOST))
+    }
+
+    fn are_too_many(&self) -> bool {
+        self.engine.as_ref().is_some_and(|labels| labels.len() > MAX_LABELS)
+    }
+
+    /// Why no selector can match the container as its labels were written, if so.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        if self.are_too_many() {
+            return Some(format!(
+                "has more than {MAX_LABELS} labels, so every policy isolates it and no selector matches it: remove some"
+            ));
+        }
+        if self.are_lost() {
+            return Some(
+                "has labels that are unknown, as it was missing from the state or its engine did not tell them, so every policy isolates it and no selector matches it: give them with `weft attach --label KEY=VALUE`, or recreate it".to_owned(),
+            );
+        }
+        let labels = self.selectable()?;
+        let error = PolicyId::new(namespace(&labels), "any").err()?;
+        Some(format!("is in a namespace that no policy can isolate: correct its label {NAMESPACE_LABEL}, as {error}"))
+    }
+
+    /// Whether these labels of the engine belong in the state. Docker reports its labels again after a restart, but not at
+    /// once. So they are saved while there are selectors, since a policy would isolate its containers until then, and for
+    /// containers of a Compose project, which would get the names of other projects.
+    pub(super) fn must_save(&self, engine: &Labels, has_selectors: bool) -> bool {
+        has_selectors || project_of(engine).is_some() || !(engine.is_empty() || self.is_reported_again)
+    }
+}
+
+/// Refuses labels of an operator that no selector could name.
+///
+/// # Errors
+/// There are too many, or one is invalid.
+pub fn check_labels(labels: &SetLabels) -> Result<(), Failure> {
+    for (index, (key, value)) in labels.operator.iter().flatten().enumerate() {
+        if index == MAX_LABELS {
+            return Err(Failure::bad(format!("there are more than {index} labels")));
+        }
+        check_label(key, value).map_err(|error| Failure::bad(format!("{key:?}: {error}")))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn labels(value: &str) -> Labels {
+        [("role".to_owned(), value.to_owned())].into()
+    }
+
+    fn of_engine(labels: Labels) -> SetLabels {
+        SetLabels { engine: Some(labels), operator: None }
+    }
+
+    fn of_operator(labels: Labels) -> SetLabels {
+        SetLabels { engine: None, operator: Some(labels) }
+    }
+
+    #[test]
+    fn dockers_labels_are_waited_for_and_the_operators_outrank_them() {
+        assert_eq!(KnownLabels::new(Owner::Cni).selectable(), Some(Labels::new()));
+        let mut known = KnownLabels::new(Owner::Docker);
+        known.set(of_operator(labels("operator")));
+        assert_eq!(known.selectable(), None);
+        known.set(of_engine(labels("engine")));
+        assert_eq!(known.selectable(), Some(labels("operator")));
+    }
+
+    #[test]
+    fn draining_keeps_the_other_labels() {
+        let mut known = KnownLabels::new(Owner::Cni);
+        let drain = Labels::from([("weft.health".to_owned(), "no".to_owned())]);
+        known.set(of_operator(labels("db")));
+        known.set(of_operator(drain.clone()));
+        assert_eq!(known.selectable(), Some(labels("db").into_iter().chain(drain).collect()));
+        known.set(of_operator(labels("web")));
+        assert_eq!(known.selectable(), Some(labels("web")));
+    }
+
+    #[test]
+    fn all_labels_count_or_none_does() {
+        let mut known = KnownLabels::new(Owner::Cni);
+        let mut many: Labels =
+            (1..MAX_LABELS).map(|number| (format!("a{number}"), String::new())).chain(labels("db")).collect();
+        known.set(of_engine(many.clone()));
+        assert_eq!(known.selectable().as_ref(), Some(&many));
+        assert_eq!(known.trouble(), None);
+        many.insert("b".to_owned(), String::new());
+        known.set(of_engine(many));
+        assert_eq!(known.selectable(), None);
+        assert!(known.trouble().unwrap().contains("isolates it"));
+    }
+
+    #[test]
+    fn a_namespace_that_no_policy_can_name_is_reported() {
+        let mut known = KnownLabels::new(Owner::Cni);
+        known.set(of_engine(Labels::from([(NAMESPACE_LABEL.to_owned(), "Shop".to_owned())])));
+        assert!(known.trouble().unwrap().contains("\"Shop\""));
+    }
+}

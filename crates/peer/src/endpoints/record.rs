@@ -1,0 +1,256 @@
+//! What the router knows of one container, and all that ends with it.
+
+use std::net::IpAddr;
+use std::time::Instant;
+
+use weft_api::cni::CniSettings;
+use weft_api::endpoint::{self as api, Owner};
+use weft_api::types::AddName;
+use weft_api::{ContainerId, restart};
+use weft_desired::policy::Labels;
+use weft_dns::Filter;
+use weft_wire::NetworkKey;
+
+use super::interface::Interface;
+use super::labels::KnownLabels;
+use crate::Ticket;
+use crate::state::{AttachmentState, NameState};
+
+/// The record of a container, or of something else that has addresses, names or networks on this host.
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    /// The allocator keeps its addresses under this id.
+    pub(crate) id: ContainerId,
+    pub(crate) owner: Owner,
+    /// One for each network that it is on.
+    pub(crate) interfaces: Vec<Interface>,
+    /// The names that resolve to it.
+    pub(super) names: Vec<NameState>,
+    /// The names of a stopped container. They would lead nowhere, so they wait for its next interface.
+    pub(super) suspended_names: Vec<NameState>,
+    pub(crate) labels: KnownLabels,
+    /// The host's ports that lead to it, and what else an attachment by CNI has asked of the host.
+    pub(super) cni: CniSettings,
+    /// How it was attached, where that is not as `weft attach` does it without options.
+    pub(super) attachments: Vec<AttachmentState>,
+    /// Whether it has asked for an address, and has had no interface registered since.
+    pub(super) awaits_interface: bool,
+    /// What its last attach would have to take back, until the interface is made.
+    pub(super) reservation: Option<Reservation>,
+    /// When it was last edited.
+    pub(super) edited: Instant,
+    /// What its owner says of it while it has no interface, and since when.
+    pub(super) absence: Option<(Standing, Instant)>,
+}
+
+/// What an owner says of one of its records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Standing {
+    Running,
+    Stopped,
+    Gone,
+}
+
+/// A record as it was before an attach.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    /// The attach.
+    pub(super) ticket: Ticket,
+    pub(super) addresses: Vec<IpAddr>,
+    pub(super) names: Vec<NameState>,
+    pub(super) suspended_names: Vec<NameState>,
+    /// The operator's labels, if the attach has replaced them.
+    pub(super) labels: Option<Labels>,
+    /// The network that the attach has joined, if any.
+    pub(super) joined: Option<NetworkKey>,
+    /// The port of the interface that the attach has registered, if it got that far.
+    pub(super) port: Option<String>,
+    /// When the caller was told to make the interface.
+    pub(super) answered: Option<Instant>,
+}
+
+impl Endpoint {
+    pub(super) fn new(id: ContainerId, now: Instant) -> Self {
+        let owner = Owner::of(id.as_str());
+        Self {
+            id,
+            owner,
+            interfaces: Vec::new(),
+            names: Vec::new(),
+            suspended_names: Vec::new(),
+            labels: KnownLabels::new(owner),
+            cni: CniSettings::default(),
+            attachments: Vec::new(),
+            awaits_interface: false,
+            reservation: None,
+            edited: now,
+            absence: None,
+        }
+    }
+
+    /// The record as the API lists it, without its addresses.
+    pub(super) fn listed(&self) -> api::Endpoint {
+        let mut listed = api::Endpoint::new(self.id.clone());
+        for interface in &self.interfaces {
+            listed.interfaces.push(api::Interface::new(
+                interface.mac,
+                interface.port.clone(),
+                interface.addresses.clone(),
+            ));
+        }
+        listed.names.extend(self.names.iter().filter_map(|name| {
+            let container = name.container.parse().ok()?;
+            Some(AddName { name: name.name.trim_end_matches('.').to_owned(), container, addr: name.addr })
+        }));
+        listed.ports.clone_from(&self.cni.ports);
+        listed.lacks_labels = !self.interfaces.is_empty() && self.labels.selectable().is_none();
+        listed
+    }
+
+    /// The engine's labels as the state file has them, if they are saved at all.
+    pub(super) fn saved_engine_labels(&self, has_selectors: bool) -> Option<Labels> {
+        let mut labels = self.labels.engine.clone()?;
+        if self.owner == Owner::Cni {
+            self.cni.write(&mut labels);
+        }
+        self.labels.must_save(&labels, has_selectors).then_some(labels)
+    }
+
+    /// Remembers how some addresses were attached, in place of what was remembered for them.
+    pub(super) fn remember(&mut self, new: restart::Attachment) {
+        let mut bandwidth = new.bandwidth;
+        for other in &mut self.attachments {
+            let count = other.addresses.len();
+            other.addresses.retain(|addr| !new.addresses.contains(addr));
+            if other.addresses.len() != count {
+                bandwidth = bandwidth.or(other.bandwidth);
+            }
+        }
+        self.attachments.push(AttachmentState {
+            network: new.network.to_string(),
+            addresses: new.addresses,
+            multicast: new.multicast_route,
+            dns: new.dns,
+            bandwidth,
+        });
+        self.attachments.retain(|one| !one.addresses.is_empty() && !one.is_default());
+    }
+
+    /// What the container gets back when it starts again.
+    pub(crate) fn at_restart(&self) -> restart::Attachments {
+        // A network's key may be invalid in a state file that was edited by hand.
+        let attachments = self.attachments.iter().filter_map(|saved| {
+            Some(restart::Attachment {
+                addresses: saved.addresses.clone(),
+                network: saved.network.parse().ok()?,
+                multicast_route: saved.multicast,
+                dns: saved.dns,
+                bandwidth: saved.bandwidth,
+            })
+        });
+        let has_names = !self.names.is_empty() || !self.suspended_names.is_empty();
+        restart::Attachments { attachments: attachments.collect(), has_names }
+    }
+
+    /// Forgets what a restart would bring back for an address.
+    pub(super) fn forget_address(&mut self, addr: IpAddr) {
+        self.suspended_names.retain(|name| name.addr != addr);
+        for attachment in &mut self.attachments {
+            attachment.addresses.retain(|other| *other != addr);
+        }
+        self.attachments.retain(|attachment| !attachment.addresses.is_empty());
+    }
+
+    /// Forgets what matters only to a container that has an interface, or an address to start again with.
+    pub(super) fn forget_settings(&mut self) {
+        self.labels = KnownLabels::new(self.owner);
+        self.cni = CniSettings::default();
+        self.suspended_names.clear();
+        self.attachments.clear();
+    }
+
+    /// Whether [`Self::forget_settings`] would change anything.
+    pub(super) fn has_settings(&self) -> bool {
+        self.labels != KnownLabels::new(self.owner) || !self.suspended_names.is_empty() || !self.attachments.is_empty()
+    }
+}
+
+/// Whether a filter selects a name.
+pub(super) fn matches(filter: &Filter, name: &NameState) -> bool {
+    filter.name.as_ref().is_none_or(|wanted| wanted.as_str() == name.name)
+        && filter.container.as_ref().is_none_or(|wanted| *wanted == name.container)
+        && filter.addr.is_none_or(|addr| addr == name.addr)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(id: &str) -> Endpoint {
+        Endpoint::new(id.parse().unwrap(), crate::Now::for_test().instant)
+    }
+
+    fn on(network: &NetworkKey, addresses: &[u8]) -> restart::Attachment {
+        let addresses = addresses.iter().map(|last| [10, 50, 0, *last].into());
+        restart::Attachment {
+            addresses: addresses.collect(),
+            network: network.clone(),
+            multicast_route: true,
+            dns: true,
+            bandwidth: None,
+        }
+    }
+
+    #[test]
+    fn the_last_attachment_of_an_address_counts_and_the_default_is_not_saved() {
+        let mut record = record("c1");
+        let blue = NetworkKey::named("blue").unwrap();
+        record.remember(on(&NetworkKey::Default, &[1]));
+        assert!(record.attachments.is_empty());
+        let limited = restart::Attachment { bandwidth: Some(8000), ..on(&blue, &[2, 3]) };
+        record.remember(limited.clone());
+        record.remember(limited.clone());
+        assert_eq!(record.at_restart().attachments, [limited]);
+        record.remember(restart::Attachment { multicast_route: false, ..on(&blue, &[3]) });
+        let [first, second] = &record.at_restart().attachments[..] else {
+            panic!("{:?}", record.attachments);
+        };
+        assert_eq!(first.addresses, on(&blue, &[2]).addresses);
+        assert!(!second.multicast_route && second.bandwidth == Some(8000));
+        record.forget_address(second.addresses[0]);
+        assert_eq!(record.at_restart().attachments, std::slice::from_ref(first));
+    }
+
+    #[test]
+    fn a_suspended_name_goes_with_its_address() {
+        let names = [1, 2].map(|last| NameState {
+            name: "web.weft.local.".to_owned(),
+            container: "c1".to_owned(),
+            addr: [10, 50, 0, last].into(),
+        });
+        let mut record = Endpoint { suspended_names: names.to_vec(), ..record("c1") };
+        record.forget_address(names[0].addr);
+        assert_eq!(record.suspended_names, names[1..]);
+    }
+
+    #[test]
+    fn labels_that_no_engine_reports_again_are_always_saved() {
+        let labels = Labels::from([("role".to_owned(), "db".to_owned())]);
+        let [mut pod, mut docker] = [record("cni:pod1"), record(&"d".repeat(64))];
+        pod.labels.engine = Some(labels.clone());
+        docker.labels.engine = Some(labels.clone());
+        assert_eq!(pod.saved_engine_labels(false).as_ref(), Some(&labels));
+        assert_eq!(docker.saved_engine_labels(false), None);
+        assert_eq!(docker.saved_engine_labels(true), Some(labels));
+    }
+
+    #[test]
+    fn published_ports_are_saved_among_the_labels_as_releases_read_them() {
+        let mut pod = record("cni:pod1");
+        pod.labels.engine = Some(Labels::new());
+        pod.cni = CniSettings::new(vec!["tcp//8080/80/1".parse().unwrap()], &["mtu".to_owned()]);
+        let mut saved = pod.saved_engine_labels(false).unwrap();
+        assert_eq!(saved["weft.port-mappings"], "tcp//8080/80/1");
+        assert_eq!(CniSettings::take(&mut saved), pod.cni);
+    }
+}
