@@ -17,6 +17,7 @@ mod docker_network;
 mod engines;
 mod example;
 mod groups;
+mod handover;
 mod isolation;
 mod leaving;
 mod managers;
