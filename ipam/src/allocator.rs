@@ -4,87 +4,67 @@
 //! possible: make a ring, settle addresses, answer requests, ask other peers, open barriers. So things always
 //! happen in the same order.
 //!
+//! Each protocol is a part with its own state, which works on the shared [`Replica`]. The allocator answers requests,
+//! passes messages to the parts, and is the only one to replace the ring.
+//!
 //! Invariants: an answer or a message comes after the [`Event::Persist`] with the state that it depends on. An
 //! address given to a container is in a range that this peer owns. Creating an allocator allocates nothing.
 
-pub(crate) mod bootstrap;
-pub(crate) mod exchange;
+mod allocate;
+mod bootstrap;
+mod exchange;
 pub(crate) mod lease;
-pub(crate) mod reconcile;
+mod reconcile;
+mod renewals;
+mod replica;
 pub(crate) mod retire;
-pub(crate) mod reuse_without_lease;
+mod reuse_without_lease;
 pub(crate) mod status;
-pub(crate) mod takeover;
+mod takeover;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use rand_chacha::ChaCha20Rng;
-use rand_core::{Rng, SeedableRng};
 use weft_wire::{Malformed, PeerName};
 
+use self::bootstrap::Bootstrap;
 use self::bootstrap::election::Election;
 use self::lease::Lease;
-use self::lease::elector::Renewals;
 use self::reconcile::Settling;
-use self::retire::Retiring;
+use self::renewals::Renewals;
+use self::replica::Replica;
+use self::retire::{Demand, Retiring};
 use self::reuse_without_lease::Returning;
 use self::takeover::TakeoverConsensus;
 use crate::addr::{Addr, Cidr, Span, Unfit};
-use crate::allocations::{ContainerId, Hold, Holding, Space};
+use crate::allocations::{ContainerId, Hold, Holding};
 use crate::codec::unknown;
 use crate::digest::Digest;
 use crate::event::{Config, Event, Init};
 use crate::lease_rules::{Clock, Rule};
-use crate::message::{Denial, Message};
-use crate::paxos::Acceptor;
+use crate::message::Message;
 use crate::quarantine::Quarantines;
-use crate::requests::{AddressRequest, Answer, FreeError, MAX_PENDING, Pending, RequestError, RequestId};
+use crate::requests::{AddressRequest, FreeError, Pending, RequestError, RequestId};
 use crate::ring::{Ring, SavedRing, Takeover};
 use crate::space_requests::SpaceRequests;
 use crate::state::{Allocation, LoadError, Saved, Votes};
-use crate::sync::Sync;
-
-/// The shortest delay before a peer that came within reach is asked to vote. Up to as much again is added at
-/// random.
-const PROPOSAL_DELAY_MS: u64 = 50;
 
 /// Gives out the addresses of one pool.
 #[derive(Debug, Clone)]
 pub struct Allocator {
-    pub(crate) config: Config,
-    pub(crate) rng: ChaCha20Rng,
-    pub(crate) ring: Option<Ring>,
-    /// Always the digest of `ring`.
-    pub(crate) digest: Digest,
-    pub(crate) space: Space,
-    pub(crate) returning: Returning,
-    pub(crate) retiring: Retiring,
+    pub(crate) replica: Replica,
     pub(crate) pending: Vec<Pending>,
-    pub(crate) election: Election,
-    /// An observer asked for a ring.
-    pub(crate) ring_requested: bool,
-    /// When we, as an observer, ask for a ring again.
-    pub(crate) ask_again_at: Option<Instant>,
-    pub(crate) space_requests: SpaceRequests,
-    pub(crate) settling: Settling,
-    pub(crate) sync: Sync,
-    pub(crate) clock: Clock,
+    space_requests: SpaceRequests,
+    /// The last request for space was refused because the ring has too many entries.
+    ring_full: bool,
+    bootstrap: Bootstrap,
+    settling: Settling,
     pub(crate) lease: Lease,
-    pub(crate) renewals: Renewals,
+    renewals: Renewals,
     pub(crate) takeover: TakeoverConsensus,
-    pub(crate) reachable: BTreeSet<PeerName>,
-    pub(crate) targets: usize,
-    pub(crate) malformed: u64,
-    out: Out,
-}
-
-/// The events to deliver. `effects` are held back until the state that they depend on is among `events`.
-#[derive(Debug, Clone, Default)]
-struct Out {
-    events: VecDeque<Event>,
-    effects: Vec<Event>,
-    dirty: bool,
+    returning: Returning,
+    pub(crate) retiring: Retiring,
+    malformed: u64,
 }
 
 impl Allocator {
@@ -96,30 +76,19 @@ impl Allocator {
     /// The saved state is damaged or belongs to another pool or peer, or the configuration is invalid.
     pub fn new(config: Config, saved: Option<Saved>, seed: [u8; 32], now: Instant) -> Result<Self, LoadError> {
         check_config(&config)?;
-        let space = Space::new(config.pool);
         let mut allocator = Self {
-            rng: ChaCha20Rng::from_seed(seed),
-            ring: None,
-            digest: Digest::NONE,
-            space,
-            returning: Returning::default(),
-            retiring: Retiring::default(),
             pending: Vec::new(),
-            election: Election::new(Acceptor::default()),
-            ring_requested: false,
-            ask_again_at: None,
             space_requests: SpaceRequests::default(),
+            ring_full: false,
+            bootstrap: Bootstrap::new(config.targets),
             settling: Settling::default(),
-            sync: Sync::default(),
-            clock: Clock::new(config.uptime, now),
             lease: Lease::default(),
             renewals: Renewals::default(),
             takeover: TakeoverConsensus::new(Votes::default()),
-            reachable: BTreeSet::new(),
-            targets: config.targets,
+            returning: Returning::default(),
+            retiring: Retiring::default(),
             malformed: 0,
-            out: Out::default(),
-            config,
+            replica: Replica::new(config, seed, now),
         };
         if let Some(saved) = saved {
             allocator.load(saved, now)?;
@@ -130,7 +99,7 @@ impl Allocator {
     /// Requests an address of a subnet, the default one if none is given. A container that has one there gets
     /// the same again.
     pub fn allocate(&mut self, id: RequestId, container: ContainerId, subnet: Option<Cidr>, now: Instant) {
-        let subnet = subnet.unwrap_or(self.config.default_subnet);
+        let subnet = subnet.unwrap_or(self.replica.config.default_subnet);
         self.submit(id, AddressRequest::Allocate { container, subnet }, now);
     }
 
@@ -159,7 +128,7 @@ impl Allocator {
             let container = container.clone();
             return Err(FreeError::NotHeld { container, addr });
         }
-        self.dirty();
+        self.replica.dirty();
         self.work(now);
         Ok(())
     }
@@ -169,10 +138,10 @@ impl Allocator {
     pub fn free_all(&mut self, container: &ContainerId, now: Instant) -> Vec<(Addr, u8)> {
         let error = RequestError::Freed { container: container.clone() };
         self.answer_all(|pending| pending.is_of(container), &error);
-        let held: Vec<_> = self.space.of(container).collect();
+        let held: Vec<_> = self.replica.space.of(container).collect();
         for (addr, _) in &held {
             self.release_address(container, *addr, now);
-            self.dirty();
+            self.replica.dirty();
         }
         self.work(now);
         held.into_iter().map(|(a, h)| (a, h.prefix)).collect()
@@ -180,7 +149,8 @@ impl Allocator {
 
     /// A container's addresses and their prefix lengths, without those it lost to another peer.
     pub fn lookup(&self, container: &ContainerId) -> Vec<(Addr, u8)> {
-        self.space
+        self.replica
+            .space
             .of(container)
             .filter(|(_, h)| !matches!(h.hold, Hold::Conflict(_)))
             .map(|(addr, holding)| (addr, holding.prefix))
@@ -189,45 +159,45 @@ impl Allocator {
 
     /// All addresses held on this host with their prefix lengths, lost ones included.
     pub fn holders(&self) -> impl Iterator<Item = (&ContainerId, Addr, u8)> {
-        self.space.iter().map(|(container, addr, holding)| (container, addr, holding.prefix))
+        self.replica.space.iter().map(|(container, addr, holding)| (container, addr, holding.prefix))
     }
 
     /// Sets the host's uptime, sleep included; to be called before any other method.
     pub fn set_uptime(&mut self, uptime: Duration, now: Instant) {
-        self.clock = Clock::new(uptime.max(self.clock.last()), now);
+        self.replica.clock = Clock::new(uptime.max(self.replica.clock.last()), now);
     }
 
     /// Sets how many peers the operator named as targets.
     pub fn set_targets(&mut self, targets: usize) {
-        self.targets = targets;
+        self.bootstrap.targets = targets;
     }
 
     /// Sets the peers within reach, without us.
     pub fn set_reachable(&mut self, peers: BTreeSet<PeerName>, now: Instant) {
-        let more = peers.difference(&self.reachable).next().is_some();
-        self.reachable = peers;
+        let more = peers.difference(&self.replica.reachable).next().is_some();
+        self.replica.reachable = peers;
         self.reach_changed(more, now);
     }
 
     /// A connection came up. Its barrier is closed until [`Event::Synced`].
     pub fn handle_connected(&mut self, neighbour: PeerName, now: Instant) {
-        self.sync.connect(neighbour, now);
-        self.forget_synced(neighbour);
-        self.assume_reachable(now);
+        self.replica.sync.connect(neighbour, now);
+        self.replica.forget_synced(neighbour);
+        self.settling.assume_reachable(now);
         self.reach_changed(true, now);
     }
 
     /// A connection is gone.
     pub fn handle_disconnected(&mut self, neighbour: PeerName, now: Instant) {
-        self.sync.disconnect(neighbour);
-        self.forget_synced(neighbour);
+        self.replica.sync.disconnect(neighbour);
+        self.replica.forget_synced(neighbour);
         self.reach_changed(false, now);
     }
 
     /// A peer announced the digest of its ring.
     pub fn handle_digest(&mut self, peer: PeerName, digest: Digest, now: Instant) {
-        if peer != self.config.us {
-            self.sync.suspect(peer, digest, self.digest, now);
+        if peer != self.replica.config.us {
+            self.replica.sync.suspect(peer, digest, self.replica.digest, now);
             self.work(now);
         }
     }
@@ -237,9 +207,9 @@ impl Allocator {
     /// # Errors
     /// The message is malformed. It is counted, and nothing else changes.
     pub fn handle_message(&mut self, from: PeerName, bytes: &[u8], now: Instant) -> Result<(), Malformed> {
-        let done = match Message::parse(bytes, self.config.pool) {
+        let done = match Message::parse(bytes, self.replica.config.pool) {
             // A peer with our own name: its state must not be mixed up with ours.
-            Ok(_) if from == self.config.us => Err(unknown("sender, which has our own name", 0)),
+            Ok(_) if from == self.replica.config.us => Err(unknown("sender, which has our own name", 0)),
             Ok(message) => self.dispatch(from, message, now),
             Err(malformed) => Err(malformed),
         };
@@ -257,348 +227,210 @@ impl Allocator {
 
     /// What the caller has to do next.
     pub fn poll_event(&mut self) -> Option<Event> {
-        self.out.events.pop_front()
+        self.replica.poll_event()
     }
 
     /// When to call [`Self::handle_timeout`], and what for.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        let sync = self.sync.deadline(|peer| self.is_live(peer));
-        let has_ring = self.ring.is_some();
+        let sync = self.replica.sync.deadline(|peer| self.replica.is_live(peer));
+        let has_ring = self.replica.ring.is_some();
         let timers = [
-            (self.bootstrap_deadline(), "make a ring"),
+            (self.bootstrap.deadline(&self.replica, &self.pending), "make a ring"),
             (sync, "ask for a peer's ring"),
-            (self.settle_deadline(), "wait for addresses to settle"),
+            (self.settling.deadline(), "wait for addresses to settle"),
             (self.space_requests.deadline().filter(|_| has_ring), "ask for space again"),
-            (self.lease_deadline(), "renew the lease"),
+            (self.lease.deadline(&self.replica), "renew the lease"),
             (self.takeover.deadline(), "decide about a dead peer"),
             (self.quarantine_deadline(), "end a quarantine"),
-            (self.retire_deadline(), "give up a range that nobody needs"),
+            (self.retiring.deadline(&self.replica), "give up a range that nobody needs"),
         ];
         timers.into_iter().filter_map(|(at, why)| at.map(|at| (at, why))).min_by_key(|(at, _)| *at)
     }
 
     /// The pool.
     pub const fn pool(&self) -> Cidr {
-        self.config.pool
+        self.replica.config.pool
     }
 
     /// The digest of our ring, [`Digest::NONE`] without one.
     pub const fn digest(&self) -> Digest {
-        self.digest
+        self.replica.digest
     }
 
     /// Does everything that has become possible, then releases the resulting events.
     pub(crate) fn work(&mut self, now: Instant) {
-        self.seek_ring(now);
-        self.settle(now);
+        if let Some(ring) = self.bootstrap.seek_ring(&mut self.replica, &self.pending, now) {
+            self.publish_ring(ring, now);
+        }
+        if let Some(ring) = self.settling.reconcile_claims(&mut self.replica, now) {
+            self.set_ring(ring, now);
+        }
+        self.settling.ask_and_answer(&mut self.replica, now);
         self.step_takeover(now);
         self.release_quarantined(now);
         self.review_returning(now);
-        self.ask_electors(now);
+        self.lease.ask_electors(&mut self.replica, &self.takeover, &self.returning, now);
         self.serve(now);
         self.ask(now);
-        let live = self.live();
-        let questions = self.sync.questions(self.digest, |peer| live.contains(&peer), now);
+        let live = self.replica.live();
+        let questions = self.replica.sync.questions(self.replica.digest, |peer| live.contains(&peer), now);
         for (peer, nonce) in questions {
-            let digest = self.digest;
-            self.send(peer, &Message::Sync { nonce, digest });
+            let digest = self.replica.digest;
+            self.replica.send(peer, &Message::Sync { nonce, digest });
         }
-        if !self.settling(now) && !self.undecided(now) {
-            for peer in self.sync.open() {
-                self.effect(Event::Synced { peer });
+        if !self.settling.is_waiting(&self.replica, now) && !self.settling.undecided(&self.replica, now) {
+            for peer in self.replica.sync.open() {
+                self.replica.effect(Event::Synced { peer });
             }
         }
-        self.retire(now);
+        let demand = self.demand();
+        self.retiring.step(&mut self.replica, demand, now);
         self.flush();
     }
 
     /// Replaces our ring, and updates all that depends on it.
-    pub(crate) fn set_ring(&mut self, ring: Ring, now: Instant) {
-        self.digest = ring.digest();
-        self.settling.know(self.digest);
-        self.ring = Some(ring);
-        self.ring_requested = false;
-        self.election.proposer.stop();
-        self.dirty();
+    fn set_ring(&mut self, ring: Ring, now: Instant) {
+        self.replica.digest = ring.digest();
+        self.settling.know(self.replica.digest);
+        self.replica.ring = Some(ring);
+        self.bootstrap.end();
+        self.replica.dirty();
         self.review_electorate(now);
-        self.review_holdings(now);
+        self.settling.review_holdings(&mut self.replica, now);
         self.reconsider_requests(now);
-        self.out.effects.retain(|e| !matches!(e, Event::Announce { .. }));
-        self.announce();
+        self.replica.announce();
     }
 
     /// Adopts a ring that was made here, and sends it to every live peer.
-    pub(crate) fn publish_ring(&mut self, ring: Ring, now: Instant) {
+    fn publish_ring(&mut self, ring: Ring, now: Instant) {
         self.set_ring(ring, now);
-        for peer in self.live() {
-            self.send_ring(peer, 0);
+        for peer in self.replica.live() {
+            self.replica.send_ring(peer, 0);
         }
     }
 
-    pub(crate) fn dirty(&mut self) {
-        self.out.dirty = true;
+    /// Publishes the ring that a decision of the electors has made.
+    fn enact(&mut self, ring: Ring, now: Instant) {
+        // A peer that was taken over may be within reach. It claims what its containers hold first.
+        self.settling.await_settling_of(&self.replica, &ring, now);
+        self.publish_ring(ring, now);
     }
 
-    pub(crate) fn effect(&mut self, event: Event) {
-        self.out.effects.push(event);
-    }
-
-    pub(crate) fn announce(&mut self) {
-        let (pool, digest) = (self.config.pool, self.digest);
-        self.effect(Event::Announce { pool, digest });
-    }
-
-    pub(crate) fn answer(&mut self, id: RequestId, result: Result<Answer, RequestError>) {
-        self.effect(Event::Answer { id, result });
-    }
-
-    pub(crate) fn send(&mut self, to: PeerName, message: &Message) {
-        let bytes = message.emit(self.config.pool);
-        self.effect(Event::Send { to, bytes });
-    }
-
-    pub(crate) fn send_all(&mut self, message: &Message) {
-        for peer in self.live() {
-            self.send(peer, message);
+    fn step_takeover(&mut self, now: Instant) {
+        if !self.takeover.begin_look(now) {
+            return;
         }
-    }
-
-    /// Sends our ring, with how much is free here, or that we have none.
-    pub(crate) fn send_ring(&mut self, to: PeerName, nonce: u32) {
-        if let Some(ring) = &mut self.ring {
-            ring.set_free(self.config.us, |span| self.space.free_in(span));
+        let next_silence = self.renewals.next_silence(&self.replica, now);
+        if let Some(ring) = self.takeover.step(&mut self.replica, &self.renewals, now) {
+            self.enact(ring, now);
         }
-        let ring = self.ring.clone();
-        self.send(to, &Message::Ring { nonce, ring });
+        self.takeover.schedule(next_silence);
     }
 
-    pub(crate) fn is_live(&self, peer: PeerName) -> bool {
-        self.reachable.contains(&peer) || self.sync.is_neighbour(peer)
+    /// Tells the parts that depend on the electors that the ring was replaced or restored.
+    fn review_electorate(&mut self, now: Instant) {
+        let Some(ring) = &self.replica.ring else {
+            return;
+        };
+        if self.renewals.follow_ring(&self.replica, ring, now) {
+            self.lease.clear();
+        }
+        if self.takeover.begin(ring.id(), ring.electorate().next_decision()) {
+            self.replica.dirty();
+        }
+        self.lease.renew_soon(&self.replica, &self.takeover, now);
     }
 
-    /// All peers within reach, without us.
-    pub(crate) fn live(&self) -> BTreeSet<PeerName> {
-        let mut live = self.reachable.clone();
-        live.extend(self.sync.neighbours());
-        live.remove(&self.config.us);
-        live
+    /// First and last address of each part of our ranges that we may use, for simulations.
+    pub fn usable_ranges(&self, now: Instant) -> Vec<(Addr, Addr)> {
+        self.usable(now).into_iter().filter_map(Span::ends).collect()
     }
 
-    /// Drops events of an earlier connection, which must not open the barrier of a later one.
-    fn forget_synced(&mut self, neighbour: PeerName) {
-        let stale = |event: &Event| matches!(event, Event::Synced { peer } if *peer == neighbour);
-        self.out.events.retain(|event| !stale(event));
+    /// The parts of our ranges that we have a lease on.
+    fn usable(&self, now: Instant) -> Vec<Span> {
+        self.lease.usable(&self.replica, &self.takeover, now)
+    }
+
+    /// Whether we have a lease on all that we own.
+    fn is_leased(&self, now: Instant) -> bool {
+        self.lease.is_leased(&self.replica, &self.takeover, now)
+    }
+
+    /// Frees an address of a container; returns whether the container held it.
+    fn release_address(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> bool {
+        let holding = self.replica.space.get(container, addr);
+        if !self.replica.space.free(container, addr) {
+            return false;
+        }
+        if holding.is_some_and(|holding| holding.hold == Hold::Settled) {
+            self.returning.remember(addr);
+            self.review_returning(now);
+        }
+        true
+    }
+
+    fn review_returning(&mut self, now: Instant) {
+        self.returning.review(&self.replica, || self.lease.usable(&self.replica, &self.takeover, now), now);
+    }
+
+    /// Asks the other peers at once whether the pool may be removed.
+    pub(crate) fn retire_now(&mut self, now: Instant) {
+        self.retiring.order();
+        self.work(now);
+    }
+
+    /// When the peers agreed to remove the pool, unless it is needed again.
+    pub(crate) fn gone_since(&self) -> Option<Instant> {
+        self.retiring.gone_since(&self.replica, self.demand())
+    }
+
+    fn demand(&self) -> Demand {
+        Demand { has_requests: !self.pending.is_empty(), has_returning: !self.returning.is_empty() }
     }
 
     fn reach_changed(&mut self, more: bool, now: Instant) {
         self.reconsider_requests(now);
         if more {
-            let jitter = PROPOSAL_DELAY_MS + self.rng.next_u64() % PROPOSAL_DELAY_MS;
-            self.election.proposer.hurry(now + Duration::from_millis(jitter));
-            self.ask_again_at = None;
-            if !self.settling.awaited.is_empty() {
-                self.settling.ask_again = Some(now);
-            }
+            self.bootstrap.hurry(&mut self.replica.rng, now);
+            self.settling.hurry(now);
         }
         self.work(now);
     }
 
     fn release_quarantined(&mut self, now: Instant) {
-        if self.space.quarantines.expire(self.clock.uptime(now)) {
-            self.dirty();
+        if self.replica.space.quarantines.expire(self.replica.clock.uptime(now)) {
+            self.replica.dirty();
         }
     }
 
     fn quarantine_deadline(&self) -> Option<Instant> {
-        self.space.quarantines.next().map(|uptime| self.clock.instant(uptime))
+        self.replica.space.quarantines.next().map(|uptime| self.replica.clock.instant(uptime))
     }
 
     fn reconsider_requests(&mut self, now: Instant) {
-        let live = self.live();
-        if let Some(ring) = &self.ring {
+        let live = self.replica.live();
+        if let Some(ring) = &self.replica.ring {
             self.space_requests.reconsider(ring, |peer| live.contains(&peer), now);
         }
     }
 
     pub(crate) fn flush(&mut self) {
-        if std::mem::take(&mut self.out.dirty) {
-            let saved = self.saved();
-            self.out.events.push_back(Event::Persist(saved));
-        }
-        self.out.events.extend(self.out.effects.drain(..));
-    }
-
-    /// Accepts a request, or refuses it at once.
-    pub(crate) fn submit(&mut self, id: RequestId, request: AddressRequest, now: Instant) {
-        match self.refusal(&request) {
-            Some(error) => self.answer(id, Err(error)),
-            None => self.pending.push(Pending { id, request }),
-        }
-        self.work(now);
-    }
-
-    fn refusal(&self, request: &AddressRequest) -> Option<RequestError> {
-        let pool = self.config.pool;
-        let error = match request {
-            AddressRequest::Allocate { subnet, .. } => {
-                let subnet = *subnet;
-                if subnet.size() < Cidr::MIN_SUBNET {
-                    Some(RequestError::TooSmall { subnet })
-                } else if !subnet.overlaps(pool) {
-                    Some(RequestError::OutOfPool { subnet, pool })
-                } else if self.leaves_to_others(subnet) {
-                    Some(RequestError::Shared { subnet })
-                } else {
-                    None
-                }
-            }
-            AddressRequest::Claim { addr, prefix, .. } => claim_refusal(*addr, *prefix),
-            AddressRequest::Prime => None,
-        };
-        let full = self.pending.len() >= MAX_PENDING;
-        error.or(full.then_some(RequestError::TooMany))
-    }
-
-    /// Whether requests for this subnet are left to another system.
-    pub(crate) fn leaves_to_others(&self, subnet: Cidr) -> bool {
-        self.config.shared && subnet.prefix() <= self.config.default_subnet.prefix()
-    }
-
-    /// Answers the requests that can be answered.
-    pub(crate) fn serve(&mut self, now: Instant) {
-        if self.pending.is_empty() {
-            return;
-        }
-        let mut pass = Pass {
-            settling: self.settling(now),
-            claimed: self.claimed_by_others(now),
-            usable: self.usable(now),
-            exhausted: BTreeSet::new(),
-        };
-        for pending in std::mem::take(&mut self.pending) {
-            match self.try_serve(&pending.request, &mut pass) {
-                Some(outcome) => self.answer(pending.id, outcome),
-                None => self.pending.push(pending),
-            }
-        }
-    }
-
-    /// The outcome of a request, if it has one yet.
-    fn try_serve(&mut self, request: &AddressRequest, pass: &mut Pass) -> Option<Outcome> {
-        match request {
-            AddressRequest::Allocate { container, subnet } => {
-                if let Some((addr, holding)) = self.held_in(container, *subnet) {
-                    // Its own address again; an unsettled one once it is settled.
-                    return (holding.hold == Hold::Settled).then(|| Ok(self.give(container, addr, subnet.prefix())));
-                }
-                if pass.settling || pass.exhausted.contains(subnet) {
-                    return None;
-                }
-                let unused = self.space.pick(self.config.us, &pass.usable, *subnet, &pass.claimed);
-                let Some(addr) = unused.or_else(|| self.returning.pick(*subnet, &pass.claimed)) else {
-                    pass.exhausted.insert(*subnet);
-                    return None;
-                };
-                if unused.is_some() {
-                    self.space.set_cursor(addr);
-                }
-                Some(Ok(self.give(container, addr, subnet.prefix())))
-            }
-            AddressRequest::Claim { container, addr, prefix } => {
-                let outcome = self.try_claim(container, *addr, pass)?;
-                Some(outcome.map(|()| {
-                    self.give(container, *addr, *prefix);
-                    Answer::Claimed
-                }))
-            }
-            AddressRequest::Prime => self.ring.is_some().then_some(Ok(Answer::Primed)),
-        }
-    }
-
-    /// Whether the container can have the address; `None` if that is not known yet.
-    fn try_claim(&self, container: &ContainerId, addr: Addr, pass: &Pass) -> Option<Result<(), RequestError>> {
-        if !self.config.pool.contains(addr) {
-            return Some(Ok(()));
-        }
-        if let Some(by) = self.space.holder(addr).filter(|by| *by != container) {
-            let by = by.clone();
-            return Some(Err(RequestError::Held { addr, by }));
-        }
-        match self.space.get(container, addr).map(|h| h.hold) {
-            Some(Hold::Settled) => Some(Ok(())),
-            Some(Hold::Unsettled) => None,
-            Some(Hold::Conflict(peer)) => Some(Err(RequestError::InUse { addr, peer })),
-            None => {
-                let ring = self.ring.as_ref()?;
-                let rival = ring.claimants(addr).find(|peer| self.is_live(*peer));
-                let us = self.config.us;
-                let ours = ring.owner_of(addr) == Some(us);
-                let kept = self.space.quarantines.reserved_for_other(addr, us).filter(|_| ours);
-                let usable = pass.usable.iter().any(|span| span.contains(addr));
-                let usable = usable || self.returning.contains(addr);
-                let free = !pass.settling && !pass.claimed.contains(&addr) && usable;
-                match rival.or(kept) {
-                    Some(peer) => Some(Err(RequestError::InUse { addr, peer })),
-                    None => free.then_some(Ok(())),
-                }
-            }
-        }
-    }
-
-    /// A container's address in a subnet, unless it lost it.
-    fn held_in(&self, container: &ContainerId, subnet: Cidr) -> Option<(Addr, Holding)> {
-        self.space.of(container).find(|(addr, holding)| {
-            let lost = matches!(holding.hold, Hold::Conflict(_));
-            Span::hosts(subnet).contains(*addr) && !lost
-        })
-    }
-
-    fn give(&mut self, container: &ContainerId, addr: Addr, prefix: u8) -> Answer {
-        let hold = Hold::Settled;
-        let holding = Holding { prefix, hold };
-        self.returning.take(addr);
-        if self.space.get(container, addr) != Some(holding) {
-            self.space.hold(container, addr, holding);
-            self.dirty();
-        }
-        Answer::Address { addr, prefix }
-    }
-
-    /// Refuses the claims to an address that its owner keeps.
-    pub(crate) fn deny_claims(&mut self, addr: Addr, peer: PeerName, why: Denial) {
-        let error = match why {
-            Denial::InUse | Denial::Reserved => RequestError::InUse { addr, peer },
-            Denial::RingFull => RequestError::RingFull { addr, peer },
-            Denial::NoLease => return, // it may yet grant it
-        };
-        let is_claim = |pending: &Pending| match &pending.request {
-            AddressRequest::Claim { addr: claimed, .. } => *claimed == addr,
-            AddressRequest::Allocate { .. } | AddressRequest::Prime => false,
-        };
-        self.answer_all(is_claim, &error);
-    }
-
-    /// Refuses the waiting requests that match.
-    pub(crate) fn answer_all(&mut self, of: impl Fn(&Pending) -> bool, error: &RequestError) {
-        let (gone, kept) = std::mem::take(&mut self.pending).into_iter().partition(|pending| of(pending));
-        self.pending = kept;
-        for pending in gone {
-            self.answer(pending.id, Err(error.clone()));
-        }
+        let changed = self.replica.is_dirty().then(|| self.saved());
+        self.replica.flush(changed);
     }
 
     /// Takes over the ranges of a peer that is gone for good, and removes it from the electors. Returns how
     /// many addresses those are. Does nothing if the peer is within reach, or is this one.
     pub fn take_over(&mut self, peer: PeerName, now: Instant) -> u128 {
-        let Some(mut ring) = self.ring.clone().filter(|_| !self.is_live(peer)) else {
+        let Some(mut ring) = self.replica.ring.clone().filter(|_| !self.replica.is_live(peer)) else {
             return 0;
         };
-        if peer == self.config.us {
+        if peer == self.replica.config.us {
             return 0;
         }
-        let taken = ring.take_over(peer, self.config.us, Takeover::Stranger);
-        ring.mark_removed(peer, self.config.us);
-        if ring.digest() != self.digest {
+        let taken = ring.take_over(peer, self.replica.config.us, Takeover::Stranger);
+        ring.mark_removed(peer, self.replica.config.us);
+        if ring.digest() != self.replica.digest {
             self.set_ring(ring, now);
             self.work(now);
         }
@@ -609,21 +441,21 @@ impl Allocator {
     /// requests and holdings in the pool. Returns the new owner. `None` if no peer is within reach or we own
     /// nothing; then nothing has changed.
     pub fn hand_over(&mut self, now: Instant) -> Option<PeerName> {
-        let mut ring = self.ring.clone()?;
-        let live = self.live();
+        let mut ring = self.replica.ring.clone()?;
+        let live = self.replica.live();
         let mut owners = ring.entries().values().map(|entry| entry.owner);
         let new_owner = owners.find(|owner| live.contains(owner)).or_else(|| live.first().copied())?;
-        if ring.take_over(self.config.us, new_owner, Takeover::Owner) == 0 {
+        if ring.take_over(self.replica.config.us, new_owner, Takeover::Owner) == 0 {
             return None;
         }
-        ring.mark_removed(self.config.us, new_owner);
-        self.space.clear();
+        ring.mark_removed(self.replica.config.us, new_owner);
+        self.replica.space.clear();
         self.answer_all(|_| true, &RequestError::HandedOver);
         self.set_ring(ring, now);
         // We may be gone before the new owner can ask for the ring, so the neighbours get it too.
-        let recipients: BTreeSet<_> = self.sync.neighbours().chain([new_owner]).collect();
+        let recipients: BTreeSet<_> = self.replica.sync.neighbours().chain([new_owner]).collect();
         for peer in recipients {
-            self.send_ring(peer, 0);
+            self.replica.send_ring(peer, 0);
         }
         self.work(now);
         Some(new_owner)
@@ -631,7 +463,7 @@ impl Allocator {
 
     /// The state to save.
     pub(crate) fn saved(&self) -> Saved {
-        let allocations = self.space.iter().map(|(container, addr, holding)| {
+        let allocations = self.replica.space.iter().map(|(container, addr, holding)| {
             let conflict = match holding.hold {
                 Hold::Settled | Hold::Unsettled => None,
                 Hold::Conflict(peer) => Some(peer),
@@ -639,19 +471,19 @@ impl Allocator {
             Allocation { container: container.clone(), addr, prefix: holding.prefix, conflict }
         });
         Saved {
-            us: self.config.us,
-            pool: self.config.pool,
-            ring: self.ring.as_ref().map(SavedRing::from_ring),
+            us: self.replica.config.us,
+            pool: self.replica.config.pool,
+            ring: self.replica.ring.as_ref().map(SavedRing::from_ring),
             allocations: allocations.collect(),
-            acceptor: self.election.acceptor.clone(),
+            acceptor: self.bootstrap.election.acceptor.clone(),
             votes: self.takeover.votes().clone(),
-            quarantines: self.space.quarantines.saved(self.clock.last()),
+            quarantines: self.replica.space.quarantines.saved(self.replica.clock.last()),
         }
     }
 
     /// Restores a saved state into a new allocator.
-    pub(crate) fn load(&mut self, saved: Saved, now: Instant) -> Result<(), LoadError> {
-        let (us, pool) = (self.config.us, self.config.pool);
+    fn load(&mut self, saved: Saved, now: Instant) -> Result<(), LoadError> {
+        let (us, pool) = (self.replica.config.us, self.replica.config.pool);
         if saved.us != us {
             let saved = saved.us;
             return Err(LoadError::OtherPeer { saved, us });
@@ -663,18 +495,18 @@ impl Allocator {
         for allocation in saved.allocations {
             self.load_allocation(allocation)?;
         }
-        self.election = Election::new(saved.acceptor);
-        if self.config.rules.is_enforced(Rule::Votes) {
+        self.bootstrap.election = Election::new(saved.acceptor);
+        if self.replica.config.rules.is_enforced(Rule::Votes) {
             self.takeover = TakeoverConsensus::new(saved.votes);
         }
-        self.space.quarantines = Quarantines::load(saved.quarantines, self.clock.uptime(now));
+        self.replica.space.quarantines = Quarantines::load(saved.quarantines, self.replica.clock.uptime(now));
         if let Some(ring) = saved.ring {
             let ring = Ring::from_parts(pool, ring)?;
-            self.digest = ring.digest();
-            self.ring = Some(ring);
+            self.replica.digest = ring.digest();
+            self.replica.ring = Some(ring);
             self.review_electorate(now);
-            self.review_holdings(now);
-            self.announce();
+            self.settling.review_holdings(&mut self.replica, now);
+            self.replica.announce();
         }
         self.returning.begin(now);
         self.flush();
@@ -684,8 +516,9 @@ impl Allocator {
     /// Takes the addresses of this pool from another allocator's holdings, as if they had been restored: those
     /// that another peer owns are claimed.
     pub(crate) fn take_holdings(&mut self, other: &mut Self, now: Instant) {
-        let pool = self.config.pool;
+        let pool = self.replica.config.pool;
         let held: Vec<_> = other
+            .replica
             .space
             .iter()
             .filter(|(_, addr, _)| pool.contains(*addr))
@@ -696,57 +529,35 @@ impl Allocator {
         }
         for (container, addr, holding) in held {
             // Two containers may have the same address outside of all pools; the first one keeps it.
-            if self.space.holder(addr).is_none_or(|by| *by == container) {
+            if self.replica.space.holder(addr).is_none_or(|by| *by == container) {
                 let hold = match holding.hold {
                     Hold::Settled | Hold::Unsettled => Hold::Settled,
                     lost @ Hold::Conflict(_) => lost,
                 };
-                other.space.free(&container, addr);
-                self.space.hold(&container, addr, Holding { hold, ..holding });
+                other.replica.space.free(&container, addr);
+                self.replica.space.hold(&container, addr, Holding { hold, ..holding });
             }
         }
-        self.dirty();
-        self.review_holdings(now);
+        self.replica.dirty();
+        self.settling.review_holdings(&mut self.replica, now);
         self.work(now);
-        other.dirty();
+        other.replica.dirty();
         other.work(now);
     }
 
     fn load_allocation(&mut self, allocation: Allocation) -> Result<(), LoadError> {
         let Allocation { container, addr, prefix, conflict } = allocation;
-        let twice = self.space.holder(addr).is_some() || self.space.get(&container, addr).is_some();
+        let twice = self.replica.space.holder(addr).is_some() || self.replica.space.get(&container, addr).is_some();
         if twice || Cidr::containing(addr, prefix).is_none() {
             return Err(LoadError::Allocation { addr });
         }
         let hold = conflict.map_or(Hold::Settled, Hold::Conflict);
-        self.space.hold(&container, addr, Holding { prefix, hold });
+        self.replica.space.hold(&container, addr, Holding { prefix, hold });
         if let Some(holder) = conflict {
-            self.effect(Event::Conflict { container, addr, holder });
+            self.replica.effect(Event::Conflict { container, addr, holder });
         }
         Ok(())
     }
-}
-
-/// State shared by all requests of one pass.
-struct Pass {
-    /// Addresses are settling, so nothing new is given out.
-    settling: bool,
-    /// Addresses that other peers claim in the ring.
-    claimed: BTreeSet<Addr>,
-    /// The parts of our ranges that we have a lease on.
-    usable: Vec<Span>,
-    /// Subnets without a free address.
-    exhausted: BTreeSet<Cidr>,
-}
-
-type Outcome = Result<Answer, RequestError>;
-
-fn claim_refusal(addr: Addr, prefix: u8) -> Option<RequestError> {
-    let Some(subnet) = Cidr::containing(addr, prefix) else {
-        return Some(RequestError::Prefix { addr, prefix });
-    };
-    let is_host = Span::hosts(subnet).contains(addr);
-    (!is_host).then_some(RequestError::NotAHost { addr, prefix })
 }
 
 /// Checks a configuration.

@@ -16,11 +16,11 @@
 //! ```text
 //!   pools                                          all pools of a peer
 //!   allocator                                      one pool; inside of it:
-//!     allocate                                       requests for addresses
-//!     exchange, reconcile                            granting space, claiming addresses
-//!     bootstrap                                      the first ring
-//!     lease, takeover                                who is dead, and who gets its space
-//!     reuse_without_lease, retire, restore           after a restart, the end of a pool, the state
+//!     allocate, exchange, status                     requests for addresses, messages of other peers, the status
+//!     bootstrap, reconcile                           the first ring, claiming addresses after rings met
+//!     lease, takeover, renewals                      who is dead, and who gets its space
+//!     reuse_without_lease, retire                    after a restart, the end of a pool
+//!     replica                                        the ring and the addresses that these parts work on
 //!   event, requests                                what goes in and out
 //!   state                                          what survives a restart
 //!   allocations, quarantine, space_requests        which addresses are free, who holds which, who has space

@@ -210,7 +210,7 @@ impl Pools {
     /// The container does not hold it.
     pub fn free(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> Result<(), FreeError> {
         let mut held = self.allocators.values_mut();
-        match held.find(|a| a.space.get(container, addr).is_some()) {
+        match held.find(|a| a.replica.space.get(container, addr).is_some()) {
             Some(allocator) => allocator.free(container, addr, now),
             None => Err(FreeError::NotHeld { container: container.clone(), addr }),
         }
@@ -454,7 +454,7 @@ impl Pools {
         for pool in self.allocators.keys().copied().collect::<Vec<_>>() {
             let is_configured = self.is_configured(pool);
             // A vote for the first ring must not be forgotten.
-            if is_configured && self.allocators.get(&pool).is_some_and(|a| a.ring.is_none()) {
+            if is_configured && self.allocators.get(&pool).is_some_and(|a| a.replica.ring.is_none()) {
                 continue;
             }
             let Some(mut old) = self.allocators.remove(&pool) else {
@@ -467,7 +467,7 @@ impl Pools {
             if (is_configured || is_used) && self.insert(pool, Some(saved), now).is_ok() {
                 if let Some(allocator) = self.allocators.get_mut(&pool) {
                     allocator.pending = old.pending;
-                    allocator.dirty();
+                    allocator.replica.dirty();
                     allocator.work(now);
                 }
             } else {
@@ -612,7 +612,7 @@ impl Pools {
         // A configured pool is announced before it has a ring: distant peers have no other way to learn that
         // theirs overlaps it.
         if self.is_configured(pool) && allocator.digest() == Digest::NONE {
-            allocator.announce();
+            allocator.replica.announce();
             allocator.flush();
         }
         Ok(allocator)
@@ -620,7 +620,7 @@ impl Pools {
 
     /// Moves the holdings and requests of a pool to the one around it.
     fn dissolve(&mut self, mut old: Allocator, around: Cidr, now: Instant) {
-        let pool = old.config.pool;
+        let pool = old.replica.config.pool;
         for pools in self.unsynced.values_mut() {
             pools.remove(&pool);
         }

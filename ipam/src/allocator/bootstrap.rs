@@ -8,59 +8,90 @@ pub(crate) mod election;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use rand_core::Rng;
 use weft_wire::PeerName;
 
-use crate::allocator::Allocator;
+use crate::addr::Cidr;
+use crate::allocator::replica::Replica;
 use crate::decision::Decree;
 use crate::event::Init;
 use crate::message::Message;
-use crate::paxos::Ballot;
+use crate::paxos::{Acceptor, Ballot};
+use crate::requests::Pending;
 use crate::ring::{Ring, RingId, RingKind};
-use election::{Outbox, Participants, random_bits};
+use election::{Election, Outbox, Participants, random_bits};
 
 /// How often an observer asks other peers to make a ring.
 const START_INTERVAL: Duration = Duration::from_secs(5);
+/// The shortest delay before a peer that came within reach is asked to vote. Up to as much again is added at
+/// random.
+const PROPOSAL_DELAY_MS: u64 = 50;
 
-impl Allocator {
-    /// Makes a ring if there is none and one is needed.
-    pub(crate) fn seek_ring(&mut self, now: Instant) {
-        if !self.needs_ring() {
-            return;
+/// This peer's part in making the first ring. Methods that make one return it, for the allocator to publish.
+#[derive(Debug, Clone)]
+pub(crate) struct Bootstrap {
+    pub(crate) election: Election,
+    /// How many peers the operator named as targets.
+    pub(crate) targets: usize,
+    /// An observer asked for a ring.
+    ring_requested: bool,
+    /// When we, as an observer, ask for a ring again.
+    ask_again_at: Option<Instant>,
+}
+
+impl Bootstrap {
+    pub(crate) fn new(targets: usize) -> Self {
+        Self { election: Election::new(Acceptor::default()), targets, ring_requested: false, ask_again_at: None }
+    }
+
+    /// Ends the bootstrap, because there is a ring.
+    pub(crate) fn end(&mut self) {
+        self.ring_requested = false;
+        self.election.proposer.stop();
+    }
+
+    /// More peers came within reach, so they are soon asked to vote or to make a ring.
+    pub(crate) fn hurry(&mut self, rng: &mut impl Rng, now: Instant) {
+        let jitter = PROPOSAL_DELAY_MS + rng.next_u64() % PROPOSAL_DELAY_MS;
+        self.election.proposer.hurry(now + Duration::from_millis(jitter));
+        self.ask_again_at = None;
+    }
+
+    /// Makes a ring, or works towards one, if there is none and one is needed.
+    pub(crate) fn seek_ring(&mut self, replica: &mut Replica, pending: &[Pending], now: Instant) -> Option<Ring> {
+        if !self.needs_ring(replica, pending) {
+            return None;
         }
-        let live = self.live();
-        match &self.config.init {
-            Init::Seed(names) => self.publish_ring(self.seeded_ring(names), now),
+        let live = replica.live();
+        match replica.config.init {
+            Init::Seed(_) => seeded_ring(replica),
             Init::Observer => {
                 if self.ask_again_at.is_none_or(|at| at <= now) {
                     self.ask_again_at = Some(now + START_INTERVAL);
-                    self.send_all(&Message::Start);
+                    replica.send_all(&Message::Start);
                 }
+                None
             }
-            Init::Consensus(given) => {
-                if given.is_none() && self.targets == 0 && live.is_empty() {
-                    let founders = BTreeSet::from([self.config.us]);
-                    let bits = random_bits(&mut self.rng);
-                    self.found(RingKind::Standalone, &founders, bits, now);
-                } else {
-                    self.elect(&live, now);
-                }
+            Init::Consensus(None) if self.targets == 0 && live.is_empty() => {
+                let id = RingId { kind: RingKind::Standalone, bits: random_bits(&mut replica.rng) };
+                Some(Ring::bootstrap(replica.config.pool, id, &BTreeSet::from([replica.config.us])))
             }
+            Init::Consensus(_) => self.elect(replica, &live, now),
         }
     }
 
     /// Whether there is no ring, and a request or an observer needs one.
-    pub(crate) fn needs_ring(&self) -> bool {
-        let pool = self.config.pool;
-        let mut pending = self.pending.iter();
-        self.ring.is_none() && (self.ring_requested || pending.any(|p| p.needs_ring(pool)))
+    pub(crate) fn needs_ring(&self, replica: &Replica, pending: &[Pending]) -> bool {
+        let pool = replica.config.pool;
+        replica.ring.is_none() && (self.ring_requested || pending.iter().any(|request| request.needs_ring(pool)))
     }
 
     /// When [`Self::seek_ring`] has something to do again.
-    pub(crate) fn bootstrap_deadline(&self) -> Option<Instant> {
-        if !self.needs_ring() {
+    pub(crate) fn deadline(&self, replica: &Replica, pending: &[Pending]) -> Option<Instant> {
+        if !self.needs_ring(replica, pending) {
             return None;
         }
-        match &self.config.init {
+        match &replica.config.init {
             Init::Seed(_) => None,
             Init::Observer => self.ask_again_at,
             Init::Consensus(_) => self.election.proposer.deadline(),
@@ -68,11 +99,11 @@ impl Allocator {
     }
 
     /// How many peers must agree.
-    pub(crate) fn quorum(&self) -> usize {
-        let expected = match &self.config.init {
+    pub(crate) fn quorum(&self, replica: &Replica) -> usize {
+        let expected = match &replica.config.init {
             Init::Consensus(Some(given)) => *given,
             Init::Consensus(None) | Init::Seed(_) | Init::Observer => {
-                let live = self.live();
+                let live = replica.live();
                 let voters = live.difference(&self.election.abstained).count();
                 1 + self.targets.max(voters)
             }
@@ -81,80 +112,69 @@ impl Allocator {
     }
 
     /// An observer asks for a ring.
-    pub(crate) fn handle_start(&mut self, from: PeerName) {
-        match (&self.ring, &self.config.init) {
-            (Some(_), _) => self.send_ring(from, 0),
+    pub(crate) fn handle_start(&mut self, replica: &mut Replica, from: PeerName) {
+        match (&replica.ring, &replica.config.init) {
+            (Some(_), _) => replica.send_ring(from, 0),
             (None, Init::Seed(_) | Init::Consensus(_)) => self.ring_requested = true,
             (None, Init::Observer) => {}
         }
     }
 
-    pub(crate) fn handle_prepare(&mut self, from: PeerName, ballot: Ballot, now: Instant) {
-        if self.may_vote(from, now) {
+    pub(crate) fn handle_prepare(&mut self, replica: &mut Replica, from: PeerName, ballot: Ballot) {
+        if may_vote(replica, from) {
             let reply = self.election.handle_prepare(ballot);
-            self.dirty();
-            self.send(from, &reply);
+            replica.dirty();
+            replica.send(from, &reply);
         }
     }
 
-    pub(crate) fn handle_accept(&mut self, from: PeerName, ballot: Ballot, decree: &Decree, now: Instant) {
-        if self.may_vote(from, now) {
+    pub(crate) fn handle_accept(&mut self, replica: &mut Replica, from: PeerName, ballot: Ballot, decree: &Decree) {
+        if may_vote(replica, from) {
             let reply = self.election.handle_accept(ballot, decree);
-            self.dirty();
-            self.send(from, &reply);
+            replica.dirty();
+            replica.send(from, &reply);
         }
     }
 
-    pub(crate) fn handle_accepted(&mut self, from: PeerName, ballot: Ballot, now: Instant) {
-        let quorum = self.quorum();
-        let chosen = self.election.handle_accepted(from, ballot, quorum);
-        if let Some(decree) = chosen.filter(|_| self.ring.is_none()) {
-            self.found_decreed(&decree, now);
-        }
+    pub(crate) fn handle_accepted(&mut self, replica: &Replica, from: PeerName, ballot: Ballot) -> Option<Ring> {
+        let quorum = self.quorum(replica);
+        let decree = self.election.handle_accepted(from, ballot, quorum)?;
+        replica.ring.is_none().then(|| decreed_ring(replica.config.pool, &decree))
     }
 
-    /// Whether we vote; if not, the proposer is told why.
-    fn may_vote(&mut self, from: PeerName, now: Instant) -> bool {
-        if self.ring.is_none() {
-            match &self.config.init {
-                Init::Consensus(_) => return true,
-                Init::Observer => {
-                    self.send(from, &Message::Abstain);
-                    return false;
-                }
-                Init::Seed(names) => self.publish_ring(self.seeded_ring(names), now),
-            }
-        }
-        self.send_ring(from, 0);
-        false
-    }
-
-    fn elect(&mut self, live: &BTreeSet<PeerName>, now: Instant) {
-        let participants = Participants { us: self.config.us, reachable: live, quorum: self.quorum() };
+    fn elect(&mut self, replica: &mut Replica, live: &BTreeSet<PeerName>, now: Instant) -> Option<Ring> {
+        let participants = Participants { us: replica.config.us, reachable: live, quorum: self.quorum(replica) };
         let mut out = Outbox::new();
         let before = self.election.acceptor.clone();
-        let chosen = self.election.step(participants, &mut self.rng, &mut out, now);
+        let chosen = self.election.step(participants, &mut replica.rng, &mut out, now);
         if self.election.acceptor != before {
-            self.dirty();
+            replica.dirty();
         }
         for (to, message) in out {
-            self.send(to, &message);
+            replica.send(to, &message);
         }
-        if let Some(decree) = chosen {
-            self.found_decreed(&decree, now);
-        }
+        chosen.map(|decree| decreed_ring(replica.config.pool, &decree))
     }
+}
 
-    fn found_decreed(&mut self, decree: &Decree, now: Instant) {
-        self.found(RingKind::Consensus, &decree.founders, decree.bits.0, now);
+/// The ring of the operator's seed list, if there is such a list and no ring yet.
+pub(crate) fn seeded_ring(replica: &Replica) -> Option<Ring> {
+    match (&replica.ring, &replica.config.init) {
+        (None, Init::Seed(names)) => Some(Ring::seeded(replica.config.pool, &names.iter().copied().collect())),
+        (Some(_), _) | (None, Init::Consensus(_) | Init::Observer) => None,
     }
+}
 
-    fn seeded_ring(&self, names: &[PeerName]) -> Ring {
-        Ring::seeded(self.config.pool, &names.iter().copied().collect())
-    }
+fn decreed_ring(pool: Cidr, decree: &Decree) -> Ring {
+    Ring::bootstrap(pool, RingId { kind: RingKind::Consensus, bits: decree.bits.0 }, &decree.founders)
+}
 
-    fn found(&mut self, kind: RingKind, founders: &BTreeSet<PeerName>, bits: u128, now: Instant) {
-        let ring = Ring::bootstrap(self.config.pool, RingId { kind, bits }, founders);
-        self.publish_ring(ring, now);
+/// Whether we vote; if not, the proposer is told why.
+fn may_vote(replica: &mut Replica, proposer: PeerName) -> bool {
+    match (&replica.ring, &replica.config.init) {
+        (None, Init::Consensus(_)) => return true,
+        (None, Init::Observer) => replica.send(proposer, &Message::Abstain),
+        (Some(_), _) | (None, Init::Seed(_)) => replica.send_ring(proposer, 0),
     }
+    false
 }

@@ -10,8 +10,6 @@
 //!
 //! Invariant: an acknowledgement counts from when we asked for it, not from when it came.
 
-pub(crate) mod elector;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -19,11 +17,13 @@ use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 
 use crate::addr::{Addr, Cidr, Position, Span};
-use crate::allocator::Allocator;
+use crate::allocator::replica::Replica;
+use crate::allocator::reuse_without_lease::Returning;
+use crate::allocator::takeover::TakeoverConsensus;
 use crate::decision::Decision;
 use crate::digest::{Digest, Fnv};
 use crate::event::Init;
-use crate::lease_rules::Rule;
+use crate::lease_rules::{Rule, Times};
 use crate::message::{ElectorMessage, MAX_ADDRS, Message, RenewLease};
 use crate::ring::{Ring, blocking};
 use crate::sync::REPLY_TIMEOUT;
@@ -102,128 +102,121 @@ impl Lease {
         self.electors.clear();
         self.of = None;
     }
-}
 
-impl Allocator {
     /// The parts of our ranges that we have a lease on.
-    pub(crate) fn usable(&self, now: Instant) -> Vec<Span> {
-        self.usable_at(self.clock.uptime(now))
+    pub(crate) fn usable(&self, replica: &Replica, takeover: &TakeoverConsensus, now: Instant) -> Vec<Span> {
+        self.usable_at(replica, takeover, replica.clock.uptime(now))
     }
 
-    pub(crate) fn usable_at(&self, uptime: Duration) -> Vec<Span> {
-        let us = self.config.us;
-        let Some(ring) = &self.ring else {
+    pub(crate) fn usable_at(&self, replica: &Replica, takeover: &TakeoverConsensus, uptime: Duration) -> Vec<Span> {
+        let us = replica.config.us;
+        let Some(ring) = &replica.ring else {
             return Vec::new();
         };
         let mut own = ring.owned_by(us);
-        if self.config.rules.is_enforced(Rule::Refusal) {
-            let barred = self.decisions_under_way().flat_map(Decision::ranges);
+        if replica.config.rules.is_enforced(Rule::Refusal) {
+            let barred = takeover.decisions_under_way().flat_map(Decision::ranges);
             own = without(own, &barred.collect::<Vec<_>>());
         }
         let electors = ring.electorate().electors();
-        let others = blocking(electors.len()) - usize::from(self.counts_itself(&electors));
-        if others == 0 || !self.config.rules.is_enforced(Rule::Lease) {
+        let others = blocking(electors.len()) - usize::from(takeover.counts_itself(replica, &electors));
+        if others == 0 || !replica.config.rules.is_enforced(Rule::Lease) {
             return own;
         }
         let acked: Vec<&[Span]> =
-            electors.iter().filter_map(|peer| self.fresh(*peer, uptime)).map(|asked| &*asked.owned).collect();
-        if !self.config.rules.is_enforced(Rule::Knowledge) && acked.len() >= others {
+            electors.iter().filter_map(|peer| self.fresh(replica, *peer, uptime)).map(|asked| &*asked.owned).collect();
+        if !replica.config.rules.is_enforced(Rule::Knowledge) && acked.len() >= others {
             return own;
         }
         in_at_least(others, &acked, &own)
     }
 
-    /// First and last address of each part of our ranges that we may use, for simulations.
-    pub fn usable_ranges(&self, now: Instant) -> Vec<(Addr, Addr)> {
-        self.usable(now).into_iter().filter_map(Span::ends).collect()
-    }
-
-    /// Whether we are an elector and acknowledge ourselves. Like any other peer, we have to wait for the
-    /// outcome of a decision that we voted for and that changes the electors.
-    pub(crate) fn counts_itself(&self, electors: &BTreeSet<PeerName>) -> bool {
-        let knows = self.takeover.electors_stay(electors) || !self.config.rules.is_enforced(Rule::Outcome);
-        electors.contains(&self.config.us) && knows
-    }
-
     /// Whether we have a lease on all that we own.
-    pub(crate) fn is_leased(&self, now: Instant) -> bool {
-        let owned = self.ring.as_ref().map(|ring| ring.owned_by(self.config.us));
-        owned.is_none_or(|owned| owned == self.usable(now))
+    pub(crate) fn is_leased(&self, replica: &Replica, takeover: &TakeoverConsensus, now: Instant) -> bool {
+        let owned = replica.ring.as_ref().map(|ring| ring.owned_by(replica.config.us));
+        owned.is_none_or(|owned| owned == self.usable(replica, takeover, now))
     }
 
-    fn fresh(&self, elector: PeerName, uptime: Duration) -> Option<&Asked> {
-        let acked = self.lease.electors.get(&elector)?.acked.as_ref()?;
+    fn fresh(&self, replica: &Replica, elector: PeerName, uptime: Duration) -> Option<&Asked> {
+        let acked = self.electors.get(&elector)?.acked.as_ref()?;
         let age = uptime.saturating_sub(acked.at);
-        (age < self.config.times.lease).then_some(acked)
+        (age < replica.config.times.lease).then_some(acked)
     }
 
     /// Whether the last acknowledgement of an elector is still valid.
-    pub(crate) fn has_renewed(&self, elector: PeerName, now: Instant) -> bool {
-        self.fresh(elector, self.clock.uptime(now)).is_some()
+    pub(crate) fn has_renewed(&self, replica: &Replica, elector: PeerName, now: Instant) -> bool {
+        self.fresh(replica, elector, replica.clock.uptime(now)).is_some()
     }
 
     /// How old the last request is that an elector acknowledged.
-    pub(crate) fn acked_age(&self, elector: PeerName, now: Instant) -> Option<Duration> {
-        let acked = self.lease.electors.get(&elector)?.acked.as_ref()?;
-        Some(self.clock.uptime(now).saturating_sub(acked.at))
+    pub(crate) fn acked_age(&self, replica: &Replica, elector: PeerName, now: Instant) -> Option<Duration> {
+        let acked = self.electors.get(&elector)?.acked.as_ref()?;
+        Some(replica.clock.uptime(now).saturating_sub(acked.at))
     }
 
     /// Whether an elector has refused since it last acknowledged.
     pub(crate) fn is_refused_by(&self, elector: PeerName) -> bool {
-        self.lease.electors.get(&elector).is_some_and(|e| e.refused)
+        self.electors.get(&elector).is_some_and(|e| e.refused)
     }
 
     /// Asks the electors that are due.
-    pub(crate) fn ask_electors(&mut self, now: Instant) {
-        let us = self.config.us;
-        let mut asked = self.lease.electors.iter();
-        let due = asked.any(|(peer, state)| state.again <= now && self.is_live(*peer));
-        let changed = self.lease.of != Some(self.digest);
-        let Some(ring) = self.ring.as_ref().filter(|_| due || changed) else {
+    pub(crate) fn ask_electors(
+        &mut self,
+        replica: &mut Replica,
+        takeover: &TakeoverConsensus,
+        returning: &Returning,
+        now: Instant,
+    ) {
+        let us = replica.config.us;
+        let mut asked = self.electors.iter();
+        let due = asked.any(|(peer, state)| state.again <= now && replica.is_live(*peer));
+        let changed = self.of != Some(replica.digest);
+        let Some(ring) = replica.ring.as_ref().filter(|_| due || changed) else {
             return;
         };
-        self.lease.of = Some(self.digest);
+        self.of = Some(replica.digest);
         let electors = ring.electorate().electors();
         let owned = ring.owned_by(us);
         let id = ring.id();
         let digest = ring.digest_of_part(us);
         let needs_lease = !owned.is_empty() || electors.contains(&us);
-        let pace = self.pace(ring);
+        let pace = pace(replica.config.times, ring);
         let others: BTreeSet<_> = electors.into_iter().filter(|e| needs_lease && *e != us).collect();
-        self.lease.electors.retain(|peer, _| others.contains(peer));
+        self.electors.retain(|peer, _| others.contains(peer));
         if others.is_empty() {
             return;
         }
-        let urgent = !self.is_leased(now);
-        let mark = self.mark();
+        let urgent = !self.is_leased(replica, takeover, now);
+        let mark = mark(&reported(returning.in_use(replica)));
         for elector in others {
-            let Some(nonce) = self.next_question(elector, &owned, urgent, pace, now) else {
+            let Some(nonce) = self.next_question(replica, elector, &owned, urgent, pace, now) else {
                 continue;
             };
             let renewal =
-                RenewLease { nonce, digest, urgent, willing: !matches!(self.config.init, Init::Observer), mark };
+                RenewLease { nonce, digest, urgent, willing: !matches!(replica.config.init, Init::Observer), mark };
             let (ring, message) = (id, ElectorMessage::RenewLease { renewal });
-            self.send(elector, &Message::Elector { ring, message });
+            replica.send(elector, &Message::Elector { ring, message });
         }
     }
 
     /// Notes that an elector is asked now. Returns the nonce, or `None` if it is not due.
     fn next_question(
         &mut self,
+        replica: &Replica,
         elector: PeerName,
         owned: &[Span],
         urgent: bool,
         pace: Duration,
         now: Instant,
     ) -> Option<u32> {
-        let at = self.clock.uptime(now);
-        let live = self.is_live(elector);
-        let state = self.lease.electors.entry(elector).or_insert(Elector::new(now));
+        let at = replica.clock.uptime(now);
+        let live = replica.is_live(elector);
+        let state = self.electors.entry(elector).or_insert(Elector::new(now));
         if state.again > now || !live {
             return None;
         }
-        self.lease.nonces = self.lease.nonces.wrapping_add(1);
-        let nonce = self.lease.nonces;
+        self.nonces = self.nonces.wrapping_add(1);
+        let nonce = self.nonces;
         state.again = now + if urgent { REPLY_TIMEOUT } else { pace };
         state.sent = now;
         let owned = owned.to_vec();
@@ -231,54 +224,42 @@ impl Allocator {
         Some(nonce)
     }
 
-    /// How often an elector is asked while we have a lease.
-    fn pace(&self, ring: &Ring) -> Duration {
-        let times = self.config.times;
-        let owners = u32::try_from(ring.owners().len()).unwrap_or(u32::MAX);
-        let pace = times.ack.saturating_mul(owners) / OWNERS_AT_FULL_PACE;
-        pace.min(times.lease / 4).max(times.ack)
-    }
-
-    /// A hash of the addresses in use here; 0 only if there are none.
-    fn mark(&self) -> u64 {
-        let addrs = self.used();
-        let hash = addrs.iter().fold(Fnv::new(), |hash, addr| hash.write_addr(*addr));
-        if addrs.is_empty() {
-            0
-        } else {
-            // The upper half is mixed better.
-            ((hash.finish() >> 64) as u64).max(1)
-        }
-    }
-
-    /// The addresses of the pool in use here, as many as fit a message.
-    fn used(&self) -> Vec<crate::Addr> {
-        self.in_use().into_iter().take(MAX_ADDRS).collect()
-    }
-
     /// The ring changed, so electors may acknowledge what they did not before.
-    pub(crate) fn renew_soon(&mut self, now: Instant) {
-        if self.is_leased(now) {
+    pub(crate) fn renew_soon(&mut self, replica: &Replica, takeover: &TakeoverConsensus, now: Instant) {
+        if self.is_leased(replica, takeover, now) {
             return;
         }
-        for state in self.lease.electors.values_mut() {
+        for state in self.electors.values_mut() {
             state.again = state.again.min(now.max(state.sent + MIN_RENEW_INTERVAL));
         }
     }
 
     /// An elector is sent our ring, so it may acknowledge what it did not before.
-    pub(crate) fn renew_soon_with(&mut self, elector: PeerName, now: Instant) {
-        if self.is_leased(now) {
+    pub(crate) fn renew_soon_with(
+        &mut self,
+        replica: &Replica,
+        takeover: &TakeoverConsensus,
+        elector: PeerName,
+        now: Instant,
+    ) {
+        if self.is_leased(replica, takeover, now) {
             return;
         }
-        if let Some(state) = self.lease.electors.get_mut(&elector) {
+        if let Some(state) = self.electors.get_mut(&elector) {
             state.again = state.again.min(now.max(state.sent + state.wait));
             state.wait = (state.wait * 2).min(REPLY_TIMEOUT);
         }
     }
 
-    pub(crate) fn handle_acked(&mut self, from: PeerName, nonce: u32, wants_addresses: bool) {
-        let Some(state) = self.lease.electors.get_mut(&from) else {
+    pub(crate) fn handle_acked(
+        &mut self,
+        replica: &mut Replica,
+        returning: &Returning,
+        from: PeerName,
+        nonce: u32,
+        wants_addresses: bool,
+    ) {
+        let Some(state) = self.electors.get_mut(&from) else {
             return;
         };
         if let Some(asked) = state.asked.take_if(|asked| asked.nonce == nonce) {
@@ -286,22 +267,19 @@ impl Allocator {
             state.refused = false;
             state.wait = MIN_RENEW_INTERVAL;
             // It may have been asked early; now the usual pace is enough.
-            if let Some(ring) = &self.ring {
-                let pace = self.pace(ring);
-                if let Some(state) = self.lease.electors.get_mut(&from) {
-                    state.again = state.again.max(state.sent + pace);
-                }
+            if let Some(ring) = &replica.ring {
+                state.again = state.again.max(state.sent + pace(replica.config.times, ring));
             }
         }
-        if let Some(ring) = self.ring.as_ref().filter(|_| wants_addresses).map(Ring::id) {
-            let (mark, addrs) = (self.mark(), self.used());
-            let message = ElectorMessage::Used { mark, addrs };
-            self.send(from, &Message::Elector { ring, message });
+        if let Some(ring) = replica.ring.as_ref().filter(|_| wants_addresses).map(Ring::id) {
+            let addrs = reported(returning.in_use(replica));
+            let message = ElectorMessage::Used { mark: mark(&addrs), addrs };
+            replica.send(from, &Message::Elector { ring, message });
         }
     }
 
     pub(crate) fn handle_refused(&mut self, from: PeerName, nonce: u32) {
-        if let Some(state) = self.lease.electors.get_mut(&from) {
+        if let Some(state) = self.electors.get_mut(&from) {
             if state.asked.as_ref().is_some_and(|a| a.nonce == nonce) {
                 state.refused = true;
             }
@@ -309,9 +287,31 @@ impl Allocator {
     }
 
     /// When [`Self::ask_electors`] has something to do again.
-    pub(crate) fn lease_deadline(&self) -> Option<Instant> {
-        self.lease.electors.iter().filter(|(peer, _)| self.is_live(**peer)).map(|(_, state)| state.again).min()
+    pub(crate) fn deadline(&self, replica: &Replica) -> Option<Instant> {
+        self.electors.iter().filter(|(peer, _)| replica.is_live(**peer)).map(|(_, state)| state.again).min()
     }
+}
+
+/// How often an elector is asked while we have a lease.
+fn pace(times: Times, ring: &Ring) -> Duration {
+    let owners = u32::try_from(ring.owners().len()).unwrap_or(u32::MAX);
+    let pace = times.ack.saturating_mul(owners) / OWNERS_AT_FULL_PACE;
+    pace.min(times.lease / 4).max(times.ack)
+}
+
+/// The addresses in use that electors are told of: as many as fit a message.
+fn reported(in_use: BTreeSet<Addr>) -> Vec<Addr> {
+    in_use.into_iter().take(MAX_ADDRS).collect()
+}
+
+/// A hash of the reported addresses; 0 only if there are none.
+fn mark(addrs: &[Addr]) -> u64 {
+    if addrs.is_empty() {
+        return 0;
+    }
+    let hash = addrs.iter().fold(Fnv::new(), |hash, addr| hash.write_addr(*addr));
+    // The upper half is mixed better.
+    ((hash.finish() >> 64) as u64).max(1)
 }
 
 /// The parts of `own` that are in none of the others.

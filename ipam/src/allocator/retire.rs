@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use weft_wire::PeerName;
 
 use crate::addr::Cidr;
-use crate::allocator::Allocator;
+use crate::allocator::replica::Replica;
 use crate::digest::Digest;
 use crate::message::Message;
 
@@ -67,128 +67,142 @@ pub(crate) struct Retiring {
     gone: Option<Instant>,
 }
 
-impl Allocator {
+/// What keeps a pool needed besides the addresses that are held.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Demand {
+    /// Requests are waiting.
+    pub(crate) has_requests: bool,
+    /// Containers may return for addresses that they released.
+    pub(crate) has_returning: bool,
+}
+
+impl Retiring {
     /// When the peers agreed to remove the pool, unless it is needed again.
-    pub(crate) fn gone_since(&self) -> Option<Instant> {
-        self.retiring.gone.filter(|_| !self.is_needed())
+    pub(crate) fn gone_since(&self, replica: &Replica, demand: Demand) -> Option<Instant> {
+        self.gone.filter(|_| !self.is_needed(replica, demand))
+    }
+
+    /// An operator asks for the removal, so the others are asked at once.
+    pub(crate) fn order(&mut self) {
+        self.ordered = true;
+        self.again = None;
+        self.needed_by = None;
     }
 
     /// Whether the pool is about to be removed at once.
     pub(crate) const fn is_going(&self) -> bool {
-        self.retiring.ordered || self.retiring.gone.is_some()
+        self.ordered || self.gone.is_some()
     }
 
     /// The peer that needed the pool, or did not answer, when we last asked.
     pub(crate) const fn needed_by(&self) -> Option<PeerName> {
-        self.retiring.needed_by
+        self.needed_by
     }
 
-    /// Asks the others at once.
-    pub(crate) fn retire_now(&mut self, now: Instant) {
-        self.retiring.ordered = true;
-        self.retiring.again = None;
-        self.retiring.needed_by = None;
-        self.work(now);
+    fn is_needed(&self, replica: &Replica, demand: Demand) -> bool {
+        let soon = demand.has_returning || replica.space.quarantines.next().is_some();
+        self.is_in_use(replica, demand) || soon && !self.is_going()
     }
 
-    pub(crate) fn is_needed(&self) -> bool {
-        let soon = !self.returning.is_empty() || self.space.quarantines.next().is_some();
-        self.is_in_use() || soon && !self.is_going()
-    }
-
-    fn is_in_use(&self) -> bool {
-        !self.retiring.allowed || self.space.active() > 0 || !self.pending.is_empty()
+    fn is_in_use(&self, replica: &Replica, demand: Demand) -> bool {
+        !self.allowed || replica.space.active() > 0 || demand.has_requests
     }
 
     /// Asks the others when it is time, and removes the pool when all agreed.
-    pub(crate) fn retire(&mut self, now: Instant) {
-        if !self.retiring.allowed {
+    pub(crate) fn step(&mut self, replica: &mut Replica, demand: Demand, now: Instant) {
+        if !self.allowed {
             return;
         }
-        if self.is_needed() {
-            self.retiring =
-                Retiring { allowed: true, crowded: self.retiring.crowded, was_needed: true, ..Retiring::default() };
+        if self.is_needed(replica, demand) {
+            *self = Self { allowed: true, crowded: self.crowded, was_needed: true, ..Self::default() };
             return;
         }
-        self.retiring.since.get_or_insert(now);
-        if self.retire_deadline().is_none_or(|at| now < at) {
+        self.since.get_or_insert(now);
+        if self.deadline(replica).is_none_or(|at| now < at) {
             return;
         }
-        if let Some((waiting, _)) = self.retiring.asked.take() {
+        if let Some((waiting, _)) = self.asked.take() {
             // Silence is no consent.
             return self.set_needed_by(waiting.first().copied(), now);
         }
-        let others = self.live();
+        let others = replica.live();
         if others.is_empty() {
-            self.retiring.gone = Some(now);
+            self.gone = Some(now);
             return;
         }
-        let at_once = self.retiring.ordered || self.retiring.crowded;
-        self.ask_all(if at_once { ASK_NOW } else { ASK });
-        self.retiring.asked = Some((others, now + ANSWERS));
+        let at_once = self.ordered || self.crowded;
+        replica.send_all(&Message::Sync { nonce: if at_once { ASK_NOW } else { ASK }, digest: NO_RING });
+        self.asked = Some((others, now + ANSWERS));
     }
 
     fn set_needed_by(&mut self, peer: Option<PeerName>, now: Instant) {
-        self.retiring.asked = None;
-        self.retiring.ordered = false;
-        self.retiring.needed_by = peer;
-        self.retiring.again = Some(now + REFUSED_RETRY_DELAY);
+        self.asked = None;
+        self.ordered = false;
+        self.needed_by = peer;
+        self.again = Some(now + REFUSED_RETRY_DELAY);
     }
 
-    fn ask_all(&mut self, nonce: u32) {
-        let digest = NO_RING;
-        self.send_all(&Message::Sync { nonce, digest });
-    }
-
-    /// When [`Self::retire`] has something to do again.
-    pub(crate) fn retire_deadline(&self) -> Option<Instant> {
-        let retiring = &self.retiring;
-        let since = retiring.since.filter(|_| retiring.allowed && retiring.gone.is_none())?;
-        if let Some((_, until)) = &retiring.asked {
+    /// When [`Self::step`] has something to do again.
+    pub(crate) fn deadline(&self, replica: &Replica) -> Option<Instant> {
+        let since = self.since.filter(|_| self.allowed && self.gone.is_none())?;
+        if let Some((_, until)) = &self.asked {
             return Some(*until);
         }
-        let wait = match retiring {
-            Retiring { ordered: true, .. } => Duration::ZERO,
-            Retiring { crowded: true, .. } => UNUSED_SHORT,
-            _ if self.ring.is_none() => UNUSED_SHORT,
+        let wait = match self {
+            Self { ordered: true, .. } => Duration::ZERO,
+            Self { crowded: true, .. } => UNUSED_SHORT,
+            _ if replica.ring.is_none() => UNUSED_SHORT,
             _ => UNUSED,
         };
-        Some(since + wait).max(retiring.again)
+        Some(since + wait).max(self.again)
     }
 
     /// Answers a ring request if it is one of the above; returns whether it was answered. A peer that needs
     /// the pool replies with its ring, as to any other request.
-    pub(crate) fn handle_retiring(&mut self, from: PeerName, nonce: u32, now: Instant) -> bool {
+    pub(crate) fn handle_question(
+        &mut self,
+        replica: &mut Replica,
+        demand: Demand,
+        from: PeerName,
+        nonce: u32,
+        now: Instant,
+    ) -> bool {
         let may_go = match nonce {
             ASK => {
-                let wait = if self.retiring.was_needed { UNUSED - REFUSED_RETRY_DELAY } else { UNUSED_SHORT };
-                self.retiring
-                    .since
-                    .filter(|_| !self.is_needed())
-                    .is_some_and(|since| self.ring.is_none() || since + wait <= now)
+                let wait = if self.was_needed { UNUSED - REFUSED_RETRY_DELAY } else { UNUSED_SHORT };
+                self.since
+                    .filter(|_| !self.is_needed(replica, demand))
+                    .is_some_and(|since| replica.ring.is_none() || since + wait <= now)
             }
-            ASK_NOW => !self.is_in_use(),
-            FAREWELL if self.is_in_use() => {
-                for peer in self.live() {
-                    self.send_ring(peer, FAREWELL);
+            ASK_NOW => !self.is_in_use(replica, demand),
+            FAREWELL if self.is_in_use(replica, demand) => {
+                for peer in replica.live() {
+                    replica.send_ring(peer, FAREWELL);
                 }
                 return true;
             }
             FAREWELL => {
-                self.retiring.gone = Some(now);
+                self.gone = Some(now);
                 return true;
             }
             _ => return false,
         };
         if may_go {
-            self.send(from, &Message::Same { nonce });
+            replica.send(from, &Message::Same { nonce });
         }
         may_go
     }
 
     /// A peer answered a ring request: with `Same`, so that the pool may be removed, or with its ring.
-    pub(crate) fn note_retiring(&mut self, from: PeerName, nonce: u32, may_go: bool, now: Instant) {
-        let Some((waiting, _)) = &mut self.retiring.asked else {
+    pub(crate) fn handle_answer(
+        &mut self,
+        replica: &mut Replica,
+        from: PeerName,
+        nonce: u32,
+        may_go: bool,
+        now: Instant,
+    ) {
+        let Some((waiting, _)) = &mut self.asked else {
             return;
         };
         if !matches!(nonce, ASK | ASK_NOW) {
@@ -199,9 +213,9 @@ impl Allocator {
         if !may_go {
             self.set_needed_by(Some(from), now);
         } else if all {
-            self.retiring.asked = None;
-            self.retiring.gone = Some(now);
-            self.ask_all(FAREWELL);
+            self.asked = None;
+            self.gone = Some(now);
+            replica.send_all(&Message::Sync { nonce: FAREWELL, digest: NO_RING });
         }
     }
 }

@@ -5,7 +5,7 @@
 //! power cut it does both. The first host that is back may find no elector, and without a lease it gives out no
 //! new addresses. But an address that was in use here is not new: for other peers it makes no difference
 //! whether one container holds it all the time or several do one after the other. So for them these addresses
-//! stay in use ([`Allocator::in_use`]).
+//! stay in use ([`Returning::in_use`]).
 //!
 //! With a lease, unused addresses go first, as always. For some minutes after a start the freed ones are remembered even
 //! then, because restarting containers may ask for them.
@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::addr::{Addr, Cidr, Span};
-use crate::allocations::{ContainerId, Hold};
-use crate::allocator::Allocator;
+use crate::allocations::Hold;
+use crate::allocator::replica::Replica;
 
 /// How long after a start containers count as restarting.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -58,45 +58,35 @@ impl Returning {
     fn is_restarting(&self, now: Instant) -> bool {
         self.until.is_some_and(|until| now < until)
     }
-}
 
-impl Allocator {
-    /// Frees an address of a container; returns whether the container held it.
-    pub(crate) fn release_address(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> bool {
-        let holding = self.space.get(container, addr);
-        if !self.space.free(container, addr) {
-            return false;
+    /// Remembers a settled address that a container released.
+    pub(crate) fn remember(&mut self, addr: Addr) {
+        if self.addrs.len() < MAX_RETURNING {
+            self.addrs.insert(addr);
         }
-        let settled = holding.is_some_and(|holding| holding.hold == Hold::Settled);
-        if settled && self.returning.addrs.len() < MAX_RETURNING {
-            self.returning.addrs.insert(addr);
-            self.review_returning(now);
-        }
-        true
     }
 
-    /// Drops addresses that another peer owns by now, and those that can be given out like any free one.
-    pub(crate) fn review_returning(&mut self, now: Instant) {
-        if self.returning.addrs.is_empty() {
+    /// Drops addresses that another peer owns by now, and those that are `usable` like any free one.
+    pub(crate) fn review(&mut self, replica: &Replica, usable: impl FnOnce() -> Vec<Span>, now: Instant) {
+        if self.addrs.is_empty() {
             return;
         }
-        let us = self.config.us;
-        let usable = if self.returning.is_restarting(now) { Vec::new() } else { self.usable(now) };
-        let ring = self.ring.as_ref();
-        self.returning.addrs.retain(|addr| {
-            let ours = ring.is_some_and(|ring| ring.owner_of(*addr) == Some(us));
+        let usable = if self.is_restarting(now) { Vec::new() } else { usable() };
+        self.addrs.retain(|addr| {
+            let ours = replica.ring.as_ref().is_some_and(|ring| ring.owner_of(*addr) == Some(replica.config.us));
             ours && !usable.iter().any(|span| span.contains(*addr))
         });
     }
 
     /// The addresses of the pool that are in use here, from the view of other peers.
-    pub(crate) fn in_use(&self) -> BTreeSet<Addr> {
-        self.space
+    pub(crate) fn in_use(&self, replica: &Replica) -> BTreeSet<Addr> {
+        replica
+            .space
             .iter()
             .filter(|(_, _, holding)| holding.hold == Hold::Settled)
             .map(|(_, addr, _)| addr)
-            .filter(|addr| self.config.pool.contains(*addr))
-            .chain(self.returning.addrs.iter().copied())
+            .filter(|addr| replica.config.pool.contains(*addr))
+            .chain(self.addrs.iter().copied())
             .collect()
     }
 }
@@ -106,7 +96,7 @@ mod tests {
     use weft_wire::PeerName;
 
     use super::*;
-    use crate::{Answer, Config, Event, Init, RequestId, Rules, Saved, Times};
+    use crate::{Allocator, Answer, Config, ContainerId, Event, Init, RequestId, Rules, Saved, Times};
 
     /// One of three electors, started from its disk with no other peer within reach.
     struct Host {
@@ -163,6 +153,10 @@ mod tests {
             let answer = self.answer();
             self.allocator.cancel(id);
             answer.is_some()
+        }
+
+        fn in_use(&self) -> BTreeSet<Addr> {
+            self.allocator.returning.in_use(&self.allocator.replica)
         }
 
         fn free(&mut self, who: &str, addr: Addr) {
@@ -232,16 +226,16 @@ mod tests {
     #[test]
     fn what_was_given_back_stays_in_use_for_others_until_there_is_a_lease() {
         let (mut host, [a, b]) = power_cut();
-        let before = host.allocator.in_use();
+        let before = host.in_use();
         host.free("a", a);
-        assert_eq!(host.allocator.in_use(), before);
+        assert_eq!(host.in_use(), before);
         assert_eq!(before, BTreeSet::from([a, b]));
         // The others are gone for good, so nobody's acknowledgement is missing.
         host.now += RETURN_TIMEOUT;
         for n in [2, 3] {
             host.allocator.take_over(peer(n), host.now);
         }
-        assert_eq!(host.allocator.in_use(), BTreeSet::from([b]));
+        assert_eq!(host.in_use(), BTreeSet::from([b]));
         assert_ne!(host.allocate("new"), Some(a), "what was freed goes last again");
     }
 }

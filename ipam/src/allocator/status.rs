@@ -186,43 +186,44 @@ impl Allocator {
 
     /// The current status.
     pub fn status(&self) -> Status {
-        let ring = self.ring.as_ref();
+        let ring = self.replica.ring.as_ref();
         Status {
             state: self.state(),
-            pool: self.config.pool,
-            default_subnet: self.config.default_subnet,
+            pool: self.replica.config.pool,
+            default_subnet: self.replica.config.default_subnet,
             ring: ring.map(Ring::id),
             founders: ring.map(|r| r.founders().to_vec()).unwrap_or_default(),
             owners: self.owners(),
-            active: self.space.active(),
+            active: self.replica.space.active(),
             ranges: ring.map_or(0, |ring| ring.entries().len()),
-            reachable: self.live().into_iter().collect(),
+            reachable: self.replica.live().into_iter().collect(),
             pending: self.pending_requests(),
             unsettled: self.unsettled_list(),
             conflicts: self.conflicts(),
             electors: self.elector_list(),
-            leased: self.is_leased(self.clock.read_at()),
+            leased: self.is_leased(self.replica.clock.read_at()),
             takeovers: self.takeovers(),
             malformed: self.malformed,
         }
     }
 
     fn state(&self) -> State {
-        let Some(ring) = &self.ring else {
-            return match &self.config.init {
-                _ if !self.needs_ring() => State::Idle,
+        let Some(ring) = &self.replica.ring else {
+            return match &self.replica.config.init {
+                _ if !self.bootstrap.needs_ring(&self.replica, &self.pending) => State::Idle,
                 Init::Observer => State::Priming,
-                Init::Consensus(_) | Init::Seed(_) => {
-                    State::AwaitingConsensus { quorum: self.quorum(), known: 1 + self.live().len() }
-                }
+                Init::Consensus(_) | Init::Seed(_) => State::AwaitingConsensus {
+                    quorum: self.bootstrap.quorum(&self.replica),
+                    known: 1 + self.replica.live().len(),
+                },
             };
         };
-        let us = self.config.us;
+        let us = self.replica.config.us;
         let mut owners = ring.owners().into_keys();
-        if !owners.any(|owner| owner == us || self.is_live(owner)) {
+        if !owners.any(|owner| owner == us || self.replica.is_live(owner)) {
             return State::Unreachable;
         }
-        let addresses = self.unsettled().count();
+        let addresses = self.replica.unsettled().count();
         if addresses > 0 {
             State::Settling { addresses }
         } else if self.pending.is_empty() {
@@ -233,17 +234,17 @@ impl Allocator {
     }
 
     fn owners(&self) -> Vec<Owner> {
-        let us = self.config.us;
-        let owners = self.ring.as_ref().map(Ring::owners).unwrap_or_default();
+        let us = self.replica.config.us;
+        let owners = self.replica.ring.as_ref().map(Ring::owners).unwrap_or_default();
         // Floats are only for printing. A pool's size is a power of two, so it is exact.
-        let size = self.config.pool.size() as f64;
+        let size = self.replica.config.pool.size() as f64;
         let mut owners: Vec<_> = owners
             .into_iter()
             .map(|(peer, addresses)| Owner {
                 peer,
                 addresses,
                 percent: 100.0 * addresses as f64 / size,
-                reachable: peer == us || self.is_live(peer),
+                reachable: peer == us || self.replica.is_live(peer),
             })
             .collect();
         owners.sort_by_key(|owner| owner.peer != us);
@@ -262,39 +263,41 @@ impl Allocator {
     }
 
     fn elector_list(&self) -> Vec<Elector> {
-        let now = self.clock.read_at();
-        let us = self.config.us;
-        self.ring
+        let now = self.replica.clock.read_at();
+        let us = self.replica.config.us;
+        self.replica
+            .ring
             .as_ref()
             .map(|ring| ring.electorate().electors())
             .into_iter()
             .flatten()
             .map(|peer| Elector {
                 peer,
-                reachable: peer == us || self.is_live(peer),
-                acked: self.acked_age(peer, now),
-                refuses: self.is_refused_by(peer),
+                reachable: peer == us || self.replica.is_live(peer),
+                acked: self.lease.acked_age(&self.replica, peer, now),
+                refuses: self.lease.is_refused_by(peer),
             })
             .collect()
     }
 
     /// The owners and electors out of reach; empty if we are no elector.
     fn takeovers(&self) -> Vec<PendingTakeover> {
-        let now = self.clock.read_at();
-        let Some(ring) = &self.ring else {
+        let now = self.replica.clock.read_at();
+        let Some(ring) = &self.replica.ring else {
             return Vec::new();
         };
         let electors = ring.electorate().electors();
-        if !electors.contains(&self.config.us) {
+        if !electors.contains(&self.replica.config.us) {
             return Vec::new();
         }
-        let quorum = self.electors_here(&electors) >= self.votes_needed(&electors);
-        self.missing(ring)
+        let quorum = self.replica.electors_here(&electors) >= self.replica.votes_needed(&electors);
+        self.replica
+            .missing(ring)
             .into_iter()
             .map(|peer| PendingTakeover {
                 peer,
-                silent: self.silence(peer, now),
-                left: self.until_takeover(peer, now),
+                silent: self.renewals.silence(&self.replica, peer, now),
+                left: self.renewals.until_takeover(&self.replica, peer, now),
                 quorum,
             })
             .collect()
@@ -302,19 +305,20 @@ impl Allocator {
 
     /// Addresses held here that are being claimed from their owner.
     pub fn unsettled_list(&self) -> Vec<Unsettled> {
-        self.unsettled()
+        self.replica
+            .unsettled()
             .map(|(container, addr, owner)| Unsettled {
                 container: container.clone(),
                 addr,
                 owner,
-                reachable: self.is_live(owner),
+                reachable: self.replica.is_live(owner),
             })
             .collect()
     }
 
     /// Containers that lost their address to another peer.
     pub fn conflicts(&self) -> Vec<Conflict> {
-        let conflicts = self.space.iter().filter_map(|(container, addr, holding)| match holding.hold {
+        let conflicts = self.replica.space.iter().filter_map(|(container, addr, holding)| match holding.hold {
             Hold::Settled | Hold::Unsettled => None,
             Hold::Conflict(holder) => {
                 Some(Conflict { container: container.clone(), addr, prefix: holding.prefix, holder })
@@ -324,19 +328,19 @@ impl Allocator {
     }
 
     pub(crate) fn waits_for(&self, request: &AddressRequest) -> WaitsFor {
-        let Some(ring) = &self.ring else {
+        let Some(ring) = &self.replica.ring else {
             return self.waits_for_bootstrap();
         };
         let ours = match request {
             AddressRequest::Prime => false,
             AddressRequest::Allocate { subnet, .. } => {
-                let own = ring.owned_by(self.config.us);
+                let own = ring.owned_by(self.replica.config.us);
                 own.iter().any(|s| s.overlaps(Span::hosts(*subnet)))
             }
-            AddressRequest::Claim { addr, .. } => ring.owner_of(*addr) == Some(self.config.us),
+            AddressRequest::Claim { addr, .. } => ring.owner_of(*addr) == Some(self.replica.config.us),
         };
-        let now = self.clock.read_at();
-        if ours && !self.settling(now) && !self.is_leased(now) {
+        let now = self.replica.clock.read_at();
+        if ours && !self.settling.is_waiting(&self.replica, now) && !self.is_leased(now) {
             return self.waits_for_electors(ring);
         }
         match request {
@@ -349,10 +353,10 @@ impl Allocator {
             },
             AddressRequest::Claim { addr, .. } => {
                 match (self.space_requests.get(Shortage::Exact(*addr)), ring.owner_of(*addr)) {
-                    (Some(request), Some(owner)) if owner != self.config.us => WaitsFor::Owner {
+                    (Some(request), Some(owner)) if owner != self.replica.config.us => WaitsFor::Owner {
                         addr: *addr,
                         owner,
-                        reachable: self.is_live(owner),
+                        reachable: self.replica.is_live(owner),
                         no_lease: request.waits_for_lease(),
                     },
                     (_, _) => WaitsFor::Settling,
@@ -362,27 +366,28 @@ impl Allocator {
     }
 
     fn waits_for_electors(&self, ring: &Ring) -> WaitsFor {
-        let now = self.clock.read_at();
-        let us = self.config.us;
+        let now = self.replica.clock.read_at();
+        let us = self.replica.config.us;
         let electors = ring.electorate().electors();
-        let words = electors.iter().filter(|peer| self.has_renewed(**peer, now));
-        let known = words.count() + usize::from(self.counts_itself(&electors));
+        let words = electors.iter().filter(|peer| self.lease.has_renewed(&self.replica, **peer, now));
+        let known = words.count() + usize::from(self.takeover.counts_itself(&self.replica, &electors));
         let lacking = blocking(electors.len()).saturating_sub(known);
-        let others = electors.iter().copied().filter(|peer| *peer != us && !self.has_renewed(*peer, now));
-        let (from, unreachable) = others.partition(|peer| self.is_live(*peer));
+        let others =
+            electors.iter().copied().filter(|peer| *peer != us && !self.lease.has_renewed(&self.replica, *peer, now));
+        let (from, unreachable) = others.partition(|peer| self.replica.is_live(*peer));
         WaitsFor::Electors { lacking: lacking.max(1), from, unreachable }
     }
 
     fn waits_for_bootstrap(&self) -> WaitsFor {
-        let live = self.live();
-        if matches!(self.config.init, Init::Observer) {
+        let live = self.replica.live();
+        if matches!(self.replica.config.init, Init::Observer) {
             let from = live.into_iter().collect();
             return WaitsFor::Others { from };
         }
-        let agreed = self.election.proposer.agreed();
-        let voters = live.difference(&self.election.abstained);
+        let agreed = self.bootstrap.election.proposer.agreed();
+        let voters = live.difference(&self.bootstrap.election.abstained);
         WaitsFor::Bootstrap {
-            quorum: self.quorum(),
+            quorum: self.bootstrap.quorum(&self.replica),
             known: 1 + voters.clone().count(),
             from: voters.filter(|peer| !agreed.contains(*peer)).copied().collect(),
         }
@@ -391,13 +396,13 @@ impl Allocator {
     fn waits_for_space(&self, ring: &Ring, subnet: Cidr, request: &SpaceRequest) -> WaitsFor {
         let overlaps = ring.ranges().filter(|(span, _)| span.overlaps(Span::hosts(subnet)));
         let owners: BTreeSet<_> = overlaps.map(|(_, entry)| entry.owner).collect();
-        let others = owners.into_iter().filter(|peer| *peer != self.config.us);
-        let (live, unreachable): (Vec<_>, Vec<_>) = others.partition(|peer| self.is_live(*peer));
+        let others = owners.into_iter().filter(|peer| *peer != self.replica.config.us);
+        let (live, unreachable): (Vec<_>, Vec<_>) = others.partition(|peer| self.replica.is_live(*peer));
         WaitsFor::Space {
             subnet,
             from: request.to.map_or(live, |peer| vec![peer]),
             unreachable,
-            ring_full: self.settling.ring_full,
+            ring_full: self.ring_full,
             no_lease: request.waits_for_lease(),
         }
     }
@@ -574,7 +579,7 @@ mod tests {
         drop(ballots);
         let accepted = None;
         let promise = Message::Promise { ballot, accepted }.emit(POOL.parse().unwrap());
-        let later = allocator.clock.read_at() + Duration::from_millis(10);
+        let later = allocator.replica.clock.read_at() + Duration::from_millis(10);
         allocator.handle_message(name(1), &promise, later).unwrap();
         assert_eq!(
             words(&allocator),

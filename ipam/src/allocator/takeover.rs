@@ -18,14 +18,14 @@ use std::time::{Duration, Instant};
 use weft_wire::PeerName;
 
 use crate::addr::{Addr, Span};
-use crate::allocator::Allocator;
-use crate::allocator::lease::elector::Opposed;
+use crate::allocator::renewals::Renewals;
+use crate::allocator::replica::Replica;
 use crate::decision::{Decision, MAX_SPANS, MAX_TAKEN};
 use crate::digest::Digest;
 use crate::lease_rules::Rule;
 use crate::message::{ElectorMessage, MAX_ADDRS, Message};
 use crate::paxos::{Ballot, Promises, Proposer, accepted_before};
-use crate::ring::{MAX_ELECTORS, MAX_EPOCHS, Ring, RingId, majority};
+use crate::ring::{MAX_ELECTORS, MAX_EPOCHS, Ring, RingId};
 use crate::state::Votes;
 
 /// The shortest time between two searches for peers to take over.
@@ -41,15 +41,31 @@ pub(crate) struct TakeoverConsensus {
     /// Addresses in use at the peers that our proposal takes over, as far as the electors that accepted it
     /// know.
     used: BTreeSet<Addr>,
-    /// When [`Allocator::step_takeover`] has something to do again.
+    /// When there is something to do again.
     due: Option<Instant>,
     /// When we last looked for something to decide, which takes a walk through the ring.
     looked: Option<Instant>,
+    opposed: Option<Opposed>,
+}
+
+/// A decision that we withhold our vote from, because it takes over a peer that is alive.
+#[derive(Debug, Clone)]
+struct Opposed {
+    decision: Decision,
+    /// Our uptime when we were first asked.
+    since: Duration,
 }
 
 impl TakeoverConsensus {
     pub(crate) fn new(votes: Votes) -> Self {
-        Self { proposer: Proposer::new(&votes.acceptor), votes, used: BTreeSet::new(), due: None, looked: None }
+        Self {
+            proposer: Proposer::new(&votes.acceptor),
+            votes,
+            used: BTreeSet::new(),
+            due: None,
+            looked: None,
+            opposed: None,
+        }
     }
 
     pub(crate) const fn votes(&self) -> &Votes {
@@ -72,7 +88,7 @@ impl TakeoverConsensus {
     }
 
     /// Whether the decision that we accepted, if any, keeps these electors.
-    pub(crate) fn electors_stay(&self, electors: &BTreeSet<PeerName>) -> bool {
+    fn electors_stay(&self, electors: &BTreeSet<PeerName>) -> bool {
         let accepted = self.accepted();
         accepted.is_none_or(|decision| decision.electors == *electors)
     }
@@ -80,57 +96,94 @@ impl TakeoverConsensus {
     pub(crate) const fn deadline(&self) -> Option<Instant> {
         self.due
     }
-}
 
-impl Allocator {
-    /// Proposes a decision if there is something to decide, and goes on with the current one.
-    pub(crate) fn step_takeover(&mut self, now: Instant) {
-        let next_look = self.takeover.looked.map(|at| at + CHECK_INTERVAL);
-        if let Some(at) = next_look.filter(|at| *at > now && !self.takeover.proposer.is_active()) {
-            self.takeover.due = Some(at);
-            return;
-        }
-        self.takeover.looked = Some(now);
-        let next = self.ring.as_ref().and_then(|ring| self.next_silence(ring, now));
-        let Some(decision) = self.next_decision(now) else {
-            self.takeover.proposer.stop();
-            self.takeover.due = next;
-            return;
+    /// Whether we are an elector and acknowledge ourselves. Like any other peer, we have to wait for the
+    /// outcome of a decision that we voted for and that changes the electors.
+    pub(crate) fn counts_itself(&self, replica: &Replica, electors: &BTreeSet<PeerName>) -> bool {
+        let knows = self.electors_stay(electors) || !replica.config.rules.is_enforced(Rule::Outcome);
+        electors.contains(&replica.config.us) && knows
+    }
+
+    /// The decisions that we voted for or oppose, and whose outcome we do not know.
+    pub(crate) fn decisions_under_way(&self) -> impl Iterator<Item = &Decision> {
+        self.opposed.iter().map(|opposed| &opposed.decision).chain(self.accepted())
+    }
+
+    /// Whether we may acknowledge the lease of a peer, in view of the decisions under way.
+    pub(crate) fn may_acknowledge(&self, replica: &Replica, from: PeerName) -> bool {
+        let Some(ring) = &replica.ring else {
+            return false;
         };
-        let turns = u32::try_from(self.turn()).unwrap_or(u32::MAX);
-        self.takeover.proposer.begin_at(now + PROPOSER_DELAY.saturating_mul(turns));
-        if self.takeover.proposer.is_due(now) {
-            self.prepare_decision(now);
+        let rules = replica.config.rules;
+        let electors_stay = self.electors_stay(&ring.electorate().electors());
+        if !electors_stay && rules.is_enforced(Rule::Outcome) {
+            return false;
         }
-        self.propose_decision(decision, now);
-        let proposer = self.takeover.proposer.deadline();
-        self.takeover.due = proposer.into_iter().chain(next).min();
+        if !rules.is_enforced(Rule::Refusal) {
+            return true;
+        }
+        let owned = ring.owned_by(from);
+        let mut decisions = self.decisions_under_way();
+        !decisions.any(|decision| decision.concerns(from, &owned))
+    }
+
+    /// Whether it is time to look for something to decide. If so, [`Self::step`] and [`Self::schedule`] follow.
+    pub(crate) fn begin_look(&mut self, now: Instant) -> bool {
+        let next_look = self.looked.map(|at| at + CHECK_INTERVAL);
+        if next_look.is_some_and(|at| at > now) && !self.proposer.is_active() {
+            self.due = next_look;
+            return false;
+        }
+        self.looked = Some(now);
+        true
+    }
+
+    /// Proposes a decision if there is something to decide, and goes on with the current one. Returns the new ring if
+    /// the decision is made.
+    pub(crate) fn step(&mut self, replica: &mut Replica, renewals: &Renewals, now: Instant) -> Option<Ring> {
+        let Some(decision) = self.next_decision(replica, renewals, now) else {
+            self.proposer.stop();
+            return None;
+        };
+        let turns = u32::try_from(turn(replica)).unwrap_or(u32::MAX);
+        self.proposer.begin_at(now + PROPOSER_DELAY.saturating_mul(turns));
+        if self.proposer.is_due(now) {
+            self.prepare_decision(replica, now);
+        }
+        self.propose_decision(replica, renewals, decision, now)
+    }
+
+    /// Sets the deadline: that of the proposer, or the moment at which the next peer will have been silent long enough.
+    pub(crate) fn schedule(&mut self, next_silence: Option<Instant>) {
+        self.due = self.proposer.deadline().into_iter().chain(next_silence).min();
     }
 
     /// The decision that we would propose, if there is one and enough electors are within reach.
-    fn next_decision(&self, now: Instant) -> Option<Decision> {
-        let ring = self.ring.as_ref()?;
-        let us = self.config.us;
+    fn next_decision(&self, replica: &Replica, renewals: &Renewals, now: Instant) -> Option<Decision> {
+        let ring = replica.ring.as_ref()?;
+        let us = replica.config.us;
         let electors = ring.electorate().electors();
-        if !electors.contains(&us) || self.electors_here(&electors) < self.votes_needed(&electors) {
+        if !electors.contains(&us) || replica.electors_here(&electors) < replica.votes_needed(&electors) {
             return None;
         }
-        self.proposal(ring, &electors, now).or_else(|| {
+        self.proposal(replica, renewals, ring, &electors, now).or_else(|| {
             // Nothing new, but an unfinished decision must be completed.
-            self.takeover.accepted().map(|_| Decision {
-                taken: BTreeSet::new(),
-                new_owner: us,
-                electors,
-                spans: Vec::new(),
-            })
+            self.accepted().map(|_| Decision { taken: BTreeSet::new(), new_owner: us, electors, spans: Vec::new() })
         })
     }
 
-    fn proposal(&self, ring: &Ring, electors: &BTreeSet<PeerName>, now: Instant) -> Option<Decision> {
-        let new_owner = self.config.us;
-        let waits = self.config.rules.is_enforced(Rule::TakeoverAge);
-        let silent = |peer: &PeerName| !waits || self.silence(*peer, now) >= self.config.times.takeover;
-        let missing = self.missing(ring).into_iter();
+    fn proposal(
+        &self,
+        replica: &Replica,
+        renewals: &Renewals,
+        ring: &Ring,
+        electors: &BTreeSet<PeerName>,
+        now: Instant,
+    ) -> Option<Decision> {
+        let new_owner = replica.config.us;
+        let waits = replica.config.rules.is_enforced(Rule::TakeoverAge);
+        let silent = |peer: &PeerName| !waits || renewals.silence(replica, *peer, now) >= replica.config.times.takeover;
+        let missing = replica.missing(ring).into_iter();
         let taken: BTreeSet<_> = missing.filter(silent).take(MAX_TAKEN).collect();
         let room = ring.epochs().len() < MAX_EPOCHS / 2;
         if !taken.is_empty() && room {
@@ -141,250 +194,261 @@ impl Allocator {
                 taken,
             });
         }
-        let more = self.candidate(ring, now).filter(|_| electors.len() < MAX_ELECTORS)?;
+        let more = renewals.candidate(replica, ring, now).filter(|_| electors.len() < MAX_ELECTORS)?;
         let mut electors = electors.clone();
         electors.insert(more);
         Some(Decision { taken: BTreeSet::new(), new_owner, electors, spans: Vec::new() })
     }
 
-    pub(crate) fn electors_here(&self, electors: &BTreeSet<PeerName>) -> usize {
-        let us = self.config.us;
-        electors.iter().filter(|e| **e == us || self.is_live(**e)).count()
-    }
-
-    pub(crate) fn votes_needed(&self, electors: &BTreeSet<PeerName>) -> usize {
-        if self.config.rules.is_enforced(Rule::ElectorQuorum) { majority(electors.len()) } else { 1 }
-    }
-
-    /// How many electors within reach have a smaller name than ours.
-    fn turn(&self) -> usize {
-        let us = self.config.us;
-        let before = |elector: &&PeerName| **elector < us && self.is_live(**elector);
-        self.ring
-            .as_ref()
-            .map(|ring| ring.electorate().electors())
-            .map_or(0, |electors| electors.iter().filter(before).count())
-    }
-
-    fn prepare_decision(&mut self, now: Instant) {
-        let takeover = &mut self.takeover;
-        let acceptor = &mut takeover.votes.acceptor;
-        let ballot = takeover.proposer.prepare(self.config.us, acceptor, &mut self.rng, now);
+    fn prepare_decision(&mut self, replica: &mut Replica, now: Instant) {
+        let ballot = self.proposer.prepare(replica.config.us, &mut self.votes.acceptor, &mut replica.rng, now);
         let Some(ballot) = ballot else {
             return;
         };
-        self.dirty();
-        let digest = self.digest;
-        self.send_to_electors(|number| ElectorMessage::Prepare { number, ballot, digest });
+        replica.dirty();
+        let digest = replica.digest;
+        send_to_electors(replica, |number| ElectorMessage::Prepare { number, ballot, digest });
     }
 
     /// Proposes a decision once enough electors have promised: ours, or one that may have been chosen already.
-    fn propose_decision(&mut self, ours: Decision, now: Instant) {
-        let Some(ring) = &self.ring else {
-            return;
-        };
+    fn propose_decision(
+        &mut self,
+        replica: &mut Replica,
+        renewals: &Renewals,
+        ours: Decision,
+        now: Instant,
+    ) -> Option<Ring> {
+        let ring = replica.ring.as_ref()?;
         let electors = ring.electorate().electors();
-        let needed = self.votes_needed(&electors);
-        let here = self.electors_here(&electors);
+        let needed = replica.votes_needed(&electors);
+        let here = replica.electors_here(&electors);
         let from_all = |promises: &Promises<Decision>| promises.len() >= here;
-        let promises = self.takeover.proposer.promises(needed, from_all, now);
-        let Some((ballot, promises)) = promises else {
-            return;
-        };
+        let (ballot, promises) = self.proposer.promises(needed, from_all, now)?;
         let decision = match accepted_before(promises) {
             Some(decision) if may_be_chosen(decision, promises, ring, needed) => decision.clone(),
             Some(_) | None => ours,
         };
-        if !self.vote(ballot, &decision, now) {
-            return; // until the next attempt
+        if !self.vote(replica, renewals, ballot, &decision, now) {
+            return None; // until the next attempt
         }
-        self.takeover.used = self.used_by(&decision.taken);
-        let accepted = BTreeSet::from([self.config.us]);
-        self.takeover.proposer.propose(decision.clone(), accepted);
-        self.send_to_electors(|number| ElectorMessage::Accept { number, ballot, decision: decision.clone() });
-        self.enact_if_agreed(now);
+        self.used = renewals.used_by(&decision.taken);
+        let accepted = BTreeSet::from([replica.config.us]);
+        self.proposer.propose(decision.clone(), accepted);
+        send_to_electors(replica, |number| ElectorMessage::Accept { number, ballot, decision: decision.clone() });
+        self.enact_if_agreed(replica, now)
     }
 
-    fn send_to_electors(&mut self, message: impl Fn(u32) -> ElectorMessage) {
-        let Some(ring) = &self.ring else {
-            return;
-        };
-        let (id, number) = (ring.id(), ring.electorate().next_decision());
-        let us = self.config.us;
-        let electors = ring.electorate().electors();
-        for elector in electors.into_iter().filter(|e| *e != us) {
-            if self.is_live(elector) {
-                let (ring, message) = (id, message(number));
-                self.send(elector, &Message::Elector { ring, message });
-            }
-        }
-    }
-
-    /// Handles a message to or from an elector.
-    pub(crate) fn handle_elector_message(&mut self, from: PeerName, id: RingId, message: ElectorMessage, now: Instant) {
+    /// Handles a message of the consensus. Returns the new ring if the message completes a decision.
+    pub(crate) fn handle_message(
+        &mut self,
+        replica: &mut Replica,
+        renewals: &Renewals,
+        from: PeerName,
+        id: RingId,
+        message: ElectorMessage,
+        now: Instant,
+    ) -> Option<Ring> {
         match message {
-            ElectorMessage::RenewLease { renewal } => self.handle_renewal(from, id, renewal, now),
-            ElectorMessage::Acked { nonce, wants_addresses } if self.has_ring(id) => {
-                self.handle_acked(from, nonce, wants_addresses)
+            ElectorMessage::Prepare { number, ballot, digest } => {
+                self.handle_ballot(replica, from, id, number, ballot, digest)
             }
-            ElectorMessage::Refused { nonce } if self.has_ring(id) => self.handle_refused(from, nonce),
-            ElectorMessage::Used { mark, addrs } => self.handle_used(from, id, mark, addrs),
-            ElectorMessage::Prepare { number, ballot, digest } => self.handle_ballot(from, id, number, ballot, digest),
             ElectorMessage::Accept { number, ballot, decision } => {
-                if self.in_step(from, id, number) {
-                    self.handle_vote(from, ballot, &decision, now);
+                if in_step(replica, from, id, number) {
+                    self.handle_vote(replica, renewals, from, ballot, &decision, now);
                 }
             }
             ElectorMessage::Promise { number, ballot, accepted } if self.is_about(id, number) => {
-                self.takeover.proposer.handle_promise(from, ballot, accepted);
+                self.proposer.handle_promise(from, ballot, accepted);
             }
             ElectorMessage::Accepted { number, ballot, used } if self.is_about(id, number) => {
-                if self.takeover.proposer.handle_accepted(from, ballot) {
-                    self.takeover.used.extend(used);
-                    self.enact_if_agreed(now);
+                if self.proposer.handle_accepted(from, ballot) {
+                    self.used.extend(used);
+                    return self.enact_if_agreed(replica, now);
                 }
             }
             ElectorMessage::Outbid { number, ballot, promised } if self.is_about(id, number) => {
-                self.takeover.proposer.handle_outbid(ballot, promised);
+                self.proposer.handle_outbid(ballot, promised);
             }
-            ElectorMessage::Acked { .. }
-            | ElectorMessage::Refused { .. }
-            | ElectorMessage::Promise { .. }
+            // Replies about another decision, and messages about leases.
+            ElectorMessage::Promise { .. }
             | ElectorMessage::Accepted { .. }
-            | ElectorMessage::Outbid { .. } => {}
+            | ElectorMessage::Outbid { .. }
+            | ElectorMessage::RenewLease { .. }
+            | ElectorMessage::Acked { .. }
+            | ElectorMessage::Refused { .. }
+            | ElectorMessage::Used { .. } => {}
         }
+        None
     }
 
     fn is_about(&self, id: RingId, number: u32) -> bool {
-        self.takeover.votes.about == Some((id, number))
+        self.votes.about == Some((id, number))
     }
 
-    /// Applies the decision to the ring once enough electors have accepted it.
-    fn enact_if_agreed(&mut self, now: Instant) {
-        let Some(ring) = &self.ring else {
-            return;
-        };
+    /// Returns the ring with the decision applied, once enough electors have accepted it.
+    fn enact_if_agreed(&mut self, replica: &mut Replica, now: Instant) -> Option<Ring> {
+        let ring = replica.ring.as_ref()?;
         let electors = ring.electorate().electors();
-        let needed = self.votes_needed(&electors);
+        let needed = replica.votes_needed(&electors);
         let enough = |accepted: &BTreeSet<PeerName>| accepted.intersection(&electors).count() >= needed;
-        let Some(decision) = self.takeover.proposer.chosen(enough).cloned() else {
-            return;
-        };
-        let used = std::mem::take(&mut self.takeover.used);
+        let decision = self.proposer.chosen(enough)?.clone();
+        let used = std::mem::take(&mut self.used);
         let number = ring.electorate().next_decision();
-        let new_epoch = self.config.rules.is_enforced(Rule::Epoch);
+        let new_epoch = replica.config.rules.is_enforced(Rule::Epoch);
         let mut ring = ring.clone();
         let spans = decision.ranges();
         ring.enact(number, &decision.electors, &spans, decision.new_owner, new_epoch);
-        if decision.new_owner == self.config.us {
-            let until = self.clock.uptime(now) + self.config.times.quarantine;
-            self.space.quarantines.add(decision.taken, used, until);
+        if decision.new_owner == replica.config.us {
+            let until = replica.clock.uptime(now) + replica.config.times.quarantine;
+            replica.space.quarantines.add(decision.taken, used, until);
         }
-        // A peer that was taken over may be within reach. It claims what its containers hold first.
-        self.await_settling_of(&ring, now);
-        self.publish_ring(ring, now);
+        Some(ring)
     }
 
     /// Accepts a decision if allowed; returns whether it did.
-    fn vote(&mut self, ballot: Ballot, decision: &Decision, now: Instant) -> bool {
-        let again = self.takeover.accepted() == Some(decision);
-        if !again && !self.may_vote_for(decision, now) {
+    fn vote(
+        &mut self,
+        replica: &mut Replica,
+        renewals: &Renewals,
+        ballot: Ballot,
+        decision: &Decision,
+        now: Instant,
+    ) -> bool {
+        let again = self.accepted() == Some(decision);
+        if !again && !self.may_vote_for(replica, renewals, decision, now) {
             return false;
         }
-        let acceptor = &mut self.takeover.votes.acceptor;
+        let acceptor = &mut self.votes.acceptor;
         if acceptor.accept(ballot, decision).is_err() {
             return false;
         }
-        self.dirty();
+        replica.dirty();
         true
     }
 
-    fn may_vote_for(&mut self, decision: &Decision, now: Instant) -> bool {
-        if decision.taken.contains(&self.config.us) {
+    fn may_vote_for(&mut self, replica: &Replica, renewals: &Renewals, decision: &Decision, now: Instant) -> bool {
+        if decision.taken.contains(&replica.config.us) {
             return false;
         }
-        if !self.config.rules.is_enforced(Rule::TakeoverAge) {
+        if !replica.config.rules.is_enforced(Rule::TakeoverAge) {
             return true;
         }
-        let ring = self.ring.as_ref();
+        let ring = replica.ring.as_ref();
         let owners = ring.map(|ring| ring.owners_within(&decision.ranges()));
         let mut owners = owners.iter().flatten();
-        let back = decision.taken.iter().any(|peer| self.is_live(*peer));
+        let back = decision.taken.iter().any(|peer| replica.is_live(*peer));
         let wrong = back || owners.any(|owner| !decision.taken.contains(owner));
-        let age = self.config.times.takeover;
-        if wrong && self.opposing(decision, now) < age {
+        let age = replica.config.times.takeover;
+        if wrong && self.opposing(replica, decision, now) < age {
             return false;
         }
-        decision.taken.iter().all(|peer| self.silence(*peer, now) >= age)
+        decision.taken.iter().all(|peer| renewals.silence(replica, *peer, now) >= age)
     }
 
     /// How long we have withheld our vote, because a peer to be taken over came back during the vote or had granted one
     /// of the ranges. If a majority may have accepted already, the decision cannot be revoked. So we stop renewing
     /// leases on its ranges, and vote for it once they have expired.
-    fn opposing(&mut self, decision: &Decision, now: Instant) -> Duration {
-        let uptime = self.clock.uptime(now);
-        let opposed = &mut self.renewals.opposed;
+    fn opposing(&mut self, replica: &Replica, decision: &Decision, now: Instant) -> Duration {
+        let uptime = replica.clock.uptime(now);
+        let opposed = &mut self.opposed;
         opposed.take_if(|opposed| opposed.decision != *decision);
         let opposed = opposed.get_or_insert_with(|| Opposed { decision: decision.clone(), since: uptime });
         uptime.saturating_sub(opposed.since)
     }
 
-    /// Whether the proposer and we are at the same decision, and we are an elector. If one of us is behind, it
-    /// gets the ring of the other.
-    fn in_step(&mut self, from: PeerName, id: RingId, number: u32) -> bool {
-        let Some(ring) = self.ring_with(id) else {
-            self.send_ring(from, 0);
-            return false;
-        };
-        let ours = ring.electorate().next_decision();
-        let votes = ring.electorate().electors().contains(&self.config.us);
-        if number < ours {
-            self.send_ring(from, 0);
-        } else if number > ours {
-            self.pull(from);
-        }
-        number == ours && votes
-    }
-
-    /// Asks for a peer's ring, outside of any barrier.
-    fn pull(&mut self, from: PeerName) {
-        let (nonce, digest) = (0, self.digest);
-        self.send(from, &Message::Sync { nonce, digest });
-    }
-
-    fn handle_ballot(&mut self, from: PeerName, id: RingId, number: u32, ballot: Ballot, digest: Digest) {
-        if !self.in_step(from, id, number) {
+    fn handle_ballot(
+        &mut self,
+        replica: &mut Replica,
+        from: PeerName,
+        id: RingId,
+        number: u32,
+        ballot: Ballot,
+        digest: Digest,
+    ) {
+        if !in_step(replica, from, id, number) {
             return;
         }
-        if digest != self.digest {
+        if digest != replica.digest {
             // Before our promise, so that its proposal is based on what we know.
-            self.send_ring(from, 0);
+            replica.send_ring(from, 0);
         }
-        self.takeover.proposer.note(ballot);
-        let message = match self.takeover.votes.acceptor.promise(ballot) {
+        self.proposer.note(ballot);
+        let message = match self.votes.acceptor.promise(ballot) {
             Ok(accepted) => ElectorMessage::Promise { number, ballot, accepted },
             Err(promised) => ElectorMessage::Outbid { number, ballot, promised },
         };
-        self.dirty();
-        self.send(from, &Message::Elector { ring: id, message });
+        replica.dirty();
+        replica.send(from, &Message::Elector { ring: id, message });
     }
 
-    fn handle_vote(&mut self, from: PeerName, ballot: Ballot, decision: &Decision, now: Instant) {
-        let Some((ring, number)) = self.takeover.votes.about else {
+    fn handle_vote(
+        &mut self,
+        replica: &mut Replica,
+        renewals: &Renewals,
+        from: PeerName,
+        ballot: Ballot,
+        decision: &Decision,
+        now: Instant,
+    ) {
+        let Some((ring, number)) = self.votes.about else {
             return;
         };
-        self.takeover.proposer.note(ballot);
-        if self.vote(ballot, decision, now) {
-            let used = self.used_by(&decision.taken).into_iter();
+        self.proposer.note(ballot);
+        if self.vote(replica, renewals, ballot, decision, now) {
+            let used = renewals.used_by(&decision.taken).into_iter();
             let message = ElectorMessage::Accepted { number, ballot, used: used.take(MAX_ADDRS).collect() };
-            self.send(from, &Message::Elector { ring, message });
-        } else if let Some(promised) = self.takeover.votes.acceptor.promised {
+            replica.send(from, &Message::Elector { ring, message });
+        } else if let Some(promised) = self.votes.acceptor.promised {
             if promised > ballot {
                 let message = ElectorMessage::Outbid { number, ballot, promised };
-                self.send(from, &Message::Elector { ring, message });
+                replica.send(from, &Message::Elector { ring, message });
             }
         }
     }
+}
+
+/// How many electors within reach have a smaller name than ours.
+fn turn(replica: &Replica) -> usize {
+    let us = replica.config.us;
+    let before = |elector: &&PeerName| **elector < us && replica.is_live(**elector);
+    replica
+        .ring
+        .as_ref()
+        .map(|ring| ring.electorate().electors())
+        .map_or(0, |electors| electors.iter().filter(before).count())
+}
+
+fn send_to_electors(replica: &mut Replica, message: impl Fn(u32) -> ElectorMessage) {
+    let Some(ring) = &replica.ring else {
+        return;
+    };
+    let (id, number) = (ring.id(), ring.electorate().next_decision());
+    let us = replica.config.us;
+    let electors = ring.electorate().electors();
+    for elector in electors.into_iter().filter(|e| *e != us) {
+        if replica.is_live(elector) {
+            let (ring, message) = (id, message(number));
+            replica.send(elector, &Message::Elector { ring, message });
+        }
+    }
+}
+
+/// Whether the proposer and we are at the same decision, and we are an elector. If one of us is behind, it
+/// gets the ring of the other.
+fn in_step(replica: &mut Replica, from: PeerName, id: RingId, number: u32) -> bool {
+    let Some(ring) = replica.ring_with(id) else {
+        replica.send_ring(from, 0);
+        return false;
+    };
+    let ours = ring.electorate().next_decision();
+    let votes = ring.electorate().electors().contains(&replica.config.us);
+    if number < ours {
+        replica.send_ring(from, 0);
+    } else if number > ours {
+        // Asks for the peer's ring, outside of any barrier.
+        replica.send(from, &Message::Sync { nonce: 0, digest: replica.digest });
+    }
+    number == ours && votes
 }
 
 /// What these peers own, adjacent ranges joined; as much as one decision takes.

@@ -41,8 +41,8 @@ impl Pools {
         let allocators = &self.allocators;
         let answer = |pool: Cidr| match allocators.get(&pool) {
             None => Some(Ok(Answer::Removed)),
-            Some(allocator) if allocator.is_going() => None,
-            Some(allocator) => Some(Err(match allocator.needed_by() {
+            Some(allocator) if allocator.retiring.is_going() => None,
+            Some(allocator) => Some(Err(match allocator.retiring.needed_by() {
                 Some(peer) => RemovePoolError::Kept { pool, peer },
                 None => RemovePoolError::Awaited { pool },
             })),

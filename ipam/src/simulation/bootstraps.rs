@@ -232,7 +232,7 @@ fn an_address_of_another_peer_is_claimed_from_it() {
     let id = cluster.claim(0, "a", far);
     assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
     cluster.run(5);
-    let owner = cluster.allocator(1).ring.as_ref().unwrap().owner_of(far);
+    let owner = cluster.allocator(1).replica.ring.as_ref().unwrap().owner_of(far);
     assert_eq!(owner, Some(name(0)));
     let id = cluster.claim(1, "b", far);
     assert_eq!(cluster.outcome(id), Some(Err(RequestError::InUse { addr: far, peer: name(0) })));

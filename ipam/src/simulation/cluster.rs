@@ -319,10 +319,10 @@ impl Cluster {
             let Some(allocator) = &peer.allocator else {
                 continue;
             };
-            let Some(id) = allocator.ring.as_ref().map(crate::ring::Ring::id) else {
+            let Some(id) = allocator.replica.ring.as_ref().map(crate::ring::Ring::id) else {
                 continue;
             };
-            for span in allocator.usable_at(self.uptime(n)) {
+            for span in allocator.lease.usable_at(&allocator.replica, &allocator.takeover, self.uptime(n)) {
                 for (other, ring, theirs) in &seen {
                     let both = span.intersect(*theirs);
                     assert!(*ring != id || *other == n || both.is_empty(), "{both} has two owners, {n} and {other}");
@@ -371,7 +371,7 @@ impl Cluster {
             let held = allocator.lookup(&container);
             assert!(held.iter().any(|(a, _)| *a == addr), "{container} lost {addr}");
             if pool.contains(addr) {
-                let owner = allocator.ring.as_ref().unwrap().owner_of(addr);
+                let owner = allocator.replica.ring.as_ref().unwrap().owner_of(addr);
                 assert_eq!(owner, Some(name(n)), "{addr} of {container}");
             }
         }

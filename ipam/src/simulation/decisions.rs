@@ -33,7 +33,7 @@ fn with_clocks(seed: u64, rules: Rules, rates: &[u32]) -> Cluster {
 }
 
 fn decisions(cluster: &mut Cluster, n: usize) -> u32 {
-    cluster.allocator(n).ring.as_ref().map_or(0, |ring| ring.electorate().decisions())
+    cluster.allocator(n).replica.ring.as_ref().map_or(0, |ring| ring.electorate().decisions())
 }
 
 /// Runs just until a peer knows of this many decisions.

@@ -136,7 +136,7 @@ fn asked(events: &[Event], peer: usize) -> Option<u32> {
 fn robbed() -> (Allocator, Ring) {
     let mut allocator = allocator();
     hold(&mut allocator, "c", addr("10.0.0.1"));
-    let mut ring = allocator.ring.clone().unwrap();
+    let mut ring = allocator.replica.ring.clone().unwrap();
     ring.take_over(name(0), name(2), Takeover::Stranger);
     (allocator, ring)
 }
@@ -144,7 +144,7 @@ fn robbed() -> (Allocator, Ring) {
 #[test]
 fn a_peer_that_knows_less_is_sent_the_rest() {
     let mut allocator = allocator();
-    let older = allocator.ring.clone();
+    let older = allocator.replica.ring.clone();
     let mut newer = older.clone().unwrap();
     newer.take_over(name(1), name(2), Takeover::Owner);
     let ring = |ring| Message::Ring { nonce: 0, ring };
@@ -197,7 +197,7 @@ fn no_new_address_is_given_while_one_is_unsettled() {
     let mine = "10.0.0.1".parse().unwrap();
     allocator.claim(RequestId(2), ContainerId::new("c"), mine, 24, start());
     drain(&mut allocator);
-    let mut ring = allocator.ring.clone().unwrap();
+    let mut ring = allocator.replica.ring.clone().unwrap();
     ring.grant(Span::one(mine), name(0), name(2)).unwrap();
     let (id, digest) = (ring.id(), ring.digest());
     let ring = Some(ring);
@@ -217,7 +217,7 @@ fn a_claim_is_answered_for_each_address_on_its_own() {
     let mine: Addr = "10.0.0.1".parse().unwrap();
     allocator.claim(RequestId(2), ContainerId::new("c"), mine, 24, start());
     drain(&mut allocator);
-    let ring = allocator.ring.as_ref().unwrap().id();
+    let ring = allocator.replica.ring.as_ref().unwrap().id();
     let free: Addr = "10.0.0.2".parse().unwrap();
     let addrs = vec![mine, free, addr(FAR)];
     let events = deliver(&mut allocator, 2, &Message::Claim { ring, addrs });
@@ -251,8 +251,8 @@ fn rings_that_are_too_large_together_are_refused() {
         Allocator::new(config(0, "10.0.0.0/8".parse().unwrap(), Init::Seed(vec![name(0)]), 1), None, [0; 32], start())
             .unwrap();
     allocator.prime(RequestId(1), start());
-    let pool = allocator.config.pool;
-    let ours = allocator.ring.clone().unwrap();
+    let pool = allocator.replica.config.pool;
+    let ours = allocator.replica.ring.clone().unwrap();
     let entry = ours.entries()[&pool.first()];
     let many = |step: u32, odd: u32| {
         let token = |n| if n == 0 { 0 } else { n * step + odd };
@@ -280,7 +280,7 @@ fn an_awaited_peer_counts_as_settled_when_we_know_all_it_knew() {
     drain(&mut loser);
     loser.handle_connected(name(1), start());
     let nonce = asked(&drain(&mut loser), 1).unwrap();
-    let ring = allocator().ring.unwrap();
+    let ring = allocator().replica.ring.unwrap();
     let answer = Message::Ring { nonce, ring: Some(ring.clone()) };
     let events = deliver(&mut loser, 1, &answer);
     let (id, digest) = (ring.id(), ring.digest());
@@ -308,7 +308,7 @@ fn an_awaited_peer_counts_as_settled_when_we_know_all_it_knew() {
 fn an_owner_grants_no_address_to_one_peer_that_another_claims() {
     let mut allocator = allocator();
     let claimed = addr("10.0.0.7");
-    let mut ring = allocator.ring.clone().unwrap();
+    let mut ring = allocator.replica.ring.clone().unwrap();
     ring.claim(claimed, name(2)).unwrap();
     deliver_ring(&mut allocator, 2, &ring);
     let ring = ring.id();
@@ -317,7 +317,7 @@ fn an_owner_grants_no_address_to_one_peer_that_another_claims() {
     assert!(matches!(events[..], [(_, Message::Taken { .. })]), "{events:?}");
     let events = sent(&deliver(&mut allocator, 2, &claim));
     assert!(matches!(events[..], [(_, Message::Ring { .. })]), "{events:?}");
-    let owner = allocator.ring.unwrap().owner_of(claimed);
+    let owner = allocator.replica.ring.unwrap().owner_of(claimed);
     assert_eq!(owner, Some(name(2)));
 }
 
@@ -325,7 +325,7 @@ fn an_owner_grants_no_address_to_one_peer_that_another_claims() {
 fn of_two_claimants_the_smaller_name_is_granted_the_address() {
     let mut allocator = allocator();
     let claimed = addr("10.0.0.7");
-    let mut ring = allocator.ring.clone().unwrap();
+    let mut ring = allocator.replica.ring.clone().unwrap();
     ring.claim(claimed, name(2)).unwrap();
     ring.claim(claimed, name(1)).unwrap();
     deliver_ring(&mut allocator, 2, &ring);
@@ -335,14 +335,14 @@ fn of_two_claimants_the_smaller_name_is_granted_the_address() {
     let events = sent(&deliver(&mut allocator, 2, &claim));
     assert!(matches!(events[..], [(_, Message::Taken { .. })]), "{events:?}");
     deliver(&mut allocator, 1, &claim);
-    let owner = allocator.ring.unwrap().owner_of(claimed);
+    let owner = allocator.replica.ring.unwrap().owner_of(claimed);
     assert_eq!(owner, Some(name(1)));
 }
 
 #[test]
 fn an_address_of_ours_that_a_peer_within_reach_claims_is_not_given_out() {
     let mut allocator = allocator();
-    let mut ring = allocator.ring.clone().unwrap();
+    let mut ring = allocator.replica.ring.clone().unwrap();
     for host in 1..127 {
         let claimed = Addr::from_bits(pool().first().to_bits() + host);
         ring.claim(claimed, name(2)).unwrap();
@@ -378,7 +378,7 @@ fn a_claim_is_put_in_the_ring_and_through_to_the_neighbour_before_its_barrier_op
     assert!(matches!(events[0], Event::Persist(_)));
     let mine = addr("10.0.0.1");
     let claims = |allocator: &Allocator| {
-        let ring = allocator.ring.as_ref().unwrap();
+        let ring = allocator.replica.ring.as_ref().unwrap();
         ring.claimants(mine).collect::<Vec<_>>()
     };
     assert_eq!(claims(&allocator), [name(0)]);
@@ -412,7 +412,7 @@ fn of_two_claimants_within_reach_the_larger_name_loses_the_address() {
         let mut allocator = Allocator::new(config, None, [0; 32], start()).unwrap();
         hold(&mut allocator, "c", addr(FAR));
         allocator.set_reachable(BTreeSet::from([name(other)]), start());
-        let mut ring = self::allocator().ring.unwrap();
+        let mut ring = self::allocator().replica.ring.unwrap();
         ring.claim(addr(FAR), name(other)).unwrap();
         deliver_ring(&mut allocator, other, &ring);
         allocator.handle_timeout(after(3000));
@@ -421,7 +421,7 @@ fn of_two_claimants_within_reach_the_larger_name_loses_the_address() {
         let lost: Vec<_> = conflicts.iter().map(|c| (c.addr, c.holder)).collect();
         let expected = [(addr(FAR), name(other))];
         assert_eq!(lost, if kept { &[][..] } else { &expected });
-        let ring = allocator.ring.unwrap();
+        let ring = allocator.replica.ring.unwrap();
         assert_eq!(ring.is_claimed_by(addr(FAR), name(5)), kept);
     }
 }
@@ -429,7 +429,7 @@ fn of_two_claimants_within_reach_the_larger_name_loses_the_address() {
 #[test]
 fn a_claim_of_somebody_not_yet_known_to_be_within_reach_keeps_a_new_barrier_shut() {
     let mut allocator = allocator();
-    let mut ring = allocator.ring.clone().unwrap();
+    let mut ring = allocator.replica.ring.clone().unwrap();
     ring.claim(addr("10.0.0.7"), name(9)).unwrap();
     deliver_ring(&mut allocator, 1, &ring);
     allocator.handle_connected(name(1), start());

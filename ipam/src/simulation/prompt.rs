@@ -135,7 +135,7 @@ fn who_waits_for_a_peer_that_waits_for_the_electors_is_told_so() {
     cluster.run(3);
     cluster.part(&[&[0, 3], &[1, 2]]);
     cluster.run(15);
-    let ring = cluster.allocator(0).ring.as_ref().unwrap();
+    let ring = cluster.allocator(0).replica.ring.as_ref().unwrap();
     let (_, last) = ring.owned_by(name(0))[0].ends().unwrap();
     cluster.claim(3, "claims", Addr::from_bits(last.to_bits() - 1));
     cluster.allocate(3, "asks", None);
