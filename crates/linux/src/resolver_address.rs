@@ -171,6 +171,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_resolvers_address_is_there_once_however_often_it_is_put() {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
@@ -192,6 +193,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_resolver_answers_to_every_pool_that_there_is() {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
@@ -207,6 +209,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_rule_follows_the_resolvers_address() {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();

@@ -2,26 +2,12 @@
 //!
 //! A namespace made here has no name, so it is gone with the test, whatever the test did.
 
-use std::io::Write as _;
 use std::pin::Pin;
 
 use tokio::runtime::Runtime;
 
 use crate::Netlink;
 use crate::net::netns::{NetNs, run_in};
-use crate::system::capability::{SYS_ADMIN, holds};
-
-/// Whether we may make namespaces and links. Where tests must not be skipped (`CI` is set) that is
-/// an error, elsewhere a note.
-pub(crate) fn privileged() -> bool {
-    let privileged = holds(SYS_ADMIN) && crate::has_net_admin();
-    if !privileged {
-        assert!(std::env::var_os("CI").is_none(), "this test needs root, and CI runs all tests");
-        // Not by the macro: what that says is shown only of tests that fail.
-        let _ = writeln!(std::io::stderr(), "skipped: needs root");
-    }
-    privileged
-}
 
 pub(crate) fn runtime() -> Runtime {
     let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -29,6 +15,8 @@ pub(crate) fn runtime() -> Runtime {
 }
 
 /// Runs a test on a thread in a fresh namespace, with loopback up.
+///
+/// That needs root, so the test must be ignored with the reason "needs root".
 pub(crate) fn in_namespace(test: impl AsyncFnOnce(Netlink, NetNs) + Send) {
     run_boxed(Box::new(|netlink, ns| Box::pin(test(netlink, ns))));
 }
@@ -37,9 +25,7 @@ pub(crate) fn in_namespace(test: impl AsyncFnOnce(Netlink, NetNs) + Send) {
 type Test<'a> = Box<dyn FnOnce(Netlink, NetNs) -> Pin<Box<dyn Future<Output = ()> + 'a>> + Send + 'a>;
 
 fn run_boxed(test: Test<'_>) {
-    if !privileged() {
-        return;
-    }
+    assert!(crate::has_net_admin(), "this test needs root");
     let ns = NetNs::create().unwrap();
     let inside = || {
         runtime().block_on(async {

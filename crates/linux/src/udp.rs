@@ -149,6 +149,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_unspecified_address_is_for_both_families() {
         testing::in_namespace(async |_, _| {
             for any in ["0.0.0.0:0", "[::]:0"] {
@@ -172,6 +173,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn sockets_beside_each_other_share_the_senders_and_keep_the_port() {
         testing::in_namespace(async |_, _| {
             let first = bind_udp(addr("0.0.0.0:6783")).unwrap();
@@ -191,6 +193,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_port_in_use_is_refused_in_either_family() {
         testing::in_namespace(async |_, _| {
             let socket = bind_udp(addr("0.0.0.0:0")).unwrap();
@@ -203,6 +206,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn without_ipv6_there_is_ipv4() {
         testing::in_namespace(async |_, _| {
             std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1").unwrap();
@@ -216,6 +220,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn datagrams_longer_than_the_link_carries_are_refused() {
         testing::in_namespace(async |netlink, _| {
             netlink.set_mtu("lo", 1400).await.unwrap();
@@ -249,10 +254,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn buffers_hold_a_burst() {
-        if !testing::privileged() {
-            return;
-        }
         let socket = bind_udp(addr("127.0.0.1:0")).unwrap();
         // The kernel doubles what is asked for, for its own needs.
         assert_eq!(SockRef::from(&socket).recv_buffer_size().unwrap(), 2 * RECEIVES);

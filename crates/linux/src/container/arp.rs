@@ -48,6 +48,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn all_addresses_of_a_link_are_announced_as_often_as_wanted() {
         testing::in_namespace(async |netlink, _| {
             let tap = Tap::attach("weft-tap").unwrap();
@@ -73,6 +74,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_link_that_is_not_there_is_an_error() {
         testing::in_namespace(async |netlink, _| {
             assert!(netlink.announce("none", MacAddr::default()).await.is_err());

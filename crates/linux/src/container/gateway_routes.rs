@@ -117,6 +117,7 @@ mod tests {
     use crate::testing;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_containers_own_routes_stay_and_count_for_its_own_addresses() {
         testing::in_namespace(async |netlink, _| {
             let ip = |words: &str| {

@@ -112,10 +112,8 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "needs root"]
     fn sockets_that_listen_are_listed_and_connected_ones_are_not() {
-        if !crate::has_net_admin() {
-            return;
-        }
         let ns = NetNs::current().unwrap();
         let server = TcpListener::bind("127.0.0.2:0").unwrap();
         let client = TcpStream::connect(server.local_addr().unwrap()).unwrap();

@@ -93,6 +93,7 @@ mod tests {
     use crate::testing;
 
     #[test]
+    #[ignore = "needs root"]
     fn only_ports_to_namespaces_that_a_container_has_left_are_removed() {
         testing::in_namespace(async |links, _| {
             let [old, new] = [(); 2].map(|()| NetNs::create().unwrap());

@@ -392,6 +392,7 @@ mod tests {
     use crate::testing;
 
     #[test]
+    #[ignore = "needs root"]
     fn addresses_come_and_go_alone() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
@@ -411,6 +412,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn routes_are_replaced_not_doubled() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
@@ -438,6 +440,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_gateway_must_be_reachable() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();

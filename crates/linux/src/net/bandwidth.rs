@@ -100,6 +100,7 @@ mod tests {
     use crate::testing;
 
     #[test]
+    #[ignore = "needs root"]
     fn a_link_has_the_rate_it_was_given_last() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("one", "other").await.unwrap();

@@ -452,6 +452,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn links_are_made_changed_and_removed() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("lan").await.unwrap();
@@ -473,6 +474,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_link_moves_to_another_namespace() {
         testing::in_namespace(async |netlink, _| {
             let other = NetNs::create().unwrap();
@@ -490,6 +492,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn notes_stay_at_their_links() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("a1", "b1").await.unwrap();
@@ -502,6 +505,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_missing_link_is_named() {
         testing::in_namespace(async |netlink, _| {
             let error = netlink.set_up("none-such").await.unwrap_err();

@@ -181,6 +181,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn tasks_that_share_a_socket_list_tables_at_the_same_time() {
         testing::in_namespace(async |netlink, _| {
             // More than one read takes.
@@ -197,6 +198,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_socket_stays_in_the_namespace_it_was_opened_in() {
         testing::in_namespace(async |inside, _| {
             inside.add_bridge("weft").await.unwrap();

@@ -239,20 +239,21 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_is_the_same_as_itself_only() {
+    fn a_namespace_is_the_same_as_itself() {
         let current = NetNs::current().unwrap();
         assert!(current.is_same(&NetNs::of_pid(std::process::id()).unwrap()));
         assert!(current.is_same(&current.try_clone().unwrap()));
-        if testing::privileged() {
-            assert!(!current.is_same(&NetNs::create().unwrap()));
-        }
     }
 
     #[test]
+    #[ignore = "needs root"]
+    fn a_new_namespace_is_not_the_current_one() {
+        assert!(!NetNs::current().unwrap().is_same(&NetNs::create().unwrap()));
+    }
+
+    #[test]
+    #[ignore = "needs root"]
     fn work_in_another_namespace_leaves_the_caller_where_it_was() {
-        if !testing::privileged() {
-            return;
-        }
         let before = NetNs::current().unwrap();
         let other = NetNs::create().unwrap();
         let there = run_in(&other, || NetNs::current().unwrap()).unwrap();
@@ -261,6 +262,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn both_namespaces_are_at_hand_and_told_apart() {
         testing::in_namespace(async |outer, _| {
             outer.add_bridge("here").await.unwrap();

@@ -89,6 +89,7 @@ mod tests {
     use crate::testing::in_namespace;
 
     #[test]
+    #[ignore = "needs root"]
     fn changes_show_without_a_list_unless_notices_were_lost() {
         in_namespace(async |netlink, _| {
             let mut cache = LinkCache::new(0, Duration::from_secs(3600));

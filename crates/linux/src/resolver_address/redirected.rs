@@ -75,6 +75,7 @@ mod tests {
     use crate::testing;
 
     #[test]
+    #[ignore = "needs root"]
     fn only_what_is_asked_at_bridges_is_sent_on() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("docker0").await.unwrap();

@@ -254,6 +254,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn containers_at_the_bridge_reach_their_station_until_it_is_cut_off() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
@@ -276,6 +277,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_host_without_any_address_reaches_its_station_until_the_route_is_gone() {
         testing::in_namespace(async |netlink, _| {
             let (station, server) = Station::open(Side::Host, DNS, MAC, listen).await.unwrap();

@@ -261,6 +261,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn of_a_train_that_is_too_long_goes_what_fits_and_the_rest_is_told() {
         testing::in_namespace(async |netlink, _| {
             netlink.set_mtu("lo", 1280).await.unwrap();
@@ -273,6 +274,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_sender_is_told_in_its_own_family() {
         testing::in_namespace(async |_, _| {
             let any = bind_udp(SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))).unwrap();
@@ -291,6 +293,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_answer_comes_from_the_address_that_was_asked() {
         testing::in_namespace(async |netlink, _| {
             let second: IpAddr = "fd57::2".parse().unwrap();

@@ -248,6 +248,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn frames_of_the_ethertype_for_this_link_come_through_and_others_do_not() {
         testing::in_namespace(async |netlink, _| {
             let (a, b) = pair(&netlink).await;
@@ -268,6 +269,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_watcher_sees_connections_begin_and_end_and_no_stream() {
         testing::in_namespace(async |netlink, _| {
             let (a, b) = pair(&netlink).await;
@@ -294,6 +296,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn who_waits_for_frames_hears_that_the_link_is_gone() {
         testing::in_namespace(async |netlink, _| {
             let (_, b) = pair(&netlink).await;
@@ -310,6 +313,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_link_that_is_not_there_is_an_error() {
         testing::in_namespace(async |_, _| {
             let sender = PacketSender::new().unwrap();

@@ -113,6 +113,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn only_the_tap_with_a_frame_is_ready_and_one_that_is_gone_says_so() {
         testing::in_namespace(async |netlink, _| {
             let config =

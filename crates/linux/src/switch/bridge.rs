@@ -309,6 +309,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_bridge_is_made_by_the_recipe_and_stays_so() {
         testing::in_namespace(async |netlink, _| {
             let first = ensure_bridge(&netlink, &config(1376)).await.unwrap();
@@ -328,6 +329,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_bridge_of_somebody_else_is_brought_to_the_same_state() {
         testing::in_namespace(async |netlink, _| {
             let other = LinkMessageBuilder::<LinkBridge>::new("weft").stp_state(BridgeStpState::KernelStp).build();
@@ -339,6 +341,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_mtu_stays_whatever_ports_come_and_go() {
         // 1500 is what a new bridge has, so setting it changes nothing and would not count.
         for mtu in [1376, 1500, 65_535] {
@@ -356,6 +359,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn another_kind_of_link_is_not_touched() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("weft", "b").await.unwrap();
@@ -368,6 +372,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_routers_port_does_not_learn_and_is_isolated() {
         testing::in_namespace(async |netlink, _| {
             let bridge = ensure_bridge(&netlink, &config(1376)).await.unwrap();

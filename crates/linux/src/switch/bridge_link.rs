@@ -180,6 +180,7 @@ mod tests {
     use crate::testing;
 
     #[test]
+    #[ignore = "needs root"]
     fn two_bridges_are_joined_once_and_parted() {
         testing::in_namespace(async |links, _| {
             let dir = tempfile::tempdir().unwrap();

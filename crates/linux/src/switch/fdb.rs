@@ -186,6 +186,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn entries_come_and_go() {
         testing::in_namespace(async |netlink, _| {
             let _tap = bridge_with_tap(&netlink).await;
@@ -201,6 +202,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn entries_outlive_the_router() {
         testing::in_namespace(async |netlink, _| {
             let tap = bridge_with_tap(&netlink).await;
@@ -211,6 +213,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn an_entry_yields_to_a_local_container_with_the_mac() {
         testing::in_namespace(async |netlink, _| {
             let _tap = bridge_with_tap(&netlink).await;
@@ -249,6 +252,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_link_that_is_no_port_is_refused() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("a", "b").await.unwrap();

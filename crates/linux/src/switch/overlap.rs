@@ -143,6 +143,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn routes_that_overlap_the_pool_are_told() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
@@ -164,6 +165,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn ipv6_routes_are_compared_too() {
         testing::in_namespace(async |netlink, _| {
             for (link, to) in [("eth0", "2001:db8:1::/64"), ("weft", "2001:db8:2::/64")] {
@@ -186,6 +188,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn tables_that_are_asked_before_the_main_one_count() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("tail0").await.unwrap();

@@ -112,6 +112,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_bridge_of_somebody_else_is_refused_and_those_of_earlier_releases_are_not() {
         testing::in_namespace(async |netlink, _| {
             let check = async || refuse_foreign(&netlink, &config(), "weft-tap").await;
@@ -143,6 +144,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_tap_or_vxlan_of_somebody_else_is_neither_taken_nor_deleted() {
         testing::in_namespace(async |netlink, _| {
             sh("ip link add br0 type bridge; ip link set br0 up

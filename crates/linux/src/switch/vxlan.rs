@@ -259,6 +259,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_device_is_made_by_the_recipe_and_one_that_is_there_is_kept() {
         testing::in_namespace(async |netlink, _| {
             let bridge = bridge(&netlink).await;
@@ -289,6 +290,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_device_with_another_port_is_made_anew() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
@@ -301,6 +303,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn another_kind_of_link_is_not_touched() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
@@ -313,6 +316,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_device_of_somebody_else_is_neither_replaced_nor_deleted() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
@@ -328,6 +332,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn entries_are_replaced_and_go_and_those_of_the_bridge_are_apart() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;

@@ -71,9 +71,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn root_in_a_full_system_may_administer_the_network() {
-        if crate::testing::privileged() {
-            assert!(has_net_admin());
-        }
+        assert!(has_net_admin());
     }
 }

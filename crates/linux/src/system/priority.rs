@@ -78,7 +78,6 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::testing;
 
     fn nice() -> i64 {
         let stat = fs::read_to_string("/proc/thread-self/stat").unwrap();
@@ -87,10 +86,8 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn only_the_calling_thread_is_raised() {
-        if !testing::privileged() {
-            return;
-        }
         let before = nice();
         let changed = thread::spawn(|| {
             [raise_highest, raise, raise_control, restore].map(|change| change().map(|()| nice()).unwrap())

@@ -74,6 +74,7 @@ fn udp_in(ns: &NetNs, addr: &str) -> UdpSocket {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_attached_container_has_what_was_asked_for() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -96,6 +97,7 @@ fn an_attached_container_has_what_was_asked_for() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn super_frames_are_as_long_as_a_train_if_the_router_sends_them() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -117,6 +119,7 @@ fn super_frames_are_as_long_as_a_train_if_the_router_sends_them() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn containers_reach_each_other_at_once() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -137,6 +140,7 @@ fn containers_reach_each_other_at_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn broadcast_and_multicast_leave_by_the_interface() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -157,6 +161,7 @@ fn broadcast_and_multicast_leave_by_the_interface() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_resolvers_address_is_reached_whatever_the_subnet() {
     testing::in_namespace(async |netlink, host| {
         make_bridge(&netlink).await;
@@ -175,6 +180,7 @@ fn the_resolvers_address_is_reached_whatever_the_subnet() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_second_attach_only_adds_addresses() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -189,6 +195,7 @@ fn a_second_attach_only_adds_addresses() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_ipv6_address_has_the_prefix_it_was_attached_with_last() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -202,6 +209,7 @@ fn an_ipv6_address_has_the_prefix_it_was_attached_with_last() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_interface_goes_with_its_last_address() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -224,6 +232,7 @@ fn the_interface_goes_with_its_last_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_bridge_is_named_with_its_limit() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -239,6 +248,7 @@ fn a_full_bridge_is_named_with_its_limit() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_failed_attach_leaves_nothing_behind() {
     testing::in_namespace(async |netlink, _| {
         let ns = NetNs::create().unwrap();
@@ -255,6 +265,7 @@ fn a_failed_attach_leaves_nothing_behind() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_failed_second_attach_leaves_the_first() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -266,6 +277,7 @@ fn a_failed_second_attach_leaves_the_first() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn interfaces_and_names_of_others_are_not_touched() {
     testing::in_namespace(async |netlink, host| {
         make_bridge(&netlink).await;
@@ -292,6 +304,7 @@ fn interfaces_and_names_of_others_are_not_touched() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_whose_bridge_went_away_is_plugged_in_again() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -306,6 +319,7 @@ fn a_container_whose_bridge_went_away_is_plugged_in_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn neighbours_that_knew_the_address_before_are_told() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -327,6 +341,7 @@ fn neighbours_that_knew_the_address_before_are_told() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn where_ipv6_is_switched_off_it_is_switched_on_at_the_interface_that_needs_it() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -353,6 +368,7 @@ fn where_ipv6_is_switched_off_it_is_switched_on_at_the_interface_that_needs_it()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_attach_given_up_is_undone_by_detach() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -369,6 +385,7 @@ fn an_attach_given_up_is_undone_by_detach() {
 
 /// The kernel hands over TCP's super-frames whole, checksums left undone, and takes them back like that.
 #[test]
+#[ignore = "needs root"]
 fn super_frames_cross_whole() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -434,6 +451,7 @@ fn pass_on(from: &Tap, to: &Tap, done: &AtomicBool) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nothing_in_the_host_answers_for_a_port() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;
@@ -446,6 +464,7 @@ fn nothing_in_the_host_answers_for_a_port() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn routes_a_note_and_reflection_come_with_the_interface() {
     testing::in_namespace(async |netlink, _| {
         make_bridge(&netlink).await;

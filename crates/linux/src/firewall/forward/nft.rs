@@ -255,6 +255,7 @@ mod tests {
     use crate::testing::in_namespace;
 
     #[test]
+    #[ignore = "needs root"]
     fn only_a_rule_without_conditions_drops_all() {
         in_namespace(async |_, _| {
             for (rule, drops) in [

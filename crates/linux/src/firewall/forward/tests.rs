@@ -26,6 +26,7 @@ fn found(bridge: &str) -> Forwarding {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_a_filter_that_drops_there_is_no_rule() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
@@ -42,6 +43,7 @@ fn without_a_filter_that_drops_there_is_no_rule() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn both_kinds_of_iptables_get_the_rule_where_docker_wants_it() {
     for tool in ["iptables-legacy", "iptables-nft", "ip6tables-legacy", "ip6tables-nft"] {
         in_namespace(async |_, _| {
@@ -71,6 +73,7 @@ fn both_kinds_of_iptables_get_the_rule_where_docker_wants_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn iptables_accepts_routed_traffic_after_the_operators_rules() {
     const OURS: &str = "\
 -A FORWARD -i weft -m comment --comment weft -j ACCEPT
@@ -111,6 +114,7 @@ fn iptables_accepts_routed_traffic_after_the_operators_rules() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn nftables_accepts_routed_traffic_after_the_operators_rules() {
     in_namespace(async |_, _| {
         sh("sysctl -q -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0
@@ -135,6 +139,7 @@ fn nftables_accepts_routed_traffic_after_the_operators_rules() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_that_iptables_cannot_read_are_no_reason_to_add_ours_again() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
@@ -162,6 +167,7 @@ fn rules_that_iptables_cannot_read_are_no_reason_to_add_ours_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
@@ -197,6 +203,7 @@ fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
@@ -239,6 +246,7 @@ fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipv6_packets_that_firewalld_takes_for_forged_are_told_of() {
     in_namespace(async |netlink, _| {
         bridged_frames_are_filtered();

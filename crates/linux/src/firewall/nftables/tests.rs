@@ -78,6 +78,7 @@ fn first_handle(chain: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_change_writes_only_the_difference() {
     in_namespace(async |_, _| {
         let mut writer = TableWriter::new(ID);
@@ -95,6 +96,7 @@ fn a_change_writes_only_the_difference() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_kind_of_tampering_is_noticed_and_repaired() {
     for new in [TableWriter::new, TableWriter::watching] {
         in_namespace(async |_, _| {
@@ -124,6 +126,7 @@ fn every_kind_of_tampering_is_noticed_and_repaired() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_another_programs_change_of_the_table_disturbs() {
     in_namespace(async |_, _| {
         let mut writer = TableWriter::watching(ID);
@@ -137,6 +140,7 @@ fn only_another_programs_change_of_the_table_disturbs() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_packets_recorded_outlasts_a_table_of_the_nft_program() {
     in_namespace(async |_, _| {
         nft("table inet weft_test {
@@ -154,6 +158,7 @@ fn what_packets_recorded_outlasts_a_table_of_the_nft_program() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_element_of_a_dynamic_set_is_added_once() {
     in_namespace(async |_, _| {
         let table = |names: &[&str]| {
@@ -173,6 +178,7 @@ fn an_element_of_a_dynamic_set_is_added_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_owned_table_resists_a_flush_and_ends_with_its_writer() {
     in_namespace(async |_, _| {
         let (mut writer, table) = (TableWriter::watching(interlock::TABLE), Arc::new(interlock::table()));
@@ -197,6 +203,7 @@ fn an_owned_table_resists_a_flush_and_ends_with_its_writer() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn namespaces_in_different_states_share_a_round() {
     in_namespace(async |_, _| {
         let mut all: Vec<_> = (0..3).map(|_| (NetNs::create().unwrap(), TableWriter::new(ID))).collect();
@@ -213,6 +220,7 @@ fn namespaces_in_different_states_share_a_round() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_change_that_exceeds_the_socket_buffer_is_split() {
     in_namespace(async |_, _| {
         let socket = Socket::open().unwrap();
@@ -231,6 +239,7 @@ fn a_change_that_exceeds_the_socket_buffer_is_split() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_refused_table_leaves_the_old_one() {
     in_namespace(async |_, _| {
         let mut writer = TableWriter::new(ID);
@@ -269,6 +278,7 @@ fn what_the_kernel_lacks_is_named() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn some_variant_of_the_vxlan_guard_loads_and_the_last_always_does() {
     in_namespace(async |_, _| {
         let mut writer = TableWriter::new(vxlan_guard::TABLE);
@@ -288,6 +298,7 @@ fn some_variant_of_the_vxlan_guard_loads_and_the_last_always_does() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_reverse_path_check_stops_an_admitted_address_on_another_link() {
     in_namespace(async |netlink, _| {
         let ip = |words: &str| assert!(Command::new("sh").args(["-ec", words]).status().unwrap().success(), "{words}");
@@ -387,6 +398,7 @@ fn samples(family: Family) -> Vec<(Rule, &'static str)> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn rules_are_listed_like_those_that_nft_makes() {
     for family in [Family::Bridge, Family::Inet] {
         in_namespace(async |_, _| {

@@ -26,6 +26,7 @@ async fn plug(netlink: &Netlink, port: &str) -> Guest {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ports_are_reported_as_they_come_and_go() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -42,6 +43,7 @@ fn ports_are_reported_as_they_come_and_go() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn each_container_has_the_table_of_services_and_gets_it_back() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -67,6 +69,7 @@ fn each_container_has_the_table_of_services_and_gets_it_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_that_takes_the_port_name_of_another_gets_the_table() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -79,6 +82,7 @@ fn a_container_that_takes_the_port_name_of_another_gets_the_table() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_link_that_a_slow_detach_has_deleted_is_no_trouble() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -117,6 +121,7 @@ fn full_spec() -> AttachSpec {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -190,6 +195,7 @@ fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_interface_that_docker_configured_gets_it_back_but_not_before() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;

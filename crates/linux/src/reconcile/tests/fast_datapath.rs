@@ -21,6 +21,7 @@ async fn until_at(netlink: &Netlink, port: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_device_and_its_guard_come_back_and_go_with_the_last_host() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -50,6 +51,7 @@ fn the_device_and_its_guard_come_back_and_go_with_the_last_host() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_an_earlier_run_left_is_adopted_and_goes_at_a_stop() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -79,6 +81,7 @@ fn what_an_earlier_run_left_is_adopted_and_goes_at_a_stop() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_that_cannot_be_made_is_trouble_even_when_nobody_is_admitted_any_more() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -92,6 +95,7 @@ fn a_device_that_cannot_be_made_is_trouble_even_when_nobody_is_admitted_any_more
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_verified_sender_outlasts_its_cache_entry_but_not_its_admission() {
     in_namespace(async |_, _| {
         let (peer, stranger) = (Ipv4Addr::new(127, 0, 0, 2), Ipv4Addr::new(127, 0, 0, 3));

@@ -32,6 +32,7 @@ async fn filtering_host() -> Host {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_flushed_is_put_back() {
     for tool in ["iptables-legacy", "iptables-nft"] {
         in_namespace(async |_, _| {
@@ -54,6 +55,7 @@ fn what_is_flushed_is_put_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn of_many_rules_that_were_added_in_vain_one_stays() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
@@ -76,6 +78,7 @@ fn of_many_rules_that_were_added_in_vain_one_stays() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_rules_of_an_exposed_host_come_back_and_go() {
     in_namespace(async |_, _| {
         bridged_frames_are_filtered();
@@ -98,6 +101,7 @@ fn the_rules_of_an_exposed_host_come_back_and_go() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn forwarding_that_others_have_enabled_is_neither_guarded_nor_disabled() {
     in_namespace(async |_, _| {
         sh("sysctl -w net.ipv4.ip_forward=0; ip link add vm0 type bridge");
@@ -122,6 +126,7 @@ fn forwarding_that_others_have_enabled_is_neither_guarded_nor_disabled() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_table_of_a_saved_rule_set_goes_from_a_host_that_is_not_exposed() {
     in_namespace(async |_, _| {
         sh("nft add table inet weft_expose");
@@ -132,6 +137,7 @@ fn the_table_of_a_saved_rule_set_goes_from_a_host_that_is_not_exposed() {
 
 /// world (192.0.2.2) — host (192.0.2.1, 10.32.0.1) — container (10.32.0.2, no default route).
 #[test]
+#[ignore = "needs root"]
 fn an_exposed_host_forwards_under_its_own_address() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;

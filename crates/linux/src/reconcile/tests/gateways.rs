@@ -29,6 +29,7 @@ fn says(host: &Host, text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn addresses_are_there_while_the_gateway_is_carried() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -65,6 +66,7 @@ fn addresses_are_there_while_the_gateway_is_carried() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_route_to_containers_leaves_the_main_table_and_outlasts_a_restart() {
     in_namespace(async |_, _| {
         let mut host = Host::start().await;
@@ -85,6 +87,7 @@ fn the_route_to_containers_leaves_the_main_table_and_outlasts_a_restart() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_address_of_the_host_itself_is_left_alone() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -101,6 +104,7 @@ fn an_address_of_the_host_itself_is_left_alone() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn neighbours_believe_an_announcement() {
     in_namespace(async |netlink, _| {
         netlink.add_veth("a", "b").await.unwrap();

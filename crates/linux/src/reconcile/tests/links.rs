@@ -43,6 +43,7 @@ async fn well(host: &Host, after: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn whatever_is_done_to_our_links_is_put_right() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
@@ -82,6 +83,7 @@ fn whatever_is_done_to_our_links_is_put_right() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_hosts_addresses_lead_to_their_subnets_again() {
     in_namespace(async |_, _| {
         let mut host = Host::start().await;
@@ -102,6 +104,7 @@ fn the_hosts_addresses_lead_to_their_subnets_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
     in_namespace(async |netlink, _| {
         let _host = exposed_host().await;
@@ -123,6 +126,7 @@ fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_cannot_be_put_right_is_said_until_it_is_well() {
     in_namespace(async |netlink, _| {
         let mut host = exposed_host().await;
@@ -135,6 +139,7 @@ fn what_cannot_be_put_right_is_said_until_it_is_well() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_weft_has_no_need_of_is_left_as_it_is() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
@@ -159,6 +164,7 @@ fn what_weft_has_no_need_of_is_left_as_it_is() {
 
 /// The kernel gives a link that comes from another namespace the number it had there, if that is free.
 #[test]
+#[ignore = "needs root"]
 fn a_link_with_the_number_of_a_deleted_one_keeps_its_name() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
@@ -172,6 +178,7 @@ fn a_link_with_the_number_of_a_deleted_one_keeps_its_name() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn bridges_that_were_joined_stay_so_until_they_are_parted() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
@@ -194,6 +201,7 @@ fn bridges_that_were_joined_stay_so_until_they_are_parted() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn an_exposed_address_comes_and_goes_unless_it_shadows_a_route() {
     in_namespace(async |netlink, _| {
         let mut host = exposed_host().await;
@@ -218,6 +226,7 @@ fn an_exposed_address_comes_and_goes_unless_it_shadows_a_route() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_network_takes_the_first_free_names_and_gets_the_macs_placed_before() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
@@ -245,6 +254,7 @@ fn a_network_takes_the_first_free_names_and_gets_the_macs_placed_before() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn entries_of_an_earlier_run_stay_for_a_while_and_flushed_ones_come_back() {
     in_namespace(async |netlink, _| {
         drop(exposed_host().await);

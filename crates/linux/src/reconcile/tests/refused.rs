@@ -43,6 +43,7 @@ impl Rules for Matches {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_the_objects_that_the_kernel_refuses_are_closed() {
     in_namespace(async |_, _| {
         let folder = tempfile::tempdir().unwrap();

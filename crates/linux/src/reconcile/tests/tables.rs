@@ -36,6 +36,7 @@ async fn set(host: &mut Host, rules: ServiceRules) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_is_desired_is_there_and_comes_back() {
     in_namespace(async |_, _| {
         let mut host = Host::start().await;
@@ -53,6 +54,7 @@ fn what_is_desired_is_there_and_comes_back() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_table_of_an_earlier_run_stays_until_the_new_one_has_caught_up() {
     in_namespace(async |_, _| {
         set(&mut Host::start().await, services(81, true)).await;

@@ -38,6 +38,7 @@ fn frame(tail: &[u8]) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_in_use_is_another_routers() {
     for (first, second) in [(1, 1), (1, 3), (3, 1), (3, 3)] {
         testing::in_namespace(async move |netlink, _| {
@@ -52,6 +53,7 @@ fn a_device_in_use_is_another_routers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_device_outlives_the_router_and_is_attached_to_again() {
     testing::in_namespace(async |netlink, _| {
         let tap = Tap::attach("weft-tap").unwrap();
@@ -64,6 +66,7 @@ fn the_device_outlives_the_router_and_is_attached_to_again() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_of_another_kind_is_made_anew() {
     for (queues, ours) in [(1, SINGLE_QUEUE), (3, MULTI_QUEUE)] {
         for kind in KINDS {
@@ -79,6 +82,7 @@ fn a_device_of_another_kind_is_made_anew() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_left_without_headers_has_them_after_attaching() {
     for (queues, ours) in [(1, SINGLE_QUEUE), (3, MULTI_QUEUE)] {
         testing::in_namespace(async move |_, _| {
@@ -95,6 +99,7 @@ fn leave_behind(kind: i32) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn another_kind_of_link_is_not_touched() {
     testing::in_namespace(async |netlink, _| {
         netlink.add_bridge("weft-tap").await.unwrap();
@@ -121,6 +126,7 @@ async fn lan(netlink: &Netlink) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn frames_pass_both_ways_however_they_are_read() {
     for older in [false, true] {
         testing::in_namespace(async |netlink, _| {
@@ -148,6 +154,7 @@ fn frames_pass_both_ways_however_they_are_read() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_queue_holds_its_sender_back_if_the_kernel_can() {
     const MORE_THAN_FIT: usize = 3000;
     testing::in_namespace(async |netlink, _| {
@@ -187,6 +194,7 @@ fn datagram(port: u8, is_answer: bool) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn flows_are_spread_over_the_queues_and_stay_there_when_they_are_answered() {
     testing::in_namespace(async |netlink, _| {
         let (tap, other) = (attach_again(3), Tap::attach("other").unwrap());
@@ -228,6 +236,7 @@ fn is_asleep(thread: Pid) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_older_way_waits_for_a_frame_and_reads_once() {
     testing::in_namespace(async |netlink, _| {
         let [one, other] = ["one", "other"].map(|name| Tap::attach(name).unwrap().older_way().unwrap());
@@ -252,6 +261,7 @@ fn the_older_way_waits_for_a_frame_and_reads_once() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_that_was_removed_is_attached_to_again_for_all_who_have_it() {
     for older in [false, true] {
         testing::in_namespace(async |netlink, _| {
@@ -281,6 +291,7 @@ fn a_device_that_was_removed_is_attached_to_again_for_all_who_have_it() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn without_the_driver_the_remedy_is_told() {
     testing::in_namespace(async |_, _| {
         // Mounts of this thread alone, over a file system whose devices are none.
@@ -294,6 +305,7 @@ fn without_the_driver_the_remedy_is_told() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn sending_into_a_device_that_is_down_is_refused() {
     testing::in_namespace(async |_, _| {
         let tap = Tap::attach("weft-tap").unwrap();
@@ -302,6 +314,7 @@ fn sending_into_a_device_that_is_down_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_removed_under_us_is_an_error_not_a_wait() {
     testing::in_namespace(async |netlink, _| {
         let tap = Tap::attach("weft-tap").unwrap();
@@ -312,6 +325,7 @@ fn a_device_removed_under_us_is_an_error_not_a_wait() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_device_removed_ends_the_wait_for_it() {
     testing::in_namespace(async |netlink, _| {
         let tap = Tap::attach("weft-tap").unwrap();
