@@ -1,56 +1,56 @@
-//! Which connection to a peer is kept.
+//! Admission: how a connection that has its keys becomes the one of its peer, or is refused.
 //!
-//! One connection per pair. When both dialled, the one begun by the smaller static key goes on; the
-//! peer with the smaller key decides and closes the other one, so that the two never decide
-//! differently. An established connection is never given up for another one of the same run, and
-//! before a second run of a peer is believed (a restart, or a clone of its disk?) the first one is
-//! asked for a sign of life.
-//!
-//! Two live routers with one name, as when a virtual machine is copied: the one that started later leaves the mesh for
-//! a while, so that peers need not choose.
-//!
-//! Peers that have connections with both refuse the later one themselves (`admission.rs`); this is for two routers
-//! without a common neighbour.
+//! `verdict.rs` makes the decision, and this file carries it out. It also has the calls that change who may be a
+//! neighbour in a network with certificates.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_wire::control::{Hello, Refusal, RefusalReason, Suite};
-use weft_wire::{Cidr, PeerName, PeerUid};
+use weft_trust::{Binary, Certificate, InvitationId, Member};
+use weft_wire::control::{Control, Hello, Introduction, Refusal, RefusalReason};
+use weft_wire::{PeerName, PeerUid};
 
-use super::Router;
-use super::connection_budget::Slot;
 use super::teardown::{End, InheritedState};
-use crate::ciphers::{agree, of_silent};
-use crate::control::Side;
+use super::verdict::{Judge, Verdict};
+use super::{NetworkSettings, Router};
+use crate::control::Joining;
 use crate::key_rotation::Keys;
 use crate::neighbours::link::{Link, Origin, Stage, Up};
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::PathMtu;
-use crate::{ConnId, Event};
-
-/// The decision about a connection after its `Hello`.
-#[derive(Debug, PartialEq, Eq)]
-enum Verdict {
-    Admit,
-    Refuse(Refusal),
-    /// Replaces this connection.
-    Replace(ConnId),
-    /// Evicts this less useful connection to another peer.
-    Evict(ConnId),
-    /// Admitted unless this connection proves alive.
-    Contest(ConnId),
-    /// The other side decides between it and this one.
-    Standby(ConnId),
-}
+use crate::{Application, ConnId, Event, Psk};
 
 impl Router {
+    /// Handles the other side's `Introduction`.
+    pub(super) fn take_introduction(&mut self, conn: ConnId, introduction: Introduction, now: Instant) {
+        if let Some(link) = self.conns.links.get_mut(&conn) {
+            link.certificate = Certificate::parse(&introduction.certificate).ok().map(Box::new);
+        }
+        self.adopt(conn, introduction.settings, now);
+    }
+
+    /// Stops, to start again with the settings of a target, if this host would adopt some that differ.
+    fn adopt(&mut self, conn: ConnId, theirs: Vec<(String, String)>, now: Instant) {
+        if !self.conns.links.get(&conn).is_some_and(|link| matches!(link.origin, Origin::Target(_))) {
+            return;
+        }
+        if let Some(settings) = self.settings.to_adopt(theirs) {
+            self.stopping = true;
+            self.refuse_all(RefusalReason::Unneeded, "it starts again with the network's settings", now);
+            self.events.push_back(Event::Adopt(settings));
+        }
+    }
+
     /// Handles the other side's `Hello`.
     pub(super) fn meet(&mut self, conn: ConnId, hello: Hello, now: Instant) {
         if hello.port == 0 {
             return self.not_due(conn, "hello without a port", now);
         }
-        self.adopt_from_hello(conn, &hello, now);
+        if self.conns.links.get(&conn).is_some_and(|link| !link.reads_introductions) {
+            self.adopt(conn, NetworkSettings::in_hello(&hello), now);
+        }
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
@@ -64,7 +64,7 @@ impl Router {
     /// Decides whether to admit a connection; called again when the one it waited for is gone.
     pub(super) fn admit(&mut self, conn: ConnId, now: Instant) {
         let link = self.conns.links.get(&conn);
-        let Some(verdict) = link.and_then(|link| self.judge(conn, link)) else {
+        let Some(verdict) = link.and_then(|link| self.judge().verdict(conn, link)) else {
             return;
         };
         match &verdict {
@@ -78,7 +78,7 @@ impl Router {
             Verdict::Refuse(refusal) => self.end(conn, End::Refuse(refusal), now),
             Verdict::Replace(old) => self.replace(old, conn, now),
             Verdict::Evict(other) => {
-                self.end(other, End::Refuse(self.over_limit()), now);
+                self.end(other, End::Refuse(self.judge().over_limit()), now);
                 self.install(conn, InheritedState::default(), now);
             }
             Verdict::Standby(over) => {
@@ -137,123 +137,14 @@ impl Router {
         self.conns.links.iter().filter(|(_, link)| link.waits_for() == Some(over)).map(|(conn, _)| *conn).collect()
     }
 
-    fn judge(&self, conn: ConnId, link: &Link) -> Option<Verdict> {
-        let (key, hello) = (link.key?, link.hello.as_ref()?);
-        if let Some(refusal) = self.holding_off() {
-            return Some(Verdict::Refuse(refusal));
+    fn judge(&self) -> Judge<'_> {
+        Judge {
+            config: &self.config,
+            conns: &self.conns,
+            trust: &self.trust,
+            budget: self.budget(),
+            holds_off: self.holds_off.as_ref().map(|(_, why)| why.as_str()),
         }
-        if let Err(refusal) = self
-            .check_us(&key, hello)
-            .and_then(|()| self.check_certificate(link))
-            .and_then(|()| self.check_relayed(conn, &key, hello))
-            .and_then(|()| self.check_pools(hello))
-            .and_then(|()| self.cipher(conn, hello).map(drop))
-        {
-            return Some(Verdict::Refuse(refusal));
-        }
-        let held = self.conns.peers.get(&hello.name).copied();
-        let Some((held, holder)) = held.and_then(|held| Some((held, self.conns.links.get(&held)?))) else {
-            return Some(match self.slot_for(hello.name) {
-                Slot::Free => Verdict::Admit,
-                Slot::InPlaceOf(other) => Verdict::Evict(other),
-                Slot::None => Verdict::Refuse(self.over_limit()),
-            });
-        };
-        if holder.key != Some(key) {
-            return Some(Verdict::Refuse(name_clash(holder.remote)));
-        }
-        if holder.hello.as_ref().map(|holding| holding.uid) != Some(hello.uid) {
-            return Some(Verdict::Contest(held));
-        }
-        let relays = &self.conns.relays;
-        match (relays.contains(conn), relays.contains(held)) {
-            (true, false) => {
-                let text = "there is a connection that is not relayed";
-                let refusal = Refusal::new(RefusalReason::Duplicate, text);
-                return Some(Verdict::Refuse(refusal));
-            }
-            (false, true) => return Some(Verdict::Replace(held)),
-            (true, true) | (false, false) => {}
-        }
-        Some(self.choose(link, (key, hello.name), held, holder))
-    }
-
-    /// Two connections with the same run of a peer.
-    ///
-    /// The side with the smaller key keeps one that works, else the one it dialled itself,
-    /// else the first one. The other side follows: it switches to the new one when the first
-    /// message arrives on it, except where the first side would keep the older one anyhow. In that
-    /// case messages may date from before it saw the older one, so only that one's silence counts.
-    fn choose(&self, link: &Link, peer: ([u8; 32], PeerName), held: ConnId, holder: &Link) -> Verdict {
-        let we_decide = (*self.config.identity.public(), self.config.name) < peer;
-        match (we_decide, link.side, holder.side) {
-            (true, _, _) if holder.is_established() || holder.up().is_some_and(Up::is_failing) => {
-                Verdict::Contest(held)
-            }
-            (true, Side::Initiator, Side::Responder) => Verdict::Replace(held),
-            (true, _, _) => {
-                let text = "another connection between the two is being made";
-                Verdict::Refuse(Refusal::new(RefusalReason::Duplicate, text))
-            }
-            (false, Side::Initiator, Side::Responder) => Verdict::Contest(held),
-            (false, _, _) => Verdict::Standby(held),
-        }
-    }
-
-    /// Refuses a connection to this router itself, or to another one with its key or name.
-    fn check_us(&self, key: &[u8; 32], hello: &Hello) -> Result<(), Refusal> {
-        let ours = key == self.config.identity.public();
-        if ours && hello.uid == self.config.uid {
-            let text = "this address leads back to the router that dialled it";
-            return Err(Refusal::new(RefusalReason::OwnAddress, text));
-        }
-        if hello.name != self.config.name {
-            return Ok(());
-        }
-        if ours {
-            let text = "both ends have the same key and name, as after cloning a disk; \
-                        run `weft reset --identity` on one of them";
-            return Err(Refusal::new(RefusalReason::Clone, text));
-        }
-        let text = "both ends have the same name; give one of them another --name";
-        Err(Refusal::new(RefusalReason::NameClash, text))
-    }
-
-    /// The cipher for a connection's frames: one that both ends support.
-    fn cipher(&self, conn: ConnId, hello: &Hello) -> Result<Suite, Refusal> {
-        let link = self.conns.links.get(&conn);
-        let listed = link.map(|link| link.ciphers.as_slice());
-        let theirs = listed.filter(|listed| !listed.is_empty());
-        let (ours, theirs) = (&self.config.ciphers, theirs.unwrap_or(of_silent(hello.aes)));
-        agree(ours, theirs).ok_or_else(|| {
-            let names = |of: &[Suite]| of.iter().map(|suite| suite.label()).collect::<Vec<_>>();
-            let (ours, theirs) = (names(ours).join(", "), names(theirs).join(", "));
-            let text = format!(
-                "no cipher in common: {ours} here, {theirs} at the other end; give both one of the same with --ciphers"
-            );
-            Refusal::new(RefusalReason::Protocol, text)
-        })
-    }
-
-    /// The two peers' pools must be identical or disjoint; a pool that only one has is joined by the other.
-    fn check_pools(&self, hello: &Hello) -> Result<(), Refusal> {
-        let clash = |ours: &str, theirs: &str| {
-            let both = ours.parse::<Cidr>().ok().zip(theirs.parse().ok());
-            ours != theirs && both.is_some_and(|(ours, theirs)| ours.overlaps(theirs))
-        };
-        for ours in &self.config.pools {
-            if let Some(theirs) = hello.pools.iter().find(|theirs| clash(ours, theirs)) {
-                let text = format!("{ours} here, {theirs} at the other end; both need the same --ipalloc-range");
-                return Err(Refusal::new(RefusalReason::Range, text));
-            }
-        }
-        Ok(())
-    }
-
-    fn over_limit(&self) -> Refusal {
-        let limit = self.config.conn_limit;
-        let text = format!("the limit is {limit} connections; connect to other peers, or see --conn-limit");
-        Refusal::new(RefusalReason::Limit, text)
     }
 
     fn contest(&mut self, over: ConnId, conn: ConnId, now: Instant) {
@@ -286,7 +177,7 @@ impl Router {
             return;
         };
         // A connection without one was refused.
-        let Ok(suite) = self.cipher(conn, &hello) else {
+        let Ok(suite) = self.judge().cipher(conn, &hello) else {
             return;
         };
         let Some(link) = self.conns.links.get_mut(&conn) else {
@@ -337,16 +228,73 @@ impl Router {
         self.finish(now);
     }
 
-    /// Why every connection is refused, while this router holds off.
-    pub(super) fn holding_off(&self) -> Option<Refusal> {
-        let (_, why) = self.holds_off.as_ref()?;
-        Some(Refusal::new(RefusalReason::Clone, why))
+    /// This host, if it has a certificate.
+    pub fn member(&self) -> Option<&Member> {
+        self.trust.member()
     }
-}
 
-fn name_clash(with: SocketAddr) -> Refusal {
-    let text = format!("with {with}, which has the same name and another key; give one of them another --name");
-    Refusal::new(RefusalReason::NameClash, text)
+    /// Shows this certificate and judges by this authority from now on, and ends the connections that it does not allow.
+    pub fn set_member(&mut self, member: Arc<Member>, now: Instant) {
+        self.trust.set_member(member, &mut self.rng, &mut self.events, now);
+        let links = self.conns.links.iter();
+        let mut refused: Vec<_> = links
+            .filter_map(|(conn, link)| Some((link.up().is_some(), *conn, self.trust.check_certificate(link).err()?)))
+            .collect();
+        // Connections waiting to replace another one are ended first.
+        refused.sort_by_key(|(is_up, ..)| *is_up);
+        for (_, conn, refusal) in refused {
+            self.end(conn, End::Refuse(refusal), now);
+        }
+        self.finish(now);
+    }
+
+    /// Sets the invitations whose applicants get as far as [`Event::Application`], each with its key.
+    pub fn set_invitations(&mut self, invitations: BTreeMap<InvitationId, Psk>) {
+        if let Some(member) = self.trust.member() {
+            let network = member.authority.fingerprint();
+            Arc::make_mut(&mut self.credentials).joining = Joining::Host(network, invitations);
+        }
+    }
+
+    /// The certificates that other peers publish.
+    pub fn certificates(&self) -> &BTreeMap<PeerName, Certificate> {
+        &self.trust.certificates
+    }
+
+    /// A peer publishes this certificate, or none any more.
+    pub fn handle_certificate(&mut self, peer: PeerName, certificate: Option<Certificate>) {
+        // A connection from before a conversion has shown none, and may outlast what gossip knows of its peer.
+        let link = self.conns.peers.get(&peer).and_then(|conn| self.conns.links.get_mut(conn));
+        if let Some((link, certificate)) = link.zip(certificate.as_ref()) {
+            link.certificate = Some(Box::new(certificate.clone()));
+        }
+        match certificate {
+            Some(certificate) => self.trust.certificates.insert(peer, certificate),
+            None => self.trust.certificates.remove(&peer),
+        };
+    }
+
+    /// A message from an applicant, which may send just one.
+    pub(super) fn take_application(&mut self, conn: ConnId, invitation: InvitationId, message: Control, now: Instant) {
+        let link = self.conns.links.get_mut(&conn);
+        let key = link.and_then(|link| link.key.filter(|_| !std::mem::replace(&mut link.greeted, true)));
+        let (Control::Join(body), Some(static_key)) = (message, key) else {
+            return self.not_due(conn, "message of an applicant", now);
+        };
+        self.events.push_back(Event::Application(Application { conn, invitation, static_key, body }));
+    }
+
+    /// Gives an applicant its answer, or the reason why it gets none, and ends its connection.
+    pub fn answer_applicant(&mut self, conn: ConnId, answer: Result<Vec<u8>, String>, now: Instant) {
+        match answer {
+            Ok(answer) => {
+                self.send_control(conn, &Control::Join(answer), now);
+                self.refuse(conn, RefusalReason::Unneeded, "the applicant has its answer", now);
+            }
+            Err(why) => self.refuse(conn, RefusalReason::Invitation, &why, now),
+        }
+        self.finish(now);
+    }
 }
 
 fn clone_of(other: SocketAddr) -> Refusal {

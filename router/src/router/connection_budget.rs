@@ -9,13 +9,12 @@
 use std::time::{Duration, Instant};
 
 use weft_wire::PeerName;
-use weft_wire::control::RefusalReason;
 
-use crate::ConnId;
-use crate::dialling::backoff::spread;
+use super::Conns;
 use crate::neighbours::link::{Link, Origin};
-
-use super::Router;
+use crate::neighbours::selection::NeighbourSelection;
+use crate::routing::mesh::Mesh;
+use crate::{Config, ConnId};
 
 /// Whether there is a free slot for a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,53 +25,20 @@ pub(super) enum Slot {
     None,
 }
 
-impl Router {
-    /// Frames captured on this host were sent to this peer a moment ago, directly or over others.
-    pub fn handle_demand(&mut self, peer: PeerName, now: Instant) {
-        // It may have been full when it was last dialled.
-        if self.selection.handle_demand(peer, now) {
-            if let Some(dial) = self.discovery.dial(peer) {
-                dial.hurry(now);
-            }
-        }
-    }
+/// The connection limit, with what decides how useful each connection is.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Budget<'a> {
+    pub(super) config: &'a Config,
+    pub(super) conns: &'a Conns,
+    pub(super) mesh: &'a Mesh,
+    pub(super) selection: &'a NeighbourSelection,
+}
 
-    /// Sets the connection limit; 0 for no limit. Some of the excess connections are closed gradually.
-    pub fn set_conn_limit(&mut self, limit: usize, now: Instant) {
-        self.config.conn_limit = limit;
-        self.selection.set_limit(limit, now);
-        self.finish(now);
-    }
-
-    /// Whether there are so many peers that we have connections with some of them only.
-    pub fn is_sparse(&self) -> bool {
-        self.selection.is_sparse()
-    }
-
-    pub(super) fn review_neighbours(&mut self, now: Instant) {
-        if self.stopping || self.selection.poll_timeout().is_none_or(|at| now < at) {
-            return;
-        }
-        let mut peers = self.mesh.topology().peers();
-        peers.extend(self.conns.peers.keys());
-        let (conns, discovery) = (&self.conns, &self.discovery);
-        // A relayed connection carries no gossip.
-        let is_usable = |peer| match conns.peers.get(&peer) {
-            Some(conn) => !conns.relays.contains(*conn),
-            None => discovery.is_hopeful(peer),
-        };
-        let new_ring_neighbours = self.selection.review(&peers, is_usable, now);
-        for peer in new_ring_neighbours {
-            // An earlier failure may be over.
-            if let Some(dial) = self.discovery.dial(peer) {
-                if dial.error().is_some() {
-                    dial.hurry(now);
-                }
-            }
-        }
-        let selection = &self.selection;
-        self.discovery.wake(|peer| selection.wants(peer), &mut self.rng, now);
-        self.drop_unneeded(now);
+impl Budget<'_> {
+    /// Whether as many peers are connected as the limit allows.
+    pub(super) fn is_used_up(&self) -> bool {
+        let limit = self.config.conn_limit;
+        limit != 0 && self.conns.peers.len() >= limit
     }
 
     /// Whether a peer that has no connection with us can have one.
@@ -95,24 +61,13 @@ impl Router {
         }
     }
 
-    /// How long to wait after a peer was full. It may be the only one we know, or a ring neighbour that will free
-    /// a slot once gossip has told it so.
-    pub(super) fn retry_when_full(&mut self, dialled: &Origin) -> Duration {
-        let ring_neighbours = |peer| self.selection.is_ring_neighbour(peer);
-        let is_ring_neighbour = matches!(dialled, Origin::Discovered(found) if ring_neighbours(found.peer));
-        let others_do = !is_ring_neighbour && self.conns.links.values().any(Link::is_established);
-        let about = if others_do { RETRY_WHEN_CONNECTED } else { RETRY_WHEN_ALONE };
-        spread(about, &mut self.rng)
-    }
-
-    /// Ends some connections that nobody needs.
-    fn drop_unneeded(&mut self, now: Instant) {
+    /// Some connections that nobody needs.
+    pub(super) fn unneeded(&self, now: Instant) -> Vec<ConnId> {
         let holding = self.selection.ring_neighbours().filter(|peer| self.is_linked(*peer));
         if !self.selection.is_settled() || holding.count() < 2 {
-            return;
+            return Vec::new();
         }
-        let ours: Vec<_> = self
-            .conns
+        self.conns
             .peers
             .iter()
             .filter(|(peer, conn)| {
@@ -123,11 +78,7 @@ impl Router {
             })
             .map(|(_, conn)| *conn)
             .take(MAX_DROPPED)
-            .collect();
-        for conn in ours {
-            let text = "it carries nothing, and traffic is relayed by other peers";
-            self.refuse(conn, RefusalReason::Unneeded, text, now);
-        }
+            .collect()
     }
 
     /// The oldest connection that nobody asked for and whose peer has others.
@@ -163,7 +114,3 @@ impl Router {
 const MIN_AGE: Duration = Duration::from_secs(30);
 /// Connections dropped in one review, so that a mesh that has grown too large thins out slowly.
 const MAX_DROPPED: usize = 4;
-/// About how long until a full peer is dialled again, by a peer with other neighbours and by one without, or one
-/// that is its ring neighbour.
-const RETRY_WHEN_CONNECTED: Duration = Duration::from_secs(300);
-const RETRY_WHEN_ALONE: Duration = Duration::from_secs(10);

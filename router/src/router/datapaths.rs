@@ -1,138 +1,143 @@
-//! The fast datapaths of all peers: feeds connection state to each state machine and carries out its
-//! effects.
+//! The fast datapaths of all peers: feeds the state of connections to each state machine, and turns its effects into
+//! events and messages.
+//!
+//! After each call that names or returns a peer, [`Datapaths::poll_message`] is to be called until it has no more.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
-use weft_wire::control::Control;
+use rand_chacha::ChaCha20Rng;
+use weft_wire::PeerName;
 use weft_wire::fast_datapath::{FastDatapathMessage, VxlanProbe};
-use weft_wire::{Cidr, PeerName};
 
-use crate::fast_datapath::{Conditions, DatapathStatus, Effect, FastDatapath};
-use crate::{ConnId, Event, FastDatapathEvent, Reason};
+use super::event_queue::EventQueue;
+use crate::fast_datapath::{Conditions, DatapathStatus, Effect, FastDatapath, HandedDatapath, Support};
+use crate::neighbours::link::Link;
+use crate::routing::routes::Routes;
+use crate::{Config, ConnId, Event, FastDatapathEvent};
 
-use super::Router;
+/// Which peers the kernel carries frames to.
+#[derive(Debug)]
+pub(super) struct Datapaths {
+    /// Whether our kernel can carry frames.
+    support: Support,
+    /// Peers that have a connection, or had one a short while ago.
+    by_peer: BTreeMap<PeerName, FastDatapath>,
+}
 
-impl Router {
-    /// Sets our kernel's VXLAN port, or the reason why there is none. Until this is called there is
-    /// none.
-    pub fn set_fast_datapath(&mut self, support: Result<u16, String>, now: Instant) {
-        if self.fast_datapath_support != support {
-            self.fast_datapath_support = support;
-            for conn in self.conns.peers.values().copied().collect::<Vec<_>>() {
-                self.update_datapath(conn, now);
-            }
-            self.finish(now);
-        }
+impl Datapaths {
+    pub(super) fn new() -> Self {
+        Self { support: Err("the fast datapath is not set up".to_owned()), by_peer: BTreeMap::new() }
     }
 
-    /// Sets the subnets over which frames may go in clear. Trust is announced at the start of a connection, so any
-    /// connection whose trust changes is re-established.
-    pub fn set_trusted(&mut self, trusted: Vec<Cidr>, now: Instant) {
-        let before = std::mem::replace(&mut self.config.trusted, trusted);
-        let is_in = |subnets: &[Cidr], ip| subnets.iter().any(|subnet| subnet.contains(ip));
-        let links = self.conns.links.iter().filter(|(_, link)| {
-            let ip = link.remote.ip().into();
-            link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)
-        });
-        for conn in links.map(|(conn, _)| *conn).collect::<Vec<_>>() {
-            self.hang_up(conn, Reason::TrustedSubnetsChanged, now);
-        }
-        self.finish(now);
+    /// Returns whether the support has changed.
+    pub(super) fn set_support(&mut self, support: Support) -> bool {
+        let has_changed = self.support != support;
+        self.support = support;
+        has_changed
     }
 
-    /// Our bridge received a frame with the probe ethertype; only the frame itself identifies the sender.
-    pub fn handle_vxlan_probe(&mut self, frame: &[u8], now: Instant) {
-        let Ok((probe, tag)) = VxlanProbe::parse(frame) else {
-            return;
-        };
-        if let Some(datapath) = self.datapaths.get_mut(&probe.sender) {
-            datapath.handle_vxlan_probe(probe, &tag, self.config.mtu);
-            self.carry_out_datapath(probe.sender, now);
-        }
-        self.finish(now);
+    pub(super) fn status(&self, peer: PeerName) -> DatapathStatus {
+        self.by_peer.get(&peer).map_or(DatapathStatus::Sealed(None), FastDatapath::status)
     }
 
-    /// Who carries frames to this peer.
-    pub fn datapath_status(&self, peer: PeerName) -> DatapathStatus {
-        self.datapaths.get(&peer).map(FastDatapath::status).unwrap_or(DatapathStatus::Sealed(None))
-    }
-
-    /// The conditions of a peer's connection may have changed.
-    pub(super) fn update_datapath(&mut self, conn: ConnId, now: Instant) {
-        let link = self.conns.links.get(&conn);
-        // A relayed connection carries no fast datapath messages.
-        let Some(link) = link.filter(|_| !self.conns.relays.contains(conn)) else {
-            return;
-        };
-        let (Some(hello), Some(up)) = (&link.hello, link.up()) else {
-            return;
-        };
+    /// Passes on the conditions of a connection, and returns its peer if it is up.
+    pub(super) fn update(
+        &mut self,
+        conn: ConnId,
+        link: &Link,
+        config: &Config,
+        routes: &Routes,
+        rng: &mut ChaCha20Rng,
+        now: Instant,
+    ) -> Option<PeerName> {
+        let hello = link.hello.as_ref()?;
+        let up = link.up()?;
+        let peer = hello.name;
         let remote = up.liveness.remote().ip().to_canonical();
-        let via = self.mesh.routes().unicast.get(&hello.name);
         let conditions = Conditions {
             conn,
             addr: up.liveness.rtt().map(|_| remote),
-            we_trust: self.config.trusts(remote),
+            we_trust: config.trusts(remote),
             they_trust: hello.trusts,
-            our_mtu: self.config.mtu,
+            our_mtu: config.mtu,
             their_mtu: hello.mtu,
             established: link.is_established(),
             // The route over a link that has just come up follows in a moment.
-            is_avoided: up.cost.published() > 0 && via.is_some_and(|via| *via != hello.name),
+            is_avoided: up.cost.published() > 0 && routes.unicast.get(&peer).is_some_and(|via| *via != peer),
         };
-        let peer = hello.name;
-        let datapath = self.datapaths.entry(peer).or_insert_with(|| FastDatapath::new(peer));
-        datapath.update(&conditions, &self.fast_datapath_support, &mut self.rng, now);
-        self.carry_out_datapath(peer, now);
+        let datapath = self.by_peer.entry(peer).or_insert_with(|| FastDatapath::new(peer));
+        datapath.update(&conditions, &self.support, rng, now);
+        Some(peer)
     }
 
-    pub(super) fn take_fast_datapath(&mut self, peer: PeerName, message: FastDatapathMessage, now: Instant) {
-        if let Some(datapath) = self.datapaths.get_mut(&peer) {
+    /// Handles a frame with the probe ethertype, and returns its sender if that is known.
+    pub(super) fn handle_vxlan_probe(&mut self, frame: &[u8], mtu: u16) -> Option<PeerName> {
+        let (probe, tag) = VxlanProbe::parse(frame).ok()?;
+        self.by_peer.get_mut(&probe.sender)?.handle_vxlan_probe(probe, &tag, mtu);
+        Some(probe.sender)
+    }
+
+    pub(super) fn handle_message(&mut self, peer: PeerName, message: FastDatapathMessage, now: Instant) {
+        if let Some(datapath) = self.by_peer.get_mut(&peer) {
             datapath.handle_message(message, now);
-            self.carry_out_datapath(peer, now);
         }
     }
 
-    /// The peer has disconnected; `broke` if that was unintended.
-    pub(super) fn datapath_gone(&mut self, peer: PeerName, broke: bool, now: Instant) {
-        if let Some(datapath) = self.datapaths.get_mut(&peer) {
-            datapath.handle_disconnected(broke, now);
-            self.carry_out_datapath(peer, now);
-            self.datapaths.retain(|_, datapath| !datapath.is_over(now));
+    /// The peer has disconnected; `broke` if that was unintended. Returns whether it has a datapath.
+    pub(super) fn handle_disconnected(&mut self, peer: PeerName, broke: bool, now: Instant) -> bool {
+        let Some(datapath) = self.by_peer.get_mut(&peer) else {
+            return false;
+        };
+        datapath.handle_disconnected(broke, now);
+        true
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.by_peer.values().filter_map(FastDatapath::poll_timeout).min()
+    }
+
+    /// The peers for which [`Self::handle_timeout`] is to be called.
+    pub(super) fn due(&self, now: Instant) -> Vec<PeerName> {
+        let due = self.by_peer.iter().filter(|(_, datapath)| datapath.poll_timeout().is_some_and(|at| at <= now));
+        due.map(|(peer, _)| *peer).collect()
+    }
+
+    pub(super) fn handle_timeout(&mut self, peer: PeerName, config: &Config, routes: &Routes, now: Instant) {
+        if let Some(datapath) = self.by_peer.get_mut(&peer) {
+            datapath.handle_timeout(config.name, config.mtu, routes.unicast.contains_key(&peer), now);
         }
     }
 
-    pub(super) fn datapath_timeout(&mut self, now: Instant) {
-        let datapaths = self.datapaths.iter();
-        let due = datapaths.filter(|(_, datapath)| datapath.poll_timeout().is_some_and(|at| at <= now));
-        for peer in due.map(|(peer, _)| *peer).collect::<Vec<_>>() {
-            let has_route = self.mesh.routes().unicast.contains_key(&peer);
-            if let Some(datapath) = self.datapaths.get_mut(&peer) {
-                datapath.handle_timeout(self.config.name, self.config.mtu, has_route, now);
-            }
-            self.carry_out_datapath(peer, now);
-            self.datapaths.retain(|_, datapath| !datapath.is_over(now));
+    /// Forgets the datapaths of peers that have been gone for long enough.
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.by_peer.retain(|_, datapath| !datapath.is_over(now));
+    }
+
+    /// The next message for a peer, with the connection that it goes over. The effects before it become events.
+    pub(super) fn poll_message(
+        &mut self,
+        peer: PeerName,
+        events: &mut EventQueue,
+    ) -> Option<(ConnId, FastDatapathMessage)> {
+        let machine = self.by_peer.get_mut(&peer)?;
+        loop {
+            let event = match machine.poll_effect()? {
+                Effect::Send(conn, message) => return Some((conn, message)),
+                Effect::Admit(addr) => FastDatapathEvent::Admit(addr),
+                Effect::Revoke(_) => FastDatapathEvent::Revoke,
+                Effect::Probe { addr, port, frame } => FastDatapathEvent::Probe { addr, port, frame },
+                Effect::Use(datapath) => FastDatapathEvent::Use { datapath, why: machine.status().why() },
+            };
+            events.push_back(Event::FastDatapath { peer, event });
         }
     }
 
-    fn carry_out_datapath(&mut self, peer: PeerName, now: Instant) {
-        while let Some(effect) = self.datapaths.get_mut(&peer).and_then(FastDatapath::poll_effect) {
-            match effect {
-                Effect::Send(conn, message) => self.send_control(conn, &Control::FastDatapath(message), now),
-                Effect::Admit(addr) => self.report_datapath(peer, FastDatapathEvent::Admit(addr)),
-                Effect::Revoke(_) => self.report_datapath(peer, FastDatapathEvent::Revoke),
-                Effect::Probe { addr, port, frame } => {
-                    self.report_datapath(peer, FastDatapathEvent::Probe { addr, port, frame });
-                }
-                Effect::Use(datapath) => {
-                    let why = self.datapath_status(peer).why();
-                    self.report_datapath(peer, FastDatapathEvent::Use { datapath, why });
-                }
-            }
-        }
+    pub(super) fn hand_over(&self, peer: PeerName) -> Option<HandedDatapath> {
+        self.by_peer.get(&peer)?.hand_over()
     }
 
-    fn report_datapath(&mut self, peer: PeerName, event: FastDatapathEvent) {
-        self.events.push_back(Event::FastDatapath { peer, event });
+    pub(super) fn resume(&mut self, peer: PeerName, conn: ConnId, handed: HandedDatapath, now: Instant) {
+        self.by_peer.insert(peer, FastDatapath::resume(peer, conn, handed, now));
     }
 }

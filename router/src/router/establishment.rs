@@ -35,7 +35,9 @@ impl Router {
         let side = side.filter(|_| up.has_more_paths);
         match message {
             Control::StreamRequest if side == Some(Side::Responder) => self.ask_for_stream(conn, now),
-            Control::StreamTicket(ticket) if side == Some(Side::Initiator) => self.dial_stream(conn, ticket, now),
+            Control::StreamTicket(ticket) if side == Some(Side::Initiator) => {
+                self.conns.dial_stream(conn, ticket, &mut self.events, now);
+            }
             Control::Gossip(_) | Control::Routed(_) | Control::FastDatapath(_) | Control::Relayed(_)
                 if self.conns.relays.contains(conn) =>
             {
@@ -58,7 +60,10 @@ impl Router {
             }
             Control::Gossip(bytes) => self.events.push_back(Event::Gossip { from: peer, bytes }),
             Control::Routed(routed) => self.take_routed(conn, routed, now),
-            Control::FastDatapath(word) => self.take_fast_datapath(peer, word, now),
+            Control::FastDatapath(word) => {
+                self.datapaths.handle_message(peer, word, now);
+                self.carry_out_datapath(peer, now);
+            }
             Control::Relayed(relayed) => self.take_relayed(conn, relayed, now),
         }
     }

@@ -18,7 +18,7 @@ use weft_wire::lane::Lanes;
 
 use super::Router;
 use crate::control::{Channel, HandedChannel, Side};
-use crate::fast_datapath::{FastDatapath, HandedDatapath};
+use crate::fast_datapath::HandedDatapath;
 use crate::key_rotation::Keys;
 use crate::neighbours::fallback::{self, DataStream, Fallback};
 use crate::neighbours::link::{Link, Origin, Stage, Up};
@@ -220,7 +220,7 @@ impl Router {
             we_ready: up.we_ready,
             they_ready: up.they_ready,
             is_public: up.is_public,
-            datapath: self.datapaths.get(&hello.name).and_then(FastDatapath::hand_over),
+            datapath: self.datapaths.hand_over(hello.name),
             hello: Control::Hello(hello).emit().into(),
         })
     }
@@ -272,7 +272,7 @@ impl Router {
             self.conns.relays.next_piece(conn);
         }
         if let Some(datapath) = handed.datapath {
-            self.datapaths.insert(peer, FastDatapath::resume(peer, conn, datapath, now));
+            self.datapaths.resume(peer, conn, datapath, now);
         }
         self.targets.peer_connected(peer, conn);
         self.announce(conn, hello, now);

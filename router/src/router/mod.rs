@@ -1,18 +1,26 @@
 //! The router's control side: one state machine, made of smaller ones.
 //!
+//! Any step may end a connection, and an end may admit the next one. So [`Router`] itself leads a connection through
+//! its life, in these files:
+//!
 //! * `mod.rs`: what the peer calls, the bytes of control connections, and messages to peers further away.
 //! * `outbound.rs`: connections that we dial.
-//! * `admission.rs`: who may be a peer's connection; refusals, clones, duplicates.
-//! * `introduction.rs`, `trust.rs`: the network's settings, certificates and applicants.
-//! * `connection_budget.rs`: who is worth a connection when there are too many for all.
+//! * `admission.rs`: from the handshake to the peer's connection; contests, certificates and applicants.
 //! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
-//! * `paths.rs`, `data_streams.rs`: the path that its frames take, and TCP as the last resort.
-//! * `teardown.rs`: how a connection ends, and who is notified.
-//! * `event_queue.rs`: the order in which events reach the caller.
-//! * `datapaths.rs`: which peers the kernel carries frames to.
+//! * `paths.rs`: the path that its frames take.
 //! * `relayed_control.rs`: control connections that go over peers in between.
+//! * `teardown.rs`: how a connection ends, and who is notified.
 //! * `handover.rs`: connections that go on in a successor.
+//!
+//! These parts have their own types. They decide or keep state, and never send on a connection or end one:
+//!
+//! * `verdict.rs`: which connection to a peer is kept; refusals, clones, duplicates.
+//! * `connection_budget.rs`: who is worth a connection when there are too many for all.
+//! * `introduction.rs`, `trust.rs`, `revocation.rs`: the network's settings, certificates, and revoked peers.
+//! * `data_streams.rs`: TCP as the last resort for frames.
+//! * `datapaths.rs`: which peers the kernel carries frames to.
 //! * `report.rs`: status reports.
+//! * `event_queue.rs`: the order in which events reach the caller.
 //!
 //! Invariants, checked by `check` in tests: `peers` names exactly the connections that are `Up`, each
 //! under its peer's name; no session number is used twice.
@@ -38,6 +46,7 @@ mod teardown;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -57,7 +66,6 @@ use crate::control::{Channel, Credentials, Joining, Side, Step};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
 use crate::dialling::targets::Targets;
-use crate::fast_datapath::{FastDatapath, Support};
 use crate::handshake_limits::{HandshakeLimits, HandshakeRefusal, LOCKOUT_TIME};
 use crate::neighbours::link::{Link, Origin, Stage};
 use crate::neighbours::link_table::LinkTable;
@@ -66,8 +74,12 @@ use crate::neighbours::selection::NeighbourSelection;
 use crate::routing::mesh::Mesh;
 use crate::routing::routes::Routes;
 use crate::routing::topology::{LinkState, Topology};
-use crate::{Config, ConnId, Event, Psk, Reason};
+use crate::{Config, ConnId, ConnectionStatus, Event, OwnLink, Psk, Reason};
+use connection_budget::Budget;
+use datapaths::Datapaths;
 use event_queue::EventQueue;
+use report::Report;
+use revocation::Muted;
 use teardown::End;
 
 pub use handover::HandedRouter;
@@ -92,15 +104,11 @@ pub struct Router {
     handshakes: HandshakeLimits,
     failures: Failures,
     mesh: Mesh,
-    /// Whether our kernel can carry frames.
-    fast_datapath_support: Support,
-    /// Peers that have a connection, or had one a short while ago.
-    datapaths: BTreeMap<PeerName, FastDatapath>,
+    datapaths: Datapaths,
     events: EventQueue,
     /// Another router with our name came first: until when we keep off the mesh, and why.
     holds_off: Option<(Instant, String)>,
-    /// Neighbours that may still listen to a revoked peer, and since when.
-    muted: BTreeMap<PeerName, Instant>,
+    muted: Muted,
     /// Some address led to ourselves: when it may have moved on to another host.
     ours_until: Option<Instant>,
     /// Messages, and pieces of relayed connections, that came too fast.
@@ -162,11 +170,10 @@ impl Router {
             handshakes: HandshakeLimits::default(),
             failures: Failures::default(),
             mesh: Mesh::new(config.name),
-            fast_datapath_support: Err("the fast datapath is not set up".to_owned()),
-            datapaths: BTreeMap::new(),
+            datapaths: Datapaths::new(),
             events: EventQueue::default(),
             holds_off: None,
-            muted: BTreeMap::new(),
+            muted: Muted::default(),
             ours_until: None,
             relayed_dropped: 0,
             links_changed: false,
@@ -178,6 +185,16 @@ impl Router {
     /// Sets the accepted passwords; existing connections stay.
     pub fn set_passwords(&mut self, psks: Vec<Psk>) {
         Arc::make_mut(&mut self.credentials).psks = psks;
+    }
+
+    /// The settings that neighbours are told.
+    pub fn settings(&self) -> &NetworkSettings {
+        &self.settings
+    }
+
+    /// Changes them, for the connections to come.
+    pub fn settings_mut(&mut self) -> &mut NetworkSettings {
+        &mut self.settings
     }
 
     /// Mixes fresh randomness into the source of all future keys. To be called often: a virtual machine restored
@@ -228,8 +245,8 @@ impl Router {
 
     /// Bytes came over a control connection.
     pub fn handle_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
-        if let Some(owner) = self.conns.streams.get(&conn) {
-            return self.take_stream_preamble(*owner, bytes.len());
+        if let Some(&owner) = self.conns.streams.get(&conn) {
+            return self.conns.take_stream_preamble(owner, bytes.len(), &mut self.events);
         }
         let Some(link) = self.conns.links.get_mut(&conn) else {
             // The connection is lingering, or was closed while these bytes were in flight.
@@ -245,7 +262,7 @@ impl Router {
     /// A control connection or a data stream has ended, not by [`Event::Close`].
     pub fn handle_closed(&mut self, conn: ConnId, why: String, now: Instant) {
         if let Some(&owner) = self.conns.streams.get(&conn) {
-            self.set_stream(owner, None);
+            self.conns.set_stream(owner, None, &mut self.events);
             self.review_path(owner, now);
         }
         if let Some(lingering) = self.conns.lingering.remove(&conn) {
@@ -315,8 +332,12 @@ impl Router {
             self.link_timeout(conn, now);
         }
         self.failures.handle_timeout(now);
-        self.datapath_timeout(now);
-        self.trust_timeout(now);
+        for peer in self.datapaths.due(now) {
+            self.datapaths.handle_timeout(peer, &self.config, self.mesh.routes(), now);
+            self.carry_out_datapath(peer, now);
+            self.datapaths.expire(now);
+        }
+        self.trust.handle_timeout(&mut self.rng, &mut self.events, now);
         if self.mesh.handle_timeout(now) {
             self.events.push_back(Event::RoutesChanged);
         }
@@ -336,7 +357,6 @@ impl Router {
         }
         let timer = |at: Option<Instant>, why| at.map(|at| (at, why));
         let lingering = self.conns.lingering.values().map(|l| l.until);
-        let datapaths = self.datapaths.values().filter_map(FastDatapath::poll_timeout);
         [
             timer(lingering.min(), "linger"),
             timer(self.selection.poll_timeout(), "neighbour selection"),
@@ -346,7 +366,7 @@ impl Router {
             timer(self.discovery.poll_timeout(), "dial"),
             timer(self.failures.poll_timeout(), "failures"),
             timer(self.mesh.poll_timeout(), "routes"),
-            timer(datapaths.min(), "fast datapath"),
+            timer(self.datapaths.poll_timeout(), "fast datapath"),
             timer(self.trust.poll_timeout(), "relay key"),
             timer(self.ours_until, "own addresses"),
         ]
@@ -384,16 +404,35 @@ impl Router {
 
     /// The connections to publish; relayed ones count only while frames may flow.
     pub fn own_links(&self) -> BTreeMap<PeerName, LinkState> {
-        let state = |conn: &ConnId| LinkState {
-            established: self.conns.links.get(conn).is_some_and(Link::is_established),
-            relayed: self.conns.relays.contains(*conn),
-            cost: self.conns.links.up(*conn).map(|up| up.cost.published()),
-        };
-        let peers = self.conns.peers.iter();
-        peers
-            .map(|(peer, conn)| (*peer, state(conn)))
-            .filter(|(_, state)| state.established || !state.relayed)
-            .collect()
+        self.conns.link_states()
+    }
+
+    /// Every connection that is there or being made, every target and discovered peer that failed, and
+    /// inbound connections that failed in the last five minutes.
+    pub fn connections(&self) -> Vec<ConnectionStatus> {
+        self.report().connections()
+    }
+
+    /// The connections to publish: those that are or were established, or are a second old. A peer that
+    /// dialled us can be dialled at the port it says it listens on, which `listens` knows.
+    pub fn published_links(&self, listens: impl Fn(PeerName) -> Option<u16>) -> BTreeMap<PeerName, OwnLink> {
+        self.report().published_links(listens)
+    }
+
+    fn report(&self) -> Report<'_> {
+        Report {
+            config: &self.config,
+            conns: &self.conns,
+            routes: self.mesh.routes(),
+            targets: &self.targets,
+            discovery: &self.discovery,
+            failures: &self.failures,
+            datapaths: &self.datapaths,
+        }
+    }
+
+    fn budget(&self) -> Budget<'_> {
+        Budget { config: &self.config, conns: &self.conns, mesh: &self.mesh, selection: &self.selection }
     }
 
     /// Ends each `handle_*`: resumes reading on released connections until none is left.
@@ -466,7 +505,9 @@ impl Router {
                 link.reads_introductions = reads_introductions(&ciphers);
                 let side = link.side;
                 if link.reads_introductions && invitation.is_none() {
-                    self.introduce(conn, now);
+                    if let Some(introduction) = self.settings.introduction(self.trust.member()) {
+                        self.send_control(conn, &Control::Introduction(introduction), now);
+                    }
                 }
                 // The accepting side answers when it has decided, so that nobody is connected at
                 // one end and refused at the other.
@@ -547,7 +588,7 @@ impl Router {
             source: self.config.name,
             destination: to,
             hops: HOP_LIMIT,
-            body: self.sign(to, body),
+            body: if self.conns.direct(to).is_some() { body } else { self.trust.sign(self.config.name, to, body) },
         });
         self.send_control(conn, &message, now);
         self.finish(now);
@@ -568,6 +609,22 @@ impl Router {
         Ok(())
     }
 
+    /// Drops the messages that a neighbour relays, or wants relayed, since it may still listen to a revoked peer. Its
+    /// own messages for us become events as before; see [`Self::is_muted`].
+    pub fn mute(&mut self, peer: PeerName, now: Instant) {
+        self.muted.insert(peer, now);
+    }
+
+    /// Ends [`Self::mute`]; returns whether the peer was muted.
+    pub fn unmute(&mut self, peer: PeerName) -> bool {
+        self.muted.remove(peer)
+    }
+
+    /// Whether this peer's gossip and address messages must be ignored.
+    pub fn is_muted(&self, peer: PeerName) -> bool {
+        self.muted.contains(peer)
+    }
+
     /// A neighbour has passed a message to us.
     fn take_routed(&mut self, from: ConnId, routed: Routed, now: Instant) {
         let up = self.conns.links.up_mut(from);
@@ -581,7 +638,7 @@ impl Router {
             return;
         }
         if routed.destination == self.config.name {
-            let (from, body) = (routed.source, self.authenticate(routed, is_direct));
+            let (from, body) = (routed.source, self.trust.authenticate(routed, is_direct));
             return self.events.extend(body.map(|body| Event::Message { from, body }));
         }
         // Looped, expired and unroutable messages are dropped: a sender that waits for a reply
@@ -606,7 +663,7 @@ impl Router {
 
     /// The connection control messages for this peer go over, never a relayed one.
     fn connection_to(&self, to: PeerName) -> Option<ConnId> {
-        self.conns.direct(to).or_else(|| self.conns.direct(*self.mesh.routes().control.get(&to)?))
+        self.conns.towards(to, self.mesh.routes())
     }
 
     /// Where to pass on a message that came by `from`; nowhere if it would go back, or if it is our own.
@@ -620,6 +677,25 @@ impl Conns {
     /// The connection with a peer, if it is not relayed.
     fn direct(&self, peer: PeerName) -> Option<ConnId> {
         self.peers.get(&peer).copied().filter(|conn| !self.relays.contains(*conn))
+    }
+
+    /// The connection with a peer, or else with the neighbour on the control route to it; never a relayed one.
+    fn towards(&self, peer: PeerName, routes: &Routes) -> Option<ConnId> {
+        self.direct(peer).or_else(|| self.direct(*routes.control.get(&peer)?))
+    }
+
+    /// The connections to publish; relayed ones count only while frames may flow.
+    fn link_states(&self) -> BTreeMap<PeerName, LinkState> {
+        let state = |conn: &ConnId| LinkState {
+            established: self.links.get(conn).is_some_and(Link::is_established),
+            relayed: self.relays.contains(*conn),
+            cost: self.links.up(*conn).map(|up| up.cost.published()),
+        };
+        let peers = self.peers.iter();
+        peers
+            .map(|(peer, conn)| (*peer, state(conn)))
+            .filter(|(_, state)| state.established || !state.relayed)
+            .collect()
     }
 
     fn next(&mut self) -> ConnId {

@@ -1,5 +1,6 @@
 //! Outbound connections: to configured targets, and to peers learned through gossip.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use weft_wire::control::RefusalReason;
 use crate::control::Side;
 use crate::dialling::backoff::spread;
 use crate::dialling::schedule::Ended;
-use crate::neighbours::link::Origin;
+use crate::neighbours::link::{Link, Origin};
 use crate::{ConnId, Event, Reason, Target, TargetState, TargetStatus};
 
 use super::connection_budget::Slot;
@@ -53,6 +54,16 @@ impl Router {
         self.finish(now);
     }
 
+    /// Stops dialling these peers as targets.
+    pub fn forget_peers(&mut self, peers: &BTreeSet<PeerName>, now: Instant) {
+        let targets = self.targets().into_iter();
+        let theirs: Vec<Target> = targets
+            .filter(|status| status.peer.is_some_and(|peer| peers.contains(&peer)))
+            .map(|status| status.target)
+            .collect();
+        self.forget(&theirs, now);
+    }
+
     /// [`Event::Dial`] has led to a TCP connection.
     pub fn handle_dialed(&mut self, conn: ConnId, remote: SocketAddr, now: Instant) {
         match self.conns.dials.remove(&conn) {
@@ -67,7 +78,7 @@ impl Router {
         if let Some(origin) = self.conns.dials.remove(&conn) {
             self.dial_ended(&origin, conn, &Ended::because(why), now);
         } else if let Some(&owner) = self.conns.streams.get(&conn) {
-            self.set_stream(owner, None);
+            self.conns.set_stream(owner, None, &mut self.events);
         }
     }
 
@@ -90,12 +101,73 @@ impl Router {
         self.targets.statuses()
     }
 
+    /// Frames captured on this host were sent to this peer a moment ago, directly or over others.
+    pub fn handle_demand(&mut self, peer: PeerName, now: Instant) {
+        // It may have been full when it was last dialled.
+        if self.selection.handle_demand(peer, now) {
+            if let Some(dial) = self.discovery.dial(peer) {
+                dial.hurry(now);
+            }
+        }
+    }
+
+    /// Sets the connection limit; 0 for no limit. Some of the excess connections are closed gradually.
+    pub fn set_conn_limit(&mut self, limit: usize, now: Instant) {
+        self.config.conn_limit = limit;
+        self.selection.set_limit(limit, now);
+        self.finish(now);
+    }
+
+    /// Whether there are so many peers that we have connections with some of them only.
+    pub fn is_sparse(&self) -> bool {
+        self.selection.is_sparse()
+    }
+
+    pub(super) fn review_neighbours(&mut self, now: Instant) {
+        if self.stopping || self.selection.poll_timeout().is_none_or(|at| now < at) {
+            return;
+        }
+        let mut peers = self.mesh.topology().peers();
+        peers.extend(self.conns.peers.keys());
+        let (conns, discovery) = (&self.conns, &self.discovery);
+        // A relayed connection carries no gossip.
+        let is_usable = |peer| match conns.peers.get(&peer) {
+            Some(conn) => !conns.relays.contains(*conn),
+            None => discovery.is_hopeful(peer),
+        };
+        let new_ring_neighbours = self.selection.review(&peers, is_usable, now);
+        for peer in new_ring_neighbours {
+            // An earlier failure may be over.
+            if let Some(dial) = self.discovery.dial(peer) {
+                if dial.error().is_some() {
+                    dial.hurry(now);
+                }
+            }
+        }
+        let selection = &self.selection;
+        self.discovery.wake(|peer| selection.wants(peer), &mut self.rng, now);
+        for conn in self.budget().unneeded(now) {
+            let text = "it carries nothing, and traffic is relayed by other peers";
+            self.refuse(conn, RefusalReason::Unneeded, text, now);
+        }
+    }
+
+    /// How long to wait after a peer was full. It may be the only one we know, or a ring neighbour that will free
+    /// a slot once gossip has told it so.
+    pub(super) fn retry_when_full(&mut self, dialled: &Origin) -> Duration {
+        let ring_neighbours = |peer| self.selection.is_ring_neighbour(peer);
+        let is_ring_neighbour = matches!(dialled, Origin::Discovered(found) if ring_neighbours(found.peer));
+        let others_do = !is_ring_neighbour && self.conns.links.values().any(Link::is_established);
+        let about = if others_do { RETRY_WHEN_CONNECTED } else { RETRY_WHEN_ALONE };
+        spread(about, &mut self.rng)
+    }
+
     pub(super) fn dial_due(&mut self, now: Instant) {
         if self.stopping {
             return;
         }
         let off = self.holds_off.as_ref().map(|(until, _)| *until);
-        let full = self.limit_reached();
+        let full = self.budget().is_used_up();
         for target in self.targets.due(now) {
             let Some(dial) = self.targets.dial(&target) else {
                 continue;
@@ -118,7 +190,7 @@ impl Router {
         for candidate in self.discovery.due(relayed, now) {
             let busy = self.conns.discovering() >= MAX_DISCOVERING;
             let wanted = self.selection.wants(candidate.peer);
-            let full = !matches!(self.slot_for(candidate.peer), Slot::Free);
+            let full = !matches!(self.budget().slot_for(candidate.peer), Slot::Free);
             let Some(dial) = self.discovery.dial(candidate.peer) else {
                 continue;
             };
@@ -149,11 +221,6 @@ impl Router {
     fn dial(&mut self, conn: ConnId, origin: Origin, target: Target) {
         self.conns.dials.insert(conn, origin);
         self.events.push_back(Event::Dial { conn, target });
-    }
-
-    pub(super) fn limit_reached(&self) -> bool {
-        let limit = self.config.conn_limit;
-        limit != 0 && self.conns.peers.len() >= limit
     }
 
     /// Keeps these targets only; returns whether any was dropped.
@@ -231,3 +298,7 @@ const MAX_DISCOVERING: usize = 16;
 /// About how long a dial is put off while too many are under way, and while the connection limit is reached.
 const WHILE_BUSY: Duration = Duration::from_secs(1);
 const WHILE_FULL: Duration = Duration::from_secs(30);
+/// About how long until a full peer is dialled again, by a peer with other neighbours and by one without, or one
+/// that is its ring neighbour.
+const RETRY_WHEN_CONNECTED: Duration = Duration::from_secs(300);
+const RETRY_WHEN_ALONE: Duration = Duration::from_secs(10);

@@ -5,18 +5,25 @@
 //!   UDP is lost    ──▶ frames take the stream if that works, and else another route
 //!   UDP is back    ──▶ frames return to it, and the stream is closed a little later
 //! ```
+//!
+//! Where both ends trust the underlay, the kernel carries the frames instead; see `datapaths.rs`.
 
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use weft_wire::control::Control;
+use weft_wire::data_stream::Ticket;
 use weft_wire::lane::{Lane, Lanes};
 use weft_wire::message::{Heartbeat, Probe};
+use weft_wire::{Cidr, PeerName};
 
 use super::Router;
+use crate::frames::tunnels::Tunnels;
 use crate::neighbours::link::Link;
 use crate::probes::lanes::LaneProbes;
+use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::PathMtu;
-use crate::{ConnId, Event};
+use crate::{ConnId, DatapathStatus, Event, Reason};
 
 /// What the data plane has seen of a connection's frames in the last half second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -36,7 +43,12 @@ impl Router {
     /// it came over, or else the connection whose session opened it.
     pub fn handle_heartbeat(&mut self, conn: ConnId, from: SocketAddr, heartbeat: Heartbeat, now: Instant) {
         match self.conns.streams.get(&conn) {
-            Some(owner) => self.take_stream_heartbeat(*owner, from, heartbeat, now),
+            Some(&owner) => {
+                if self.conns.take_stream_heartbeat(owner, from, heartbeat, self.epoch, now) {
+                    self.sign_of_life(owner, heartbeat.reply, now);
+                    self.review_path(owner, now);
+                }
+            }
             None => self.take_heartbeat(conn, from, heartbeat, now),
         }
         self.finish(now);
@@ -95,7 +107,7 @@ impl Router {
         self.update_datapath(conn, now);
     }
 
-    /// Draws the consequences of a heartbeat that came, or did not.
+    /// Switches between UDP and TCP after a heartbeat or its timeout.
     pub(super) fn review_path(&mut self, conn: ConnId, now: Instant) {
         self.review_stream(conn, now);
         let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
@@ -120,10 +132,31 @@ impl Router {
         };
         let asks = up.liveness.is_failing() && up.fallback.is_needed(now);
         if up.fallback.stream.as_ref().is_some_and(|stream| stream.is_over(now)) {
-            self.set_stream(conn, None);
+            self.conns.set_stream(conn, None, &mut self.events);
         } else if asks {
             self.ask_for_stream(conn, now);
         }
+    }
+
+    /// Gets a data stream under way.
+    pub(super) fn ask_for_stream(&mut self, conn: ConnId, now: Instant) {
+        if let Some(message) = self.conns.stream_request(conn, &mut self.rng) {
+            self.send_control(conn, &message, now);
+        }
+    }
+
+    /// An inbound connection has turned out to be a data stream.
+    pub(super) fn accept_stream(&mut self, stream: ConnId, ticket: Ticket, now: Instant) {
+        let Some(conn) = self.conns.issuer(stream, ticket) else {
+            return self.hang_up(stream, Reason::UnknownTicket, now);
+        };
+        let Some(link) = self.conns.links.remove(&stream) else {
+            return;
+        };
+        self.handshakes.finish(link.remote.ip());
+        let liveness = Liveness::new(self.epoch, link.remote, now);
+        self.conns.accept_stream(conn, stream, liveness, &mut self.events, now);
+        self.review_path(conn, now);
     }
 
     /// Dials a peer at its other addresses while its connection is failing, and stops that when it works again.
@@ -192,5 +225,75 @@ impl Router {
             self.events.push_back(Event::Lanes { conn, open });
         }
         result
+    }
+
+    /// A peer publishes these keys for relayed frames, or none any more.
+    pub fn handle_relay_keys(&mut self, peer: PeerName, keys: Option<[[u8; 32]; 2]>) {
+        self.trust.tunnels.set_peer(peer, keys);
+    }
+
+    /// What relayed frames are sealed and opened with.
+    pub fn tunnels(&self) -> &Tunnels {
+        &self.trust.tunnels
+    }
+
+    /// Sets our kernel's VXLAN port, or the reason why there is none. Until this is called there is
+    /// none.
+    pub fn set_fast_datapath(&mut self, support: Result<u16, String>, now: Instant) {
+        if self.datapaths.set_support(support) {
+            for conn in self.conns.peers.values().copied().collect::<Vec<_>>() {
+                self.update_datapath(conn, now);
+            }
+            self.finish(now);
+        }
+    }
+
+    /// Sets the subnets over which frames may go in clear. Trust is announced at the start of a connection, so any
+    /// connection whose trust changes is re-established.
+    pub fn set_trusted(&mut self, trusted: Vec<Cidr>, now: Instant) {
+        let before = std::mem::replace(&mut self.config.trusted, trusted);
+        let is_in = |subnets: &[Cidr], ip| subnets.iter().any(|subnet| subnet.contains(ip));
+        let links = self.conns.links.iter().filter(|(_, link)| {
+            let ip = link.remote.ip().into();
+            link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)
+        });
+        for conn in links.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+            self.hang_up(conn, Reason::TrustedSubnetsChanged, now);
+        }
+        self.finish(now);
+    }
+
+    /// Our bridge received a frame with the probe ethertype; only the frame itself identifies the sender.
+    pub fn handle_vxlan_probe(&mut self, frame: &[u8], now: Instant) {
+        if let Some(peer) = self.datapaths.handle_vxlan_probe(frame, self.config.mtu) {
+            self.carry_out_datapath(peer, now);
+        }
+        self.finish(now);
+    }
+
+    /// Who carries frames to this peer.
+    pub fn datapath_status(&self, peer: PeerName) -> DatapathStatus {
+        self.datapaths.status(peer)
+    }
+
+    /// The conditions of a peer's connection may have changed.
+    pub(super) fn update_datapath(&mut self, conn: ConnId, now: Instant) {
+        // A relayed connection carries no fast datapath messages.
+        if self.conns.relays.contains(conn) {
+            return;
+        }
+        let Some(link) = self.conns.links.get(&conn) else {
+            return;
+        };
+        if let Some(peer) = self.datapaths.update(conn, link, &self.config, self.mesh.routes(), &mut self.rng, now) {
+            self.carry_out_datapath(peer, now);
+        }
+    }
+
+    /// Sends the messages of a peer's fast datapath, and reports its other effects.
+    pub(super) fn carry_out_datapath(&mut self, peer: PeerName, now: Instant) {
+        while let Some((conn, message)) = self.datapaths.poll_message(peer, &mut self.events) {
+            self.send_control(conn, &Control::FastDatapath(message), now);
+        }
     }
 }

@@ -13,14 +13,13 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand_core::Rng;
+use weft_wire::PeerName;
 use weft_wire::control::{Control, Hello, Refusal, RefusalReason};
 use weft_wire::message::{HOP_LIMIT, Heartbeat};
 use weft_wire::relayed::{MAX_RELAYED, Part, Relayed};
-use weft_wire::{Nickname, PeerName};
 
 use crate::control::Side;
 use crate::dialling::discovery::Candidate;
-use crate::identity::name_of_key;
 use crate::neighbours::link::{Origin, Up};
 use crate::neighbours::relayed::Relay;
 use crate::{ConnId, Event, Reason};
@@ -32,12 +31,6 @@ impl Router {
     /// Pieces of relayed connections that were dropped because a neighbour sent too many.
     pub fn relayed_dropped(&self) -> u64 {
         self.relayed_dropped
-    }
-
-    /// The neighbour a relayed connection goes over, if it is one and there is a route now.
-    pub(super) fn relayed_via(&self, conn: ConnId) -> Option<(PeerName, Nickname)> {
-        let way = self.connection_to(self.conns.relays.peer(conn)?)?;
-        self.conns.links.get(&way)?.peer()
     }
 
     /// Dials a peer over those in between.
@@ -120,23 +113,6 @@ impl Router {
         self.conns.relays.add(conn, relay);
         self.open(conn, Side::Responder, remote, Origin::Relayed { via }, now);
         Some(conn)
-    }
-
-    /// Checks that the peer at the other end of a relayed connection is the intended one.
-    pub(super) fn check_relayed(&self, conn: ConnId, key: &[u8; 32], hello: &Hello) -> Result<(), Refusal> {
-        let Some(meant) = self.conns.relays.peer(conn) else {
-            return Ok(());
-        };
-        if hello.name != meant {
-            let text = format!("{meant} was expected, but {} answered", hello.name);
-            return Err(Refusal::new(RefusalReason::Protocol, text));
-        }
-        if name_of_key(key) != meant {
-            let text = "relayed connections need peer names that are derived from keys: \
-                        a relay could impersonate a peer that has a custom --name";
-            return Err(Refusal::new(RefusalReason::NameClash, text));
-        }
-        Ok(())
     }
 
     /// Sends bytes of a connection: over TCP, or in pieces over neighbours.

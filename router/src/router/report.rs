@@ -3,22 +3,34 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use weft_wire::PeerName;
+use weft_wire::{Nickname, PeerName};
 
+use super::Conns;
+use super::datapaths::Datapaths;
 use crate::control::Side;
-use crate::dialling::discovery::Candidate;
-use crate::dialling::failures::Failure;
+use crate::dialling::discovery::{Candidate, Discovery};
+use crate::dialling::failures::{Failure, Failures};
 use crate::dialling::schedule::Dial;
-use crate::dialling::targets::TargetStatus;
+use crate::dialling::targets::{TargetStatus, Targets};
 use crate::neighbours::link::{Link, Origin, Stage, Up};
-use crate::{ConnId, ConnectionState, ConnectionStatus, DatapathStatus, OwnLink, Reason, TargetState};
+use crate::routing::routes::Routes;
+use crate::{Config, ConnId, ConnectionState, ConnectionStatus, DatapathStatus, OwnLink, Reason, TargetState};
 
-use super::Router;
+/// The parts of the router that its reports are made from.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Report<'a> {
+    pub(super) config: &'a Config,
+    pub(super) conns: &'a Conns,
+    pub(super) routes: &'a Routes,
+    pub(super) targets: &'a Targets,
+    pub(super) discovery: &'a Discovery,
+    pub(super) failures: &'a Failures,
+    pub(super) datapaths: &'a Datapaths,
+}
 
-impl Router {
-    /// Every connection that is there or being made, every target and discovered peer that failed, and
-    /// inbound connections that failed in the last five minutes.
-    pub fn connections(&self) -> Vec<ConnectionStatus> {
+impl Report<'_> {
+    /// See [`super::Router::connections`].
+    pub(super) fn connections(&self) -> Vec<ConnectionStatus> {
         let links = self.conns.links.iter();
         let mut all: Vec<_> = links.map(|(conn, link)| self.of_link(*conn, link)).collect();
         let dials = self.conns.dials.values();
@@ -31,10 +43,9 @@ impl Router {
         all
     }
 
-    /// The connections to publish: those that are or were established, or are a second old. A peer that
-    /// dialled us can be dialled at the port it says it listens on, which `listens` knows.
-    pub fn published_links(&self, listens: impl Fn(PeerName) -> Option<u16>) -> BTreeMap<PeerName, OwnLink> {
-        let mut states = self.own_links();
+    /// See [`super::Router::published_links`].
+    pub(super) fn published_links(&self, listens: impl Fn(PeerName) -> Option<u16>) -> BTreeMap<PeerName, OwnLink> {
+        let mut states = self.conns.link_states();
         states.retain(|peer, _| self.is_published(*peer));
         states
             .into_iter()
@@ -82,7 +93,7 @@ impl Router {
             is_over_tcp,
             mtu: up.map(|up| if is_over_tcp { self.config.mtu } else { up.path.mtu() }),
             datapath_status: match up.and(link.name()) {
-                Some(peer) => self.datapath_status(peer),
+                Some(peer) => self.datapaths.status(peer),
                 None => DatapathStatus::Sealed(None),
             },
             reason: match &link.stage {
@@ -105,6 +116,12 @@ impl Router {
             return None;
         }
         Some(self.relayed_via(conn).map_or(Reason::NoRelay, |(_, nickname)| Reason::Relayed(nickname)))
+    }
+
+    /// The neighbour a relayed connection goes over, if it is one and there is a route now.
+    fn relayed_via(&self, conn: ConnId) -> Option<(PeerName, Nickname)> {
+        let way = self.conns.towards(self.conns.relays.peer(conn)?, self.routes)?;
+        self.conns.links.get(&way)?.peer()
     }
 
     fn of_dial(&self, origin: &Origin) -> Option<ConnectionStatus> {

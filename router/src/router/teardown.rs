@@ -1,5 +1,6 @@
 //! Connection teardown: what is recorded, which connection takes over, and who is notified.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -106,6 +107,37 @@ impl Router {
         }
     }
 
+    /// Ends all connections but those with these peers, and those whose peer is not known yet. To be called before
+    /// anything is sent that nobody else may know.
+    pub fn keep_only(&mut self, peers: &BTreeSet<PeerName>, now: Instant) {
+        for conn in self.conns.not_with(peers) {
+            self.refuse(conn, RefusalReason::WrongPassword, NEW_PASSWORD, now);
+        }
+        self.finish(now);
+    }
+
+    /// Those among this peer and its neighbours whose names are not derived from their keys: [`Self::keep_only`]
+    /// ends connections with them.
+    pub fn unproven(&self) -> BTreeSet<PeerName> {
+        let us = self.config.name;
+        self.conns.unproven().chain((self.config.identity.peer_name() != us).then_some(us)).collect()
+    }
+
+    /// Ends the connection with a neighbour that does not have the network's password.
+    pub fn dismiss(&mut self, peer: PeerName, now: Instant) {
+        if let Some(conn) = self.conns.direct(peer) {
+            self.refuse(conn, RefusalReason::WrongPassword, NEW_PASSWORD, now);
+            self.finish(now);
+        }
+    }
+
+    /// Ends the connections that have been muted for too long. Call every few seconds.
+    pub fn dismiss_muted(&mut self, now: Instant) {
+        for peer in self.muted.overdue(now) {
+            self.dismiss(peer, now);
+        }
+    }
+
     /// For the log and the counters.
     pub(super) fn note_refusal(&mut self, remote: SocketAddr, refusal: Refusal, by_peer: bool) {
         let Refusal { reason, text } = refusal;
@@ -178,7 +210,7 @@ impl Router {
     /// Another connection takes the place of the one that ended, or the peer is gone.
     fn succeed(&mut self, conn: ConnId, link: &Link, end: &End, ended: &Ended, now: Instant) {
         if let Stage::Up(up) = &link.stage {
-            self.set_stream(conn, None);
+            self.conns.set_stream(conn, None, &mut self.events);
             self.events.push_back(Event::Uninstall { conn });
             self.links_changed = true;
             if let Some(peer) = link.name() {
@@ -188,7 +220,10 @@ impl Router {
                         Some(successor) => self.install(successor, InheritedState::of(up), now),
                         None => {
                             self.disconnected(peer, ended, up.announced, now);
-                            self.datapath_gone(peer, matches!(end, End::Closed(_)), now);
+                            if self.datapaths.handle_disconnected(peer, matches!(end, End::Closed(_)), now) {
+                                self.carry_out_datapath(peer, now);
+                                self.datapaths.expire(now);
+                            }
                         }
                     }
                 }
@@ -293,3 +328,5 @@ fn is_harmless(reason: RefusalReason) -> bool {
 const OWN_ADDRESS_DELAY: Duration = Duration::from_secs(60);
 /// Delay after a wrong password. Three in a minute would get our address ignored, and the reason would be lost.
 const AFTER_WRONG_PASSWORD: Duration = Duration::from_secs(40);
+/// Why a peer is refused after a revocation.
+const NEW_PASSWORD: &str = "the network has a new password, which this host did not receive";

@@ -31,13 +31,13 @@ fn members() -> Net {
 }
 
 fn signed(net: &Net, by: usize, to: usize) -> Vec<u8> {
-    net.nodes[by].router.sign(net.nodes[to].name, b"mine".to_vec())
+    net.nodes[by].router.trust.sign(net.nodes[by].name, net.nodes[to].name, b"mine".to_vec())
 }
 
 /// What the destination makes of a message that the relay passes on in the source's name.
 fn relayed(net: &Net, body: Vec<u8>) -> Option<Vec<u8>> {
     let routed = Routed { source: net.nodes[SOURCE].name, destination: net.nodes[DESTINATION].name, hops: 1, body };
-    net.nodes[DESTINATION].router.authenticate(routed, false)
+    net.nodes[DESTINATION].router.trust.authenticate(routed, false)
 }
 
 #[test]
