@@ -181,7 +181,7 @@ pub struct Conflict {
 impl Allocator {
     /// Whether this peer gives out no new address, because it lacks a lease.
     pub fn is_fenced(&self) -> bool {
-        !self.is_leased(self.clock.read_at())
+        !self.is_leased(self.replica.clock.read_at())
     }
 
     /// The current status.
