@@ -10,7 +10,7 @@
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -31,7 +31,7 @@ use weft_api::types::LogLevel;
 use weft_engines::docker::driver::{self, Plugin, Role};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker::watch;
-use weft_linux::system::executor;
+use weft_linux::system::{executor, files};
 use weft_settings::parse::log_level_name;
 use weft_settings::{Settings, weave};
 
@@ -109,15 +109,12 @@ fn listen(path: &Path) -> anyhow::Result<(UnixListener, u64)> {
     }
     // dockerd takes every *.sock for a plugin.
     let fresh = path.with_extension(format!("new-{}", std::process::id()));
-    let listener = UnixListener::bind(&fresh)?;
-    fs::set_permissions(&fresh, fs::Permissions::from_mode(0o600))?;
-    let number = fs::metadata(&fresh)?.ino();
-    fs::rename(&fresh, path)?;
+    let (listener, file) = files::replace_socket(path, &fresh, Some(0o600))?;
     // The driver's own name says enough, to every release of weft.
     if !has_drivers_name(path) {
         own_socket::mark_as_ours(path)?;
     }
-    Ok((listener, number))
+    Ok((listener, file.ino()))
 }
 
 /// Whether a file is a socket of a plugin like this one, or was a plugin's.
