@@ -21,15 +21,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
 use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout};
+use weft_http::HttpError;
 use weft_wire::NetworkKey;
 
 use crate::survey::{Located, Survey};
@@ -372,34 +370,16 @@ impl Client {
 
 /// Sends one request on a new connection; returns the response body on success.
 async fn exchange(stream: UnixStream, method: Method, path: &str, body: Bytes) -> Called<Bytes> {
-    let broken = |source| CallError::Broken { source };
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    let ask = async {
-        let request = request(method, path, body);
-        let response = sender.send_request(request).await.map_err(broken)?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_ANSWER);
-        let body = body.collect().await;
-        let bytes = body.map_err(|error| body_error(error, path))?.to_bytes();
-        if status.is_success() {
-            return Ok(bytes);
-        }
-        Err(refused(status, &bytes))
-    };
-    // Drive the connection here rather than in its own task, so that it is dropped with this future. Connection errors
-    // also reach `ask`.
-    let drive = async {
-        let _ = connection.await;
-        std::future::pending().await
-    };
-    tokio::select! {
-        result = ask => result,
-        never = drive => never,
+    match weft_http::exchange(stream, request(method, path, body), MAX_ANSWER).await {
+        Ok(response) if response.status().is_success() => Ok(response.into_body()),
+        Ok(response) => Err(refused(response.status(), response.body())),
+        Err(HttpError::Broken(source)) => Err(CallError::Broken { source }),
+        Err(HttpError::TooLong) => Err(CallError::TooLong { path: path.to_owned() }),
     }
 }
 
-fn request(method: Method, path: &str, body: Bytes) -> Request<Full<Bytes>> {
-    let mut request = Request::new(Full::new(body));
+fn request(method: Method, path: &str, body: Bytes) -> Request<Bytes> {
+    let mut request = Request::new(body);
     *request.method_mut() = method;
     // Paths are constants with percent-encoded segments, so they always parse. If one did not, the request would go to
     // the root path and get a 404.
@@ -411,14 +391,6 @@ fn request(method: Method, path: &str, body: Bytes) -> Request<Full<Bytes>> {
     let json = hyper::header::HeaderValue::from_static("application/json");
     headers.insert("content-type", json);
     request
-}
-
-/// Reading a body fails because of the connection or because of the limit on its length.
-fn body_error(error: Box<dyn std::error::Error + Send + Sync>, path: &str) -> CallError {
-    match error.downcast::<hyper::Error>() {
-        Ok(source) => CallError::Broken { source: *source },
-        Err(_) => CallError::TooLong { path: path.to_owned() },
-    }
 }
 
 /// Parses an error response; a body in another format (from a proxy or an older router) is shown verbatim.

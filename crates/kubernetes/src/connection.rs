@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, RETRY_AFTER, USER_AGENT};
@@ -25,6 +25,7 @@ use tokio_rustls::rustls::crypto::ring::default_provider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use weft_http::{HttpError, read_body};
 use weft_linux::host_lookup::look_up;
 use weft_linux::system::files;
 
@@ -167,9 +168,9 @@ impl Connection {
         if let (StatusCode::TOO_MANY_REQUESTS, Some(seconds)) = (status, pause) {
             return Err(ApiError::Busy(MAX_PAUSE.min(Duration::from_secs(seconds))));
         }
-        let body = Limited::new(answer.into_body(), MAX_STATUS).collect();
+        let body = read_body(answer.into_body(), MAX_STATUS);
         let body = timeout(ANSWER, body).await.ok().and_then(Result::ok);
-        let told = body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok());
+        let told = body.and_then(|body| serde_json::from_slice(&body).ok());
         let Status { message, .. } = told.unwrap_or_default();
         let message = if message.is_empty() { status.to_string() } else { message };
         let status = status.as_u16();
@@ -179,13 +180,10 @@ impl Connection {
 
 /// Reads a whole response body of at most `room` bytes.
 pub(crate) async fn whole(answer: Incoming, room: usize) -> Result<Bytes, ApiError> {
-    let body = Limited::new(answer, room).collect();
-    let body = timeout(BODY, body).await;
-    match body.map_err(|_| ApiError::Silent(BODY))? {
-        Ok(body) => Ok(body.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => Err(ApiError::TooLong(MAX_ANSWER >> 20)),
-        Err(error) => Err(ApiError::Broken(error.to_string())),
-    }
+    timeout(BODY, read_body(answer, room)).await.map_err(|_| ApiError::Silent(BODY))?.map_err(|error| match error {
+        HttpError::TooLong => ApiError::TooLong(MAX_ANSWER >> 20),
+        HttpError::Broken(error) => ApiError::Broken(error.to_string()),
+    })
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, ApiError> {

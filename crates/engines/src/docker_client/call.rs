@@ -15,6 +15,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
+use weft_http::{HttpError, exchange, read_body};
 
 use super::daemon::{Daemon, DaemonError, full};
 
@@ -95,9 +96,13 @@ impl Call<'_> {
             json => self.parse(json).map(&mut each),
         };
         let mut line = Vec::new();
-        while let Some(chunk) = self.next_chunk(&mut body).await? {
+        while let Some(frame) = body.frame().await {
+            let chunk = frame.map_err(|error| self.daemon.broke_off(error))?.into_data().unwrap_or_default();
             for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-                self.append(&mut line, part)?;
+                if line.len() + part.len() > MAX_ANSWER {
+                    return Err(self.unread(HttpError::TooLong));
+                }
+                line.extend_from_slice(part);
                 if part.ends_with(b"\n") {
                     deliver(&std::mem::take(&mut line))?;
                 }
@@ -106,55 +111,54 @@ impl Call<'_> {
         deliver(&line)
     }
 
-    async fn answer(&self) -> Result<Vec<u8>, DaemonError> {
-        let whole = async { self.collect(self.begin().await?).await };
-        timeout(self.timeout, whole).await.map_err(|_| self.late())?
+    async fn answer(&self) -> Result<Bytes, DaemonError> {
+        let whole = async {
+            let request = self.request()?;
+            exchange(self.daemon.connect().await?, request, MAX_ANSWER).await.map_err(|error| self.unread(error))
+        };
+        let response = timeout(self.timeout, whole).await.map_err(|_| self.late())??;
+        if !is_accepted(response.status()) {
+            return Err(self.refused(response.status(), response.body()));
+        }
+        Ok(response.into_body())
     }
 
     /// Sends the request; the body of the answer, unless that is an error.
     async fn begin(&self) -> Result<Incoming, DaemonError> {
-        let request = Request::builder()
+        let response = self.daemon.send(self.request()?.map(full)).await?;
+        let status = response.status();
+        if is_accepted(status) {
+            return Ok(response.into_body());
+        }
+        let body = read_body(response.into_body(), MAX_ANSWER).await.map_err(|error| self.unread(error))?;
+        Err(self.refused(status, &body))
+    }
+
+    fn request(&self) -> Result<Request<Bytes>, DaemonError> {
+        Request::builder()
             .method(&self.method)
             .uri(&self.target)
             .header(HOST, "docker")
             .header(CONTENT_TYPE, self.content_type)
-            .body(full(self.body.clone()))
-            .map_err(|error| self.failed(error))?;
-        let response = self.daemon.send(request).await?;
-        let status = response.status();
-        // 304 is for starting a container that runs, and for stopping one that does not.
-        if status.is_success() || status == StatusCode::NOT_MODIFIED {
-            return Ok(response.into_body());
-        }
-        let body = self.collect(response.into_body()).await?;
-        let json: Value = serde_json::from_slice(&body).unwrap_or_default();
+            .body(self.body.clone())
+            .map_err(|error| self.failed(error))
+    }
+
+    fn refused(&self, status: StatusCode, body: &[u8]) -> DaemonError {
+        let json: Value = serde_json::from_slice(body).unwrap_or_default();
         let text = String::from_utf8_lossy(body.trim_ascii());
-        Err(DaemonError::Refused {
+        DaemonError::Refused {
             request: self.name(),
             status,
             message: json["message"].as_str().unwrap_or(&text).to_owned(),
-        })
-    }
-
-    async fn collect(&self, mut body: Incoming) -> Result<Vec<u8>, DaemonError> {
-        let mut all = Vec::new();
-        while let Some(chunk) = self.next_chunk(&mut body).await? {
-            self.append(&mut all, &chunk)?;
         }
-        Ok(all)
     }
 
-    async fn next_chunk(&self, body: &mut Incoming) -> Result<Option<Bytes>, DaemonError> {
-        let frame = body.frame().await.transpose().map_err(|error| self.daemon.broke_off(error))?;
-        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
-    }
-
-    fn append(&self, buffer: &mut Vec<u8>, more: &[u8]) -> Result<(), DaemonError> {
-        if buffer.len() + more.len() > MAX_ANSWER {
-            return Err(self.failed(format!("the answer is over {} MiB", MAX_ANSWER >> 20)));
+    fn unread(&self, error: HttpError) -> DaemonError {
+        match error {
+            HttpError::Broken(error) => self.daemon.broke_off(error),
+            HttpError::TooLong => self.failed(format!("the answer is over {} MiB", MAX_ANSWER >> 20)),
         }
-        buffer.extend_from_slice(more);
-        Ok(())
     }
 
     /// Go writes an empty list as `null`.
@@ -178,6 +182,11 @@ impl Call<'_> {
         let (name, daemon) = (self.name(), self.daemon);
         DaemonError::Failed(format!("{name} to Docker on {daemon} failed: {why}"))
     }
+}
+
+/// Docker answers 304 to starting a container that runs, and to stopping one that does not.
+fn is_accepted(status: StatusCode) -> bool {
+    status.is_success() || status == StatusCode::NOT_MODIFIED
 }
 
 /// Percent-encodes a segment of a path, or a value in a query.
