@@ -9,7 +9,6 @@
 #![forbid(unsafe_code)]
 
 mod account;
-mod backoff;
 mod connection;
 mod cursor;
 mod error;

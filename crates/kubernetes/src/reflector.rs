@@ -9,14 +9,17 @@ use std::time::Duration;
 use http_body_util::BodyExt;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use weft_wire::Backoff;
 
-use crate::backoff::Backoff;
 use crate::connection::{Client, Connection, MAX_ANSWER, cause, parse, whole};
 use crate::cursor::{Cursor, Page, Question};
 use crate::error::ApiError;
 use crate::lines::Lines;
 use crate::objects::Object;
 use crate::update::Update;
+
+/// The pauses after failures in a row.
+const RETRY: Backoff = Backoff::doubling(Duration::from_millis(250), Duration::from_secs(10));
 
 /// Watch timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +42,7 @@ impl Times {
 pub async fn reflect<T: Object>(client: Client, filter: String, times: Times, updates: mpsc::Sender<Update<T>>) {
     let mut reflector =
         Reflector { client, cursor: Cursor::new(&filter), times, updates, connection: None, is_live: false };
-    let mut backoff = Backoff::default();
+    let mut backoff = RETRY;
     while !reflector.updates.is_closed() {
         let Err(error) = reflector.turn().await else {
             continue;
@@ -48,13 +51,13 @@ pub async fn reflect<T: Object>(client: Client, filter: String, times: Times, up
         reflector.connection = None;
         let is_first = std::mem::take(&mut reflector.is_live);
         if is_first {
-            backoff = Backoff::default();
+            backoff.reset();
         }
         let asked = if let ApiError::Busy(pause) = error { pause } else { Duration::ZERO };
         // Report a timeout at once: the server has already been silent for a long time.
         if !is_first || matches!(error, ApiError::Silent(_) | ApiError::Busy(_)) {
             let _ = reflector.updates.send(Update::Fault(error)).await;
-            sleep(asked + backoff.next(random())).await;
+            sleep(asked + jitter(backoff.next_pause(), random())).await;
         }
     }
 }
@@ -173,7 +176,24 @@ async fn is_defined<T: Object>(connection: &mut Connection) -> Result<bool, ApiE
     }
 }
 
-/// Jitter to spread out the hosts' requests; zero if the kernel provides no random number.
+/// Subtracts up to half of a pause, so that a thousand nodes do not retry at once.
+fn jitter(pause: Duration, random: u32) -> Duration {
+    pause - (pause / 2).mul_f64(f64::from(random) / f64::from(u32::MAX))
+}
+
+/// A random number; zero if the kernel provides none.
 fn random() -> u32 {
     getrandom::u32().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jitter_takes_up_to_half_of_a_pause() {
+        let longest = RETRY.pause_after(u32::MAX);
+        assert_eq!(jitter(longest, 0), Duration::from_secs(10));
+        assert_eq!(jitter(longest, u32::MAX), Duration::from_secs(5));
+    }
 }
