@@ -2,6 +2,7 @@
 //!
 //! [`types`] has the requests and responses, [`report`] the large response behind `weft status` and `weft report`,
 //! [`endpoint`] the records of local containers,
+//! [`codes`] the codes of reasons and warnings,
 //! [`survey`] the status of all hosts, [`directory`] their containers, [`inspection`] what a host sees of one,
 //! [`policy`] network policies, [`gateway`] gateways, [`service`] services, [`trust`] certificates and invitations,
 //! [`bypass`] the ways round policies, [`project`] the names of Compose projects, [`restart`] the state restored to
@@ -16,6 +17,7 @@ mod cidr;
 #[cfg(feature = "client")]
 pub mod client;
 pub mod cni;
+pub mod codes;
 pub mod directory;
 pub mod endpoint;
 pub mod gateway;

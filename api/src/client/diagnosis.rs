@@ -1,13 +1,24 @@
-//! Calls that list containers, and look at one.
+//! Calls that diagnose the network: the status with its codes, the list of containers, and a look at one.
 
 use hyper::Method;
 
 use super::{Called, Client, unless_older};
+use crate::codes::{SurveyWithCodes, WithCodes};
 use crate::directory::Containers;
 use crate::inspection::{Inspect, Inspection};
-use crate::routes;
+use crate::{Report, routes};
 
 impl Client {
+    /// The router's full status report, with the codes of its reasons and warnings.
+    pub async fn status_with_codes(&self) -> Called<WithCodes<Report>> {
+        self.get(routes::STATUS).await
+    }
+
+    /// The status of every host, with the codes of its reasons and warnings. Takes a few seconds if one does not answer.
+    pub async fn survey_with_codes(&self) -> Called<SurveyWithCodes> {
+        self.get(routes::SURVEY).await
+    }
+
     /// The containers that this host knows of; none from a router of release 0.2.0 or before.
     pub async fn containers(&self) -> Called<Containers> {
         unless_older(self.get(routes::CONTAINERS).await)

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
 use serde_json::json;
+use weft_api::codes::Code;
 use weft_api::types::ContainerId;
 use weft_api::{CallError, Cidr, Client, Report};
 use weft_engines::attach::detach::detach;
@@ -349,7 +350,7 @@ pub(crate) async fn patiently<T>(
 
 /// Prints what an address request is waiting for.
 async fn waits(caller: &mut Caller, id: Option<&ContainerId>) {
-    let Ok(report) = caller.client.status().await else {
+    let Ok(report) = caller.client.status_with_codes().await else {
         return;
     };
     let mut waits: Vec<String> = report
@@ -359,8 +360,8 @@ async fn waits(caller: &mut Caller, id: Option<&ContainerId>) {
         .map(|pending| pending.waits_for.clone())
         .collect();
     if waits.is_empty() {
-        let disk = report.warnings.iter();
-        waits.extend(disk.filter(|w| w.starts_with("the state cannot")).cloned());
+        let disk = report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.code == Code::StateUnwritable);
+        waits.extend(disk.map(|(text, _)| text.to_owned()));
     }
     let why = if waits.is_empty() { "`weft network ranges` says for what".to_owned() } else { waits.join("; ") };
     caller.output.note(&format!("still waiting for an address: {why} (Ctrl-C gives up)"));

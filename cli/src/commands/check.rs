@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
+use weft_api::codes::{Code, Diagnosis, SurveyWithCodes, WithCodes};
 use weft_api::report::{Connection, ConnectionState};
-use weft_api::survey::{Host, Silence, Survey};
+use weft_api::survey::Silence;
 use weft_settings::parse::{MIN_IPV6_MTU, duration, peer_name};
 
 use crate::caller::{Caller, Done, Missing, verdict};
-use crate::commands::launch::greeting::OPEN;
 use crate::output::{Paint, count, joined, lines};
+
+type Host = WithCodes<weft_api::survey::Host>;
 
 /// Check all hosts and their connections for problems
 ///
@@ -60,14 +62,15 @@ pub(super) async fn run(caller: &mut Caller, args: &CheckArgs) -> Done {
 
 /// Prints this host's warnings.
 pub(super) async fn local(caller: &mut Caller) -> Done {
-    let mut warnings = caller.client.status().await?.warnings;
-    warnings.retain(|warning| warning != OPEN);
+    let report = caller.client.status_with_codes().await?;
+    let warnings = report.diagnosed_warnings().filter(|(_, diagnosis)| diagnosis.code != Code::NoPassword);
+    let warnings: Vec<String> = warnings.map(|(text, _)| text.to_owned()).collect();
     caller.show(&warnings, |warnings| lines(warnings))?;
     verdict(warnings.is_empty())
 }
 
 async fn survey(caller: &Caller, args: &CheckArgs) -> anyhow::Result<Outcome> {
-    let survey = caller.client.survey().await?;
+    let survey = caller.client.survey_with_codes().await?;
     let Some(host) = &args.host else {
         return Ok(Outcome::new(survey));
     };
@@ -85,6 +88,9 @@ pub(super) struct Finding {
     pub hosts: Vec<String>,
     /// What it is, and what to do about it.
     pub problem: String,
+    /// The code of the host's reason or warning that it passes on, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<Code>,
 }
 
 /// What was checked, and what was found.
@@ -110,7 +116,7 @@ impl Finding {
 
 impl Outcome {
     /// Analyses a survey.
-    pub(super) fn new(mut survey: Survey) -> Self {
+    pub(super) fn new(mut survey: SurveyWithCodes) -> Self {
         // Hosts answer in any order; sort them so that two checks can be compared.
         survey.hosts.sort_by(|a, b| (&a.nickname, a.name).cmp(&(&b.nickname, b.name)));
         let mut versions = BTreeMap::new();
@@ -126,7 +132,7 @@ impl Outcome {
     }
 
     /// The findings for one host, given by nickname or peer name; none if there is no such host.
-    pub(super) fn about(survey: Survey, host: &str) -> Option<Self> {
+    pub(super) fn about(survey: SurveyWithCodes, host: &str) -> Option<Self> {
         let silent = survey.silent.iter().map(|h| (h.name, &h.nickname));
         let known = survey.hosts.iter().map(|h| (h.name, &h.nickname));
         let name = peer_name(host).ok();
@@ -147,7 +153,7 @@ impl Outcome {
     /// The findings, a line each, and a last line that sums up.
     pub(super) fn text(&self, paint: Paint) -> String {
         let mut text = String::new();
-        for Finding { hosts, problem } in &self.findings {
+        for Finding { hosts, problem, .. } in &self.findings {
             text.push_str(&format!("{}: {problem}\n", paint.bad(&hosts.join(", "))));
         }
         let version = |(version, hosts)| match self.versions.len() {
@@ -165,7 +171,7 @@ impl Outcome {
 }
 
 /// All problems, the most serious first.
-fn findings(survey: &Survey) -> Vec<Finding> {
+fn findings(survey: &SurveyWithCodes) -> Vec<Finding> {
     let hosts = &survey.hosts;
     let lost: Vec<Finding> = hosts.iter().flat_map(lost_targets).collect();
     let mut findings = Vec::new();
@@ -201,31 +207,33 @@ fn silent(host: &weft_api::survey::Silent, port: u16) -> Finding {
         Silence::TooOld => "its version does not support this query: upgrade weft there".to_owned(),
         Silence::NoAnswer => "connected, but it does not answer: look at its log".to_owned(),
     };
-    let hosts = vec![name];
-    Finding { hosts, problem }
+    Finding { hosts: vec![name], problem, code: None }
 }
 
 /// Peers that tried to join and were refused: they may be among the missing hosts.
 fn turned_away(hosts: &[Host]) -> impl Iterator<Item = Finding> {
-    let mut refused = BTreeMap::<(IpAddr, &str), Vec<String>>::new();
+    let mut refused = BTreeMap::<(IpAddr, &str), Finding>::new();
     for host in hosts {
         let strangers = host
-            .connections
-            .iter()
-            .filter(|c| c.state == ConnectionState::Failed && !c.outbound && c.peer.is_none() && !c.info.is_empty());
-        for stranger in strangers {
-            if let Ok(from) = stranger.address.parse::<SocketAddr>() {
-                let by = refused.entry((from.ip(), &stranger.info)).or_default();
-                if !by.contains(&host.nickname) {
-                    by.push(host.nickname.clone());
-                }
+            .diagnosed_connections()
+            .filter(|(c, _)| c.state == ConnectionState::Failed && !c.outbound && c.peer.is_none());
+        for (stranger, diagnosis) in strangers {
+            let Ok(from) = stranger.address.parse::<SocketAddr>() else {
+                continue;
+            };
+            let finding = refused.entry((from.ip(), &stranger.info)).or_insert_with(|| Finding {
+                hosts: Vec::new(),
+                problem: format!("{} was refused: {}", from.ip(), stranger.info),
+                code: Some(diagnosis.code),
+            });
+            if !finding.hosts.contains(&host.nickname) {
+                finding.hosts.push(host.nickname.clone());
             }
         }
     }
-    refused.into_iter().map(|((from, why), mut hosts)| {
-        hosts.push(from.to_string());
-        let problem = format!("{from} was refused: {why}");
-        Finding { hosts, problem }
+    refused.into_iter().map(|((from, _), mut finding)| {
+        finding.hosts.push(from.to_string());
+        finding
     })
 }
 
@@ -234,14 +242,14 @@ fn pairs(hosts: &[Host]) -> impl Iterator<Item = (&Host, &Host)> {
     hosts.iter().enumerate().flat_map(|(at, one)| hosts.iter().skip(at + 1).map(move |other| (one, other)))
 }
 
-/// The connections that one host has, or wants, with another.
-fn links<'a>(from: &'a Host, to: &Host) -> impl Iterator<Item = &'a Connection> {
+/// The connections that one host has, or wants, with another, as far as they have a reason.
+fn reasons<'a>(from: &'a Host, to: &Host) -> impl Iterator<Item = (&'a Connection, Diagnosis)> + use<'a> {
     let to = to.name;
-    from.connections.iter().filter(move |c| c.peer == Some(to))
+    from.diagnosed_connections().filter(move |(c, _)| c.peer == Some(to))
 }
 
 fn established<'a>(from: &'a Host, to: &Host) -> Option<&'a Connection> {
-    links(from, to).find(|c| c.state == ConnectionState::Established)
+    from.connections.iter().find(|c| c.peer == Some(to.name) && c.state == ConnectionState::Established)
 }
 
 fn is_up(a: &Host, b: &Host) -> bool {
@@ -250,60 +258,56 @@ fn is_up(a: &Host, b: &Host) -> bool {
 
 /// The problem between two hosts, if any. In a large mesh it is normal for most pairs to have no connection.
 fn between(a: &Host, b: &Host) -> Option<Finding> {
-    let problem = problem_between(a, b)?;
-    let hosts = vec![a.nickname.clone(), b.nickname.clone()];
-    Some(Finding { hosts, problem })
+    let (problem, code) = problem_between(a, b)?;
+    Some(Finding { hosts: vec![a.nickname.clone(), b.nickname.clone()], problem, code })
 }
 
-fn problem_between(a: &Host, b: &Host) -> Option<String> {
-    if !is_up(a, b) {
-        let all = links(a, b).chain(links(b, a));
+fn problem_between(a: &Host, b: &Host) -> Option<(String, Option<Code>)> {
+    let mut reasons = reasons(a, b).chain(reasons(b, a));
+    let (connection, diagnosis) = if is_up(a, b) {
+        if let Some(problem) = small_path_mtu(a, b) {
+            return Some((problem, None));
+        }
+        reasons.find(|(connection, _)| connection.state == ConnectionState::Established)?
+    } else {
+        // These connections are absent on purpose.
+        let faults = reasons.filter(|(_, diagnosis)| !matches!(diagnosis.code, Code::Unneeded | Code::Limit));
         // The connection that got furthest is the most informative.
-        let message =
-            all.filter(|c| !c.info.is_empty() && !is_meant(&c.info)).min_by_key(|connection| connection.state)?;
-        return Some(with_remedy(&message.info, b.port));
-    }
-    let up = [established(a, b), established(b, a)];
-    let up = || up.iter().flatten();
-    let wanted = a.mtu.min(b.mtu);
-    if let Some(mtu) = up().filter_map(|c| c.mtu).min().filter(|mtu| *mtu < wanted) {
-        let caveat = if mtu < MIN_IPV6_MTU { " unless containers use IPv6" } else { "" };
-        return Some(format!(
-            "packets of more than {mtu} bytes are split between them, because the path carries no longer ones: \
-             fix its MTU, or launch all hosts with --mtu {mtu}{caveat}"
-        ));
-    }
-    let info = up().map(|c| &c.info).find(|info| !info.is_empty())?;
-    Some(with_remedy(info, b.port))
+        faults.min_by_key(|(connection, _)| connection.state)?
+    };
+    Some((with_remedy(&connection.info, &diagnosis, b.port), Some(diagnosis.code)))
 }
 
-/// A connection's status text, with a remedy added if it lacks one.
-fn with_remedy(info: &str, port: u16) -> String {
-    if info.starts_with("waiting for a UDP heartbeat") {
-        return format!("{info}: open UDP between them, both ways");
-    }
-    match info.strip_prefix("control over ") {
-        Some(via) => format!(
+fn small_path_mtu(a: &Host, b: &Host) -> Option<String> {
+    let up = [established(a, b), established(b, a)];
+    let mtu = up.iter().flatten().filter_map(|c| c.mtu).min().filter(|mtu| *mtu < a.mtu.min(b.mtu))?;
+    let caveat = if mtu < MIN_IPV6_MTU { " unless containers use IPv6" } else { "" };
+    Some(format!(
+        "packets of more than {mtu} bytes are split between them, because the path carries no longer ones: \
+         fix its MTU, or launch all hosts with --mtu {mtu}{caveat}"
+    ))
+}
+
+/// A connection's `info` with a remedy. Two reasons get theirs here: a single host cannot tell that they are faults.
+fn with_remedy(info: &str, diagnosis: &Diagnosis, port: u16) -> String {
+    match (diagnosis.code, &diagnosis.host) {
+        (Code::AwaitingHeartbeat, _) => format!("{info}: open UDP between them, both ways"),
+        (Code::Relayed, Some(via)) => format!(
             "neither can connect to the other by TCP, so they do it over {via}; frames go directly. Open TCP port {port} on one of them, unless both are behind a NAT"
         ),
-        None => info.to_owned(),
+        _ => info.to_owned(),
     }
-}
-
-/// Whether a connection is absent on purpose.
-fn is_meant(info: &str) -> bool {
-    ["not needed any more", "connection limit reached"].iter().any(|meant| info.contains(meant))
 }
 
 /// A host's unconnected targets that lead to no known peer.
 fn lost_targets(host: &Host) -> impl Iterator<Item = Finding> {
-    host.targets
-        .iter()
-        .filter(|target| !target.connected && !target.ourselves && target.peer.is_none() && !target.info.is_empty())
-        .map(|target| Finding {
+    host.diagnosed_targets().filter(|(target, _)| !target.connected && !target.ourselves && target.peer.is_none()).map(
+        |(target, diagnosis)| Finding {
             hosts: vec![host.nickname.clone(), target.target.clone()],
             problem: target.info.clone(),
-        })
+            code: Some(diagnosis.code),
+        },
+    )
 }
 
 fn mtus(hosts: &[Host]) -> Option<Finding> {
@@ -315,6 +319,7 @@ fn mtus(hosts: &[Host]) -> Option<Finding> {
         problem: format!(
             "--mtu is {mtu} there and {usual} on the other hosts: large frames are lost; give all the same"
         ),
+        code: Some(Code::MtuDiffers),
     })
 }
 
@@ -332,6 +337,7 @@ fn clocks(hosts: &[Host]) -> impl Iterator<Item = Finding> {
                 "its clock is {} s {side} the others: synchronise it, for example with chrony",
                 off.abs() / 1000
             ),
+            code: None,
         })
     })
 }
@@ -343,6 +349,7 @@ fn names(hosts: &[Host]) -> Option<Finding> {
     (!others.is_empty()).then(|| Finding {
         hosts: others,
         problem: "other names are known there than on the other hosts: compare `weft dns list`".to_owned(),
+        code: None,
     })
 }
 
@@ -359,26 +366,30 @@ fn waiting(host: &Host) -> impl Iterator<Item = Finding> {
     host.pending.iter().map(|pending| Finding {
         hosts: vec![host.nickname.clone()],
         problem: format!("{} waits for {}: {}", pending.container.short(), pending.wants, pending.waits_for),
+        code: None,
     })
 }
 
 /// The hosts' warnings, deduplicated.
 fn warnings(hosts: &[Host]) -> Vec<Finding> {
-    let mut message = BTreeMap::<&str, BTreeSet<&str>>::new();
-    // An open network may be intentional, and `weft status` reports it; `mtus` covers the MTU warnings.
-    let is_new = |warning: &&String| *warning != OPEN && !warning.contains(" has MTU ");
+    let mut by_text = BTreeMap::<&str, (Code, BTreeSet<&str>)>::new();
     for host in hosts {
-        for warning in host.warnings.iter().filter(is_new) {
-            message.entry(warning).or_default().insert(&host.nickname);
+        for (text, diagnosis) in host.diagnosed_warnings() {
+            // An open network may be intentional, and `weft status` reports it; `mtus` covers the MTU warnings.
+            if !matches!(diagnosis.code, Code::NoPassword | Code::MtuDiffers) {
+                let (code, hosts) = by_text.entry(text).or_insert((diagnosis.code, BTreeSet::new()));
+                // `Other` is the last code, and the only one that a host of an earlier release may have for this text.
+                *code = diagnosis.code.min(*code);
+                hosts.insert(&host.nickname);
+            }
         }
     }
-    message
-        .into_iter()
-        .map(|(warning, hosts)| Finding {
-            hosts: hosts.into_iter().map(str::to_owned).collect(),
-            problem: warning.to_owned(),
-        })
-        .collect()
+    let findings = by_text.into_iter().map(|(text, (code, hosts))| Finding {
+        hosts: hosts.into_iter().map(str::to_owned).collect(),
+        problem: text.to_owned(),
+        code: Some(code),
+    });
+    findings.collect()
 }
 
 /// The tolerated clock skew: slow responses can look like this much skew.
@@ -390,7 +401,7 @@ const RECHECK_DELAY: Duration = Duration::from_secs(1);
 #[cfg(test)]
 mod tests {
     use weft_api::report::{Overlay, TargetStatus};
-    use weft_api::survey::Silent;
+    use weft_api::survey::{Host, Silent, Survey};
 
     use super::*;
     use crate::testing::peer;
@@ -430,8 +441,8 @@ mod tests {
         }
     }
 
-    fn three() -> Survey {
-        Survey { hosts: vec![host(1, &[2, 3]), host(2, &[1, 3]), host(3, &[1, 2])], silent: Vec::new() }
+    fn three() -> SurveyWithCodes {
+        Survey { hosts: vec![host(1, &[2, 3]), host(2, &[1, 3]), host(3, &[1, 2])], silent: Vec::new() }.into()
     }
 
     #[test]
@@ -442,7 +453,7 @@ mod tests {
     }
 
     /// What was done to a survey, the hosts that are named, and a word of the remedy.
-    type Case = (fn(&mut Survey), &'static [&'static str], &'static str);
+    type Case = (fn(&mut SurveyWithCodes), &'static [&'static str], &'static str);
 
     #[test]
     fn each_fault_is_named_once_with_its_remedy() {
@@ -548,6 +559,21 @@ mod tests {
         let found = findings(&survey);
         assert_eq!(found.len(), 2, "{found:?}");
         assert_eq!(found[1].problem, "10.0.0.9 was refused: wrong password");
+    }
+
+    #[test]
+    fn the_codes_of_a_host_count_however_its_texts_are_worded() {
+        let mut survey = three();
+        let mut codes = weft_api::codes::Codes::default();
+        codes.warnings = vec![Code::NoPassword.into(), Code::StateUnwritable.into()];
+        codes.connections = vec![Some(Diagnosis::about(Code::Relayed, "host3")), None];
+        survey.hosts[0].codes = Some(codes);
+        survey.hosts[0].warnings = vec!["reworded".to_owned(), "the disk has MTU trouble".to_owned()];
+        survey.hosts[0].connections[0].info = "reworded".to_owned();
+        let found = findings(&survey);
+        let codes: Vec<_> = found.iter().map(|finding| finding.code).collect();
+        assert_eq!(codes, [Some(Code::Relayed), Some(Code::StateUnwritable)]);
+        assert!(found[0].problem.contains("over host3"), "{found:?}");
     }
 
     #[test]

@@ -41,11 +41,11 @@ pub(super) async fn run(caller: &mut Caller, args: &StatusArgs) -> Done {
 }
 
 pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done {
-    let report = caller.client.status().await?;
+    let report = caller.client.status_with_codes().await?;
     let (router, output) = (&report.router, &mut caller.output);
     let shown = match part {
         None if weave_name::is_called() => output.show(&report, |report, _| weave::status::overview(report)),
-        None => output.show(&report, status::overview),
+        None => output.show(&report, |report, paint| status::overview(report, paint)),
         Some(StatusPart::Connections) if weave_name::is_called() => {
             output.show(&*router.connections, |all, _| weave::status::connections(all))
         }

@@ -2,14 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use weft_api::codes::{Code, WithCodes};
 use weft_api::report::{Encryption, Peer, Reach, Router, TargetStatus};
 use weft_api::{Called, Client, Report};
 use weft_linux::system::executor::block_on;
 
 use crate::{GlobalArgs, Output};
-
-/// The warning for a network without a password; `launch` uses its own wording.
-pub const OPEN: &str = weft_api::report::OPEN_WARNING;
 
 /// Prints to standard error the status of a newly started router, and how other hosts can join it.
 pub fn greet(global: &GlobalArgs) {
@@ -17,12 +15,11 @@ pub fn greet(global: &GlobalArgs) {
     // If the router exits meanwhile, the reason is in its log.
     if let Ok(Ok(report)) = block_on(until(&client, ANSWER_TIMEOUT, is_answered)) {
         let mut output = Output::new(global.json);
-        for line in words(&report) {
-            if line.starts_with("weft is up") {
-                output.announce(&line);
-            } else {
-                output.note(&line);
-            }
+        for warning in warnings(&report) {
+            output.note(warning);
+        }
+        if let Some(line) = announcement(&report) {
+            output.announce(&line);
         }
     }
 }
@@ -57,14 +54,16 @@ fn outcome(target: &TargetStatus) -> String {
     }
 }
 
-fn words(report: &Report) -> Vec<String> {
+/// The warnings, except those that `launch` has put in its own words.
+fn warnings(report: &WithCodes<Report>) -> Vec<&str> {
+    let all = report.diagnosed_warnings();
+    let untold = all.filter(|(_, diagnosis)| !matches!(diagnosis.code, Code::NoPassword | Code::StateCopied));
+    untold.map(|(text, _)| text).collect()
+}
+
+/// The line that says that weft is up, unless it has targets and reaches none.
+fn announcement(report: &Report) -> Option<String> {
     let router = &report.router;
-    let message = |warning: &&String| {
-        let copy = report.copied_state.as_ref();
-        *warning == OPEN || copy.is_some_and(|kept| warning.contains(kept.as_str()))
-    };
-    let warnings = report.warnings.iter().filter(|warning| !message(warning));
-    let mut words: Vec<String> = warnings.cloned().collect();
     let connected: Vec<&str> = router
         .target_status
         .iter()
@@ -73,16 +72,17 @@ fn words(report: &Report) -> Vec<String> {
         .collect();
     let us = &router.nickname;
     if !connected.is_empty() {
-        words.push(format!("weft is up on {us}, connected to {}", connected.join(", ")));
+        Some(format!("weft is up on {us}, connected to {}", connected.join(", ")))
     } else if router.target_status.iter().all(|target| target.ourselves) {
         // Nodes of a cluster find each other.
         let next = match report.kubernetes {
             Some(_) => "it connects to the other nodes of the cluster".to_owned(),
             None => invitation(router),
         };
-        words.push(format!("weft is up on {us}; {next}"));
+        Some(format!("weft is up on {us}; {next}"))
+    } else {
+        None
     }
-    words
 }
 
 /// The command with which another host joins.
@@ -100,10 +100,14 @@ fn invitation(router: &Router) -> String {
 }
 
 /// Returns the report once a condition holds, or on timeout.
-pub(crate) async fn until(client: &Client, timeout: Duration, holds: impl Fn(&Router) -> bool) -> Called<Report> {
+pub(crate) async fn until(
+    client: &Client,
+    timeout: Duration,
+    holds: impl Fn(&Router) -> bool,
+) -> Called<WithCodes<Report>> {
     let begin = Instant::now();
     loop {
-        match client.status().await {
+        match client.status_with_codes().await {
             Ok(report) if holds(&report.router) => return Ok(report),
             last if begin.elapsed() >= timeout => return last,
             // A router that has adopted its network's settings starts again.
@@ -201,16 +205,15 @@ mod tests {
     #[test]
     fn a_first_router_says_how_others_join_and_a_second_whom_it_joined() {
         let mut report = fresh();
-        report.warnings = vec![OPEN.to_owned(), "the range overlaps".to_owned()];
-        let message = words(&report);
-        assert_eq!(message.len(), 2);
-        assert_eq!(message[0], "the range overlaps");
-        assert!(message[1].contains("weft invite"), "{message:?}");
+        report.warnings = vec![weft_api::report::OPEN_WARNING.to_owned(), "the range overlaps".to_owned()];
+        assert_eq!(warnings(&report.clone().into()), ["the range overlaps"]);
+        let line = announcement(&report).unwrap();
+        assert!(line.contains("weft invite"), "{line}");
         report.router = joined();
-        assert!(words(&report)[1].ends_with("connected to h2"));
+        assert!(announcement(&report).unwrap().ends_with("connected to h2"));
         for peer in &mut report.router.peers {
             peer.reachable = Reach::Unreachable;
         }
-        assert_eq!(words(&report).len(), 1, "no frames flow yet");
+        assert_eq!(announcement(&report), None, "no frames flow yet");
     }
 }

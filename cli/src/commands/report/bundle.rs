@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use weft_api::Client;
-use weft_api::survey::Survey;
+use weft_api::codes::SurveyWithCodes;
 
 use crate::caller::{Caller, Done};
 use crate::commands::check::Outcome;
@@ -75,10 +75,10 @@ async fn everything(client: &Client) -> String {
         let _ = writeln!(text, "==== {title}\n{}\n", body.trim_end());
     };
     add("weft", env!("CARGO_PKG_VERSION"));
-    let survey = client.survey().await;
-    let check = |survey: &Survey| Outcome::new(survey.clone()).text(Paint::Plain);
+    let survey = client.survey_with_codes().await;
+    let check = |survey: &SurveyWithCodes| Outcome::new(survey.clone()).text(Paint::Plain);
     add("weft check", &text_or_error(survey.as_ref().map(check)));
-    add("weft report", &text_or_error(client.status().await.map(json)));
+    add("weft report", &text_or_error(client.status_with_codes().await.map(json)));
     add("what each host says", &text_or_error(survey.map(json)));
     add("metrics", &text_or_error(client.metrics().await));
     for command in COMMANDS {

@@ -44,7 +44,7 @@ pub(super) async fn run(caller: &mut Caller, args: ReportArgs) -> Done {
 async fn show(caller: &mut Caller, format: Option<String>) -> Done {
     // Without a template the report is JSON, which has escapes of its own.
     let client = caller.client.escaping(format.is_some());
-    let report = client.status().await?;
+    let report = client.status_with_codes().await?;
     let theirs = weave_name::is_called().then(|| weave::report::report(&report));
     let Some(template) = format else {
         let done = match theirs {
