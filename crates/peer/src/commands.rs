@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tracing::info;
 use weft_api::inspection::Inspect;
-use weft_api::{Cidr, types as api};
+use weft_api::{Cidr, trust as trust_api, types as api};
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Policy, label_keys};
 use weft_desired::service::Service;
@@ -13,15 +13,19 @@ use weft_ipam::RequestId;
 use weft_router::{Psk, Target};
 use weft_wire::PeerName;
 
-use crate::objects::password::PasswordEdit;
+use crate::admission::Admission;
 use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
 use crate::survey::{Topic, announce_removal};
-use crate::{EndpointCommands, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, services};
+use crate::trust::Founding;
+use crate::{
+    Answer, EndpointCommands, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, passwords,
+    services, trust,
+};
 
 pub(crate) type Outcome<T> = Result<Pending<T>, Failure>;
 
-/// Objects and passwords, which change on all hosts once they are on this one's disk.
+/// Objects, which change on all hosts once they are on this one's disk.
 impl Peer {
     /// Applies policies, all or none. The reply waits until they are in force here.
     pub fn apply_policies(&mut self, policies: &[Policy], now: Now) -> Outcome<()> {
@@ -90,36 +94,37 @@ impl Peer {
         Ok(self.stage(edit, now).with(()))
     }
 
+    fn stage(&mut self, edit: Edit, now: Now) -> Ticket {
+        let ticket = self.outbox.ticket();
+        self.objects.stage(ticket, edit, now);
+        ticket
+    }
+}
+
+/// Passwords and certificates.
+impl Peer {
     /// Adds another password that peers may connect with.
     pub fn add_password(&mut self, psk: Psk, origin: Origin, now: Now) -> Outcome<api::AddedPassword> {
-        self.ensure_no_certificates()?;
-        if !self.config.mesh.password {
-            return Err(
-                Failure::bad("this network has no password").hint("stop weft on all hosts, and launch them with one")
-            );
+        let added = api::AddedPassword { id: psk.id().to_string() };
+        let ticket = self.outbox.ticket();
+        let admission = self.staged_admission();
+        if !self.passwords.add(ticket, psk, origin, admission, &self.mesh, now)? {
+            self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::No);
         }
-        let id = psk.id().to_string();
-        let ticket = match PasswordEdit::add(&self.objects.passwords, psk, origin, &self.mesh, now)? {
-            Some(edit) => self.stage(Edit::Password(edit), now),
-            None => self.reply(Save::No, Enforce::No),
-        };
-        Ok(ticket.with(api::AddedPassword { id }))
+        Ok(ticket.with(added))
     }
 
     /// Removes a password. Unless forced, fails and lists the peers that know no other one.
     pub fn remove_password(&mut self, id: &str, force: bool, now: Now) -> Outcome<()> {
-        self.ensure_no_certificates()?;
-        let edit = PasswordEdit::remove(&self.objects.passwords, id, force, &self.mesh, now)?;
-        Ok(self.stage(Edit::Password(edit), now).with(()))
+        let ticket = self.outbox.ticket();
+        let admission = self.staged_admission();
+        self.passwords.remove(ticket, id, force, admission, &self.mesh, now)?;
+        Ok(ticket.with(()))
     }
 
     /// Revokes hosts by name or nickname, and switches all others to this password. That does not wait for the disk.
     pub fn revoke(&mut self, hosts: &[String], psk: &Psk, force: bool, now: Now) -> Outcome<api::Revoked> {
-        self.ensure_no_certificates()?;
-        if !self.config.mesh.password {
-            return Err(Failure::bad("this network has no password: whoever reaches a host can join it")
-                .hint("stop weft on all hosts, and launch those that are to stay with one"));
-        }
+        passwords::ensure_revocable(self.staged_admission())?;
         // A password that the revoked host has added must be known, or it would stay valid.
         self.mesh.flush_gossip(now.instant);
         while let Some(event) = self.mesh.poll_event(now.instant) {
@@ -129,18 +134,92 @@ impl Peer {
         Ok(self.reply_when_saved(revoked))
     }
 
-    fn ensure_no_certificates(&self) -> Result<(), Failure> {
-        if self.objects.staged_trust().is_none() {
-            return Ok(());
-        }
-        Err(Failure::bad("this network has certificates, and no password admits a host")
-            .hint("`weft invite` adds a host, and `weft host revoke HOST` shuts one out"))
+    /// How hosts will be admitted once all staged commands are in force.
+    fn staged_admission(&self) -> Admission {
+        Admission::of(self.objects.staged_trust(), self.config.mesh.password)
     }
 
-    pub(crate) fn stage(&mut self, edit: Edit, now: Now) -> Ticket {
-        let ticket = self.outbox.ticket();
-        self.objects.stage(ticket, edit, now);
-        ticket
+    /// The network's admins, revoked hosts and invitations.
+    pub fn trust(&self, now: Now) -> trust_api::Trust {
+        self.trust.describe(&self.objects, &self.mesh, now)
+    }
+
+    /// Whether hosts need a certificate to be admitted.
+    pub fn requires_certificates(&self) -> bool {
+        self.trust.is_enforced()
+    }
+
+    /// Whether no other host is or was known, and anybody may join.
+    pub fn is_alone_and_open(&self) -> bool {
+        trust::is_alone_and_open(self.admission(), &self.mesh)
+    }
+
+    /// Begins the conversion to certificates. The two `secrets` are random: the network key, and the key of handshakes
+    /// if there is no password. While a conversion is under way, `force` leaves out the hosts that it waits for.
+    pub fn convert(&mut self, force: bool, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
+        let from = Founding { admission: self.admission(), passwords: &self.passwords };
+        let edit = self.trust.convert(force, secrets, from, &self.objects, &self.mesh)?;
+        Ok(self.stage(edit, now).with(()))
+    }
+
+    /// Makes an invitation with this random `secret`.
+    pub fn invite(&mut self, request: &trust_api::Invite, secret: [u8; 32], now: Now) -> Outcome<trust_api::Invited> {
+        let (edit, invited) =
+            self.trust.invite(request, secret, &mut self.objects, &self.mesh, &self.config.mesh, now)?;
+        Ok(self.stage(edit, now).with(invited))
+    }
+
+    /// Makes a host an admin.
+    pub fn add_admin(&mut self, host: &str, now: Now) -> Outcome<()> {
+        let edit = self.trust.add_admin(host, &self.objects, &self.mesh, now)?;
+        Ok(self.stage(edit, now).with(()))
+    }
+
+    /// Revokes the certificates of hosts.
+    pub fn revoke_hosts(&mut self, hosts: &[String], now: Now) -> Outcome<trust_api::Kept> {
+        let (kept, edits) = self.trust.revoke_hosts(hosts, &self.objects, &self.mesh, now)?;
+        // The edits go into one write, so they come into force together.
+        for edit in edits {
+            self.objects.stage(None, edit, now);
+        }
+        Ok(self.stage(Edit::Revisions(Kind::Revocation, Vec::new()), now).with(kept))
+    }
+
+    /// The network key that this host has saved.
+    pub fn export_key(&self) -> Result<trust_api::NetworkKey, Failure> {
+        self.trust.export_key(&self.objects)
+    }
+
+    /// Takes the network key, for a while or for good.
+    pub fn unlock(&mut self, given: &trust_api::NetworkKey, now: Now) -> Outcome<()> {
+        let edit = self.trust.unlock(given, &self.objects, now)?;
+        Ok(self.change_key(edit, now))
+    }
+
+    /// Forgets an unlocked network key, and if asked to, the saved one.
+    pub fn lock(&mut self, how: trust_api::Lock, now: Now) -> Outcome<()> {
+        let edit = self.trust.lock(how, &self.objects)?;
+        Ok(self.change_key(edit, now))
+    }
+
+    /// Signs with the keys that this host has from now on, and replies once the `edit` is saved, if there is one.
+    fn change_key(&mut self, edit: Option<Edit>, now: Now) -> Pending<()> {
+        self.derive_trust(now);
+        match edit {
+            Some(edit) => self.stage(edit, now).with(()),
+            None => self.reply(Save::No, Enforce::No).with(()),
+        }
+    }
+
+    /// Trusts a further network key: the one that is named, or else a new one with this random `secret`.
+    pub fn recover(
+        &mut self,
+        request: &trust_api::Recover,
+        secret: &[u8; 32],
+        now: Now,
+    ) -> Outcome<trust_api::Recover> {
+        let (edit, recovered) = self.trust.recover(request, secret, &self.objects)?;
+        Ok(self.stage(edit, now).with(recovered))
     }
 }
 

@@ -16,12 +16,13 @@ use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
 use weft_wire::control::RefusalReason;
 use weft_wire::{Nickname, PeerName};
 
+use crate::admission::Admission;
 use crate::host_message::{self, QUESTION, REMOVED, REVOCATION, STANDING};
 use crate::mesh::{Event, Key, Trouble};
 use crate::objects::addresses::is_holder;
-use crate::objects::{Committed, password};
 use crate::outbox::{Enforce, Save};
-use crate::revocation::Membership;
+use crate::passwords::Membership;
+use crate::staging::Committed;
 use crate::survey::{self, Topic};
 use crate::{
     AddressMessage, Answer, Asker, Details, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
@@ -59,7 +60,13 @@ impl Peer {
             Input::Sighting(key, location) => self.mesh.handle_sighting(key, location, at),
             Input::Saved(result) => {
                 self.outbox.disk.handle_saved(result, now);
-                let committed = self.objects.handle_saved(&self.outbox.disk.ensure_writable());
+                let outcome = self.outbox.disk.ensure_writable();
+                let has_password_edits = self.passwords.has_staged();
+                let mut committed = self.objects.handle_saved(&outcome);
+                committed.extend(self.passwords.handle_saved(&outcome));
+                if has_password_edits && self.admission() == Admission::Password {
+                    self.passwords.publish(&mut self.mesh, at);
+                }
                 self.on_committed(committed, now);
             }
             Input::Kernel(report) => self.on_kernel(report, now),
@@ -79,10 +86,9 @@ impl Peer {
     fn on_timeout(&mut self, now: Now) {
         let at = now.instant;
         self.mesh.handle_timeout(at);
-        let failed = self.objects.handle_timeout(now);
-        if !failed.is_empty() {
-            self.on_committed(failed, now);
-        }
+        let mut failed = self.objects.handle_timeout(now);
+        failed.extend(self.passwords.handle_timeout(now));
+        self.on_committed(failed, now);
         if self.trust.expire(at) {
             self.derive_trust(now);
         }
@@ -118,7 +124,7 @@ impl Peer {
     /// Cleans up: old MACs, leftovers of containers and objects, and peers that have gone silent.
     fn maintain(&mut self, now: Now) {
         self.endpoints(now).maintain();
-        self.drop_void_objects(now.instant);
+        self.trust.drop_void_objects(&mut self.objects, &self.mesh, now.instant);
         let of_services = self.services.addresses(&self.containers);
         let (mesh, at) = (&mut self.mesh, now.instant);
         self.cluster.review(mesh, at);
@@ -137,12 +143,9 @@ impl Peer {
     }
 
     fn on_committed(&mut self, committed: Vec<Committed>, now: Now) {
-        if self.uses_passwords() {
-            password::publish(&self.objects.passwords, &mut self.mesh, now.instant);
-        }
         for (ticket, result) in committed {
             match result {
-                _ if self.answer_applicant(ticket, &result, now) => {}
+                _ if self.trust.answer_applicant(ticket, &result, &mut self.mesh, now) => {}
                 Ok(Some(Kind::Policy)) => self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::SharedPolicies),
                 Ok(_) => self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::No),
                 Err(failure) => self.effects.push_back(Effect::Reply(ticket, Err(failure))),
@@ -249,11 +252,12 @@ impl Peer {
             Event::Published(peer, entry) => self.on_published(peer, entry, now),
             Event::Withdrawn(peer, entry) => self.on_withdrawn(peer, entry),
             Event::CaughtUp(peer) => {
-                self.rejoining.handle_caught_up();
+                self.passwords.rejoining.handle_caught_up();
                 self.derived.hold(peer);
             }
             Event::Forget(peer) => {
                 self.objects.forget(peer);
+                self.passwords.forget(peer);
                 self.containers.forget(peer);
                 self.networks.forget(peer);
                 self.gateways.forget(peer);
@@ -279,24 +283,20 @@ impl Peer {
     }
 
     fn on_published(&mut self, peer: PeerName, entry: Entry, now: Now) {
-        let uses_passwords = self.uses_passwords();
         match entry {
             Entry::Network(key) => self.networks.add_peer(peer, &key),
-            Entry::Grant(grant) => self.handle_grant(*grant),
-            // A network without a password has none to replace.
-            Entry::Password(id, entry) if uses_passwords => {
-                if password::handle_published(&mut self.objects.passwords, peer, &id, &entry, now) {
-                    password::publish(&self.objects.passwords, &mut self.mesh, now.instant);
-                }
+            Entry::Grant(grant) => self.trust.handle_grant(*grant, self.config.verify),
+            Entry::Password(id, entry) if self.admission() == Admission::Password => {
+                self.passwords.handle_published(peer, &id, &entry, &mut self.mesh, now);
             }
             Entry::Shared(kind, id, revision) => {
                 self.objects.handle_published(peer, kind, id, revision, now);
-                self.rejoining.last_change = Some(now.instant);
+                self.passwords.rejoining.last_change = Some(now.instant);
             }
             Entry::Container(id, entry) => self.containers.set_remote(peer, id, Some(entry)),
             Entry::Carrier(gateway, entry) => self.gateways.set_remote(peer, gateway, Some(entry)),
             Entry::WantedLabels(keys) => self.containers.wanted.set(peer, Some(keys)),
-            // The mesh handles these itself.
+            // Passwords count under no other admission, and the mesh handles the rest itself.
             Entry::Password(..)
             | Entry::Certificate(_)
             | Entry::RelayKeys(_)
@@ -311,7 +311,7 @@ impl Peer {
     fn on_withdrawn(&mut self, peer: PeerName, entry: Entry) {
         match entry {
             Entry::Network(key) => self.networks.remove_peer(peer, &key),
-            Entry::Password(id, _) => self.objects.passwords.handle_withdrawn(peer, &id),
+            Entry::Password(id, _) => self.passwords.handle_withdrawn(peer, &id),
             Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),
             Entry::Container(id, _) => self.containers.set_remote(peer, id, None),
             Entry::Carrier(gateway, _) => self.gateways.set_remote(peer, gateway, None),
@@ -332,7 +332,7 @@ impl Peer {
         match event {
             RouterEvent::Connected { peer, hello, .. } => {
                 info!(%peer, nickname = %hello.nickname, "connected");
-                if self.uses_passwords() {
+                if self.admission() == Admission::Password {
                     self.membership(now).greet(peer, &hello.version);
                 }
                 if !self.config.keeps(Rule::Barrier) {
@@ -349,7 +349,7 @@ impl Peer {
                 }
                 // What was to go over the connection would come too late.
                 self.outbox.drop_messages(|to| to == peer);
-                self.rejoining.forget(peer);
+                self.passwords.rejoining.forget(peer);
             }
             RouterEvent::Refused { remote, reason, text, .. }
                 if is_routine(reason) || reason == RefusalReason::OwnAddress =>
@@ -367,7 +367,14 @@ impl Peer {
                 self.effects.push_back(Effect::Router(event));
             }
             RouterEvent::Message { from, body } => self.on_host_message(from, &body, now),
-            RouterEvent::Application(application) => self.on_application(&application, now),
+            RouterEvent::Application(application) => self.trust.handle_application(
+                &application,
+                &mut self.objects,
+                &mut self.mesh,
+                &mut self.outbox,
+                &self.config.mesh,
+                now,
+            ),
             RouterEvent::Adopt(settings) => self.adopted = Some(settings),
             RouterEvent::FastDatapath { peer, event } => self.on_fast_datapath(peer, event),
             event => self.effects.push_back(Effect::Router(event)),
@@ -399,7 +406,7 @@ impl Peer {
                 Ok(removed) => self.mesh.dismiss(removed),
                 Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
             },
-            REVOCATION | STANDING if !self.uses_passwords() => {}
+            REVOCATION | STANDING if self.admission() != Admission::Password => {}
             REVOCATION => self.membership(now).handle_revocation(from, text),
             STANDING => self.membership(now).handle_standing(from, text),
             _ => self.surveys.handle_answer(from, number, text, now),
@@ -440,20 +447,13 @@ impl Peer {
     }
 
     pub(crate) fn membership(&mut self, now: Now) -> Membership<'_> {
-        Membership {
-            mesh: &mut self.mesh,
-            objects: &mut self.objects,
-            outbox: &mut self.outbox,
-            rejoining: &mut self.rejoining,
-            disconnects: self.config.keeps(Rule::DisconnectFirst),
-            now,
-        }
+        self.passwords.membership(&mut self.mesh, &mut self.objects, &mut self.outbox, &self.config, now)
     }
 
     fn on_ipam(&mut self, event: IpamEvent, now: Now) {
         match event {
             IpamEvent::Persist(saved) => {
-                self.rejoining.last_change = Some(now.instant);
+                self.passwords.rejoining.last_change = Some(now.instant);
                 if saved.ring.is_some() {
                     self.mesh.router.settings_mut().adoptable.clear();
                 }

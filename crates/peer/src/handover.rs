@@ -21,8 +21,8 @@ use weft_ipam::HandedLease;
 use weft_router::{ConnId, HandedRouter};
 use weft_wire::PeerName;
 
+use crate::StartError;
 use crate::gateways::HandedGateway;
-use crate::{Now, Peer, StartError};
 
 /// All of a peer that is neither saved nor derived. It holds keys; see [`weft_wire::handover`] for its format.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -55,39 +55,5 @@ impl Handover {
     /// The connections whose TCP streams go to the successor too.
     pub fn streams(&self) -> impl Iterator<Item = ConnId> {
         self.router.streams()
-    }
-}
-
-impl Peer {
-    /// Whether it can hand over: all that it knows has been handled, and is on the disk.
-    pub fn is_at_rest(&self) -> bool {
-        self.effects.is_empty() && !self.mesh.has_events() && self.is_saved()
-    }
-
-    /// Passes on the changes that gossip is gathering, which a successor would not.
-    pub fn flush_gossip(&mut self, now: Now) {
-        self.mesh.flush_gossip(now.instant);
-    }
-
-    /// What a successor needs, once this peer [is at rest](Self::is_at_rest).
-    ///
-    /// # Errors
-    /// The successor would not find the state on the disk.
-    pub fn handover(&self, now: Now) -> Result<Handover, crate::Failure> {
-        self.outbox.disk.ensure_writable()?;
-        let (mesh, at) = (&self.mesh, now.instant);
-        Ok(Handover {
-            name: mesh.name(),
-            uid: mesh.info().uid.0,
-            started: mesh.info().started,
-            generation: mesh.generation(),
-            router: mesh.router.hand_over(at),
-            gossip: mesh.hand_over_gossip(at),
-            leases: mesh.ipam.leases(),
-            gateways: self.gateways.hand_over(at),
-            expected_ports: self.containers.endpoints.expected_ports(),
-            standings: self.rejoining.neighbours.clone(),
-            is_up_to_date: self.derived.is_up_to_date(),
-        })
     }
 }

@@ -15,6 +15,7 @@
 //! end of each round, `derive` brings all that follows from the parts up to date.
 #![forbid(unsafe_code)]
 
+mod admission;
 mod checksum;
 mod commands;
 mod config;
@@ -38,8 +39,9 @@ mod neighbours;
 mod networks;
 mod objects;
 mod outbox;
-mod revocation;
+mod passwords;
 mod services;
+mod staging;
 pub mod state;
 mod status;
 mod survey;
@@ -67,7 +69,7 @@ pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
 pub use self::objects::addresses::holder;
-pub use self::objects::password::Origin;
+pub use self::passwords::Origin;
 use self::services::Services;
 pub use self::status::{
     Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
@@ -75,6 +77,7 @@ pub use self::status::{
 pub use self::time::{Now, run_number};
 pub use self::trust::joining::{Joined, Joining};
 
+use self::admission::Admission;
 use self::containers::Containers;
 use self::datapaths::Datapaths;
 use self::derive::Derived;
@@ -86,9 +89,8 @@ use self::kubernetes::Cluster;
 use self::networks::Networks;
 use self::objects::Objects;
 use self::objects::addresses::Reservations;
-use self::objects::password::{self, Passwords};
 use self::outbox::{Disk, Outbox};
-use self::revocation::Rejoining;
+use self::passwords::Passwords;
 use self::state::{Neighbours, State};
 use self::status::Warnings;
 use self::survey::Surveys;
@@ -153,7 +155,7 @@ pub struct Peer {
     services: Services,
     datapaths: Datapaths,
     cluster: Cluster,
-    rejoining: Rejoining,
+    passwords: Passwords,
     trust: Trust,
     /// The network's settings, once a target has told others than this run has.
     adopted: Option<BTreeMap<String, String>>,
@@ -213,17 +215,16 @@ impl Peer {
         }
         let Start { state, password, .. } = &start;
         let (sections, at) = (&state.sections, now.instant);
-        let passwords =
-            Passwords::at_start(sections.passwords.clone(), state.history.passwords.clone(), password.as_ref());
+        let passwords = Passwords::new(state, password.as_ref());
         let psks = sections.trust.as_ref().map_or_else(|| passwords.keys(), trust::psks);
         let mut mesh = start_mesh(&config, &start, handover.as_mut(), psks, now)?;
-        password::publish(&passwords, &mut mesh, at);
+        passwords.publish(&mut mesh, at);
         let mut warnings = Warnings::default();
         if let Some(objection) = passwords.objection(password.as_ref()) {
             warnings.add(objection);
         }
         let mut peer = Self {
-            objects: Objects::new(state, passwords),
+            objects: Objects::new(state),
             containers: Containers::new(sections, start.ports.as_ref(), &mesh, at),
             networks: Networks::new(sections, config.bridge.clone(), &mut mesh, at),
             exposure: Exposure::new(sections),
@@ -231,7 +232,7 @@ impl Peer {
             services: Services::default(),
             datapaths: Datapaths::default(),
             cluster: Cluster::new(sections),
-            rejoining: Rejoining::default(),
+            passwords,
             trust: Trust::new(&start.identity, config.name),
             adopted: None,
             surveys: Surveys::default(),
@@ -281,7 +282,7 @@ impl Peer {
         self.mesh.router.finish_resuming(now.instant);
         self.handle_mesh_events(now);
         let connected = self.mesh.router.connected().into_iter();
-        self.rejoining.neighbours = connected.filter(|peer| handover.standings.contains(peer)).collect();
+        self.passwords.rejoining.neighbours = connected.filter(|peer| handover.standings.contains(peer)).collect();
         if handover.is_up_to_date {
             self.derived.inherit(self.cluster.is_behind());
         }
@@ -378,6 +379,7 @@ impl Peer {
             services: &self.services,
             datapaths: &self.datapaths,
             cluster: &self.cluster,
+            passwords: &self.passwords,
             trust: &self.trust,
             upkeep: &self.upkeep,
             warnings: &self.warnings,
@@ -403,6 +405,43 @@ impl Peer {
     /// The mesh, for the simulation's member that breaks the rules.
     pub fn mesh_mut(&mut self) -> &mut Mesh {
         &mut self.mesh
+    }
+
+    /// Whether it can hand over: all that it knows has been handled, and is on the disk.
+    pub fn is_at_rest(&self) -> bool {
+        self.effects.is_empty() && !self.mesh.has_events() && self.is_saved()
+    }
+
+    /// Passes on the changes that gossip is gathering, which a successor would not.
+    pub fn flush_gossip(&mut self, now: Now) {
+        self.mesh.flush_gossip(now.instant);
+    }
+
+    /// What a successor needs, once this peer [is at rest](Self::is_at_rest).
+    ///
+    /// # Errors
+    /// The successor would not find the state on the disk.
+    pub fn handover(&self, now: Now) -> Result<Handover, Failure> {
+        self.outbox.disk.ensure_writable()?;
+        let (mesh, at) = (&self.mesh, now.instant);
+        Ok(Handover {
+            name: mesh.name(),
+            uid: mesh.info().uid.0,
+            started: mesh.info().started,
+            generation: mesh.generation(),
+            router: mesh.router.hand_over(at),
+            gossip: mesh.hand_over_gossip(at),
+            leases: mesh.ipam.leases(),
+            gateways: self.gateways.hand_over(at),
+            expected_ports: self.containers.endpoints.expected_ports(),
+            standings: self.passwords.rejoining.neighbours.clone(),
+            is_up_to_date: self.derived.is_up_to_date(),
+        })
+    }
+
+    /// How hosts are admitted.
+    fn admission(&self) -> Admission {
+        Admission::of(self.objects.trust.as_ref(), self.config.mesh.password)
     }
 
     /// Gives the allocator the uptime, by which it counts leases.

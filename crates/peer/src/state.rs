@@ -9,6 +9,7 @@ use serde_json::Value;
 use weft_dns::NameTable;
 use weft_gossip::Kind;
 use weft_ipam::{Cidr, Saved};
+use weft_router::Psk;
 use weft_trust::{AdminSignature, Certificate, PublicKey};
 use weft_wire::hex::unhex;
 use weft_wire::{NetworkKey, PeerName};
@@ -268,6 +269,11 @@ impl From<&weft_dns::Record> for NameState {
     fn from(record: &weft_dns::Record) -> Self {
         Self { name: record.name.to_string(), container: record.container.clone(), addr: record.addr }
     }
+}
+
+/// The key of a password or a handshake, as the state and other peers have it.
+pub(crate) fn key_from_hex(text: &str) -> Option<Psk> {
+    unhex_key(text).map(Psk::from_bytes)
 }
 
 /// A key of 32 bytes; `None` if the text is anything else.

@@ -26,6 +26,7 @@ use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::{Network, NetworkKey, PeerName};
 
 use self::rules::Sources;
+use crate::admission::Admission;
 use crate::containers::Selectors;
 use crate::counted::{Counted, Step};
 use crate::exposure::Exposure;
@@ -35,6 +36,7 @@ use crate::mesh::{Key, Mesh};
 use crate::objects::service;
 use crate::services::{self, ServiceAllocator};
 use crate::state::Sections;
+use crate::trust::Founding;
 use crate::{Config, Effect, Now, Peer, Rule, endpoints};
 
 /// How long a new run waits for its peers and the API server to bring it up to date. The tables of the last run stay until then.
@@ -204,18 +206,28 @@ impl Peer {
         let inputs = [
             self.objects.saved_changes(),
             self.mesh.changes().certificates,
-            self.rejoining.progress(),
+            self.passwords.saved_changes(),
+            self.passwords.rejoining.progress(),
             self.upkeep.maintenances,
             u64::from(self.outbox.disk.failure().is_some()),
         ];
         if self.derived.steps.admission.begin(&inputs) {
-            self.advance_conversion(now);
-            if self.objects.trust.is_none() {
+            let admission = self.admission();
+            let from = Founding { admission, passwords: &self.passwords };
+            let can_save = self.outbox.disk.failure().is_none();
+            self.trust.advance_conversion(from, can_save, &mut self.objects, &mut self.mesh, now);
+            if admission == Admission::Password {
                 if let Some(warning) = self.membership(now).finish_rejoining() {
                     self.warnings.add(warning);
                 }
             }
         }
+    }
+
+    /// Tells router, gossip and objects whom to trust.
+    pub(crate) fn derive_trust(&mut self, now: Now) {
+        self.config.mesh.password |= self.objects.trust.is_some();
+        self.trust.apply(&mut self.objects, &mut self.mesh, &self.config, now.instant);
     }
 
     /// Registers interfaces under their networks' new numbers, and places the MACs that those numbers have.
@@ -436,6 +448,7 @@ impl Peer {
             mesh.targets,
             self.mesh.generation(),
             self.objects.saved_changes(),
+            self.passwords.saved_changes(),
             self.containers.changes().saved,
             self.derived.selectors.changes(),
             self.networks.changes(),
@@ -455,7 +468,8 @@ impl Peer {
             targets: self.mesh.router.targets().iter().map(|status| status.target.to_string()).collect(),
             ..Sections::default()
         };
-        let history = self.objects.save(&mut sections);
+        let mut history = self.objects.save(&mut sections);
+        self.passwords.save(&mut sections, &mut history);
         self.containers.save(&mut sections, &self.derived.selectors);
         self.networks.save(&mut sections);
         self.exposure.save(&mut sections);
@@ -485,6 +499,7 @@ impl Peer {
     pub(crate) fn flush_outbox(&mut self, now: Now) {
         if let Some(changes) = self.outbox.disk.poll_write(now) {
             self.objects.handle_submitted();
+            self.passwords.handle_submitted();
             self.effects.push_back(Effect::Save(Box::new(changes)));
         }
         self.effects.extend(std::iter::from_fn(|| self.outbox.poll_message()).map(Effect::Release));

@@ -1,4 +1,4 @@
-//! The store of all that peers agree on without a leader: policies, gateways, services and passwords.
+//! The store of all that peers agree on without a leader: policies, gateways, services, and what admins say of hosts.
 //!
 //! ```text
 //!   command ──▶ staged ──▶ on the disk ──▶ in force ──▶ gossip ──▶ in force on other peers ──▶ on their disks
@@ -6,11 +6,10 @@
 //! ```
 //!
 //! A kind of object implements [`Object`] and has a line in [`Objects::new`]. The store does the rest: limits and tombstones
-//! (`set`), who publishes what (`publishers`), who may change what (`signing`), and saving. Passwords go the same way, but merge by rules of their own.
+//! (`set`), who publishes what (`publishers`), who may change what (`signing`), and saving.
 
 pub(crate) mod addresses;
 mod gateway;
-pub(crate) mod password;
 mod policy;
 mod publishers;
 pub(crate) mod service;
@@ -21,7 +20,7 @@ pub(crate) mod trust;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tracing::{debug, info, warn};
 use weft_api::Cidr;
@@ -31,19 +30,16 @@ use weft_desired::service::Service;
 use weft_gossip::{Entry, Kind, Revision, Topic};
 use weft_wire::PeerName;
 
-use self::password::{PasswordEdit, Passwords};
 use self::publishers::Publishers;
 use self::set::{Merged, Set, Stored};
 use self::signing::Signing;
 use crate::checksum::Checksum;
-use crate::counted::Counted;
 use crate::mesh::Mesh;
+use crate::staging::{Committed, Staged};
 use crate::state::{History, Sections, SharedState, State, TrustState};
 use crate::time::horizon;
 use crate::{Failure, Now, Ticket};
 
-/// How long a command waits for a write that does not end; callers give up after ten seconds.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How many objects are named in warnings of one kind.
 const MAX_WARNINGS: usize = 8;
 
@@ -80,12 +76,11 @@ pub(crate) struct Objects {
     /// In the order of [`Kind::ALL`].
     sets: [Set; Kind::ALL.len()],
     publishers: BTreeMap<Kind, Publishers>,
-    pub(crate) passwords: Counted<Passwords>,
     /// This host's place in a network with certificates.
     pub(crate) trust: Option<TrustState>,
     /// What follows from that, and from the objects.
     signing: Option<Signing>,
-    staged: Counted<Vec<Transaction>>,
+    staged: Staged<Edit>,
     /// The last revision made on this host of each object, by kind and id.
     own: BTreeMap<String, BTreeMap<String, SharedState>>,
     /// Objects whose change on this host has lost to one made elsewhere at the same time.
@@ -100,26 +95,12 @@ pub(crate) struct Objects {
 #[derive(Debug)]
 pub(crate) enum Edit {
     Revisions(Kind, Vec<(String, Revision)>),
-    Password(PasswordEdit),
     Trust(Box<TrustState>),
 }
 
-#[derive(Debug)]
-struct Transaction {
-    /// `None` if nobody waits for it, or once its caller has been told that the disk does not answer.
-    ticket: Option<Ticket>,
-    edit: Edit,
-    deadline: Instant,
-    /// Whether the write that is under way has it.
-    is_submitted: bool,
-}
-
-/// How a staged command has ended: with the kind that it changed, which is `None` for passwords.
-pub(crate) type Committed = (Ticket, Result<Option<Kind>, Failure>);
-
 impl Objects {
     /// Restores the objects of the last run.
-    pub(crate) fn new(state: &State, passwords: Passwords) -> Self {
+    pub(crate) fn new(state: &State) -> Self {
         let mut objects = Self {
             sets: [
                 Set::of::<Policy>(),
@@ -130,10 +111,9 @@ impl Objects {
                 Set::of::<trust::Invitation>(),
             ],
             publishers: BTreeMap::new(),
-            passwords: Counted::new(passwords),
             trust: state.sections.trust.clone(),
             signing: None,
-            staged: Counted::default(),
+            staged: Staged::new(),
             own: state.history.changes.clone(),
             overruled: BTreeSet::new(),
             unpublished: BTreeSet::new(),
@@ -252,9 +232,9 @@ impl Objects {
     }
 
     fn staged_revisions(&self, kind: Kind) -> impl Iterator<Item = &(String, Revision)> {
-        self.staged.iter().flat_map(move |transaction| match &transaction.edit {
+        self.staged.edits().flat_map(move |edit| match edit {
             Edit::Revisions(of, revisions) if *of == kind => revisions.as_slice(),
-            Edit::Revisions(..) | Edit::Password(_) | Edit::Trust(_) => &[],
+            Edit::Revisions(..) | Edit::Trust(_) => &[],
         })
     }
 
@@ -265,12 +245,7 @@ impl Objects {
 
     /// Puts an edit into the next write. It comes into force only if that succeeds.
     pub(crate) fn stage(&mut self, ticket: impl Into<Option<Ticket>>, edit: Edit, now: Now) {
-        self.staged.push(Transaction {
-            ticket: ticket.into(),
-            edit,
-            deadline: now.instant + COMMIT_TIMEOUT,
-            is_submitted: false,
-        });
+        self.staged.push(ticket.into(), edit, now);
     }
 
     pub(crate) fn has_staged(&self) -> bool {
@@ -279,14 +254,14 @@ impl Objects {
 
     /// This host's place in the network as it will be once all staged commands are in force.
     pub(crate) fn staged_trust(&self) -> Option<&TrustState> {
-        let staged = self.staged.iter().rev().find_map(|transaction| match &transaction.edit {
+        let staged = self.staged.edits().rev().find_map(|edit| match edit {
             Edit::Trust(trust) => Some(&**trust),
-            Edit::Revisions(..) | Edit::Password(_) => None,
+            Edit::Revisions(..) => None,
         });
         staged.or(self.trust.as_ref())
     }
 
-    /// Fills in what is to be saved, staged edits included, and returns the history.
+    /// Fills in what is to be saved, staged edits included, and returns the history of this host's own changes.
     pub(crate) fn save(&self, sections: &mut Sections) -> History {
         let mut changes = self.own.clone();
         for kind in Kind::ALL {
@@ -299,47 +274,32 @@ impl Objects {
                 sections.objects.insert(kind, saved);
             }
         }
-        let mut passwords = self.passwords.clone();
-        for transaction in self.staged.iter() {
-            if let Edit::Password(edit) = &transaction.edit {
-                // One that has become impossible fails when it is committed.
-                let _ = edit.apply(&mut passwords);
-            }
-        }
-        sections.passwords = passwords.shared();
         sections.trust = self.staged_trust().cloned();
-        History { passwords: passwords.history().clone(), changes }
+        History { changes, ..History::default() }
     }
 
     /// A write has begun, with all that is staged.
     pub(crate) fn handle_submitted(&mut self) {
-        if self.has_staged() {
-            self.staged.iter_mut().for_each(|transaction| transaction.is_submitted = true);
-        }
+        self.staged.handle_submitted();
     }
 
     /// A write has ended: puts its edits into force, or drops them with the `outcome`'s failure.
     pub(crate) fn handle_saved(&mut self, outcome: &Result<(), Failure>) -> Vec<Committed> {
-        if !self.has_staged() {
-            return Vec::new();
+        let mut committed = Vec::new();
+        for (ticket, edit) in self.staged.take_written() {
+            let result = outcome.clone().map(|()| self.commit(edit));
+            committed.extend(ticket.map(|ticket| (ticket, result)));
         }
-        let (written, staged) = self.staged.drain(..).partition(|transaction| transaction.is_submitted);
-        *self.staged = staged;
-        let finish = |transaction: Transaction| {
-            let result = outcome.clone().and_then(|()| self.commit(transaction.edit));
-            Some((transaction.ticket?, result))
-        };
-        Vec::into_iter(written).filter_map(finish).collect()
+        committed
     }
 
-    fn commit(&mut self, edit: Edit) -> Result<Option<Kind>, Failure> {
+    fn commit(&mut self, edit: Edit) -> Option<Kind> {
         let (kind, revisions) = match edit {
             Edit::Revisions(kind, revisions) => (kind, revisions),
-            Edit::Password(edit) => return edit.commit(&mut self.passwords).map(|()| None),
             Edit::Trust(trust) => {
                 self.trust = Some(*trust);
                 self.changes += 1;
-                return Ok(None);
+                return None;
             }
         };
         let set = &mut self.sets[kind as usize];
@@ -356,37 +316,16 @@ impl Objects {
         }
         own.retain(|id, _| set.knows(id));
         self.changes += 1;
-        Ok(Some(kind))
+        Some(kind)
     }
 
     /// Fails the commands that have waited too long for the disk.
     pub(crate) fn handle_timeout(&mut self, now: Now) -> Vec<Committed> {
-        if self.poll_timeout().is_none_or(|deadline| now.instant < deadline) {
-            return Vec::new();
-        }
-        let mut failed = Vec::new();
-        self.staged.retain_mut(|transaction| {
-            let Some(ticket) = transaction.ticket.take_if(|_| transaction.deadline <= now.instant) else {
-                return true;
-            };
-            let outcome = if transaction.is_submitted {
-                "the change is not in force yet, and will be if the disk completes its write"
-            } else {
-                "nothing was changed"
-            };
-            let error = format!("the state's disk has not answered for {} s; {outcome}", COMMIT_TIMEOUT.as_secs());
-            failed.push((ticket, Err(Failure::unavailable(error).hint("run the command on another host"))));
-            transaction.is_submitted
-        });
-        failed
+        self.staged.handle_timeout(now)
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.staged
-            .iter()
-            .filter(|transaction| transaction.ticket.is_some())
-            .map(|transaction| transaction.deadline)
-            .min()
+        self.staged.poll_timeout()
     }
 
     /// Another peer publishes a revision.
@@ -428,7 +367,6 @@ impl Objects {
 
     /// A peer is gone, and publishes nothing.
     pub(crate) fn forget(&mut self, peer: PeerName) {
-        self.passwords.forget(peer);
         for (kind, publishers) in &mut self.publishers {
             self.unpublished.extend(publishers.forget(peer).map(|id| (*kind, id)));
         }
@@ -441,7 +379,7 @@ impl Objects {
 
     /// Counts the changes of what [`Self::save`] writes.
     pub(crate) fn saved_changes(&self) -> u64 {
-        self.changes + self.staged.changes() + self.passwords.changes()
+        self.changes + self.staged.changes()
     }
 
     /// Publishes the revisions that this peer has become responsible for, and withdraws the others.

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::staging::COMMIT_TIMEOUT;
 
 const PEER: PeerName = PeerName::from_bytes([2; 6]);
 
@@ -12,7 +13,7 @@ fn policy(name: &str) -> Policy {
 }
 
 fn start(state: &State) -> Objects {
-    Objects::new(state, Passwords::default())
+    Objects::new(state)
 }
 
 /// The state that the next write would leave.

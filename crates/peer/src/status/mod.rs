@@ -33,8 +33,9 @@ use crate::gateways::{self, Gateways};
 use crate::kernel::Kernel;
 use crate::kubernetes::Cluster;
 use crate::networks::Networks;
-use crate::objects::{Objects, password};
+use crate::objects::Objects;
 use crate::outbox::Outbox;
+use crate::passwords::Passwords;
 use crate::services::Services;
 use crate::trust::Trust;
 use crate::{Config, Failure, Key, Mesh, Object, Upkeep, convert};
@@ -51,6 +52,7 @@ pub struct Status<'a> {
     pub(crate) services: &'a Services,
     pub(crate) datapaths: &'a Datapaths,
     pub(crate) cluster: &'a Cluster,
+    pub(crate) passwords: &'a Passwords,
     pub(crate) trust: &'a Trust,
     pub(crate) upkeep: &'a Upkeep,
     pub(crate) warnings: &'a Warnings,
@@ -98,7 +100,7 @@ impl<'a> Status<'a> {
 
     /// The valid passwords.
     pub fn passwords(&self) -> api::Passwords {
-        password::list(&self.objects.passwords, self.mesh)
+        self.passwords.list(self.mesh)
     }
 
     /// The names that the resolver answers: those of containers and services.

@@ -13,38 +13,45 @@
 //! follow the one with the lower key; neither can finish before that.
 
 use weft_gossip::{Entry, Topic};
-use weft_trust::{Admin, Authority, Certificate, PublicKey, Role, SigningKey, Subject};
+use weft_trust::{Admin, Authority, Certificate, PublicKey, Role, SigningKey, Subject, Verify};
 use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
-use crate::commands::Outcome;
-use crate::objects::Edit;
+use super::Trust;
+use crate::admission::Admission;
+use crate::mesh::Mesh;
 use crate::objects::trust::Decree;
+use crate::objects::{Edit, Objects};
+use crate::passwords::Passwords;
 use crate::state::TrustState;
-use crate::{Failure, Now, Peer};
+use crate::{Failure, Now};
 
-impl Peer {
-    /// Whether no other host is or was known, and anybody may join.
-    pub fn is_alone_and_open(&self) -> bool {
-        !self.config.mesh.password && self.other_hosts().is_empty() && self.mesh.router.targets().is_empty()
-    }
+/// What a network with certificates is founded on.
+#[derive(Clone, Copy)]
+pub(crate) struct Founding<'a> {
+    /// How hosts are admitted so far.
+    pub(crate) admission: Admission,
+    pub(crate) passwords: &'a Passwords,
+}
 
-    fn other_hosts(&self) -> Vec<PeerName> {
-        let mut known = self.mesh.address_owners();
-        known.extend(self.mesh.nicknames().into_keys().filter(|peer| self.mesh.links().knows(*peer)));
-        known.extend(self.mesh.router.connected());
-        known.remove(&self.mesh.name());
-        known.into_iter().collect()
-    }
-
-    /// Begins the conversion. The two `secrets` are random: the network key, and the key of handshakes if there is no
-    /// password. While one is under way, `force` leaves out the hosts that it waits for.
-    pub fn convert(&mut self, force: bool, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
-        let state = match self.objects.staged_trust().cloned() {
-            None => self.founding(force, secrets)?,
-            Some(mut state) if !self.requires_certificates() && state.network_key.is_some() => {
-                let awaited = if force { self.awaited() } else { Vec::new() };
-                state.converting.iter_mut().for_each(|all| all.retain(|it| !awaited.contains(&it.subject.name)));
+impl Trust {
+    /// The edit that begins the conversion. The two `secrets` are random: the network key, and the key of handshakes if
+    /// there is no password. While a conversion is under way, `force` leaves out the hosts that it waits for.
+    pub(crate) fn convert(
+        &self,
+        force: bool,
+        secrets: &[[u8; 32]; 2],
+        from: Founding<'_>,
+        objects: &Objects,
+        mesh: &Mesh,
+    ) -> Result<Edit, Failure> {
+        let state = match objects.staged_trust().cloned() {
+            None => self.first_state(force, secrets, from, mesh)?,
+            Some(mut state) if !self.is_enforced() && state.network_key.is_some() => {
+                let awaited = if force { awaited(objects, mesh) } else { Vec::new() };
+                if let Some(granted) = &mut state.converting {
+                    granted.retain(|certificate| !awaited.contains(&certificate.subject.name));
+                }
                 state
             }
             Some(_) => {
@@ -53,21 +60,28 @@ impl Peer {
                 );
             }
         };
-        Ok(self.stage(Edit::Trust(state.into()), now).with(()))
+        Ok(Edit::Trust(state.into()))
     }
 
-    fn founding(&self, force: bool, [secret, psk]: &[[u8; 32]; 2]) -> Result<TrustState, Failure> {
-        if !self.config.mesh.password && !self.is_alone_and_open() {
+    fn first_state(
+        &self,
+        force: bool,
+        [secret, psk]: &[[u8; 32]; 2],
+        from: Founding<'_>,
+        mesh: &Mesh,
+    ) -> Result<TrustState, Failure> {
+        let is_open = from.admission == Admission::Open;
+        if is_open && !is_alone_and_open(from.admission, mesh) {
             return Err(Failure::taken("this network has no password, so nobody knows who its hosts are").hint(
                 "launch all hosts with a password first; or `weft reset` this one, launch it alone, and invite the others",
             ));
         }
-        let (others, reachable) = (self.other_hosts(), self.mesh.reachable());
+        let (others, reachable) = (other_hosts(mesh), mesh.reachable());
         let subject = |peer: &PeerName| {
-            let subject = self.mesh.links().info().get(peer)?.subject.as_deref()?;
+            let subject = mesh.links().info().get(peer)?.subject.as_deref()?;
             (subject.name == *peer && reachable.contains(peer)).then_some(*subject)
         };
-        let left_out = self.mesh.display_names(others.iter().copied().filter(|peer| subject(peer).is_none()));
+        let left_out = mesh.display_names(others.iter().copied().filter(|peer| subject(peer).is_none()));
         if !force && !left_out.is_empty() {
             let error =
                 format!("these hosts are down, or their weft is too old for certificates: {}", left_out.join(", "));
@@ -79,70 +93,65 @@ impl Peer {
         let certify = |subject: Subject| admin.certify(subject, Role::Member);
         Ok(TrustState {
             network_keys: [key.public()].into(),
-            certificate: certify(self.trust.subject),
-            psks: if self.config.mesh.password { self.password_keys() } else { vec![hex(psk)] },
+            certificate: certify(self.subject),
+            psks: if is_open { vec![hex(psk)] } else { handshake_keys(from.passwords) },
             network_key: Some(hex(secret)),
             converting: Some(others.iter().filter_map(subject).map(certify).collect()),
         })
     }
 
-    fn password_keys(&self) -> Vec<String> {
-        self.objects.passwords.keys().iter().map(|psk| hex(psk.bytes())).collect()
-    }
-
-    /// The hosts that have yet to publish the certificate that this one has made for them.
-    pub(super) fn awaited(&self) -> Vec<PeerName> {
-        let granted = self.objects.trust.iter().flat_map(|state| state.converting.iter().flatten());
-        let published = self.mesh.router.certificates();
-        let awaited = granted.filter(|it| published.get(&it.subject.name) != Some(it));
-        awaited.map(|it| it.subject.name).collect()
-    }
-
     /// A peer publishes a certificate for some host.
-    pub(crate) fn handle_grant(&mut self, grant: Certificate) {
+    pub(crate) fn handle_grant(&mut self, grant: Certificate, verify: Verify) {
         let Some(key) = network_key(&grant) else {
             return;
         };
         let authority = Authority { network_keys: [key].into(), ..Default::default() };
-        let is_ours = grant.subject == self.trust.subject && authority.check(&grant, self.config.verify).is_ok();
-        if is_ours && self.trust.grant.as_ref().and_then(network_key).is_none_or(|other| key < other) {
-            self.trust.grant = Some(grant);
+        let is_ours = grant.subject == self.subject && authority.check(&grant, verify).is_ok();
+        if is_ours && self.grant.as_ref().and_then(network_key).is_none_or(|other| key < other) {
+            self.grant = Some(grant);
         }
     }
 
-    /// Takes the next step, if there is one.
-    pub(crate) fn advance_conversion(&mut self, now: Now) {
+    /// Publishes the grants, and stages the next step if there is one and the disk `can_save` it.
+    pub(crate) fn advance_conversion(
+        &self,
+        from: Founding<'_>,
+        can_save: bool,
+        objects: &mut Objects,
+        mesh: &mut Mesh,
+        now: Now,
+    ) {
         // Grants that were withdrawn for a staged change stay withdrawn.
-        if self.objects.staged_trust() == self.objects.trust.as_ref() {
-            let granted = self.objects.trust.iter().flat_map(|state| state.converting.iter().flatten());
-            for certificate in granted {
-                self.mesh.publish(Entry::Grant(certificate.clone().into()), now.instant);
+        if objects.staged_trust() == objects.trust.as_ref() {
+            for certificate in granted(objects) {
+                mesh.publish(Entry::Grant(certificate.clone().into()), now.instant);
             }
         }
-        if self.objects.has_staged() || self.outbox.disk.ensure_writable().is_err() {
+        if !can_save || objects.has_staged() || from.passwords.has_staged() {
             return;
         }
-        let edits = self.next_edits(now).unwrap_or_default();
-        if edits.iter().any(|edit| matches!(edit, Edit::Trust(_))) {
-            self.mesh.withdraw_where(|topic| matches!(topic, Topic::Grant(_)), now.instant);
+        for edit in self.next_edits(from, objects, mesh, now).unwrap_or_default() {
+            if matches!(edit, Edit::Trust(_)) {
+                mesh.withdraw_where(|topic| matches!(topic, Topic::Grant(_)), now.instant);
+            }
+            objects.stage(None, edit, now);
         }
-        edits.into_iter().for_each(|edit| self.objects.stage(None, edit, now));
     }
 
-    fn next_edits(&self, now: Now) -> Result<Vec<Edit>, Failure> {
+    fn next_edits(&self, from: Founding<'_>, objects: &Objects, mesh: &Mesh, now: Now) -> Result<Vec<Edit>, Failure> {
         let save = |state| Ok(vec![Edit::Trust(Box::new(state))]);
-        let state = self.objects.trust.as_ref();
-        if self.requires_certificates() {
+        let state = objects.trust.as_ref();
+        if self.is_enforced() {
             let unfinished = state.filter(|state| state.converting.is_some());
             return unfinished.map_or(Ok(Vec::new()), |state| save(TrustState { converting: None, ..state.clone() }));
         }
-        let offer = self.trust.grant.as_ref().and_then(|grant| Some((network_key(grant)?, grant)));
+        let offer = self.grant.as_ref().and_then(|grant| Some((network_key(grant)?, grant)));
         let is_better = |key| state.is_none_or(|state| state.network_keys.first() > Some(&key));
-        if let Some((key, grant)) = offer.filter(|(key, _)| self.config.mesh.password && is_better(*key)) {
+        if let Some((key, grant)) = offer.filter(|(key, _)| from.admission != Admission::Open && is_better(*key)) {
             return save(TrustState {
                 network_keys: [key].into(),
                 certificate: grant.clone(),
-                psks: self.password_keys(),
+                psks: handshake_keys(from.passwords),
                 network_key: None,
                 converting: Some(Vec::new()),
             });
@@ -150,13 +159,42 @@ impl Peer {
         if state.is_none_or(|state| state.network_key.is_none()) {
             return Ok(Vec::new());
         }
-        let mut edits = self.objects.reissue(|signer| signer.is_none())?;
-        if self.awaited().is_empty() {
-            edits.push(self.objects.apply(&[Decree::Charter], now)?);
+        let mut edits = objects.reissue(|signer| signer.is_none())?;
+        if awaited(objects, mesh).is_empty() {
+            edits.push(objects.apply(&[Decree::Charter], now)?);
         }
         edits.retain(|edit| !edit.is_empty());
         Ok(edits)
     }
+}
+
+/// Whether no other host is or was known, and anybody may join.
+pub(crate) fn is_alone_and_open(admission: Admission, mesh: &Mesh) -> bool {
+    admission == Admission::Open && other_hosts(mesh).is_empty() && mesh.router.targets().is_empty()
+}
+
+/// The hosts that have yet to publish the certificate that this one has made for them.
+pub(super) fn awaited(objects: &Objects, mesh: &Mesh) -> Vec<PeerName> {
+    let published = mesh.router.certificates();
+    let awaited = granted(objects).filter(|grant| published.get(&grant.subject.name) != Some(grant));
+    awaited.map(|grant| grant.subject.name).collect()
+}
+
+/// The certificates that this host has made for the others, while the conversion lasts.
+fn granted(objects: &Objects) -> impl Iterator<Item = &Certificate> {
+    objects.trust.iter().flat_map(|state| state.converting.iter().flatten())
+}
+
+fn other_hosts(mesh: &Mesh) -> Vec<PeerName> {
+    let mut known = mesh.address_owners();
+    known.extend(mesh.nicknames().into_keys().filter(|peer| mesh.links().knows(*peer)));
+    known.extend(mesh.router.connected());
+    known.remove(&mesh.name());
+    known.into_iter().collect()
+}
+
+fn handshake_keys(passwords: &Passwords) -> Vec<String> {
+    passwords.keys().iter().map(|psk| hex(psk.bytes())).collect()
 }
 
 fn network_key(certificate: &Certificate) -> Option<PublicKey> {

@@ -23,12 +23,13 @@ use weft_router::{ConnId, Identity, Psk};
 use weft_trust::{Admin, Authority, Certificate, Member, Role, SigningKey, Subject};
 use weft_wire::PeerName;
 
+pub(crate) use self::conversion::{Founding, is_alone_and_open};
+use crate::mesh::Mesh;
 use crate::objects::Objects;
-use crate::objects::password::table::key_from_hex;
 use crate::objects::signing::Signing;
 use crate::objects::trust::{Decree, Revocation};
-use crate::state::{TrustState, unhex_key};
-use crate::{Failure, Now, Peer, Rule, Ticket};
+use crate::state::{TrustState, key_from_hex, unhex_key};
+use crate::{Config, Failure, Rule, Ticket};
 
 /// How long an object whose signature no longer counts stays in force, while its replacement may be on its way.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -92,6 +93,71 @@ impl Trust {
         self.lent.take_if(|(_, until)| *until <= now).is_some()
     }
 
+    /// Whether hosts need a certificate to be admitted.
+    pub(crate) fn is_enforced(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| member.is_enforced)
+    }
+
+    /// This host's place in the network, for a command that needs certificates to be in force.
+    fn state<'a>(&self, objects: &'a Objects) -> Result<&'a TrustState, Failure> {
+        match objects.staged_trust() {
+            Some(state) if self.is_enforced() => Ok(state),
+            Some(_) => Err(Failure::unavailable("the network is still being converted to certificates")
+                .hint("`weft admin show` on the host that has begun it names the hosts that it waits for")),
+            None => Err(Failure::missing("this network has no certificates").hint("`weft admin init` converts it")),
+        }
+    }
+
+    /// Tells router, gossip and objects whom to trust.
+    pub(crate) fn apply(&mut self, objects: &mut Objects, mesh: &mut Mesh, config: &Config, now: Instant) {
+        let Some(state) = objects.trust.clone() else {
+            return;
+        };
+        let (mut authority, has_charter) = authority(&state, objects);
+        if !config.keeps(Rule::Revocations) {
+            (authority.revoked, authority.revoked_members) = Default::default();
+        }
+        let member = Arc::new(Member {
+            key: self.key.clone(),
+            certificate: authority.current(&state.certificate).clone(),
+            authority,
+            is_enforced: has_charter || state.converting.is_none(),
+            verify: config.verify,
+        });
+        let before = self.member.replace(member.clone());
+        let has_void =
+            objects.set_signing(Signing { member: member.clone(), admin: self.admin(&state), broken: config.broken });
+        let has_new_keys = before.as_ref().is_none_or(|it| it.authority.network_keys != state.network_keys);
+        if has_void || has_new_keys {
+            mesh.repeat_objects();
+        }
+        if before.is_none() {
+            mesh.leave_passwords(psks(&state), now);
+        }
+        let is_same = |it: Arc<Member>| {
+            (&it.authority, &it.certificate, it.is_enforced)
+                == (&member.authority, &member.certificate, member.is_enforced)
+        };
+        if !before.is_some_and(is_same) {
+            let but =
+                |rule| Arc::new(Member { is_enforced: member.is_enforced && config.keeps(rule), ..(*member).clone() });
+            mesh.set_member(but(Rule::Certificates), but(Rule::Seals), now);
+        }
+        mesh.router.set_invitations(invitations::keys(objects));
+    }
+
+    /// Drops the objects that a revoked admin has changed last, unless they were signed anew. Call every few seconds.
+    pub(crate) fn drop_void_objects(&mut self, objects: &mut Objects, mesh: &Mesh, now: Instant) {
+        let can_wait = self.is_enforced() && objects.has_provisional() && !mesh.router.neighbours().is_empty();
+        let since = self.awaits_replacements.take().unwrap_or(now);
+        if can_wait && now < since + REPLACEMENT_TIMEOUT {
+            self.awaits_replacements = Some(since);
+        } else if can_wait {
+            let dropped = objects.drop_provisional().join(", ");
+            warn!(dropped, "objects without the signature of a present admin were dropped");
+        }
+    }
+
     /// The network key, if this host has it now.
     fn network_key(&self, state: &TrustState) -> Option<Admin> {
         let saved = || Some(SigningKey::derive(&*unhex_key(state.network_key.as_ref()?)?));
@@ -117,7 +183,7 @@ pub(crate) fn psks(state: &TrustState) -> Vec<Psk> {
     state.psks.iter().filter_map(|key| key_from_hex(key)).collect()
 }
 
-/// What the objects say of hosts, and whether they have a charter.
+/// Builds the trusted keys and revocations from the store, and says whether it has a charter.
 fn authority(state: &TrustState, objects: &Objects) -> (Authority, bool) {
     let mut authority = Authority {
         network_keys: state.network_keys.clone(),
@@ -133,82 +199,4 @@ fn authority(state: &TrustState, objects: &Objects) -> (Authority, bool) {
         }
     }
     (authority, has_charter)
-}
-
-impl Peer {
-    /// Whether hosts are admitted by a password, which any of them may change.
-    pub(crate) fn uses_passwords(&self) -> bool {
-        self.config.mesh.password && self.objects.trust.is_none()
-    }
-
-    /// Whether hosts need a certificate to be admitted.
-    pub fn requires_certificates(&self) -> bool {
-        self.trust.member.as_ref().is_some_and(|member| member.is_enforced)
-    }
-
-    /// This host's place in the network, for a command that needs certificates to be in force.
-    fn trust_state(&self) -> Result<&TrustState, Failure> {
-        match self.objects.staged_trust() {
-            Some(state) if self.requires_certificates() => Ok(state),
-            Some(_) => Err(Failure::unavailable("the network is still being converted to certificates")
-                .hint("`weft admin show` on the host that has begun it names the hosts that it waits for")),
-            None => Err(Failure::missing("this network has no certificates").hint("`weft admin init` converts it")),
-        }
-    }
-
-    /// Tells router, gossip and objects whom to trust.
-    pub(crate) fn derive_trust(&mut self, now: Now) {
-        let Some(state) = self.objects.trust.clone() else {
-            return;
-        };
-        let (mut authority, has_charter) = authority(&state, &self.objects);
-        if !self.config.keeps(Rule::Revocations) {
-            (authority.revoked, authority.revoked_members) = Default::default();
-        }
-        let member = Arc::new(Member {
-            key: self.trust.key.clone(),
-            certificate: authority.current(&state.certificate).clone(),
-            authority,
-            is_enforced: has_charter || state.converting.is_none(),
-            verify: self.config.verify,
-        });
-        let before = self.trust.member.replace(member.clone());
-        let has_void = self.objects.set_signing(Signing {
-            member: member.clone(),
-            admin: self.trust.admin(&state),
-            broken: self.config.broken,
-        });
-        let has_new_keys = before.as_ref().is_none_or(|it| it.authority.network_keys != state.network_keys);
-        if has_void || has_new_keys {
-            self.mesh.repeat_objects();
-        }
-        if before.is_none() {
-            self.config.mesh.password = true;
-            self.mesh.leave_passwords(psks(&state), now.instant);
-        }
-        let is_same = |it: Arc<Member>| {
-            (&it.authority, &it.certificate, it.is_enforced)
-                == (&member.authority, &member.certificate, member.is_enforced)
-        };
-        if !before.is_some_and(is_same) {
-            let but = |rule| {
-                Arc::new(Member { is_enforced: member.is_enforced && self.config.keeps(rule), ..(*member).clone() })
-            };
-            self.mesh.set_member(but(Rule::Certificates), but(Rule::Seals), now.instant);
-        }
-        self.mesh.router.set_invitations(invitations::keys(&self.objects));
-    }
-
-    /// Drops the objects that a revoked admin has changed last, unless they were signed anew. Call every few seconds.
-    pub(crate) fn drop_void_objects(&mut self, now: Instant) {
-        let can_wait =
-            self.requires_certificates() && self.objects.has_provisional() && !self.mesh.router.neighbours().is_empty();
-        let since = self.trust.awaits_replacements.take().unwrap_or(now);
-        if can_wait && now < since + REPLACEMENT_TIMEOUT {
-            self.trust.awaits_replacements = Some(since);
-        } else if can_wait {
-            let dropped = self.objects.drop_provisional().join(", ");
-            warn!(dropped, "objects without the signature of a present admin were dropped");
-        }
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::objects::password::table::{Passwords, Table, is_of_revocation, live};
+use crate::passwords::table::{PasswordTable, Table, is_of_revocation, live};
 
 /// A host's passwords, past and present.
 #[derive(Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub(super) struct Standing {
 }
 
 impl Standing {
-    pub(super) fn of(passwords: &Passwords) -> Self {
+    pub(super) fn of(passwords: &PasswordTable) -> Self {
         Self { passwords: passwords.all().clone(), former: passwords.former() }
     }
 
@@ -56,27 +56,27 @@ impl Standing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::password::table::tests::{id, launched, peer, psk, relaunched};
+    use crate::passwords::table::tests::{id, launched, peer, psk, relaunched};
 
-    fn member(password: &str) -> Passwords {
+    fn member(password: &str) -> PasswordTable {
         let mut passwords = launched(password);
         passwords.note_peer();
         passwords
     }
 
-    fn revoked(mut passwords: Passwords, new: &str, now: u64) -> Passwords {
+    fn revoked(mut passwords: PasswordTable, new: &str, now: u64) -> PasswordTable {
         passwords.replace(BTreeSet::new(), &psk(new), now);
         passwords
     }
 
-    fn rotated(mut passwords: Passwords, old: &str, new: &str, now: u64) -> Passwords {
+    fn rotated(mut passwords: PasswordTable, old: &str, new: &str, now: u64) -> PasswordTable {
         assert!(passwords.add(&psk(new), now));
         passwords.remove(&id(old), now);
         passwords
     }
 
     /// Both ends come to the same conclusion.
-    fn compare(one: &Passwords, other: &Passwords) -> Option<Ordering> {
+    fn compare(one: &PasswordTable, other: &PasswordTable) -> Option<Ordering> {
         let (one, other) = (Standing::of(one), Standing::of(other));
         let order = one.compare(&other);
         assert_eq!(other.compare(&one), order.map(Ordering::reverse));

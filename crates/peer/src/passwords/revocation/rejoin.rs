@@ -23,8 +23,9 @@ use super::Membership;
 use super::standing::Standing;
 use crate::Now;
 use crate::host_message::{STANDING, header, is_understood_by};
-use crate::objects::password;
-use crate::objects::password::table::{MAX_PASSWORDS, key_from_hex};
+use crate::passwords::publish;
+use crate::passwords::table::MAX_PASSWORDS;
+use crate::state::key_from_hex;
 use crate::time::horizon;
 
 /// Who takes part, and how far this host has come.
@@ -77,7 +78,7 @@ impl Membership<'_> {
     /// Sends a new neighbour this host's standing.
     pub(crate) fn greet(&mut self, peer: PeerName, version: &str) {
         self.rejoining.forget(peer);
-        self.objects.passwords.note_peer();
+        self.passwords.note_peer();
         if is_understood_by(version) {
             self.send_standing(&[peer].into(), false);
         }
@@ -85,7 +86,7 @@ impl Membership<'_> {
 
     fn send_standing(&mut self, to: &BTreeSet<PeerName>, wants_reply: bool) {
         let message = Message {
-            standing: Standing::of(&self.objects.passwords),
+            standing: Standing::of(self.passwords),
             revisions: (!self.is_rejoining()).then(|| self.objects.count_confirmed()),
             wants_reply,
         };
@@ -112,11 +113,11 @@ impl Membership<'_> {
         let now = self.now.instant;
         self.rejoining.neighbours.insert(from);
         self.rejoining.progress += 1;
-        match Standing::of(&self.objects.passwords).compare(&message.standing) {
+        match Standing::of(self.passwords).compare(&message.standing) {
             Some(Ordering::Less) => {
                 info!(peer = %from, "the network has revoked hosts without this one: its state is taken over");
-                self.objects.passwords.adopt(from, &message.standing.passwords);
-                password::publish(&self.objects.passwords, self.mesh, now);
+                self.passwords.adopt(from, &message.standing.passwords);
+                publish(self.passwords, self.mesh, now);
                 self.rejoin(message.revisions);
                 let neighbours = self.rejoining.neighbours.clone();
                 for other in &neighbours {

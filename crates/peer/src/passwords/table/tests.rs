@@ -21,19 +21,19 @@ pub(crate) fn peer(number: u8) -> PeerName {
 }
 
 /// A new host.
-pub(crate) fn launched(password: &str) -> Passwords {
+pub(crate) fn launched(password: &str) -> PasswordTable {
     started(Table::new(), Some(password))
 }
 
 /// The same host after a stop and a launch.
-pub(crate) fn relaunched(before: &Passwords, password: &str) -> Passwords {
+pub(crate) fn relaunched(before: &PasswordTable, password: &str) -> PasswordTable {
     let history = before.history().clone();
-    Passwords::at_start(before.shared(), history, Some(&psk(password)))
+    PasswordTable::at_start(before.shared(), history, Some(&psk(password)))
 }
 
-fn started(saved: Table, password: Option<&str>) -> Passwords {
+fn started(saved: Table, password: Option<&str>) -> PasswordTable {
     let given = password.map(psk);
-    Passwords::at_start(saved, PasswordHistory::default(), given.as_ref())
+    PasswordTable::at_start(saved, PasswordHistory::default(), given.as_ref())
 }
 
 fn kept(live: &[&str], removed: &[&str]) -> Table {
@@ -46,7 +46,7 @@ fn kept(live: &[&str], removed: &[&str]) -> Table {
     live.chain(removed).collect()
 }
 
-fn ids(passwords: &Passwords) -> Vec<String> {
+fn ids(passwords: &PasswordTable) -> Vec<String> {
     let keys = passwords.keys();
     keys.iter().map(|key| key.id().to_string()).collect()
 }

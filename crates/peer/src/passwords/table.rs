@@ -11,7 +11,7 @@ use weft_router::Psk;
 use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
-use crate::state::{Displaced, PasswordHistory, PasswordState, unhex_key};
+use crate::state::{Displaced, PasswordHistory, PasswordState, key_from_hex};
 
 /// The most passwords remembered, removed ones included. There are rarely more than two.
 pub(crate) const MAX_PASSWORDS: usize = 32;
@@ -25,7 +25,7 @@ pub(crate) type Table = BTreeMap<String, PasswordState>;
 
 /// This host's passwords, and those that its peers publish.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Passwords {
+pub(crate) struct PasswordTable {
     all: Table,
     published: BTreeMap<PeerName, Table>,
     /// A peer has removed the only password that is left here.
@@ -33,7 +33,7 @@ pub(crate) struct Passwords {
     history: PasswordHistory,
 }
 
-impl Passwords {
+impl PasswordTable {
     /// The initial passwords: the saved ones, or else displaced ones, that include the `given` one. An unknown password
     /// displaces the saved ones.
     pub(crate) fn at_start(saved: Table, history: PasswordHistory, given: Option<&Psk>) -> Self {
@@ -301,11 +301,6 @@ pub(crate) fn live(table: &Table) -> impl Iterator<Item = &String> {
 pub(crate) fn is_of_revocation(table: &Table, password: &PasswordState) -> bool {
     let same_time = || table.values().filter(|other| other.since == password.since);
     password.since > 0 && same_time().count() > 1 && same_time().any(|other| other.key.is_none())
-}
-
-/// The key of a password, as state and peers have it.
-pub(crate) fn key_from_hex(text: &str) -> Option<Psk> {
-    unhex_key(text).map(Psk::from_bytes)
 }
 
 fn entry(psk: &Psk, since: u64) -> (String, PasswordState) {

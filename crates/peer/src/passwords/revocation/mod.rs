@@ -30,11 +30,14 @@ use weft_wire::hex::hex;
 
 pub(crate) use self::rejoin::Rejoining;
 use crate::checksum::Checksum;
+use crate::counted::Counted;
 use crate::host_message::{REVOCATION, header, is_understood_by};
 use crate::mesh::Mesh;
-use crate::objects::password::table::{Passwords, key_from_hex};
-use crate::objects::{Objects, password};
+use crate::objects::Objects;
 use crate::outbox::Outbox;
+use crate::passwords::publish;
+use crate::passwords::table::PasswordTable;
+use crate::state::key_from_hex;
 use crate::time::horizon;
 use crate::{Failure, Now};
 
@@ -81,7 +84,7 @@ enum Meaning {
 
 impl Revocation {
     /// `id` is that of its password.
-    fn meaning(&self, id: &str, passwords: &Passwords) -> Meaning {
+    fn meaning(&self, id: &str, passwords: &PasswordTable) -> Meaning {
         if passwords.is_live(id) {
             Meaning::Echo
         } else if passwords.knows(id) {
@@ -100,13 +103,14 @@ impl Revocation {
 
 /// The parts of a peer that a revocation acts on, borrowed for one step.
 pub(crate) struct Membership<'a> {
-    pub(crate) mesh: &'a mut Mesh,
-    pub(crate) objects: &'a mut Objects,
-    pub(crate) outbox: &'a mut Outbox,
-    pub(crate) rejoining: &'a mut Rejoining,
+    pub(super) mesh: &'a mut Mesh,
+    pub(super) objects: &'a mut Objects,
+    pub(super) outbox: &'a mut Outbox,
+    pub(super) passwords: &'a mut Counted<PasswordTable>,
+    pub(super) rejoining: &'a mut Rejoining,
     /// Whether [`crate::Rule::DisconnectFirst`] holds.
-    pub(crate) disconnects: bool,
-    pub(crate) now: Now,
+    pub(super) disconnects: bool,
+    pub(super) now: Now,
 }
 
 impl Membership<'_> {
@@ -115,7 +119,7 @@ impl Membership<'_> {
         let us = self.mesh.name();
         let gone = self.mesh.hosts_to_revoke(hosts)?;
         let id = psk.id().to_string();
-        if self.objects.passwords.knows(&id) {
+        if self.passwords.knows(&id) {
             return Err(Failure::taken("this password is known already")
                 .hint("take another one, or none: then a new one is made"));
         }
@@ -136,7 +140,7 @@ impl Membership<'_> {
         let revocation = Revocation {
             key: hex(psk.bytes()),
             since: self.now.unix_seconds(),
-            removed: self.objects.passwords.live().cloned().collect(),
+            removed: self.passwords.live().cloned().collect(),
             gone,
             staying,
             snapshot: self.is_up_to_date().then(|| self.snapshot()),
@@ -155,7 +159,7 @@ impl Membership<'_> {
             return debug!(peer = %from, "a revocation has an invalid password key");
         };
         let now = self.now.instant;
-        match revocation.meaning(&psk.id().to_string(), &self.objects.passwords) {
+        match revocation.meaning(&psk.id().to_string(), self.passwords) {
             Meaning::News => {
                 let has_changed = self.rejoining.last_change.is_some_and(|at| self.now.since(at) < MAX_DELAY);
                 let differing = revocation.snapshot.filter(|theirs| has_changed && *theirs != self.snapshot());
@@ -212,8 +216,8 @@ impl Membership<'_> {
         }
         let removed = revocation.removed.iter().filter_map(|id| Some(PasswordId::parse(id)?.to_string()));
         let since = revocation.since.min(horizon(self.now.unix_seconds()));
-        self.objects.passwords.replace(removed.collect(), psk, since);
-        password::publish(&self.objects.passwords, self.mesh, now);
+        self.passwords.replace(removed.collect(), psk, since);
+        publish(self.passwords, self.mesh, now);
     }
 
     /// Reachable hosts that should stay but could not be notified or told apart.
@@ -228,11 +232,11 @@ impl Membership<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::password::table::tests::{id, launched, psk};
+    use crate::passwords::table::tests::{id, launched, psk};
 
     #[test]
     fn only_a_revocation_that_ends_a_valid_password_is_followed() {
-        let meaning = |passwords: &Passwords, ended: &str, new: &str| {
+        let meaning = |passwords: &PasswordTable, ended: &str, new: &str| {
             let revocation = Revocation {
                 key: hex(psk(new).bytes()),
                 since: 10,
@@ -255,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_revocation_of_release_0_2_0_is_read_whole_and_written_the_same() {
-        let recorded = include_bytes!("../released/revocation-0.2.0.bin");
+        let recorded = include_bytes!("../../released/revocation-0.2.0.bin");
         let text = recorded.strip_prefix(&*header(REVOCATION, 0)).unwrap();
         let revocation: Revocation = serde_json::from_slice(text).unwrap();
         let id = key_from_hex(&revocation.key).unwrap().id();

@@ -1,0 +1,25 @@
+//! How a network decides which hosts may join: `passwords` and `trust` each implement one way.
+
+use crate::state::TrustState;
+
+/// What a host needs to be admitted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Admission {
+    /// Nothing: whoever reaches a host can join.
+    Open,
+    /// One of the network's passwords, which any host may change.
+    Password,
+    /// A certificate. Until a conversion has ended, the last passwords admit hosts too, but no longer change.
+    Certificates,
+}
+
+impl Admission {
+    /// The admission of a host that has this `trust`, and was launched with a password or without one.
+    pub(crate) fn of(trust: Option<&TrustState>, has_password: bool) -> Self {
+        match trust {
+            Some(_) => Self::Certificates,
+            None if has_password => Self::Password,
+            None => Self::Open,
+        }
+    }
+}
