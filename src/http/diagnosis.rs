@@ -1,4 +1,4 @@
-//! API handlers that list the containers of all hosts, and look at one.
+//! The calls that ask other hosts: surveys, the containers of all hosts, a look at one, and the wait after a change.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use weft_api::directory::Containers;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::routes;
 use weft_api::survey::Survey;
-use weft_peer::{Answer, Details, Failure, Now, Peer, Pending};
+use weft_peer::{Answer, Details, Failure, Goal, Now, Peer, Pending};
 use weft_wire::PeerName;
 
 use super::{Body, Reply};
@@ -24,14 +24,22 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::INSPECT, post(inspect))
 }
 
+/// Has the peer wait for other hosts, and returns what it has found meanwhile.
+pub(super) async fn wait_for(daemon: &Handle, goal: Goal) -> Result<Vec<String>, Failure> {
+    match daemon.request(|daemon, now| daemon.peer.wait_for(goal, now)).await? {
+        ((), Answer::Findings(findings)) => Ok(findings),
+        ((), Answer::Done | Answer::Address(_) | Answer::Attached(_) | Answer::Survey(..)) => Ok(Vec::new()),
+    }
+}
+
 /// Has the peer ask other hosts, and waits for their answers.
-pub(super) async fn ask(
+async fn ask(
     daemon: &Handle,
     begin: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
 ) -> Result<(Survey, BTreeMap<PeerName, Details>), Failure> {
     match daemon.request(|daemon, now| begin(&mut daemon.peer, now)).await? {
         ((), Answer::Survey(survey, details)) => Ok((survey, details)),
-        ((), Answer::Done | Answer::Address(_) | Answer::Attached(_)) => {
+        ((), Answer::Done | Answer::Address(_) | Answer::Attached(_) | Answer::Findings(_)) => {
             Err(Failure::unavailable("the survey has no result"))
         }
     }

@@ -2,24 +2,22 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::State;
 use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use serde_json::Value;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
-use weft_api::bypass::{Bypass, Bypasses};
+use weft_api::bypass::Bypasses;
 use weft_api::{policy as api, routes};
 use weft_desired::nft::Element;
-use weft_desired::policy::{self, Container, Denied, Packet, PolicyId, Verdict, admit, compile, denied};
+use weft_desired::policy::{self, Packet, admit, denied};
 use weft_gossip::Kind;
 use weft_linux::firewall::nftables;
-use weft_peer::{Failure, PolicyInForce, PolicyView};
+use weft_peer::{Failure, Goal, Peer, PolicyInForce, PolicyView};
 
+use super::diagnosis::wait_for;
 use super::unique_keys::UniqueKeys;
 use super::{Body, Reply, Segment, command};
 use crate::daemon::Handle;
@@ -40,36 +38,15 @@ pub(super) fn routes() -> Router<Handle> {
 }
 
 pub(super) async fn policies(State(daemon): State<Handle>) -> Reply<Json<api::Policies>> {
-    let examine =
-        |view: &PolicyView| api::Policies { policies: infos(view, &view.policies), trouble: view.trouble.clone() };
-    Ok(Json(daemon.examine(|peer| peer.status().policy_view(), examine).await?))
+    let examine = |view: &PolicyView| api::Policies {
+        policies: view.policies.iter().map(|entry| view.describe(entry)).collect(),
+        trouble: view.trouble.clone(),
+    };
+    Ok(Json(daemon.examine(view, examine).await?))
 }
 
 async fn bypasses(State(daemon): State<Handle>) -> Reply<Json<Bypasses>> {
-    let examine = |view: &PolicyView| {
-        let bypass = |one: &Arc<Container>| Bypass::of(&one.addresses, one.labels.as_ref()?);
-        let mut all = Bypasses::default();
-        all.containers.extend(view.containers.iter().filter_map(bypass));
-        all
-    };
-    Ok(Json(daemon.examine(|peer| peer.status().policy_view(), examine).await?))
-}
-
-/// The API descriptions of these policies.
-fn infos<'a>(view: &PolicyView, policies: impl IntoIterator<Item = &'a PolicyInForce>) -> Vec<api::PolicyInfo> {
-    let info = |one: &PolicyInForce| {
-        let policy = &one.policy;
-        let selects = |c: &&Arc<Container>| c.labels.as_ref().is_some_and(|l| policy.selects(l, &view.namespaces));
-        let selected = view.containers.iter().filter(selects);
-        api::PolicyInfo {
-            name: policy.id.to_string(),
-            since: one.since,
-            source: one.source,
-            containers: selected.flat_map(|c| c.addresses.iter().copied()).collect(),
-            manifest: policy.to_json(),
-        }
-    };
-    policies.into_iter().map(info).collect()
+    Ok(Json(daemon.examine(view, PolicyView::bypasses).await?))
 }
 
 async fn apply(
@@ -85,41 +62,25 @@ async fn apply(
     let found = if body.dry_run {
         let policies = daemon.call(|daemon, now| daemon.peer.try_policies(&policies, now).map(|()| policies)).await??;
         let since = now().unix_seconds();
-        let tried: Arc<[_]> = policies
-            .into_iter()
-            .map(|policy| PolicyInForce { policy: Arc::new(policy), since, source: api::Source::Weft })
-            .collect();
-        settled(&daemon, move |view| infos(view, tried.iter())).await?
+        let tried = policies.into_iter().map(move |policy| PolicyInForce {
+            policy: Arc::new(policy),
+            since,
+            source: api::Source::Weft,
+        });
+        wait_for(&daemon, Goal::Labels).await?;
+        daemon.examine(view, |view| tried.map(|entry| view.describe(&entry)).collect()).await?
     } else {
         let names: BTreeSet<_> = policies.iter().map(|policy| policy.id.clone()).collect();
         daemon.command(move |peer, now| peer.apply_policies(&policies, now)).await?;
-        settled(&daemon, move |view| infos(view, view.policies.iter().filter(|one| names.contains(&one.policy.id))))
-            .await?
+        wait_for(&daemon, Goal::Labels).await?;
+        let examine = move |view: &PolicyView| {
+            let applied = view.policies.iter().filter(|entry| names.contains(&entry.policy.id));
+            applied.map(|entry| view.describe(entry)).collect()
+        };
+        daemon.examine(view, examine).await?
     };
     Ok(Json(api::AppliedPolicies { policies: found }))
 }
-
-/// The result once all hosts have had time to publish the labels that policies ask for.
-async fn settled(
-    daemon: &Handle,
-    examine: impl Fn(&PolicyView) -> Vec<api::PolicyInfo> + Clone + Send + 'static,
-) -> Reply<Vec<api::PolicyInfo>> {
-    let deadline = Instant::now() + LABELS_TIMEOUT;
-    let mut before = None;
-    loop {
-        let found = daemon.examine(|peer| peer.status().policy_view(), examine.clone()).await?;
-        if before.as_ref() == Some(&found) || Instant::now() >= deadline {
-            return Ok(found);
-        }
-        before = Some(found);
-        sleep(SETTLE_DELAY).await;
-    }
-}
-
-/// How long to wait for the labels of other hosts' containers.
-const LABELS_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long without a new label until they count as complete.
-const SETTLE_DELAY: Duration = Duration::from_millis(300);
 
 async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>) -> Reply<Json<api::TestedPolicies>> {
     let port = match body.port {
@@ -127,8 +88,8 @@ async fn test(State(daemon): State<Handle>, Body(body): Body<api::TestPolicies>)
         Some((protocol, port)) => Some((protocol.parse().map_err(Failure::bad)?, port)),
     };
     let (from, to) = (body.from, body.to);
-    let examine = move |view: &_| denials(view, &[Packet { from, to, port }]).concat();
-    let denied = daemon.examine(|peer| peer.status().policy_view(), examine).await?;
+    let examine = move |view: &PolicyView| view.denials(&[Packet { from, to, port }]).concat();
+    let denied = daemon.examine(view, examine).await?;
     Ok(Json(api::TestedPolicies { denied }))
 }
 
@@ -144,9 +105,9 @@ async fn denied_traffic(State(daemon): State<Handle>) -> Reply<Json<api::DeniedT
     let examine = move |view: &PolicyView| {
         let spoofed =
             spoofed.iter().filter_map(|one| denied::spoofed_flow(one, view.containers.iter().map(Arc::as_ref)));
-        (denials(view, &packets), spoofed.collect::<Vec<_>>())
+        (view.denials(&packets), spoofed.collect::<Vec<_>>())
     };
-    let (denials, spoofed) = daemon.examine(|peer| peer.status().policy_view(), examine).await?;
+    let (denials, spoofed) = daemon.examine(view, examine).await?;
     for (flow, denied) in flows.iter_mut().zip(denials) {
         flow.denied = denied;
     }
@@ -164,7 +125,7 @@ pub(super) async fn denied_totals(daemon: &Handle) -> Reply<Totals> {
         let policies = view.policies.iter();
         policies.map(|one| one.policy.id.to_string()).collect()
     };
-    Ok(denials.update(flows, &daemon.examine(|peer| peer.status().policy_view(), names).await?))
+    Ok(denials.update(flows, &daemon.examine(view, names).await?))
 }
 
 /// The elements of a set of each family.
@@ -174,35 +135,8 @@ async fn elements(sets: [&'static str; 2]) -> Result<Vec<Element>, Failure> {
     spawn_blocking(list).await.map_err(Failure::unavailable)
 }
 
-/// What denies a connection opened by each of these packets, wherever its endpoints are.
-fn denials(view: &PolicyView, packets: &[Packet]) -> Vec<Vec<api::DeniedBy>> {
-    if packets.is_empty() {
-        return Vec::new();
-    }
-    let ends: BTreeSet<IpAddr> = packets.iter().flat_map(|packet| [packet.from, packet.to]).collect();
-    // Those ends are judged as if they were here.
-    let containers = view.containers.iter().map(|container| Container {
-        port: container.addresses.iter().any(|addr| ends.contains(addr)).then(String::new),
-        ..Container::clone(container)
-    });
-    let policies = view.policies.iter().map(|one| one.policy.as_ref());
-    let containers: Vec<Container> = containers.collect();
-    let verdicts = compile(policies, &containers, &view.namespaces);
-    let by = |denied: &Denied| api::DeniedBy {
-        direction: denied.direction.label().to_owned(),
-        policies: denied.policies.iter().map(PolicyId::to_string).collect(),
-    };
-    let local = view.containers.iter().filter(|one| one.port.is_some());
-    let local: BTreeSet<&IpAddr> = local.flat_map(|one| &one.addresses).collect();
-    let is_with_own_host = |&Packet { from, to, .. }: &Packet| {
-        let is = |container, host| local.contains(&container) && view.host.contains(&host);
-        is(from, to) || is(to, from)
-    };
-    let denied = |packet: &Packet| match verdicts.judge(packet) {
-        Verdict::Denied(denied) if !is_with_own_host(packet) => denied.iter().map(by).collect(),
-        Verdict::Denied(_) | Verdict::Allowed => Vec::new(),
-    };
-    packets.iter().map(denied).collect()
+fn view(peer: &Peer) -> PolicyView {
+    peer.status().policy_view()
 }
 
 #[cfg(test)]

@@ -1,20 +1,16 @@
 //! The calls about certificates, admins and invitations.
 
-use std::time::Duration;
-
 use axum::extract::State;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
 use weft_api::{routes, trust as api};
 use weft_gossip::Kind;
-use weft_peer::{Failure, Peer};
+use weft_peer::{Failure, Goal};
 
+use super::diagnosis::wait_for;
 use super::{Body, Reply, Segment, command, query, respond};
 use crate::daemon::Handle;
 use crate::host::random;
-
-/// How long a host that is alone may take to begin its network: a few writes.
-const FOUNDING_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) fn routes() -> Router<Handle> {
     let trust = async |State(daemon): State<Handle>| respond(daemon.call(|daemon, now| daemon.peer.trust(now)).await);
@@ -36,10 +32,8 @@ pub(super) fn routes() -> Router<Handle> {
 }
 
 async fn invite(State(daemon): State<Handle>, Body(request): Body<api::Invite>) -> Reply<Json<api::Invited>> {
-    if daemon.query(Peer::is_alone_and_open).await? {
-        daemon.command(|peer, now| peer.convert(false, &[secret()?, secret()?], now)).await?;
-        daemon.until(FOUNDING_TIMEOUT, Peer::requires_certificates).await?;
-    }
+    daemon.command(|peer, now| peer.found_if_alone(&[secret()?, secret()?], now)).await?;
+    wait_for(&daemon, Goal::Founding).await?;
     Ok(Json(daemon.command(move |peer, now| peer.invite(&request, secret()?, now)).await?))
 }
 

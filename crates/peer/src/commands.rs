@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use tracing::info;
+use weft_api::gateway::Gateway as GatewaySpec;
 use weft_api::inspection::Inspect;
+use weft_api::service::Service as ServiceSpec;
 use weft_api::{Cidr, trust as trust_api, types as api};
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Policy, label_keys};
@@ -14,12 +16,13 @@ use weft_router::{Psk, Target};
 use weft_wire::PeerName;
 
 use crate::admission::Admission;
+use crate::objects::selection::{self, ChosenAddress, Source};
 use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
 use crate::survey::{Topic, announce_removal};
 use crate::trust::Founding;
 use crate::{
-    Answer, EndpointCommands, Failure, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, passwords,
+    Answer, EndpointCommands, Failure, Goal, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, passwords,
     services, trust,
 };
 
@@ -35,13 +38,51 @@ impl Peer {
     /// Refuses policies as [`Self::apply_policies`] would, and asks all hosts for the labels that they select by.
     pub fn try_policies(&mut self, policies: &[Policy], now: Now) -> Result<(), Failure> {
         self.objects.apply(policies, now)?;
-        self.ask_for_labels(label_keys(policies.iter()), now);
+        self.containers.wanted.ask(label_keys(policies.iter()), &mut self.mesh, now.instant);
         Ok(())
     }
 
-    /// Has all hosts publish these labels of their containers, for a few seconds.
-    pub fn ask_for_labels(&mut self, keys: BTreeSet<&str>, now: Now) {
-        self.containers.wanted.ask(keys, &mut self.mesh, now.instant);
+    /// Chooses the address that a gateway gets in the network.
+    pub fn choose_gateway_address(&self, spec: &GatewaySpec) -> Result<ChosenAddress, Failure> {
+        let before = self.objects.get::<Gateway>(&spec.name).and_then(|before| before.inner());
+        selection::of_gateway(spec, before, &self.default_subnets())
+    }
+
+    /// Finds the containers of all hosts that have a service's labels, if the choice of its addresses depends on them.
+    pub fn find_backends(&mut self, spec: &ServiceSpec, now: Now) -> Outcome<()> {
+        let others = selection::other_ranges(&self.kernel.desired.ranges, &self.default_subnets());
+        if others.is_empty() || !spec.addresses.is_empty() {
+            return Ok(self.reply(Save::No, Enforce::No).with(()));
+        }
+        self.containers.wanted.ask(spec.labels.keys().map(String::as_str).collect(), &mut self.mesh, now.instant);
+        self.wait_for(Goal::Labels, now)
+    }
+
+    /// Chooses the addresses of a service, once [`Self::find_backends`] has replied.
+    pub fn choose_service_addresses(&self, spec: &ServiceSpec) -> Result<Vec<ChosenAddress>, Failure> {
+        let before = self.status().service(&spec.name).map(|before| before.spec().addresses.clone());
+        let subnets =
+            selection::subnets_for(spec, self.default_subnets(), &self.kernel.desired.ranges, &self.containers.all());
+        selection::of_service(spec, &before.unwrap_or_default(), &subnets)
+    }
+
+    /// The default subnets for containers, at most one per family.
+    fn default_subnets(&self) -> Vec<Cidr> {
+        let network = self.status().network();
+        network.default_subnet.into_iter().chain(network.default_subnet6).collect()
+    }
+
+    /// Obtains an address for a gateway or a service, which the reply carries.
+    pub fn reserve(&mut self, address: ChosenAddress, now: Now) -> Outcome<()> {
+        match address.source {
+            Source::Allocate(subnet) => self.endpoints(now).allocate(&address.holder, Some(subnet)),
+            Source::Claim(cidr) => self.endpoints(now).claim(&address.holder, cidr),
+            Source::Keep(cidr) => {
+                let ticket = self.outbox.ticket();
+                self.outbox.hold(ticket, Answer::Address(cidr), Save::No, Enforce::No);
+                Ok(ticket.with(()))
+            }
+        }
     }
 
     /// Applies a gateway, whose address in the network has been allocated.
@@ -149,9 +190,13 @@ impl Peer {
         self.trust.is_enforced()
     }
 
-    /// Whether no other host is or was known, and anybody may join.
-    pub fn is_alone_and_open(&self) -> bool {
-        trust::is_alone_and_open(self.admission(), &self.mesh)
+    /// Begins a network with certificates, if no other host is or was known and anybody may join. An invitation needs
+    /// one. The `secrets` are those of [`Self::convert`], and [`Goal::Founding`] waits for the end.
+    pub fn found_if_alone(&mut self, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
+        if trust::is_alone_and_open(self.admission(), &self.mesh) {
+            return self.convert(false, secrets, now);
+        }
+        Ok(self.reply(Save::No, Enforce::No).with(()))
     }
 
     /// Begins the conversion to certificates. The two `secrets` are random: the network key, and the key of handshakes
@@ -342,6 +387,15 @@ impl Peer {
         Ok(self.reply_when_saved(()))
     }
 
+    /// Waits for other hosts. The reply carries [`Answer::Findings`].
+    pub fn wait_for(&mut self, goal: Goal, now: Now) -> Outcome<()> {
+        let ticket = self.outbox.ticket();
+        let mut waits = std::mem::take(&mut self.waits);
+        waits.begin(ticket, goal, &self.status(), now.instant);
+        self.waits = waits;
+        Ok(ticket.with(()))
+    }
+
     /// Asks all hosts for their descriptions, which the reply carries.
     pub fn survey(&mut self, now: Now) -> Outcome<()> {
         Ok(self.ask(self.mesh.other_hosts(), None, now))
@@ -361,7 +415,7 @@ impl Peer {
         Ok(self.ask([place.peer].into(), Some(Topic::Inspection(request)), now))
     }
 
-    fn ask(&mut self, hosts: BTreeSet<PeerName>, topic: Option<Topic>, now: Now) -> Pending<()> {
+    pub(crate) fn ask(&mut self, hosts: BTreeSet<PeerName>, topic: Option<Topic>, now: Now) -> Pending<()> {
         let (ticket, own) = (self.outbox.ticket(), self.describe(now));
         self.surveys.begin((ticket, own), (hosts, topic), &mut self.mesh, now);
         ticket.with(())

@@ -79,7 +79,10 @@ impl Peer {
             }
             Input::Warning(warning) => self.warnings.add(warning),
             Input::WarningOver(warning) => self.warnings.remove(&warning),
-            Input::Cancel(ticket) => self.endpoints(now).cancel(ticket),
+            Input::Cancel(ticket) => {
+                self.waits.cancel(ticket);
+                self.endpoints(now).cancel(ticket);
+            }
         }
     }
 
@@ -436,6 +439,19 @@ impl Peer {
     fn answer(&mut self, asker: Asker, details: Details, now: Now) {
         let host = self.describe(now);
         survey::answer(asker, host, details, &mut self.mesh, now);
+    }
+
+    /// Answers the surveys and the waits for other hosts that have ended, and begins the surveys that waits need.
+    pub(crate) fn advance_waits(&mut self, now: Now) {
+        let mut waits = std::mem::take(&mut self.waits);
+        let replies = waits.poll_replies(&self.status(), now.instant);
+        self.effects.extend(replies);
+        waits.begin_surveys(|| self.ask(self.mesh.other_hosts(), None, now).ticket, now.instant);
+        while let Some(reply) = self.surveys.poll_reply(now) {
+            let reply = waits.handle_survey(reply, &self.status(), now.instant);
+            self.effects.extend(reply);
+        }
+        self.waits = waits;
     }
 
     /// This host's description for a survey.

@@ -172,6 +172,8 @@ pub enum Answer {
     Attached(Registered),
     /// What the hosts said of themselves, and what else the others told.
     Survey(Survey, BTreeMap<PeerName, Details>),
+    /// What a wait has found, as its [`crate::Goal`] describes.
+    Findings(Vec<String>),
 }
 
 /// What a host says beside its description, if it was asked and its release knows how.

@@ -47,6 +47,7 @@ mod status;
 mod survey;
 mod time;
 mod trust;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -68,7 +69,7 @@ pub use self::io::{AddressMessage, Answer, Asker, Details, Effect, Followed, Inp
 pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
-pub use self::objects::addresses::holder;
+pub use self::objects::selection::ChosenAddress;
 pub use self::passwords::Origin;
 use self::services::Services;
 pub use self::status::{
@@ -76,6 +77,7 @@ pub use self::status::{
 };
 pub use self::time::{Now, run_number};
 pub use self::trust::joining::{Joined, Joining};
+pub use self::waits::Goal;
 
 use self::admission::Admission;
 use self::containers::Containers;
@@ -95,6 +97,7 @@ use self::state::{Neighbours, State};
 use self::status::Warnings;
 use self::survey::Surveys;
 use self::trust::Trust;
+use self::waits::Waits;
 
 /// How often gateways are reviewed, and other things that depend on time, while there are any.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -160,6 +163,7 @@ pub struct Peer {
     /// The network's settings, once a target has told others than this run has.
     adopted: Option<BTreeMap<String, String>>,
     surveys: Surveys,
+    waits: Waits,
     /// The commands that wait for the allocator, with the address that each is about.
     allocations: BTreeMap<Ticket, Option<AddressRequest>>,
     attaches: Attaches,
@@ -236,6 +240,7 @@ impl Peer {
             trust: Trust::new(&start.identity, config.name),
             adopted: None,
             surveys: Surveys::default(),
+            waits: Waits::default(),
             allocations: BTreeMap::new(),
             attaches: Attaches::default(),
             upkeep: Upkeep {
@@ -323,6 +328,7 @@ impl Peer {
             } else {
                 self.derive(now);
                 self.flush_outbox(now);
+                self.advance_waits(now);
                 derived_from = Some(self.mesh.changes());
             }
         }
@@ -337,7 +343,9 @@ impl Peer {
             (self.services.poll_timeout(), "lost backends"),
             (self.outbox.poll_timeout(now), "outbox"),
             (self.objects.poll_timeout(), "commit"),
+            (self.passwords.poll_timeout(), "commit"),
             (self.surveys.poll_timeout(), "survey"),
+            (self.waits.poll_timeout(), "other hosts"),
             (self.trust.poll_timeout(), "lent key"),
             (self.containers.wanted.poll_timeout(), "dry run"),
             (self.attaches.poll_timeout(), "attach"),

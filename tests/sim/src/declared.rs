@@ -1,9 +1,11 @@
 //! Services that containers declare by their labels.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use weft_api::policy::SetLabels;
-use weft_api::service::{NAME_LABEL, PORTS_LABEL};
+use weft_api::service::{NAME_LABEL, PORTS_LABEL, SetHealth};
+use weft_peer::Goal;
 
 use crate::commands::Request;
 use crate::handover::Outcome;
@@ -58,5 +60,34 @@ fn a_declared_service_has_one_address_after_a_partition_and_keeps_it_while_it_ha
         world.kill(1, true);
         world.run_secs(60);
         assert_eq!(addresses(&world), [None].into());
+    }
+}
+
+#[test]
+fn a_drain_is_answered_once_all_hosts_have_followed() {
+    let mut world = World::of(0, 3);
+    world.connect(1, 0);
+    world.connect(2, 1);
+    world.launch(0);
+    world.settle();
+    declare(&mut world, 0);
+    world.run_secs(5);
+    let containers = world.up(0).status().service_view().rules.reached;
+    let backend = containers
+        .iter()
+        .find(|container| container.labels.as_ref().is_some_and(|labels| labels.contains_key(NAME_LABEL)));
+    let addr = backend.unwrap().addresses[0];
+
+    world.net.weather.delay_ms = 200;
+    let drain = SetHealth { container: vec![addr.to_string()], health: Some("draining".to_owned()) };
+    world.command(0, Request::Other, |peer, now| peer.endpoints(now).set_health(&drain)).unwrap();
+    world.command(0, Request::Other, |peer, now| peer.wait_for(Goal::Drain(vec![addr]), now)).unwrap();
+    let deadline = world.now + Duration::from_secs(10);
+    while !world.is_idle(0) {
+        assert!(world.now < deadline, "the wait does not end");
+        world.run_ms(1);
+    }
+    for n in 0..3 {
+        assert!(world.up(n).status().followed().out_of_service.contains(&addr), "n{n} has not followed");
     }
 }

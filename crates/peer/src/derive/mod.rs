@@ -503,7 +503,6 @@ impl Peer {
             self.effects.push_back(Effect::Save(Box::new(changes)));
         }
         self.effects.extend(std::iter::from_fn(|| self.outbox.poll_message()).map(Effect::Release));
-        self.effects.extend(std::iter::from_fn(|| self.surveys.poll_reply(now)));
         for (ticket, result) in self.outbox.poll_replies(&self.kernel, now) {
             self.exposure.finish(ticket, result.is_err());
             self.effects.push_back(Effect::Reply(ticket, result));

@@ -14,7 +14,7 @@ use crate::convert;
 use crate::outbox::Outbox;
 
 /// The id under which an object's addresses are held.
-pub fn holder(kind: Kind, id: &str) -> String {
+pub(crate) fn holder(kind: Kind, id: &str) -> String {
     format!("weft:{kind}:{id}")
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod addresses;
 mod gateway;
 mod policy;
 mod publishers;
+pub(crate) mod selection;
 pub(crate) mod service;
 mod set;
 pub(crate) mod signing;

@@ -1,6 +1,7 @@
 //! What can be read from a peer: [`Status`] borrows its parts, and puts their data together in the API's types.
 
 mod default_ranges;
+mod descriptions;
 mod directory;
 mod report;
 mod views;
@@ -91,6 +92,16 @@ impl<'a> Status<'a> {
     /// A service, whether it was added or is declared.
     pub fn service(&self, name: &str) -> Option<std::sync::Arc<Service>> {
         self.derived.selectors.services.iter().find(|service| service.spec().name == name).cloned()
+    }
+
+    /// The names of the services that select a local container with one of these addresses.
+    pub fn services_of(&self, addresses: &[IpAddr]) -> Vec<String> {
+        let owners =
+            self.containers.local().filter(|container| container.addresses.iter().any(|addr| addresses.contains(addr)));
+        let labels: Vec<_> = owners.filter_map(|container| container.labels.as_ref()).collect();
+        let services = self.derived.selectors.services.iter();
+        let selecting = services.filter(|service| labels.iter().any(|labels| service.selects(labels)));
+        selecting.map(|service| service.spec().name.clone()).collect()
     }
 
     /// The revisions of all objects, tombstones included.

@@ -1,0 +1,128 @@
+//! Chooses the addresses that a gateway or a service gets in the network, before it is applied.
+
+use std::sync::Arc;
+
+use weft_api::{Cidr, ContainerId, gateway, service};
+use weft_desired::policy::Container;
+use weft_gossip::Kind;
+
+use super::addresses::holder;
+use crate::Failure;
+
+/// One address that an object is to have. [`crate::Peer::reserve`] obtains it.
+#[derive(Debug)]
+pub struct ChosenAddress {
+    pub(crate) holder: ContainerId,
+    pub(crate) source: Source,
+}
+
+/// Where an object's address comes from.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// The object has this address already.
+    Keep(Cidr),
+    /// The operator has named this address.
+    Claim(Cidr),
+    /// Any free address of this subnet will do.
+    Allocate(Cidr),
+}
+
+/// The inner address of a gateway that had the one `before`.
+pub(crate) fn of_gateway(
+    spec: &gateway::Gateway,
+    before: Option<Cidr>,
+    defaults: &[Cidr],
+) -> Result<ChosenAddress, Failure> {
+    let is_ipv4 = spec.to.iter().any(|to| to.addr().is_ipv4());
+    Ok(ChosenAddress {
+        holder: holder_id(Kind::Gateway, &spec.name)?,
+        source: source(spec.inner, before, is_ipv4, defaults)?,
+    })
+}
+
+/// The requested addresses of a service, or else one in each of the `subnets`. It keeps those that it had `before`.
+pub(crate) fn of_service(
+    spec: &service::Service,
+    before: &[Cidr],
+    subnets: &[Cidr],
+) -> Result<Vec<ChosenAddress>, Failure> {
+    let is_requested = !spec.addresses.is_empty();
+    let mut all = Vec::new();
+    for cidr in if is_requested { spec.addresses.as_slice() } else { subnets } {
+        let is_ipv4 = cidr.addr().is_ipv4();
+        let before = before.iter().find(|before| before.addr().is_ipv4() == is_ipv4).copied();
+        let wanted = (is_requested || before.is_none()).then_some(*cidr);
+        all.push(ChosenAddress {
+            holder: holder_id(Kind::Service, &spec.name)?,
+            source: source(wanted, before, is_ipv4, subnets)?,
+        });
+    }
+    Ok(all)
+}
+
+/// The address ranges that have none of the default subnets.
+pub(crate) fn other_ranges(ranges: &[Cidr], defaults: &[Cidr]) -> Vec<Cidr> {
+    ranges.iter().copied().filter(|range| !defaults.iter().any(|subnet| range.contains(subnet.addr()))).collect()
+}
+
+/// The subnets for a service: the default ones, unless all containers with its labels are in other `ranges`.
+pub(crate) fn subnets_for(
+    spec: &service::Service,
+    defaults: Vec<Cidr>,
+    ranges: &[Cidr],
+    containers: &[Arc<Container>],
+) -> Vec<Cidr> {
+    let backends = containers.iter().filter(|container| {
+        container.labels.as_ref().is_some_and(|own| spec.labels.iter().all(|(key, value)| own.get(key) == Some(value)))
+    });
+    let held: Vec<_> = backends.flat_map(|container| container.addresses.iter().copied()).collect();
+    let is_used = |subnet: &Cidr| held.iter().any(|addr| subnet.contains(*addr));
+    let mut others = other_ranges(ranges, &defaults);
+    others.retain(is_used);
+    others.sort_unstable();
+    others.dedup_by_key(|range| range.addr().is_ipv4());
+    if others.is_empty() || defaults.iter().any(is_used) { defaults } else { others }
+}
+
+/// An object's address of one family: the `wanted` one or one in that subnet, the one that it had `before`, or a new one.
+fn source(wanted: Option<Cidr>, before: Option<Cidr>, is_ipv4: bool, defaults: &[Cidr]) -> Result<Source, Failure> {
+    match (wanted, before) {
+        (Some(subnet), before) if subnet == subnet.subnet() && subnet.size() > 2 => match before {
+            Some(before) if before.subnet() == subnet => Ok(Source::Keep(before)),
+            Some(_) | None => Ok(Source::Allocate(subnet)),
+        },
+        (Some(wanted), before) if before != Some(wanted) => Ok(Source::Claim(wanted)),
+        (_, Some(before)) if before.addr().is_ipv4() == is_ipv4 => Ok(Source::Keep(before)),
+        _ => match defaults.iter().find(|subnet| subnet.addr().is_ipv4() == is_ipv4) {
+            Some(subnet) => Ok(Source::Allocate(*subnet)),
+            None => Err(Failure::missing("this host has no address range of that family")
+                .hint("say which address it is to have in the network")),
+        },
+    }
+}
+
+fn holder_id(kind: Kind, name: &str) -> Result<ContainerId, Failure> {
+    ContainerId::new(holder(kind, name)).map_err(Failure::bad)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_keeps_its_address_unless_another_one_or_another_subnet_is_named() {
+        let [default, held, other, subnet] =
+            ["10.32.0.0/12", "10.32.0.7/12", "10.32.0.8/12", "10.50.0.0/24"].map(|text| text.parse::<Cidr>().unwrap());
+        for (wanted, before, expected) in [
+            (None, None, Source::Allocate(default)),
+            (None, Some(held), Source::Keep(held)),
+            (Some(held), Some(held), Source::Keep(held)),
+            (Some(default), Some(held), Source::Keep(held)),
+            (Some(other), Some(held), Source::Claim(other)),
+            (Some(subnet), Some(held), Source::Allocate(subnet)),
+        ] {
+            assert_eq!(source(wanted, before, true, &[default]).unwrap(), expected, "{wanted:?} after {before:?}");
+        }
+        assert!(source(None, Some(held), false, &[default]).is_err());
+    }
+}
