@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use rand_core::Rng;
 use serde::{Deserialize, Serialize};
-use weft_wire::PeerName;
+use weft_wire::{Backoff, PeerName};
 
 /// How long a proposer waits for more promises than it needs.
 const PROMISE_GRACE: Duration = Duration::from_millis(300);
@@ -262,8 +262,7 @@ impl<V: Clone> Proposer<V> {
 
 /// A random pause that doubles with each attempt, so that two proposers do not outbid each other for ever.
 fn pause(attempts: u32, rng: &mut impl Rng) -> Duration {
-    let factor = 1_u32.checked_shl(attempts).unwrap_or(u32::MAX);
-    let full = FIRST_RETRY.saturating_mul(factor).min(LAST_RETRY);
+    let full = Backoff::doubling(FIRST_RETRY, LAST_RETRY).pause_after(attempts);
     let half = full / 2;
     half + half.mul_f64(f64::from(rng.next_u32()) / f64::from(u32::MAX))
 }

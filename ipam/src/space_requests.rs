@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use rand_core::Rng;
-use weft_wire::PeerName;
+use weft_wire::{Backoff, PeerName};
 
 use crate::addr::{Addr, Cidr, Span};
 use crate::ring::Ring;
@@ -39,12 +39,18 @@ pub(crate) struct SpaceRequest {
     /// The peers that had no lease, since the last pause.
     no_lease: BTreeSet<PeerName>,
     /// The length of the next pause.
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl SpaceRequest {
     const fn new(now: Instant) -> Self {
-        Self { to: None, again: now, denied: BTreeSet::new(), no_lease: BTreeSet::new(), pause: FIRST_RETRY }
+        Self {
+            to: None,
+            again: now,
+            denied: BTreeSet::new(),
+            no_lease: BTreeSet::new(),
+            backoff: Backoff::growing_by_half(FIRST_RETRY, RETRY),
+        }
     }
 
     /// Whether a peer is skipped for now.
@@ -54,26 +60,25 @@ impl SpaceRequest {
 
     /// Whether the request waits for owners to get their lease.
     pub(crate) fn waits_for_lease(&self) -> bool {
-        self.pause > FIRST_RETRY
+        self.backoff.pause() > FIRST_RETRY
     }
 
     /// No peer is left to ask: starts over, after a short pause if some only lacked a lease.
     pub(crate) fn start_over(&mut self, now: Instant) {
         if self.no_lease.is_empty() {
             self.denied.clear();
-            self.pause = FIRST_RETRY;
+            self.backoff.reset();
         } else {
             self.postpone(now);
         }
     }
 
     fn postpone(&mut self, now: Instant) {
-        if self.pause == RETRY {
+        if self.backoff.pause() == RETRY {
             self.denied.clear();
         }
         self.no_lease.clear();
-        self.again = now + self.pause;
-        self.pause = (self.pause * 3 / 2).min(RETRY);
+        self.again = now + self.backoff.next_pause();
     }
 }
 

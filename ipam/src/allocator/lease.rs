@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
-use weft_wire::PeerName;
+use weft_wire::{Backoff, PeerName};
 
 use crate::addr::{Addr, Cidr, Position, Span};
 use crate::allocator::replica::Replica;
@@ -50,7 +50,7 @@ struct Elector {
     acked: Option<Asked>,
     refused: bool,
     /// How soon it is asked again after it was sent our ring.
-    wait: Duration,
+    wait: Backoff,
 }
 
 /// One renewal: what we owned when we asked.
@@ -73,7 +73,14 @@ pub struct HandedLease {
 
 impl Elector {
     fn new(now: Instant) -> Self {
-        Self { again: now, sent: now, asked: None, acked: None, refused: false, wait: MIN_RENEW_INTERVAL }
+        Self {
+            again: now,
+            sent: now,
+            asked: None,
+            acked: None,
+            refused: false,
+            wait: Backoff::doubling(MIN_RENEW_INTERVAL, REPLY_TIMEOUT),
+        }
     }
 }
 
@@ -246,8 +253,7 @@ impl Lease {
             return;
         }
         if let Some(state) = self.electors.get_mut(&elector) {
-            state.again = state.again.min(now.max(state.sent + state.wait));
-            state.wait = (state.wait * 2).min(REPLY_TIMEOUT);
+            state.again = state.again.min(now.max(state.sent + state.wait.next_pause()));
         }
     }
 
@@ -265,7 +271,7 @@ impl Lease {
         if let Some(asked) = state.asked.take_if(|asked| asked.nonce == nonce) {
             state.acked = Some(asked);
             state.refused = false;
-            state.wait = MIN_RENEW_INTERVAL;
+            state.wait.reset();
             // It may have been asked early; now the usual pace is enough.
             if let Some(ring) = &replica.ring {
                 state.again = state.again.max(state.sent + pace(replica.config.times, ring));
