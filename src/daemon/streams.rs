@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tracing::debug;
-use weft_linux::host_lookup::look_up;
+use weft_linux::system::host_lookup::look_up;
 use weft_router::{ConnId, Reason};
 
 use super::Event;
@@ -210,7 +210,7 @@ pub(crate) async fn accept_all(listener: TcpListener, inputs: mpsc::Sender<Event
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
-                let remote = weft_linux::udp::canonical(remote);
+                let remote = weft_linux::sockets::udp::canonical(remote);
                 if inputs.send(Event::Accepted { stream, remote }).await.is_err() {
                     return;
                 }
@@ -242,7 +242,7 @@ impl OwnAddress {
         let is_by_name = name.parse::<IpAddr>().is_err() && address.port() == self.port;
         let is_shut = address.ip().is_loopback() && self.host.is_some_and(|ip| !ip.is_loopback());
         // Few NATs support hairpinning.
-        if (is_by_name && is_shut) || advertised.contains(&weft_linux::udp::canonical(address)) {
+        if (is_by_name && is_shut) || advertised.contains(&weft_linux::sockets::udp::canonical(address)) {
             return here();
         }
         address
@@ -265,7 +265,7 @@ async fn connect(
     for address in addresses {
         let address = own.way_to(host, address, advertised);
         match timeout(share, connect_one(address, own.host)).await {
-            Ok(Ok(stream)) => return Ok((stream, weft_linux::udp::canonical(address))),
+            Ok(Ok(stream)) => return Ok((stream, weft_linux::sockets::udp::canonical(address))),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
                 why = Reason::PortClosed(address, error.to_string())
             }

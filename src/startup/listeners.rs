@@ -9,8 +9,8 @@ use anyhow::Context;
 use socket2::Type;
 use tokio::net::TcpSocket;
 use weft_dataplane::UdpSockets;
+use weft_linux::sockets::udp::{bind_beside, bind_lane, bind_shared};
 use weft_linux::system::busy_resources::retry_while_busy;
-use weft_linux::udp::{bind_beside, bind_lane, bind_shared};
 use weft_settings::Settings;
 use weft_wire::lane::Lanes;
 

@@ -5,8 +5,8 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use weft_linux::host_lookup::look_up;
 use weft_linux::system::executor::block_on;
+use weft_linux::system::host_lookup::look_up;
 
 /// dockerd's port unless the variable names one.
 const DOCKER_PORT: u16 = 2375;

@@ -240,7 +240,7 @@ pub(super) mod tests {
     use weft_linux::net::netns::{NetNs, run_in};
     use weft_linux::sockets::datagrams::frames_per_train;
     use weft_linux::sockets::tap::Tap;
-    use weft_linux::udp::bind_udp;
+    use weft_linux::sockets::udp::bind_udp;
     use weft_router::ConnId;
     use weft_router::frames::macs::table::Location;
     use weft_router::frames::session::SendSession;

@@ -70,7 +70,7 @@ impl DataStream {
         Ok(Self {
             id,
             conn,
-            remote: weft_linux::udp::canonical(socket.peer_addr()?),
+            remote: weft_linux::sockets::udp::canonical(socket.peer_addr()?),
             socket,
             unsent: Mutex::new(left.unsent),
             unread: Mutex::new(left.unread),

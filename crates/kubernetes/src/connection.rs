@@ -26,8 +26,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use weft_http::{HttpError, read_body};
-use weft_linux::host_lookup::look_up;
 use weft_linux::system::files;
+use weft_linux::system::host_lookup::look_up;
 
 use crate::account::Account;
 use crate::error::{ApiError, Status};

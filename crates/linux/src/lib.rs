@@ -21,7 +21,6 @@
 
 pub mod container;
 pub mod firewall;
-pub mod host_lookup;
 pub mod net;
 pub mod reconcile;
 pub mod resolver_address;
@@ -30,7 +29,6 @@ pub mod switch;
 pub mod system;
 #[cfg(test)]
 mod testing;
-pub mod udp;
 
 pub use net::netlink::{Netlink, NetlinkError};
 pub use system::capability::has_net_admin;

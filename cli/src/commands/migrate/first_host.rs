@@ -14,9 +14,9 @@ use weft_api::Client;
 use weft_api::types::Network;
 use weft_daemon::process::stop::wait_until_stopped;
 use weft_linux::Netlink;
-use weft_linux::host_lookup::look_up;
 use weft_linux::switch::bridge_link;
 use weft_linux::system::files::try_lock;
+use weft_linux::system::host_lookup::look_up;
 
 use super::found::Found;
 use super::settings::Settings;

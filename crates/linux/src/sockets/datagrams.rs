@@ -20,7 +20,7 @@ use nix::errno::Errno;
 use nix::libc;
 use socket2::SockAddr;
 
-use crate::udp::{is_too_long, send_now};
+use crate::sockets::udp::{is_too_long, send_now};
 
 mod inbox;
 
@@ -195,8 +195,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::sockets::udp::bind_udp;
     use crate::testing;
-    use crate::udp::bind_udp;
 
     fn pair(any: &str) -> (UdpSocket, UdpSocket, SocketAddr) {
         let [one, other] = [any, any].map(|any| bind_udp(any.parse().unwrap()).unwrap());

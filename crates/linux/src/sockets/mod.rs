@@ -1,11 +1,12 @@
 //! The descriptors through which frames come and go. All calls are synchronous, for plain threads.
 //!
 //! * [`tap`]: the router's port on the bridge.
-//! * [`datagrams`]: many datagrams in one system call.
+//! * [`udp`]: the socket to other peers; [`datagrams`]: many datagrams in one system call.
 //! * [`packet`]: whole frames on one link.
 //! * [`wait`]: waits for several of these at once.
 
 pub mod datagrams;
 pub mod packet;
 pub mod tap;
+pub mod udp;
 pub mod wait;

@@ -12,7 +12,7 @@ use socket2::{Domain, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::udp::set_option;
+use crate::sockets::udp::set_option;
 
 /// Sends frames out of links of the network namespace it was made in.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! This process and its host, apart from the network. Nothing here uses another module of the crate.
 //!
-//! * [`files`]: deleting, replacing and locking files; [`process`]: `/proc`.
+//! * [`files`]: deleting, replacing and locking files; [`process`]: `/proc`; [`host_lookup`]: host names.
 //! * [`capability`], [`priority`], [`allocator`]: what this process may do, and how it uses processors and memory.
 //! * [`executor`]: a thread's tokio runtime; [`interrupt`]: wakes a thread that waits in a system call.
 //! * [`descriptors`]: passes open files to a successor.
@@ -13,6 +13,7 @@ pub mod capability;
 pub mod descriptors;
 pub mod executor;
 pub mod files;
+pub mod host_lookup;
 pub mod interrupt;
 pub mod mounts;
 pub mod priority;

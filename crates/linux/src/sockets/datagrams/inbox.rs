@@ -11,8 +11,8 @@ use nix::libc;
 use socket2::{SockAddr, SockAddrStorage};
 
 use super::Control;
+use crate::sockets::udp::canonical;
 use crate::system::allocator::untouched_buffer;
-use crate::udp::canonical;
 
 /// Batches per call if the kernel does not coalesce, so that each is one datagram: as many as a sender sends together.
 const MAX_SINGLE: usize = 64;
