@@ -171,7 +171,7 @@ impl Names {
             self.report.holders().any(|holder| holder.cidr.addr() == *addr)
                 || self.container_at(*addr).is_some_and(|one| one.port.is_some())
         };
-        Ok(all.map(|(addr, _)| *addr).filter(is_ours).collect())
+        Ok(all.map(|cidr| cidr.addr()).filter(is_ours).collect())
     }
 
     /// The backends of a service, with the port that stands for the one asked for; without one, its first.

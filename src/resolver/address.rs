@@ -26,7 +26,7 @@ pub(crate) async fn reserve(netlink: &Netlink, bridge: &str, addr: Ipv4Addr, poo
         "the resolver shares this host's addresses and firewall: weft may not make network namespaces (CAP_SYS_ADMIN)"
     );
     // A predecessor may be answering there.
-    if netlink.list_addresses(bridge).await?.contains(&(addr.into(), 32)) {
+    if netlink.list_addresses(bridge).await?.contains(&Cidr::of(addr.into(), 32)) {
         return Ok(());
     }
     resolver_address::clear(netlink, &bridges, addr).await?;
@@ -52,9 +52,8 @@ impl Reach {
 
 /// The resolver's address is an IPv4 address, so containers of other pools do not ask there, or from another
 /// address.
-fn ipv4(pools: &[Cidr]) -> Vec<(std::net::IpAddr, u8)> {
-    let pools = pools.iter().map(|pool| (pool.addr(), pool.prefix()));
-    pools.filter(|(first, _)| first.is_ipv4()).collect()
+fn ipv4(pools: &[Cidr]) -> Vec<Cidr> {
+    pools.iter().copied().filter(|pool| pool.addr().is_ipv4()).collect()
 }
 
 /// The resolver's MAC, which is locally administered. It is derived from the bridge's MAC because containers cache it,

@@ -7,7 +7,7 @@
 //! Invariant: any outside change to a link, an address or a rule is repaired at the next check.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tracing::{info, warn};
+use weft_api::Cidr;
 use weft_linux::resolver_address::redirected::Redirection;
 use weft_linux::resolver_address::station::{Side, Station};
 use weft_linux::resolver_address::untracked::Untracked;
@@ -34,8 +35,8 @@ pub(crate) struct Reach {
     pub bridges: BTreeMap<String, Arc<NetworkKey>>,
     /// The resolver's MAC there.
     pub mac: MacAddr,
-    /// The IPv4 address pools, each by an address and the length of its prefix.
-    pub pools: Vec<(IpAddr, u8)>,
+    /// The IPv4 address pools.
+    pub pools: Vec<Cidr>,
 }
 
 /// The desired state, numbered to distinguish it from earlier plans.
@@ -198,7 +199,7 @@ impl Means {
     async fn host_has_address(&self) -> Result<bool, NetlinkError> {
         let own = self.netlink.all_addresses().await?;
         let ip = *self.listen.ip();
-        Ok(ip.is_loopback() || ip.is_unspecified() || own.iter().any(|(own, _)| *own == ip))
+        Ok(ip.is_loopback() || ip.is_unspecified() || own.iter().any(|own| own.addr() == ip))
     }
 
     fn listen_as_host(&self) -> Result<Way, StartError> {

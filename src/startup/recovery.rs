@@ -4,7 +4,6 @@
 //! their networks and addresses, but neither their names nor their labels.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -44,7 +43,7 @@ pub(crate) async fn recover(
     let mut recovery = Recovery::new(state, config.peer.name, config.peer.ipam.pools.clone())?;
     if let Some(copy) = copy {
         let host = netlink.all_addresses().await?.into_iter();
-        recovery.merge(copy, &ports, &host.map(|(addr, _)| addr).collect());
+        recovery.merge(copy, &ports, &host.map(Cidr::addr).collect());
         for binding in &copy.bindings {
             unknown.remove(&binding.port);
         }
@@ -65,17 +64,13 @@ pub(crate) async fn recover(
 async fn recover_exposed(netlink: &Netlink, config: &Config, recovery: &mut Recovery<'_>, is_new: bool) {
     let found = netlink.lasting_addresses(&config.peer.bridge).await;
     let ranges = config.ranges();
-    for (addr, prefix) in found.unwrap_or_default() {
-        if !ranges.iter().any(|range| range.contains(addr)) {
+    for cidr in found.unwrap_or_default() {
+        if !ranges.iter().any(|range| range.contains(cidr.addr())) {
             continue;
         }
-        recovery.hold(allocation(ContainerId::EXPOSE, (addr, prefix)), None);
+        recovery.hold(allocation(ContainerId::EXPOSE, cidr), None);
         if is_new {
-            recovery.state.exposed.push(ExposedState {
-                cidr: Cidr::of(addr, prefix).to_string(),
-                masquerade: true,
-                gateway: false,
-            });
+            recovery.state.exposed.push(ExposedState { cidr: cidr.to_string(), masquerade: true, gateway: false });
         }
     }
 }
@@ -148,18 +143,17 @@ fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&Stri
             network: network.to_string(),
             mac: found.mac.to_string(),
             port: found.port.clone(),
-            addresses: addresses.iter().map(|(addr, _)| *addr).collect(),
+            addresses: addresses.iter().map(|cidr| cidr.addr()).collect(),
         },
         has_engine,
     }
 }
 
 /// The addresses in the note at a port; only an endpoint of a Docker network has any.
-fn endpoint_addresses(found: &FoundInterface) -> Vec<(IpAddr, u8)> {
-    let cidrs = found.note.split(' ').filter_map(|word| word.parse::<Cidr>().ok());
-    cidrs.map(|cidr| (cidr.addr(), cidr.prefix())).collect()
+fn endpoint_addresses(found: &FoundInterface) -> Vec<Cidr> {
+    found.note.split(' ').filter_map(|word| word.parse().ok()).collect()
 }
 
-fn allocation(holder: &str, (addr, prefix): (IpAddr, u8)) -> Allocation {
-    Allocation { addr: addr.into(), prefix, container: ContainerId::new(holder), conflict: None }
+fn allocation(holder: &str, cidr: Cidr) -> Allocation {
+    Allocation { addr: cidr.addr().into(), prefix: cidr.prefix(), container: ContainerId::new(holder), conflict: None }
 }

@@ -167,7 +167,7 @@ impl Surroundings {
 pub(crate) async fn docker_bridge_address() -> Option<IpAddr> {
     let bridge = variable("DOCKER_BRIDGE").unwrap_or_else(|| "docker0".to_owned());
     let addresses = Netlink::new().ok()?.list_addresses(&bridge).await.ok()?;
-    addresses.into_iter().map(|(addr, _)| addr).find(IpAddr::is_ipv4)
+    addresses.into_iter().map(|cidr| cidr.addr()).find(IpAddr::is_ipv4)
 }
 
 /// Translates the words and variables of `weave WORDS`.

@@ -319,8 +319,7 @@ pub(super) mod tests {
             runtime.block_on(async {
                 let netlink = Netlink::new().unwrap();
                 netlink.add_veth("u0", "u1").await.unwrap();
-                let address = Ipv4Addr::new(10, 9, 0, 1).into();
-                netlink.add_address("u0", address, 24).await.unwrap();
+                netlink.add_address("u0", "10.9.0.1/24".parse().unwrap()).await.unwrap();
                 for link in ["u0", "u1"] {
                     netlink.set_up(link).await.unwrap();
                 }

@@ -7,14 +7,15 @@ mod table;
 pub mod untracked;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use tracing::debug;
+use weft_api::Cidr;
 use weft_desired::tables::resolver::{REDIRECTED, UNTRACKED};
 
 use crate::firewall::nftables;
-use crate::net::addresses::{destination_of, masked_v4};
+use crate::net::addresses::destination_of;
 use crate::net::links::mac_of;
 use crate::net::netlink::{NetlinkResultExt, attribute};
 use crate::switch::bridge::BridgeError;
@@ -32,17 +33,16 @@ pub async fn dns_address(
     netlink: &Netlink,
     bridges: &[&str],
     addr: Ipv4Addr,
-    pools: &[(IpAddr, u8)],
+    pools: &[Cidr],
 ) -> Result<(), BridgeError> {
-    let subnet = |(first, prefix): &(IpAddr, u8)| match first {
-        IpAddr::V4(first) => Ok((IpAddr::V4(masked_v4(*first, *prefix)), *prefix)),
-        IpAddr::V6(_) => Err(BridgeError::PoolFamily { addr, pool: *first }),
-    };
-    let subnets: Vec<_> = pools.iter().map(subnet).collect::<Result<_, _>>()?;
+    if let Some(pool) = pools.iter().find(|pool| pool.addr().is_ipv6()) {
+        return Err(BridgeError::PoolFamily { addr, pool: pool.addr() });
+    }
+    let subnets: Vec<_> = pools.iter().map(|pool| pool.subnet()).collect();
     let mut through = Vec::new();
     for bridge in bridges {
         through.push(netlink.link_index(bridge).await?);
-        netlink.add_address(bridge, addr.into(), 32).await?;
+        netlink.add_address(bridge, Cidr::of(addr.into(), 32)).await?;
     }
     for route in netlink.list_routes(DNS_TABLE).await? {
         if !subnets.contains(&destination_of(&route)) {
@@ -53,7 +53,7 @@ pub async fn dns_address(
         netlink.replace_routes(*subnet, &through, DNS_TABLE).await?;
     }
     let (ours, others): (Vec<_>, Vec<_>) =
-        dns_rules(netlink).await?.into_iter().partition(|rule| source_of(rule) == Some((addr.into(), 32)));
+        dns_rules(netlink).await?.into_iter().partition(|rule| source_of(rule) == Some(Cidr::of(addr.into(), 32)));
     for rule in others.into_iter().chain(ours.iter().skip(1).cloned()) {
         netlink.del_rule(rule).await?;
     }
@@ -75,17 +75,17 @@ pub async fn is_in_place(
     netlink: &Netlink,
     bridges: &[&str],
     addr: Ipv4Addr,
-    pools: &[(IpAddr, u8)],
+    pools: &[Cidr],
 ) -> Result<bool, NetlinkError> {
     for bridge in bridges {
         let there = netlink.list_addresses(bridge).await?;
-        if !there.contains(&(addr.into(), 32)) {
+        if !there.contains(&Cidr::of(addr.into(), 32)) {
             return Ok(false);
         }
     }
     let mut rules = dns_rules(netlink).await?.into_iter();
     let routes = netlink.list_routes(DNS_TABLE).await?;
-    Ok(rules.any(|rule| source_of(&rule) == Some((addr.into(), 32))) && routes.len() == pools.len())
+    Ok(rules.any(|rule| source_of(&rule) == Some(Cidr::of(addr.into(), 32))) && routes.len() == pools.len())
 }
 
 /// Removes all host-side configuration for a resolver. Succeeds if there is none.
@@ -100,7 +100,7 @@ pub async fn remove_dns_address(netlink: &Netlink, bridge: &str, addr: Ipv4Addr)
 
 /// Takes back what [`dns_address`] did on these bridges, for this address and for the one before it.
 pub async fn clear(netlink: &Netlink, bridges: &[&str], addr: Ipv4Addr) -> Result<(), NetlinkError> {
-    let mut addresses = BTreeSet::from([(addr.into(), 32)]);
+    let mut addresses = BTreeSet::from([Cidr::of(addr.into(), 32)]);
     for rule in dns_rules(netlink).await? {
         addresses.extend(source_of(&rule));
         netlink.del_rule(rule).await?;
@@ -109,8 +109,8 @@ pub async fn clear(netlink: &Netlink, bridges: &[&str], addr: Ipv4Addr) -> Resul
         netlink.del_route(route).await?;
     }
     for bridge in bridges {
-        for (addr, prefix) in &addresses {
-            match netlink.del_address(bridge, *addr, *prefix).await {
+        for cidr in &addresses {
+            match netlink.del_address(bridge, *cidr).await {
                 Ok(()) | Err(NetlinkError::NoLink(_)) => {}
                 Err(error) => return Err(error),
             }
@@ -141,9 +141,9 @@ async fn add_rule(netlink: &Netlink, addr: Ipv4Addr) -> Result<(), NetlinkError>
     request.execute().await.to(|| format!("add the routing rule for {addr}"))
 }
 
-fn source_of(rule: &RuleMessage) -> Option<(IpAddr, u8)> {
+fn source_of(rule: &RuleMessage) -> Option<Cidr> {
     let addr = attribute!(rule.attributes, RuleAttribute::Source(addr) => *addr);
-    Some((addr?, rule.header.src_len))
+    Some(Cidr::of(addr?, rule.header.src_len))
 }
 
 /// The routing table and rule priority for the resolver's replies: weft's port number, which makes it recognisable in
@@ -165,9 +165,8 @@ mod tests {
         BridgeConfig { name: "weft".to_owned(), mac: MacAddr::from_bytes([0x7a, 1, 2, 3, 4, 5]), mtu }
     }
 
-    fn pool(text: &str) -> (IpAddr, u8) {
-        let (addr, prefix) = text.split_once('/').unwrap();
-        (addr.parse().unwrap(), prefix.parse().unwrap())
+    fn pool(text: &str) -> Cidr {
+        text.parse().unwrap()
     }
 
     #[test]
@@ -177,12 +176,12 @@ mod tests {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
             for range in ["10.32.0.0/12", "10.32.0.0/12", "10.99.1.7/16"] {
                 dns_address(&netlink, &["weft"], DNS, &[pool(range)]).await.unwrap();
-                assert_eq!(netlink.list_addresses("weft").await.unwrap(), [(DNS.into(), 32)]);
+                assert_eq!(netlink.list_addresses("weft").await.unwrap(), [Cidr::of(DNS.into(), 32)]);
                 assert_eq!(dns_rules(&netlink).await.unwrap().len(), 1);
                 assert_eq!(netlink.list_routes(DNS_TABLE).await.unwrap().len(), 1);
             }
             let routes = netlink.list_routes(DNS_TABLE).await.unwrap();
-            assert_eq!(destination_of(&routes[0]), (IpAddr::from([10, 99, 0, 0]), 16));
+            assert_eq!(destination_of(&routes[0]), pool("10.99.0.0/16"));
             for _ in 0..2 {
                 remove_dns_address(&netlink, "weft", DNS).await.unwrap();
                 assert_eq!(netlink.list_addresses("weft").await.unwrap(), []);
@@ -217,7 +216,7 @@ mod tests {
             dns_address(&netlink, &["weft"], Ipv4Addr::new(169, 254, 1, 1), range).await.unwrap();
             dns_address(&netlink, &["weft"], DNS, range).await.unwrap();
             let rules = dns_rules(&netlink).await.unwrap();
-            assert_eq!(rules.iter().filter_map(source_of).collect::<Vec<_>>(), [(DNS.into(), 32)]);
+            assert_eq!(rules.iter().filter_map(source_of).collect::<Vec<_>>(), [Cidr::of(DNS.into(), 32)]);
             let error = dns_address(&netlink, &["weft"], DNS, &[pool("fd00::/64")]).await.unwrap_err();
             assert!(matches!(error, BridgeError::PoolFamily { .. }));
         });

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use anyhow::{Context, Result};
+use weft_api::Cidr;
 use weft_linux::Netlink;
 use weft_wire::MacAddr;
 
@@ -30,7 +31,7 @@ pub(crate) async fn set_up(number: u16, layout: Layout) -> Result<()> {
     links.set_up("lo").await?;
     if let Some(address) = host.address() {
         links.rename(&lan::far_end(host), LINK).await?;
-        links.add_address(LINK, address.into(), LAN_PREFIX).await?;
+        links.add_address(LINK, Cidr::of(address.into(), LAN_PREFIX)).await?;
         links.set_up(LINK).await?;
         if layout.hosts > ASKING {
             links.set_mac(LINK, mac(address)).await?;

@@ -155,7 +155,7 @@ async fn release(
         links.rename(OLD_BRIDGE, BRIDGE).await?;
     }
     for cidr in exposed {
-        links.add_address(BRIDGE, cidr.addr(), cidr.prefix()).await?;
+        links.add_address(BRIDGE, *cidr).await?;
     }
     Ok(moved)
 }

@@ -110,6 +110,5 @@ async fn addresses_of(docker: &Docker, id: &ContainerId) -> Vec<Cidr> {
         return Vec::new();
     };
     let views = inspect(&ns, IFNAME).await.unwrap_or_default();
-    let addresses = views.iter().flat_map(|view| &view.addresses);
-    addresses.map(|(addr, prefix)| Cidr::of(*addr, *prefix)).collect()
+    views.into_iter().flat_map(|view| view.addresses).collect()
 }

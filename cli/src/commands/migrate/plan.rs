@@ -132,8 +132,8 @@ impl Plan {
 
     async fn add_links(&mut self, found: &Found, settings: &Settings) -> anyhow::Result<()> {
         let links = Netlink::new()?;
-        for (addr, prefix) in links.list_addresses(BRIDGE).await? {
-            self.add("address", format!("{addr}/{prefix}"), "stays exposed");
+        for cidr in links.list_addresses(BRIDGE).await? {
+            self.add("address", cidr.to_string(), "stays exposed");
         }
         let (theirs, ours) = (links.mtu(BRIDGE).await?, settings.mtu());
         if theirs != ours {

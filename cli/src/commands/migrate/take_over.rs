@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use weft_api::Client;
 use weft_api::report::{ConnectionState, Router};
 use weft_api::types::Connect;
-use weft_api::{Cidr, Client};
 use weft_engines::AddressSpec;
 use weft_engines::attach::expose::{Masquerade, expose};
 use weft_engines::docker::adopt::adopt;
@@ -113,11 +113,11 @@ pub(super) async fn run(client: &Client, found: &Found, settings: &Settings, rol
 
 /// Writes down what the way back needs, before anything is changed.
 async fn prepare(found: &Found, links: &Netlink) -> anyhow::Result<Record> {
-    let exposed = links.list_addresses(BRIDGE).await?.into_iter();
+    let exposed = links.list_addresses(BRIDGE).await?;
     let record = Record {
         container: found.container.clone(),
         restart: found.service.restart.clone(),
-        exposed: exposed.map(|(addr, prefix)| Cidr::of(addr, prefix)).collect(),
+        exposed,
         boot: Boot::plan(&found.service.restart).0,
         programs: programs::installed(),
     };

@@ -396,7 +396,7 @@ mod tests {
             drop(Tap::attach("weft-tap").unwrap());
             enslave_tap(&links, "weft-tap", "weft").await.unwrap();
             let dns = Ipv4Addr::new(169, 254, 67, 83);
-            let pool = (Ipv4Addr::new(10, 32, 0, 0).into(), 12);
+            let pool = "10.32.0.0/12".parse().unwrap();
             links.set_up("weft").await.unwrap();
             weft_linux::resolver_address::dns_address(&links, &["weft"], dns, &[pool]).await.unwrap();
             assert!(remove_links(&args).await.unwrap().is_empty());

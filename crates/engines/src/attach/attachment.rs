@@ -20,7 +20,7 @@ use super::obtain;
 const RECLAIM_TIMEOUT_MS: u64 = 5_000;
 
 /// A subnet and its next hop.
-pub(crate) type Route = ((IpAddr, u8), IpAddr);
+pub(crate) type Route = (Cidr, IpAddr);
 
 /// The interface that is wanted, as far as the router need not know it.
 #[derive(Debug)]
@@ -114,7 +114,7 @@ impl<'a> Attachment<'a> {
             let mut added = self.attached.addresses.clone();
             added.retain(|cidr| !held.contains(cidr) && !self.interface.addresses.contains(&cidr.addr()));
             // If this fails, the interface goes with its namespace.
-            let _ = weft_linux::container::attach::detach(ns, ifname, Some(&pairs(&added))).await;
+            let _ = weft_linux::container::attach::detach(ns, ifname, Some(&added)).await;
         }
         obtain::undo(self.client, container, held).await;
     }
@@ -151,7 +151,7 @@ impl<'a> Attachment<'a> {
             host_ifname: self.interface.port.clone(),
             ifname: self.wanted.ifname.clone(),
             mac: self.interface.mac,
-            addresses: pairs(&self.attached.addresses),
+            addresses: self.attached.addresses.clone(),
             mtu: network.mtu.into(),
             trains: !network.fast,
             multicast_route: self.wanted.multicast_route,
@@ -180,12 +180,7 @@ fn draw_mac() -> Result<MacAddr, getrandom::Error> {
 
 /// The addresses of an interface.
 pub(crate) fn addresses_of(view: &InterfaceView) -> impl Iterator<Item = Cidr> {
-    view.addresses.iter().map(|(addr, prefix)| Cidr::of(*addr, *prefix))
-}
-
-/// Addresses with their prefix lengths, as `weft_linux` takes them.
-pub(crate) fn pairs(addresses: &[Cidr]) -> Vec<(IpAddr, u8)> {
-    addresses.iter().map(|c| (c.addr(), c.prefix())).collect()
+    view.addresses.iter().copied()
 }
 
 /// Whether two addresses are in one subnet for either of them.

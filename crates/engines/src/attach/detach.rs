@@ -10,7 +10,7 @@ use weft_api::{Cidr, Client, ContainerId};
 
 use crate::attach::find::FindError;
 use crate::attach::obtain::or_default;
-use crate::attach::{IFNAME, is_ifname, pairs};
+use crate::attach::{IFNAME, is_ifname};
 use crate::{AddressSpec, Container, Target};
 
 /// Removes the given addresses from a container, or by default those in the default subnet. Returns the addresses
@@ -69,7 +69,7 @@ async fn detach_one(
         };
         exact = true;
         let held = meant.iter().any(|held| held.addr() == cidr.addr());
-        if !held && there.iter().any(|(addr, _)| *addr == cidr.addr()) {
+        if !held && there.iter().any(|has| has.addr() == cidr.addr()) {
             meant.push(*cidr);
         }
     }
@@ -83,7 +83,7 @@ async fn detach_one(
     }
     if let Some(ns) = &container.ns {
         for view in views.iter().filter(|view| is_ifname(&view.name)) {
-            weft_linux::container::attach::detach(ns, &view.name, Some(&pairs(&meant))).await?;
+            weft_linux::container::attach::detach(ns, &view.name, Some(&meant)).await?;
         }
     }
     client.detach(&container.id, &Detach::Addresses(meant.iter().map(|cidr| cidr.addr()).collect())).await?;

@@ -21,6 +21,6 @@ pub async fn set_health(client: &Client, container: &str, health: Option<&str>) 
 async fn addresses(target: &str) -> Option<Vec<String>> {
     let ns = Container::find(&target.parse::<Target>().ok()?).await.ok()?.ns?;
     let listed = with_netlink(&ns, async |_, there| there.all_addresses().await).await.ok()?.ok()?;
-    let own = listed.iter().map(|(addr, _)| addr).filter(|addr| !addr.is_loopback());
-    Some(own.map(ToString::to_string).collect::<Vec<_>>()).filter(|own| !own.is_empty())
+    let own = listed.iter().map(|cidr| cidr.addr()).filter(|addr| !addr.is_loopback());
+    Some(own.map(|addr| addr.to_string()).collect::<Vec<_>>()).filter(|own| !own.is_empty())
 }

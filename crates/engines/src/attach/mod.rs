@@ -40,7 +40,7 @@ use weft_wire::NetworkKey;
 
 use crate::{AddressSpec, Container, Target};
 
-pub(crate) use attachment::{Attachment, InterfaceRequest, addresses_of, overlap, pairs};
+pub(crate) use attachment::{Attachment, InterfaceRequest, addresses_of, overlap};
 pub use bandwidth::bits;
 pub use error::AttachError;
 pub(crate) use ifname::is_ifname;
@@ -177,8 +177,8 @@ pub async fn attach_found(
         };
         let set = health::set_health(client, &target.to_string(), Some(health)).await?;
         let views = weft_linux::container::attach::inspect(ns, IFNAME).await.unwrap_or_default();
-        let own = views.iter().flat_map(|view| &view.addresses).filter(|(addr, _)| set.addresses.contains(addr));
-        let addresses = own.map(|(addr, prefix)| Cidr::of(*addr, *prefix)).collect();
+        let own = views.iter().flat_map(|view| &view.addresses).filter(|cidr| set.addresses.contains(&cidr.addr()));
+        let addresses = own.copied().collect();
         return Ok(Attached { addresses, names: Vec::new(), notes: Vec::new() });
     }
     let mut request = obtain::request(addresses, &network, options.timeout)?;

@@ -22,7 +22,7 @@ impl Selected {
     pub(super) async fn observe(client: &Client, ns: &NetNs) -> Self {
         let views = weft_linux::container::attach::inspect(ns, IFNAME).await;
         let addresses: Vec<IpAddr> =
-            views.iter().flatten().flat_map(|view| &view.addresses).map(|(addr, _)| *addr).collect();
+            views.iter().flatten().flat_map(|view| &view.addresses).map(|cidr| cidr.addr()).collect();
         Self::of(client, addresses).await
     }
 

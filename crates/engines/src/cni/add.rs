@@ -168,7 +168,7 @@ async fn make(
     let routes = routes.map_err(|_| AttachError::NoAddressYet(ADDRESS_TIMEOUT))??;
     let (plain, tuned): (Vec<_>, Vec<_>) = routes
         .iter()
-        .filter_map(|route| Some(((route.dst.addr(), route.dst.prefix()), route.gw?, route.options)))
+        .filter_map(|route| Some((route.dst, route.gw?, route.options)))
         .partition(|(.., options)| *options == RouteOptions::default());
     let interface = attachment.make(plain.into_iter().map(|(dst, gw, _)| (dst, gw)).collect()).await?;
     let tuning =

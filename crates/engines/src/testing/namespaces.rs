@@ -67,8 +67,7 @@ impl Netns {
 pub(crate) async fn on_interface(ns: &NetNs) -> Option<Vec<Cidr>> {
     let views = weft_linux::container::attach::inspect(ns, "ethwe").await.unwrap();
     let view = views.into_iter().next()?;
-    let cidr = |(addr, prefix)| Cidr::new(addr, prefix).unwrap();
-    Some(view.addresses.into_iter().map(cidr).collect())
+    Some(view.addresses)
 }
 
 /// A process in a namespace of its own, until it is dropped.

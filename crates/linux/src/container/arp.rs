@@ -28,6 +28,8 @@ impl Netlink {
 mod tests {
     use std::collections::BTreeSet;
 
+    use weft_api::Cidr;
+
     use super::*;
     use crate::net::links::mac_of;
     use crate::sockets::tap::{HEADER_LEN, Tap};
@@ -55,7 +57,7 @@ mod tests {
             netlink.set_no_own_addresses("weft-tap").await.unwrap();
             let addresses = [[10, 32, 0, 1], [10, 32, 0, 2], [10, 99, 0, 1]];
             for addr in addresses {
-                netlink.add_address("weft-tap", addr.into(), 16).await.unwrap();
+                netlink.add_address("weft-tap", Cidr::of(addr.into(), 16)).await.unwrap();
             }
             netlink.set_up("weft-tap").await.unwrap();
             let mac = mac_of(&netlink.link("weft-tap").await.unwrap()).unwrap();

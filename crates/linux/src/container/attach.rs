@@ -29,6 +29,7 @@ use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkAttribute,
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 use tokio::sync::Mutex;
 use tracing::warn;
+use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 pub(crate) use other_links::other_links;
@@ -59,7 +60,7 @@ pub struct AttachSpec {
     /// The MAC of the container's end, if it is made anew.
     pub mac: MacAddr,
     /// Its addresses, with the prefixes of their subnets. Those it has already stay.
-    pub addresses: Vec<(IpAddr, u8)>,
+    pub addresses: Vec<Cidr>,
     /// The network's MTU in bytes.
     pub mtu: u32,
     /// Whether to limit super-frames to what the router sends in one batch. This avoids a second, short batch for the
@@ -72,7 +73,7 @@ pub struct AttachSpec {
     /// Rate limit in bits per second, for each direction; none leaves it unchanged.
     pub bandwidth: Option<u64>,
     /// Additional routes through it, as subnet and next hop. None replaces a route that the container has.
-    pub routes: Vec<((IpAddr, u8), IpAddr)>,
+    pub routes: Vec<(Cidr, IpAddr)>,
     /// A note at the host's end, of at most 255 bytes.
     pub note: String,
     /// Whether frames that it sends may come back to it, see [`Netlink::reflect`].
@@ -96,7 +97,7 @@ pub struct InterfaceView {
     /// Its MAC.
     pub mac: MacAddr,
     /// Its addresses with the prefixes of their subnets, without those IPv6 gives itself.
-    pub addresses: Vec<(IpAddr, u8)>,
+    pub addresses: Vec<Cidr>,
 }
 
 /// Attaches a container, or adds addresses to an attached one. Announces each address to the neighbours.
@@ -129,11 +130,7 @@ pub async fn attach(ns: &NetNs, spec: &AttachSpec) -> Result<Attached, AttachErr
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
-pub async fn detach(
-    ns: &NetNs,
-    ifname: &str,
-    addresses: Option<&[(IpAddr, u8)]>,
-) -> Result<Vec<(IpAddr, u8)>, AttachError> {
+pub async fn detach(ns: &NetNs, ifname: &str, addresses: Option<&[Cidr]>) -> Result<Vec<Cidr>, AttachError> {
     let own = own_namespace(ns)?;
     let ifname = ifname.to_owned();
     let wanted = addresses.map(<[_]>::to_vec);
@@ -148,15 +145,15 @@ pub async fn detach(
         let has = there.list_addresses(&ifname).await?;
         // An address is on a link once, whatever prefix it was given with at first.
         let goes =
-            |(has, _): &(IpAddr, u8)| wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|(addr, _)| addr == has));
+            |has: &Cidr| wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|cidr| cidr.addr() == has.addr()));
         let (removed, stay): (Vec<_>, Vec<_>) = has.into_iter().partition(goes);
         if stay.is_empty() {
             there.del_link(&ifname).await?;
         } else {
             record::strike(there, &ifname, &removed).await?;
             there.keep_secondary_addresses(&ifname).await?;
-            for (addr, prefix) in &removed {
-                there.del_address(&ifname, *addr, *prefix).await?;
+            for cidr in &removed {
+                there.del_address(&ifname, *cidr).await?;
             }
         }
         Ok(removed)
@@ -249,12 +246,11 @@ impl Attempt {
 
     /// Overlaps with routes via a gateway are left to the user; those with weft's interfaces are checked elsewhere.
     async fn refuse_overlap(&self) -> Result<(), AttachError> {
-        for (addr, _) in &self.spec.addresses {
+        for addr in self.spec.addresses.iter().map(|cidr| cidr.addr()) {
             let ours = |through: &str| through.starts_with(OURS) || through == self.spec.ifname;
-            let routes = overlapping(&self.ends.there, (*addr, ONE_ADDRESS), ours).await?;
+            let routes = overlapping(&self.ends.there, Cidr::of(addr, ONE_ADDRESS), ours).await?;
             if let Some(route) = routes.iter().find(|route| route.on_link) {
-                let (addr, route) = (*addr, route.to_string());
-                return Err(AttachError::Overlap { addr, route });
+                return Err(AttachError::Overlap { addr, route: route.to_string() });
             }
         }
         Ok(())
@@ -331,11 +327,11 @@ impl Attempt {
     async fn configure(&self, host_ifname: String) -> Result<Attached, AttachError> {
         let Ends { host, there, .. } = &self.ends;
         let (spec, ifname) = (&self.spec, &self.spec.ifname);
-        if spec.addresses.iter().any(|(addr, _)| addr.is_ipv6()) {
+        if spec.addresses.iter().any(|cidr| cidr.addr().is_ipv6()) {
             switch_ipv6_on(ifname)?;
         }
-        for (addr, prefix) in &spec.addresses {
-            there.add_address(ifname, *addr, *prefix).await?;
+        for cidr in &spec.addresses {
+            there.add_address(ifname, *cidr).await?;
         }
         if let Some(bits) = spec.bandwidth {
             host.limit(&host_ifname, bits).await?;
@@ -368,11 +364,11 @@ impl Attempt {
         let there = &self.ends.there;
         let route = |subnet, gateway| Route::new(subnet, gateway, index);
         if self.spec.multicast_route {
-            let multicast = route((MULTICAST.into(), 4), None);
+            let multicast = route(multicast_range(), None);
             there.add_missing_route(multicast).await?;
         }
         if let Some(dns) = self.spec.dns {
-            there.add_missing_route(route((dns.into(), 32), None)).await?;
+            there.add_missing_route(route(Cidr::of(dns.into(), 32), None)).await?;
         }
         for (subnet, gateway) in &self.spec.routes {
             there.add_missing_route(route(*subnet, Some(*gateway))).await?;
@@ -411,13 +407,17 @@ fn train_len(mtu: u32) -> u32 {
     frames_per_train(mtu as usize + ETHERNET_HEADER) as u32
 }
 
+/// All multicast addresses of IPv4.
+fn multicast_range() -> Cidr {
+    Cidr::of(Ipv4Addr::new(224, 0, 0, 0).into(), 4)
+}
+
 /// Held during an attach or detach; their runtimes have nothing else to do while waiting for it.
 static ALONE: Mutex<()> = Mutex::const_new(());
 /// The name, or name prefix, of weft's interfaces in a container.
 const OURS: &str = "ethwe";
 /// The name prefix of the host ends that weft creates.
 const OUR_PORTS: &str = "weft";
-const MULTICAST: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 0);
 
 #[cfg(test)]
 mod tests;

@@ -18,7 +18,7 @@ use thiserror::Error;
 use weft_api::Cidr;
 use weft_desired::gateway::replies;
 
-use crate::net::addresses::{MAIN, Route, destination_of, is_in, link_of, table_of};
+use crate::net::addresses::{MAIN, Route, destination_of, link_of, table_of};
 use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
@@ -52,11 +52,8 @@ pub async fn set(ns: &NetNs, routes: Routes) -> Result<(), RoutesError> {
 pub(crate) async fn replace(there: &Netlink, routes: &Routes) -> Result<bool, RoutesError> {
     let mut rules = BTreeSet::new();
     for is_ipv4 in [true, false] {
-        let of_family: Vec<_> = routes
-            .iter()
-            .filter(|(_, via)| via.is_ipv4() == is_ipv4)
-            .map(|(to, via)| ((to.addr(), to.prefix()), *via))
-            .collect();
+        let of_family: Vec<_> =
+            routes.iter().filter(|(_, via)| via.is_ipv4() == is_ipv4).map(|(to, via)| (*to, *via)).collect();
         rules.extend(set_family(there, is_ipv4, &of_family).await?);
     }
     let needs_marks = rules.iter().any(|rule| rule.mark.is_some());
@@ -65,11 +62,7 @@ pub(crate) async fn replace(there: &Netlink, routes: &Routes) -> Result<bool, Ro
 }
 
 /// Replaces the routes of one address family in a container, and returns the rules that they need.
-async fn set_family(
-    there: &Netlink,
-    is_ipv4: bool,
-    routes: &[((IpAddr, u8), IpAddr)],
-) -> Result<Vec<Rule>, RoutesError> {
+async fn set_family(there: &Netlink, is_ipv4: bool, routes: &[(Cidr, IpAddr)]) -> Result<Vec<Rule>, RoutesError> {
     let all = match there.all_routes(is_ipv4).await {
         // Without IPv6 there are no routes of it.
         Err(_) if !is_ipv4 => Vec::new(),
@@ -79,8 +72,7 @@ async fn set_family(
     let addresses = there.addresses_by_link().await?;
     let mut links = BTreeSet::new();
     for (subnet, via) in routes {
-        let reaches = |(_, cidr): &&(u32, (IpAddr, u8))| is_in(*via, *cidr);
-        let link = addresses.iter().find(reaches);
+        let link = addresses.iter().find(|(_, cidr)| cidr.contains(*via));
         let (index, _) = link.ok_or(RoutesError::Unreachable(*via))?;
         links.insert(*index);
         let route = Route { subnet: *subnet, gateway: Some(*via), index: *index, table: TABLE };
@@ -96,10 +88,13 @@ async fn set_family(
     let rule = |priority, table| Rule { priority, is_ipv4, table, ..Rule::default() };
     let others = addresses
         .iter()
-        .filter(|(index, (addr, _))| !links.contains(index) && !addr.is_loopback() && addr.is_ipv4() == is_ipv4);
-    let mut rules: Vec<Rule> =
-        others.map(|(_, (addr, _))| Rule { from: Some(*addr), ..rule(PRIORITY, MAIN) }).collect();
-    if own.iter().any(|route| destination_of(route).1 == 0 && link_of(route).is_some_and(|link| links.contains(&link)))
+        .filter(|(index, _)| !links.contains(index))
+        .map(|(_, cidr)| cidr.addr())
+        .filter(|addr| !addr.is_loopback() && addr.is_ipv4() == is_ipv4);
+    let mut rules: Vec<Rule> = others.map(|addr| Rule { from: Some(addr), ..rule(PRIORITY, MAIN) }).collect();
+    if own
+        .iter()
+        .any(|route| destination_of(route).prefix() == 0 && link_of(route).is_some_and(|link| links.contains(&link)))
     {
         rules.push(Rule { mark: Some(replies::MARK), ..rule(PRIORITY, MAIN) });
     }

@@ -1,9 +1,9 @@
 //! Reads the containers' interfaces back from the kernel, for a router that has no record of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use rtnetlink::packet_route::link::LinkMessage;
+use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use crate::container::attach::restore::look_inside;
@@ -23,7 +23,7 @@ pub struct FoundInterface {
     /// The MAC of the container's end; that of the host's if the container's namespace cannot be entered.
     pub mac: MacAddr,
     /// Its addresses with their prefix lengths; none if the namespace cannot be entered.
-    pub addresses: Vec<(IpAddr, u8)>,
+    pub addresses: Vec<Cidr>,
     /// Whether MAC and addresses are those that weft recorded at the interface, rather than whatever it has now.
     pub is_recorded: bool,
 }

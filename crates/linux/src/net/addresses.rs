@@ -12,68 +12,62 @@ use rtnetlink::packet_route::route::{
 };
 use rtnetlink::packet_route::rule::RuleMessage;
 use rtnetlink::{IpVersion, RouteMessageBuilder, RouteNextHopBuilder};
-use weft_wire::MacAddr;
+use weft_api::Cidr;
+use weft_wire::{MacAddr, masked_v4, masked_v6};
 
 use crate::net::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError};
-pub(crate) use weft_wire::{masked, masked_v4, masked_v6};
 
 impl Netlink {
     /// Adds an address and prefix length to a link. Succeeds if the link already has it. If only the prefix differs, it
     /// is replaced, so an address appears once per link.
     ///
     /// # Errors
-    /// If there is no such link, or the prefix is longer than the address.
-    pub async fn add_address(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<(), NetlinkError> {
+    /// If there is no such link.
+    pub async fn add_address(&self, name: &str, cidr: Cidr) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         let has = self.addresses_of(index).await?;
         let has = has.iter().filter_map(cidr_of);
-        for (_, other) in has.filter(|(a, p)| *a == addr && *p != prefix) {
+        for other in has.filter(|other| other.addr() == cidr.addr() && *other != cidr) {
             self.keep_secondary_addresses(name).await?;
-            self.del_address(name, addr, other).await?;
+            self.del_address(name, other).await?;
         }
-        self.put_address((index, name), (addr, prefix), None).await
+        self.put_address((index, name), cidr, None).await
     }
 
     /// Adds an address that expires unless it is renewed. It brings no route to its subnet, and the host does not choose
     /// such an IPv6 address by itself.
     ///
     /// # Errors
-    /// If there is no such link, or the prefix is longer than the address.
-    pub async fn add_temporary_address(
-        &self,
-        name: &str,
-        addr: IpAddr,
-        prefix: u8,
-        lifetime: Duration,
-    ) -> Result<(), NetlinkError> {
+    /// If there is no such link.
+    pub async fn add_temporary_address(&self, name: &str, cidr: Cidr, lifetime: Duration) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         // An address that is a subnet of its own has no secondaries, and its link may be the host's uplink.
-        if addr.is_ipv4() && prefix < 32 {
+        if cidr.addr().is_ipv4() && cidr.prefix() < 32 {
             self.keep_secondary_addresses(name).await?;
         }
         let mut times = CacheInfo::default();
         times.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         let times = AddressAttribute::CacheInfo(times);
-        self.put_address((index, name), (addr, prefix), Some(times)).await
+        self.put_address((index, name), cidr, Some(times)).await
     }
 
     async fn put_address(
         &self,
         (index, name): (u32, &str),
-        (addr, prefix): (IpAddr, u8),
+        cidr: Cidr,
         times: Option<AddressAttribute>,
     ) -> Result<(), NetlinkError> {
-        let mut request = self.handle().address().add(index, addr, prefix).replace();
+        let mut request = self.handle().address().add(index, cidr.addr(), cidr.prefix()).replace();
         // Skip duplicate address detection: the ring guarantees uniqueness, and DAD would leave the address unusable
         // for a second.
         let mut flags = AddressFlags::empty();
-        flags.set(AddressFlags::Nodad, addr.is_ipv6());
+        flags.set(AddressFlags::Nodad, cidr.addr().is_ipv6());
         flags.set(AddressFlags::Noprefixroute, times.is_some());
         let attributes = [AddressAttribute::Flags(flags)].into_iter().chain(times);
         request.message_mut().attributes.extend(attributes);
         let added = request.execute().await;
-        added.to(|| format!("add the address {addr}/{prefix} to {name}"))
+        added.to(|| format!("add the address {cidr} to {name}"))
     }
 
     /// Adds a permanent neighbour entry. It needs no address resolution and does not count towards the limit of the
@@ -89,34 +83,34 @@ impl Netlink {
     }
 
     /// Removes an address from a link. Succeeds if it is already absent.
-    pub async fn del_address(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<(), NetlinkError> {
+    pub async fn del_address(&self, name: &str, cidr: Cidr) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         let mut all = self.addresses_of(index).await?.into_iter();
-        let Some(message) = all.find(|message| cidr_of(message) == Some((addr, prefix))) else {
+        let Some(message) = all.find(|message| cidr_of(message) == Some(cidr)) else {
             return Ok(());
         };
         let deleted = self.handle().address().del(message).execute().await;
-        deleted.to_unless(Errno::EADDRNOTAVAIL, || format!("delete the address {addr}/{prefix} from {name}"))
+        deleted.to_unless(Errno::EADDRNOTAVAIL, || format!("delete the address {cidr} from {name}"))
     }
 
     /// The addresses of a link with their prefixes, without those IPv6 gives itself (`fe80::/10`).
-    pub async fn list_addresses(&self, name: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+    pub async fn list_addresses(&self, name: &str) -> Result<Vec<Cidr>, NetlinkError> {
         let index = self.link_index(name).await?;
         let messages = self.addresses_of(index).await?;
         Ok(messages.iter().filter_map(cidr_of).filter(is_given).collect())
     }
 
     /// The same, excluding temporary addresses such as a gateway's.
-    pub async fn lasting_addresses(&self, name: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+    pub async fn lasting_addresses(&self, name: &str) -> Result<Vec<Cidr>, NetlinkError> {
         let index = self.link_index(name).await?;
         let all = self.host_addresses().await?.into_iter();
         let lasting = all.filter(|has| has.index == index && has.valid.is_none());
-        let lasting = lasting.map(|has| (has.addr, has.prefix));
+        let lasting = lasting.map(|has| has.cidr);
         Ok(lasting.filter(is_given).collect())
     }
 
     /// The addresses of all links with their prefixes, without those IPv6 gives itself.
-    pub async fn all_addresses(&self) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+    pub async fn all_addresses(&self) -> Result<Vec<Cidr>, NetlinkError> {
         let all = self.addresses_by_link().await?.into_iter();
         Ok(all.map(|(_, cidr)| cidr).collect())
     }
@@ -125,7 +119,7 @@ impl Netlink {
     ///
     /// # Errors
     /// If the kernel does not list them.
-    pub async fn addresses_except(&self, link: &str) -> Result<Vec<(IpAddr, u8)>, NetlinkError> {
+    pub async fn addresses_except(&self, link: &str) -> Result<Vec<Cidr>, NetlinkError> {
         let all = self.addresses_by_link().await?.into_iter();
         let except = self.link_index(link).await.ok();
         let others = all.filter(|(index, _)| Some(*index) != except);
@@ -133,9 +127,9 @@ impl Netlink {
     }
 
     /// All addresses, each with the number of its link.
-    pub(crate) async fn addresses_by_link(&self) -> Result<Vec<(u32, (IpAddr, u8))>, NetlinkError> {
+    pub(crate) async fn addresses_by_link(&self) -> Result<Vec<(u32, Cidr)>, NetlinkError> {
         let all = self.host_addresses().await?.into_iter();
-        let all = all.map(|has| (has.index, (has.addr, has.prefix)));
+        let all = all.map(|has| (has.index, has.cidr));
         Ok(all.filter(|(_, cidr)| is_given(cidr)).collect())
     }
 
@@ -144,15 +138,14 @@ impl Netlink {
         let messages = self.dump(|ask| ask.address().get().execute());
         let messages = messages.await.to(|| "list addresses".to_owned())?;
         let address = |message: &AddressMessage| {
-            let (addr, prefix) = cidr_of(message)?;
+            let cidr = cidr_of(message)?;
             let times = attribute!(message.attributes, AddressAttribute::CacheInfo(times) => *times);
             let valid = times.map_or(u32::MAX, |times| times.ifa_valid);
             let flags = attribute!(message.attributes, AddressAttribute::Flags(flags) => *flags);
             Some(HostAddress {
                 has_route: !flags.is_some_and(|flags| flags.contains(AddressFlags::Noprefixroute)),
                 index: message.header.index,
-                addr,
-                prefix,
+                cidr,
                 valid: (valid != u32::MAX).then(|| Duration::from_secs(valid.into())),
             })
         };
@@ -169,12 +162,7 @@ impl Netlink {
     ///
     /// # Errors
     /// If there is no such link, or the gateway cannot be reached through it.
-    pub async fn add_route(
-        &self,
-        subnet: (IpAddr, u8),
-        gateway: Option<IpAddr>,
-        name: &str,
-    ) -> Result<(), NetlinkError> {
+    pub async fn add_route(&self, subnet: Cidr, gateway: Option<IpAddr>, name: &str) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         self.replace_route(Route::new(subnet, gateway, index)).await
     }
@@ -185,12 +173,7 @@ impl Netlink {
     }
 
     /// Routes a subnet through any of several links.
-    pub(crate) async fn replace_routes(
-        &self,
-        subnet: (IpAddr, u8),
-        through: &[u32],
-        table: u32,
-    ) -> Result<(), NetlinkError> {
+    pub(crate) async fn replace_routes(&self, subnet: Cidr, through: &[u32], table: u32) -> Result<(), NetlinkError> {
         let Some((&index, others)) = through.split_first() else {
             return Ok(());
         };
@@ -214,14 +197,14 @@ impl Netlink {
     }
 
     /// Adds the route to an address's subnet that the kernel makes with the address, if it is missing; says whether it was.
-    pub(crate) async fn add_subnet_route(&self, name: &str, addr: IpAddr, prefix: u8) -> Result<bool, NetlinkError> {
-        let route = Route::new((addr, prefix), None, self.link_index(name).await?);
+    pub(crate) async fn add_subnet_route(&self, name: &str, cidr: Cidr) -> Result<bool, NetlinkError> {
+        let route = Route::new(cidr, None, self.link_index(name).await?);
         let mut message = route.message();
         message.header.protocol = RouteProtocol::Kernel;
-        message.attributes.push(match addr {
+        message.attributes.push(match cidr.addr() {
             // An address that is a subnet of its own has no such route.
-            IpAddr::V4(_) if prefix == 32 => return Ok(false),
-            IpAddr::V4(_) => RouteAttribute::PrefSource(RouteAddress::from(addr)),
+            IpAddr::V4(_) if cidr.prefix() == 32 => return Ok(false),
+            IpAddr::V4(_) => RouteAttribute::PrefSource(RouteAddress::from(cidr.addr())),
             IpAddr::V6(_) => RouteAttribute::Priority(IPV6_SUBNET_METRIC),
         });
         let added = self.handle().route().add(message).execute().await;
@@ -282,8 +265,7 @@ fn or_none(rules: Result<Vec<RuleMessage>, NetlinkError>) -> Result<Vec<RuleMess
 pub(crate) struct HostAddress {
     /// The number of its link.
     pub(crate) index: u32,
-    pub(crate) addr: IpAddr,
-    pub(crate) prefix: u8,
+    pub(crate) cidr: Cidr,
     /// Whether it brings a route to its subnet.
     pub(crate) has_route: bool,
     /// Remaining lifetime; `None` if permanent.
@@ -293,7 +275,7 @@ pub(crate) struct HostAddress {
 /// A route to a subnet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Route {
-    pub(crate) subnet: (IpAddr, u8),
+    pub(crate) subnet: Cidr,
     pub(crate) gateway: Option<IpAddr>,
     /// The number of the link.
     pub(crate) index: u32,
@@ -305,13 +287,13 @@ pub(crate) const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
 impl Route {
     /// A route in the main table.
-    pub(crate) fn new(subnet: (IpAddr, u8), gateway: Option<IpAddr>, index: u32) -> Self {
+    pub(crate) fn new(subnet: Cidr, gateway: Option<IpAddr>, index: u32) -> Self {
         Self { subnet, gateway, index, table: MAIN }
     }
 
     pub(crate) fn message(&self) -> RouteMessage {
-        let (addr, prefix) = self.subnet;
-        let mut message = match addr {
+        let prefix = self.subnet.prefix();
+        let mut message = match self.subnet.addr() {
             IpAddr::V4(addr) => RouteMessageBuilder::<Ipv4Addr>::new()
                 .destination_prefix(masked_v4(addr, prefix), prefix)
                 .output_interface(self.index)
@@ -336,7 +318,7 @@ impl Route {
 
 impl std::fmt::Display for Route {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "to {}/{}", self.subnet.0, self.subnet.1)
+        write!(f, "to {}", self.subnet)
     }
 }
 
@@ -344,15 +326,15 @@ impl std::fmt::Display for Route {
 const IPV6_SUBNET_METRIC: u32 = 256;
 
 /// Whether an address was given to a link, and is not one that IPv6 gives every link (`fe80::/10`).
-fn is_given((addr, _): &(IpAddr, u8)) -> bool {
-    match addr {
+fn is_given(cidr: &Cidr) -> bool {
+    match cidr.addr() {
         IpAddr::V4(_) => true,
         IpAddr::V6(addr) => !addr.is_unicast_link_local(),
     }
 }
 
 /// The subnet a route leads to, of either family.
-pub(crate) fn destination_of(route: &RouteMessage) -> (IpAddr, u8) {
+pub(crate) fn destination_of(route: &RouteMessage) -> Cidr {
     let to = attribute!(route.attributes, RouteAttribute::Destination(to) => to.clone());
     let to = match to {
         Some(RouteAddress::Inet(addr)) => addr.into(),
@@ -361,7 +343,7 @@ pub(crate) fn destination_of(route: &RouteMessage) -> (IpAddr, u8) {
         _ if route.header.address_family == AddressFamily::Inet6 => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
-    (to, route.header.destination_prefix_length)
+    Cidr::of(to, route.header.destination_prefix_length)
 }
 
 /// The link a route leads through, by number; `None` if it has several.
@@ -375,15 +357,10 @@ pub(crate) fn table_of(route: &RouteMessage) -> u32 {
 }
 
 /// A link's address and prefix; on a point-to-point link, that of the local end.
-fn cidr_of(message: &AddressMessage) -> Option<(IpAddr, u8)> {
+fn cidr_of(message: &AddressMessage) -> Option<Cidr> {
     let local = attribute!(message.attributes, AddressAttribute::Local(addr) => *addr);
     let address = attribute!(message.attributes, AddressAttribute::Address(addr) => *addr);
-    Some((local.or(address)?, message.header.prefix_len))
-}
-
-/// Whether an address is in a subnet, given by any address of it.
-pub(crate) fn is_in(addr: IpAddr, (other, prefix): (IpAddr, u8)) -> bool {
-    masked(addr, prefix) == masked(other, prefix)
+    Some(Cidr::of(local.or(address)?, message.header.prefix_len))
 }
 
 #[cfg(test)]
@@ -397,16 +374,16 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
             netlink.keep_secondary_addresses("weft").await.unwrap();
-            let first = ("10.32.0.1".parse().unwrap(), 12);
-            let second = ("10.32.0.2".parse().unwrap(), 12);
-            let third = ("fd00::1".parse().unwrap(), 64);
-            for (addr, prefix) in [first, second, third, first, third] {
-                netlink.add_address("weft", addr, prefix).await.unwrap();
+            let first = "10.32.0.1/12".parse().unwrap();
+            let second = "10.32.0.2/12".parse().unwrap();
+            let third = "fd00::1/64".parse().unwrap();
+            for cidr in [first, second, third, first, third] {
+                netlink.add_address("weft", cidr).await.unwrap();
             }
             assert_eq!(netlink.list_addresses("weft").await.unwrap(), [first, second, third]);
             // The second is in the subnet of the first, and would go with it by default.
-            netlink.del_address("weft", first.0, first.1).await.unwrap();
-            netlink.del_address("weft", first.0, first.1).await.unwrap();
+            netlink.del_address("weft", first).await.unwrap();
+            netlink.del_address("weft", first).await.unwrap();
             assert_eq!(netlink.list_addresses("weft").await.unwrap(), [second, third]);
         });
     }
@@ -417,12 +394,12 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
             netlink.set_up("weft").await.unwrap();
-            let subnet = ("10.40.0.0".parse().unwrap(), 16);
+            let subnet = "10.40.0.0/16".parse().unwrap();
             netlink.add_route(subnet, None, "weft").await.unwrap();
             netlink.add_route(subnet, None, "weft").await.unwrap();
             let routes = netlink.list_routes(254).await.unwrap();
             assert_eq!(routes.len(), 1);
-            assert_eq!(destination_of(&routes[0]), (IpAddr::from([10, 40, 0, 0]), 16));
+            assert_eq!(destination_of(&routes[0]), subnet);
             assert_eq!(link_of(&routes[0]), Some(netlink.link_index("weft").await.unwrap()));
             netlink.del_route(routes[0].clone()).await.unwrap();
             assert!(netlink.list_routes(254).await.unwrap().is_empty());
@@ -445,7 +422,7 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
             netlink.set_up("weft").await.unwrap();
-            let subnet = ("10.40.0.0".parse().unwrap(), 16);
+            let subnet = "10.40.0.0/16".parse().unwrap();
             let gateway = "192.0.2.1".parse().unwrap();
             let error = netlink.add_route(subnet, Some(gateway), "weft").await.unwrap_err();
             assert!(error.to_string().starts_with("cannot add the route to 10.40.0.0/16: "), "{error}");

@@ -7,6 +7,7 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use rtnetlink::packet_route::link::LinkMessage;
+use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use crate::net::addresses::HostAddress;
@@ -22,10 +23,10 @@ pub(crate) async fn reconcile(netlink: &Netlink, bridge: &str) -> Result<(), Net
     let addresses = netlink.host_addresses().await?;
     let (wanted, present) = (wanted(&link, &addresses), present(&link, &addresses));
     for addr in present.iter().filter(|addr| Some(**addr) != wanted) {
-        netlink.del_address(bridge, (*addr).into(), PREFIX).await?;
+        netlink.del_address(bridge, Cidr::of((*addr).into(), PREFIX)).await?;
     }
     match wanted.filter(|addr| !present.contains(addr)) {
-        Some(addr) => netlink.add_address(bridge, addr.into(), PREFIX).await,
+        Some(addr) => netlink.add_address(bridge, Cidr::of(addr.into(), PREFIX)).await,
         None => Ok(()),
     }
 }
@@ -49,7 +50,7 @@ fn present(bridge: &LinkMessage, addresses: &[HostAddress]) -> Vec<Ipv6Addr> {
 
 fn ipv6_of(bridge: &LinkMessage, addresses: &[HostAddress]) -> impl Iterator<Item = Ipv6Addr> {
     let own = addresses.iter().filter(|has| has.index == bridge.header.index);
-    own.filter_map(|has| match has.addr {
+    own.filter_map(|has| match has.cidr.addr() {
         IpAddr::V4(_) => None,
         IpAddr::V6(addr) => Some(addr),
     })

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use weft_api::Cidr;
 use weft_desired::{HostFlows, Report, Tracker, Versioned};
 
 use super::Context;
@@ -63,7 +64,7 @@ impl Flows {
             .all_addresses()
             .await
             .map_err(|error| format!("UDP flows keep translations that are out of date: {error}"))?;
-        let own = own.into_iter().map(|(addr, _)| addr).collect();
+        let own = own.into_iter().map(Cidr::addr).collect();
         match conntrack::sweep(spec.judge(&own)) {
             Err(SweepError::NoNetlink) if !spec.can_go_stale() => Ok(()),
             swept => swept.map_err(|error| error.to_string()),

@@ -24,8 +24,7 @@ impl Reconcile for Ranges {
         let Context { config, netlink, .. } = &self.0;
         let (begun, mut overlaps) = (Instant::now(), Vec::new());
         for range in ranges.iter() {
-            let pool = (range.addr(), range.prefix());
-            match overlapping_routes(netlink, pool, &config.links.bridge).await {
+            match overlapping_routes(netlink, *range, &config.links.bridge).await {
                 Ok(routes) => overlaps.extend(routes.into_iter().map(|route| {
                     format!("the range {range} overlaps the host's route {route}: containers cannot reach what is behind it; choose another --ipalloc-range on all peers")
                 })),

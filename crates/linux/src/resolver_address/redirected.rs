@@ -64,13 +64,15 @@ async fn at_bridges(netlink: &Netlink, asked: &[SocketAddr]) -> Result<Vec<Socke
     let addresses = netlink.addresses_by_link().await?;
     let is_there = |at: &&SocketAddr| {
         let mut addresses = addresses.iter();
-        addresses.any(|(link, (addr, _))| *addr == at.ip() && bridges.contains(link))
+        addresses.any(|(link, cidr)| cidr.addr() == at.ip() && bridges.contains(link))
     };
     Ok(asked.iter().filter(is_there).copied().collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_api::Cidr;
+
     use super::*;
     use crate::testing;
 
@@ -82,7 +84,7 @@ mod tests {
             netlink.add_veth("eth0", "lan").await.unwrap();
             for (link, addr) in [("docker0", "172.17.0.1"), ("eth0", "192.168.1.5")] {
                 let addr = addr.parse().unwrap();
-                netlink.add_address(link, addr, 24).await.unwrap();
+                netlink.add_address(link, Cidr::of(addr, 24)).await.unwrap();
             }
             let asked = ["172.17.0.1:53", "192.168.1.5:53", "10.0.0.1:53"];
             let asked: [SocketAddr; 3] = asked.map(|at| at.parse().unwrap());

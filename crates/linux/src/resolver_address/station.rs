@@ -21,6 +21,7 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use rtnetlink::packet_route::link::LinkFlags;
 use thiserror::Error;
+use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use crate::net::links::{mtu_of, wait_until_forwarding};
@@ -93,13 +94,13 @@ impl Station {
             }
             here.set_up(&link).await?;
             // Everybody is in this subnet: with `arp_ignore=2` the kernel answers nobody else.
-            there.add_address(INSIDE, addr.into(), 0).await?;
+            there.add_address(INSIDE, Cidr::of(addr.into(), 0)).await?;
             there.set_up(INSIDE).await?;
-            let everywhere = (Ipv4Addr::UNSPECIFIED.into(), 0);
+            let everywhere = Cidr::of(Ipv4Addr::UNSPECIFIED.into(), 0);
             there.add_route(everywhere, None, INSIDE).await?;
             let sockets = listen();
             if side == Side::Host {
-                here.add_route((addr.into(), 32), None, &link).await?;
+                here.add_route(Cidr::of(addr.into(), 32), None, &link).await?;
             } else {
                 wait_until_forwarding(&here, &link).await;
                 // Containers may remember another MAC, that of a router of another version.
@@ -167,7 +168,7 @@ async fn lead_to_host(
         let action = || format!("have {name} ask for no MACs");
         netlink.apply(quiet, action).await?;
     }
-    here.add_address(link, host_beside(addr).into(), 32).await
+    here.add_address(link, Cidr::of(host_beside(addr).into(), 32)).await
 }
 
 /// The MTU is the bridge's: a longer frame would not reach its other ports.
@@ -230,7 +231,7 @@ mod tests {
             netlink.set_up(link).await.unwrap();
         }
         let container = CONTAINER.into();
-        netlink.add_address("ethwe", container, 12).await.unwrap();
+        netlink.add_address("ethwe", Cidr::of(container, 12)).await.unwrap();
     }
 
     /// Settings that hosts are hardened with, and a new namespace may take over from its host.
@@ -258,7 +259,7 @@ mod tests {
     fn containers_at_the_bridge_reach_their_station_until_it_is_cut_off() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
-            netlink.add_route((DNS.into(), 32), None, "ethwe").await.unwrap();
+            netlink.add_route(Cidr::of(DNS.into(), 32), None, "ethwe").await.unwrap();
             let side = Side::Bridge("weft".to_owned());
             let opened = Station::open(side, DNS, MAC, listen).await;
             let (station, server) = opened.unwrap();

@@ -194,6 +194,8 @@ mod tests {
     use std::net::Ipv6Addr;
     use std::time::Duration;
 
+    use weft_api::Cidr;
+
     use super::*;
     use crate::sockets::udp::bind_udp;
     use crate::testing;
@@ -297,7 +299,7 @@ mod tests {
     fn an_answer_comes_from_the_address_that_was_asked() {
         testing::in_namespace(async |netlink, _| {
             let second: IpAddr = "fd57::2".parse().unwrap();
-            netlink.add_address("lo", second, 128).await.unwrap();
+            netlink.add_address("lo", Cidr::of(second, 128)).await.unwrap();
             let any = bind_udp("0.0.0.0:0".parse().unwrap()).unwrap();
             let v4 = bind_udp("127.0.0.1:0".parse().unwrap()).unwrap();
             let v6 = bind_udp("[::1]:0".parse().unwrap()).unwrap();

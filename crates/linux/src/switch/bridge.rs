@@ -26,6 +26,7 @@ use rtnetlink::packet_route::link::{
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder};
 use thiserror::Error;
 use tracing::debug;
+use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use crate::firewall::forward::routers;
@@ -220,14 +221,14 @@ pub(crate) async fn open_port(netlink: &Netlink, name: &str) -> Result<(), Netli
 ///
 /// # Errors
 /// As [`Netlink::add_address`].
-pub async fn add_address(netlink: &Netlink, bridge: &str, addr: IpAddr, prefix: u8) -> Result<(), NetlinkError> {
-    if addr.is_ipv4() {
-        netlink.add_address(bridge, addr, prefix).await?;
+pub async fn add_address(netlink: &Netlink, bridge: &str, cidr: Cidr) -> Result<(), NetlinkError> {
+    if cidr.addr().is_ipv4() {
+        netlink.add_address(bridge, cidr).await?;
         // Only the first address of a subnet brings the route, and that of a gateway brings none.
-        return netlink.add_subnet_route(bridge, addr, prefix).await.map(drop);
+        return netlink.add_subnet_route(bridge, cidr).await.map(drop);
     }
     allow_ipv6(bridge);
-    netlink.add_address(bridge, addr, prefix).await?;
+    netlink.add_address(bridge, cidr).await?;
     link_local::reconcile(netlink, bridge).await
 }
 
@@ -244,9 +245,9 @@ pub(crate) fn allow_ipv6(bridge: &str) {
 
 /// Removes an address from a bridge, whatever its prefix. Succeeds if it is already absent.
 pub async fn remove_address(netlink: &Netlink, name: &str, addr: IpAddr) -> Result<(), NetlinkError> {
-    for (has, prefix) in netlink.list_addresses(name).await? {
-        if has == addr {
-            netlink.del_address(name, addr, prefix).await?;
+    for has in netlink.list_addresses(name).await? {
+        if has.addr() == addr {
+            netlink.del_address(name, has).await?;
         }
     }
     if addr.is_ipv6() {

@@ -6,8 +6,9 @@ use std::net::IpAddr;
 
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use rtnetlink::packet_route::rule::{RuleAttribute, RuleFlags, RuleMessage};
+use weft_api::Cidr;
 
-use crate::net::addresses::{MAIN, destination_of, is_in, link_of, table_of};
+use crate::net::addresses::{MAIN, destination_of, link_of, table_of};
 use crate::net::links::name_of;
 use crate::net::netlink::attribute;
 use crate::switch::bridge_link;
@@ -16,11 +17,7 @@ use crate::{Netlink, NetlinkError};
 /// The host's routes that overlap a pool, in words ("10.32.0.0/16 through eth0"): hosts behind them
 /// and containers would take each other's addresses. Default routes and those through `bridge`, or a bridge
 /// that is joined to it, do not count.
-pub async fn overlapping_routes(
-    netlink: &Netlink,
-    pool: (IpAddr, u8),
-    bridge: &str,
-) -> Result<Vec<String>, NetlinkError> {
+pub async fn overlapping_routes(netlink: &Netlink, pool: Cidr, bridge: &str) -> Result<Vec<String>, NetlinkError> {
     let joined = netlink.list_links(bridge_link::NEAR).await?;
     let is_ours = |through: &str| through == bridge || joined.contains(&bridge_link::ends(through)[0]);
     let found = overlapping(netlink, pool, is_ours).await?;
@@ -29,13 +26,13 @@ pub async fn overlapping_routes(
 
 /// The routes that lead to an address, but those through `bridge` and default ones.
 pub async fn routes_to(netlink: &Netlink, addr: IpAddr, bridge: &str) -> Result<Vec<RouteOfOthers>, NetlinkError> {
-    overlapping(netlink, (addr, ONE_ADDRESS), |through| through == bridge).await
+    overlapping(netlink, Cidr::of(addr, ONE_ADDRESS), |through| through == bridge).await
 }
 
 /// A route that is not weft's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteOfOthers {
-    subnet: (IpAddr, u8),
+    subnet: Cidr,
     through: Option<String>,
     /// Whether those it leads to are neighbours, and not behind a gateway.
     pub on_link: bool,
@@ -43,8 +40,7 @@ pub struct RouteOfOthers {
 
 impl fmt::Display for RouteOfOthers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (first, prefix) = self.subnet;
-        write!(f, "{first}/{prefix}")?;
+        write!(f, "{}", self.subnet)?;
         match &self.through {
             Some(link) => write!(f, " through {link}"),
             None => Ok(()),
@@ -55,30 +51,27 @@ impl fmt::Display for RouteOfOthers {
 /// All routes that have addresses in common with a subnet, but default ones and those through links of ours.
 pub(crate) async fn overlapping(
     netlink: &Netlink,
-    subnet: (IpAddr, u8),
+    subnet: Cidr,
     is_ours: impl Fn(&str) -> bool,
 ) -> Result<Vec<RouteOfOthers>, NetlinkError> {
-    let (wanted, length) = subnet;
+    let is_ipv4 = subnet.addr().is_ipv4();
     let links = netlink.all_links().await?;
     let name = |index: u32| {
         let mut links = links.iter();
         links.find(|link| link.header.index == index).map(name_of)
     };
     // A kernel without rules has no table but the main one.
-    let rules = netlink.routing_rules(wanted.is_ipv4()).await;
+    let rules = netlink.routing_rules(is_ipv4).await;
     let tables = tables(&rules.unwrap_or_default());
     let mut found = Vec::new();
-    for route in netlink.all_routes(wanted.is_ipv4()).await? {
-        let (first, prefix) = destination_of(&route);
+    for route in netlink.all_routes(is_ipv4).await? {
+        let to = destination_of(&route);
         let is_used = route.header.kind == RouteType::Unicast && tables.contains(&table_of(&route));
         let through = link_of(&route).and_then(name);
-        let overlaps = is_in(first, (wanted, prefix.min(length)));
-        if is_used && prefix >= SHORTEST_PREFIX && overlaps && !through.is_some_and(&is_ours) {
-            let route = RouteOfOthers {
-                subnet: (first, prefix),
-                through: through.map(str::to_owned),
-                on_link: !has_gateway(&route),
-            };
+        let overlaps = to.contains(subnet.addr()) || subnet.contains(to.addr());
+        if is_used && to.prefix() >= SHORTEST_PREFIX && overlaps && !through.is_some_and(&is_ours) {
+            let route =
+                RouteOfOthers { subnet: to, through: through.map(str::to_owned), on_link: !has_gateway(&route) };
             if !found.contains(&route) {
                 found.push(route);
             }
@@ -137,9 +130,8 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    fn pool(text: &str) -> (IpAddr, u8) {
-        let (addr, prefix) = text.split_once('/').unwrap();
-        (addr.parse().unwrap(), prefix.parse().unwrap())
+    fn pool(text: &str) -> Cidr {
+        text.parse().unwrap()
     }
 
     #[test]

@@ -653,14 +653,13 @@ fn link_named(name: &str) -> LinkAddr {
 
 /// Gives a link an address, or takes one from it.
 fn change_address(link: &str, cidr: &str, add: bool) {
-    let (addr, prefix) = cidr.split_once('/').unwrap();
-    let (addr, prefix) = (addr.parse().unwrap(), prefix.parse().unwrap());
+    let cidr = cidr.parse().unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.unwrap().block_on(async {
         let netlink = weft_linux::Netlink::new().unwrap();
         match add {
-            true => netlink.add_address(link, addr, prefix).await.unwrap(),
-            false => netlink.del_address(link, addr, prefix).await.unwrap(),
+            true => netlink.add_address(link, cidr).await.unwrap(),
+            false => netlink.del_address(link, cidr).await.unwrap(),
         }
     });
     report("ready");

@@ -18,7 +18,7 @@ use weft_linux::{Netlink, NetlinkError};
 use weft_wire::MacAddr;
 
 use super::PluginError;
-use crate::attach::{HOST_PREFIX, overlap, pairs};
+use crate::attach::{HOST_PREFIX, overlap};
 
 /// What the container's ends begin with while they are on the host.
 const GUEST_PREFIX: &str = "weftpg";
@@ -67,7 +67,7 @@ impl Ends {
             links.allow_big_tcp(&self.host).await;
             links.set_master(&self.host, bridge).await?;
             links.set_up(&self.host).await?;
-            expect_addresses(&links, &self.guest, mac, mtu.into(), &pairs(addresses)).await?;
+            expect_addresses(&links, &self.guest, mac, mtu.into(), addresses).await?;
             fdb_keep(&links, mac, &self.host).await
         };
         let done = done.await;

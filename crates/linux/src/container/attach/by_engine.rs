@@ -4,8 +4,9 @@
 //! The link's creator records what the engine will configure. Nothing is repaired until that configuration has been
 //! complete once, because an engine fails if another program gets there first.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
+use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use super::record::Record;
@@ -20,7 +21,7 @@ pub async fn expect_addresses(
     link: &str,
     mac: MacAddr,
     mtu: u32,
-    addresses: &[(IpAddr, u8)],
+    addresses: &[Cidr],
 ) -> Result<(), NetlinkError> {
     let record = Record { mac, addresses: addresses.to_vec(), mtu, is_awaited: true, ..Record::default() };
     record.write(links, link).await

@@ -1,7 +1,6 @@
 //! Finds a container's interfaces to networks other than weft's.
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
-use weft_api::Cidr;
 use weft_desired::OtherLink;
 
 use super::OUR_PORTS;
@@ -21,7 +20,7 @@ pub(crate) async fn other_links(
     let mut found = Vec::new();
     for link in links.iter().filter(|link| leads_out(link)) {
         let address = addresses.iter().find(|(index, _)| *index == link.header.index);
-        let Some(&(_, (addr, prefix))) = address else {
+        let Some(&(_, address)) = address else {
             continue;
         };
         let ends_on_host = is_kind(link, &InfoKind::Veth) && peer_namespace_of(link) == host_id;
@@ -30,10 +29,7 @@ pub(crate) async fn other_links(
             continue;
         }
         let bridge = link_at(host, end.as_ref().and_then(master_of)).await?;
-        found.push(OtherLink {
-            network: name_of(bridge.as_ref().unwrap_or(link)).to_owned(),
-            address: Cidr::of(addr, prefix),
-        });
+        found.push(OtherLink { network: name_of(bridge.as_ref().unwrap_or(link)).to_owned(), address });
         if found.len() == MAX_LINKS {
             break;
         }

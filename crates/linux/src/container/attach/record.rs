@@ -10,6 +10,7 @@ use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
 
 use rtnetlink::packet_route::link::LinkMessage;
+use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use super::AttachSpec;
@@ -20,7 +21,7 @@ use crate::{Netlink, NetlinkError};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) mac: MacAddr,
-    pub(crate) addresses: Vec<(IpAddr, u8)>,
+    pub(crate) addresses: Vec<Cidr>,
     pub(crate) multicast: bool,
     pub(crate) dns: Option<Ipv4Addr>,
     /// See [`AttachSpec::reflect`].
@@ -30,7 +31,7 @@ pub(crate) struct Record {
     /// See [`AttachSpec::bandwidth`].
     pub(crate) rate: Option<u64>,
     /// See [`AttachSpec::routes`].
-    pub(crate) routes: Vec<((IpAddr, u8), IpAddr)>,
+    pub(crate) routes: Vec<(Cidr, IpAddr)>,
     /// Whether an engine has yet to apply this configuration, see [`super::by_engine`].
     pub(crate) is_awaited: bool,
 }
@@ -41,9 +42,9 @@ impl Record {
         let mut words = note_at(link)?.strip_prefix(BEGIN)?.split(' ');
         let mut record = Self { mac: words.next()?.parse().ok()?, ..Self::default() };
         for word in words {
-            record.addresses.extend(cidr(word));
+            record.addresses.extend(word.parse::<Cidr>().ok());
             let route = word.strip_prefix(ROUTE).and_then(|word| word.split_once('>'));
-            let route = route.and_then(|(to, via)| Some((cidr(to)?, via.parse().ok()?)));
+            let route = route.and_then(|(to, via)| Some((to.parse::<Cidr>().ok()?, via.parse().ok()?)));
             record.routes.extend(route);
             let mtu = word.strip_prefix(MTU).and_then(|mtu| mtu.parse().ok());
             record.mtu = mtu.unwrap_or(record.mtu);
@@ -82,15 +83,15 @@ impl Record {
         if let Some(rate) = self.rate {
             let _ = write!(end, " {RATE}{rate}");
         }
-        for ((to, prefix), via) in &self.routes {
-            let route = format!(" {ROUTE}{to}/{prefix}>{via}");
+        for (to, via) in &self.routes {
+            let route = format!(" {ROUTE}{to}>{via}");
             if end.len() + route.len() <= MAX_NOTE / 2 {
                 end += &route;
             }
         }
         let mut text = format!("{BEGIN}{}", self.mac);
-        for (addr, prefix) in &self.addresses {
-            let cidr = format!(" {addr}/{prefix}");
+        for address in &self.addresses {
+            let cidr = format!(" {address}");
             if text.len() + cidr.len() + end.len() <= MAX_NOTE {
                 text += &cidr;
             }
@@ -99,19 +100,13 @@ impl Record {
     }
 }
 
-fn cidr(word: &str) -> Option<(IpAddr, u8)> {
-    let (addr, prefix) = word.split_once('/')?;
-    Some((addr.parse().ok()?, prefix.parse().ok()?))
-}
-
 /// Adds an interface's new configuration to its existing record.
 pub(super) async fn add(there: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Result<(), NetlinkError> {
     let before = Record::read(&there.link(&spec.ifname).await?);
     let mut record = before.unwrap_or_default();
     record.mac = mac;
     record.mtu = spec.mtu;
-    let is_new = |(addr, _): &(IpAddr, u8)| !spec.addresses.iter().any(|(new, _)| new == addr);
-    record.addresses.retain(is_new);
+    record.addresses.retain(|old| !spec.addresses.iter().any(|new| new.addr() == old.addr()));
     record.addresses.extend(&spec.addresses);
     record.multicast |= spec.multicast_route;
     record.dns = spec.dns.or(record.dns);
@@ -123,11 +118,11 @@ pub(super) async fn add(there: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Res
 }
 
 /// Removes these addresses from the record. Call this before removing them from the interface.
-pub(super) async fn strike(there: &Netlink, ifname: &str, gone: &[(IpAddr, u8)]) -> Result<(), NetlinkError> {
+pub(super) async fn strike(there: &Netlink, ifname: &str, gone: &[Cidr]) -> Result<(), NetlinkError> {
     let Some(mut record) = Record::read(&there.link(ifname).await?) else {
         return Ok(());
     };
-    record.addresses.retain(|(addr, _)| !gone.iter().any(|(other, _)| other == addr));
+    record.addresses.retain(|cidr| !gone.iter().any(|other| other.addr() == cidr.addr()));
     record.write(there, ifname).await
 }
 
@@ -158,13 +153,13 @@ mod tests {
     fn a_record_is_read_as_it_was_written() {
         let mut record = Record {
             mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 7]),
-            addresses: vec![([10, 32, 0, 1].into(), 12), ("fd00::1".parse().unwrap(), 64)],
+            addresses: vec!["10.32.0.1/12".parse().unwrap(), "fd00::1/64".parse().unwrap()],
             multicast: true,
             dns: Some([169, 254, 67, 83].into()),
             reflect: true,
             mtu: 1376,
             rate: Some(8000),
-            routes: vec![(([0, 0, 0, 0].into(), 0), [10, 32, 0, 9].into())],
+            routes: vec![("0.0.0.0/0".parse().unwrap(), [10, 32, 0, 9].into())],
             is_awaited: true,
         };
         let text = "weft: 02:00:00:00:00:07 10.32.0.1/12 fd00::1/64 multicast reflect awaited dns=169.254.67.83 mtu=1376 rate=8000 to=0.0.0.0/0>10.32.0.9";
@@ -175,7 +170,7 @@ mod tests {
         for other in ["", "uplink", "weft: weft", "weft: 10.32.0.1/12"] {
             assert_eq!(read(other), None, "{other}");
         }
-        record.addresses = (0..64).map(|n| ([10, 32, 100, n].into(), 12)).collect();
+        record.addresses = (0..64).map(|n| Cidr::of([10, 32, 100, n].into(), 12)).collect();
         let long = record.text();
         assert!(long.len() <= MAX_NOTE && long.ends_with(">10.32.0.9"), "{long}");
     }

@@ -1,12 +1,13 @@
 //! Restores missing weft configuration on a container's interface. The container's other changes are kept.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::route::{RouteMessage, RouteType};
+use weft_api::Cidr;
 
 use super::record::Record;
-use super::{ALONE, AttachError, Ends, MULTICAST, OURS, own_namespace, switch_ipv6_on, train_len};
+use super::{ALONE, AttachError, Ends, OURS, multicast_range, own_namespace, switch_ipv6_on, train_len};
 use crate::net::addresses::{MAIN, Route, destination_of, link_of, table_of};
 use crate::net::links::{mac_of, mtu_of, name_of};
 use crate::net::netlink::attribute;
@@ -164,18 +165,18 @@ impl Look<'_> {
         Ok(missed)
     }
 
-    async fn addresses(&self, has: &[(IpAddr, u8)]) -> Result<Vec<String>, AttachError> {
+    async fn addresses(&self, has: &[Cidr]) -> Result<Vec<String>, AttachError> {
         let mut missed = Vec::new();
-        for (addr, prefix) in &self.record.addresses {
-            if !has.contains(&(*addr, *prefix)) {
-                if addr.is_ipv6() {
+        for cidr in &self.record.addresses {
+            if !has.contains(cidr) {
+                if cidr.addr().is_ipv6() {
                     switch_ipv6_on(self.ifname)?;
                 }
-                self.there.add_address(self.ifname, *addr, *prefix).await?;
-                missed.push(format!("the address {addr}/{prefix}"));
+                self.there.add_address(self.ifname, *cidr).await?;
+                missed.push(format!("the address {cidr}"));
             }
-            if self.there.add_subnet_route(self.ifname, *addr, *prefix).await? {
-                missed.push(format!("the route to the subnet of {addr}/{prefix}"));
+            if self.there.add_subnet_route(self.ifname, *cidr).await? {
+                missed.push(format!("the route to the subnet of {cidr}"));
             }
         }
         Ok(missed)
@@ -184,11 +185,11 @@ impl Look<'_> {
     /// Routes that the container itself redirected are kept.
     async fn routes(&self) -> Result<Vec<String>, NetlinkError> {
         let mut there = self.there.all_routes(true).await?;
-        if { self.record.routes.iter() }.any(|((to, _), _)| to.is_ipv6()) {
+        if self.record.routes.iter().any(|(to, _)| to.addr().is_ipv6()) {
             there.extend(self.there.all_routes(false).await?);
         }
-        let multicast = self.record.multicast.then_some((MULTICAST.into(), 4));
-        let dns = self.record.dns.map(|dns| (dns.into(), 32));
+        let multicast = self.record.multicast.then(multicast_range);
+        let dns = self.record.dns.map(|dns| Cidr::of(dns.into(), 32));
         let direct = multicast.into_iter().chain(dns).map(|to| (to, None));
         let routes = self.record.routes.iter();
         let mut missed = Vec::new();
@@ -206,8 +207,7 @@ impl Look<'_> {
     }
 }
 
-fn leads(routes: &[RouteMessage], (addr, prefix): (Ipv4Addr, u8)) -> bool {
-    let to = (IpAddr::V4(addr), prefix);
+fn leads(routes: &[RouteMessage], to: Cidr) -> bool {
     routes.iter().any(|route| destination_of(route) == to)
 }
 
@@ -216,15 +216,15 @@ async fn is_configured(
     there: &Netlink,
     link: &LinkMessage,
     record: &Record,
-    has: &[(IpAddr, u8)],
+    has: &[Cidr],
 ) -> Result<bool, NetlinkError> {
     let is_up = link.header.flags.contains(LinkFlags::Up);
     if !is_up || !record.addresses.iter().all(|cidr| has.contains(cidr)) {
         return Ok(false);
     }
     let routes = there.list_routes(MAIN).await?;
-    let multicast = !record.multicast || leads(&routes, (MULTICAST, 4));
-    Ok(multicast && record.dns.is_none_or(|dns| leads(&routes, (dns, 32))))
+    let multicast = !record.multicast || leads(&routes, multicast_range());
+    Ok(multicast && record.dns.is_none_or(|dns| leads(&routes, Cidr::of(dns.into(), 32))))
 }
 
 /// What an interface should have. For one that an earlier release made, that is what it has now.
@@ -233,21 +233,21 @@ async fn recorded(there: &Netlink, link: &LinkMessage) -> Result<Option<Record>,
     let (Some(mac), None) = (mac_of(link).filter(|_| is_ours(ifname)), Record::read(link)) else {
         return Ok(Record::read(link));
     };
-    let addresses: Vec<(IpAddr, u8)> = there.list_addresses(ifname).await?;
+    let addresses = there.list_addresses(ifname).await?;
     if addresses.is_empty() || !link.header.flags.contains(LinkFlags::Up) {
         return Ok(None);
     }
     let mut routes = there.list_routes(MAIN).await?;
     routes.retain(|route| link_of(route) == Some(link.header.index));
-    let resolver = |route: &RouteMessage| match destination_of(route) {
-        (IpAddr::V4(addr), 32) if addr.is_link_local() => Some(addr),
-        _ => None,
+    let resolver = |to: Cidr| match to.addr() {
+        IpAddr::V4(addr) if to.prefix() == 32 && addr.is_link_local() => Some(addr),
+        IpAddr::V4(_) | IpAddr::V6(_) => None,
     };
     let record = Record {
         mac,
         addresses,
-        multicast: leads(&routes, (MULTICAST, 4)),
-        dns: routes.iter().find_map(resolver),
+        multicast: leads(&routes, multicast_range()),
+        dns: routes.iter().map(destination_of).find_map(resolver),
         mtu: mtu_of(link).unwrap_or_default(),
         ..Record::default()
     };

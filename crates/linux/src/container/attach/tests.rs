@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use rtnetlink::packet_route::link::{InfoBridgePort, InfoPortData, LinkInfo};
+use weft_api::Cidr;
 
 use super::*;
 use crate::net::addresses::{destination_of, link_of};
@@ -21,9 +22,8 @@ use crate::testing;
 const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
 const DEADLINE: Option<Duration> = Some(Duration::from_secs(5));
 
-fn cidr(text: &str) -> (IpAddr, u8) {
-    let (addr, prefix) = text.split_once('/').unwrap();
-    (addr.parse().unwrap(), prefix.parse().unwrap())
+fn cidr(text: &str) -> Cidr {
+    text.parse().unwrap()
 }
 
 fn spec(number: u8, addresses: &[&str]) -> AttachSpec {
@@ -51,18 +51,11 @@ async fn make_bridge(netlink: &Netlink) {
 }
 
 /// The subnets of all routes in a container through its interface.
-async fn routes(ns: &NetNs) -> Vec<(Ipv4Addr, u8)> {
+async fn routes(ns: &NetNs) -> Vec<Cidr> {
     let listed = with_netlink(ns, async |_, there| {
         let index = there.link_index("ethwe").await.unwrap();
         let routes = there.list_routes(254).await.unwrap();
-        routes
-            .iter()
-            .filter(|route| link_of(route) == Some(index))
-            .map(|route| match destination_of(route) {
-                (IpAddr::V4(addr), prefix) => (addr, prefix),
-                other => panic!("{other:?} is not IPv4"),
-            })
-            .collect()
+        routes.iter().filter(|route| link_of(route) == Some(index)).map(destination_of).collect()
     });
     listed.await.unwrap()
 }
@@ -85,7 +78,7 @@ fn an_attached_container_has_what_was_asked_for() {
         let view = InterfaceView { name: "ethwe".to_owned(), mac: attached.mac, addresses: wanted.addresses.clone() };
         assert_eq!(inspect(&ns, "ethwe").await.unwrap(), [view]);
         let ways = routes(&ns).await;
-        for way in [(MULTICAST, 4), (DNS, 32), (Ipv4Addr::new(10, 32, 0, 0), 12)] {
+        for way in [multicast_range(), Cidr::of(DNS.into(), 32), cidr("10.32.0.0/12")] {
             assert!(ways.contains(&way), "{way:?} in {ways:?}");
         }
         let port = netlink.link("weftpl1").await.unwrap();
@@ -220,7 +213,7 @@ fn the_interface_goes_with_its_last_address() {
         assert_eq!(detach(&ns, "ethwe", Some(&[first, never])).await.unwrap(), [first]);
         // The second was in the same subnet, and the routes are the interface's.
         assert_eq!(inspect(&ns, "ethwe").await.unwrap()[0].addresses, [second]);
-        assert!(routes(&ns).await.contains(&(DNS, 32)));
+        assert!(routes(&ns).await.contains(&Cidr::of(DNS.into(), 32)));
         assert_eq!(detach(&ns, "ethwe", Some(&[second])).await.unwrap(), [second]);
         assert_eq!(inspect(&ns, "ethwe").await.unwrap(), []);
         assert!(!netlink.exists("weftpl1").await.unwrap());
@@ -476,7 +469,7 @@ fn routes_a_note_and_reflection_come_with_the_interface() {
             ..spec(1, &["10.32.0.1/12"])
         };
         attach(&ns, &wanted).await.unwrap();
-        assert!(routes(&ns).await.contains(&(Ipv4Addr::new(198, 18, 0, 0), 24)));
+        assert!(routes(&ns).await.contains(&by_neighbour));
         let port = netlink.link("weftpl1").await.unwrap();
         assert_eq!(note_at(&port), Some("c1"));
         assert!(info_of(&port).iter().any(|info| {

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use nix::errno::Errno;
 use rtnetlink::packet_route::route::{RouteAttribute, RouteMetric};
+use weft_api::Cidr;
 
 use super::AttachError;
 use crate::net::addresses::{MAIN, Route};
@@ -33,7 +34,7 @@ pub struct Tuning {
     /// The limit of what it sends.
     pub egress_rate: Option<u64>,
     /// Routes through the interface, each as subnet, next hop and options.
-    pub routes: Vec<((IpAddr, u8), IpAddr, RouteOptions)>,
+    pub routes: Vec<(Cidr, IpAddr, RouteOptions)>,
 }
 
 /// Tunes an interface, whose end on the host is `port`.

@@ -21,7 +21,7 @@ use crate::{Netlink, NetlinkError};
 
 /// Replaces the routes and rules by those for these inner addresses.
 pub(super) async fn replace(netlink: &Netlink, bridge: &str, addresses: &BTreeSet<Cidr>) -> Result<(), NetlinkError> {
-    let mut missing: BTreeSet<_> = addresses.iter().map(|inner| (inner.subnet().addr(), inner.prefix())).collect();
+    let mut missing: BTreeSet<_> = addresses.iter().map(|inner| inner.subnet()).collect();
     for is_ipv4 in [true, false] {
         // A kernel without IPv6 has no such routes.
         for route in netlink.all_routes(is_ipv4).await.unwrap_or_default() {

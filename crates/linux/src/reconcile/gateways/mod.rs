@@ -46,7 +46,7 @@ use neighbours::{Neighbours, Presence};
 use uplink::{HostRoutes, LIFETIME, Uplink};
 
 /// An address that a link has for a while.
-type TemporaryAddress = (String, IpAddr, u8);
+type TemporaryAddress = (String, Cidr);
 
 /// The part for gateways' addresses.
 pub(super) struct Gateways {
@@ -147,10 +147,9 @@ impl Gateways {
             steer(&self.netlink, &self.bridge, &inner_addresses, rules).await?;
             self.is_steered = is_steered;
         }
-        for gone in self.temporary.difference(&temporary) {
-            let (link, addr, prefix) = gone;
-            if let Err(error) = self.netlink.del_address(link, *addr, *prefix).await {
-                debug!(%addr, link, %error, "a gateway's address stays until it expires");
+        for (link, cidr) in self.temporary.difference(&temporary) {
+            if let Err(error) = self.netlink.del_address(link, *cidr).await {
+                debug!(addr = %cidr.addr(), link, %error, "a gateway's address stays until it expires");
             }
         }
         let has_changed = self.temporary != temporary;
@@ -223,21 +222,23 @@ impl Gateways {
         } else {
             allow_ipv6(&self.bridge);
         }
-        let inner = gateway.inner().map(|inner| (self.bridge.clone(), inner.addr(), inner.prefix()));
-        let outer = outer.map(|(addr, link)| (link.name.clone(), addr, if addr.is_ipv4() { 32 } else { 128 }));
+        let inner = gateway.inner().map(|inner| (self.bridge.clone(), inner));
+        let outer =
+            outer.map(|(addr, link)| (link.name.clone(), Cidr::of(addr, if addr.is_ipv4() { 32 } else { 128 })));
         for address in [inner, outer].into_iter().flatten() {
-            let (link, addr, prefix) = &address;
+            let (link, cidr) = &address;
+            let addr = cidr.addr();
             let is_new = !self.temporary.contains(&address);
             // Release 0.2.0 has left it with a route in the main table, which a renewal does not take away. That route
             // serves until the round after the first, when the others are in place.
-            if !is_new && seen.has_routed(*addr, *prefix) {
-                let deleted = self.netlink.del_address(link, *addr, *prefix).await;
+            if !is_new && seen.has_routed(*cidr) {
+                let deleted = self.netlink.del_address(link, *cidr).await;
                 deleted.map_err(|error| error.to_string())?;
             }
-            let given = self.netlink.add_temporary_address(link, *addr, *prefix, LIFETIME);
+            let given = self.netlink.add_temporary_address(link, *cidr, LIFETIME);
             given.await.map_err(|error| error.to_string())?;
             if is_new || instance.announces {
-                if let Err(error) = self.announce(link, *addr).await {
+                if let Err(error) = self.announce(link, addr).await {
                     warn!(%addr, link, %error, "a gateway's address is not announced to the LAN");
                 }
             }

@@ -11,7 +11,7 @@ use weft_desired::nft::Ip;
 use super::neighbours::{Neighbours, Presence};
 use super::route::{self, Taken};
 use crate::firewall::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
-use crate::net::addresses::{HostAddress, MAIN, destination_of, is_in};
+use crate::net::addresses::{HostAddress, MAIN, destination_of};
 use crate::net::links::name_of;
 use crate::{Netlink, NetlinkError};
 
@@ -60,26 +60,27 @@ impl HostRoutes {
             bridge: links.iter().find(|link| name_of(link) == bridge).map(|link| link.header.index),
             links,
             addresses: netlink.host_addresses().await?,
-            subnets: routes.iter().map(destination_of).map(|(addr, prefix)| Cidr::of(addr, prefix)).collect(),
+            subnets: routes.iter().map(destination_of).collect(),
         })
     }
 
     /// Whether the host has an address for a gateway, which expires.
     pub(super) fn has_temporary(&self, addr: IpAddr) -> bool {
-        self.addresses.iter().any(|has| has.addr == addr && is_temporary(has))
+        self.addresses.iter().any(|has| has.cidr.addr() == addr && is_temporary(has))
     }
 
     /// Whether the host has such an IPv4 address together with a route to its subnet.
-    pub(super) fn has_routed(&self, addr: IpAddr, prefix: u8) -> bool {
+    pub(super) fn has_routed(&self, cidr: Cidr) -> bool {
+        let addr = cidr.addr();
         addr.is_ipv4()
-            && prefix < 32
-            && self.addresses.iter().any(|has| has.addr == addr && has.has_route && is_temporary(has))
+            && cidr.prefix() < 32
+            && self.addresses.iter().any(|has| has.cidr.addr() == addr && has.has_route && is_temporary(has))
     }
 
     /// How a gateway's packets leave, or why they cannot, with what to do.
     pub(super) async fn uplink(&self, gateway: &Gateway, neighbours: &mut Neighbours) -> Result<Uplink, String> {
         let spec = gateway.spec();
-        if let Some(addr) = gateway.addresses().find(|addr| self.lasting().any(|has| has.addr == *addr)) {
+        if let Some(addr) = gateway.addresses().find(|addr| self.lasting().any(|has| has.cidr.addr() == *addr)) {
             return Err(format!("{addr} is this host's own address: choose one that no host has"));
         }
         if gateway.ip() == Ip::V6 && enabled_by(Ip::V6, ALL) == EnabledBy::Nobody {
@@ -90,8 +91,8 @@ impl HostRoutes {
         let outer = spec.address.map(|addr| self.outer_link(addr, spec.interface.as_deref())).transpose();
         // Before the host has the address, its own on that link stands in.
         let source = spec.address.zip(outer.as_ref().ok().and_then(Option::as_ref)).and_then(|(addr, link)| {
-            let own = self.lasting().find(|has| has.index == link.index && is_in(addr, (has.addr, has.prefix)));
-            self.has_temporary(addr).then_some(addr).or(own.map(|has| has.addr))
+            let own = self.lasting().find(|has| has.index == link.index && has.cidr.contains(addr));
+            self.has_temporary(addr).then_some(addr).or(own.map(|has| has.cidr.addr()))
         });
         let mut uplink = Uplink::default();
         for (to, inner) in spec.to.iter().filter_map(|to| Some((*to, gateway.inner()?))) {
@@ -152,13 +153,14 @@ impl HostRoutes {
             (IpAddr::V4(first), _) => IpAddr::from(Ipv4Addr::from_bits(first.to_bits() | u32::from(n))),
             (IpAddr::V6(first), _) => Ipv6Addr::from_bits(first.to_bits() | u128::from(n)).into(),
         };
-        let is_other = |addr: &IpAddr| subnet.contains(*addr) && self.addresses.iter().all(|has| has.addr != *addr);
+        let is_other =
+            |addr: &IpAddr| subnet.contains(*addr) && self.addresses.iter().all(|has| has.cidr.addr() != *addr);
         [1, 2, 5, 0].into_iter().map(nth).find(is_other)
     }
 
     fn outer_link(&self, addr: IpAddr, name: Option<&str>) -> Result<OuterLink, String> {
         let in_subnet = || {
-            let near = self.lasting().filter(move |has| is_in(addr, (has.addr, has.prefix)));
+            let near = self.lasting().filter(move |has| has.cidr.contains(addr));
             near.map(|has| has.index).filter(|index| Some(*index) != self.bridge)
         };
         let link = match name {

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
+use weft_api::Cidr;
 use weft_wire::MacAddr;
 
 use super::{Switch, Switches};
@@ -21,7 +21,7 @@ pub(super) struct Comparison<'a> {
     /// By name.
     pub(super) links: BTreeMap<&'a str, &'a LinkMessage>,
     /// With the numbers of their links.
-    pub(super) addresses: Vec<(u32, (IpAddr, u8))>,
+    pub(super) addresses: Vec<(u32, Cidr)>,
 }
 
 /// The names of links of ours by their numbers, as they were when all was well, with their MACs: the number of a link that
@@ -48,7 +48,7 @@ pub(super) enum Fault {
     /// Another bridge is not joined to ours any more.
     BridgeLink { bridge: String, other: String },
     /// The host does not have this address, with this prefix length, on this bridge.
-    Address(String, IpAddr, u8),
+    Address(String, Cidr),
 }
 
 impl fmt::Display for Fault {
@@ -76,8 +76,8 @@ impl fmt::Display for Fault {
             Self::BridgeLink { bridge, other } => {
                 write!(f, "the bridge {other} is not joined to {bridge}")
             }
-            Self::Address(bridge, addr, prefix) => {
-                write!(f, "the exposed address {addr}/{prefix} is not on {bridge}")
+            Self::Address(bridge, cidr) => {
+                write!(f, "the exposed address {cidr} is not on {bridge}")
             }
         }
     }
@@ -156,10 +156,9 @@ impl Comparison<'_> {
                 faults.push(Fault::Tap { tap, bridge });
             }
         }
-        for (addr, prefix) in &switch.addresses() {
-            let has = |(at, cidr): &(u32, _)| Some(*at) == index && *cidr == (*addr, *prefix);
-            if !self.addresses.iter().any(has) {
-                faults.push(Fault::Address(bridge.clone(), *addr, *prefix));
+        for cidr in switch.addresses().into_values() {
+            if !self.addresses.iter().any(|(at, has)| Some(*at) == index && *has == cidr) {
+                faults.push(Fault::Address(bridge.clone(), cidr));
             }
         }
     }

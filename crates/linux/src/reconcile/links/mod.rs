@@ -89,10 +89,10 @@ impl Switch {
         Ok(tap)
     }
 
-    /// The prefix length of each address that the bridge should have.
-    fn addresses(&self) -> BTreeMap<IpAddr, u8> {
+    /// The addresses that the bridge should have, each with one prefix length.
+    fn addresses(&self) -> BTreeMap<IpAddr, Cidr> {
         let exposed = self.exposed.iter();
-        exposed.map(|cidr| (cidr.addr(), cidr.prefix())).collect()
+        exposed.map(|cidr| (cidr.addr(), *cidr)).collect()
     }
 }
 
@@ -232,7 +232,7 @@ impl Links {
             if switch.exposed.contains(cidr) {
                 continue;
             }
-            let add = bridge::add_address(netlink, bridge, cidr.addr(), cidr.prefix());
+            let add = bridge::add_address(netlink, bridge, *cidr);
             let ranges = self.ranges.borrow().clone();
             if self.version == 0 {
                 // An earlier run has accepted it. If it cannot be added now, it is repaired like one that was removed.
@@ -316,8 +316,7 @@ async fn refuse_shadowing(netlink: &Netlink, bridge: &str, cidr: Cidr, ranges: &
 
 /// The addresses that lead to this host.
 pub(super) async fn host_addresses(netlink: &Netlink) -> Result<Vec<Cidr>, NetlinkError> {
-    let all = netlink.addresses_except(IPVS_LINK).await?.into_iter();
-    Ok(all.map(|(addr, prefix)| Cidr::of(addr, prefix)).collect())
+    netlink.addresses_except(IPVS_LINK).await
 }
 
 /// Where kube-proxy puts the addresses of all Services, which lead to pods and not to this host.

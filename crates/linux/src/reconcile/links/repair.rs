@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV4_ROUTE, RTMGRP_IPV4_RULE, RTMGRP_IPV6_IFADDR, RTMGRP_IPV6_ROUTE};
 use rtnetlink::packet_route::link::LinkMessage;
 use tracing::{debug, info};
+use weft_api::Cidr;
 use weft_desired::{Subject, Trouble};
 
 use super::faults::{Comparison, Fault, Names};
@@ -162,7 +163,7 @@ impl Repairs {
                 open_port(netlink, end).await?;
             }
             Fault::BridgeLink { bridge, other } => bridge_link::plug(netlink, bridge, other).await?,
-            Fault::Address(bridge, addr, prefix) => add_address(netlink, bridge, *addr, *prefix).await?,
+            Fault::Address(bridge, cidr) => add_address(netlink, bridge, *cidr).await?,
         }
         Ok(())
     }
@@ -172,12 +173,12 @@ impl Repairs {
     async fn repair_routes(&mut self, switches: &Switches) {
         for switch in switches.values() {
             let bridge = &switch.bridge.name;
-            for (addr, prefix) in &switch.addresses() {
-                let (thing, now) = (format!("no route to {addr}/{prefix}"), Instant::now());
+            for cidr in switch.addresses().into_values() {
+                let (thing, now) = (format!("no route to {cidr}"), Instant::now());
                 if self.backoff.wait(&thing, now).is_some() {
                     continue;
                 }
-                match self.netlink.add_subnet_route(bridge, *addr, *prefix).await {
+                match self.netlink.add_subnet_route(bridge, cidr).await {
                     Ok(false) => {}
                     Ok(true) => {
                         info!("repaired: {thing}");
@@ -202,7 +203,7 @@ impl Repairs {
             let repaired = if !link_local::is_reconciled(link, &addresses) {
                 link_local::reconcile(&self.netlink, bridge).await.map(|()| true)
             } else if let Some(addr) = link_local::wanted(link, &addresses) {
-                self.netlink.add_subnet_route(bridge, addr.into(), link_local::PREFIX).await
+                self.netlink.add_subnet_route(bridge, Cidr::of(addr.into(), link_local::PREFIX)).await
             } else {
                 continue;
             };

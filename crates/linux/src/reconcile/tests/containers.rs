@@ -108,7 +108,7 @@ fn full_spec() -> AttachSpec {
         host_ifname: END.to_owned(),
         ifname: "ethwe".to_owned(),
         mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
-        addresses: vec![([10, 32, 0, 1].into(), 12), ("fd00::1".parse().unwrap(), 64)],
+        addresses: vec!["10.32.0.1/12".parse().unwrap(), "fd00::1/64".parse().unwrap()],
         mtu: 1376,
         trains: true,
         multicast_route: true,
@@ -207,7 +207,7 @@ fn an_interface_that_docker_configured_gets_it_back_but_not_before() {
         netlink.set_note(END, "sandbox 10.32.0.1/12").await.unwrap();
         netlink.set_master(END, BRIDGE).await.unwrap();
         netlink.set_up(END).await.unwrap();
-        let addresses = [([10, 32, 0, 1].into(), 12)];
+        let addresses = ["10.32.0.1/12".parse().unwrap()];
         expect_addresses(&netlink, "guest", mac, 1376, &addresses).await.unwrap();
         expect_routes(&netlink, "guest", true, Some(dns)).await.unwrap();
         bind(&mut host, &[END], None).await;

@@ -38,20 +38,20 @@ fn addresses_are_there_while_the_gateway_is_carried() {
         netlink.add_veth("eth0", "far").await.unwrap();
         netlink.set_up("eth0").await.unwrap();
         let own = "192.0.2.1".parse().unwrap();
-        netlink.add_address("eth0", own, 24).await.unwrap();
-        let default = ("0.0.0.0".parse().unwrap(), 0);
+        netlink.add_address("eth0", Cidr::of(own, 24)).await.unwrap();
+        let default = "0.0.0.0/0".parse().unwrap();
         netlink.add_route(default, None, "eth0").await.unwrap();
         until("no carrier", async || says(&host, "eth0 is down")).await;
         netlink.set_up("far").await.unwrap();
         let has = async |link: &str, address: &str| {
             let all = netlink.list_addresses(link).await.unwrap();
-            all.iter().any(|(addr, prefix)| format!("{addr}/{prefix}") == address)
+            all.iter().any(|cidr| cidr.to_string() == address)
         };
         let both = async || has("weft", "10.32.0.9/12").await && has("eth0", "192.0.2.7/32").await;
         until("carried", both).await;
         // Whoever takes one away is corrected.
         let inner = "10.32.0.9".parse().unwrap();
-        netlink.del_address("weft", inner, 12).await.unwrap();
+        netlink.del_address("weft", Cidr::of(inner, 12)).await.unwrap();
         until("back", both).await;
         until("known", async || host.gateway("out").is_some_and(|found| found.has_address)).await;
         set(&mut host, false).await;
@@ -94,12 +94,12 @@ fn an_address_of_the_host_itself_is_left_alone() {
         netlink.add_bridge("eth0").await.unwrap();
         netlink.set_up("eth0").await.unwrap();
         let own = "192.0.2.7".parse().unwrap();
-        netlink.add_address("eth0", own, 24).await.unwrap();
+        netlink.add_address("eth0", Cidr::of(own, 24)).await.unwrap();
         set(&mut host, true).await;
         assert!(says(&host, "is this host's own address"));
         let all = netlink.host_addresses().await.unwrap();
-        let has = all.iter().find(|has| has.addr == own).unwrap();
-        assert_eq!((has.prefix, has.valid), (24, None));
+        let has = all.iter().find(|has| has.cidr.addr() == own).unwrap();
+        assert_eq!((has.cidr.prefix(), has.valid), (24, None));
     });
 }
 
@@ -113,10 +113,8 @@ fn neighbours_believe_an_announcement() {
         }
         let (index, sender) = (netlink.link_index("a").await.unwrap(), PacketSender::new().unwrap());
         for (addr, own) in [("10.9.0.1", "10.9.0.2/24"), ("fd09::1", "fd09::2/64")] {
-            let (addr, (own, prefix)): (IpAddr, _) = (addr.parse().unwrap(), own.split_once('/').unwrap());
-            let own = own.parse().unwrap();
-            let added = netlink.add_address("b", own, prefix.parse().unwrap());
-            added.await.unwrap();
+            let addr: IpAddr = addr.parse().unwrap();
+            netlink.add_address("b", own.parse().unwrap()).await.unwrap();
             let [old, new] = [1, 2].map(|n| MacAddr::from_bytes([2, 0, 0, 0, 0, n]));
             let ip = |words: &str| {
                 let words = words.split(' ');

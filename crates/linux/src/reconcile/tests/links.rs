@@ -33,7 +33,7 @@ async fn well(host: &Host, after: &str) {
                 && !bridge.header.flags.contains(LinkFlags::Noarp)
                 && is_router_port(&tap, index)
                 && end.is_none_or(|end| is_container_port(&end, index, 1376))
-                && addresses.contains(&([10, 32, 0, 9].into(), 12))
+                && addresses.contains(&"10.32.0.9/12".parse().unwrap())
                 && fdb_dump_extern(&netlink, TAP).await? == [FAR]
                 && !netlink.exists("stray").await?
                 && host.trouble(Part::Links).is_empty(),
@@ -117,7 +117,7 @@ fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
             sh(line);
             let link_local = async || {
                 let all = netlink.host_addresses().await.unwrap().into_iter();
-                let all = all.map(|has| has.addr.to_string());
+                let all = all.map(|has| has.cidr.addr().to_string());
                 all.filter(|addr| addr.starts_with("fe80")).collect::<Vec<_>>()
             };
             until(line, async || link_local().await == expected).await;
@@ -143,14 +143,14 @@ fn what_cannot_be_put_right_is_said_until_it_is_well() {
 fn what_weft_has_no_need_of_is_left_as_it_is() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
-        let theirs = [192, 0, 2, 1].into();
-        netlink.add_address(BRIDGE, theirs, 24).await.unwrap();
+        let theirs = "192.0.2.1/24".parse().unwrap();
+        netlink.add_address(BRIDGE, theirs).await.unwrap();
         netlink.add_veth("theirs", "far").await.unwrap();
         netlink.set_master("theirs", BRIDGE).await.unwrap();
         netlink.set_down(BRIDGE).await.unwrap();
         well(&host, "the bridge was down").await;
         let has = netlink.list_addresses(BRIDGE).await.unwrap();
-        assert!(has.contains(&(theirs, 24)), "{has:?}");
+        assert!(has.contains(&theirs), "{has:?}");
         let port = netlink.link("theirs").await.unwrap();
         assert_eq!(group_at(&port), 0);
         // Nothing is brought back that nobody wants any more.
@@ -211,13 +211,13 @@ fn an_exposed_address_comes_and_goes_unless_it_shadows_a_route() {
         assert!(refused[0].why.contains("own network 192.0.2.0/24 through eth0"), "{refused:?}");
         assert_eq!(netlink.list_addresses(BRIDGE).await.unwrap().len(), 1);
         assert_eq!(host.expose(&["10.32.0.9/16"]).await, []);
-        let changed = ([10, 32, 0, 9].into(), 16);
+        let changed: Cidr = "10.32.0.9/16".parse().unwrap();
         assert_eq!(netlink.list_addresses(BRIDGE).await.unwrap(), [changed]);
         let reported = host.last(|report| {
             let Report::Addresses(all) = report else {
                 return None;
             };
-            Some(all.contains(&Cidr::of(changed.0, changed.1)))
+            Some(all.contains(&changed))
         });
         assert_eq!(reported, Some(true));
         assert_eq!(host.expose(&[]).await, []);

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::unistd::{Pid, gettid};
+use weft_api::Cidr;
 
 use super::device::IFF_BACKPRESSURE;
 use super::*;
@@ -164,7 +165,7 @@ fn a_full_queue_holds_its_sender_back_if_the_kernel_can() {
         netlink.set_no_own_addresses("tap").await.unwrap();
         netlink.set_up("tap").await.unwrap();
         let own = [10, 0, 0, 1].into();
-        netlink.add_address("tap", own, 24).await.unwrap();
+        netlink.add_address("tap", Cidr::of(own, 24)).await.unwrap();
         let socket = UdpSocket::bind((own, 0)).unwrap();
         socket.set_broadcast(true).unwrap();
         socket.set_nonblocking(true).unwrap();
