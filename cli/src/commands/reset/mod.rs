@@ -296,7 +296,7 @@ fn delete(file: &Path) -> anyhow::Result<()> {
 }
 
 /// The router's one file of state. These names are given by the root package, in `state/store.rs`, `kubernetes/cache.rs`,
-/// `src/state/neighbours.rs` and `launch.rs`.
+/// `src/state/neighbours.rs` and `src/startup/log_file.rs`.
 const STATE_FILE: &str = "state.json";
 /// What a router holds locked while it runs.
 const LOCK_FILE: &str = "lock";
