@@ -10,7 +10,7 @@ use thiserror::Error;
 use tracing::warn;
 use weft_settings::Settings;
 
-use crate::state::{Launched, State};
+use crate::state::Launched;
 
 /// The router has to start again with these settings, by the names of their flags.
 #[derive(Debug, Error)]
@@ -41,7 +41,7 @@ impl Adopted {
 /// Adds the network's settings, on a host that has adopted them or has a certificate. Returns whether it has one.
 pub fn inherit(settings: &mut Settings) -> bool {
     let dir = &settings.state_dir;
-    let is_certified = State::peek(dir).is_some_and(|state| state.trust.is_some());
+    let is_certified = crate::state::peek(dir).is_some_and(|state| state.trust.is_some());
     if let Some(last) = Launched::last(dir).filter(|last| is_certified || last.adopted && !settings.no_resume) {
         match settings.with_network(last.into_settings()) {
             Ok(merged) => *settings = merged,

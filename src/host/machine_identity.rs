@@ -15,124 +15,56 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use weft_peer::state::{Machine, Verdict};
 
 /// The state turned out, after startup, to be a copy of another machine's.
 #[derive(Debug, thiserror::Error)]
 #[error("the state is a copy of another host's")]
 pub(crate) struct AnotherMachine;
 
-/// The readable marks of a machine. Stored in clear: only root reads the state, and an operator can see what has
-/// changed.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Machine {
-    /// `/etc/machine-id`.
-    pub id: Option<String>,
-    /// The firmware's UUID, or else the board's serial number.
-    pub hardware: Option<String>,
-    /// The factory MACs of physical links.
-    pub macs: BTreeSet<String>,
+/// The marks of the machine this runs on.
+pub(crate) fn read() -> Machine {
+    read_below(Path::new("/"))
 }
 
-impl Machine {
-    /// The marks of the machine this runs on.
-    pub(crate) fn read() -> Self {
-        Self::read_below(Path::new("/"))
+fn read_below(root: &Path) -> Machine {
+    let text = |path: &str| {
+        let text = fs::read_to_string(root.join(path)).ok()?;
+        // Device tree strings are NUL-terminated.
+        let text = text.trim_end_matches('\0').trim();
+        // systemd's word for a machine that has no id yet.
+        (!text.is_empty() && text != "uninitialized").then(|| text.to_owned())
+    };
+    Machine {
+        id: text("etc/machine-id"),
+        hardware: text("sys/class/dmi/id/product_uuid").or_else(|| text("sys/firmware/devicetree/base/serial-number")),
+        macs: physical_macs(&root.join("sys/class/net")),
     }
+}
 
-    fn read_below(root: &Path) -> Self {
-        let text = |path: &str| {
-            let text = fs::read_to_string(root.join(path)).ok()?;
-            // Device tree strings are NUL-terminated.
-            let text = text.trim_end_matches('\0').trim();
-            // systemd's word for a machine that has no id yet.
-            (!text.is_empty() && text != "uninitialized").then(|| text.to_owned())
-        };
-        Self {
-            id: text("etc/machine-id"),
-            hardware: text("sys/class/dmi/id/product_uuid")
-                .or_else(|| text("sys/firmware/devicetree/base/serial-number")),
-            macs: physical_macs(&root.join("sys/class/net")),
-        }
-    }
-
-    /// Returns this machine's marks and whether state written on `before` belongs to it. Waits for missing marks, and
-    /// rechecks a mismatch: of several cards, the previously known one may appear last.
-    pub(crate) async fn settled(before: &Self) -> (Self, Verdict) {
-        let mut same = 0;
-        let (mut here, mut last) = (Self::read(), None);
-        for _ in 0..MAX_LOOKS {
-            let verdict = before.compare(&here);
-            same = if last == Some(verdict) { same + 1 } else { 0 };
-            last = Some(verdict);
-            let is_sure = match verdict {
-                Verdict::Same => true,
-                Verdict::Another => same >= SURE,
-                // Cards come late; firmware and files are there from the beginning.
-                Verdict::Open => !here.macs.is_empty(),
-            };
-            if is_sure {
-                break;
-            }
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            here = Self::read();
-        }
+/// Returns this machine's marks and whether state written on `before` belongs to it. Waits for missing marks, and
+/// rechecks a mismatch: of several cards, the previously known one may appear last.
+pub(crate) async fn settled(before: &Machine) -> (Machine, Verdict) {
+    let mut same = 0;
+    let (mut here, mut last) = (read(), None);
+    for _ in 0..MAX_LOOKS {
         let verdict = before.compare(&here);
-        (here, verdict)
-    }
-
-    /// Whether state written on `self` belongs to `here`.
-    pub(crate) fn compare(&self, here: &Self) -> Verdict {
-        let mark = |was: &Option<String>, is: &Option<String>| match (was, is) {
-            (Some(was), Some(is)) if was != is => Mark::Differs,
-            (Some(_), None) => Mark::Missing,
-            (Some(_), Some(_)) | (None, _) => Mark::Fits,
+        same = if last == Some(verdict) { same + 1 } else { 0 };
+        last = Some(verdict);
+        let is_sure = match verdict {
+            Verdict::Same => true,
+            Verdict::Another => same >= SURE,
+            // Cards come late; firmware and files are there from the beginning.
+            Verdict::Open => !here.macs.is_empty(),
         };
-        let links = match (self.macs.is_empty(), here.macs.is_empty()) {
-            (true, _) => Mark::Fits,
-            (false, true) => Mark::Missing,
-            // One card of several may be replaced.
-            (false, false) if self.macs.is_disjoint(&here.macs) => Mark::Differs,
-            (false, false) => Mark::Fits,
-        };
-        let marks = [mark(&self.id, &here.id), mark(&self.hardware, &here.hardware), links];
-        let count = |wanted| marks.iter().filter(|mark| **mark == wanted).count();
-        match (count(Mark::Differs), count(Mark::Missing)) {
-            (2.., _) => Verdict::Another,
-            (1, 1..) => Verdict::Open,
-            // No readable mark differs, or only one does and none is missing.
-            (0 | 1, _) => Verdict::Same,
+        if is_sure {
+            break;
         }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+        here = read();
     }
-
-    /// Merges these marks with earlier ones of the same machine: current values, or the last known ones for marks that
-    /// cannot be read.
-    pub(crate) fn or(self, before: Self) -> Self {
-        let macs = match self.macs.is_empty() {
-            true => before.macs,
-            false => self.macs,
-        };
-        Self { id: self.id.or(before.id), hardware: self.hardware.or(before.hardware), macs }
-    }
-}
-
-/// Whether a state belongs to the machine it was found on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// It is this machine's own.
-    Same,
-    /// It was copied here.
-    Another,
-    /// One mark differs, and one that would decide cannot be read, or not yet.
-    Open,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mark {
-    Fits,
-    Differs,
-    Missing,
+    let verdict = before.compare(&here);
+    (here, verdict)
 }
 
 /// How many times the marks are checked before startup continues, and at what interval.
@@ -215,17 +147,17 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         };
-        assert_eq!(Machine::read_below(root.path()), Machine::default());
+        assert_eq!(read_below(root.path()), Machine::default());
         write("etc/machine-id", "uninitialized\n");
         write("sys/class/dmi/id/product_uuid", "u\n");
         write("sys/class/net/eth0/address", "02:00:00:00:00:01\n");
         write("sys/class/net/eth0/device/vendor", "");
         write("sys/class/net/weft/address", "02:00:00:00:00:02\n");
-        let found = Machine::read_below(root.path());
+        let found = read_below(root.path());
         let expected = Machine { id: None, ..machine("", "u", &["02:00:00:00:00:01"]) };
         assert_eq!(found, expected);
         write("etc/machine-id", "a\n");
-        assert_eq!(Machine::read_below(root.path()).id.as_deref(), Some("a"));
+        assert_eq!(read_below(root.path()).id.as_deref(), Some("a"));
     }
 
     #[test]
@@ -243,7 +175,7 @@ mod tests {
                 fs::create_dir_all(path.parent().unwrap()).unwrap();
                 fs::write(path, text).unwrap();
             }
-            Machine::read_below(root.path())
+            read_below(root.path())
         };
         let first = read("10000000aaaaaaaa\0", "02:00:00:00:00:01\n");
         assert_eq!(first, machine("a", "10000000aaaaaaaa", &["02:00:00:00:00:01"]));

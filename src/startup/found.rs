@@ -8,12 +8,13 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use tracing::warn;
 use weft_peer::Handover;
+use weft_peer::state::{Machine, Verdict};
 use weft_router::Identity;
 
 use super::{AlreadyRunning, recovery};
 use crate::config::Config;
 use crate::handover::Sockets;
-use crate::host::machine_identity::{Machine, Verdict};
+use crate::host::machine_identity;
 use crate::host::random;
 use crate::state::{Launched, PoolState, RuntimeCopy, State, StateError, Store, history, neighbours};
 
@@ -41,7 +42,7 @@ impl Found {
         let is_new = loaded.is_none();
         let mut state = loaded.map_or_else(new, Ok)?;
         let before = state.machine.take().unwrap_or_default();
-        let (here, verdict) = Machine::settled(&before).await;
+        let (here, verdict) = machine_identity::settled(&before).await;
         let (mut set_aside, mut doubt) = (None, None);
         state.machine = Some(match verdict {
             Verdict::Same => here.or(before),

@@ -32,7 +32,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// The invitation is refused, nobody answers, or this host is in another network.
 pub async fn join(client: &Client, token: &Token, dir: &Path) -> anyhow::Result<bool> {
-    let state = match State::peek(dir) {
+    let state = match crate::state::peek(dir) {
         Some(state) => state,
         // The key is saved first, so that the invitation serves this host again if the answer is lost.
         None => update(dir, |_| ()).await?,

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::Value;
+use weft_peer::state::Pool;
 use weft_wire::PeerName;
 
-use super::readable::Pool;
 use super::store::parse;
 use super::{Form, PoolState, State, StateError, TrustState};
 

@@ -10,7 +10,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use weft_settings::{Settings, Source};
 
-use super::{State, private_file};
+use super::private_file;
 
 /// `weft reset` deletes both.
 const FILE: &str = "launched.json";
@@ -62,7 +62,7 @@ impl Launched {
     pub fn last(dir: &Path) -> Option<Self> {
         private_file::load(dir, FILE).ok()?.or_else(|| {
             // Up to release 0.1.0 only a password that took the place of another left a trace.
-            let state = State::peek(dir)?;
+            let state = crate::state::peek(dir)?;
             (!state.passwords.is_empty()).then(Self::with_password)
         })
     }
@@ -91,11 +91,12 @@ impl Launched {
 
 #[cfg(test)]
 mod tests {
+    use weft_peer::state::PasswordState;
     use weft_router::NetworkSettings;
     use weft_settings::Layers;
 
+    use super::super::Store;
     use super::super::tests::{released, sample};
-    use super::super::{PasswordState, Store};
     use super::*;
 
     fn settings(flags: &[(&'static str, &str)]) -> Settings {

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::{info, warn};
-use weft_peer::state::Changes;
+use weft_peer::state::{Changes, Machine, Verdict};
 
 use super::store::{Place, Store};
 use super::{History, NameState, PoolState, State, StateError};
-use crate::host::machine_identity::{Machine, Verdict};
+use crate::host::machine_identity;
 
 /// How often to check that the file and directory are still in place.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -162,7 +162,7 @@ impl Worker {
                 }
             }
         }
-        let verdict = self.doubt.as_ref().map(|was| was.compare(&Machine::read()));
+        let verdict = self.doubt.as_ref().map(|was| was.compare(&machine_identity::read()));
         match verdict {
             Some(Verdict::Another) => self.report(Outcome::AnotherMachine),
             Some(Verdict::Same) => self.doubt = None,

@@ -1,5 +1,10 @@
 //! What a peer saves, in the forms that the state files have. Those forms are a promise to earlier and later releases.
 
+mod machine;
+mod pool;
+mod readable;
+mod sections;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -7,13 +12,17 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_dns::NameTable;
-use weft_gossip::Kind;
 use weft_ipam::{Cidr, Saved};
 use weft_router::Psk;
 use weft_trust::{AdminSignature, Certificate, PublicKey};
 use weft_wire::hex::unhex;
 use weft_wire::{NetworkKey, PeerName};
 use zeroize::Zeroizing;
+
+pub use machine::{Machine, Verdict};
+pub use pool::{Form, PoolState, RingError};
+pub use readable::{Misfit, Pool, Promises};
+pub use sections::{FORMAT, Sections};
 
 /// All that a peer starts from.
 #[derive(Debug, Clone, Default)]
@@ -22,7 +31,7 @@ pub struct State {
     pub pools: Vec<Saved>,
     /// The names of its containers.
     pub names: Vec<NameState>,
-    /// Everything else of the state file.
+    /// Everything else of the state file, see [`Sections::sections`].
     pub sections: Sections,
     /// Earlier passwords and its own changes.
     pub history: History,
@@ -40,45 +49,10 @@ pub struct Changes {
     pub pools: BTreeMap<Cidr, Option<Saved>>,
     /// The table that our own names are in.
     pub names: Option<NameTable>,
-    /// The other sections.
+    /// The other sections, for [`Sections::set_sections`].
     pub sections: Option<Arc<Sections>>,
     /// The history, which must reach the disk before the rest: it has the passwords that the state is about to lose.
     pub history: Option<Arc<History>>,
-}
-
-/// The sections of the state file that are small enough to be replaced together.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sections {
-    /// The number of the last run.
-    pub generation: u64,
-    /// The last run ended by `stop`, not by a crash.
-    pub stopped_cleanly: bool,
-    /// Addresses we were told to connect to.
-    pub targets: Vec<String>,
-    /// Addresses the host itself has in the network.
-    pub exposed: Vec<ExposedState>,
-    /// Interfaces of our own containers.
-    pub bindings: Vec<BindingState>,
-    /// The networks of this host, by key.
-    pub networks: BTreeMap<String, NetworkState>,
-    /// The passwords of the network, if there ever was more than one.
-    pub passwords: BTreeMap<String, PasswordState>,
-    /// This host's place in a network with certificates.
-    pub trust: Option<TrustState>,
-    /// Policies, gateways, services and what admins say of hosts, by kind and id.
-    pub objects: BTreeMap<Kind, BTreeMap<String, SharedState>>,
-    /// Labels that operators gave our own containers, by their ids.
-    pub operator_labels: BTreeMap<String, BTreeMap<String, String>>,
-    /// Labels from container engines.
-    pub engine_labels: BTreeMap<String, BTreeMap<String, String>>,
-    /// How our own containers were attached, by their ids, for those that start again.
-    pub attachments: BTreeMap<String, Vec<AttachmentState>>,
-    /// Names of those of them that have stopped.
-    pub suspended_names: Vec<NameState>,
-    /// The node of the Kubernetes cluster that each peer runs on, or ran on last, by the peer's name.
-    pub kubernetes_nodes: BTreeMap<String, String>,
-    /// The addresses of the services that our own containers declare, by name.
-    pub declared_services: BTreeMap<String, Vec<weft_api::Cidr>>,
 }
 
 /// A policy, or something else that the cluster agrees on, as the state file has it.

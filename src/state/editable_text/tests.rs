@@ -8,10 +8,11 @@ use weft_ipam::{
     Acceptor, Addr, Allocation, Ballot, Cidr, Claim, ContainerId, Decision, Decree, Digest, Entry, Quarantine, RingId,
     RingKind, Saved, SavedRing, Votes,
 };
+use weft_peer::state::PasswordState;
 use weft_wire::PeerName;
 
+use super::super::Store;
 use super::super::tests::{released, sample};
-use super::super::{PasswordState, Store};
 use super::*;
 
 const EACH: [LeaveOut; 3] = [LeaveOut::Nothing, LeaveOut::Secrets, LeaveOut::Promises];

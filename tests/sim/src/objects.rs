@@ -62,7 +62,7 @@ impl Change {
     pub(crate) fn is_on(&self, disk: &Disk, broken: Broken) -> bool {
         let saved = match broken {
             Broken::NoTombstones => disk.history.changes.get(self.kind.label()),
-            _ => disk.sections.objects.get(&self.kind),
+            _ => Some(disk.sections.objects(self.kind)),
         };
         saved.and_then(|all| all.get(&self.id)).is_some_and(|saved| saved.since > self.replaces)
     }
@@ -292,12 +292,11 @@ impl World {
         if ours != held(first) {
             return Some(format!("has the revisions {ours:?}, and n{first} {:?}", held(first)));
         }
-        let saved = self.peers[a].disk.sections.objects.iter().filter(|(kind, _)| is_operated(**kind)).flat_map(
-            |(kind, all)| {
-                let objects = all.iter().filter(|(_, saved)| saved.manifest.is_some());
-                objects.map(|(id, saved)| (*kind, id, saved.since))
-            },
-        );
+        let sections = &self.peers[a].disk.sections;
+        let saved = Kind::ALL.into_iter().filter(|kind| is_operated(*kind)).flat_map(|kind| {
+            let objects = sections.objects(kind).iter().filter(|(_, saved)| saved.manifest.is_some());
+            objects.map(move |(id, saved)| (kind, id, saved.since))
+        });
         let objects = ours.iter().filter(|(.., change)| change.is_some());
         if !saved.eq(objects.map(|(kind, id, since, _)| (*kind, *id, *since))) {
             return Some(format!("has other objects on its disk than {ours:?}"));

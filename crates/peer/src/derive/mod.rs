@@ -475,7 +475,9 @@ impl Peer {
         self.exposure.save(&mut sections);
         self.cluster.save(&mut sections);
         if !self.config.keeps(Rule::Tombstones) {
-            sections.objects.values_mut().for_each(|all| all.retain(|_, saved| saved.manifest.is_some()));
+            for kind in Kind::ALL {
+                sections.objects_mut(kind).retain(|_, saved| saved.manifest.is_some());
+            }
         }
         self.outbox.disk.set(sections, history);
     }

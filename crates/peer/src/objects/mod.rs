@@ -120,8 +120,8 @@ impl Objects {
             unpublished: BTreeSet::new(),
             changes: 0,
         };
-        for (kind, saved) in &state.sections.objects {
-            objects.sets[*kind as usize].load(saved);
+        for kind in Kind::ALL {
+            objects.sets[kind as usize].load(state.sections.objects(kind));
         }
         objects.forget_uncommitted();
         objects.touch_all();
@@ -271,9 +271,7 @@ impl Objects {
             for (id, revision) in staged {
                 changes.entry(kind.label().to_owned()).or_default().insert(id.clone(), set::saved(revision));
             }
-            if !saved.is_empty() {
-                sections.objects.insert(kind, saved);
-            }
+            *sections.objects_mut(kind) = saved;
         }
         sections.trust = self.staged_trust().cloned();
         History { changes, ..History::default() }

@@ -140,10 +140,10 @@ fn objects_in_a_state_of_release_0_2_0_are_in_force_and_saved_the_same() {
         serde_json::from_str(include_str!("../../../../src/state/released-0.2.0.json")).unwrap();
     let mut state = State::default();
     for (kind, section) in Kind::ALL.into_iter().zip(["policies", "gateways", "services"]) {
-        state.sections.objects.insert(kind, serde_json::from_value(file[section].clone()).unwrap());
+        *state.sections.objects_mut(kind) = serde_json::from_value(file[section].clone()).unwrap();
     }
     let objects = start(&state);
-    assert_eq!(objects.count_confirmed(), state.sections.objects.values().flatten().count());
+    assert_eq!(objects.count_confirmed(), Kind::ALL.into_iter().flat_map(|kind| state.sections.objects(kind)).count());
     assert!(objects.stored().all(|(.., stored)| stored.object.is_some()));
     assert_eq!(saved(&objects).sections, state.sections);
 }

@@ -12,7 +12,7 @@ use weft_wire::PeerName;
 
 /// Why a readable form does not make a pool.
 #[derive(Debug, PartialEq, Eq, Error)]
-pub(crate) enum Misfit {
+pub enum Misfit {
     /// A range does not end where the next one begins.
     #[error("the range from {first} does not end at {last}: each ends where the next one begins")]
     End {
@@ -29,7 +29,7 @@ pub(crate) enum Misfit {
 /// An address pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Pool {
+pub struct Pool {
     range: Cidr,
     /// The host whose state it is.
     peer: PeerName,
@@ -40,7 +40,7 @@ pub(crate) struct Pool {
     ring: Option<SavedRing>,
     /// Left out of what people edit: if a promise is lost, the consensus is broken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) promises: Option<Promises>,
+    pub promises: Option<Promises>,
 }
 
 /// Who owns a part of the pool.
@@ -55,7 +55,7 @@ struct Range {
 /// What this host promised and accepted in votes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Promises {
+pub struct Promises {
     /// In the bootstrap.
     founding: Acceptor<Decree>,
     /// As an elector.
@@ -63,7 +63,8 @@ pub(super) struct Promises {
 }
 
 impl Pool {
-    pub(super) fn new(saved: Saved) -> Self {
+    /// The readable form of a saved pool.
+    pub fn new(saved: Saved) -> Self {
         let mut ring = saved.ring;
         let entries = ring.as_mut().map(|ring| std::mem::take(&mut ring.entries));
         let entries = entries.unwrap_or_default();
@@ -85,7 +86,7 @@ impl Pool {
     ///
     /// # Errors
     /// Something in it is invalid by itself. Whether the ring is valid, the allocator checks.
-    pub(super) fn saved(&self) -> Result<Saved, Misfit> {
+    pub fn saved(&self) -> Result<Saved, Misfit> {
         let ends = ends(self.ranges.iter().map(|range| range.first), self.range);
         let mut ranges = self.ranges.iter().zip(ends);
         if let Some((Range { first, last, .. }, _)) = ranges.find(|(range, end)| range.last != *end) {
