@@ -19,13 +19,6 @@ pub const PORT_MAPPINGS_LABEL: &str = "weft.port-mappings";
 /// The label with the keys of the network's configuration that were not obeyed.
 pub const NOT_OBEYED_LABEL: &str = "weft.not-obeyed";
 
-impl ContainerId {
-    /// Whether this is the id of an attachment by CNI or by podman's driver.
-    pub fn is_cni(&self) -> bool {
-        self.as_str().starts_with(PREFIX)
-    }
-}
-
 /// What an attachment asks of its host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]

@@ -7,11 +7,8 @@
 //! are in `held`. None in `freed` is in use.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::str::FromStr;
 
-use weft_wire::codec::cut;
-use weft_wire::{Malformed, PeerName};
+use weft_wire::{ContainerId, PeerName};
 
 use crate::addr::{Addr, Cidr, Position, Span};
 use crate::digest::Fnv;
@@ -19,46 +16,6 @@ use crate::quarantine::Quarantines;
 
 /// How many freed addresses are remembered, so that they are reused last. Older ones count as never used.
 const MAX_FREED: usize = 65_536;
-
-/// Who holds an address: a container's id, or one of the two special ids.
-///
-/// At most [`Self::MAX`] bytes.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ContainerId(String);
-
-impl ContainerId {
-    /// The host itself, if it is exposed to the network.
-    pub const EXPOSE: &str = "weft:expose";
-    /// Something outside of the network that has a name in it.
-    pub const EXTERN: &str = "weft:extern";
-    /// The longest id in bytes.
-    pub const MAX: usize = 255;
-
-    /// Makes an id. Anything beyond [`Self::MAX`] bytes is cut off, so callers must refuse longer ids.
-    pub fn new(text: &str) -> Self {
-        Self(cut(text, Self::MAX).to_owned())
-    }
-
-    /// As text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl FromStr for ContainerId {
-    type Err = Malformed;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Malformed::check_len("container id", text.len(), Self::MAX)?;
-        Ok(Self::new(text))
-    }
-}
-
-impl fmt::Display for ContainerId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 /// An address that a container holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -324,13 +281,13 @@ mod tests {
 
     fn take(space: &mut Space, own: &[Span]) -> Option<Addr> {
         let addr = space.pick(us(), own, pool(), &BTreeSet::new())?;
-        space.hold(&ContainerId::new(&addr.to_string()), addr, settled());
+        space.hold(&ContainerId::new(addr.to_string()).unwrap(), addr, settled());
         space.set_cursor(addr);
         Some(addr)
     }
 
     fn release(space: &mut Space, addr: Addr) {
-        assert!(space.free(&ContainerId::new(&addr.to_string()), addr));
+        assert!(space.free(&ContainerId::new(addr.to_string()).unwrap(), addr));
     }
 
     #[test]
@@ -351,7 +308,7 @@ mod tests {
         let own = [Span::of(pool)];
         let mut given = BTreeSet::new();
         while let Some(addr) = space.pick(us(), &own, pool, &BTreeSet::new()) {
-            space.hold(&ContainerId::new(&addr.to_string()), addr, settled());
+            space.hold(&ContainerId::new(addr.to_string()).unwrap(), addr, settled());
             given.insert(addr.to_string());
         }
         let expected = (1..16).map(|n| format!("fd57:1::{n:x}"));
@@ -364,7 +321,7 @@ mod tests {
         let mut space = Space::new(pool);
         let own = [Span::of(pool)];
         let first = space.pick(us(), &own, pool, &BTreeSet::new()).unwrap();
-        space.hold(&ContainerId::new("a"), first, settled());
+        space.hold(&ContainerId::new("a").unwrap(), first, settled());
         assert_eq!(space.free_in(Span::of(pool)), (1 << 120) - 1);
         let half = space.spare(&own, pool).unwrap();
         assert_eq!(half.size(), 1 << 118);
@@ -424,7 +381,7 @@ mod tests {
         // The network address alone is of no use to anybody.
         let kept = own.iter().flat_map(|s| s.start..s.end);
         assert_eq!(kept.collect::<Vec<_>>(), [base]);
-        space.hold(&ContainerId::new("c"), addr(3), settled());
+        space.hold(&ContainerId::new("c").unwrap(), addr(3), settled());
         let three = [Span { start: base + 3, end: base + 4 }];
         assert_eq!(space.spare(&three, pool()), None);
     }
@@ -437,7 +394,7 @@ mod tests {
         ) {
             let mut space = space();
             for host in &used {
-                space.hold(&ContainerId::new("c"), addr(*host), settled());
+                space.hold(&ContainerId::new("c").unwrap(), addr(*host), settled());
             }
             let base = Span::of(pool()).start;
             let own = [Span { start: base + start, end: base + (start + len).min(16) }];
@@ -447,10 +404,5 @@ mod tests {
                 prop_assert_eq!(space.free_in(spare), spare.size());
             }
         }
-    }
-
-    #[test]
-    fn an_id_is_bounded() {
-        assert_eq!(ContainerId::new(&"é".repeat(200)).as_str().len(), 254);
     }
 }

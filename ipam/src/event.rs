@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use weft_wire::PeerName;
 
+use crate::ContainerId;
 use crate::addr::{Addr, Cidr};
-use crate::allocations::ContainerId;
 use crate::digest::Digest;
 use crate::lease_rules::{Rules, Times};
 use crate::requests::{Answer, RequestError, RequestId};

@@ -53,7 +53,6 @@ mod state;
 mod sync;
 
 pub use addr::{Addr, Cidr, CidrError, Unfit};
-pub use allocations::ContainerId;
 pub use allocator::Allocator;
 pub use allocator::lease::HandedLease;
 pub use allocator::status::WaitsFor;
@@ -68,8 +67,9 @@ pub use quarantine::Quarantine;
 pub use requests::{AddressRequest, Answer, FreeError, MAX_PENDING, RemovePoolError, RequestError, RequestId};
 pub use ring::{Claim, Entry, MAX_CLAIMS, MAX_ENTRIES, MAX_FOUNDERS, RingError, RingId, RingKind, SavedRing};
 pub use state::{Allocation, LoadError, Saved, Votes};
+pub use weft_wire::ContainerId;
 
-weft_wire::serde_as_text!(ContainerId, Digest, RingId);
+weft_wire::serde_as_text!(Digest, RingId);
 
 #[cfg(test)]
 mod simulation;

@@ -26,8 +26,8 @@ use rand_core::{Rng, SeedableRng};
 use thiserror::Error;
 use weft_wire::{Malformed, PeerName};
 
+use crate::ContainerId;
 use crate::addr::{Addr, Cidr, Unfit};
-use crate::allocations::ContainerId;
 use crate::allocator::Allocator;
 use crate::allocator::lease::HandedLease;
 use crate::digest::Digest;

@@ -8,8 +8,8 @@ use std::fmt;
 use thiserror::Error;
 use weft_wire::{PeerName, PrefixFault};
 
+use crate::ContainerId;
 use crate::addr::{Addr, Cidr};
-use crate::allocations::ContainerId;
 
 /// How many requests may wait at once.
 pub const MAX_PENDING: usize = 4_096;

@@ -12,8 +12,8 @@ use thiserror::Error;
 use weft_wire::codec::{Reader, Writer};
 use weft_wire::{Malformed, PeerName};
 
+use crate::ContainerId;
 use crate::addr::{Addr, Cidr, Unfit};
-use crate::allocations::ContainerId;
 use crate::codec::{Field, Input, fields, read_pool, read_with_family, unknown, write_list, write_with_family};
 use crate::decision::{Decision, Decree};
 use crate::digest::Fnv;
@@ -202,7 +202,8 @@ impl Field for Allocation {
     fn read(input: &mut Input<'_>, _: &'static str) -> Result<Self, Malformed> {
         let container = input.bytes.text(ContainerId::MAX, "container id")?;
         let (addr, prefix) = read_with_family(&mut input.bytes, "allocated address")?;
-        Ok(Self { container: ContainerId::new(container), addr, prefix, conflict: input.read("conflicting peer")? })
+        let container = container.parse().map_err(|_| Malformed::Invalid { what: "container id" })?;
+        Ok(Self { container, addr, prefix, conflict: input.read("conflicting peer")? })
     }
 }
 
@@ -225,7 +226,7 @@ mod tests {
         let pool: Cidr = pool.parse().unwrap();
         let ring = Ring::seeded(pool, &BTreeSet::from([us]));
         let allocation = |name: &str, conflict| Allocation {
-            container: ContainerId::new(name),
+            container: ContainerId::new(name).unwrap(),
             addr: held.parse().unwrap(),
             prefix: 12,
             conflict,

@@ -68,7 +68,7 @@ async fn recover_exposed(netlink: &Netlink, config: &Config, recovery: &mut Reco
         if !ranges.iter().any(|range| range.contains(cidr.addr())) {
             continue;
         }
-        recovery.hold(allocation(ContainerId::EXPOSE, cidr), None);
+        recovery.hold(allocation(&ContainerId::expose(), cidr), None);
         if is_new {
             recovery.state.exposed.push(ExposedState { cidr: cidr.to_string(), masquerade: true, gateway: false });
         }
@@ -93,7 +93,7 @@ async fn survivors(
     }
     let survivors = found.iter().filter_map(|found| {
         let endpoint = known(found).map(|known| &known.container).or(endpoints.get(&found.port));
-        Some(survivor(found, networks.get(&found.bridge)?, endpoint))
+        survivor(found, networks.get(&found.bridge)?, endpoint)
     });
     Ok(survivors.collect())
 }
@@ -114,17 +114,15 @@ async fn networks(netlink: &Netlink, default: &str) -> Result<BTreeMap<String, N
 
 /// Interprets an interface. The note at its port is the container's id, or for an endpoint of a Docker network its
 /// addresses; `endpoint` is then its id, if that is known.
-fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&String>) -> Survivor {
+fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&String>) -> Option<Survivor> {
     let digits = found.port.trim_start_matches(HOST_PREFIX);
     let noted = endpoint_addresses(found);
     let (container, holder, mut addresses, has_engine) = if noted.is_empty() {
-        let id = weft_api::ContainerId::new(&found.note);
-        let id = id.map_or_else(|_| found.port.clone(), |id| id.to_string());
-        (id.clone(), id.clone(), found.addresses.clone(), is_engine_id(&id))
+        let id = ContainerId::new(&found.note).or_else(|_| ContainerId::new(&found.port)).ok()?;
+        (id.to_string(), id.clone(), found.addresses.clone(), is_engine_id(id.as_str()))
     } else {
         let id = endpoint.cloned().unwrap_or_else(|| format!("{ENDPOINT_PREFIX}{digits}"));
-        let holder = Owner::DockerAddress.id(digits).map_or_else(|_| found.port.clone(), |id| id.to_string());
-        (id, holder, noted, endpoint.is_some())
+        (id, Owner::DockerAddress.id(digits).ok()?, noted, endpoint.is_some())
     };
     if addresses.is_empty() {
         warn!(
@@ -135,7 +133,7 @@ fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&Stri
     addresses.truncate(Bind::MAX_ADDRESSES);
     // A swarm's addresses are held by its manager.
     let held = addresses.iter().filter(|_| !matches!(network, NetworkKey::Swarm(_)));
-    Survivor {
+    Some(Survivor {
         allocations: held.map(|cidr| allocation(&holder, *cidr)).collect(),
         links: (*network != NetworkKey::Default).then(|| Links::of_bridge(found.bridge.clone())),
         binding: BindingState {
@@ -146,7 +144,7 @@ fn survivor(found: &FoundInterface, network: &NetworkKey, endpoint: Option<&Stri
             addresses: addresses.iter().map(|cidr| cidr.addr()).collect(),
         },
         has_engine,
-    }
+    })
 }
 
 /// The addresses in the note at a port; only an endpoint of a Docker network has any.
@@ -154,6 +152,6 @@ fn endpoint_addresses(found: &FoundInterface) -> Vec<Cidr> {
     found.note.split(' ').filter_map(|word| word.parse().ok()).collect()
 }
 
-fn allocation(holder: &str, cidr: Cidr) -> Allocation {
-    Allocation { addr: cidr.addr().into(), prefix: cidr.prefix(), container: ContainerId::new(holder), conflict: None }
+fn allocation(holder: &ContainerId, cidr: Cidr) -> Allocation {
+    Allocation { addr: cidr.addr().into(), prefix: cidr.prefix(), container: holder.clone(), conflict: None }
 }

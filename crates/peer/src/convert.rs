@@ -7,11 +7,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Instant;
 
+use weft_api::Cidr as ApiCidr;
 use weft_api::report as out;
-use weft_api::{Cidr as ApiCidr, ContainerId as ApiContainer};
-use weft_ipam::{
-    AddPoolError, Addr, AddressRequest, Allocator, Cidr, ContainerId, PendingRequest, RemovePoolError, RequestError,
-};
+use weft_ipam::{AddPoolError, Addr, AddressRequest, Allocator, Cidr, PendingRequest, RemovePoolError, RequestError};
 use weft_router::{
     ConnectionState, ConnectionStatus, DatapathStatus, Reason, RemedyContext, Target, TargetState, TargetStatus,
 };
@@ -19,11 +17,6 @@ use weft_wire::PeerName;
 use weft_wire::control::Suite;
 
 use crate::Failure;
-
-/// Converts a container id for the allocator; both forms have the same limits.
-pub(crate) fn container(id: &ApiContainer) -> ContainerId {
-    ContainerId::new(id.as_str())
-}
 
 /// Converts a subnet for the allocator.
 pub fn subnet(cidr: ApiCidr) -> Result<Cidr, Failure> {
@@ -155,16 +148,14 @@ pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> 
         permille: (owner.percent * 10.0).round() as u16,
         reachable: owner.reachable,
     });
-    let holders = ipam.holders().filter_map(|(container, addr, prefix)| {
-        Some(out::Holder { container: ApiContainer::new(container.as_str()).ok()?, cidr: cidr(addr, prefix) })
-    });
-    let conflicts = status.conflicts.iter().filter_map(|conflict| {
-        Some(out::Conflict {
-            container: ApiContainer::new(conflict.container.as_str()).ok()?,
-            cidr: cidr(conflict.addr, conflict.prefix),
-            holder: conflict.holder,
-            nickname: nick(conflict.holder),
-        })
+    let holders = ipam
+        .holders()
+        .map(|(container, addr, prefix)| out::Holder { container: container.clone(), cidr: cidr(addr, prefix) });
+    let conflicts = status.conflicts.iter().map(|conflict| out::Conflict {
+        container: conflict.container.clone(),
+        cidr: cidr(conflict.addr, conflict.prefix),
+        holder: conflict.holder,
+        nickname: nick(conflict.holder),
     });
     out::Ipam {
         electors: electors.collect(),
@@ -188,11 +179,7 @@ fn pending(request: &PendingRequest) -> Option<out::Pending> {
         AddressRequest::Claim { container, addr, prefix } => (container, format!("{addr}/{prefix}")),
         AddressRequest::Prime => return None,
     };
-    Some(out::Pending {
-        container: ApiContainer::new(container.as_str()).ok()?,
-        wants,
-        waits_for: request.waits_for.to_string(),
-    })
+    Some(out::Pending { container: container.clone(), wants, waits_for: request.waits_for.to_string() })
 }
 
 /// Converts a pool error for the API.

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_api::Cidr;
+use weft_api::{Cidr, ContainerId};
 use weft_desired::ServiceRules;
 use weft_desired::gateway::{Gateway, rank};
 use weft_desired::service::{Publishing, Service};
@@ -128,10 +128,10 @@ impl Services {
     }
 
     /// The addresses that services have beside those of objects, each with its holder.
-    pub(crate) fn addresses(&self, containers: &Containers) -> Vec<(String, Cidr)> {
+    pub(crate) fn addresses(&self, containers: &Containers) -> Vec<(ContainerId, Cidr)> {
         let ingress = self.ingress.iter().map(|cidr| (INGRESS, *cidr));
         let declared = containers.declared.addresses().map(|(name, cidr)| (name.as_str(), cidr));
-        ingress.chain(declared).map(|(name, cidr)| (holder(Kind::Service, name), cidr)).collect()
+        ingress.chain(declared).filter_map(|(name, cidr)| Some((holder(Kind::Service, name).ok()?, cidr))).collect()
     }
 
     /// The halves of gateways that services are published by, for which this host is a candidate.
@@ -202,7 +202,7 @@ impl Allocator for ServiceAllocator<'_> {
     }
 
     fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr> {
-        let holder = self.may_allocate.then(|| holder(Kind::Service, service))?;
+        let holder = self.may_allocate.then(|| holder(Kind::Service, service))?.ok()?;
         self.reservations.obtain(holder, subnet, &mut self.mesh.ipam, self.outbox, self.now)
     }
 }

@@ -38,6 +38,12 @@ pub enum Malformed {
         /// The field being read.
         what: &'static str,
     },
+    /// Text that is UTF-8, but not what its field may hold.
+    #[error("{what} is invalid")]
+    Invalid {
+        /// The field being read.
+        what: &'static str,
+    },
     /// Trailing bytes follow a complete structure.
     #[error("{what} has {extra} bytes too many")]
     Trailing {

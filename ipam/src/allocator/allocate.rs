@@ -5,8 +5,9 @@ use std::time::Instant;
 
 use weft_wire::PeerName;
 
+use crate::ContainerId;
 use crate::addr::{Addr, Cidr, Span};
-use crate::allocations::{ContainerId, Hold, Holding};
+use crate::allocations::{Hold, Holding};
 use crate::allocator::Allocator;
 use crate::message::{Denial, MAX_ADDRS, Message};
 use crate::requests::{AddressRequest, Answer, MAX_PENDING, Pending, RequestError, RequestId};

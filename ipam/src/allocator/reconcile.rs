@@ -24,8 +24,9 @@ use std::time::{Duration, Instant};
 
 use weft_wire::PeerName;
 
+use crate::ContainerId;
 use crate::addr::Addr;
-use crate::allocations::{ContainerId, Hold};
+use crate::allocations::Hold;
 use crate::allocator::replica::Replica;
 use crate::digest::Digest;
 use crate::message::Message;

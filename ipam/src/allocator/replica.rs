@@ -10,8 +10,9 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_wire::PeerName;
 
+use crate::ContainerId;
 use crate::addr::{Addr, Cidr};
-use crate::allocations::{ContainerId, Hold, Space};
+use crate::allocations::{Hold, Space};
 use crate::digest::Digest;
 use crate::event::{Config, Event};
 use crate::lease_rules::{Clock, Rule};

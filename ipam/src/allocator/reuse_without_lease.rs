@@ -136,7 +136,7 @@ mod tests {
 
         fn allocate(&mut self, who: &str) -> Option<Addr> {
             self.requests += 1;
-            let (id, who) = (RequestId(self.requests), ContainerId::new(who));
+            let (id, who) = (RequestId(self.requests), ContainerId::new(who).unwrap());
             self.allocator.allocate(id, who, None, self.now);
             let answer = self.answer();
             self.allocator.cancel(id);
@@ -148,7 +148,7 @@ mod tests {
 
         fn claim(&mut self, who: &str, addr: Addr) -> bool {
             self.requests += 1;
-            let (id, who) = (RequestId(self.requests), ContainerId::new(who));
+            let (id, who) = (RequestId(self.requests), ContainerId::new(who).unwrap());
             self.allocator.claim(id, who, addr, 24, self.now);
             let answer = self.answer();
             self.allocator.cancel(id);
@@ -160,7 +160,7 @@ mod tests {
         }
 
         fn free(&mut self, who: &str, addr: Addr) {
-            let who = ContainerId::new(who);
+            let who = ContainerId::new(who).unwrap();
             self.allocator.free(&who, addr, self.now).unwrap();
         }
     }

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use weft_wire::PeerName;
 
+use crate::ContainerId;
 use crate::addr::{Addr, Cidr, Span};
-use crate::allocations::{ContainerId, Hold};
+use crate::allocations::Hold;
 use crate::allocator::Allocator;
 use crate::event::Init;
 use crate::requests::{AddressRequest, RequestId};
@@ -531,7 +532,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::allocations::ContainerId;
+    use crate::ContainerId;
     use crate::event::Event;
     use crate::message::Message;
     use crate::requests::RequestId;
@@ -547,7 +548,7 @@ mod tests {
         for n in reach {
             allocator.handle_connected(name(*n), now);
         }
-        allocator.allocate(RequestId(1), ContainerId::new("c"), None, now);
+        allocator.allocate(RequestId(1), ContainerId::new("c").unwrap(), None, now);
         allocator
     }
 

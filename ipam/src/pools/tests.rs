@@ -71,7 +71,7 @@ fn priming_is_of_the_default_pools_of_both_families_and_answered_once() {
 #[test]
 fn a_container_has_an_address_of_each_family_and_both_are_freed_at_once() {
     let mut pools = pools(&["10.32.0.0/12", "fd57:1::/64"]);
-    let who = ContainerId::new("web");
+    let who = ContainerId::new("web").unwrap();
     for (id, subnet) in [(1, None), (2, Some("fd57:1::/64".parse().unwrap()))] {
         pools.allocate(RequestId(id), who.clone(), subnet, start());
     }
@@ -119,7 +119,7 @@ fn there_are_no_more_pools_than_may_be() {
 fn without_a_range_only_what_is_named_can_be_had() {
     let mut pools = pools(&[]);
     let now = start();
-    let container = || ContainerId::new("c");
+    let container = || ContainerId::new("c").unwrap();
     pools.allocate(RequestId(1), container(), None, now);
     pools.prime(RequestId(2), now);
     pools.claim(RequestId(3), container(), "10.0.0.1".parse().unwrap(), 8, now);
@@ -158,7 +158,7 @@ fn a_saved_pool_around_the_one_we_are_told_of_is_left_alone() {
     let now = start();
     let saved = |text: &str, addr: &str| {
         let mut pools = pools(&[text]);
-        pools.allocate(RequestId(1), ContainerId::new(addr), None, now);
+        pools.allocate(RequestId(1), ContainerId::new(addr).unwrap(), None, now);
         let events = std::iter::from_fn(|| pools.poll_event());
         let mut last = None;
         for event in events {
@@ -223,7 +223,7 @@ fn what_a_peer_said_once_of_its_pools_stands_whatever_becomes_of_the_way_to_it()
 fn a_peer_that_forgets_its_rings_keeps_its_addresses_and_requests_and_no_unused_pool() {
     let mut pools = pools(&["10.32.0.0/12"]);
     let [used, unused] = ["10.50.0.0/16", "10.60.0.0/16"].map(|pool| pool.parse().unwrap());
-    let container = ContainerId::new("c1");
+    let container = ContainerId::new("c1").unwrap();
     for pool in [used, unused] {
         pools.add(pool, start()).unwrap();
     }

@@ -240,7 +240,7 @@ fn an_address_of_another_peer_is_claimed_from_it() {
     let id = cluster.claim(0, "a", far);
     assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
     let id = cluster.claim(0, "c", far);
-    let by = ContainerId::new("a");
+    let by = ContainerId::new("a").unwrap();
     assert_eq!(cluster.outcome(id), Some(Err(RequestError::Held { addr: far, by })));
     cluster.run(5);
     cluster.check_converged();
@@ -256,7 +256,7 @@ fn an_address_outside_of_the_pool_is_only_written_down() {
     }
     cluster.running.clear();
     assert_eq!(cluster.allocator(0).digest(), Digest::NONE);
-    assert_eq!(cluster.allocator(0).lookup(&ContainerId::new("a")), [(outside, 24)]);
+    assert_eq!(cluster.allocator(0).lookup(&ContainerId::new("a").unwrap()), [(outside, 24)]);
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn of_ipv6_the_first_address_alone_is_refused_and_prefixes_are_longer() {
         let id = crate::RequestId(1000 + u64::from(prefix));
         let mut allocator = cluster.allocator(0).clone();
         while allocator.poll_event().is_some() {}
-        let who = crate::ContainerId::new("b");
+        let who = crate::ContainerId::new("b").unwrap();
         allocator.claim(id, who, addr.parse().unwrap(), prefix, cluster.now);
         let answers = std::iter::from_fn(|| allocator.poll_event());
         let mut message = Vec::new();
@@ -319,7 +319,7 @@ fn too_many_waiting_requests_are_refused() {
 #[test]
 fn freeing_a_container_ends_its_requests() {
     let mut cluster = Cluster::meshed(1, POOL, 1, &Init::Consensus(None));
-    let a = ContainerId::new("a");
+    let a = ContainerId::new("a").unwrap();
     let first = cluster.allocate(0, "a", None);
     let first = cluster.address(first);
     let outside: Addr = "192.168.0.7".parse().unwrap();

@@ -238,7 +238,7 @@ impl Cluster {
     fn request(&mut self, n: usize, container: &str, addr: Option<Addr>) -> (RequestId, ContainerId) {
         self.requests += 1;
         let id = RequestId(self.requests);
-        let container = ContainerId::new(container);
+        let container = ContainerId::new(container).unwrap();
         self.asked.insert((n, id), (container.clone(), addr));
         (id, container)
     }

@@ -193,8 +193,8 @@ fn a_peer_taken_over_by_mistake_gets_back_what_it_uses_unless_it_was_given_out()
     assert_eq!(lost, [(1, held[0], name(0))]);
     let status = cluster.allocator(1).status();
     assert_eq!(status.conflicts.len(), 1);
-    assert_eq!(cluster.allocator(1).lookup(&ContainerId::new("a")), []);
-    assert_eq!(cluster.allocator(1).lookup(&ContainerId::new("b")).len(), 1);
+    assert_eq!(cluster.allocator(1).lookup(&ContainerId::new("a").unwrap()), []);
+    assert_eq!(cluster.allocator(1).lookup(&ContainerId::new("b").unwrap()).len(), 1);
 }
 
 #[test]

@@ -235,13 +235,13 @@ fn an_owner_that_cannot_be_reached_holds_no_barrier_up_for_long() {
         assert_eq!(cluster.synced.len(), 2, "seed {seed}");
         let status = cluster.allocator(2).status();
         assert!(!status.unsettled[0].reachable);
-        assert_eq!(cluster.allocator(2).lookup(&ContainerId::new("stranger's")), [(far, 24)]);
+        assert_eq!(cluster.allocator(2).lookup(&ContainerId::new("stranger's").unwrap()), [(far, 24)]);
         cluster.link(0, 1);
         cluster.start_all();
         // The owner is back, reachable from 2 over 0: the address is settled now.
         cluster.run(0);
         for _ in 0..10 {
-            cluster.running.remove(&(2, ContainerId::new("stranger's")));
+            cluster.running.remove(&(2, ContainerId::new("stranger's").unwrap()));
             cluster.step();
         }
         cluster.run(10);

@@ -112,7 +112,7 @@ fn outcome(events: &[Event]) -> Option<Result<Answer, RequestError>> {
 /// Lets a container hold an address.
 fn hold(allocator: &mut Allocator, container: &str, addr: Addr) {
     let prefix = pool().prefix();
-    let container = ContainerId::new(container);
+    let container = ContainerId::new(container).unwrap();
     allocator.claim(RequestId(99), container, addr, prefix, start());
     drain(allocator);
 }
@@ -195,14 +195,14 @@ fn a_denial_counts_only_from_the_owner() {
 fn no_new_address_is_given_while_one_is_unsettled() {
     let mut allocator = allocator();
     let mine = "10.0.0.1".parse().unwrap();
-    allocator.claim(RequestId(2), ContainerId::new("c"), mine, 24, start());
+    allocator.claim(RequestId(2), ContainerId::new("c").unwrap(), mine, 24, start());
     drain(&mut allocator);
     let mut ring = allocator.replica.ring.clone().unwrap();
     ring.grant(Span::one(mine), name(0), name(2)).unwrap();
     let (id, digest) = (ring.id(), ring.digest());
     let ring = Some(ring);
     deliver(&mut allocator, 2, &Message::Ring { nonce: 0, ring });
-    allocator.allocate(RequestId(3), ContainerId::new("d"), None, start());
+    allocator.allocate(RequestId(3), ContainerId::new("d").unwrap(), None, start());
     assert_eq!(drain(&mut allocator), []);
     assert_eq!(allocator.digest(), digest);
     let taken = Message::Taken { ring: id, addrs: vec![mine], why: Denial::InUse };
@@ -215,7 +215,7 @@ fn no_new_address_is_given_while_one_is_unsettled() {
 fn a_claim_is_answered_for_each_address_on_its_own() {
     let mut allocator = allocator();
     let mine: Addr = "10.0.0.1".parse().unwrap();
-    allocator.claim(RequestId(2), ContainerId::new("c"), mine, 24, start());
+    allocator.claim(RequestId(2), ContainerId::new("c").unwrap(), mine, 24, start());
     drain(&mut allocator);
     let ring = allocator.replica.ring.as_ref().unwrap().id();
     let free: Addr = "10.0.0.2".parse().unwrap();
@@ -348,7 +348,7 @@ fn an_address_of_ours_that_a_peer_within_reach_claims_is_not_given_out() {
         ring.claim(claimed, name(2)).unwrap();
     }
     deliver_ring(&mut allocator, 2, &ring);
-    let wanted = ContainerId::new("c");
+    let wanted = ContainerId::new("c").unwrap();
     allocator.allocate(RequestId(2), wanted.clone(), None, start());
     let free = Ok(Answer::Address { addr: addr("10.0.0.127"), prefix: 24 });
     assert_eq!(outcome(&drain(&mut allocator)), Some(free));
@@ -466,7 +466,7 @@ fn the_digest_of_no_ring_is_never_that_of_one() {
 fn a_peer_that_leaves_holds_nothing_any_more_and_says_so_to_those_that_wait() {
     let mut allocator = allocator();
     hold(&mut allocator, "c", addr("10.0.0.1"));
-    allocator.claim(RequestId(2), ContainerId::new("d"), addr(FAR), 24, start());
+    allocator.claim(RequestId(2), ContainerId::new("d").unwrap(), addr(FAR), 24, start());
     drain(&mut allocator);
     assert_eq!(allocator.hand_over(start()), Some(name(1)));
     let events = drain(&mut allocator);

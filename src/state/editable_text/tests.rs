@@ -91,7 +91,7 @@ impl Any {
 
     fn saved(&mut self, pool: Cidr) -> Saved {
         let allocation = |any: &mut Self| Allocation {
-            container: ContainerId::new(["", "weft:expose", "\"#\n(é"][any.below(3) as usize]),
+            container: ContainerId::new(["c", "weft:expose", "\"#(é"][any.below(3) as usize]).unwrap(),
             addr: any.addr(pool),
             prefix: any.below(32) as u8,
             conflict: any.maybe(Self::peer),

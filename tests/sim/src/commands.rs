@@ -207,7 +207,7 @@ impl World {
             let mut request = Attach::new(NetworkKey::Default, vec![wanted]);
             request.names = Names::Chosen(format!("c{c}"));
             let labelled = self.has_objects.then(|| self.add_interface(c, &mut request));
-            let attach = |peer: &mut Peer, now| peer.endpoints(now).attach(container.api_id(), request);
+            let attach = |peer: &mut Peer, now| peer.endpoints(now).attach(container.id.clone(), request);
             self.command(n, Request::Attach(c, labelled), attach);
         }
     }
@@ -222,7 +222,7 @@ impl World {
     /// A new container asks for just this address; its number.
     pub(crate) fn claim(&mut self, n: usize, addr: Addr) -> usize {
         let c = self.model.add_container(n, None);
-        let id = self.model.containers[c].api_id();
+        let id = self.model.containers[c].id.clone();
         let cidr = weft_api::Cidr::of(addr.into(), self.peers[n].settings.pools[0].prefix());
         self.model.asked.insert(c);
         let request = Attach::new(NetworkKey::Default, vec![AddressSpec::Exact(cidr)]);
@@ -232,13 +232,13 @@ impl World {
 
     pub(crate) fn add_name(&mut self, c: usize, name: &str, addr: IpAddr) {
         let container = &self.model.containers[c];
-        let name = api::AddName { name: name.to_owned(), container: container.api_id(), addr };
+        let name = api::AddName { name: name.to_owned(), container: container.id.clone(), addr };
         self.command(container.host, Request::Name(c), |peer, now| Ok(peer.endpoints(now).add_name(&name).unwrap()));
     }
 
     /// Ends a container, as `weft detach` does.
     pub(crate) fn remove(&mut self, c: usize) {
-        let (who, id) = (self.model.who(c), self.model.containers[c].api_id());
+        let (who, id) = (self.model.who(c), self.model.containers[c].id.clone());
         if self.peers[who.0].up.is_none() {
             return;
         }

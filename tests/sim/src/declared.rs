@@ -15,7 +15,7 @@ use crate::world::World;
 fn declare(world: &mut World, n: usize) {
     let c = world.launch(n);
     world.run_secs(2);
-    let id = world.model.containers[c].api_id();
+    let id = world.model.containers[c].id.clone();
     let labels = [(NAME_LABEL, "web"), (PORTS_LABEL, "80")];
     let labels = SetLabels {
         engine: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),

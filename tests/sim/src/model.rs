@@ -74,12 +74,6 @@ pub(crate) struct Container {
     pub(crate) interface: Option<Interface>,
 }
 
-impl Container {
-    pub(crate) fn api_id(&self) -> weft_api::ContainerId {
-        weft_api::ContainerId::new(self.id.as_str()).unwrap()
-    }
-}
-
 /// The host's end of a container's interface.
 pub(crate) fn port(c: usize) -> String {
     format!("veth{c}")
@@ -99,7 +93,7 @@ impl Model {
         let [high, low] = u16::try_from(c).unwrap().to_be_bytes();
         self.containers.push(Container {
             host,
-            id: ContainerId::new(&format!("c{c}")),
+            id: ContainerId::new(format!("c{c}")).unwrap(),
             mac: MacAddr::from_bytes([0x02, 0xc0, 0, 0, high, low]),
             subnet,
             interface: None,

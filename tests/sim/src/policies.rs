@@ -120,7 +120,7 @@ impl World {
     }
 
     fn send_labels(&mut self, c: usize, role: &str) {
-        let (n, id) = (self.model.containers[c].host, self.model.containers[c].api_id());
+        let (n, id) = (self.model.containers[c].host, self.model.containers[c].id.clone());
         if self.peers[n].up.is_none() {
             return;
         }

@@ -114,7 +114,7 @@ impl EndpointCommands<'_> {
         self.cluster.ensure_nodes_known(self.mesh)?;
         let subnet = subnet.map(convert::subnet).transpose()?;
         let ticket = self.await_allocator(container, None);
-        self.mesh.ipam.allocate(RequestId(ticket.0), convert::container(container), subnet, self.now);
+        self.mesh.ipam.allocate(RequestId(ticket.0), container.clone(), subnet, self.now);
         Ok(ticket.with(()))
     }
 
@@ -123,8 +123,7 @@ impl EndpointCommands<'_> {
         self.cluster.ensure_nodes_known(self.mesh)?;
         ensure_assignable(cidr.addr(), self.config)?;
         let ticket = self.await_allocator(container, Some(cidr));
-        let holder = convert::container(container);
-        self.mesh.ipam.claim(RequestId(ticket.0), holder, cidr.addr().into(), cidr.prefix(), self.now);
+        self.mesh.ipam.claim(RequestId(ticket.0), container.clone(), cidr.addr().into(), cidr.prefix(), self.now);
         Ok(ticket.with(()))
     }
 
@@ -140,7 +139,7 @@ impl EndpointCommands<'_> {
 
     /// The addresses that a container holds.
     pub(super) fn held(&self, container: &ContainerId) -> Vec<IpAddr> {
-        self.mesh.ipam.lookup(&convert::container(container)).into_iter().map(|(addr, _)| addr.into()).collect()
+        self.mesh.ipam.lookup(container).into_iter().map(|(addr, _)| addr.into()).collect()
     }
 
     /// Frees one address of a container, and leaves its names.
@@ -186,7 +185,7 @@ impl EndpointCommands<'_> {
             // If there is no room for the MAC, there was none before.
             let _ = interface.register(self.networks.numbers(), self.mesh, self.now);
         });
-        let freed = self.mesh.ipam.free(&convert::container(container), addr.into(), self.now);
+        let freed = self.mesh.ipam.free(container, addr.into(), self.now);
         if let Some(record) = self.edit_existing(container) {
             record.forget_address(addr);
         }
@@ -197,7 +196,7 @@ impl EndpointCommands<'_> {
     fn release(&mut self, container: &ContainerId) -> api::Addresses {
         self.abort_attaches(container);
         self.unplug(container);
-        let freed = self.mesh.ipam.free_all(&convert::container(container), self.now);
+        let freed = self.mesh.ipam.free_all(container, self.now);
         self.forget_if_bare(container);
         convert::addresses(freed)
     }

@@ -8,14 +8,15 @@ use std::time::Instant;
 use tracing::debug;
 use weft_api::Cidr;
 use weft_gossip::Kind;
-use weft_ipam::{Addr, ContainerId, Pools, RequestId};
+use weft_ipam::{Addr, Pools, RequestId};
+use weft_wire::{ContainerId, ContainerIdError};
 
 use crate::convert;
 use crate::outbox::Outbox;
 
-/// The id under which an object's addresses are held.
-pub(crate) fn holder(kind: Kind, id: &str) -> String {
-    format!("weft:{kind}:{id}")
+/// The id under which an object's addresses are held. It fails only for a name that no valid object has.
+pub(crate) fn holder(kind: Kind, id: &str) -> Result<ContainerId, ContainerIdError> {
+    ContainerId::new(format!("weft:{kind}:{id}"))
 }
 
 /// Whether an id is the [`holder`] of some object.
@@ -28,11 +29,11 @@ pub(crate) fn is_holder(id: &str) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
     /// Those that nothing wanted at the last review.
-    orphans: BTreeSet<(String, Addr)>,
+    orphans: BTreeSet<(ContainerId, Addr)>,
     /// Those of the objects in force.
-    of_objects: BTreeSet<(String, Cidr)>,
+    of_objects: BTreeSet<(ContainerId, Cidr)>,
     /// The requests since then, by holder and subnet.
-    asked: BTreeMap<(String, Cidr), RequestId>,
+    asked: BTreeMap<(ContainerId, Cidr), RequestId>,
     /// How many requests the allocator has answered.
     answers: u64,
 }
@@ -51,28 +52,27 @@ impl Reservations {
     /// The address that a holder has in a subnet. If it has none, one is asked for.
     pub(crate) fn obtain(
         &mut self,
-        holder: String,
+        holder: ContainerId,
         subnet: Cidr,
         ipam: &mut Pools,
         outbox: &mut Outbox,
         now: Instant,
     ) -> Option<Cidr> {
-        let id = ContainerId::new(&holder);
-        let mut held = ipam.lookup(&id).into_iter().map(|(addr, prefix)| convert::cidr(addr, prefix));
+        let mut held = ipam.lookup(&holder).into_iter().map(|(addr, prefix)| convert::cidr(addr, prefix));
         let held = held.find(|held| held.subnet() == subnet);
         if let (None, Entry::Vacant(unasked), Ok(subnet)) =
-            (held, self.asked.entry((holder, subnet)), convert::subnet(subnet))
+            (held, self.asked.entry((holder.clone(), subnet)), convert::subnet(subnet))
         {
-            ipam.allocate(*unasked.insert(RequestId(outbox.ticket().0)), id, Some(subnet), now);
+            ipam.allocate(*unasked.insert(RequestId(outbox.ticket().0)), holder, Some(subnet), now);
         }
         held
     }
 
     /// Frees the addresses that objects have given up, so that they can be asked for again at once.
-    pub(crate) fn follow(&mut self, of_objects: BTreeSet<(String, Cidr)>, ipam: &mut Pools, now: Instant) {
+    pub(crate) fn follow(&mut self, of_objects: BTreeSet<(ContainerId, Cidr)>, ipam: &mut Pools, now: Instant) {
         for (id, cidr) in self.of_objects.difference(&of_objects) {
             // Most are held by other peers.
-            let _ = ipam.free(&ContainerId::new(id), cidr.addr().into(), now);
+            let _ = ipam.free(id, cidr.addr().into(), now);
         }
         self.of_objects = of_objects;
     }
@@ -80,7 +80,7 @@ impl Reservations {
     /// Claims the `wanted` addresses in this host's part of the range, frees all others, and lets requests be made again.
     pub(crate) fn review(
         &mut self,
-        wanted: impl Iterator<Item = (String, Cidr)>,
+        wanted: impl Iterator<Item = (ContainerId, Cidr)>,
         ipam: &mut Pools,
         outbox: &mut Outbox,
         now: Instant,
@@ -88,28 +88,27 @@ impl Reservations {
         for request in std::mem::take(&mut self.asked).into_values() {
             ipam.cancel(request);
         }
-        let wanted: BTreeMap<(String, Addr), u8> =
+        let wanted: BTreeMap<(ContainerId, Addr), u8> =
             wanted.map(|(holder, cidr)| ((holder, cidr.addr().into()), cidr.prefix())).collect();
-        let orphans: BTreeSet<(String, Addr)> = ipam
+        let orphans: BTreeSet<(ContainerId, Addr)> = ipam
             .holders()
             .filter(|(id, ..)| is_holder(id.as_str()))
-            .map(|(id, addr, _)| (id.as_str().to_owned(), addr))
+            .map(|(id, addr, _)| (id.clone(), addr))
             .filter(|held| !wanted.contains_key(held))
             .collect();
         // An address is allocated just before its object exists, so it is freed only if found orphaned twice.
         for (id, addr) in orphans.intersection(&self.orphans) {
             // It is held: it was found a moment ago.
-            let _ = ipam.free(&ContainerId::new(id), *addr, now);
+            let _ = ipam.free(id, *addr, now);
         }
         self.orphans = orphans;
-        for ((id, addr), prefix) in wanted {
-            let holder = ContainerId::new(&id);
+        for ((holder, addr), prefix) in wanted {
             let is_ours = ipam
                 .iter()
                 .flat_map(|pool| pool.usable_ranges(now))
                 .any(|(first, last)| (first..=last).contains(&addr));
             if is_ours && !ipam.lookup(&holder).iter().any(|(held, _)| *held == addr) {
-                debug!(id, %addr, "holding its address");
+                debug!(%holder, %addr, "holding its address");
                 // Nobody waits for the answer.
                 ipam.claim(RequestId(outbox.ticket().0), holder, addr, prefix, now);
             }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tracing::{debug, info, warn};
-use weft_api::Cidr;
+use weft_api::{Cidr, ContainerId};
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::Policy;
 use weft_desired::service::Service;
@@ -174,10 +174,10 @@ impl Objects {
     }
 
     /// The addresses of all objects, each with the id under which it is held.
-    pub(crate) fn addresses(&self) -> impl Iterator<Item = (String, Cidr)> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = (ContainerId, Cidr)> {
         self.stored().flat_map(|(kind, id, stored)| {
             let all = stored.object.iter().flat_map(|object| &object.addresses);
-            all.map(move |cidr| (addresses::holder(kind, id), *cidr))
+            all.filter_map(move |cidr| Some((addresses::holder(kind, id).ok()?, *cidr)))
         })
     }
 

@@ -102,7 +102,7 @@ fn source(wanted: Option<Cidr>, before: Option<Cidr>, is_ipv4: bool, defaults: &
 }
 
 fn holder_id(kind: Kind, name: &str) -> Result<ContainerId, Failure> {
-    ContainerId::new(holder(kind, name)).map_err(Failure::bad)
+    holder(kind, name).map_err(Failure::bad)
 }
 
 #[cfg(test)]

@@ -134,13 +134,13 @@ impl<'a> Status<'a> {
 
     /// The addresses that a local container holds.
     pub fn lookup(&self, container: &ContainerId) -> api::Addresses {
-        convert::addresses(self.mesh.ipam().lookup(&convert::container(container)))
+        convert::addresses(self.mesh.ipam().lookup(container))
     }
 
     /// The local containers that hold an address.
     pub fn holders(&self, addr: IpAddr) -> api::Holders {
         let holders = self.mesh.ipam().holders().filter(|(_, held, _)| IpAddr::from(*held) == addr);
-        api::Holders { containers: holders.filter_map(|(id, ..)| ContainerId::new(id.as_str()).ok()).collect() }
+        api::Holders { containers: holders.map(|(id, ..)| id.clone()).collect() }
     }
 
     /// Addresses that our containers must not send from, because others hold them after two rings met. They are sorted.

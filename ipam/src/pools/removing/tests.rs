@@ -103,7 +103,7 @@ impl Net {
     fn start(&mut self, n: usize, who: &str, pool: Cidr) -> Addr {
         self.requests += 1;
         self.peers[n].add(pool, self.now).unwrap();
-        let (id, who) = (RequestId(self.requests), ContainerId::new(who));
+        let (id, who) = (RequestId(self.requests), ContainerId::new(who).unwrap());
         self.peers[n].allocate(id, who, Some(pool), self.now);
         self.run(Duration::from_secs(10));
         match self.answers.remove(&id) {
@@ -122,7 +122,7 @@ impl Net {
     }
 
     fn stop(&mut self, n: usize, who: &str) {
-        self.peers[n].free_all(&ContainerId::new(who), self.now);
+        self.peers[n].free_all(&ContainerId::new(who).unwrap(), self.now);
         self.deliver();
     }
 
@@ -153,7 +153,7 @@ fn a_range_goes_from_all_peers_a_day_after_it_was_used_last() {
 fn a_range_that_nobody_needs_is_removed_at_once_on_request() {
     let (mut net, pool) = (Net::of(3), cidr("172.30.0.0/24"));
     let addr = net.start(1, "web", pool);
-    let by = ContainerId::new("web");
+    let by = ContainerId::new("web").unwrap();
     assert_eq!(net.remove(1, pool), Err(RemovePoolError::InUse { pool, addr, by }.into()));
     let peer = name(1);
     assert_eq!(net.remove(0, pool), Err(RemovePoolError::Kept { pool, peer }.into()));
@@ -172,7 +172,7 @@ fn a_range_that_a_container_waits_for_is_not_removed() {
     for who in ["a", "b", "c", "d", "e", "f"] {
         net.start(0, who, pool);
     }
-    let late = ContainerId::new("late");
+    let late = ContainerId::new("late").unwrap();
     net.peers[1].allocate(RequestId(99), late, Some(pool), net.now);
     assert_eq!(net.remove(1, pool), Err(RemovePoolError::Awaited { pool }.into()));
 }
