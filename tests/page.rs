@@ -117,6 +117,7 @@ fn report(hosts: usize, is_broken: bool) -> Value {
         report["gateways"][0]["carrier"] = Value::Null;
         report["gateways"][0]["trouble"] = json!(["no host carries it"]);
         report["warnings"] = json!(["host3 is down or unreachable", "gateway office: no host carries it"]);
+        report["codes"] = json!({ "warnings": [{ "code": "host_down", "host": "host3" }, { "code": "gateway" }] });
     }
     report
 }

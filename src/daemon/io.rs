@@ -9,7 +9,7 @@ use tracing::debug;
 use weft_dataplane::Leftovers;
 use weft_engines::attach::find;
 use weft_linux::reconcile::Kernel;
-use weft_peer::{Answer, Effect, Failure, Input, Peer, Ticket};
+use weft_peer::{Answer, Effect, Failure, HostWarning, Input, Peer, Ticket};
 use weft_router::{ConnId, Event as RouterEvent};
 
 use super::streams::Streams;
@@ -163,10 +163,10 @@ impl Io {
         let now = self.resolver.as_ref().map(Resolver::trouble).unwrap_or_default();
         let shown = &mut self.waiting.resolver_trouble;
         let passed = shown.iter().filter(|it| !now.contains(it)).cloned();
-        let mut inputs: Vec<Input> = passed.map(Input::WarningOver).collect();
+        let mut inputs: Vec<Input> = passed.map(HostWarning::Resolver).map(Input::WarningOver).collect();
         shown.retain(|it| now.contains(it));
         if settled.is_some() {
-            inputs.extend(now.iter().cloned().map(Input::Warning));
+            inputs.extend(now.iter().cloned().map(HostWarning::Resolver).map(Input::Warning));
             *shown = now;
         }
         inputs

@@ -19,9 +19,10 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 use weft_api::Report;
+use weft_api::codes::WithCodes;
 use weft_desired::Part;
 use weft_desired::Tracker;
-use weft_peer::{Input, Now, Peer};
+use weft_peer::{HostWarning, Input, Now, Peer};
 use weft_settings::Settings;
 use weft_wire::Nickname;
 
@@ -227,10 +228,7 @@ impl Daemon {
     fn handle_outcome(&mut self, outcome: Outcome, now: Now) -> Result<(), AnotherMachine> {
         let input = match outcome {
             Outcome::Done(result) => Input::Saved(result),
-            Outcome::Covered => Input::Warning(
-                "the state directory was replaced, perhaps by a mount over it. It is not written to, and this peer's state is in the one below: stop weft, bring the two together, and launch it"
-                    .to_owned(),
-            ),
+            Outcome::Covered => Input::Warning(HostWarning::StateDirReplaced),
             Outcome::AnotherMachine => return Err(AnotherMachine),
         };
         self.peer.handle(input, now);
@@ -303,7 +301,7 @@ impl Daemon {
     }
 
     /// The status of peer and host.
-    pub(crate) fn report(&self, now: Now) -> Report {
+    pub(crate) fn report(&self, now: Now) -> WithCodes<Report> {
         let mut report = self.peer.status().report(now);
         let drops = self.io.forwarder.counters().drops().filter(|(_, count)| *count > 0);
         report.router.drops = drops.map(|(reason, count)| (reason.label().to_owned(), count)).collect();

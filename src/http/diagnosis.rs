@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use axum::extract::State;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::Containers;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::routes;
-use weft_api::survey::Survey;
 use weft_peer::{Answer, Details, Failure, Goal, Now, Peer, Pending};
 use weft_wire::PeerName;
 
@@ -36,7 +36,7 @@ pub(super) async fn wait_for(daemon: &Handle, goal: Goal) -> Result<Vec<String>,
 async fn ask(
     daemon: &Handle,
     begin: impl FnOnce(&mut Peer, Now) -> Result<Pending<()>, Failure> + Send + 'static,
-) -> Result<(Survey, BTreeMap<PeerName, Details>), Failure> {
+) -> Result<(SurveyWithCodes, BTreeMap<PeerName, Details>), Failure> {
     match daemon.request(|daemon, now| begin(&mut daemon.peer, now)).await? {
         ((), Answer::Survey(survey, details)) => Ok((survey, details)),
         ((), Answer::Done | Answer::Address(_) | Answer::Attached(_) | Answer::Findings(_)) => {
@@ -45,7 +45,7 @@ async fn ask(
     }
 }
 
-async fn survey(State(daemon): State<Handle>) -> Reply<Json<Survey>> {
+async fn survey(State(daemon): State<Handle>) -> Reply<Json<SurveyWithCodes>> {
     Ok(Json(ask(&daemon, Peer::survey).await?.0))
 }
 

@@ -27,6 +27,7 @@ use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
+use weft_api::codes::WithCodes;
 use weft_api::directory::{Container, Containers};
 use weft_api::gateway::Gateways;
 use weft_api::policy::{Policies, Source};
@@ -65,7 +66,7 @@ pub(crate) async fn page_for_people() -> Response {
 #[derive(Serialize)]
 pub(crate) struct Overview {
     #[serde(flatten)]
-    report: Report,
+    report: WithCodes<Report>,
     containers: Vec<Container>,
     #[serde(flatten)]
     services: ServiceStatuses,
@@ -86,7 +87,7 @@ struct PolicySummary {
 impl Overview {
     /// Leaves out the containers' labels and the policies' rules, since anybody on the host may read this.
     pub(crate) fn new(
-        report: Report,
+        mut report: WithCodes<Report>,
         Containers { mut containers }: Containers,
         services: ServiceStatuses,
         gateways: Gateways,
@@ -100,7 +101,8 @@ impl Overview {
             source: policy.source,
             selects: policy.containers.len(),
         });
-        Self { report: brief(report), containers, services, gateways, policy_list: policies.collect() }
+        report.value = brief(report.value);
+        Self { report, containers, services, gateways, policy_list: policies.collect() }
     }
 }
 

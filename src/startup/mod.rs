@@ -25,7 +25,7 @@ use tracing::{debug, info, warn};
 use weft_dataplane::{DataPlane, Forwarding};
 use weft_linux::reconcile::Kernel;
 use weft_linux::system::executor;
-use weft_peer::{Handover, Input, Peer, Start, run_number};
+use weft_peer::{Handover, HostWarning, Input, Peer, Start, run_number};
 use weft_router::Psk;
 use weft_settings::parse::LogFormat;
 use weft_settings::{Password, Settings};
@@ -259,7 +259,7 @@ impl Starter<'_> {
         }
         sockets.close_unused();
         for warning in self.launch.variable_warnings.iter().cloned() {
-            daemon.peer.handle(Input::Warning(warning), now());
+            daemon.peer.handle(Input::Warning(HostWarning::SettingsFile(warning)), now());
         }
         announce(self.launch, &config);
         if let Err(error) = weft_linux::system::priority::raise_control() {

@@ -8,13 +8,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Instant;
 
 use weft_api::Cidr as ApiCidr;
+use weft_api::codes::{Code, Diagnosis};
 use weft_api::report as out;
 use weft_ipam::{AddPoolError, Addr, AddressRequest, Allocator, Cidr, PendingRequest, RemovePoolError, RequestError};
 use weft_router::{
     ConnectionState, ConnectionStatus, DatapathStatus, Reason, RemedyContext, Target, TargetState, TargetStatus,
 };
 use weft_wire::PeerName;
-use weft_wire::control::Suite;
+use weft_wire::control::{RefusalReason, Suite};
 
 use crate::Failure;
 
@@ -53,38 +54,112 @@ pub(crate) struct Reasons {
 }
 
 impl Reasons {
-    /// A reason, with what to do about it.
-    pub(crate) fn explain(&self, target: Option<&Target>, reason: &Reason) -> String {
+    /// The `info` of a connection or target, which has the reason's remedy too, and its diagnosis.
+    fn explain(&self, target: Option<&Target>, reason: Option<&Reason>) -> (String, Option<Diagnosis>) {
         let implied_port = target.is_some_and(|target| target.port.is_none()).then_some(self.port);
-        reason.explain(RemedyContext { implied_port, has_password: self.password })
+        let context = RemedyContext { implied_port, has_password: self.password };
+        (reason.map(|reason| reason.explain(context)).unwrap_or_default(), reason.map(diagnosis))
+    }
+}
+
+/// Connections or targets, and the diagnosis of each in the same order.
+pub(crate) type Diagnosed<T> = (Vec<T>, Vec<Option<Diagnosis>>);
+
+/// Converts a reason for the API.
+fn diagnosis(reason: &Reason) -> Diagnosis {
+    let code = match reason {
+        Reason::Unresolved { .. } | Reason::NoAddress(_) => Code::Unresolved,
+        Reason::PortClosed(..) => Code::PortClosed,
+        Reason::ConnectFailed(..) => Code::ConnectFailed,
+        Reason::NoAnswer(..) | Reason::DialTimeout { .. } => Code::NoAnswer,
+        Reason::OtherPeer(_) => Code::OtherPeer,
+        Reason::Postponed(refusal) => refusal_code(*refusal),
+        Reason::RefusedByUs(refusal) | Reason::RefusedByPeer(refusal) => refusal_code(refusal.reason),
+        Reason::Handshake | Reason::Contest | Reason::Standby => Code::Handshake,
+        Reason::AwaitingKey => Code::AwaitingKey,
+        Reason::AwaitingHeartbeat(_) => Code::AwaitingHeartbeat,
+        Reason::AwaitingSync => Code::AwaitingSync,
+        Reason::AwaitingPeer => Code::AwaitingPeer,
+        Reason::HeartbeatLost(_) => Code::HeartbeatLost,
+        Reason::UdpBlocked(_) => Code::UdpBlocked,
+        Reason::Lossy => Code::Lossy,
+        Reason::Relayed(via) => return Diagnosis::about(Code::Relayed, via.as_str()),
+        Reason::NoRelay => Code::NoRelay,
+        Reason::NoFastDatapath(_) => Code::NoFastDatapath,
+        Reason::HandshakeTimeout(_) | Reason::KeepaliveTimeout(_) => Code::Timeout,
+        Reason::Closed(_)
+        | Reason::RelayClosed
+        | Reason::Superseded
+        | Reason::Evicted
+        | Reason::Abandoned
+        | Reason::UnknownTicket
+        | Reason::TrustedSubnetsChanged
+        | Reason::KeyExhausted => Code::Closed,
+        Reason::Mute(_) => Code::Mute,
+        // A refusal over a relay says more than the failure of the direct dial.
+        Reason::Both(first, _) => match reason.refusal() {
+            Some(refusal) => refusal_code(refusal),
+            None => return diagnosis(first),
+        },
+    };
+    code.into()
+}
+
+fn refusal_code(reason: RefusalReason) -> Code {
+    match reason {
+        RefusalReason::WrongPassword => Code::WrongPassword,
+        RefusalReason::PasswordOnOneSide => Code::PasswordOnOneSide,
+        RefusalReason::OtherCluster => Code::OtherCluster,
+        RefusalReason::Version => Code::Version,
+        RefusalReason::NameClash | RefusalReason::Clone => Code::NameClash,
+        RefusalReason::Range => Code::RangeOverlap,
+        RefusalReason::OwnAddress => Code::OwnAddress,
+        RefusalReason::Limit => Code::Limit,
+        RefusalReason::Duplicate => Code::Duplicate,
+        RefusalReason::Throttled => Code::Throttled,
+        RefusalReason::NoHeartbeat => Code::NoHeartbeat,
+        RefusalReason::Stopping => Code::Stopping,
+        RefusalReason::Protocol => Code::Protocol,
+        RefusalReason::Unneeded => Code::Unneeded,
+        RefusalReason::Certificate => Code::Certificate,
+        RefusalReason::Invitation => Code::Invitation,
     }
 }
 
 /// The status of a target, derived from its dials and the current connections.
-pub(crate) fn target(status: TargetStatus, reasons: &Reasons, connections: &[out::Connection]) -> out::TargetStatus {
-    let to_it = |connection: &&out::Connection| connection.peer.is_some() && connection.peer == status.peer;
-    let established = connections.iter().filter(to_it);
+pub(crate) fn target(
+    status: TargetStatus,
+    reasons: &Reasons,
+    (connections, diagnoses): &Diagnosed<out::Connection>,
+) -> (out::TargetStatus, Option<Diagnosis>) {
+    let all = connections.iter().zip(diagnoses);
+    let mut to_it = all.filter(|(connection, _)| connection.peer.is_some() && connection.peer == status.peer);
     let connected = status.state == TargetState::Connected
-        && established.clone().any(|c| c.state == out::ConnectionState::Established);
-    let mut pending = established.map(|connection| connection.info.clone());
-    let info = match (status.state, &status.last_error) {
-        (TargetState::Connected, _) if connected => String::new(),
-        (TargetState::Connected, _) => pending.next_back().unwrap_or_default(),
-        (_, Some(why)) => reasons.explain(Some(&status.target), why),
-        (_, None) => String::new(),
+        && to_it.clone().any(|(connection, _)| connection.state == out::ConnectionState::Established);
+    let (info, diagnosis) = if connected {
+        (String::new(), None)
+    } else if status.state == TargetState::Connected {
+        to_it.next_back().map(|(pending, diagnosis)| (pending.info.clone(), diagnosis.clone())).unwrap_or_default()
+    } else {
+        reasons.explain(Some(&status.target), status.last_error.as_ref())
     };
-    out::TargetStatus {
+    let target = out::TargetStatus {
         target: status.target.to_string(),
         connected,
         dialling: matches!(status.state, TargetState::Dialling | TargetState::Connected),
         ourselves: status.state == TargetState::Suspended,
         peer: status.peer,
         info,
-    }
+    };
+    (target, diagnosis)
 }
 
 /// One line of `status connections`.
-pub(crate) fn connection(status: ConnectionStatus, reasons: &Reasons, now: Instant) -> out::Connection {
+pub(crate) fn connection(
+    status: ConnectionStatus,
+    reasons: &Reasons,
+    now: Instant,
+) -> (out::Connection, Option<Diagnosis>) {
     let address = status.address();
     let (peer, nickname) = status.peer.map(|(name, nick)| (name, nick.to_string())).unzip();
     let live = matches!(status.state, ConnectionState::Established | ConnectionState::Pending);
@@ -96,8 +171,8 @@ pub(crate) fn connection(status: ConnectionStatus, reasons: &Reasons, now: Insta
         }
         DatapathStatus::Kernel | DatapathStatus::Sealed(_) => status.reason,
     };
-    let info = reason.map(|reason| reasons.explain(status.target.as_ref(), &reason)).unwrap_or_default();
-    out::Connection {
+    let (info, diagnosis) = reasons.explain(status.target.as_ref(), reason.as_ref());
+    let connection = out::Connection {
         outbound: status.outbound,
         address,
         state: match status.state {
@@ -120,7 +195,8 @@ pub(crate) fn connection(status: ConnectionStatus, reasons: &Reasons, now: Insta
         mtu: status.mtu,
         info,
         retry_in_s: status.retry_at.map(|at| at.saturating_duration_since(now).as_secs()),
-    }
+    };
+    (connection, diagnosis)
 }
 
 /// The address section of the report.
@@ -227,6 +303,15 @@ pub(crate) fn request_error(error: RequestError) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn of_two_reasons_a_refusal_gives_the_code_and_else_the_first() {
+        let relayed = Reason::Relayed(weft_wire::Nickname::new("h3"));
+        assert_eq!(diagnosis(&relayed), Diagnosis::about(Code::Relayed, "h3"));
+        assert_eq!(diagnosis(&Reason::AwaitingHeartbeat(6783).and(relayed)).code, Code::AwaitingHeartbeat);
+        let refused = Reason::NoAddress("h2".to_owned()).and(Reason::Postponed(RefusalReason::Limit));
+        assert_eq!(diagnosis(&refused).code, Code::Limit);
+    }
 
     #[test]
     fn a_subnet_outside_the_range_is_refused_with_both_ways_out() {

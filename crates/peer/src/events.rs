@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use tracing::{debug, error, info, warn};
 use weft_api::Cidr;
+use weft_api::codes::WithCodes;
 use weft_api::survey::Host;
 use weft_desired::Report;
 use weft_gossip::{Entry, Kind};
@@ -24,6 +25,7 @@ use crate::outbox::{Enforce, Save};
 use crate::passwords::Membership;
 use crate::staging::Committed;
 use crate::survey::{self, Topic};
+use crate::warning::Warning;
 use crate::{
     AddressMessage, Answer, Asker, Details, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
     REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, time,
@@ -77,8 +79,8 @@ impl Peer {
             Input::Inspected(asker, inspection) => {
                 self.answer(asker, Details { inspection, ..Details::default() }, now)
             }
-            Input::Warning(warning) => self.warnings.add(warning),
-            Input::WarningOver(warning) => self.warnings.remove(&warning),
+            Input::Warning(warning) => self.warnings.add(Warning::Host(warning)),
+            Input::WarningOver(warning) => self.warnings.remove(&Warning::Host(warning)),
             Input::Cancel(ticket) => {
                 self.waits.cancel(ticket);
                 self.endpoints(now).cancel(ticket);
@@ -166,7 +168,7 @@ impl Peer {
                     Ok(_) => tickets
                         .into_iter()
                         .for_each(|ticket| self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No)),
-                    Err(why) if tickets.is_empty() => self.warnings.add(why),
+                    Err(why) if tickets.is_empty() => self.warnings.add(Warning::Kernel { why }),
                     Err(why) => {
                         let refuse = |ticket| Effect::Reply(ticket, Err(Failure::unavailable(&why)));
                         self.effects.extend(tickets.into_iter().map(refuse));
@@ -270,7 +272,7 @@ impl Peer {
             Event::Trouble(trouble) => {
                 self.upkeep.troubles += 1;
                 match (&trouble, trouble.source()) {
-                    (Trouble::MacTableFull, _) => self.warnings.add(trouble.to_string()),
+                    (Trouble::MacTableFull, _) => self.warnings.add(Warning::MacTableFull),
                     (_, Some(cause)) => warn!("{trouble}: {cause}"),
                     (_, None) => warn!("{trouble}"),
                 }
@@ -455,7 +457,7 @@ impl Peer {
     }
 
     /// This host's description for a survey.
-    pub(crate) fn describe(&mut self, now: Now) -> Host {
+    pub(crate) fn describe(&mut self, now: Now) -> WithCodes<Host> {
         self.surveys.description(now).unwrap_or_else(|| {
             let host = self.status().describe(now);
             self.surveys.set_description(host, now)

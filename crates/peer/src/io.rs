@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::Container;
 use weft_api::inspection::{Inspect, Inspection};
-use weft_api::survey::Survey;
 use weft_api::{Cidr, ContainerId};
 use weft_desired::{Placement, Report};
 use weft_dns::Client;
@@ -17,6 +17,7 @@ use weft_wire::{MacAddr, NetworkKey, Nickname, PeerName};
 use crate::kubernetes::ClusterView;
 use crate::mesh::Key;
 use crate::state::{Changes, Neighbours};
+use crate::warning::HostWarning;
 use crate::{Failure, MeshConfig, Registered};
 
 /// Something that has happened on the host.
@@ -63,9 +64,9 @@ pub enum Input {
     /// Randomness that no copy of this machine's memory has.
     Entropy([u8; 32]),
     /// A fault of the host that the status is to show from now on.
-    Warning(String),
+    Warning(HostWarning),
     /// Such a fault has passed.
-    WarningOver(String),
+    WarningOver(HostWarning),
     /// The caller of a command has gone away.
     Cancel(Ticket),
 }
@@ -171,7 +172,7 @@ pub enum Answer {
     /// What an attach has given a container.
     Attached(Registered),
     /// What the hosts said of themselves, and what else the others told.
-    Survey(Survey, BTreeMap<PeerName, Details>),
+    Survey(SurveyWithCodes, BTreeMap<PeerName, Details>),
     /// What a wait has found, as its [`crate::Goal`] describes.
     Findings(Vec<String>),
 }

@@ -18,6 +18,7 @@ use weft_wire::PeerName;
 use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::Sections;
+use crate::warning::Warning;
 use crate::{Failure, Now};
 
 /// How long a peer whose node is gone may be out of reach before its addresses are taken over.
@@ -200,23 +201,25 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn warnings(&self, now: Now) -> Vec<String> {
+    pub(crate) fn warnings(&self, now: Now) -> Vec<Warning> {
         let Some(view @ ClusterView { server, node, .. }) = &self.view else {
             return Vec::new();
         };
-        let faults = view.faults.iter().map(|(why, (kinds, since))| {
-            let (kinds, seconds) = (kinds.join(", "), now.since(*since).as_secs());
-            format!("the Kubernetes API server {server} sent no news of {kinds} for {seconds} s: {why}; the last known state stays in force")
+        let faults = view.faults.iter().map(|(why, (kinds, since))| Warning::KubernetesSilent {
+            server: server.clone(),
+            kinds: kinds.join(", "),
+            seconds: now.since(*since).as_secs(),
+            why: why.clone(),
         });
         let unknown = (view.are_nodes_current && !view.nodes.contains_key(node))
-            .then(|| format!("the Kubernetes cluster has no node {node}: name this one with --kubernetes-node"));
+            .then(|| Warning::KubernetesNodeUnknown { node: node.clone() });
         let unread = view.policies.iter().filter_map(|ClusterPolicy { policy, fault, .. }| {
-            let effect = if policy.id.is_of_cluster() {
-                "such a rule accepts nothing, or denies everything"
-            } else {
-                "it allows nothing"
-            };
-            Some(format!("the network policy {} is not understood, so {effect}: {}", policy.id, fault.as_ref()?))
+            let why = fault.clone()?;
+            Some(Warning::PolicyNotUnderstood {
+                id: policy.id.to_string(),
+                is_of_cluster: policy.id.is_of_cluster(),
+                why,
+            })
         });
         faults.chain(unknown).chain(unread).collect()
     }

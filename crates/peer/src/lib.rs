@@ -48,6 +48,7 @@ mod survey;
 mod time;
 mod trust;
 mod waits;
+mod warning;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
@@ -78,6 +79,7 @@ pub use self::status::{
 pub use self::time::{Now, run_number};
 pub use self::trust::joining::{Joined, Joining};
 pub use self::waits::Goal;
+pub use self::warning::HostWarning;
 
 use self::admission::Admission;
 use self::containers::Containers;

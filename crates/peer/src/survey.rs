@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use tracing::debug;
+use weft_api::codes::{SurveyWithCodes, WithCodes};
 use weft_api::inspection::Inspect;
-use weft_api::survey::{Host, Silence, Silent, Survey};
+use weft_api::survey::{Host, Silence, Silent};
 use weft_router::SendError;
 use weft_wire::PeerName;
 
@@ -31,7 +32,7 @@ const MAX_OPEN: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Surveys {
     open: BTreeMap<Ticket, Open>,
-    description: Option<(Instant, Host)>,
+    description: Option<(Instant, WithCodes<Host>)>,
     /// How many answers each peer got, and since when that is counted.
     answered: (Option<Instant>, BTreeMap<PeerName, usize>),
 }
@@ -48,7 +49,7 @@ pub(crate) enum Topic {
 #[derive(Debug, Serialize, Deserialize)]
 struct Description {
     #[serde(flatten)]
-    host: Host,
+    host: WithCodes<Host>,
     #[serde(flatten)]
     details: Details,
 }
@@ -59,26 +60,26 @@ struct Open {
     begun: Instant,
     /// The hosts that have yet to answer, with their nicknames.
     awaited: BTreeMap<PeerName, String>,
-    survey: Survey,
+    survey: SurveyWithCodes,
 }
 
 impl Surveys {
     /// This host's description, unless it is too old.
-    pub(crate) fn description(&self, now: Now) -> Option<Host> {
+    pub(crate) fn description(&self, now: Now) -> Option<WithCodes<Host>> {
         let (_, host) = self.description.as_ref().filter(|(at, _)| now.since(*at) < CACHE_LIFETIME)?;
-        Some(Host { time_ms: millis(now.unix), ..host.clone() })
+        Some(dated(host.clone(), now))
     }
 
     /// Caches a new description, and returns it.
-    pub(crate) fn set_description(&mut self, host: Host, now: Now) -> Host {
+    pub(crate) fn set_description(&mut self, host: WithCodes<Host>, now: Now) -> WithCodes<Host> {
         self.description = Some((now.instant, host.clone()));
-        Host { time_ms: millis(now.unix), ..host }
+        dated(host, now)
     }
 
     /// Asks those of these hosts that are reachable.
     pub(crate) fn begin(
         &mut self,
-        (ticket, own): (Ticket, Host),
+        (ticket, own): (Ticket, WithCodes<Host>),
         (hosts, topic): (BTreeSet<PeerName>, Option<Topic>),
         mesh: &mut Mesh,
         now: Now,
@@ -103,7 +104,9 @@ impl Surveys {
             };
             silent.push(Silent { name, nickname, why });
         }
-        let survey = Survey { hosts: vec![own], silent };
+        let mut survey = SurveyWithCodes::default();
+        survey.hosts.push(own);
+        survey.silent = silent;
         self.open.insert(ticket, Open { details: BTreeMap::new(), begun: now.instant, awaited, survey });
     }
 
@@ -124,12 +127,12 @@ impl Surveys {
             return;
         };
         match serde_json::from_slice(text) {
-            Ok(Description { host, details }) if host.name == from && open.awaited.remove(&from).is_some() => {
+            Ok(Description { mut host, details }) if host.name == from && open.awaited.remove(&from).is_some() => {
                 open.details.insert(from, details);
                 // Assume that the answer was written half a round trip ago.
                 let written = millis(now.unix.saturating_sub(now.since(open.begun) / 2));
-                let ahead_ms = (host.time_ms as i64).saturating_sub(written as i64);
-                open.survey.hosts.push(Host { ahead_ms, ..host });
+                host.ahead_ms = (host.time_ms as i64).saturating_sub(written as i64);
+                open.survey.hosts.push(host);
             }
             Ok(_) => {
                 debug!(peer = %from, "a survey answer describes another host, or was not asked for")
@@ -155,9 +158,10 @@ impl Surveys {
 }
 
 /// Tells a peer this host's description and the `details` that it has asked for.
-pub(crate) fn answer(asker: Asker, mut host: Host, details: Details, mesh: &mut Mesh, now: Now) {
+pub(crate) fn answer(asker: Asker, mut host: WithCodes<Host>, details: Details, mesh: &mut Mesh, now: Now) {
     if details.followed.is_none() {
         (host.connections, host.targets, host.pending, host.warnings) = Default::default();
+        host.codes = None;
     }
     let mut answer = header(ANSWER, asker.number);
     if serde_json::to_writer(&mut answer, &Description { host, details }).is_ok() {
@@ -178,6 +182,11 @@ pub(crate) fn announce_removal(mesh: &mut Mesh, removed: PeerName, now: Now) {
             let _ = mesh.router.send(peer, notice.clone(), now.instant);
         }
     }
+}
+
+fn dated(mut host: WithCodes<Host>, now: Now) -> WithCodes<Host> {
+    host.time_ms = millis(now.unix);
+    host
 }
 
 fn millis(time: Duration) -> u64 {

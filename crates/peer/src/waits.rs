@@ -10,7 +10,8 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use weft_api::ContainerId;
-use weft_api::survey::{Silence, Survey};
+use weft_api::codes::SurveyWithCodes;
+use weft_api::survey::Silence;
 use weft_desired::gateway::Gateway;
 use weft_wire::PeerName;
 
@@ -210,7 +211,7 @@ impl Wait {
 
 /// What all hosts have said in one survey.
 struct Reports<'a> {
-    survey: &'a Survey,
+    survey: &'a SurveyWithCodes,
     details: &'a BTreeMap<PeerName, Details>,
     us: PeerName,
     own: Followed,

@@ -14,6 +14,8 @@ use weft_api::service::{self as api, NAME_LABEL, PORTS_LABEL, SUBNET_LABEL};
 use weft_desired::policy::{Container, Labels};
 use weft_desired::service::{Service, check};
 
+use crate::warning::Warning;
+
 /// The label, known to routers only, with the addresses of the service that a container declares.
 pub(super) const ADDRESSES_LABEL: &str = "weft.service.addresses";
 /// How long a service's addresses outlast its last container, so that they are the same after a redeployment.
@@ -27,7 +29,7 @@ pub(crate) struct Declared {
     /// In the order of their names.
     pub(crate) services: Vec<Arc<Service>>,
     /// What is wrong with the declarations of local containers.
-    pub(crate) warnings: Vec<String>,
+    pub(crate) warnings: Vec<Warning>,
     addresses: BTreeMap<String, Addresses>,
 }
 
@@ -98,8 +100,7 @@ impl Declared {
             services.extend(derived.flatten().map(Arc::new));
             let trouble = trouble.or_else(|| (!room).then(|| format!("more than {MAX_SERVICES} are declared")));
             let trouble = trouble.filter(|_| !local.is_empty() && warnings.len() < MAX_WARNINGS);
-            warnings
-                .extend(trouble.map(|why| format!("the service {name:?}, which a container's labels declare: {why}")));
+            warnings.extend(trouble.map(|why| Warning::DeclaredService { name: name.to_owned(), why }));
         }
         self.warnings = warnings;
         let has_changed = services != self.services;
@@ -244,7 +245,7 @@ mod tests {
             let local: Vec<_> = ports.iter().map(|ports| container(ports, None)).collect();
             declared.review([&mut local.iter(), &mut [].iter()], |_| false, &mut Fixed("10.32.0.9/12"), now);
             assert_eq!(declared.services.len(), services);
-            assert!(declared.warnings[0].contains(said), "{:?}", declared.warnings);
+            assert!(declared.warnings[0].to_string().contains(said), "{:?}", declared.warnings);
         }
     }
 }

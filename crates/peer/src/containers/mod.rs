@@ -32,6 +32,7 @@ use crate::counted::Counted;
 use crate::endpoints::{self, Endpoints, Interface};
 use crate::mesh::Mesh;
 use crate::state::Sections;
+use crate::warning::Warning;
 
 /// How many containers are named in warnings of one kind.
 const MAX_WARNINGS: usize = 8;
@@ -243,13 +244,14 @@ impl Containers {
 
     /// Warnings about local containers that selectors cannot match as their labels were written, or that have a way round
     /// their policies, or that did not get all that their network's configuration says.
-    pub(crate) fn warnings(&self, selectors: &Selectors, namespaces: &Namespaces) -> Vec<String> {
+    pub(crate) fn warnings(&self, selectors: &Selectors, namespaces: &Namespaces) -> Vec<Warning> {
+        let ignored = self.not_obeyed().map(|why| Warning::IgnoredSettings { why });
         if selectors.is_empty() {
-            return self.not_obeyed().collect();
+            return ignored.collect();
         }
         let unmatched = self.endpoints.interfaces().filter_map(|interface| {
             let trouble = self.endpoints.get(interface.container.as_str())?.labels.trouble()?;
-            Some(format!("the container at {} {trouble}", interface.addresses.first()?))
+            Some(Warning::LabelsUnmatched { address: *interface.addresses.first()?, why: trouble.to_string() })
         });
         let bypasses = self.local().filter_map(|container| {
             let labels = container.labels.as_ref()?;
@@ -257,9 +259,9 @@ impl Containers {
             let selecting =
                 selectors.policies.iter().filter(|policy| policy.isolates() && policy.selects(labels, namespaces));
             let has_egress = selecting.map(|policy| policy.restricts(Direction::Egress)).max()?;
-            Some(bypass.round(has_egress)?.to_string())
+            Some(Warning::PolicyBypass { why: bypass.round(has_egress)?.to_string() })
         });
-        unmatched.take(MAX_WARNINGS).chain(bypasses.take(MAX_WARNINGS)).chain(self.not_obeyed()).collect()
+        unmatched.take(MAX_WARNINGS).chain(bypasses.take(MAX_WARNINGS)).chain(ignored).collect()
     }
 
     /// Warnings about networks whose configuration has keys that their running containers did not get.

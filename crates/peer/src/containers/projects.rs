@@ -9,6 +9,8 @@ use weft_api::project::{CLAIMS, Claim};
 use weft_dns::{Client, Domain, Name, NameTable};
 use weft_wire::PeerName;
 
+use crate::warning::Warning;
+
 /// How long a project keeps a name after its container is removed, which may be to create it anew.
 const CLAIM_LINGER: Duration = Duration::from_secs(60);
 /// How long after a container appears its queries may wait for its engine to report its labels.
@@ -104,7 +106,7 @@ impl Projects {
 }
 
 /// The warning about names that running containers of several projects have, if there are any.
-pub(crate) fn warning(table: &NameTable, domain: &Domain) -> Option<String> {
+pub(crate) fn warning(table: &NameTable, domain: &Domain) -> Option<Warning> {
     let mut projects: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (claim, _) in claims(table, domain) {
         let qualified = Name::new(&claim.qualified(domain.as_str()), domain);
@@ -119,12 +121,8 @@ pub(crate) fn warning(table: &NameTable, domain: &Domain) -> Option<String> {
         format!("{name} ({})", projects.join(", "))
     });
     let shared = shared.collect::<Vec<_>>().join(", ");
-    (!shared.is_empty()).then(|| {
-        format!(
-            "several Compose projects use one name: {shared}. Containers outside them, or on a Docker network that they share, may reach any of them by it: use NAME.PROJECT.{} there",
-            domain.as_str().trim_end_matches('.')
-        )
-    })
+    (!shared.is_empty())
+        .then(|| Warning::SharedName { names: shared, domain: domain.as_str().trim_end_matches('.').to_owned() })
 }
 
 /// The claims in the name table, each with the peer that publishes it.
@@ -202,7 +200,7 @@ mod tests {
     fn a_name_is_warned_of_while_two_projects_run_it() {
         let names = ["test.db._compose", "prod.db._compose", "db.prod", "db.test"];
         assert_eq!(warning(&table(&names[..3]), &domain()), None);
-        let warning = warning(&table(&names), &domain()).unwrap();
+        let warning = warning(&table(&names), &domain()).unwrap().to_string();
         assert!(warning.contains("db (prod, test)"), "{warning}");
     }
 }

@@ -6,6 +6,8 @@ use weft_wire::{Malformed, PeerName};
 
 use weft_router::frames::macs::local::Key;
 
+use crate::warning::Warning;
+
 /// News from [`super::Mesh::poll_event`], to be handled in order.
 #[derive(Debug)]
 pub(crate) enum Event {
@@ -43,7 +45,7 @@ pub(crate) enum Trouble {
     #[error("not published")]
     Publish(#[from] PublishError),
     /// There are more MACs than the table has room for.
-    #[error("the MAC table is full: frames to further MACs are flooded")]
+    #[error("{}", Warning::MacTableFull)]
     MacTableFull,
 }
 

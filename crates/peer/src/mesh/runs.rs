@@ -18,6 +18,8 @@ use tracing::{error, info};
 use weft_gossip::{PeerInfo, UNREACHABLE_TIMEOUT};
 use weft_wire::PeerName;
 
+use crate::warning::Warning;
+
 /// The duplicate counts as gone after this much silence. A router that is holding off rejoins the mesh after a minute,
 /// and then hears of the other within seconds.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -36,16 +38,8 @@ pub struct Duplicate {
 
 impl Duplicate {
     /// A warning that explains the conflict and what to do.
-    pub fn warning(&self) -> String {
-        let what = if self.is_ours {
-            "this one started first and stays on the mesh"
-        } else {
-            "that one started first, so this one keeps off the mesh; its own containers still reach each other"
-        };
-        format!(
-            "name clash with {}, another host with this peer's name: {what}. Give one of them another --name, or run `weft reset --identity` on the one whose disk is a copy",
-            self.who
-        )
+    pub(crate) fn warning(&self) -> Warning {
+        Warning::NameClash { other: self.who.clone(), started_first: self.is_ours }
     }
 }
 

@@ -39,6 +39,7 @@ use crate::mesh::Mesh;
 use crate::staging::{Committed, Staged};
 use crate::state::{History, Sections, SharedState, State, TrustState};
 use crate::time::horizon;
+use crate::warning::Warning;
 use crate::{Failure, Now, Ticket};
 
 /// How many objects are named in warnings of one kind.
@@ -452,16 +453,15 @@ impl Objects {
     }
 
     /// Where this host's objects are not what their authors meant, or not those of other hosts.
-    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<String> {
+    pub(crate) fn warnings(&self, mesh: &Mesh) -> Vec<Warning> {
         let lost = self.overruled.iter().map(|(kind, id)| overruled(*kind, id));
         let unread = self.sets.iter().flat_map(|set| set.undecodable().map(|id| undecodable(set.kind, id)));
         let foreign = self.publishers.iter().flat_map(|(kind, publishers)| {
             let unknown = publishers.objects().filter(|(_, id)| !self.set(*kind).knows(id));
-            unknown.map(move |(peer, id)| {
-                format!(
-                    "{} has the {kind} {id}, for which there is no room here, or which was removed long ago: remove it there, or apply it again",
-                    mesh.nickname(peer)
-                )
+            unknown.map(move |(peer, id)| Warning::ObjectMissing {
+                host: mesh.nickname(peer).to_owned(),
+                kind: *kind,
+                id: id.to_owned(),
             })
         });
         lost.take(MAX_WARNINGS).chain(unread.take(MAX_WARNINGS)).chain(foreign.take(MAX_WARNINGS)).collect()
@@ -488,16 +488,12 @@ fn downcast<T: Object>(stored: &Stored) -> Option<Arc<T>> {
     stored.object.as_ref()?.value.clone().downcast().ok()
 }
 
-fn overruled(kind: Kind, id: &str) -> String {
-    format!(
-        "a change of the {kind} {id} is lost: it was also changed on a host that had not heard of it, and the later change counts. Apply the one that you want"
-    )
+fn overruled(kind: Kind, id: &str) -> Warning {
+    Warning::ChangeLost { kind, id: id.to_owned() }
 }
 
-fn undecodable(kind: Kind, id: &str) -> String {
-    format!(
-        "the {kind} {id} was changed by a later release of weft and is not understood, so this host goes on without that change: upgrade it"
-    )
+fn undecodable(kind: Kind, id: &str) -> Warning {
+    Warning::ObjectNotUnderstood { kind, id: id.to_owned() }
 }
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ use crate::outbox::Outbox;
 use crate::staging::{Committed, Staged};
 use crate::state::{History, PasswordState, Sections, State};
 use crate::time::horizon;
+use crate::warning::Warning;
 use crate::{Config, Failure, Now, Rule, Ticket};
 
 /// The network's passwords, and the commands that are about to change them.
@@ -56,7 +57,7 @@ impl Passwords {
     }
 
     /// Why the `given` password is no longer valid, if so.
-    pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<String> {
+    pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<Warning> {
         self.table.objection(given)
     }
 

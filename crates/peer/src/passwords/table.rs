@@ -12,6 +12,7 @@ use weft_wire::PeerName;
 use weft_wire::hex::hex;
 
 use crate::state::{Displaced, PasswordHistory, PasswordState, key_from_hex};
+use crate::warning::Warning;
 
 /// The most passwords remembered, removed ones included. There are rarely more than two.
 pub(crate) const MAX_PASSWORDS: usize = 32;
@@ -100,13 +101,9 @@ impl PasswordTable {
     }
 
     /// Why the given password is no longer valid, if so.
-    pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<String> {
+    pub(crate) fn objection(&self, given: Option<&Psk>) -> Option<Warning> {
         let id = given?.id().to_string();
-        (!self.is_live(&id)).then(|| {
-            format!(
-                "the password {id}, with which this host was launched, was replaced: the new one is used. Put it where the old one is read from"
-            )
-        })
+        (!self.is_live(&id)).then_some(Warning::PasswordReplaced { id })
     }
 
     /// The keys that let a peer in, those that most peers know first.

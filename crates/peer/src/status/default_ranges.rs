@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use weft_gossip::PeerInfo;
 use weft_ipam::Cidr;
 
+use crate::warning::Warning;
+
 /// How many ranges are named, and how many hosts of each.
 const MAX_NAMED: usize = 8;
 
 /// One warning for each default range of `peers` that is foreign to a host launched with the ranges `ours`.
-pub(super) fn warnings<'a>(ours: &[Cidr], peers: impl Iterator<Item = &'a PeerInfo>) -> Vec<String> {
+pub(super) fn warnings<'a>(ours: &[Cidr], peers: impl Iterator<Item = &'a PeerInfo>) -> Vec<Warning> {
     let mut foreign = BTreeMap::<(Cidr, Cidr), Vec<&str>>::new();
     for peer in peers {
         let ranges = peer.ranges.iter();
@@ -30,10 +32,8 @@ pub(super) fn warnings<'a>(ours: &[Cidr], peers: impl Iterator<Item = &'a PeerIn
             hosts.truncate(MAX_NAMED);
             hosts.push("…");
         }
-        format!(
-            "the default range is {theirs} on {} and {own} here, so containers there and here do not reach each other: launch all hosts with the same --ipalloc-range; if they are meant to differ, add {theirs} at the end of this host's",
-            hosts.join(", ")
-        )
+        let hosts = hosts.into_iter().map(str::to_owned).collect();
+        Warning::RangeDiffers { hosts, theirs: theirs.to_string(), ours: own.to_string() }
     });
     warnings.collect()
 }

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use weft_api::codes::{Codes, Diagnosis, WithCodes};
 use weft_api::survey::Host;
 use weft_api::{ContainerId, Report, report as out};
 use weft_router::frames::macs::table::{Kind, MacEntry};
 use weft_wire::PeerName;
 
 use super::Status;
-use crate::convert::{self, Reasons};
+use crate::convert::{self, Diagnosed, Reasons};
+use crate::warning::Warning;
 use crate::{DatapathChanges, Now};
 
 /// The most connections, targets, waiting containers and warnings in a survey's answer, so that it fits one message.
@@ -25,7 +27,12 @@ pub struct Counters {
 
 impl Status<'_> {
     /// The status, without the drops of the data plane and the resolver's upstream servers, which only the host knows.
-    pub fn report(&self, now: Now) -> Report {
+    pub fn report(&self, now: Now) -> WithCodes<Report> {
+        let connections = self.connections(now);
+        let targets = self.targets(&connections);
+        // Missing connections come first.
+        let warnings = [self.missing_hosts(now), Vec::from_iter(self.without_udp()), self.own_warnings(now)].concat();
+        let codes = codes(&warnings, connections.1, targets.1);
         let (ipam, nicknames) = (self.mesh.ipam(), self.mesh.nicknames());
         let default = ipam.default_allocator();
         let further = ipam.iter().filter(|pool| Some(pool.pool()) != default.map(|default| default.pool()));
@@ -33,7 +40,7 @@ impl Status<'_> {
             self.containers.endpoints.interfaces().filter(|one| self.containers.labels(&one.container).is_none());
         let mut report = Report {
             version: self.config.version.to_owned(),
-            router: self.router_report(now),
+            router: self.router_report(connections.0, targets.0, now),
             ipam: default.map(|pool| convert::ipam(pool, &nicknames)),
             pools: further.map(|pool| convert::ipam(pool, &nicknames)).collect(),
             dns: self.dns_report(),
@@ -43,13 +50,12 @@ impl Status<'_> {
             policies: self.derived.selectors.policies.len(),
             unlabelled: unlabelled.map(|interface| interface.container.to_string()).collect(),
             kubernetes: self.cluster.report(),
-            // Missing connections come first.
-            warnings: [self.missing_hosts(now), Vec::from_iter(self.without_udp()), self.own_warnings(now)].concat(),
+            warnings: warnings.iter().map(Warning::to_string).collect(),
         };
         if let Some(why) = self.outbox.disk.failure() {
             self.blame_disk(&mut report, why);
         }
-        report
+        WithCodes::new(report, codes)
     }
 
     /// What the metrics have beside the report and the mesh.
@@ -76,10 +82,13 @@ impl Status<'_> {
     }
 
     /// This host's description for a survey.
-    pub(crate) fn describe(&self, now: Now) -> Host {
-        let (nicknames, connections) = (self.mesh.nicknames(), self.connections(now));
+    pub(crate) fn describe(&self, now: Now) -> WithCodes<Host> {
+        let nicknames = self.mesh.nicknames();
+        let connections = self.connections(now);
+        let targets = self.targets(&connections);
+        let warnings = listed(self.own_warnings(now));
         let pending = self.mesh.ipam().iter().flat_map(|pool| convert::ipam(pool, &nicknames).pending);
-        Host {
+        let host = Host {
             name: self.mesh.name(),
             nickname: self.mesh.info().nickname.to_string(),
             version: self.config.version.to_owned(),
@@ -89,15 +98,20 @@ impl Status<'_> {
             port: self.config.mesh.port,
             names: format!("{:016x}", self.mesh.names().checksum()),
             pending: pending.take(MAX_LISTED).collect(),
-            targets: self.targets(&connections).take(MAX_LISTED).collect(),
-            connections: connections.into_iter().take(MAX_LISTED).collect(),
-            warnings: self.own_warnings(now).into_iter().take(MAX_LISTED).collect(),
-        }
+            targets: listed(targets.0),
+            connections: listed(connections.0),
+            warnings: warnings.iter().map(Warning::to_string).collect(),
+        };
+        WithCodes::new(host, codes(&warnings, listed(connections.1), listed(targets.1)))
     }
 
-    fn router_report(&self, now: Now) -> out::Router {
-        let (config, routes, connections) = (&self.config.mesh, self.mesh.router().routes(), self.connections(now));
-        let target_status: Vec<_> = self.targets(&connections).collect();
+    fn router_report(
+        &self,
+        connections: Vec<out::Connection>,
+        target_status: Vec<out::TargetStatus>,
+        now: Now,
+    ) -> out::Router {
+        let (config, routes) = (&self.config.mesh, self.mesh.router().routes());
         let peers = self.peers();
         out::Router {
             protocol: format!("weft {}", weft_wire::control::PROTOCOL),
@@ -130,13 +144,14 @@ impl Status<'_> {
     }
 
     /// What became of each address that is dialled.
-    fn targets(&self, connections: &[out::Connection]) -> impl Iterator<Item = out::TargetStatus> {
-        self.mesh.router().targets().into_iter().map(|target| convert::target(target, &self.reasons(), connections))
+    fn targets(&self, connections: &Diagnosed<out::Connection>) -> Diagnosed<out::TargetStatus> {
+        let targets = self.mesh.router().targets().into_iter();
+        targets.map(|target| convert::target(target, &self.reasons(), connections)).unzip()
     }
 
-    pub(super) fn connections(&self, now: Now) -> Vec<out::Connection> {
+    pub(super) fn connections(&self, now: Now) -> Diagnosed<out::Connection> {
         let connections = self.mesh.router().connections().into_iter();
-        connections.map(|status| convert::connection(status, &self.reasons(), now.instant)).collect()
+        connections.map(|status| convert::connection(status, &self.reasons(), now.instant)).unzip()
     }
 
     fn reasons(&self) -> Reasons {
@@ -227,4 +242,18 @@ impl Status<'_> {
             entries: entries.collect(),
         })
     }
+}
+
+fn codes(warnings: &[Warning], connections: Vec<Option<Diagnosis>>, targets: Vec<Option<Diagnosis>>) -> Codes {
+    let mut codes = Codes::default();
+    codes.warnings = warnings.iter().map(Warning::diagnosis).collect();
+    codes.connections = connections;
+    codes.targets = targets;
+    codes
+}
+
+/// As much of a list as a survey's answer has room for.
+fn listed<T>(mut all: Vec<T>) -> Vec<T> {
+    all.truncate(MAX_LISTED);
+    all
 }

@@ -16,6 +16,7 @@ use weft_desired::{Part, ServiceRules, Subject};
 use super::Status;
 use crate::Followed;
 use crate::services::{self, floating};
+use crate::warning::Warning;
 
 /// How many closed policies are named.
 const MAX_NAMED: usize = 8;
@@ -110,7 +111,7 @@ impl Status<'_> {
             containers: self.containers.all(),
             namespaces: self.cluster.namespaces(),
             host: self.derived.own_addresses(self.config, self.exposure, self.kernel),
-            trouble: self.policy_trouble(),
+            trouble: self.policy_trouble().as_ref().map(Warning::to_string),
         }
     }
 
@@ -144,44 +145,37 @@ impl Status<'_> {
                 self.containers,
                 self.mesh,
             ),
-            trouble: self.service_trouble(),
+            trouble: self.service_trouble().iter().map(Warning::to_string).collect(),
         }
     }
 
     /// Why policies are not in force on this host, or which of them are closed.
-    pub(super) fn policy_trouble(&self) -> Option<String> {
+    pub(super) fn policy_trouble(&self) -> Option<Warning> {
         if let Some(why) = self.kernel.trouble(Part::Policies, &Subject::Host) {
-            return Some(format!("policies are not in force on this host: {why}"));
+            return Some(Warning::PoliciesNotInForce { why: why.to_owned() });
         }
         let closed: Vec<_> = self.kernel.object_troubles(Part::Policies).collect();
         let (_, why) = closed.first()?;
-        let names: Vec<&str> = closed.iter().take(MAX_NAMED).map(|(name, _)| *name).collect();
-        let more = if closed.len() > MAX_NAMED { ", and more" } else { "" };
-        Some(format!(
-            "these policies allow nothing on this host until they are changed or its kernel takes them: {}{more} ({why})",
-            names.join(", ")
-        ))
+        let names = closed.iter().take(MAX_NAMED).map(|(name, _)| (*name).to_owned()).collect();
+        Some(Warning::PoliciesClosed { names, has_more: closed.len() > MAX_NAMED, why: (*why).to_owned() })
     }
 
     /// Which clients on this host do not reach services.
-    pub(super) fn service_trouble(&self) -> Vec<String> {
+    pub(super) fn service_trouble(&self) -> Vec<Warning> {
         if self.derived.selectors.services.is_empty() {
             return Vec::new();
         }
         let own = self.kernel.trouble(Part::Services, &Subject::Host);
-        let own = own.map(|why| format!("this host itself does not reach services: {why}"));
-        self.container_trouble(Subject::Services, "does not reach services").chain(own).collect()
+        let own = own.map(|why| Warning::HostWithoutServices { why: why.to_owned() });
+        let containers = self.container_trouble(Subject::Services);
+        containers.map(|(container, why)| Warning::ContainerWithoutServices { container, why }).chain(own).collect()
     }
 
-    /// The kernel's trouble of one kind with containers, each with its `consequence`.
-    pub(super) fn container_trouble(
-        &self,
-        subject: fn(String) -> Subject,
-        consequence: &str,
-    ) -> impl Iterator<Item = String> {
+    /// The kernel's trouble of one kind with containers: the id of each, and its error.
+    pub(super) fn container_trouble(&self, subject: fn(String) -> Subject) -> impl Iterator<Item = (String, String)> {
         self.containers.endpoints.interfaces().filter_map(move |interface| {
             let why = self.kernel.trouble(Part::Containers, &subject(interface.port.clone()))?;
-            Some(format!("the container {} {consequence}: {why}", interface.container))
+            Some((interface.container.to_string(), why.to_owned()))
         })
     }
 

@@ -1,21 +1,21 @@
-//! What is wrong on this host, in words.
+//! Collects the warnings of this host from its parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use tracing::warn;
 use weft_api::ContainerId;
-use weft_api::report::{ConnectionState, OPEN_WARNING, Reach};
+use weft_api::report::{ConnectionState, Reach};
 use weft_desired::service::overshadowed;
-use weft_desired::{Part, Subject};
+use weft_desired::{Part, Subject, Trouble};
 use weft_ipam::Allocator;
 use weft_router::TargetState;
 
 use super::{Status, default_ranges};
 use crate::containers::projects;
+use crate::warning::Warning;
 use crate::{Duplicate, Failure, Mesh, Now};
 
-const ALONE: &str = "no peer is connected: containers of this host reach only each other";
 /// How many lost peers, and how many duplicate MACs, are named.
 const MAX_NAMED: usize = 8;
 /// How many warnings stay, and how many refused names are remembered.
@@ -25,15 +25,15 @@ const MAX_REMEMBERED: usize = 1000;
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
     /// They stay until the router ends.
-    lasting: Vec<String>,
-    duplicate_macs: BTreeSet<String>,
+    lasting: Vec<Warning>,
+    duplicate_macs: BTreeSet<Warning>,
     /// Container names whose refusal has been logged.
     refused_names: BTreeSet<String>,
 }
 
 impl Warnings {
     /// Logs a warning, once, and shows it in the status from now on.
-    pub(crate) fn add(&mut self, warning: String) {
+    pub(crate) fn add(&mut self, warning: Warning) {
         if !self.lasting.contains(&warning) && self.lasting.len() < MAX_REMEMBERED {
             warn!("{warning}");
             self.lasting.push(warning);
@@ -41,7 +41,7 @@ impl Warnings {
     }
 
     /// No longer shows a warning that was added.
-    pub(crate) fn remove(&mut self, warning: &str) {
+    pub(crate) fn remove(&mut self, warning: &Warning) {
         self.lasting.retain(|other| other != warning);
     }
 
@@ -59,12 +59,9 @@ impl Warnings {
     pub(crate) fn review_macs(&mut self, mesh: &Mesh) {
         let found = mesh.macs().table().contested().map(|(_, mac, places)| {
             let hosts = mesh.display_names(places.into_iter().map(|at| at.peer().unwrap_or(mesh.name())));
-            format!(
-                "containers on {} have the same MAC {mac}, and only one of them gets frames from other hosts: start the others with another --mac-address, or without",
-                hosts.join(" and ")
-            )
+            Warning::DuplicateMac { hosts, mac }
         });
-        let found: BTreeSet<String> = found.collect();
+        let found: BTreeSet<Warning> = found.collect();
         for warning in found.difference(&self.duplicate_macs) {
             warn!("{warning}");
         }
@@ -84,42 +81,35 @@ impl Status<'_> {
         if self.mesh.ipam().iter().any(|pool| !pool.status().leased) {
             return Some("no lease: too few electors acknowledge what this host owns".to_owned());
         }
-        self.lost_peers(now).into_iter().next().filter(|why| why == ALONE && !self.cluster.is_only_node())
+        let is_alone = self.lost_peers(now).contains(&Warning::Alone) && !self.cluster.is_only_node();
+        is_alone.then(|| Warning::Alone.to_string())
     }
 
     /// Neighbours that UDP does not reach.
-    pub(super) fn without_udp(&self) -> Option<String> {
+    pub(super) fn without_udp(&self) -> Option<Warning> {
         let connections = self.mesh.router().connections().into_iter();
         let peers = connections.filter(|one| one.is_over_tcp).filter_map(|one| Some(one.peer?.0));
         let hosts = self.mesh.display_names(peers.take(MAX_NAMED));
-        (!hosts.is_empty()).then(|| {
-            format!(
-                "UDP does not pass between this host and {}, so frames take TCP or a detour, which is slower: open UDP port {} both ways",
-                hosts.join(", "),
-                self.config.mesh.port
-            )
-        })
+        (!hosts.is_empty()).then_some(Warning::UdpBlocked { hosts, port: self.config.mesh.port })
     }
 
     /// The lost peers, and then the other hosts that are down.
-    pub(super) fn missing_hosts(&self, now: Now) -> Vec<String> {
+    pub(super) fn missing_hosts(&self, now: Now) -> Vec<Warning> {
         let mut warnings = self.lost_peers(now);
         let mut down = self.mesh.display_names(self.mesh.down().into_iter());
-        down.retain(|host| !warnings.iter().any(|lost| lost.starts_with(&format!("{host} "))));
+        down.retain(|down| {
+            !warnings.iter().any(|lost| matches!(lost, Warning::NotConnected { host, .. } if host == down))
+        });
         down.sort();
-        let more = down.split_off(down.len().min(MAX_NAMED)).len();
-        warnings.extend(
-            down.iter().map(|host| {
-                format!("{host} is down or unreachable; if it is permanently gone: weft host remove {host}")
-            }),
-        );
-        warnings.extend((more > 0).then(|| format!("so are {more} more: `weft host list` names them")));
+        let count = down.split_off(down.len().min(MAX_NAMED)).len();
+        warnings.extend(down.into_iter().map(|host| Warning::HostDown { host }));
+        warnings.extend((count > 0).then_some(Warning::MoreHostsDown { count }));
         warnings
     }
 
     /// Peers that are to be connected and that no frames reach, with the reason.
-    fn lost_peers(&self, now: Now) -> Vec<String> {
-        let (connections, targets) = (self.connections(now), self.mesh.router().targets());
+    fn lost_peers(&self, now: Now) -> Vec<Warning> {
+        let (connections, targets) = (self.connections(now).0, self.mesh.router().targets());
         let mut lost = BTreeMap::new();
         for connection in &connections {
             let target = targets.iter().find(|status| status.target.to_string() == connection.address);
@@ -144,21 +134,17 @@ impl Status<'_> {
             }
         }
         let is_alone = !lost.is_empty() && connections.iter().all(|one| one.state != ConnectionState::Established);
-        let lost = lost.into_iter().take(MAX_NAMED).map(|(who, why)| format!("{who} is not connected: {why}"));
-        is_alone.then(|| ALONE.to_owned()).into_iter().chain(lost).collect()
+        let lost =
+            lost.into_iter().take(MAX_NAMED).map(|(host, why)| Warning::NotConnected { host: host.clone(), why });
+        is_alone.then_some(Warning::Alone).into_iter().chain(lost).collect()
     }
 
     /// Warnings about this host, other than missing connections.
-    pub(super) fn own_warnings(&self, now: Now) -> Vec<String> {
+    pub(super) fn own_warnings(&self, now: Now) -> Vec<Warning> {
         let (mesh, selectors) = (self.mesh, &self.derived.selectors);
         let mut warnings = self.warnings.lasting.clone();
         for part in [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges] {
-            let troubles = self
-                .kernel
-                .troubles(part)
-                .iter()
-                .filter(|one| matches!(one.subject, Subject::Host | Subject::Exposed | Subject::Tracking));
-            warnings.extend(troubles.map(|trouble| trouble.why.clone()));
+            warnings.extend(self.kernel.troubles(part).iter().filter_map(|trouble| of_kernel(part, trouble)));
         }
         warnings.dedup();
         warnings.extend(self.hosts_in_exposed_subnets(now));
@@ -168,89 +154,87 @@ impl Status<'_> {
         warnings.extend(self.config.dns.as_ref().and_then(|dns| projects::warning(mesh.names(), &dns.domain)));
         warnings.extend(self.cluster.warnings(now));
         for gateway in &selectors.gateways {
-            let trouble = self.gateways.trouble(gateway, mesh).join("; ");
-            warnings.extend((!trouble.is_empty()).then(|| format!("gateway {}: {trouble}", gateway.spec().name)));
+            let why = self.gateways.trouble(gateway, mesh).join("; ");
+            warnings.extend((!why.is_empty()).then(|| Warning::Gateway { name: gateway.spec().name.clone(), why }));
         }
-        warnings.extend(self.container_trouble(Subject::Routes, "does not use its gateway"));
-        warnings
-            .extend(selectors.services.iter().filter_map(|service| overshadowed(service, selectors.services.iter())));
+        let without_routes = self.container_trouble(Subject::Routes);
+        warnings.extend(without_routes.map(|(container, why)| Warning::GatewayUnused { container, why }));
+        let overshadowed =
+            selectors.services.iter().filter_map(|service| overshadowed(service, selectors.services.iter()));
+        warnings.extend(overshadowed.map(|why| Warning::ServiceAddressTaken { why }));
         warnings.extend(self.service_trouble());
         warnings.extend_from_slice(&self.containers.declared.warnings);
         for service in &selectors.services {
-            let trouble = self.trouble_of_service(service).join("; ");
-            warnings.extend((!trouble.is_empty()).then(|| format!("service {}: {trouble}", service.spec().name)));
+            let why = self.trouble_of_service(service).join("; ");
+            warnings.extend((!why.is_empty()).then(|| Warning::Service { name: service.spec().name.clone(), why }));
         }
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
-        warnings.extend((!self.config.mesh.password).then(|| OPEN_WARNING.to_owned()));
+        warnings.extend((!self.config.mesh.password).then_some(Warning::NoPassword));
         warnings.extend(self.trust.warning());
-        warnings.extend(self.config.copied_state.as_ref().map(|path| {
-            format!(
-                "the state found at the start is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {path}"
-            )
-        }));
+        warnings.extend(self.config.copied_state.clone().map(|path| Warning::StateCopied { path }));
         warnings.extend(mesh.duplicate().map(Duplicate::warning));
-        warnings.extend(
-            self.outbox
-                .disk
-                .failure()
-                .map(|why| format!("the state cannot be written, so no address is given out: {why}")),
-        );
+        warnings.extend(self.outbox.disk.failure().map(|why| Warning::StateUnwritable { why: why.to_owned() }));
         warnings.extend(self.mesh_warnings(now));
         warnings
     }
 
     /// Warnings about other hosts whose own addresses this host routes to containers, because it is attached.
-    fn hosts_in_exposed_subnets(&self, now: Now) -> Vec<String> {
+    fn hosts_in_exposed_subnets(&self, now: Now) -> Vec<Warning> {
         let exposed = self.exposure.cidrs();
         if exposed.is_empty() {
             return Vec::new();
         }
         let mut warnings = BTreeSet::new();
-        for connection in self.connections(now) {
+        for connection in self.connections(now).0 {
             let Ok(address) = connection.address.parse::<SocketAddr>() else {
                 continue;
             };
             let addr = address.ip().to_canonical();
             if let Some(own) = exposed.iter().find(|own| own.contains(addr)) {
-                warnings.insert(format!(
-                    "the host at {addr} is inside {}, which this host routes to containers because it is attached: run `weft detach --host`, or give all hosts another --ipalloc-range",
-                    own.subnet()
-                ));
+                warnings.insert(Warning::HostInExposedSubnet { address: addr, subnet: own.subnet().to_string() });
             }
         }
         warnings.into_iter().take(MAX_NAMED).collect()
     }
 
     /// Warnings about peers whose settings or addresses do not fit this one's.
-    fn mesh_warnings(&self, now: Now) -> Vec<String> {
+    fn mesh_warnings(&self, now: Now) -> Vec<Warning> {
         let (mesh, config) = (self.mesh, &self.config.mesh);
         let mut warnings = Vec::new();
         if mesh.router().is_crowded(now.instant) {
-            warnings.push(format!(
-                "TCP port {} receives more connections than can be answered, so idle ones are closed early: let only your hosts reach that port",
-                config.port
-            ));
+            warnings.push(Warning::Crowded { port: config.port });
         }
         let peers = mesh.links().info();
         for (peer, info) in peers.iter().filter(|(_, info)| info.mtu != config.mtu) {
-            warnings.push(format!(
-                "{peer} ({}) has MTU {} and we have {}: large frames between us are lost; give all peers the same --mtu",
-                info.nickname, info.mtu, config.mtu
-            ));
+            warnings.push(Warning::MtuDiffers {
+                peer: *peer,
+                nickname: info.nickname.to_string(),
+                theirs: info.mtu,
+                ours: config.mtu,
+            });
         }
         warnings.extend(default_ranges::warnings(&self.config.ipam.pools, peers.values()));
         for conflict in mesh.ipam().iter().flat_map(Allocator::conflicts) {
-            warnings.push(format!(
-                "{} is cut off: {} belongs to a container of {}; `weft network ranges` has the command that gives it a new address",
-                conflict.container, conflict.addr, conflict.holder
-            ));
+            warnings.push(Warning::AddressConflict {
+                container: conflict.container.to_string(),
+                address: conflict.addr.into(),
+                holder: conflict.holder,
+            });
         }
         for (pool, peer, why) in mesh.ipam().conflicting() {
-            warnings.push(format!(
-                "{peer} takes part in the address range {pool}, and no frames flow to its neighbours: {why}; give all peers ranges that are the same or apart"
-            ));
+            warnings.push(Warning::RangeOverlap { peer, range: pool.to_string(), why: why.to_string() });
         }
         warnings
+    }
+}
+
+/// The warning for a trouble of the kernel that concerns no single object or port.
+fn of_kernel(part: Part, Trouble { subject, why }: &Trouble) -> Option<Warning> {
+    match subject {
+        Subject::Tracking => Some(Warning::Conntrack { why: why.clone() }),
+        Subject::Host if part == Part::Flows => Some(Warning::Conntrack { why: why.clone() }),
+        Subject::Host | Subject::Exposed => Some(Warning::Kernel { why: why.clone() }),
+        Subject::Object(_) | Subject::Routes(_) | Subject::Services(_) => None,
     }
 }
 
@@ -263,7 +247,7 @@ mod tests {
         let (mut warnings, container) = (Warnings::default(), ContainerId::new("c1").unwrap());
         for number in 0..3 * MAX_REMEMBERED {
             warnings.log_refused_name(&container, &number.to_string(), &Failure::bad("too long"));
-            warnings.add(number.to_string());
+            warnings.add(Warning::Kernel { why: number.to_string() });
         }
         assert!(warnings.refused_names.len() <= MAX_REMEMBERED && warnings.lasting.len() <= MAX_REMEMBERED);
     }

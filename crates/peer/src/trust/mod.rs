@@ -29,6 +29,7 @@ use crate::objects::Objects;
 use crate::objects::signing::Signing;
 use crate::objects::trust::{Decree, Revocation};
 use crate::state::{TrustState, key_from_hex, unhex_key};
+use crate::warning::Warning;
 use crate::{Config, Failure, Rule, Ticket};
 
 /// How long an object whose signature no longer counts stays in force, while its replacement may be on its way.
@@ -71,16 +72,12 @@ impl Trust {
     }
 
     /// What is wrong with this host's place in the network.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<Warning> {
         let member = self.member.as_ref()?;
         if let Err(why) = member.authority.check(&member.certificate, weft_trust::assume) {
-            return Some(format!(
-                "this host's certificate does not count, for {why}: `weft invite` on an admin host prints how to get another"
-            ));
+            return Some(Warning::InvalidCertificate { why: why.to_string() });
         }
-        (!member.is_enforced).then(|| {
-            "the network is being converted to certificates, and its password still admits any host: `weft admin init` on the host that has begun it says what is missing".to_owned()
-        })
+        (!member.is_enforced).then_some(Warning::Converting)
     }
 
     /// When a lent key is to be forgotten.

@@ -27,6 +27,7 @@ use crate::passwords::publish;
 use crate::passwords::table::MAX_PASSWORDS;
 use crate::state::key_from_hex;
 use crate::time::horizon;
+use crate::warning::Warning;
 
 /// Who takes part, and how far this host has come.
 #[derive(Debug, Default)]
@@ -157,7 +158,7 @@ impl Membership<'_> {
 
     /// Drops the provisional objects once the network's have arrived, and returns a warning if there were any. Catching
     /// up may not bring them all: their publishers may have just left.
-    pub(crate) fn finish_rejoining(&mut self) -> Option<String> {
+    pub(crate) fn finish_rejoining(&mut self) -> Option<Warning> {
         let is_complete = || self.rejoining.expected.is_some_and(|all| self.objects.count_confirmed() >= all);
         if !self.rejoining.is_caught_up || !self.is_rejoining() || !is_complete() {
             return None;
@@ -165,12 +166,7 @@ impl Membership<'_> {
         self.rejoining.is_waiting = false;
         let dropped = self.objects.drop_provisional();
         self.send_standing(&self.rejoining.neighbours.clone(), false);
-        (!dropped.is_empty()).then(|| {
-            format!(
-                "this host has missed a revocation, and has dropped what only it and others outside the network had: {}. Apply again what is yours",
-                dropped.join(", ")
-            )
-        })
+        (!dropped.is_empty()).then_some(Warning::MissedRevocation { dropped })
     }
 }
 

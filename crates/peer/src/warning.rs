@@ -1,0 +1,240 @@
+//! The warnings of the status. Each has one text, which ends with its remedy, and a code for programs.
+//!
+//! The part that notices a fault returns the variant; `status::warnings` collects them.
+
+use std::net::IpAddr;
+
+use thiserror::Error;
+use weft_api::codes::{Code, Diagnosis};
+use weft_api::report::OPEN_WARNING;
+use weft_gossip::Kind;
+use weft_wire::{MacAddr, PeerName};
+
+/// A fault that only the daemon can notice.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
+pub enum HostWarning {
+    /// Another directory has taken the place of the state directory.
+    #[error(
+        "the state directory was replaced, perhaps by a mount over it. It is not written to, and this peer's state is in the one below: stop weft, bring the two together, and launch it"
+    )]
+    StateDirReplaced,
+    /// The resolver has ended, or some clients cannot reach it. The text is its error.
+    #[error("{0}")]
+    Resolver(String),
+    /// A line of the settings file is doubtful. The text names the line.
+    #[error("{0}")]
+    SettingsFile(String),
+}
+
+/// Something that the operator should look at. A field `why` is the error of a lower layer.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
+pub(crate) enum Warning {
+    // Connections
+    #[error("no peer is connected: containers of this host reach only each other")]
+    Alone,
+    #[error("{host} is not connected: {why}")]
+    NotConnected { host: String, why: String },
+    #[error("{host} is down or unreachable; if it is permanently gone: weft host remove {host}")]
+    HostDown { host: String },
+    #[error("so are {count} more: `weft host list` names them")]
+    MoreHostsDown { count: usize },
+    #[error(
+        "UDP does not pass between this host and {}, so frames take TCP or a detour, which is slower: open UDP port {port} both ways",
+        hosts.join(", ")
+    )]
+    UdpBlocked { hosts: Vec<String>, port: u16 },
+    #[error(
+        "TCP port {port} receives more connections than can be answered, so idle ones are closed early: let only your hosts reach that port"
+    )]
+    Crowded { port: u16 },
+
+    // Other hosts that do not fit this one
+    #[error(
+        "name clash with {other}, another host with this peer's name: {}. Give one of them another --name, or run `weft reset --identity` on the one whose disk is a copy",
+        if *started_first {
+            "this one started first and stays on the mesh"
+        } else {
+            "that one started first, so this one keeps off the mesh; its own containers still reach each other"
+        }
+    )]
+    NameClash { other: String, started_first: bool },
+    #[error(
+        "{peer} ({nickname}) has MTU {theirs} and we have {ours}: large frames between us are lost; give all peers the same --mtu"
+    )]
+    MtuDiffers { peer: PeerName, nickname: String, theirs: u16, ours: u16 },
+    #[error(
+        "the default range is {theirs} on {} and {ours} here, so containers there and here do not reach each other: launch all hosts with the same --ipalloc-range; if they are meant to differ, add {theirs} at the end of this host's",
+        hosts.join(", ")
+    )]
+    RangeDiffers { hosts: Vec<String>, theirs: String, ours: String },
+    #[error(
+        "{peer} takes part in the address range {range}, and no frames flow to its neighbours: {why}; give all peers ranges that are the same or apart"
+    )]
+    RangeOverlap { peer: PeerName, range: String, why: String },
+    #[error(
+        "{container} is cut off: {address} belongs to a container of {holder}; `weft network ranges` has the command that gives it a new address"
+    )]
+    AddressConflict { container: String, address: IpAddr, holder: PeerName },
+    #[error(
+        "the host at {address} is inside {subnet}, which this host routes to containers because it is attached: run `weft detach --host`, or give all hosts another --ipalloc-range"
+    )]
+    HostInExposedSubnet { address: IpAddr, subnet: String },
+    #[error(
+        "containers on {} have the same MAC {mac}, and only one of them gets frames from other hosts: start the others with another --mac-address, or without",
+        hosts.join(" and ")
+    )]
+    DuplicateMac { hosts: Vec<String>, mac: MacAddr },
+    #[error("the MAC table is full: frames to further MACs are flooded")]
+    MacTableFull,
+
+    // Admission
+    #[error("{}", OPEN_WARNING)]
+    NoPassword,
+    #[error(
+        "the password {id}, with which this host was launched, was replaced: the new one is used. Put it where the old one is read from"
+    )]
+    PasswordReplaced { id: String },
+    #[error(
+        "this host has missed a revocation, and has dropped what only it and others outside the network had: {}. Apply again what is yours",
+        dropped.join(", ")
+    )]
+    MissedRevocation { dropped: Vec<String> },
+    #[error(
+        "this host's certificate does not count, for {why}: `weft invite` on an admin host prints how to get another"
+    )]
+    InvalidCertificate { why: String },
+    #[error(
+        "the network is being converted to certificates, and its password still admits any host: `weft admin init` on the host that has begun it says what is missing"
+    )]
+    Converting,
+
+    // This host
+    #[error(
+        "the state found at the start is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {path}"
+    )]
+    StateCopied { path: String },
+    #[error("the state cannot be written, so no address is given out: {why}")]
+    StateUnwritable { why: String },
+    #[error("{why}")]
+    Kernel { why: String },
+    #[error("{why}")]
+    Conntrack { why: String },
+    #[error(transparent)]
+    Host(HostWarning),
+
+    // Objects
+    #[error(
+        "a change of the {kind} {id} is lost: it was also changed on a host that had not heard of it, and the later change counts. Apply the one that you want"
+    )]
+    ChangeLost { kind: Kind, id: String },
+    #[error(
+        "the {kind} {id} was changed by a later release of weft and is not understood, so this host goes on without that change: upgrade it"
+    )]
+    ObjectNotUnderstood { kind: Kind, id: String },
+    #[error(
+        "{host} has the {kind} {id}, for which there is no room here, or which was removed long ago: remove it there, or apply it again"
+    )]
+    ObjectMissing { host: String, kind: Kind, id: String },
+
+    // Policies
+    #[error("policies are not in force on this host: {why}")]
+    PoliciesNotInForce { why: String },
+    #[error(
+        "these policies allow nothing on this host until they are changed or its kernel takes them: {}{} ({why})",
+        names.join(", "),
+        if *has_more { ", and more" } else { "" }
+    )]
+    PoliciesClosed { names: Vec<String>, has_more: bool, why: String },
+    #[error(
+        "the network policy {id} is not understood, so {}: {why}",
+        if *is_of_cluster { "such a rule accepts nothing, or denies everything" } else { "it allows nothing" }
+    )]
+    PolicyNotUnderstood { id: String, is_of_cluster: bool, why: String },
+    #[error("{why}")]
+    PolicyBypass { why: String },
+
+    // Containers
+    #[error("the container at {address} {why}")]
+    LabelsUnmatched { address: IpAddr, why: String },
+    #[error("{why}")]
+    IgnoredSettings { why: String },
+    #[error(
+        "several Compose projects use one name: {names}. Containers outside them, or on a Docker network that they share, may reach any of them by it: use NAME.PROJECT.{domain} there"
+    )]
+    SharedName { names: String, domain: String },
+
+    // Kubernetes
+    #[error(
+        "the Kubernetes API server {server} sent no news of {kinds} for {seconds} s: {why}; the last known state stays in force"
+    )]
+    KubernetesSilent { server: String, kinds: String, seconds: u64, why: String },
+    #[error("the Kubernetes cluster has no node {node}: name this one with --kubernetes-node")]
+    KubernetesNodeUnknown { node: String },
+
+    // Gateways and services
+    #[error("gateway {name}: {why}")]
+    Gateway { name: String, why: String },
+    #[error("the container {container} does not use its gateway: {why}")]
+    GatewayUnused { container: String, why: String },
+    #[error("service {name}: {why}")]
+    Service { name: String, why: String },
+    #[error("the service {name:?}, which a container's labels declare: {why}")]
+    DeclaredService { name: String, why: String },
+    #[error("{why}")]
+    ServiceAddressTaken { why: String },
+    #[error("the container {container} does not reach services: {why}")]
+    ContainerWithoutServices { container: String, why: String },
+    #[error("this host itself does not reach services: {why}")]
+    HostWithoutServices { why: String },
+}
+
+impl Warning {
+    /// The warning as programs see it.
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
+        let code = match self {
+            Self::Alone => Code::Alone,
+            Self::NotConnected { host, .. } => return Diagnosis::about(Code::NotConnected, host),
+            Self::HostDown { host } => return Diagnosis::about(Code::HostDown, host),
+            Self::MoreHostsDown { .. } => Code::MoreHostsDown,
+            Self::UdpBlocked { .. } => Code::UdpBlocked,
+            Self::Crowded { .. } => Code::Crowded,
+            Self::NameClash { .. } => Code::NameClash,
+            Self::MtuDiffers { .. } => Code::MtuDiffers,
+            Self::RangeDiffers { .. } => Code::RangeDiffers,
+            Self::RangeOverlap { .. } => Code::RangeOverlap,
+            Self::AddressConflict { .. } => Code::AddressConflict,
+            Self::HostInExposedSubnet { .. } => Code::HostInExposedSubnet,
+            Self::DuplicateMac { .. } => Code::DuplicateMac,
+            Self::MacTableFull => Code::MacTableFull,
+            Self::NoPassword => Code::NoPassword,
+            Self::PasswordReplaced { .. } => Code::PasswordReplaced,
+            Self::MissedRevocation { .. } => Code::MissedRevocation,
+            Self::InvalidCertificate { .. } => Code::InvalidCertificate,
+            Self::Converting => Code::Converting,
+            Self::StateCopied { .. } => Code::StateCopied,
+            Self::StateUnwritable { .. } => Code::StateUnwritable,
+            Self::Kernel { .. } => Code::Kernel,
+            Self::Conntrack { .. } => Code::Conntrack,
+            Self::Host(HostWarning::StateDirReplaced) => Code::StateDirReplaced,
+            Self::Host(HostWarning::Resolver(_)) => Code::Resolver,
+            Self::Host(HostWarning::SettingsFile(_)) => Code::SettingsFile,
+            Self::ChangeLost { .. } => Code::ChangeLost,
+            Self::ObjectNotUnderstood { .. } => Code::ObjectNotUnderstood,
+            Self::ObjectMissing { .. } => Code::ObjectMissing,
+            Self::PoliciesNotInForce { .. } => Code::PoliciesNotInForce,
+            Self::PoliciesClosed { .. } => Code::PoliciesClosed,
+            Self::PolicyNotUnderstood { .. } => Code::PolicyNotUnderstood,
+            Self::PolicyBypass { .. } => Code::PolicyBypass,
+            Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
+            Self::IgnoredSettings { .. } => Code::IgnoredSettings,
+            Self::SharedName { .. } => Code::SharedName,
+            Self::KubernetesSilent { .. } => Code::KubernetesSilent,
+            Self::KubernetesNodeUnknown { .. } => Code::KubernetesNodeUnknown,
+            Self::Gateway { .. } => Code::Gateway,
+            Self::GatewayUnused { .. } => Code::GatewayUnused,
+            Self::Service { .. } | Self::DeclaredService { .. } | Self::ServiceAddressTaken { .. } => Code::Service,
+            Self::ContainerWithoutServices { .. } | Self::HostWithoutServices { .. } => Code::ServicesUnreached,
+        };
+        code.into()
+    }
+}
