@@ -1,6 +1,6 @@
 //! Ranges of addresses, and the arithmetic on them.
 //!
-//! An [`Addr`] is a number of 128 bits in either family, and a [`Cidr`] is a subnet as people write it. A [`Span`]
+//! An [`Addr`] is a number of 128 bits in either family, and a [`Subnet`] is a subnet as people write it. A [`Span`]
 //! is any half-open range, possibly empty.
 //!
 //! Invariants: a `Span` never ends before it starts. The very last address (a multicast one) has no successor, so
@@ -9,7 +9,7 @@
 use std::fmt;
 use std::ops::Range;
 
-pub use weft_wire::{Addr, Cidr, CidrError, Unfit};
+pub use weft_wire::{Addr, Subnet, SubnetError, Unfit};
 
 /// An address, or the end of a range, as a number.
 pub(crate) type Position = u128;
@@ -34,17 +34,17 @@ impl Span {
     }
 
     /// All addresses of a subnet.
-    pub(crate) fn of(subnet: Cidr) -> Self {
+    pub(crate) fn of(subnet: Subnet) -> Self {
         let Range { start, end } = subnet.bounds();
         Self { start, end }
     }
 
     /// The addresses that containers can have: all but the first, which is the network or anycast address (RFC
-    /// 4291 §2.6.1), and the last of an IPv4 subnet, the broadcast address. A subnet below [`Cidr::MIN_SUBNET`]
+    /// 4291 §2.6.1), and the last of an IPv4 subnet, the broadcast address. A subnet below [`Subnet::MIN_SUBNET`]
     /// has neither.
-    pub(crate) fn hosts(subnet: Cidr) -> Self {
+    pub(crate) fn hosts(subnet: Subnet) -> Self {
         let all = Self::of(subnet);
-        if all.size() < Cidr::MIN_SUBNET {
+        if all.size() < Subnet::MIN_SUBNET {
             return all;
         }
         let broadcast = if subnet.is_ipv6() { 0 } else { 1 };
@@ -125,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    fn cidr(text: &str) -> Cidr {
+    fn cidr(text: &str) -> Subnet {
         text.parse().unwrap()
     }
 

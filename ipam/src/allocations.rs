@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_wire::{ContainerId, PeerName};
 
-use crate::addr::{Addr, Cidr, Position, Span};
+use crate::addr::{Addr, Position, Span, Subnet};
 use crate::digest::Fnv;
 use crate::quarantine::Quarantines;
 
@@ -39,7 +39,7 @@ pub(crate) enum Hold {
 /// The addresses held on this host.
 #[derive(Debug, Clone)]
 pub(crate) struct Space {
-    pool: Cidr,
+    pool: Subnet,
     held: BTreeMap<ContainerId, BTreeMap<Addr, Holding>>,
     used: BTreeMap<Addr, ContainerId>,
     freed: BTreeMap<Addr, u64>,
@@ -50,7 +50,7 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    pub(crate) fn new(pool: Cidr) -> Self {
+    pub(crate) fn new(pool: Subnet) -> Self {
         Self {
             pool,
             held: BTreeMap::new(),
@@ -137,7 +137,7 @@ impl Space {
 
     /// The next address for a container, not in `avoid`: one of `own` that was never used, searched from the
     /// last one given and then from the start, or else the one that was freed first.
-    pub(crate) fn pick(&self, us: PeerName, own: &[Span], subnet: Cidr, avoid: &BTreeSet<Addr>) -> Option<Addr> {
+    pub(crate) fn pick(&self, us: PeerName, own: &[Span], subnet: Subnet, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         let hosts = Span::hosts(subnet);
         let from = self
             .cursor
@@ -170,7 +170,7 @@ impl Space {
 
     /// What to grant to a peer that has no address left in a subnet: the largest free aligned part of `own` in
     /// it, or half of that part if it is more than half of all that is free there.
-    pub(crate) fn spare(&self, own: &[Span], subnet: Cidr) -> Option<Span> {
+    pub(crate) fn spare(&self, own: &[Span], subnet: Subnet) -> Option<Span> {
         let within = own.iter().map(|span| span.intersect(Span::of(subnet)));
         let mut free = 0;
         let mut best: Option<Span> = None;
@@ -192,7 +192,7 @@ impl Space {
 
     /// All that is free of `own` in a subnet; nothing unless a container could use some of it. The pool's first
     /// address is left out: its owner gets the ranges of peers that leave.
-    pub(crate) fn free_parts(&self, own: &[Span], subnet: Cidr) -> Vec<Span> {
+    pub(crate) fn free_parts(&self, own: &[Span], subnet: Subnet) -> Vec<Span> {
         let wanted = Span::of(subnet).intersect(Span::hosts(self.pool));
         let within = own.iter().map(|span| span.intersect(wanted));
         let parts: Vec<Span> = within.flat_map(|span| self.gaps(span)).collect();
@@ -246,7 +246,7 @@ impl Space {
 
 /// Where a peer starts its search. Each starts elsewhere, so that peers that allocated independently have
 /// rarely chosen the same addresses when they meet.
-fn starting_point(us: PeerName, subnet: Cidr) -> Position {
+fn starting_point(us: PeerName, subnet: Subnet) -> Position {
     let hosts = Span::hosts(subnet);
     let hash = Fnv::new().write(&us.to_bytes()).write_addr(subnet.first()).write(&[subnet.prefix()]).finish();
     // The upper half of the hash is mixed better.
@@ -263,7 +263,7 @@ mod tests {
         PeerName::from_bytes([2, 0, 0, 0, 0, 1])
     }
 
-    fn pool() -> Cidr {
+    fn pool() -> Subnet {
         "10.0.0.0/28".parse().unwrap()
     }
 
@@ -303,7 +303,7 @@ mod tests {
 
     #[test]
     fn of_an_ipv6_subnet_all_but_the_first_are_given() {
-        let pool: Cidr = "fd57:1::/124".parse().unwrap();
+        let pool: Subnet = "fd57:1::/124".parse().unwrap();
         let mut space = Space::new(pool);
         let own = [Span::of(pool)];
         let mut given = BTreeSet::new();
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn a_large_space_is_found_and_halved_like_a_small_one() {
-        let pool: Cidr = "fd00::/8".parse().unwrap();
+        let pool: Subnet = "fd00::/8".parse().unwrap();
         let mut space = Space::new(pool);
         let own = [Span::of(pool)];
         let first = space.pick(us(), &own, pool, &BTreeSet::new()).unwrap();
@@ -353,7 +353,7 @@ mod tests {
 
     #[test]
     fn different_peers_start_at_different_places() {
-        let subnet: Cidr = "10.32.0.0/12".parse().unwrap();
+        let subnet: Subnet = "10.32.0.0/12".parse().unwrap();
         let starts: BTreeSet<_> =
             (0..100).map(|n| starting_point(PeerName::from_bytes([2, 0, 0, 0, 0, n]), subnet)).collect();
         assert!(starts.len() > 95);

@@ -37,7 +37,7 @@ use self::retire::{Demand, Retiring};
 use self::reuse_without_lease::Returning;
 use self::takeover::TakeoverConsensus;
 use crate::ContainerId;
-use crate::addr::{Addr, Cidr, Span, Unfit};
+use crate::addr::{Addr, Span, Subnet, Unfit};
 use crate::allocations::{Hold, Holding};
 use crate::codec::unknown;
 use crate::digest::Digest;
@@ -99,7 +99,7 @@ impl Allocator {
 
     /// Requests an address of a subnet, the default one if none is given. A container that has one there gets
     /// the same again.
-    pub fn allocate(&mut self, id: RequestId, container: ContainerId, subnet: Option<Cidr>, now: Instant) {
+    pub fn allocate(&mut self, id: RequestId, container: ContainerId, subnet: Option<Subnet>, now: Instant) {
         let subnet = subnet.unwrap_or(self.replica.config.default_subnet);
         self.submit(id, AddressRequest::Allocate { container, subnet }, now);
     }
@@ -249,7 +249,7 @@ impl Allocator {
     }
 
     /// The pool.
-    pub const fn pool(&self) -> Cidr {
+    pub const fn pool(&self) -> Subnet {
         self.replica.config.pool
     }
 
@@ -549,7 +549,7 @@ impl Allocator {
     fn load_allocation(&mut self, allocation: Allocation) -> Result<(), LoadError> {
         let Allocation { container, addr, prefix, conflict } = allocation;
         let twice = self.replica.space.holder(addr).is_some() || self.replica.space.get(&container, addr).is_some();
-        if twice || Cidr::containing(addr, prefix).is_none() {
+        if twice || Subnet::containing(addr, prefix).is_none() {
             return Err(LoadError::Allocation { addr });
         }
         let hold = conflict.map_or(Hold::Settled, Hold::Conflict);
@@ -570,7 +570,7 @@ fn check_config(config: &Config) -> Result<(), LoadError> {
     if let Some(why) = why {
         return Err(LoadError::Unfit { pool, why });
     }
-    if subnet.size() < Cidr::MIN_SUBNET || !subnet.overlaps(pool) {
+    if subnet.size() < Subnet::MIN_SUBNET || !subnet.overlaps(pool) {
         return Err(LoadError::DefaultSubnet { subnet, pool });
     }
     if matches!(&config.init, Init::Seed(names) if names.is_empty()) {

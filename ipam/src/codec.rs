@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use weft_wire::codec::{Reader, Writer};
 use weft_wire::{Malformed, PeerName};
 
-use crate::addr::{Addr, Cidr};
+use crate::addr::{Addr, Subnet};
 use crate::digest::Digest;
 
 /// A type that fields can have. What is written is read back as the same value.
@@ -22,7 +22,7 @@ pub(crate) trait Field: Sized {
 pub(crate) struct Input<'a> {
     pub(crate) bytes: Reader<'a>,
     /// The pool that the fields belong to.
-    pub(crate) pool: Cidr,
+    pub(crate) pool: Subnet,
 }
 
 impl Input<'_> {
@@ -173,7 +173,7 @@ impl Field for Addr {
     }
 }
 
-impl Field for Cidr {
+impl Field for Subnet {
     fn write(&self, w: &mut Writer) {
         self.first().write(w);
         w.u8(self.prefix());
@@ -208,10 +208,10 @@ pub(crate) fn read_with_family(r: &mut Reader<'_>, what: &'static str) -> Result
 }
 
 /// Reads a pool, which has its family in front: that of all addresses behind it.
-pub(crate) fn read_pool(r: &mut Reader<'_>) -> Result<Cidr, Malformed> {
+pub(crate) fn read_pool(r: &mut Reader<'_>) -> Result<Subnet, Malformed> {
     let what = "address pool";
     let (first, prefix) = read_with_family(r, what)?;
-    Cidr::new(first, prefix).map_err(|_| unknown(what, prefix.into()))
+    Subnet::new(first, prefix).map_err(|_| unknown(what, prefix.into()))
 }
 
 pub(crate) const fn unknown(what: &'static str, value: u64) -> Malformed {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_wire::PeerName;
 
 use crate::ContainerId;
-use crate::addr::{Addr, Cidr};
+use crate::addr::{Addr, Subnet};
 use crate::digest::Digest;
 use crate::lease_rules::{Rules, Times};
 use crate::requests::{Answer, RequestError, RequestId};
@@ -17,9 +17,9 @@ pub struct Config {
     /// Who we are.
     pub us: PeerName,
     /// The pool; the same on every peer.
-    pub pool: Cidr,
+    pub pool: Subnet,
     /// The subnet for requests that name none.
-    pub default_subnet: Cidr,
+    pub default_subnet: Subnet,
     /// How the first ring is made.
     pub init: Init,
     /// How many peers the operator named as targets.
@@ -58,14 +58,14 @@ pub enum Event {
     /// Publish this digest of our ring, so that others see whether theirs differs.
     Announce {
         /// The pool of the ring.
-        pool: Cidr,
+        pool: Subnet,
         /// The digest.
         digest: Digest,
     },
     /// This peer has joined a pool.
-    Joined(Cidr),
+    Joined(Subnet),
     /// The pool was removed: withdraw its digest and delete its saved state.
-    Forget(Cidr),
+    Forget(Subnet),
     /// The barrier of this neighbour is open: as far as addresses are concerned, frames may flow.
     Synced {
         /// The neighbour.

@@ -52,7 +52,7 @@ mod space_requests;
 mod state;
 mod sync;
 
-pub use addr::{Addr, Cidr, CidrError, Unfit};
+pub use addr::{Addr, Subnet, SubnetError, Unfit};
 pub use allocator::Allocator;
 pub use allocator::lease::HandedLease;
 pub use allocator::status::WaitsFor;

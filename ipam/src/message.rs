@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use weft_wire::Malformed;
 use weft_wire::codec::{Reader, Writer};
 
-use crate::addr::{Addr, Cidr};
+use crate::addr::{Addr, Subnet};
 use crate::codec::{Field, Input, fields, read_pool, unexpected, unknown, variants, write_list, write_with_family};
 use crate::decision::Decree;
 use crate::digest::Digest;
@@ -42,9 +42,9 @@ pub(crate) enum Message {
     /// Our ring. The nonce is 0 if this is unsolicited.
     Ring { nonce: u32, ring: Option<Ring> },
     /// Grant us space in this subnet.
-    Space { ring: RingId, subnet: Cidr },
+    Space { ring: RingId, subnet: Subnet },
     /// We have none to grant in that subnet.
-    NoSpace { ring: RingId, subnet: Cidr, why: Denial },
+    NoSpace { ring: RingId, subnet: Subnet, why: Denial },
     /// Grant us exactly these addresses, which our containers hold or request.
     Claim { ring: RingId, addrs: Vec<Addr> },
     /// We keep these addresses, or cannot grant them for now.
@@ -115,7 +115,7 @@ variants! { Denial, "reason of denial",
 fields! { Ballot { round, proposer } }
 
 impl Message {
-    pub(crate) fn emit(&self, pool: Cidr) -> Vec<u8> {
+    pub(crate) fn emit(&self, pool: Subnet) -> Vec<u8> {
         let mut w = Writer::new();
         w.u8(VERSION);
         write_with_family(pool.first(), pool.prefix(), &mut w);
@@ -127,7 +127,7 @@ impl Message {
     ///
     /// # Errors
     /// The message is truncated, about another pool, of an unknown kind, or holds invalid values.
-    pub(crate) fn parse(bytes: &[u8], pool: Cidr) -> Result<Self, Malformed> {
+    pub(crate) fn parse(bytes: &[u8], pool: Subnet) -> Result<Self, Malformed> {
         let mut bytes = Reader::new(bytes);
         let theirs = read_head(&mut bytes)?;
         if theirs != pool {
@@ -170,11 +170,11 @@ impl Field for Vec<Addr> {
 ///
 /// # Errors
 /// The message is truncated, of another version, or names an invalid pool.
-pub(crate) fn pool_of(bytes: &[u8]) -> Result<Cidr, Malformed> {
+pub(crate) fn pool_of(bytes: &[u8]) -> Result<Subnet, Malformed> {
     read_head(&mut Reader::new(bytes))
 }
 
-fn read_head(r: &mut Reader<'_>) -> Result<Cidr, Malformed> {
+fn read_head(r: &mut Reader<'_>) -> Result<Subnet, Malformed> {
     let version = r.u8("address message version")?;
     if version != VERSION {
         return Err(unknown("address message version", version.into()));
@@ -193,7 +193,7 @@ mod tests {
     use crate::ring::{MAX_CLAIMS, MAX_ENTRIES, MAX_EPOCHS, RingKind};
 
     /// An IPv4 pool and an IPv6 pool.
-    fn pools() -> [Cidr; 2] {
+    fn pools() -> [Subnet; 2] {
         ["10.32.0.0/12", "fd57:1::/64"].map(|text| text.parse().unwrap())
     }
 
@@ -201,21 +201,21 @@ mod tests {
         PeerName::from_bytes([2, 0, 0, 0, 0, n])
     }
 
-    fn addr(pool: Cidr, host: u128) -> Addr {
+    fn addr(pool: Subnet, host: u128) -> Addr {
         Addr::from_bits(pool.first().to_bits() + host)
     }
 
-    fn ring(pool: Cidr) -> Ring {
+    fn ring(pool: Subnet) -> Ring {
         let mut ring = Ring::seeded(pool, &BTreeSet::from([peer(1), peer(2), peer(3)]));
         ring.claim(addr(pool, 9), peer(7)).unwrap();
         ring
     }
 
-    fn samples(pool: Cidr) -> Vec<Message> {
+    fn samples(pool: Subnet) -> Vec<Message> {
         let ring_id = ring(pool).id();
         let ballot = Ballot { round: 7, proposer: peer(1) };
         let decree = Decree { bits: Digest(5), founders: BTreeSet::from([peer(1), peer(9)]) };
-        let subnet = Cidr::containing(addr(pool, 1 << 18), pool.prefix() + 4).unwrap();
+        let subnet = Subnet::containing(addr(pool, 1 << 18), pool.prefix() + 4).unwrap();
         let addrs = vec![addr(pool, 1), addr(pool, pool.size() - 1)];
         let digest = ring(pool).digest();
         vec![
@@ -255,7 +255,7 @@ mod tests {
     }
 
     /// A ring in which no list is empty.
-    fn full_ring(pool: Cidr) -> Ring {
+    fn full_ring(pool: Subnet) -> Ring {
         let mut ring = ring(pool);
         ring.withdraw(addr(pool, 9), peer(7));
         ring.claim(addr(pool, 11), peer(8)).unwrap();

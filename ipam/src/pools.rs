@@ -27,7 +27,7 @@ use thiserror::Error;
 use weft_wire::{Malformed, PeerName};
 
 use crate::ContainerId;
-use crate::addr::{Addr, Cidr, Unfit};
+use crate::addr::{Addr, Subnet, Unfit};
 use crate::allocator::Allocator;
 use crate::allocator::lease::HandedLease;
 use crate::digest::Digest;
@@ -47,10 +47,10 @@ pub struct PoolsConfig {
     /// Who we are.
     pub us: PeerName,
     /// The configured pools, the default one first; none if this host gives out no addresses.
-    pub pools: Vec<Cidr>,
+    pub pools: Vec<Subnet>,
     /// The subnets for requests that name none: each is for the configured pool that it overlaps. Without one,
     /// that is the whole pool.
-    pub default_subnets: Vec<Cidr>,
+    pub default_subnets: Vec<Subnet>,
     /// How the first ring of each pool is made.
     pub init: Init,
     /// How many peers the operator named as targets.
@@ -72,7 +72,7 @@ pub enum AddPoolError {
     #[error("no addresses can be given out of the range {pool}: {why}")]
     Unfit {
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
         /// Why not.
         why: Unfit,
     },
@@ -80,9 +80,9 @@ pub enum AddPoolError {
     #[error("the range {pool} overlaps the range {with}, which is in use")]
     Overlaps {
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
         /// The existing pool.
-        with: Cidr,
+        with: Subnet,
     },
     /// There are [`MAX_POOLS`].
     #[error("there are {MAX_POOLS} address ranges already, and no more can be kept")]
@@ -95,21 +95,21 @@ pub struct Pools {
     config: PoolsConfig,
     rng: ChaCha20Rng,
     clock: Clock,
-    allocators: BTreeMap<Cidr, Allocator>,
+    allocators: BTreeMap<Subnet, Allocator>,
     /// Neighbours whose barrier is closed, and the pools it waits for.
-    unsynced: BTreeMap<PeerName, BTreeSet<Cidr>>,
+    unsynced: BTreeMap<PeerName, BTreeSet<Subnet>>,
     /// Requests for rings of several pools, each of which answers.
     priming: BTreeMap<RequestId, Priming>,
     /// Requests to remove a pool.
-    removing: BTreeMap<RequestId, Cidr>,
+    removing: BTreeMap<RequestId, Subnet>,
     neighbours: BTreeSet<PeerName>,
     reachable: BTreeSet<PeerName>,
     /// Pools of other peers that cannot be ours too, and why.
-    conflicting: BTreeMap<(Cidr, PeerName), AddPoolError>,
+    conflicting: BTreeMap<(Subnet, PeerName), AddPoolError>,
     /// How many conflicting pools were not recorded for lack of room.
     left_out: u64,
     /// Pools that were removed, and until when only an objection brings them back.
-    gone: BTreeMap<Cidr, Instant>,
+    gone: BTreeMap<Subnet, Instant>,
     /// Delivered after the events of the allocators. So what moved from one pool to another is saved in its new
     /// place before it is deleted in the old one.
     out: VecDeque<Event>,
@@ -136,7 +136,7 @@ impl Pools {
             out: VecDeque::new(),
             config,
         };
-        let mut saved: BTreeMap<Cidr, Saved> = saved.into_iter().map(|s| (s.pool, s)).collect();
+        let mut saved: BTreeMap<Subnet, Saved> = saved.into_iter().map(|s| (s.pool, s)).collect();
         for pool in pools.config.pools.clone() {
             if let Some(other) = pools.overlapping(pool) {
                 return Err(LoadError::Overlap { pool, other });
@@ -166,7 +166,7 @@ impl Pools {
     ///
     /// # Errors
     /// See [`AddPoolError`]; nothing was changed.
-    pub fn add(&mut self, subnet: Cidr, now: Instant) -> Result<Cidr, AddPoolError> {
+    pub fn add(&mut self, subnet: Subnet, now: Instant) -> Result<Subnet, AddPoolError> {
         if let Some(pool) = self.overlapping(subnet) {
             return if pool.prefix() <= subnet.prefix() {
                 Ok(pool)
@@ -179,7 +179,7 @@ impl Pools {
     }
 
     /// Requests an address of a subnet, the default one if none is given; see [`Allocator::allocate`].
-    pub fn allocate(&mut self, id: RequestId, container: ContainerId, subnet: Option<Cidr>, now: Instant) {
+    pub fn allocate(&mut self, id: RequestId, container: ContainerId, subnet: Option<Subnet>, now: Instant) {
         let pool = subnet.and_then(|subnet| self.overlapping(subnet)).or_else(|| self.default_pool());
         match pool.and_then(|pool| self.allocators.get_mut(&pool)) {
             Some(allocator) => allocator.allocate(id, container, subnet, now),
@@ -312,14 +312,14 @@ impl Pools {
     }
 
     /// A peer announced the digest of its ring of a pool.
-    pub fn handle_digest(&mut self, peer: PeerName, pool: Cidr, digest: Digest, now: Instant) {
+    pub fn handle_digest(&mut self, peer: PeerName, pool: Subnet, digest: Digest, now: Instant) {
         if let Some(allocator) = self.allocator_for(peer, pool, now) {
             allocator.handle_digest(peer, digest, now);
         }
     }
 
     /// A peer no longer announces a ring for this pool.
-    pub fn handle_digest_gone(&mut self, peer: PeerName, pool: Cidr) {
+    pub fn handle_digest_gone(&mut self, peer: PeerName, pool: Subnet) {
         self.conflicting.remove(&(pool, peer));
     }
 
@@ -395,7 +395,7 @@ impl Pools {
 
     /// Pools of other peers that cannot be ours too, each with one of the peers and the reason. No frames flow
     /// to those peers.
-    pub fn conflicting(&self) -> impl Iterator<Item = (Cidr, PeerName, AddPoolError)> {
+    pub fn conflicting(&self) -> impl Iterator<Item = (Subnet, PeerName, AddPoolError)> {
         let mut here = self.conflicting.iter().filter(|((_, peer), _)| self.is_here(peer)).peekable();
         std::iter::from_fn(move || {
             let ((pool, peer), why) = here.next()?;
@@ -415,15 +415,15 @@ impl Pools {
         self.reachable.contains(peer) || self.neighbours.contains(peer)
     }
 
-    fn default_pool(&self) -> Option<Cidr> {
+    fn default_pool(&self) -> Option<Subnet> {
         self.config.pools.first().copied()
     }
 
-    fn overlapping(&self, subnet: Cidr) -> Option<Cidr> {
+    fn overlapping(&self, subnet: Subnet) -> Option<Subnet> {
         self.allocators.keys().copied().find(|pool| pool.overlaps(subnet))
     }
 
-    fn pool_with(&self, addr: Addr) -> Option<Cidr> {
+    fn pool_with(&self, addr: Addr) -> Option<Subnet> {
         self.allocators.keys().copied().find(|pool| pool.contains(addr))
     }
 
@@ -485,7 +485,7 @@ impl Pools {
     /// Requests a ring for the default pool of each family. Other pools get theirs at the first request for an
     /// address.
     pub fn prime(&mut self, id: RequestId, now: Instant) {
-        let pools = Cidr::first_of_each_family(&self.config.pools);
+        let pools = Subnet::first_of_each_family(&self.config.pools);
         if pools.is_empty() {
             return self.answer(id, Err(RequestError::NoPool));
         }
@@ -517,8 +517,8 @@ impl Pools {
     }
 
     /// The allocator of a pool that another peer has. We join the pool if we have not yet.
-    fn allocator_for(&mut self, peer: PeerName, pool: Cidr, now: Instant) -> Option<&mut Allocator> {
-        let inside = |other: &Cidr| other.overlaps(pool) && other.prefix() < pool.prefix();
+    fn allocator_for(&mut self, peer: PeerName, pool: Subnet, now: Instant) -> Option<&mut Allocator> {
+        let inside = |other: &Subnet| other.overlaps(pool) && other.prefix() < pool.prefix();
         // The peer dissolves its pool when it hears of ours.
         if self.allocators.keys().any(|other| inside(other) && !self.is_configured(*other)) {
             return None;
@@ -545,9 +545,9 @@ impl Pools {
     }
 
     /// Joins a pool, and dissolves those inside of it.
-    fn join(&mut self, pool: Cidr, now: Instant) -> Result<(), AddPoolError> {
+    fn join(&mut self, pool: Subnet, now: Instant) -> Result<(), AddPoolError> {
         let overlapping: Vec<_> = self.allocators.keys().filter(|other| other.overlaps(pool)).copied().collect();
-        let larger = |other: &&Cidr| other.prefix() <= pool.prefix() || self.is_configured(**other);
+        let larger = |other: &&Subnet| other.prefix() <= pool.prefix() || self.is_configured(**other);
         if let Some(with) = overlapping.iter().find(larger) {
             return Err(AddPoolError::Overlaps { pool, with: *with });
         }
@@ -567,13 +567,13 @@ impl Pools {
         Ok(())
     }
 
-    fn is_configured(&self, pool: Cidr) -> bool {
+    fn is_configured(&self, pool: Subnet) -> bool {
         self.config.pools.contains(&pool)
     }
 
     /// Adds an allocator that knows what the others know. Addresses of the pool that were only recorded so far
     /// are claimed.
-    fn insert(&mut self, pool: Cidr, saved: Option<Saved>, now: Instant) -> Result<(), LoadError> {
+    fn insert(&mut self, pool: Subnet, saved: Option<Saved>, now: Instant) -> Result<(), LoadError> {
         let mut allocator = self.build(pool, saved, now)?;
         allocator.set_reachable(self.reachable.clone(), now);
         for neighbour in &self.neighbours {
@@ -591,7 +591,7 @@ impl Pools {
         Ok(())
     }
 
-    fn build(&mut self, pool: Cidr, saved: Option<Saved>, now: Instant) -> Result<Allocator, LoadError> {
+    fn build(&mut self, pool: Subnet, saved: Option<Saved>, now: Instant) -> Result<Allocator, LoadError> {
         let mut subnets = self.config.default_subnets.iter().copied();
         let subnet = subnets.find(|subnet| subnet.overlaps(pool) && self.is_configured(pool));
         let config = Config {
@@ -619,7 +619,7 @@ impl Pools {
     }
 
     /// Moves the holdings and requests of a pool to the one around it.
-    fn dissolve(&mut self, mut old: Allocator, around: Cidr, now: Instant) {
+    fn dissolve(&mut self, mut old: Allocator, around: Subnet, now: Instant) {
         let pool = old.replica.config.pool;
         for pools in self.unsynced.values_mut() {
             pools.remove(&pool);

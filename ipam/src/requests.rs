@@ -9,7 +9,7 @@ use thiserror::Error;
 use weft_wire::{PeerName, PrefixFault};
 
 use crate::ContainerId;
-use crate::addr::{Addr, Cidr};
+use crate::addr::{Addr, Subnet};
 
 /// How many requests may wait at once.
 pub const MAX_PENDING: usize = 4_096;
@@ -26,7 +26,7 @@ pub enum AddressRequest {
         /// The container.
         container: ContainerId,
         /// The subnet.
-        subnet: Cidr,
+        subnet: Subnet,
     },
     /// One particular address.
     Claim {
@@ -64,15 +64,15 @@ pub enum RequestError {
     #[error("range {subnet} out of bounds: {pool}")]
     OutOfPool {
         /// The subnet.
-        subnet: Cidr,
+        subnet: Subnet,
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
     },
     /// The subnet has no room for containers.
-    #[error("invalid subnet - smaller than minimum size {}: {subnet}", Cidr::MIN_SUBNET)]
+    #[error("invalid subnet - smaller than minimum size {}: {subnet}", Subnet::MIN_SUBNET)]
     TooSmall {
         /// The subnet.
-        subnet: Cidr,
+        subnet: Subnet,
     },
     /// Another system gives out the addresses of the subnet.
     #[error(
@@ -80,7 +80,7 @@ pub enum RequestError {
     )]
     Shared {
         /// The subnet.
-        subnet: Cidr,
+        subnet: Subnet,
     },
     /// The address has no subnet of this prefix length.
     #[error("invalid subnet - {}", PrefixFault { addr: *addr, prefix: *prefix })]
@@ -148,19 +148,19 @@ pub enum RemovePoolError {
     #[error("there is no address range {pool}: `weft network ranges` lists the existing ones")]
     Unknown {
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
     },
     /// It was given with `--ipalloc-range`.
     #[error("this host was launched with the address range {pool}: launch it without that --ipalloc-range first")]
     Configured {
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
     },
     /// A container of this host has an address in the pool.
     #[error("{by} holds {addr} of the address range {pool}: detach it first")]
     InUse {
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
         /// An address of it.
         addr: Addr,
         /// The container that holds it.
@@ -170,7 +170,7 @@ pub enum RemovePoolError {
     #[error("a container of this host waits for an address of {pool}: `weft network ranges` names it")]
     Awaited {
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
     },
     /// Another peer needs it, or did not answer.
     #[error(
@@ -178,7 +178,7 @@ pub enum RemovePoolError {
     )]
     Kept {
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
         /// The peer.
         peer: PeerName,
     },
@@ -213,7 +213,7 @@ impl Pending {
     }
 
     /// Whether it can only be answered with a ring.
-    pub(crate) fn needs_ring(&self, pool: Cidr) -> bool {
+    pub(crate) fn needs_ring(&self, pool: Subnet) -> bool {
         match &self.request {
             AddressRequest::Allocate { .. } | AddressRequest::Prime => true,
             AddressRequest::Claim { addr, .. } => pool.contains(*addr),

@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use weft_wire::PeerName;
 
-use crate::addr::{Addr, Cidr, Position, Span};
+use crate::addr::{Addr, Position, Span, Subnet};
 use crate::digest::{Digest, Fnv, ParseDigestError};
 
 pub(crate) use electorate::{Electorate, MAX_ELECTORS, blocking, majority};
@@ -153,7 +153,7 @@ pub enum RingError {
 /// The ring of one pool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ring {
-    pool: Cidr,
+    pool: Subnet,
     id: RingId,
     founders: Vec<PeerName>,
     electorate: Electorate,
@@ -164,7 +164,7 @@ pub(crate) struct Ring {
 
 impl Ring {
     /// The first ring: the founders get aligned parts of the pool by repeated halving.
-    pub(crate) fn bootstrap(pool: Cidr, id: RingId, founders: &BTreeSet<PeerName>) -> Self {
+    pub(crate) fn bootstrap(pool: Subnet, id: RingId, founders: &BTreeSet<PeerName>) -> Self {
         let founders: Vec<_> = founders.iter().copied().take(MAX_FOUNDERS).collect();
         let mut entries = BTreeMap::new();
         divide(Span::of(pool), &founders, &mut entries);
@@ -180,7 +180,7 @@ impl Ring {
     }
 
     /// The ring that every peer makes from these names.
-    pub(crate) fn seeded(pool: Cidr, names: &BTreeSet<PeerName>) -> Self {
+    pub(crate) fn seeded(pool: Subnet, names: &BTreeSet<PeerName>) -> Self {
         let hash = names.iter().fold(Fnv::new(), |h, n| h.write(&n.to_bytes()));
         let bits = hash.finish();
         let kind = RingKind::Seed;
@@ -191,7 +191,7 @@ impl Ring {
     ///
     /// # Errors
     /// An invariant of the ring does not hold.
-    pub(crate) fn from_parts(pool: Cidr, parts: SavedRing) -> Result<Self, RingError> {
+    pub(crate) fn from_parts(pool: Subnet, parts: SavedRing) -> Result<Self, RingError> {
         let too_many = parts.entries.len() > MAX_ENTRIES
             || parts.founders.len() > MAX_FOUNDERS
             || parts.claims.len() > MAX_CLAIMS
@@ -526,7 +526,7 @@ impl Entry {
 }
 
 fn check_entries(
-    pool: Cidr,
+    pool: Subnet,
     epochs: &TakeoverEpochs,
     list: &[(Addr, Entry)],
 ) -> Result<BTreeMap<Addr, Entry>, RingError> {
@@ -585,7 +585,7 @@ pub struct Claim {
 /// All claims, by address and claimant.
 pub(crate) type Claims = BTreeMap<(Addr, PeerName), Claim>;
 
-fn check_claims(pool: Cidr, list: &[(Addr, PeerName, Claim)]) -> Result<Claims, RingError> {
+fn check_claims(pool: Subnet, list: &[(Addr, PeerName, Claim)]) -> Result<Claims, RingError> {
     let mut claims = Claims::new();
     for (addr, claimant, claim) in list {
         let key = (*addr, *claimant);

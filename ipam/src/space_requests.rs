@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rand_core::Rng;
 use weft_wire::{Backoff, PeerName};
 
-use crate::addr::{Addr, Cidr, Span};
+use crate::addr::{Addr, Span, Subnet};
 use crate::ring::Ring;
 
 /// How often an unanswered request is repeated.
@@ -24,7 +24,7 @@ pub(crate) enum Shortage {
     /// This address, from its owner.
     Exact(Addr),
     /// Any space in this subnet.
-    Space(Cidr),
+    Space(Subnet),
 }
 
 /// The request for one shortage.
@@ -106,7 +106,7 @@ impl SpaceRequests {
     }
 
     /// A peer has no space in a subnet: another one is asked at once.
-    pub(crate) fn handle_no_space(&mut self, from: PeerName, subnet: Cidr, now: Instant) {
+    pub(crate) fn handle_no_space(&mut self, from: PeerName, subnet: Subnet, now: Instant) {
         let request = self.by_shortage.get_mut(&Shortage::Space(subnet));
         if let Some(request) = request.filter(|request| request.to == Some(from)) {
             request.denied.insert(from);
@@ -169,7 +169,7 @@ impl SpaceRequests {
 /// date, so a peer without free space is asked if no other is left.
 pub(crate) fn choose_donor(
     ring: &Ring,
-    subnet: Cidr,
+    subnet: Subnet,
     eligible: impl Fn(PeerName) -> bool,
     rng: &mut impl Rng,
 ) -> Option<PeerName> {
@@ -207,7 +207,7 @@ mod tests {
 
     #[test]
     fn peers_with_more_free_space_are_asked_more_often_and_full_ones_last() {
-        let pool: Cidr = "10.0.0.0/24".parse().unwrap();
+        let pool: Subnet = "10.0.0.0/24".parse().unwrap();
         let names = (1..=4).map(peer).collect();
         let mut ring = Ring::seeded(pool, &names);
         ring.set_free(peer(1), |_| 60);
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn a_denial_leads_to_the_next_peer_at_once_and_only_from_the_one_asked() {
         let now = start();
-        let subnet: Cidr = "10.0.0.0/24".parse().unwrap();
+        let subnet: Subnet = "10.0.0.0/24".parse().unwrap();
         let shortage = Shortage::Space(subnet);
         let mut space_requests = SpaceRequests::default();
         space_requests.set_shortages(&BTreeSet::from([shortage]), now);
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn a_peer_that_cannot_answer_any_more_is_not_waited_for() {
         let now = start();
-        let pool: Cidr = "10.0.0.0/24".parse().unwrap();
+        let pool: Subnet = "10.0.0.0/24".parse().unwrap();
         let ring = Ring::seeded(pool, &(1..=2).map(peer).collect());
         let exact = Shortage::Exact("10.0.0.9".parse().unwrap());
         let mut space_requests = SpaceRequests::default();
@@ -329,7 +329,7 @@ mod tests {
 
     #[test]
     fn only_owners_within_the_subnet_are_asked() {
-        let pool: Cidr = "10.0.0.0/24".parse().unwrap();
+        let pool: Subnet = "10.0.0.0/24".parse().unwrap();
         let ring = Ring::seeded(pool, &(1..=4).map(peer).collect());
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         let subnet = "10.0.0.64/26".parse().unwrap();

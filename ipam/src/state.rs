@@ -13,7 +13,7 @@ use weft_wire::codec::{Reader, Writer};
 use weft_wire::{Malformed, PeerName};
 
 use crate::ContainerId;
-use crate::addr::{Addr, Cidr, Unfit};
+use crate::addr::{Addr, Subnet, Unfit};
 use crate::codec::{Field, Input, fields, read_pool, read_with_family, unknown, write_list, write_with_family};
 use crate::decision::{Decision, Decree};
 use crate::digest::Fnv;
@@ -31,7 +31,7 @@ pub struct Saved {
     /// Whose state it is.
     pub us: PeerName,
     /// The pool.
-    pub pool: Cidr,
+    pub pool: Subnet,
     /// The ring as we last knew it, if there was one.
     pub ring: Option<SavedRing>,
     /// Who holds which address on this host.
@@ -82,9 +82,9 @@ pub enum LoadError {
     #[error("the saved ring is for the range {saved}, not {pool}: start with that range, or reset first")]
     OtherPool {
         /// The pool in the state.
-        saved: Cidr,
+        saved: Subnet,
         /// The configured pool.
-        pool: Cidr,
+        pool: Subnet,
     },
     /// The state belongs to another peer.
     #[error("the saved ring is of peer {saved}, not {us}: start under that name, or reset first")]
@@ -107,7 +107,7 @@ pub enum LoadError {
     #[error("invalid range {pool} - {why}")]
     Unfit {
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
         /// Why not.
         why: Unfit,
     },
@@ -115,20 +115,20 @@ pub enum LoadError {
     #[error("the ranges {pool} and {other} overlap: give the larger one only")]
     Overlap {
         /// One.
-        pool: Cidr,
+        pool: Subnet,
         /// The other.
-        other: Cidr,
+        other: Subnet,
     },
     /// The ring is to be made from seeds, and there are none.
     #[error("seed mode requires peer name list")]
     NoSeeds,
     /// The default subnet cannot be allocated from.
-    #[error("the default subnet {subnet} has no address in the range {pool}, or fewer than {}", Cidr::MIN_SUBNET)]
+    #[error("the default subnet {subnet} has no address in the range {pool}, or fewer than {}", Subnet::MIN_SUBNET)]
     DefaultSubnet {
         /// The subnet.
-        subnet: Cidr,
+        subnet: Subnet,
         /// The pool.
-        pool: Cidr,
+        pool: Subnet,
     },
 }
 
@@ -223,7 +223,7 @@ mod tests {
 
     fn sample_of(pool: &str, held: &str) -> Saved {
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
-        let pool: Cidr = pool.parse().unwrap();
+        let pool: Subnet = pool.parse().unwrap();
         let ring = Ring::seeded(pool, &BTreeSet::from([us]));
         let allocation = |name: &str, conflict| Allocation {
             container: ContainerId::new(name).unwrap(),

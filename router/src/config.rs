@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use weft_wire::control::{Hello, Suite};
-use weft_wire::{Cidr, Nickname, PeerName, PeerUid};
+use weft_wire::{Nickname, PeerName, PeerUid, Subnet};
 
 use crate::{Identity, Psk};
 
@@ -38,7 +38,7 @@ pub struct Config {
     /// Whether to connect to peers learned through gossip.
     pub discovery: bool,
     /// Underlay subnets where frames may go in clear.
-    pub trusted: Vec<Cidr>,
+    pub trusted: Vec<Subnet>,
     /// The ciphers that frames may be sealed with, the best first; see [`by_speed`](crate::ciphers::by_speed).
     pub ciphers: Vec<Suite>,
 }

@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use thiserror::Error;
-use weft_api::Cidr as ApiCidr;
+use weft_api::Cidr;
 use weft_api::values::trimmed;
 use weft_desired::LinkNames;
 use weft_dns::Domain;
 use weft_engines::attach::HOST_PREFIX;
 use weft_gossip::PeerInfo;
-use weft_ipam::{Cidr, Init, MAX_POOLS, Rules, Times};
+use weft_ipam::{Init, MAX_POOLS, Rules, Subnet, Times};
 use weft_kubernetes::{Account, AccountError};
 use weft_linux::reconcile::{HOST_TIMEOUT_FILE, KernelConfig};
 use weft_linux::switch::bridge_link;
@@ -65,15 +65,15 @@ pub(crate) enum ConfigError {
     #[error(transparent)]
     Target(#[from] ParseTargetError),
     #[error("--ipalloc-range {range}: {reason}")]
-    Range { range: ApiCidr, reason: String },
+    Range { range: Cidr, reason: String },
     #[error("--ipalloc-default-subnet {subnet}: {reason}")]
-    DefaultSubnet { subnet: ApiCidr, reason: String },
+    DefaultSubnet { subnet: Cidr, reason: String },
     #[error("--ipalloc-default-subnet {subnet} and --ipalloc-range {range} have no address in common")]
-    Apart { subnet: Cidr, range: Cidr },
+    Apart { subnet: Subnet, range: Subnet },
     #[error("--ipalloc-default-subnet {0} has no --ipalloc-range of its address family: give a range that contains it")]
-    NoRangeFor(Cidr),
+    NoRangeFor(Subnet),
     #[error("--ipalloc-range {0} and {1} overlap: give the larger one only")]
-    Overlap(Cidr, Cidr),
+    Overlap(Subnet, Subnet),
     #[error("there may be {MAX_POOLS} address ranges in all, some of them made later: give fewer --ipalloc-range")]
     TooMany,
     #[error("--ipalloc-default-subnet without --ipalloc-range: there is nothing to allocate from")]
@@ -81,9 +81,9 @@ pub(crate) enum ConfigError {
     #[error(
         "--mtu {0} is too small for the range {1}: IPv6 needs at least {MIN_IPV6_MTU}. The router splits packets that a path cannot carry"
     )]
-    MtuForIpv6(u16, Cidr),
+    MtuForIpv6(u16, Subnet),
     #[error("--trusted-subnets {0}: write it as IPv4")]
-    Trusted(ApiCidr),
+    Trusted(Cidr),
     #[error("--advertise-address: at most {} are allowed", PeerInfo::MAX_ADDRESSES)]
     TooManyAddresses,
     #[error("--dns-domain {0:?}: {1}")]
@@ -160,7 +160,7 @@ impl Config {
     }
 
     /// The configured address pools in API form, the default one first.
-    pub(crate) fn ranges(&self) -> Vec<ApiCidr> {
+    pub(crate) fn ranges(&self) -> Vec<Cidr> {
         self.peer.ipam.pools.iter().map(convert::api_cidr).collect()
     }
 
@@ -200,8 +200,9 @@ pub(crate) fn mesh(settings: &Settings, password: bool) -> Result<MeshConfig, Co
         return Err(ConfigError::TooManyAddresses);
     }
     let trusted = settings.trusted_subnets.iter().map(|cidr| cidr.subnet());
-    let trusted: Vec<ApiCidr> = trusted.collect();
-    let parsed = trusted.iter().map(|cidr| Cidr::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
+    let trusted: Vec<Cidr> = trusted.collect();
+    let parsed =
+        trusted.iter().map(|cidr| Subnet::around(cidr.addr(), cidr.prefix()).ok_or(ConfigError::Trusted(*cidr)));
     let trusted_subnets = parsed.collect::<Result<_, _>>()?;
     let fast_port = match settings.fastdp_port {
         // A user who moves the main port here may not know about the fastdp port. Use the next port, as usual.
@@ -259,7 +260,7 @@ fn ipam(settings: &Settings) -> Result<IpamConfig, ConfigError> {
 }
 
 /// Validates an additional pool against the existing ones.
-fn pool(range: ApiCidr, pools: &[Cidr]) -> Result<Cidr, ConfigError> {
+fn pool(range: Cidr, pools: &[Subnet]) -> Result<Subnet, ConfigError> {
     let wrong = |reason| ConfigError::Range { range, reason };
     let pool = convert::subnet(range.subnet()).map_err(|failure| wrong(failure.error))?;
     if let Some(why) = pool.unfit() {
@@ -275,14 +276,14 @@ fn pool(range: ApiCidr, pools: &[Cidr]) -> Result<Cidr, ConfigError> {
 }
 
 /// Of each family its first pool, or the subnet that was named.
-fn default_subnets(named: Option<ApiCidr>, pools: &[Cidr]) -> Result<Vec<Cidr>, ConfigError> {
-    let mut subnets = Cidr::first_of_each_family(pools);
+fn default_subnets(named: Option<Cidr>, pools: &[Subnet]) -> Result<Vec<Subnet>, ConfigError> {
+    let mut subnets = Subnet::first_of_each_family(pools);
     let Some(subnet) = named else {
         return Ok(subnets);
     };
     let named = convert::subnet(subnet.subnet())
         .map_err(|failure| ConfigError::DefaultSubnet { subnet, reason: failure.error })?;
-    let of_family = |pool: &&mut Cidr| pool.is_ipv6() == named.is_ipv6();
+    let of_family = |pool: &&mut Subnet| pool.is_ipv6() == named.is_ipv6();
     let Some(pool) = subnets.iter_mut().find(of_family) else {
         return Err(ConfigError::NoRangeFor(named));
     };

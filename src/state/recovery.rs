@@ -10,7 +10,7 @@ use std::net::IpAddr;
 
 use tracing::info;
 use weft_api::policy::LABELS_LOST;
-use weft_ipam::{Addr, Allocation, Cidr, ContainerId, Saved};
+use weft_ipam::{Addr, Allocation, ContainerId, Saved, Subnet};
 use weft_wire::PeerName;
 
 use super::{BindingState, Links, PoolState, RingError, State};
@@ -33,10 +33,10 @@ pub(crate) struct Recovery<'a> {
     pub(crate) state: &'a mut State,
     us: PeerName,
     /// The configured pools, the default one first.
-    ranges: Vec<Cidr>,
+    ranges: Vec<Subnet>,
     pools: Vec<Saved>,
     /// The pools whose allocations have changed.
-    dirty: BTreeSet<Cidr>,
+    dirty: BTreeSet<Subnet>,
 }
 
 impl<'a> Recovery<'a> {
@@ -44,7 +44,7 @@ impl<'a> Recovery<'a> {
     ///
     /// # Errors
     /// A pool of the state is damaged.
-    pub(crate) fn new(state: &'a mut State, us: PeerName, ranges: Vec<Cidr>) -> Result<Self, RingError> {
+    pub(crate) fn new(state: &'a mut State, us: PeerName, ranges: Vec<Subnet>) -> Result<Self, RingError> {
         let pools = state.pools.values().map(PoolState::saved);
         Ok(Self { pools: pools.collect::<Result<_, _>>()?, state, us, ranges, dirty: BTreeSet::new() })
     }
@@ -175,7 +175,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// Gives an address to its holder, and takes it from any other. `former` is the pool that it was in, if known.
-    pub(crate) fn hold(&mut self, held: Allocation, former: Option<Cidr>) {
+    pub(crate) fn hold(&mut self, held: Allocation, former: Option<Subnet>) {
         let saved = self.pools.iter().map(|saved| saved.pool);
         let mut known = self.ranges.iter().copied().chain(saved).chain(former);
         let around = known.find(|pool| pool.contains(held.addr));
@@ -184,7 +184,7 @@ impl<'a> Recovery<'a> {
             return;
         };
         // The allocator would refuse to start.
-        if Cidr::containing(held.addr, held.prefix).is_none() {
+        if Subnet::containing(held.addr, held.prefix).is_none() {
             return;
         }
         if around.is_some() {

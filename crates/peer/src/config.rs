@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, SocketAddrV4};
 
-use weft_api::Cidr as ApiCidr;
+use weft_api::Cidr;
 use weft_dns::{Domain, Name};
 use weft_gossip::{DefaultRange, PeerInfo};
-use weft_ipam::{Cidr, Init, Rules, Times};
+use weft_ipam::{Init, Rules, Subnet, Times};
 use weft_router::{Identity, NetworkSettings, Psk, Target};
 use weft_trust::{Subject, Verify};
 use weft_wire::control::Suite;
@@ -61,9 +61,9 @@ pub struct MeshConfig {
     /// The most connections; 0 for no limit.
     pub conn_limit: usize,
     /// The subnets over which frames may go in clear.
-    pub trusted: Vec<ApiCidr>,
+    pub trusted: Vec<Cidr>,
     /// The same, as connections are compared with them.
-    pub trusted_subnets: Vec<Cidr>,
+    pub trusted_subnets: Vec<Subnet>,
     /// The ciphers in order of preference.
     pub ciphers: Vec<Suite>,
     /// The port of the fast datapath, unless it is switched off.
@@ -86,9 +86,9 @@ pub struct MeshConfig {
 #[derive(Debug, Clone)]
 pub struct IpamConfig {
     /// None if allocation is switched off. Those of IPv4 first; the first of each family is the default one.
-    pub pools: Vec<Cidr>,
+    pub pools: Vec<Subnet>,
     /// Where containers get their addresses from: one of each family there are pools of, IPv4 first.
-    pub default_subnets: Vec<Cidr>,
+    pub default_subnets: Vec<Subnet>,
     /// How the first ring is made.
     pub init: Init,
     /// Whether another system gives out addresses of the pools, too.
@@ -172,12 +172,12 @@ impl Config {
     /// The settings that all hosts share. Those of a feature that is switched off here are left out.
     pub(crate) fn network_settings(&self, is_new: bool) -> NetworkSettings {
         let IpamConfig { pools, default_subnets, .. } = &self.ipam;
-        let ranges: Vec<_> = pools.iter().map(Cidr::to_string).collect();
+        let ranges: Vec<_> = pools.iter().map(Subnet::to_string).collect();
         let subnet = default_subnets.iter().find(|subnet| !pools.contains(subnet));
         let values = [
             (NetworkSettings::MTU, Some(self.mesh.mtu.to_string())),
             (NetworkSettings::RANGES, pools.first().map(|_| ranges.join(","))),
-            (NetworkSettings::SUBNET, pools.first().map(|_| subnet.map(Cidr::to_string).unwrap_or_default())),
+            (NetworkSettings::SUBNET, pools.first().map(|_| subnet.map(Subnet::to_string).unwrap_or_default())),
             (NetworkSettings::DOMAIN, self.dns.as_ref().map(|dns| dns.domain.to_string())),
         ];
         let values = values.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
@@ -188,7 +188,7 @@ impl Config {
 
     /// What this peer first publishes about itself.
     pub(crate) fn peer_info(&self, subject: Subject, started: u64) -> PeerInfo {
-        let range = |pool: Cidr| DefaultRange { first: pool.first().into(), prefix: pool.prefix() };
+        let range = |pool: Subnet| DefaultRange { first: pool.first().into(), prefix: pool.prefix() };
         PeerInfo {
             nickname: self.nickname.clone(),
             uid: self.uid,
@@ -199,7 +199,7 @@ impl Config {
             started,
             node: None,
             subject: self.mesh.password.then(|| Box::new(subject)),
-            ranges: Cidr::first_of_each_family(&self.ipam.pools).into_iter().map(range).collect(),
+            ranges: Subnet::first_of_each_family(&self.ipam.pools).into_iter().map(range).collect(),
         }
     }
 
@@ -215,7 +215,7 @@ impl Config {
             port: self.mesh.port,
             mtu: self.mesh.mtu,
             version: self.version.to_owned(),
-            pools: self.ipam.pools.iter().map(Cidr::to_string).collect(),
+            pools: self.ipam.pools.iter().map(Subnet::to_string).collect(),
             conn_limit: self.mesh.conn_limit,
             discovery: self.mesh.discovery,
             trusted: self.mesh.trusted_subnets.clone(),

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Instant;
 
-use weft_api::Cidr as ApiCidr;
+use weft_api::Cidr;
 use weft_api::codes::{Code, Diagnosis};
 use weft_api::report as out;
-use weft_ipam::{AddPoolError, Addr, AddressRequest, Allocator, Cidr, PendingRequest, RemovePoolError, RequestError};
+use weft_ipam::{AddPoolError, Addr, AddressRequest, Allocator, PendingRequest, RemovePoolError, RequestError, Subnet};
 use weft_router::{
     ConnectionState, ConnectionStatus, DatapathStatus, Reason, RemedyContext, Target, TargetState, TargetStatus,
 };
@@ -20,18 +20,18 @@ use weft_wire::control::{RefusalReason, Suite};
 use crate::Failure;
 
 /// Converts a subnet for the allocator.
-pub fn subnet(cidr: ApiCidr) -> Result<Cidr, Failure> {
-    Cidr::new(cidr.addr().into(), cidr.prefix()).map_err(Failure::bad)
+pub fn subnet(cidr: Cidr) -> Result<Subnet, Failure> {
+    Subnet::new(cidr.addr().into(), cidr.prefix()).map_err(Failure::bad)
 }
 
 /// Converts a subnet for the API.
-pub fn api_cidr(subnet: &Cidr) -> ApiCidr {
+pub fn api_cidr(subnet: &Subnet) -> Cidr {
     cidr(subnet.first(), subnet.prefix())
 }
 
 /// Converts an address and prefix length for the API.
-pub(crate) fn cidr(addr: Addr, prefix: u8) -> ApiCidr {
-    ApiCidr::of(addr.into(), prefix)
+pub(crate) fn cidr(addr: Addr, prefix: u8) -> Cidr {
+    Cidr::of(addr.into(), prefix)
 }
 
 /// Converts a container's addresses for the API.
@@ -272,7 +272,7 @@ fn no_ipam() -> Failure {
         .hint("give an address yourself, such as ip:10.32.0.5/12")
 }
 
-fn out_of_pool(subnet: Cidr, pool: Cidr) -> Failure {
+fn out_of_pool(subnet: Subnet, pool: Subnet) -> Failure {
     let one = match IpAddr::from(subnet.first()) {
         IpAddr::V4(first) => Ipv4Addr::from_bits(first.to_bits() | 7).into(),
         IpAddr::V6(first) => IpAddr::from(Ipv6Addr::from_bits(first.to_bits() | 7)),

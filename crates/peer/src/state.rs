@@ -12,7 +12,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_dns::NameTable;
-use weft_ipam::{Cidr, Saved};
+use weft_ipam::{Saved, Subnet};
 use weft_router::Psk;
 use weft_trust::{AdminSignature, Certificate, PublicKey};
 use weft_wire::hex::unhex;
@@ -46,7 +46,7 @@ pub type Neighbours = BTreeMap<PeerName, SocketAddr>;
 #[derive(Debug, Default)]
 pub struct Changes {
     /// Ring and allocations of address pools; none of one that is gone.
-    pub pools: BTreeMap<Cidr, Option<Saved>>,
+    pub pools: BTreeMap<Subnet, Option<Saved>>,
     /// The table that our own names are in.
     pub names: Option<NameTable>,
     /// The other sections, for [`Sections::set_sections`].

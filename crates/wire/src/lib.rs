@@ -14,7 +14,6 @@
 
 mod addr;
 mod backoff;
-mod cidr;
 pub mod codec;
 pub mod container;
 pub mod control;
@@ -27,6 +26,7 @@ pub mod hex;
 mod labelled;
 pub mod lane;
 mod mac;
+mod mask;
 pub mod message;
 mod network;
 pub mod packet;
@@ -41,12 +41,12 @@ pub mod unicast_poll;
 
 pub use addr::Addr;
 pub use backoff::Backoff;
-pub use cidr::{Cidr, CidrError, PrefixFault, Unfit};
 pub use container::{ContainerId, ContainerIdError};
 pub use error::Malformed;
 pub use frame::{Frame, Network};
 pub use mac::{MacAddr, ParseMacError};
+pub use mask::{masked, masked_v4, masked_v6};
 pub use network::{Label, NetworkKey, NetworkKeyError};
 pub use peer::{Nickname, ParsePeerNameError, PeerName, PeerUid};
 pub use protocol::Protocol;
-pub use subnet::{masked, masked_v4, masked_v6};
+pub use subnet::{PrefixFault, Subnet, SubnetError, Unfit};

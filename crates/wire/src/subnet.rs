@@ -1,40 +1,360 @@
-//! Which subnet an address lies in.
+//! A subnet: an address pool, a part of one, or a range of underlay addresses.
+//!
+//! Invariants: the host bits of a [`Subnet`] are zero, and it contains addresses of one family only. The very last
+//! IPv6 address (a multicast one) has no successor, so it is in no subnet.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::Range;
+use std::str::FromStr;
 
-/// The first address of the subnet that `addr` lies in. A prefix longer than the address counts as its length.
-pub fn masked(addr: IpAddr, prefix: u8) -> IpAddr {
-    match addr {
-        IpAddr::V4(addr) => masked_v4(addr, prefix).into(),
-        IpAddr::V6(addr) => masked_v6(addr, prefix).into(),
+use thiserror::Error;
+
+use crate::{Addr, masked};
+
+/// A pool or subnet: a first address and how many of its bits are fixed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Subnet {
+    first: Addr,
+    /// Up to 32 for IPv4, up to 128 for IPv6.
+    prefix: u8,
+}
+
+/// Why a string, or an address and prefix length, is not a valid subnet.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum SubnetError {
+    /// Not of the form address, slash, number.
+    #[error("{text:?} is not a subnet, such as 10.32.0.0/12 or fd57:1::/64")]
+    Form {
+        /// The text.
+        text: String,
+    },
+    /// A prefix length that is too long, or so short that both families would be in it.
+    #[error("invalid subnet - {}", PrefixFault { addr: *addr, prefix: *prefix })]
+    Prefix {
+        /// The address.
+        addr: Addr,
+        /// The prefix length.
+        prefix: u8,
+    },
+    /// Host bits are set.
+    #[error("invalid subnet - bits after network prefix are not all zero: {addr}/{prefix}")]
+    HostBits {
+        /// The address.
+        addr: Addr,
+        /// The prefix length.
+        prefix: u8,
+    },
+}
+
+/// What is wrong with a prefix length that names no subnet.
+pub struct PrefixFault {
+    /// The address.
+    pub addr: Addr,
+    /// The prefix length.
+    pub prefix: u8,
+}
+
+impl fmt::Display for PrefixFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { addr, prefix } = self;
+        let longest = addr.width();
+        if *prefix > longest {
+            return write!(f, "prefix length {prefix} of {addr} is above {longest}");
+        }
+        write!(f, "{addr}/{prefix} would contain all IPv4 addresses (::ffff:0:0/96)")
     }
 }
 
-/// The same for an IPv4 address.
-pub fn masked_v4(addr: Ipv4Addr, prefix: u8) -> Ipv4Addr {
-    let host_bits = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
-    Ipv4Addr::from_bits(addr.to_bits() & !host_bits)
+/// Why a range cannot be used for container addresses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum Unfit {
+    /// It has no room for two containers.
+    #[error("it has fewer than {} addresses", Subnet::MIN_SUBNET)]
+    TooSmall,
+    /// 0.0.0.0/8, 127.0.0.0/8 or 224.0.0.0/4.
+    #[error(
+        "addresses in 0.0.0.0/8, 127.0.0.0/8 and 224.0.0.0/4 are reserved for special use (RFC 6890): choose a range in 10.0.0.0/8"
+    )]
+    Reserved,
+    /// An IPv6 range with too short a prefix.
+    #[error("an IPv6 range has a prefix of {} bits at least", Subnet::MIN_PREFIX)]
+    TooLarge,
+    /// ::/8.
+    #[error("addresses in ::/8 are reserved for special use (RFC 4291): choose a range in fd00::/8")]
+    Special,
+    /// fe80::/10.
+    #[error("addresses in fe80::/10 are link-local (RFC 4291): choose a range in fd00::/8")]
+    LinkLocal,
+    /// ff00::/8.
+    #[error("addresses in ff00::/8 are for multicast (RFC 4291): choose a range in fd00::/8")]
+    Multicast,
 }
 
-/// The same for an IPv6 address.
-pub fn masked_v6(addr: Ipv6Addr, prefix: u8) -> Ipv6Addr {
-    let host_bits = u128::MAX.checked_shr(prefix.into()).unwrap_or(0);
-    Ipv6Addr::from_bits(addr.to_bits() & !host_bits)
+impl Subnet {
+    /// The smallest subnet to allocate from: two of its four addresses are for containers.
+    pub const MIN_SUBNET: u128 = 4;
+    /// The shortest prefix an IPv6 pool may have.
+    pub const MIN_PREFIX: u8 = 8;
+
+    /// A subnet from its first address and prefix length.
+    ///
+    /// # Errors
+    /// The prefix is invalid for [`Self::containing`], or host bits are set.
+    pub fn new(first: Addr, prefix: u8) -> Result<Self, SubnetError> {
+        let addr = first;
+        let subnet = Self::containing(addr, prefix).ok_or(SubnetError::Prefix { addr, prefix })?;
+        if subnet.first == first { Ok(subnet) } else { Err(SubnetError::HostBits { addr, prefix }) }
+    }
+
+    /// The subnet of this prefix length that contains an address. `None` if the prefix is longer than the
+    /// address, and for an IPv6 subnet that would contain all IPv4 addresses.
+    pub fn containing(addr: Addr, prefix: u8) -> Option<Self> {
+        let subnet = Self::around(addr.into(), prefix)?;
+        let any_ipv4 = Addr::from(Ipv4Addr::UNSPECIFIED);
+        let mixed = subnet.is_ipv6() && subnet.bounds().contains(&any_ipv4.to_bits());
+        (!mixed).then_some(subnet)
+    }
+
+    /// Like [`Self::containing`], but also for an IPv6 subnet such as `::/0`, which then leaves out the IPv4
+    /// addresses. That suits a filter, but not a pool, whose addresses must be consecutive.
+    pub fn around(ip: IpAddr, prefix: u8) -> Option<Self> {
+        (prefix <= Addr::from(ip).width()).then(|| Self { first: masked(ip.to_canonical(), prefix).into(), prefix })
+    }
+
+    /// The first address, which names the subnet.
+    pub const fn first(self) -> Addr {
+        self.first
+    }
+
+    /// The prefix length: up to 32 for IPv4, up to 128 for IPv6.
+    pub const fn prefix(self) -> u8 {
+        self.prefix
+    }
+
+    /// Whether its addresses are IPv6 ones.
+    pub const fn is_ipv6(self) -> bool {
+        self.first.is_ipv6()
+    }
+
+    /// Its addresses as numbers.
+    pub fn bounds(self) -> Range<u128> {
+        let start = self.first.to_bits();
+        let host_bits = self.first.width() - self.prefix;
+        let size = 1_u128.checked_shl(host_bits.into()).unwrap_or(u128::MAX);
+        start..start.saturating_add(size)
+    }
+
+    /// The number of addresses, including those that no container gets.
+    pub fn size(self) -> u128 {
+        self.bounds().end - self.first.to_bits()
+    }
+
+    /// Whether an address is in the subnet.
+    pub fn contains(self, addr: Addr) -> bool {
+        addr.is_ipv6() == self.is_ipv6() && self.bounds().contains(&addr.to_bits())
+    }
+
+    /// Whether the two have an address in common.
+    pub fn overlaps(self, other: Self) -> bool {
+        self.contains(other.first) || other.contains(self.first)
+    }
+
+    /// The first IPv4 subnet and the first IPv6 subnet of a list.
+    pub fn first_of_each_family(all: &[Self]) -> Vec<Self> {
+        let of_family = |v6| all.iter().copied().find(|one| one.is_ipv6() == v6);
+        [false, true].into_iter().filter_map(of_family).collect()
+    }
+
+    /// Why it cannot be a pool; `None` if it can.
+    pub fn unfit(self) -> Option<Unfit> {
+        if self.size() < Self::MIN_SUBNET {
+            return Some(Unfit::TooSmall);
+        }
+        if let Some(first) = self.first.to_v4() {
+            let least = match first.octets() {
+                [0 | 127, ..] => 8,
+                [224..=239, ..] => 4,
+                _ => return None,
+            };
+            return (self.prefix >= least).then_some(Unfit::Reserved);
+        }
+        if self.prefix < Self::MIN_PREFIX {
+            return Some(Unfit::TooLarge);
+        }
+        let first = self.first.to_bits() >> 112;
+        match first >> 8 {
+            0 => return Some(Unfit::Special),
+            0xff => return Some(Unfit::Multicast),
+            _ => {}
+        }
+        // Whichever is larger contains the other.
+        let in_common = self.prefix.min(10);
+        ((first ^ 0xfe80) >> (16 - in_common) == 0).then_some(Unfit::LinkLocal)
+    }
+}
+
+impl fmt::Display for Subnet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.first, self.prefix)
+    }
+}
+
+impl fmt::Debug for Subnet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FromStr for Subnet {
+    type Err = SubnetError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parts = || {
+            let (addr, prefix) = text.split_once('/')?;
+            let digits = prefix.bytes().all(|c| c.is_ascii_digit());
+            let prefix = prefix.parse().ok().filter(|_| digits)?;
+            Some((addr.parse().ok()?, prefix))
+        };
+        let (addr, prefix) = parts().ok_or_else(|| SubnetError::Form { text: text.to_owned() })?;
+        Self::new(addr, prefix)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
+    fn subnet_of(text: &str) -> Subnet {
+        text.parse().unwrap()
+    }
+
     #[test]
-    fn subnets_begin_where_the_host_bits_are_zero() {
-        let addr = Ipv4Addr::new(10, 47, 255, 255);
-        assert_eq!(masked_v4(addr, 12), Ipv4Addr::new(10, 32, 0, 0));
-        assert_eq!(masked_v4(addr, 0), Ipv4Addr::UNSPECIFIED);
-        assert_eq!(masked_v4(addr, 32), addr);
-        assert_eq!(masked_v4(addr, 200), addr);
-        let addr: Ipv6Addr = "fd00:1:2:3::7".parse().unwrap();
-        assert_eq!(masked_v6(addr, 64), "fd00:1:2:3::".parse::<Ipv6Addr>().unwrap());
-        assert_eq!(masked_v6(addr, 128), addr);
+    fn a_subnet_is_read_and_printed() {
+        for text in ["10.32.0.0/12", "0.0.0.0/0", "255.255.255.255/32", "fd57:1::/64", "8000::/1", "::1/128"] {
+            assert_eq!(subnet_of(text).to_string(), text);
+        }
+        assert_eq!(subnet_of("fd57:1::/64").size(), 1 << 64);
+        assert_eq!(subnet_of("0.0.0.0/0").size(), 1 << 32);
+        assert_eq!(subnet_of("10.32.0.0/12").size(), 1 << 20);
+    }
+
+    #[test]
+    fn what_is_no_subnet_is_refused_in_words() {
+        for text in ["", "10.0.0.0", "10.0.0.0/", "/8", "10.0.0.0/+8", "10.0.0/8", "fd57::1::/64", "fd57:1::"] {
+            assert!(matches!(text.parse::<Subnet>(), Err(SubnetError::Form { .. })), "{text}");
+        }
+        assert_eq!(
+            "10.32.0.1/12".parse::<Subnet>().unwrap_err().to_string(),
+            "invalid subnet - bits after network prefix are not all zero: 10.32.0.1/12"
+        );
+        for (text, why) in [
+            ("10.0.0.0/33", "prefix length 33 of 10.0.0.0 is above 32"),
+            ("fd57::/129", "prefix length 129 of fd57:: is above 128"),
+            ("::/0", "::/0 would contain all IPv4 addresses (::ffff:0:0/96)"),
+            ("::/80", "::/80 would contain all IPv4 addresses (::ffff:0:0/96)"),
+        ] {
+            let error = text.parse::<Subnet>().unwrap_err().to_string();
+            assert_eq!(error, format!("invalid subnet - {why}"));
+        }
+    }
+
+    #[test]
+    fn ranges_of_special_addresses_are_no_pools() {
+        for (text, why) in [
+            ("10.0.0.0/31", Some(Unfit::TooSmall)),
+            ("fd57::/127", Some(Unfit::TooSmall)),
+            ("f000::/4", Some(Unfit::TooLarge)),
+            ("::/112", Some(Unfit::Special)),
+            ("64:ff9b::/96", Some(Unfit::Special)),
+            ("fe80::/64", Some(Unfit::LinkLocal)),
+            ("febf:1::/64", Some(Unfit::LinkLocal)),
+            ("fe00::/8", Some(Unfit::LinkLocal)),
+            ("ff02::/16", Some(Unfit::Multicast)),
+            ("ff00::/8", Some(Unfit::Multicast)),
+            ("fec0::/10", None),
+            ("fe00::/9", None),
+            ("fd00::/8", None),
+            ("fd57::/126", None),
+            ("2001:db8::/32", None),
+            ("0.0.0.0/0", None),
+            ("10.0.0.0/30", None),
+            ("0.0.0.0/8", Some(Unfit::Reserved)),
+            ("127.1.0.0/16", Some(Unfit::Reserved)),
+            ("224.0.0.0/4", Some(Unfit::Reserved)),
+            ("239.1.0.0/16", Some(Unfit::Reserved)),
+            ("240.0.0.0/4", None),
+        ] {
+            assert_eq!(subnet_of(text).unfit(), why, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ipv4_address_is_one_however_it_is_written() {
+        let addr: Addr = "10.32.0.1".parse().unwrap();
+        assert_eq!("::ffff:10.32.0.1".parse(), Ok(addr));
+        assert_eq!(addr.to_string(), "10.32.0.1");
+        assert_eq!(addr.to_v4(), Some(Ipv4Addr::new(10, 32, 0, 1)));
+        let other: Addr = "fd57::1".parse().unwrap();
+        assert_eq!((other.to_v4(), other.to_string()), (None, "fd57::1".into()));
+        assert!(!subnet_of("0.0.0.0/0").contains(other));
+        assert!(!subnet_of("8000::/1").overlaps(subnet_of("0.0.0.0/0")));
+    }
+
+    #[test]
+    fn subnets_overlap_when_one_holds_the_other() {
+        assert!(subnet_of("10.0.0.0/8").overlaps(subnet_of("10.32.0.0/12")));
+        assert!(subnet_of("10.32.0.0/12").overlaps(subnet_of("10.0.0.0/8")));
+        assert!(!subnet_of("10.32.0.0/12").overlaps(subnet_of("10.48.0.0/12")));
+    }
+
+    #[test]
+    fn a_subnet_contains_its_addresses_and_no_others() {
+        let subnet = subnet_of("10.32.0.0/12");
+        assert!(subnet.contains("10.47.255.255".parse().unwrap()));
+        assert!(subnet.contains("::ffff:10.32.0.1".parse().unwrap()));
+        assert!(!subnet.contains("10.48.0.0".parse().unwrap()));
+        assert!(!subnet.contains("fd00::1".parse().unwrap()));
+        let all = subnet_of("0.0.0.0/0");
+        assert!(all.contains("203.0.113.9".parse().unwrap()));
+        let v6 = subnet_of("fd00::/8");
+        assert!(v6.contains("fdff::1".parse().unwrap()));
+    }
+
+    #[test]
+    fn what_is_no_subnet_is_refused() {
+        for text in ["", "10.0.0.0", "10.0.0.0/33", "x/8", "fd00::/129", "10.0.0.0/-1", "10.0.0.1/8"] {
+            assert!(text.parse::<Subnet>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn all_of_ipv6_has_no_ipv4_address() {
+        let all = Subnet::around("fd00::1".parse().unwrap(), 0).unwrap();
+        assert!(all.contains("2001:db8::1".parse().unwrap()));
+        assert!(!all.contains("10.0.0.1".parse().unwrap()));
+        assert!(!all.overlaps(subnet_of("10.0.0.0/8")));
+        assert_eq!(all.unfit(), Some(Unfit::TooLarge));
+    }
+
+    proptest! {
+        #[test]
+        fn an_address_lies_in_the_subnet_it_names(ip: IpAddr, prefix in 1_u8..=32) {
+            let addr = Addr::from(ip);
+            prop_assert_eq!(IpAddr::from(addr), ip.to_canonical());
+            let with_ipv4 = (addr.to_bits() ^ 0xffff << 32).leading_zeros() >= prefix.into();
+            let subnet = Subnet::containing(addr, prefix);
+            if addr.is_ipv6() && with_ipv4 {
+                prop_assert_eq!(subnet, None);
+                return Ok(());
+            }
+            let subnet = subnet.unwrap();
+            prop_assert!(subnet.contains(addr) || addr.to_bits() == u128::MAX);
+            prop_assert_eq!(Subnet::new(subnet.first(), prefix), Ok(subnet));
+            prop_assert_eq!(subnet.to_string().parse(), Ok(subnet));
+        }
+
     }
 }

@@ -20,5 +20,5 @@ macro_rules! serde_as_text {
     )+};
 }
 
-serde_as_text!(crate::Addr, crate::Cidr);
+serde_as_text!(crate::Addr, crate::Subnet);
 serde_as_text!(crate::MacAddr, crate::NetworkKey, crate::PeerName);

@@ -6,7 +6,7 @@ use std::time::Instant;
 use weft_wire::PeerName;
 
 use crate::ContainerId;
-use crate::addr::{Addr, Cidr, Span};
+use crate::addr::{Addr, Span, Subnet};
 use crate::allocations::{Hold, Holding};
 use crate::allocator::Allocator;
 use crate::message::{Denial, MAX_ADDRS, Message};
@@ -29,7 +29,7 @@ impl Allocator {
         let error = match request {
             AddressRequest::Allocate { subnet, .. } => {
                 let subnet = *subnet;
-                if subnet.size() < Cidr::MIN_SUBNET {
+                if subnet.size() < Subnet::MIN_SUBNET {
                     Some(RequestError::TooSmall { subnet })
                 } else if !subnet.overlaps(pool) {
                     Some(RequestError::OutOfPool { subnet, pool })
@@ -128,7 +128,7 @@ impl Allocator {
     }
 
     /// A container's address in a subnet, unless it lost it.
-    fn held_in(&self, container: &ContainerId, subnet: Cidr) -> Option<(Addr, Holding)> {
+    fn held_in(&self, container: &ContainerId, subnet: Subnet) -> Option<(Addr, Holding)> {
         self.replica.space.of(container).find(|(addr, holding)| {
             let lost = matches!(holding.hold, Hold::Conflict(_));
             Span::hosts(subnet).contains(*addr) && !lost
@@ -205,7 +205,7 @@ impl Allocator {
         }
     }
 
-    fn donor(&mut self, subnet: Cidr, request: &SpaceRequest) -> Option<PeerName> {
+    fn donor(&mut self, subnet: Subnet, request: &SpaceRequest) -> Option<PeerName> {
         let us = self.replica.config.us;
         let live = self.replica.live();
         let eligible = |peer: PeerName| peer != us && live.contains(&peer) && !request.skips(peer);
@@ -235,7 +235,7 @@ impl Allocator {
     }
 
     /// Whether we own an address of a subnet that we could give out if we had a lease.
-    fn owns_free(&self, subnet: Cidr, now: Instant) -> bool {
+    fn owns_free(&self, subnet: Subnet, now: Instant) -> bool {
         let us = self.replica.config.us;
         let own = self.replica.ring.as_ref().map(|ring| ring.owned_by(us));
         let claimed = self.settling.claimed_by_others(&self.replica, now);
@@ -253,13 +253,13 @@ struct Pass {
     /// The parts of our ranges that we have a lease on.
     usable: Vec<Span>,
     /// Subnets without a free address.
-    exhausted: BTreeSet<Cidr>,
+    exhausted: BTreeSet<Subnet>,
 }
 
 type Outcome = Result<Answer, RequestError>;
 
 fn claim_refusal(addr: Addr, prefix: u8) -> Option<RequestError> {
-    let Some(subnet) = Cidr::containing(addr, prefix) else {
+    let Some(subnet) = Subnet::containing(addr, prefix) else {
         return Some(RequestError::Prefix { addr, prefix });
     };
     let is_host = Span::hosts(subnet).contains(addr);

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rand_core::Rng;
 use weft_wire::PeerName;
 
-use crate::addr::Cidr;
+use crate::addr::Subnet;
 use crate::allocator::replica::Replica;
 use crate::decision::Decree;
 use crate::event::Init;
@@ -165,7 +165,7 @@ pub(crate) fn seeded_ring(replica: &Replica) -> Option<Ring> {
     }
 }
 
-fn decreed_ring(pool: Cidr, decree: &Decree) -> Ring {
+fn decreed_ring(pool: Subnet, decree: &Decree) -> Ring {
     Ring::bootstrap(pool, RingId { kind: RingKind::Consensus, bits: decree.bits.0 }, &decree.founders)
 }
 

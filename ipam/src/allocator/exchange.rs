@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use weft_wire::{Malformed, PeerName};
 
-use crate::addr::{Addr, Cidr, Span};
+use crate::addr::{Addr, Span, Subnet};
 use crate::allocations::Hold;
 use crate::allocator::Allocator;
 use crate::allocator::bootstrap::seeded_ring;
@@ -188,7 +188,7 @@ impl Allocator {
     }
 
     /// A peer has no address left in a subnet.
-    fn handle_space(&mut self, from: PeerName, id: RingId, subnet: Cidr, now: Instant) {
+    fn handle_space(&mut self, from: PeerName, id: RingId, subnet: Subnet, now: Instant) {
         let Some(mut ring) = self.replica.ring_with(id).cloned() else {
             return self.replica.send_ring(from, 0);
         };

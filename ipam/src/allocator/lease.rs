@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use weft_wire::{Backoff, PeerName};
 
-use crate::addr::{Addr, Cidr, Position, Span};
+use crate::addr::{Addr, Position, Span, Subnet};
 use crate::allocator::replica::Replica;
 use crate::allocator::reuse_without_lease::Returning;
 use crate::allocator::takeover::TakeoverConsensus;
@@ -65,7 +65,7 @@ struct Asked {
 /// An elector's last acknowledgement, in a handover.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HandedLease {
-    pub(crate) pool: Cidr,
+    pub(crate) pool: Subnet,
     elector: PeerName,
     at: Duration,
     owned: Vec<(Addr, Addr)>,
@@ -92,7 +92,7 @@ impl Lease {
         elector.acked = Some(Asked { nonce: 0, at: handed.at, owned: owned.collect() });
     }
 
-    pub(crate) fn hand_over(&self, pool: Cidr) -> impl Iterator<Item = HandedLease> {
+    pub(crate) fn hand_over(&self, pool: Subnet) -> impl Iterator<Item = HandedLease> {
         self.electors.iter().filter_map(move |(elector, state)| {
             let acked = state.acked.as_ref()?;
             Some(HandedLease {

@@ -11,7 +11,7 @@ use rand_core::SeedableRng;
 use weft_wire::PeerName;
 
 use crate::ContainerId;
-use crate::addr::{Addr, Cidr};
+use crate::addr::{Addr, Subnet};
 use crate::allocations::{Hold, Space};
 use crate::digest::Digest;
 use crate::event::{Config, Event};
@@ -134,7 +134,7 @@ impl Replica {
     }
 
     /// Whether requests for this subnet are left to another system.
-    pub(crate) fn leaves_to_others(&self, subnet: Cidr) -> bool {
+    pub(crate) fn leaves_to_others(&self, subnet: Subnet) -> bool {
         self.config.shared && subnet.prefix() <= self.config.default_subnet.prefix()
     }
 

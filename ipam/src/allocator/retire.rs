@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use weft_wire::PeerName;
 
-use crate::addr::Cidr;
+use crate::addr::Subnet;
 use crate::allocator::replica::Replica;
 use crate::digest::Digest;
 use crate::message::Message;
@@ -221,14 +221,14 @@ impl Retiring {
 }
 
 /// Whether a message says that its sender needs a pool that others removed.
-pub(crate) fn is_objection(bytes: &[u8], pool: Cidr) -> bool {
+pub(crate) fn is_objection(bytes: &[u8], pool: Subnet) -> bool {
     let message = Message::parse(bytes, pool);
     matches!(message, Ok(Message::Ring { nonce: FAREWELL, .. }))
 }
 
 /// The answer to a message about a pool that we do not have. `None` if that takes an allocator; `Some(None)` if
 /// the message needs no answer.
-pub(crate) fn answer_without(bytes: &[u8], pool: Cidr) -> Option<Option<Vec<u8>>> {
+pub(crate) fn answer_without(bytes: &[u8], pool: Subnet) -> Option<Option<Vec<u8>>> {
     let message = Message::parse(bytes, pool).ok()?;
     if matches!(message, Message::Same { .. }) {
         // It answers a request that we sent before the pool was removed.

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::addr::{Addr, Cidr, Span};
+use crate::addr::{Addr, Span, Subnet};
 use crate::allocations::Hold;
 use crate::allocator::replica::Replica;
 
@@ -47,7 +47,7 @@ impl Returning {
     }
 
     /// An address of a subnet that is not in `avoid`.
-    pub(crate) fn pick(&self, subnet: Cidr, avoid: &BTreeSet<Addr>) -> Option<Addr> {
+    pub(crate) fn pick(&self, subnet: Subnet, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         self.addrs.iter().copied().find(|addr| Span::hosts(subnet).contains(*addr) && !avoid.contains(addr))
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use weft_wire::PeerName;
 
 use crate::ContainerId;
-use crate::addr::{Addr, Cidr, Span};
+use crate::addr::{Addr, Span, Subnet};
 use crate::allocations::Hold;
 use crate::allocator::Allocator;
 use crate::event::Init;
@@ -25,9 +25,9 @@ pub struct Status {
     /// A summary.
     pub state: State,
     /// The pool.
-    pub pool: Cidr,
+    pub pool: Subnet,
     /// The subnet for requests that name none.
-    pub default_subnet: Cidr,
+    pub default_subnet: Subnet,
     /// The id of the ring, if there is one.
     pub ring: Option<RingId>,
     /// Who got a part of the pool when the ring was made.
@@ -394,7 +394,7 @@ impl Allocator {
         }
     }
 
-    fn waits_for_space(&self, ring: &Ring, subnet: Cidr, request: &SpaceRequest) -> WaitsFor {
+    fn waits_for_space(&self, ring: &Ring, subnet: Subnet, request: &SpaceRequest) -> WaitsFor {
         let overlaps = ring.ranges().filter(|(span, _)| span.overlaps(Span::hosts(subnet)));
         let owners: BTreeSet<_> = overlaps.map(|(_, entry)| entry.owner).collect();
         let others = owners.into_iter().filter(|peer| *peer != self.replica.config.us);
@@ -431,7 +431,7 @@ pub enum WaitsFor {
     /// Space in a subnet.
     Space {
         /// The subnet.
-        subnet: Cidr,
+        subnet: Subnet,
         /// The peer that was asked last, or else all owners of part of it within reach.
         from: Vec<PeerName>,
         /// The owners of part of it out of reach.

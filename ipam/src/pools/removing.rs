@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use weft_wire::PeerName;
 
 use super::{MAX_POOLS, Pools};
-use crate::addr::Cidr;
+use crate::addr::Subnet;
 use crate::allocator::retire::{answer_without, is_objection};
 use crate::event::Event;
 use crate::requests::{Answer, RemovePoolError, RequestError, RequestId};
@@ -13,14 +13,14 @@ use crate::requests::{Answer, RemovePoolError, RequestError, RequestId};
 impl Pools {
     /// Removes a pool from all peers now, rather than a day after its last use. The answer takes a moment,
     /// since the others are asked.
-    pub fn remove(&mut self, id: RequestId, pool: Cidr, now: Instant) {
+    pub fn remove(&mut self, id: RequestId, pool: Subnet, now: Instant) {
         match self.request_removal(pool, now) {
             Ok(()) => drop(self.removing.insert(id, pool)),
             Err(error) => self.answer(id, Err(error.into())),
         }
     }
 
-    fn request_removal(&mut self, pool: Cidr, now: Instant) -> Result<(), RemovePoolError> {
+    fn request_removal(&mut self, pool: Subnet, now: Instant) -> Result<(), RemovePoolError> {
         let configured = self.is_configured(pool);
         let allocator = self.allocators.get_mut(&pool).ok_or(RemovePoolError::Unknown { pool })?;
         if configured {
@@ -39,7 +39,7 @@ impl Pools {
     /// Answers the requests whose pool is gone, and those whose pool stays.
     fn answer_removals(&mut self) {
         let allocators = &self.allocators;
-        let answer = |pool: Cidr| match allocators.get(&pool) {
+        let answer = |pool: Subnet| match allocators.get(&pool) {
             None => Some(Ok(Answer::Removed)),
             Some(allocator) if allocator.retiring.is_going() => None,
             Some(allocator) => Some(Err(match allocator.retiring.needed_by() {
@@ -86,7 +86,7 @@ impl Pools {
     }
 
     /// Answers a message about a pool that we do not have, if that needs no allocator; returns whether it was handled.
-    pub(super) fn answer_without(&mut self, from: PeerName, pool: Cidr, bytes: &[u8]) -> bool {
+    pub(super) fn answer_without(&mut self, from: PeerName, pool: Subnet, bytes: &[u8]) -> bool {
         if self.allocators.contains_key(&pool) {
             return false;
         }

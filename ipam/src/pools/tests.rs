@@ -108,7 +108,7 @@ fn there_are_no_more_pools_than_may_be() {
     let mut pools = pools(&[]);
     let mut made = 0;
     for n in 0..=u8::MAX {
-        let pool = Cidr::new(Addr::from(Ipv4Addr::new(10, 0, n, 0)), 24).unwrap();
+        let pool = Subnet::new(Addr::from(Ipv4Addr::new(10, 0, n, 0)), 24).unwrap();
         made += usize::from(pools.add(pool, start()).is_ok());
     }
     assert_eq!(made, MAX_POOLS);

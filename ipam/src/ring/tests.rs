@@ -8,7 +8,7 @@ fn peer(n: u8) -> PeerName {
     PeerName::from_bytes([2, 0, 0, 0, 0, n])
 }
 
-fn pool() -> Cidr {
+fn pool() -> Subnet {
     "10.0.0.0/26".parse().unwrap()
 }
 
@@ -164,7 +164,7 @@ fn a_seeded_ring_depends_on_the_names_alone() {
 
 #[test]
 fn more_founders_than_addresses_leave_some_without_space() {
-    let pool: Cidr = "10.0.0.0/30".parse().unwrap();
+    let pool: Subnet = "10.0.0.0/30".parse().unwrap();
     let founders: BTreeSet<_> = (1..=9).map(peer).collect();
     let ring = Ring::bootstrap(pool, standalone().id, &founders);
     assert_eq!(ring.owners().values().sum::<u128>(), 4);

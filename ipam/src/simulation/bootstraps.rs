@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::cluster::{Cluster, config, name};
-use crate::{Addr, Answer, Cidr, ContainerId, Digest, Init, RequestError, RingKind, State};
+use crate::{Addr, Answer, ContainerId, Digest, Init, RequestError, RingKind, State, Subnet};
 
 const POOL: &str = "10.32.0.0/24";
 
-fn pool() -> Cidr {
+fn pool() -> Subnet {
     POOL.parse().unwrap()
 }
 
@@ -183,7 +183,7 @@ fn a_container_gets_the_same_address_again_but_another_in_another_subnet() {
     let again = cluster.allocate(0, "a", None);
     let first = cluster.address(first);
     assert_eq!(cluster.address(again), first);
-    let subnet: Cidr = "10.32.0.64/26".parse().unwrap();
+    let subnet: Subnet = "10.32.0.64/26".parse().unwrap();
     let other = cluster.allocate(0, "b", Some("10.32.0.64/26"));
     assert!(subnet.contains(cluster.address(other)));
 }

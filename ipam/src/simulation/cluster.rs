@@ -12,7 +12,7 @@ use weft_wire::PeerName;
 use crate::addr::Span;
 use crate::message::{ElectorMessage, Message};
 use crate::{
-    Addr, Allocator, Answer, Cidr, Config, ContainerId, Digest, Event, Init, RequestError, RequestId, Rules, Saved,
+    Addr, Allocator, Answer, Config, ContainerId, Digest, Event, Init, RequestError, RequestId, Rules, Saved, Subnet,
     Times,
 };
 
@@ -88,7 +88,7 @@ pub(crate) fn name(n: usize) -> PeerName {
     PeerName::from_bytes([2, 0, 0, 0, 0, u8::try_from(n).unwrap() + 1])
 }
 
-pub(crate) fn config(n: usize, pool: Cidr, init: Init, targets: usize) -> Config {
+pub(crate) fn config(n: usize, pool: Subnet, init: Init, targets: usize) -> Config {
     Config {
         us: name(n),
         pool,

@@ -10,7 +10,7 @@ use crate::addr::Span;
 use crate::message::{Denial, Message};
 use crate::requests::RequestError;
 use crate::ring::{MAX_ENTRIES, Ring, RingId, RingKind, SavedRing, Takeover};
-use crate::{Addr, Allocator, Answer, Cidr, ContainerId, Digest, Event, Init, RequestId};
+use crate::{Addr, Allocator, Answer, ContainerId, Digest, Event, Init, RequestId, Subnet};
 
 /// An address that peer 1 owns.
 const FAR: &str = "10.0.0.200";
@@ -31,7 +31,7 @@ fn addr(text: &str) -> Addr {
     text.parse().unwrap()
 }
 
-fn pool() -> Cidr {
+fn pool() -> Subnet {
     "10.0.0.0/24".parse().unwrap()
 }
 

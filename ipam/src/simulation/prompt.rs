@@ -10,7 +10,7 @@ use crate::{Addr, Init, RequestError, RequestId, Times};
 /// How long the first addresses may take. Docker's plugin waits for five seconds in all.
 const FIRST: Duration = Duration::from_millis(1500);
 
-fn pool() -> crate::Cidr {
+fn pool() -> crate::Subnet {
     "10.32.0.0/24".parse().unwrap()
 }
 

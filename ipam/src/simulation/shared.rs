@@ -1,14 +1,14 @@
 //! A range that another system gives out too, until all hosts have left that system.
 
 use super::cluster::{Cluster, config};
-use crate::{Addr, Answer, Cidr, Init, RequestError};
+use crate::{Addr, Answer, Init, RequestError, Subnet};
 
 /// The part that the other system had for the second host, which is free now.
 const MINE: &str = "10.32.0.64/26";
 
 #[test]
 fn of_a_shared_range_only_what_is_asked_for_by_name_is_given_out() {
-    let pool: Cidr = "10.32.0.0/24".parse().unwrap();
+    let pool: Subnet = "10.32.0.0/24".parse().unwrap();
     let first = crate::Config { shared: true, ..config(0, pool, Init::Consensus(Some(1)), 0) };
     let second = config(1, pool, Init::Observer, 1);
     let mut cluster = Cluster::new(1, vec![first, second]);
@@ -34,13 +34,13 @@ fn of_a_shared_range_only_what_is_asked_for_by_name_is_given_out() {
         .collect();
     // All of it, since the first host has no use for any.
     assert_eq!(given.len(), 64, "{given:?}");
-    let mine: Cidr = MINE.parse().unwrap();
+    let mine: Subnet = MINE.parse().unwrap();
     assert!(given.iter().all(|addr| mine.contains(*addr)), "{given:?}");
 }
 
 #[test]
 fn a_peer_that_leaves_returns_its_ranges_to_the_host_that_shares() {
-    let pool: Cidr = "10.32.0.0/24".parse().unwrap();
+    let pool: Subnet = "10.32.0.0/24".parse().unwrap();
     let first = crate::Config { shared: true, ..config(0, pool, Init::Consensus(Some(1)), 0) };
     let us = first.us;
     let others = [1, 2].map(|n| config(n, pool, Init::Observer, 1));

@@ -6,13 +6,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use weft_wire::Cidr;
+use weft_wire::Subnet;
 
 /// A peer's addresses in the order to try them, without duplicates. `ours` are the subnets of this host.
 pub fn in_order(
     advertised: &[SocketAddr],
     seen: impl IntoIterator<Item = SocketAddr>,
-    ours: &[Cidr],
+    ours: &[Subnet],
 ) -> Vec<SocketAddr> {
     let rank = |address: &SocketAddr| {
         let ip = address.ip().to_canonical();
@@ -28,8 +28,8 @@ pub fn in_order(
 }
 
 /// The subnet of one of this host's addresses; `None` for loopback addresses.
-pub fn subnet_of(ip: IpAddr, prefix: u8) -> Option<Cidr> {
-    let subnet = Cidr::around(ip, prefix)?;
+pub fn subnet_of(ip: IpAddr, prefix: u8) -> Option<Subnet> {
+    let subnet = Subnet::around(ip, prefix)?;
     (!ip.is_loopback()).then_some(subnet)
 }
 
@@ -73,7 +73,7 @@ mod tests {
         assert_eq!(subnet_of("10.0.0.1".parse().unwrap(), 33), None);
     }
 
-    fn subnet(ip: &str, prefix: u8) -> Cidr {
+    fn subnet(ip: &str, prefix: u8) -> Subnet {
         subnet_of(ip.parse().unwrap(), prefix).unwrap()
     }
 

@@ -15,7 +15,7 @@ use weft_wire::control::Control;
 use weft_wire::data_stream::Ticket;
 use weft_wire::lane::{Lane, Lanes};
 use weft_wire::message::{Heartbeat, Probe};
-use weft_wire::{Cidr, PeerName};
+use weft_wire::{PeerName, Subnet};
 
 use super::Router;
 use crate::frames::tunnels::Tunnels;
@@ -250,9 +250,9 @@ impl Router {
 
     /// Sets the subnets over which frames may go in clear. Trust is announced at the start of a connection, so any
     /// connection whose trust changes is re-established.
-    pub fn set_trusted(&mut self, trusted: Vec<Cidr>, now: Instant) {
+    pub fn set_trusted(&mut self, trusted: Vec<Subnet>, now: Instant) {
         let before = std::mem::replace(&mut self.config.trusted, trusted);
-        let is_in = |subnets: &[Cidr], ip| subnets.iter().any(|subnet| subnet.contains(ip));
+        let is_in = |subnets: &[Subnet], ip| subnets.iter().any(|subnet| subnet.contains(ip));
         let links = self.conns.links.iter().filter(|(_, link)| {
             let ip = link.remote.ip().into();
             link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)

@@ -15,7 +15,7 @@
 use std::net::SocketAddr;
 
 use weft_wire::control::{Hello, Refusal, RefusalReason, Suite};
-use weft_wire::{Cidr, PeerName};
+use weft_wire::{PeerName, Subnet};
 
 use super::Conns;
 use super::connection_budget::{Budget, Slot};
@@ -155,7 +155,7 @@ impl Judge<'_> {
     /// The two peers' pools must be identical or disjoint; a pool that only one has is joined by the other.
     fn check_pools(&self, hello: &Hello) -> Result<(), Refusal> {
         let clash = |ours: &str, theirs: &str| {
-            let both = ours.parse::<Cidr>().ok().zip(theirs.parse().ok());
+            let both = ours.parse::<Subnet>().ok().zip(theirs.parse().ok());
             ours != theirs && both.is_some_and(|(ours, theirs)| ours.overlaps(theirs))
         };
         for ours in &self.config.pools {

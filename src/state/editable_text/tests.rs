@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_ipam::{
-    Acceptor, Addr, Allocation, Ballot, Cidr, Claim, ContainerId, Decision, Decree, Digest, Entry, Quarantine, RingId,
-    RingKind, Saved, SavedRing, Votes,
+    Acceptor, Addr, Allocation, Ballot, Claim, ContainerId, Decision, Decree, Digest, Entry, Quarantine, RingId,
+    RingKind, Saved, SavedRing, Subnet, Votes,
 };
 use weft_peer::state::PasswordState;
 use weft_wire::PeerName;
@@ -43,7 +43,7 @@ impl Any {
         more.into_iter().chain([self.peer()]).collect()
     }
 
-    fn addr(&mut self, pool: Cidr) -> Addr {
+    fn addr(&mut self, pool: Subnet) -> Addr {
         Addr::from_bits(pool.first().to_bits() + u128::from(self.below(200)))
     }
 
@@ -57,7 +57,7 @@ impl Any {
         Acceptor { promised: self.maybe(ballot), accepted: self.maybe(|any| (ballot(any), value(any))) }
     }
 
-    fn ring(&mut self, pool: Cidr) -> SavedRing {
+    fn ring(&mut self, pool: Subnet) -> SavedRing {
         let electors = self.peers();
         let removed: BTreeMap<_, _> =
             { electors.iter() }.filter_map(|peer| self.maybe(|any| (*peer, any.peer()))).collect();
@@ -89,7 +89,7 @@ impl Any {
         }
     }
 
-    fn saved(&mut self, pool: Cidr) -> Saved {
+    fn saved(&mut self, pool: Subnet) -> Saved {
         let allocation = |any: &mut Self| Allocation {
             container: ContainerId::new(["c", "weft:expose", "\"#(é"][any.below(3) as usize]).unwrap(),
             addr: any.addr(pool),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use weft_api::endpoint::{AddressSpec, Attach, Detach, Names};
 use weft_api::types as api;
-use weft_ipam::{Addr, Cidr};
+use weft_ipam::{Addr, Subnet};
 use weft_peer::convert::api_cidr;
 use weft_peer::{Answer, Failure, FailureKind, Now, Peer, Pending, Ticket};
 use weft_wire::NetworkKey;
@@ -189,7 +189,7 @@ impl World {
     }
 
     /// The same in a subnet that may be of no pool so far.
-    pub(crate) fn launch_in(&mut self, n: usize, subnet: Cidr) -> usize {
+    pub(crate) fn launch_in(&mut self, n: usize, subnet: Subnet) -> usize {
         let c = self.model.add_container(n, Some(subnet));
         self.ask(c);
         c

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_ipam::{Cidr, ContainerId, Saved};
+use weft_ipam::{ContainerId, Saved, Subnet};
 use weft_peer::Input;
 use weft_peer::state::{Changes, History, NameState, Neighbours, Sections, State};
 
@@ -21,7 +21,7 @@ const FULL: &str = "no space left on device";
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
     /// The state of each pool.
-    pub(crate) pools: BTreeMap<Cidr, Vec<u8>>,
+    pub(crate) pools: BTreeMap<Subnet, Vec<u8>>,
     pub(crate) names: Vec<NameState>,
     pub(crate) sections: Arc<Sections>,
     pub(crate) history: Arc<History>,

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use weft_desired::Ports;
 use weft_dns::Domain;
-use weft_ipam::{Addr, Allocator, Cidr, ContainerId};
+use weft_ipam::{Addr, Allocator, ContainerId, Subnet};
 use weft_peer::Failure;
 use weft_wire::{Frame, MacAddr};
 
@@ -69,7 +69,7 @@ pub(crate) struct Container {
     pub(crate) id: ContainerId,
     pub(crate) mac: MacAddr,
     /// Where its address is to come from, if not from the default pool.
-    pub(crate) subnet: Option<Cidr>,
+    pub(crate) subnet: Option<Subnet>,
     /// From when it is attached, in runs with objects.
     pub(crate) interface: Option<Interface>,
 }
@@ -88,7 +88,7 @@ impl Model {
         self.checks.set(self.checks.get() + times as u64);
     }
 
-    pub(crate) fn add_container(&mut self, host: usize, subnet: Option<Cidr>) -> usize {
+    pub(crate) fn add_container(&mut self, host: usize, subnet: Option<Subnet>) -> usize {
         let c = self.containers.len();
         let [high, low] = u16::try_from(c).unwrap().to_be_bytes();
         self.containers.push(Container {

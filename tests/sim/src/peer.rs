@@ -9,7 +9,7 @@ use std::time::Instant;
 use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 use weft_dns::NameTable;
-use weft_ipam::{Cidr, Init, Pools, Rules, Times};
+use weft_ipam::{Init, Pools, Rules, Subnet, Times};
 use weft_peer::{Config, DnsConfig, Handover, IpamConfig, MeshConfig, Rule, Start, Ticket, run_number};
 use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::session::SendSession;
@@ -37,7 +37,7 @@ pub(crate) struct Settings {
     /// Peers with the same number have a password in common, and others must not connect.
     pub(crate) network: usize,
     /// The default one first.
-    pub(crate) pools: Vec<Cidr>,
+    pub(crate) pools: Vec<Subnet>,
     pub(crate) init: Init,
     pub(crate) conn_limit: usize,
     pub(crate) discovery: bool,

@@ -1,12 +1,12 @@
 //! Stories of several pools: made while peers run, made apart, made one inside the other, and passed
 //! on by peers that give out no addresses.
 
-use weft_ipam::{Addr, Allocator, Cidr};
+use weft_ipam::{Addr, Allocator, Subnet};
 
 use crate::peer::Settings;
 use crate::world::World;
 
-fn pool(text: &str) -> Cidr {
+fn pool(text: &str) -> Subnet {
     text.parse().unwrap()
 }
 

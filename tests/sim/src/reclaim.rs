@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use weft_ipam::{Addr, Cidr, Init, RingId, Saved, Times};
+use weft_ipam::{Addr, Init, RingId, Saved, Subnet, Times};
 
 use crate::broken::Broken;
 use crate::chaos::partition;
@@ -221,7 +221,7 @@ impl World {
 
     /// No address may be given out by two peers of a ring, whatever each of them knows.
     pub(crate) fn check_ranges(&self) {
-        let mut seen: Vec<(usize, Cidr, RingId, (Addr, Addr))> = Vec::new();
+        let mut seen: Vec<(usize, Subnet, RingId, (Addr, Addr))> = Vec::new();
         let live = (0..self.peers.len()).filter(|n| self.peers[*n].up.is_some());
         for n in live.filter(|n| !self.is_copy(*n)) {
             let now = self.clock(n);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weft_ipam::{Allocator, Cidr};
+use weft_ipam::{Allocator, Subnet};
 use weft_router::ConnectionState;
 use weft_router::routing::routes::Routes;
 use weft_wire::PeerName;
@@ -180,7 +180,7 @@ impl World {
             return None; // once for all
         }
         let here: BTreeSet<_> = group.iter().map(|n| self.peers[*n].name).collect();
-        let mut owned: BTreeMap<Cidr, u128> = BTreeMap::new();
+        let mut owned: BTreeMap<Subnet, u128> = BTreeMap::new();
         for n in group {
             for status in self.peers[*n].up().ipam().iter().map(Allocator::status) {
                 let own = |peer: PeerName| peer == self.peers[*n].name;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 use weft_desired::Part;
-use weft_ipam::Cidr;
+use weft_ipam::Subnet;
 use weft_peer::{Input, Now};
 use weft_router::{ConnId, Reason};
 use weft_wire::PeerName;
@@ -49,9 +49,9 @@ pub(crate) struct World {
     /// Between which rates.
     pub(crate) rates: std::ops::Range<u32>,
     /// The pool that all peers are told of, if it is not the usual one.
-    pub(crate) first_pool: Option<Cidr>,
+    pub(crate) first_pool: Option<Subnet>,
     /// A pool that peers make while they run, in some runs.
-    pub(crate) second_pool: Option<Cidr>,
+    pub(crate) second_pool: Option<Subnet>,
     /// Peers that are gone for good.
     pub(crate) lost: Vec<PeerName>,
     /// How likely a peer crashes before it carries out an effect, in a hundred thousand.

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use weft_gossip::{Entry, RelayKeys, Topic};
-use weft_ipam::{Cidr, Digest, Event as IpamEvent};
+use weft_ipam::{Digest, Event as IpamEvent, Subnet};
 use weft_router::Event as RouterEvent;
 use weft_wire::PeerName;
 use weft_wire::control::RefusalReason;
@@ -106,7 +106,7 @@ impl Mesh {
         self.events.push_back(Event::Ipam(Box::new(event)));
     }
 
-    pub(crate) fn announce_ring(&mut self, pool: Cidr, digest: Digest, now: Instant) {
+    pub(crate) fn announce_ring(&mut self, pool: Subnet, digest: Digest, now: Instant) {
         self.gossip_entry(&Entry::Ring(pool.to_string(), digest.to_string()), now);
     }
 

@@ -12,7 +12,7 @@ use weft_ipam::MAX_CONFLICTING;
 use weft_router::dialling::address_preference;
 use weft_router::routing::topology::{LinkState, MAX_PEERS};
 use weft_router::{MAX_DISCOVERED, OwnLink, Router};
-use weft_wire::{Cidr, Nickname, PeerName};
+use weft_wire::{Nickname, PeerName, Subnet};
 
 /// The peer information and connections that peers publish.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub struct Links {
     relinked: BTreeSet<PeerName>,
     readdressed: BTreeSet<PeerName>,
     /// The subnets this host is in.
-    subnets: Vec<Cidr>,
+    subnets: Vec<Subnet>,
     /// Limits that have already been logged as exceeded.
     warned: BTreeSet<&'static str>,
 }
@@ -100,7 +100,7 @@ impl Links {
     }
 
     /// Sets the subnets this host is in: peers there are dialled at these addresses first.
-    pub(super) fn set_subnets(&mut self, subnets: Vec<Cidr>) {
+    pub(super) fn set_subnets(&mut self, subnets: Vec<Subnet>) {
         self.subnets = subnets;
     }
 

@@ -28,7 +28,7 @@ use weft_gossip::{Entry, Gossip, HandedGossip, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
 use weft_router::{Psk, Router, Target};
 use weft_trust::Member;
-use weft_wire::{Cidr, PeerName};
+use weft_wire::{PeerName, Subnet};
 
 pub(crate) use event::{Event, Trouble};
 pub use links::Links;
@@ -214,7 +214,7 @@ impl Mesh {
     }
 
     /// Sets the subnets this host is in: peers there are dialled at these addresses first.
-    pub(crate) fn set_subnets(&mut self, subnets: Vec<Cidr>) {
+    pub(crate) fn set_subnets(&mut self, subnets: Vec<Subnet>) {
         self.links.set_subnets(subnets);
     }
 

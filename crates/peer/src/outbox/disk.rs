@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info};
 use weft_dns::NameTable;
-use weft_ipam::{Cidr, Saved};
+use weft_ipam::{Saved, Subnet};
 
 use crate::state::{Changes, History, Sections, State};
 use crate::{Failure, Now};
@@ -56,7 +56,7 @@ impl Disk {
     }
 
     /// Saves a pool's ring and allocations, or their removal.
-    pub(crate) fn set_pool(&mut self, pool: Cidr, saved: Option<Saved>) {
+    pub(crate) fn set_pool(&mut self, pool: Subnet, saved: Option<Saved>) {
         self.changed += 1;
         self.pool_changed = self.changed;
         self.changes.pools.insert(pool, saved);

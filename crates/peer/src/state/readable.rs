@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use weft_ipam::{Acceptor, Addr, Allocation, Cidr, Decree, Entry, Quarantine, Saved, SavedRing, Votes};
+use weft_ipam::{Acceptor, Addr, Allocation, Decree, Entry, Quarantine, Saved, SavedRing, Subnet, Votes};
 use weft_wire::PeerName;
 
 /// Why a readable form does not make a pool.
@@ -30,7 +30,7 @@ pub enum Misfit {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pool {
-    range: Cidr,
+    range: Subnet,
     /// The host whose state it is.
     peer: PeerName,
     allocations: Vec<Allocation>,
@@ -109,7 +109,7 @@ impl Pool {
 }
 
 /// The last address of each range of a pool, from their first ones.
-fn ends(firsts: impl Iterator<Item = Addr>, pool: Cidr) -> impl Iterator<Item = Addr> {
+fn ends(firsts: impl Iterator<Item = Addr>, pool: Subnet) -> impl Iterator<Item = Addr> {
     let behind = pool.first().to_bits().wrapping_add(pool.size());
     let after = firsts.skip(1).map(Addr::to_bits).chain([behind]);
     after.map(|next| Addr::from_bits(next.wrapping_sub(1)))

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use weft_gossip::PeerInfo;
-use weft_ipam::Cidr;
+use weft_ipam::Subnet;
 
 use crate::warning::Warning;
 
@@ -14,11 +14,11 @@ use crate::warning::Warning;
 const MAX_NAMED: usize = 8;
 
 /// One warning for each default range of `peers` that is foreign to a host launched with the ranges `ours`.
-pub(super) fn warnings<'a>(ours: &[Cidr], peers: impl Iterator<Item = &'a PeerInfo>) -> Vec<Warning> {
-    let mut foreign = BTreeMap::<(Cidr, Cidr), Vec<&str>>::new();
+pub(super) fn warnings<'a>(ours: &[Subnet], peers: impl Iterator<Item = &'a PeerInfo>) -> Vec<Warning> {
+    let mut foreign = BTreeMap::<(Subnet, Subnet), Vec<&str>>::new();
     for peer in peers {
         let ranges = peer.ranges.iter();
-        for theirs in ranges.filter_map(|range| Cidr::new(range.first.into(), range.prefix).ok()) {
+        for theirs in ranges.filter_map(|range| Subnet::new(range.first.into(), range.prefix).ok()) {
             if let Some(own) = default_apart_from(ours, theirs) {
                 let hosts = foreign.entry((theirs, own)).or_default();
                 hosts.push(peer.nickname.as_str());
@@ -41,7 +41,7 @@ pub(super) fn warnings<'a>(ours: &[Cidr], peers: impl Iterator<Item = &'a PeerIn
 /// Our default range of the family of `theirs`, if we have one and none of our ranges touches `theirs`.
 ///
 /// An operator who lists the other range too knows about it, and partly overlapping ranges have their own warning.
-fn default_apart_from(ours: &[Cidr], theirs: Cidr) -> Option<Cidr> {
+fn default_apart_from(ours: &[Subnet], theirs: Subnet) -> Option<Subnet> {
     let own = ours.iter().find(|own| own.is_ipv6() == theirs.is_ipv6())?;
     (!ours.iter().any(|own| own.overlaps(theirs))).then_some(*own)
 }
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn a_range_is_foreign_unless_it_is_named_here_or_we_have_none_of_its_family() {
-        let cidr = |text: &str| text.parse::<Cidr>().unwrap();
+        let cidr = |text: &str| text.parse::<Subnet>().unwrap();
         for (ours, theirs, own) in [
             ("10.32.0.0/12", "10.48.0.0/12", Some("10.32.0.0/12")),
             ("10.32.0.0/12 fd57:1::/64", "fd57:2::/64", Some("fd57:1::/64")),
@@ -62,7 +62,7 @@ mod tests {
             ("10.32.0.0/12", "fd57:1::/64", None),
             ("", "10.48.0.0/12", None),
         ] {
-            let ours: Vec<Cidr> = ours.split_whitespace().map(cidr).collect();
+            let ours: Vec<Subnet> = ours.split_whitespace().map(cidr).collect();
             let found = default_apart_from(&ours, cidr(theirs));
             assert_eq!(found, own.map(cidr), "{ours:?} and {theirs}");
         }

@@ -22,7 +22,7 @@ fn name(n: usize) -> PeerName {
     PeerName::from_bytes([2, 0, 0, 0, 0, u8::try_from(n).unwrap() + 1])
 }
 
-fn cidr(text: &str) -> Cidr {
+fn cidr(text: &str) -> Subnet {
     text.parse().unwrap()
 }
 
@@ -100,7 +100,7 @@ impl Net {
         }
     }
 
-    fn start(&mut self, n: usize, who: &str, pool: Cidr) -> Addr {
+    fn start(&mut self, n: usize, who: &str, pool: Subnet) -> Addr {
         self.requests += 1;
         self.peers[n].add(pool, self.now).unwrap();
         let (id, who) = (RequestId(self.requests), ContainerId::new(who).unwrap());
@@ -113,7 +113,7 @@ impl Net {
     }
 
     /// Removes a range and waits for the answer.
-    fn remove(&mut self, n: usize, pool: Cidr) -> Result<Answer, RequestError> {
+    fn remove(&mut self, n: usize, pool: Subnet) -> Result<Answer, RequestError> {
         self.requests += 1;
         let id = RequestId(self.requests);
         self.peers[n].remove(id, pool, self.now);
@@ -127,7 +127,7 @@ impl Net {
     }
 
     /// How many peers have a pool.
-    fn with(&self, pool: Cidr) -> usize {
+    fn with(&self, pool: Subnet) -> usize {
         let has = |peer: &&Pools| peer.iter().any(|a| a.pool() == pool);
         self.peers.iter().filter(has).count()
     }
@@ -191,7 +191,7 @@ fn a_range_stays_while_there_is_a_router_that_knows_nothing_of_this() {
 fn ranges_of_short_lived_networks_never_use_up_the_room() {
     let mut net = Net::of(2);
     for n in 0..=140 {
-        let range = Cidr::new(Addr::from(Ipv4Addr::new(172, 30, n, 0)), 24).unwrap();
+        let range = Subnet::new(Addr::from(Ipv4Addr::new(172, 30, n, 0)), 24).unwrap();
         net.start(0, "job", range);
         net.stop(0, "job");
         net.run(HOUR / 6);
