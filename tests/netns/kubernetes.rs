@@ -200,7 +200,9 @@ fn nodes_come_and_go_and_the_addresses_of_one_that_is_removed_are_free() {
     // Who does not know of the others would give out the same addresses as they.
     bed.pod("shop.c5", "host3", &json!({}));
     let refused = bed.add("shop.c5", "host3");
-    assert!(refused.stdout.contains("which nodes the Kubernetes cluster has"), "{refused:?}");
+    assert!(refused.stdout.contains("is the API server up"), "{refused:?}");
+    let refused = bed.lab.exec("host3", &["weft", "attach", "--host"]).failure(1);
+    assert!(refused.contains("which nodes the Kubernetes cluster has"), "{refused}");
     bed.server = Some(bed.serve());
     bed.added("shop.c5", "host3");
     let owned = |host: &str| {

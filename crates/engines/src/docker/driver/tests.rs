@@ -315,7 +315,7 @@ async fn an_address_that_was_chosen_is_had_once() {
     assert_eq!(dockerd.address(&pool, "10.32.7.7").await, "10.32.7.7/16");
     let again = released(&pool, "10.32.7.7");
     let message = dockerd.refused("IpamDriver.RequestAddress", again.clone()).await;
-    assert_eq!(message, "weft: another container has it");
+    assert_eq!(message, "weft: ip:10.32.7.7/16: another container has it");
     dockerd.ok("IpamDriver.ReleaseAddress", again).await;
     assert_eq!(dockerd.address(&pool, "10.32.7.7").await, "10.32.7.7/16");
     let outside = released(&pool, "10.33.0.1");
@@ -335,7 +335,7 @@ async fn addresses_set_aside_on_one_host_may_be_set_aside_on_the_next() {
         dockerd.ok("NetworkDriver.CreateNetwork", network()).await;
         // From here on it would be a container's.
         let message = dockerd.refused("IpamDriver.RequestAddress", released(&pool, "10.32.9.9"));
-        assert_eq!(message.await, "weft: another container has it");
+        assert_eq!(message.await, "weft: ip:10.32.9.9/16: another container has it");
         assert!(dockerd.address(&pool, "").await.starts_with("10.32.4."));
     }
 }

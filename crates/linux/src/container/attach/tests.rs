@@ -248,8 +248,8 @@ fn a_failed_attach_leaves_nothing_behind() {
         let error = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap_err();
         assert!(matches!(error, AttachError::NoBridge(_)), "{error}");
         make_bridge(&netlink).await;
-        let error = attach(&ns, &spec(1, &["10.32.0.1/12", "10.32.0.2/33"])).await.unwrap_err();
-        assert!(error.to_string().starts_with("cannot add the address 10.32.0.2/33"), "{error}");
+        let error = attach(&ns, &spec(1, &["10.32.0.1/12", "ff02::5/64"])).await.unwrap_err();
+        assert!(error.to_string().starts_with("cannot add the address ff02::5/64"), "{error}");
         let error = attach(&ns, &AttachSpec { mtu: 70_000, ..spec(1, &[]) }).await.unwrap_err();
         assert!(error.to_string().starts_with("cannot add the veth pair"), "{error}");
         assert_eq!(netlink.list_links("").await.unwrap(), ["lo", "weft"]);
@@ -264,7 +264,7 @@ fn a_failed_second_attach_leaves_the_first() {
         make_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
-        attach(&ns, &spec(1, &["10.32.0.2/33"])).await.unwrap_err();
+        attach(&ns, &spec(1, &["ff02::5/64"])).await.unwrap_err();
         assert_eq!(inspect(&ns, "ethwe").await.unwrap()[0].addresses, [cidr("10.32.0.1/12")]);
     });
 }
