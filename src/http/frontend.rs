@@ -3,6 +3,7 @@
 use std::pin::Pin;
 
 use serde_json::Value;
+use serde_json::value::RawValue;
 use weft_api::{Cidr, Client, Report};
 
 /// The output of the commands that the router also serves over HTTP. Whoever launches a router provides it.
@@ -20,7 +21,7 @@ pub trait Frontend: Sync {
     fn proxy_addresses(&self) -> Option<Vec<String>>;
 
     /// Passes each new flow to `show`, as the JSON of `weft debug watch`. Ends only with the reason why it cannot go on.
-    fn watch_flows<'a>(&self, router: &'a Client, show: &'a dyn Fn(Value)) -> Watch<'a>;
+    fn watch_flows<'a>(&self, router: &'a Client, show: &'a dyn Fn(Box<RawValue>)) -> Watch<'a>;
 }
 
 /// The future of [`Frontend::watch_flows`].

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::time::sleep;
 use weft_api::Client;
 use weft_linux::system::executor;
@@ -32,7 +32,7 @@ enum State {
     Idle,
     Watching {
         asked: Instant,
-        newest_first: VecDeque<Value>,
+        newest_first: VecDeque<Box<RawValue>>,
     },
     /// Reported to the next request; the one after that starts a new watch.
     Failed(String),
@@ -48,7 +48,7 @@ impl RecentFlows {
     ///
     /// # Errors
     /// Why frames cannot be watched.
-    pub(crate) fn get(&self) -> Result<VecDeque<Value>, String> {
+    pub(crate) fn get(&self) -> Result<VecDeque<Box<RawValue>>, String> {
         let mut state = self.state();
         let newest_first = match std::mem::take(&mut *state) {
             State::Failed(why) => return Err(why),

@@ -1,6 +1,7 @@
 //! The output of commands that a router also serves on its pages.
 
 use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 use weft_api::{Cidr, Client, Report};
 use weft_daemon::{Frontend, Watch};
 
@@ -40,11 +41,11 @@ impl Frontend for Commands {
         weave::proxy_addresses()
     }
 
-    fn watch_flows<'a>(&self, router: &'a Client, show: &'a dyn Fn(Value)) -> Watch<'a> {
+    fn watch_flows<'a>(&self, router: &'a Client, show: &'a dyn Fn(Box<RawValue>)) -> Watch<'a> {
         let show_flow = move |flow: &FlowRecord| {
             // Every connection by name begins with a query, so those would crowd out the rest.
-            if !flow.is_answered_query() {
-                show(serde_json::json!(flow));
+            if let (false, Ok(json)) = (flow.is_answered_query(), to_raw_value(flow)) {
+                show(json);
             }
             true
         };
