@@ -16,6 +16,7 @@ use weft_router::{Psk, Target};
 use weft_wire::PeerName;
 
 use crate::admission::Admission;
+use crate::io::Outcome;
 use crate::objects::selection::{self, ChosenAddress, Source};
 use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
@@ -25,8 +26,6 @@ use crate::{
     Answer, EndpointCommands, Failure, Goal, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, passwords,
     services, trust,
 };
-
-pub(crate) type Outcome<T> = Result<Pending<T>, Failure>;
 
 /// Objects, which change on all hosts once they are on this one's disk.
 impl Peer {

@@ -7,6 +7,7 @@ use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::Container;
 use weft_api::inspection::{Inspect, Inspection};
 use weft_api::{Cidr, ContainerId};
+use weft_desired::policy::Labels;
 use weft_desired::{Placement, Report};
 use weft_dns::Client;
 use weft_router::frames::macs::table::Location;
@@ -18,7 +19,10 @@ use crate::kubernetes::ClusterView;
 use crate::mesh::Key;
 use crate::state::{Changes, Neighbours};
 use crate::warning::HostWarning;
-use crate::{Failure, MeshConfig, Registered};
+use crate::{Failure, MeshConfig};
+
+/// What a command returns: its refusal, or a result that holds once the reply has come.
+pub(crate) type Outcome<T> = Result<Pending<T>, Failure>;
 
 /// Something that has happened on the host.
 #[derive(Debug)]
@@ -201,4 +205,17 @@ pub struct Followed {
     pub is_current: bool,
     /// The addresses of the containers that are not healthy.
     pub out_of_service: BTreeSet<IpAddr>,
+}
+
+/// What an attach has given a container.
+#[derive(Debug, Default)]
+pub struct Registered {
+    /// The addresses in the order of the request, without repetition.
+    pub addresses: Vec<Cidr>,
+    /// The names that were registered.
+    pub names: Vec<String>,
+    /// The labels that an operator had given the container before.
+    pub former_labels: Labels,
+    /// What went wrong without failing the attach.
+    pub notes: Vec<String>,
 }

@@ -40,6 +40,7 @@ mod networks;
 mod objects;
 mod outbox;
 mod passwords;
+mod remembered_warnings;
 mod services;
 mod staging;
 pub mod state;
@@ -63,10 +64,12 @@ use weft_wire::{PeerName, PeerUid};
 
 pub use self::config::{Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
-pub use self::endpoints::{EndpointCommands, Registered, check_labels};
+pub use self::endpoints::{EndpointCommands, check_labels};
 pub use self::failure::{Failure, FailureKind};
 pub use self::handover::Handover;
-pub use self::io::{AddressMessage, Answer, Asker, Details, Effect, Followed, Input, Pending, Setting, Site, Ticket};
+pub use self::io::{
+    AddressMessage, Answer, Asker, Details, Effect, Followed, Input, Pending, Registered, Setting, Site, Ticket,
+};
 pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
@@ -95,8 +98,8 @@ use self::objects::Objects;
 use self::objects::addresses::Reservations;
 use self::outbox::{Disk, Outbox};
 use self::passwords::Passwords;
+use self::remembered_warnings::Warnings;
 use self::state::{Neighbours, State};
-use self::status::Warnings;
 use self::survey::Surveys;
 use self::trust::Trust;
 use self::waits::Waits;

@@ -11,37 +11,23 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use weft_api::ContainerId;
 use weft_api::cni::CniSettings;
 use weft_api::endpoint::{AddressSpec, Attach, Names};
 use weft_api::types::JoinNetwork;
-use weft_api::{Cidr, ContainerId};
-use weft_desired::policy::Labels;
 use weft_ipam::RequestId;
 use weft_wire::NetworkKey;
 
 use super::interface::{self, PORT_TIMEOUT};
 use super::record::Reservation;
 use super::{EndpointCommands, check_labels};
-use crate::commands::Outcome;
+use crate::io::{Outcome, Registered};
 use crate::outbox::{Enforce, Save};
 use crate::{Answer, Effect, Failure, Rule, Ticket, convert};
 
 /// The attaches that are under way, by the ticket of the step that each waits for.
 #[derive(Debug, Default)]
 pub(crate) struct Attaches(BTreeMap<Ticket, Attaching>);
-
-/// What an attach has given a container.
-#[derive(Debug, Default)]
-pub struct Registered {
-    /// The addresses in the order of the request, without repetition.
-    pub addresses: Vec<Cidr>,
-    /// The names that were registered.
-    pub names: Vec<String>,
-    /// The labels that an operator had given the container before.
-    pub former_labels: Labels,
-    /// What went wrong without failing the attach.
-    pub notes: Vec<String>,
-}
 
 #[derive(Debug)]
 struct Attaching {

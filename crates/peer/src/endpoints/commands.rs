@@ -20,15 +20,15 @@ use weft_wire::NetworkKey;
 use super::interface::{self, Interface};
 use super::record::{Endpoint, matches};
 use super::{Attaches, Endpoints};
-use crate::commands::Outcome;
+use crate::io::Outcome;
 use crate::kernel::Kernel;
 use crate::kubernetes::Cluster;
 use crate::mesh::Mesh;
 use crate::networks::Networks;
 use crate::objects::Objects;
 use crate::outbox::{Enforce, Outbox, Save};
+use crate::remembered_warnings::Warnings;
 use crate::state::{NameState, UserState};
-use crate::status::Warnings;
 use crate::{Answer, Config, Effect, Failure, Ticket, convert};
 
 /// The commands about the containers of this host. Each either fails and has changed nothing, or returns a pending result.

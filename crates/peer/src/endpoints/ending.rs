@@ -15,7 +15,7 @@ use weft_api::endpoint::{Owner, Sync, Synced};
 
 use super::record::{Endpoint, Standing};
 use super::{EndpointCommands, key};
-use crate::commands::Outcome;
+use crate::io::Outcome;
 use crate::outbox::{Enforce, Save};
 use crate::{Effect, Rule};
 

@@ -34,7 +34,6 @@ use weft_desired::policy::Labels;
 use weft_router::networks::Networks;
 
 pub(crate) use self::attach::Attaches;
-pub use self::attach::Registered;
 pub(crate) use self::cni::{host_ports, ignored_keys};
 pub(crate) use self::commands::AddressRequest;
 pub use self::commands::EndpointCommands;

@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use tracing::warn;
-use weft_api::ContainerId;
 use weft_api::report::{ConnectionState, Reach};
 use weft_desired::service::overshadowed;
 use weft_desired::{Part, Subject, Trouble};
@@ -14,60 +12,10 @@ use weft_router::TargetState;
 use super::{Status, default_ranges};
 use crate::containers::projects;
 use crate::warning::Warning;
-use crate::{Duplicate, Failure, Mesh, Now};
+use crate::{Duplicate, Now};
 
 /// How many lost peers, and how many duplicate MACs, are named.
 const MAX_NAMED: usize = 8;
-/// How many warnings stay, and how many refused names are remembered.
-const MAX_REMEMBERED: usize = 1000;
-
-/// The warnings that cannot be derived from the present state at little cost.
-#[derive(Debug, Default)]
-pub(crate) struct Warnings {
-    /// They stay until the router ends.
-    lasting: Vec<Warning>,
-    duplicate_macs: BTreeSet<Warning>,
-    /// Container names whose refusal has been logged.
-    refused_names: BTreeSet<String>,
-}
-
-impl Warnings {
-    /// Logs a warning, once, and shows it in the status from now on.
-    pub(crate) fn add(&mut self, warning: Warning) {
-        if !self.lasting.contains(&warning) && self.lasting.len() < MAX_REMEMBERED {
-            warn!("{warning}");
-            self.lasting.push(warning);
-        }
-    }
-
-    /// No longer shows a warning that was added.
-    pub(crate) fn remove(&mut self, warning: &Warning) {
-        self.lasting.retain(|other| other != warning);
-    }
-
-    /// Logs that a container's name is refused, unless that was logged lately.
-    pub(crate) fn log_refused_name(&mut self, container: &ContainerId, name: &str, failure: &Failure) {
-        if self.refused_names.len() >= MAX_REMEMBERED {
-            self.refused_names.clear();
-        }
-        if self.refused_names.insert(name.to_owned()) {
-            warn!(container = container.short(), why = failure.error, "cannot register one of a container's names");
-        }
-    }
-
-    /// Looks for MACs that containers on several hosts share, which takes a walk through the table.
-    pub(crate) fn review_macs(&mut self, mesh: &Mesh) {
-        let found = mesh.macs().table().contested().map(|(_, mac, places)| {
-            let hosts = mesh.display_names(places.into_iter().map(|at| at.peer().unwrap_or(mesh.name())));
-            Warning::DuplicateMac { hosts, mac }
-        });
-        let found: BTreeSet<Warning> = found.collect();
-        for warning in found.difference(&self.duplicate_macs) {
-            warn!("{warning}");
-        }
-        self.duplicate_macs = found;
-    }
-}
 
 impl Status<'_> {
     /// Why containers of this host may be without the network, if they may be.
@@ -235,20 +183,5 @@ fn of_kernel(part: Part, Trouble { subject, why }: &Trouble) -> Option<Warning> 
         Subject::Host if part == Part::Flows => Some(Warning::Conntrack { why: why.clone() }),
         Subject::Host | Subject::Exposed => Some(Warning::Kernel { why: why.clone() }),
         Subject::Object(_) | Subject::Routes(_) | Subject::Services(_) => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refused_names_and_lasting_warnings_are_bounded() {
-        let (mut warnings, container) = (Warnings::default(), ContainerId::new("c1").unwrap());
-        for number in 0..3 * MAX_REMEMBERED {
-            warnings.log_refused_name(&container, &number.to_string(), &Failure::bad("too long"));
-            warnings.add(Warning::Kernel { why: number.to_string() });
-        }
-        assert!(warnings.refused_names.len() <= MAX_REMEMBERED && warnings.lasting.len() <= MAX_REMEMBERED);
     }
 }
