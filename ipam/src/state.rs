@@ -244,7 +244,7 @@ mod tests {
             us,
             pool,
             ring: Some(SavedRing::from_ring(&ring)),
-            allocations: vec![allocation("a", None), allocation("", Some(us))],
+            allocations: vec![allocation("a", None), allocation("b", Some(us))],
             acceptor: Acceptor { promised: Some(ballot), accepted: Some((ballot, decree)) },
             votes: Votes {
                 about: Some((ring.id(), 4)),

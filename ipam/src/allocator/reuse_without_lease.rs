@@ -202,12 +202,12 @@ mod tests {
         assert_eq!(host.allocate("new"), None, "what was free waits for the electors");
         host.free("a", a);
         host.free("b", b);
-        assert!(!host.claim("b again", Addr::from_bits(b.to_bits() + 1)));
-        assert!(host.claim("b again", b));
-        assert_eq!(host.allocate("a again"), Some(a));
+        assert!(!host.claim("b-again", Addr::from_bits(b.to_bits() + 1)));
+        assert!(host.claim("b-again", b));
+        assert_eq!(host.allocate("a-again"), Some(a));
         assert_eq!(host.allocate("new"), None);
         host.now += RETURN_TIMEOUT * 2;
-        host.free("a again", a);
+        host.free("a-again", a);
         assert_eq!(host.allocate("the third"), Some(a), "however much later");
         let mut again = Host::start(host.disk);
         assert_eq!(again.allocate("the third"), Some(a));

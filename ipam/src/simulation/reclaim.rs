@@ -186,7 +186,7 @@ fn of_two_electors_one_that_dies_during_the_vote_is_waited_for() {
         assert!(voted(&mut cluster, 0) && !voted(&mut cluster, 1));
         cluster.stop(1);
         cluster.run(15);
-        let id = cluster.allocate(0, "without a lease", None);
+        let id = cluster.allocate(0, "unleased", None);
         cluster.run(30);
         let words = waits_for(&mut cluster, 0);
         assert!(words.starts_with("waiting for 1 more of the electors"), "{words}");

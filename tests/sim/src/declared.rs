@@ -1,6 +1,7 @@
 //! Services that containers declare by their labels.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_api::policy::SetLabels;
@@ -11,8 +12,8 @@ use crate::commands::Request;
 use crate::handover::Outcome;
 use crate::world::World;
 
-/// Starts a container that declares the service `web`.
-fn declare(world: &mut World, n: usize) {
+/// Starts a container that declares the service `web`; returns its number.
+fn declare(world: &mut World, n: usize) -> usize {
     let c = world.launch(n);
     world.run_secs(2);
     let id = world.model.containers[c].id.clone();
@@ -23,6 +24,7 @@ fn declare(world: &mut World, n: usize) {
     };
     world.command(n, Request::Other, |peer, now| peer.endpoints(now).set_labels(&id, labels, None));
     world.run_secs(2);
+    c
 }
 
 /// The service's address, as the peers that run have it.
@@ -70,13 +72,9 @@ fn a_drain_is_answered_once_all_hosts_have_followed() {
     world.connect(2, 1);
     world.launch(0);
     world.settle();
-    declare(&mut world, 0);
+    let backend = declare(&mut world, 0);
     world.run_secs(5);
-    let containers = world.up(0).status().service_view().rules.reached;
-    let backend = containers
-        .iter()
-        .find(|container| container.labels.as_ref().is_some_and(|labels| labels.contains_key(NAME_LABEL)));
-    let addr = backend.unwrap().addresses[0];
+    let addr = IpAddr::from(world.model.address(backend).unwrap());
 
     world.net.weather.delay_ms = 200;
     let drain = SetHealth { container: vec![addr.to_string()], health: Some("draining".to_owned()) };

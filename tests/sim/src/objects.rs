@@ -245,7 +245,7 @@ impl World {
         let Some(up) = &self.peers[n].up else {
             return;
         };
-        if self.is_dishonest(n) {
+        if !self.has_objects || self.is_dishonest(n) {
             return;
         }
         self.check_honest(n);
