@@ -245,6 +245,16 @@ weft_wire::labelled! {
         InvalidCertificate = "invalid_certificate",
         /// The conversion to certificates is not finished.
         Converting = "converting",
+        /// Another host lacks a network key that this one trusts.
+        KeysDiffer = "keys_differ",
+        /// Another host trusts this one's network keys, and a further one.
+        UnknownKey = "unknown_key",
+        /// Nothing that the new network key has signed has reached this host.
+        NewKeyUnheard = "new_key_unheard",
+        /// A revoked host holds a network key that still counts.
+        RevokedHostHasKey = "revoked_host_has_key",
+        /// No host can invite, revoke or change objects.
+        NoAdmin = "no_admin",
         /// The state found at the start was another host's.
         StateCopied = "state_copied",
         /// The state cannot be written.

@@ -26,6 +26,7 @@ pub mod policy;
 pub mod project;
 pub mod report;
 pub mod restart;
+pub mod roster;
 pub mod routes;
 pub mod service;
 pub mod survey;

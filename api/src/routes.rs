@@ -53,14 +53,27 @@ pub const TRUST: &str = "/trust";
 /// `DELETE` with [`Lock`]: 204.
 /// `POST` with [`Recover`]: [`Recover`].
 pub const NETWORK_KEY: &str = "/trust/key";
+/// `POST` with [`ReplaceKey`](crate::roster::ReplaceKey): [`ReplacedKey`](crate::roster::ReplacedKey).
+pub const KEY_REPLACEMENT: &str = "/trust/key/replacement";
+/// `GET`: [`Roster`](crate::roster::Roster).
+pub const ROSTER: &str = "/roster";
+/// `POST`, after [`RESET_PREPARE`]: [`Departed`](crate::roster::Departed).
+pub const DEPARTURE: &str = "/roster/departure";
 /// `PUT`, by name or nickname: 204.
+/// `DELETE`: [`Kept`].
 pub const ADMIN: &str = "/admins/{host}";
 /// `POST` with [`Invite`]: [`Invited`].
 pub const INVITATIONS: &str = "/invitations";
 /// `DELETE`: 204.
 pub const INVITATION: &str = "/invitations/{id}";
+/// `DELETE` cancels an invitation and revokes the members that came by it: a list of [`Host`](crate::trust::Host).
+pub const INVITED_HOSTS: &str = "/invitations/{id}/hosts";
+/// `POST` with [`Invite`], for ephemeral hosts: [`Invited`].
+pub const EPHEMERAL_INVITATIONS: &str = "/ephemeral-invitations";
 /// `POST` with [`RevokeHosts`]: [`Kept`].
 pub const REVOCATIONS: &str = "/revocations";
+/// `DELETE`, by name or nickname: 204.
+pub const REVOCATION: &str = "/revocations/{host}";
 /// `GET`: [`Policies`].
 /// `PUT` with [`ApplyPolicies`]: [`AppliedPolicies`].
 pub const POLICIES: &str = "/policies";
@@ -171,6 +184,8 @@ filled! {
     password(id: &str) = PASSWORD;
     admin(host: &str) = ADMIN;
     invitation(id: &str) = INVITATION;
+    invited_hosts(id: &str) = INVITED_HOSTS;
+    revocation(host: &str) = REVOCATION;
     policy(name: &str) = POLICY;
     gateway(name: &str) = GATEWAY;
     service(name: &str) = SERVICE;

@@ -114,6 +114,11 @@ pub struct NetworkKey {
     pub seconds: Option<u64>,
 }
 
+impl NetworkKey {
+    /// How the text of a key begins. The secret follows in hex.
+    pub const PREFIX: &str = "weft-network-key-";
+}
+
 /// Has a host forget the network key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lock {

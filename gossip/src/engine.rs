@@ -106,6 +106,8 @@ pub(crate) struct Neighbour {
     pub(crate) catch_up: Option<CatchUp>,
     /// The run of which it is sending pieces.
     pub(crate) partial: Option<Partial>,
+    /// It has sent the run of a peer that does not belong to the network, as far as we knew then.
+    pub(crate) has_sent_stranger: bool,
 }
 
 impl Neighbour {

@@ -166,7 +166,10 @@ impl Gossip {
                 Some(member) => self.apply_sealed(member, (from, place == 0), block, now),
             };
             match applied {
-                Err(Rejected::Stranger) => continue,
+                Err(Rejected::Stranger) => {
+                    self.neighbours.entry(from).and_modify(|neighbour| neighbour.has_sent_stranger = true);
+                    continue;
+                }
                 Err(Rejected::Altered) => return self.on_altered(from, block.run),
                 Ok(Applied::Delta(since)) => {
                     is_new = true;

@@ -19,9 +19,12 @@
 //!  seal                             a signature, see `seal.rs`
 //!  relay                            keys=<hex>,<hex>
 //!  grant/<peer>                     certificate=..
+//!  trust                            keys=a,b successions=a,b leaving=0|1
 //!  decree/<id>                      as a policy, with signature=..
 //!  revocation/<peer>                the same
 //!  invitation/<id>                  the same
+//!  host/<peer>                      the same
+//!  ephemeral/<peer>-<page>          the same
 //! ```
 //!
 //! A peer writes only keys of its own, one per entry, so that only changes are sent. Keys of newer
@@ -39,7 +42,7 @@ use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
     Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys, Revision,
-    WantedLabels, parse_certificate, parse_digest,
+    TrustEntry, WantedLabels, parse_certificate, parse_digest,
 };
 
 /// The longest key, in bytes.
@@ -87,6 +90,8 @@ pub enum Entry {
     RelayKeys(RelayKeys),
     /// The certificate that it has made for a host, while it converts a network with a password.
     Grant(Box<Certificate>),
+    /// The network keys that it trusts. Releases without a roster publish none.
+    Trust(TrustEntry),
 }
 
 weft_wire::labelled! {
@@ -105,6 +110,10 @@ weft_wire::labelled! {
         Revocation = "revocation",
         /// The right to join.
         Invitation = "invitation",
+        /// A host of the roster.
+        Host = "host",
+        /// Some of the roster's ephemeral hosts.
+        Ephemeral = "ephemeral",
     }
 }
 
@@ -146,6 +155,8 @@ pub enum Topic {
     RelayKeys,
     /// The certificate that it has made for this host.
     Grant(PeerName),
+    /// The network keys that it trusts.
+    Trust,
 }
 
 /// An entry others could not read, so that it is not published.
@@ -185,6 +196,7 @@ impl Entry {
             Self::Certificate(_) => Topic::Certificate,
             Self::RelayKeys(_) => Topic::RelayKeys,
             Self::Grant(certificate) => Topic::Grant(certificate.subject.name),
+            Self::Trust(_) => Topic::Trust,
         }
     }
 
@@ -236,6 +248,7 @@ impl Entry {
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
             Topic::RelayKeys => Self::RelayKeys(RelayKeys::parse(&fields)?),
+            Topic::Trust => Self::Trust(TrustEntry::parse(&fields)?),
             Topic::Grant(host) => Some(parse_certificate(&fields)?)
                 .filter(|certificate| certificate.subject.name == host)
                 .map(Self::Grant)
@@ -259,6 +272,7 @@ impl Entry {
             Self::WantedLabels(wanted) => wanted.to_string(),
             Self::Certificate(it) | Self::Grant(it) => format!("certificate={it}"),
             Self::RelayKeys(keys) => keys.to_string(),
+            Self::Trust(trust) => trust.to_string(),
         }
     }
 }
@@ -283,6 +297,7 @@ impl Topic {
             Self::Certificate => CERTIFICATE.to_owned(),
             Self::RelayKeys => "relay".to_owned(),
             Self::Grant(host) => format!("grant/{host}"),
+            Self::Trust => "trust".to_owned(),
         }
     }
 
@@ -306,6 +321,7 @@ impl Topic {
             "labels" => Some(Self::WantedLabels),
             CERTIFICATE => Some(Self::Certificate),
             "relay" => Some(Self::RelayKeys),
+            "trust" => Some(Self::Trust),
             "grant" => rest.parse().ok().map(Self::Grant),
             "carrier" => unescape(rest).map(Self::Carrier),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {

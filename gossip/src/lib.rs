@@ -49,7 +49,7 @@ pub use key::{EncodeEntryError, Entry, Kind, MAX_KEY, MAX_VALUE, Topic};
 pub use links::Links;
 pub use value::{
     Binding, CarrierEntry, ContainerEntry, DefaultRange, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys,
-    Revision, SecretKey, WantedLabels,
+    Revision, SecretKey, TrustEntry, WantedLabels,
 };
 pub use view::UNREACHABLE_TIMEOUT;
 

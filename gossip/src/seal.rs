@@ -50,6 +50,13 @@ impl Gossip {
             strangers.into_iter().for_each(|run| self.expel(run, now));
         }
         self.member = Some(member);
+        // A host's run may arrive before the roster that lists it.
+        let neighbours = self.neighbours.iter_mut();
+        let senders: Vec<PeerName> =
+            neighbours.filter_map(|(peer, it)| std::mem::take(&mut it.has_sent_stranger).then_some(*peer)).collect();
+        for sender in senders {
+            self.compare(sender);
+        }
     }
 
     fn expel(&mut self, run: Run, now: Instant) {

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use thiserror::Error;
-use weft_trust::{AdminSignature, Certificate, PublicKey, Subject};
+use weft_trust::{AdminSignature, Certificate, PublicKey, Subject, Succession};
 use weft_wire::hex::{hex, unhex};
 use weft_wire::{Nickname, PeerUid};
 
@@ -120,6 +120,17 @@ impl Revision {
 /// A peer's public X25519 keys for frames that others relay: the one that it sends with, and the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RelayKeys(pub [[u8; 32]; 2]);
+
+/// What a peer of a network with certificates says of its trust.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TrustEntry {
+    /// The network keys that it trusts, at most [`TrustEntry::MAX_KEYS`].
+    pub keys: BTreeSet<PublicKey>,
+    /// The rotations that have led to them, the oldest first, while another peer has other keys.
+    pub successions: Vec<Succession>,
+    /// Whether it is being reset, and asks admins to end its certificate.
+    pub is_leaving: bool,
+}
 
 /// The keys of labels that a peer asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -442,6 +453,29 @@ impl RelayKeys {
         let key = |text| unhex(text)?.try_into().ok();
         let both = required(fields, "keys")?.split_once(',');
         both.and_then(|(first, next)| Some(Self([key(first)?, key(next)?]))).ok_or(ParseEntryError::Field("keys"))
+    }
+}
+
+impl fmt::Display for TrustEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("keys=")?;
+        write_list(f, &Vec::from_iter(&self.keys))?;
+        f.write_str(" successions=")?;
+        write_list(f, &self.successions)?;
+        write!(f, " leaving={}", u8::from(self.is_leaving))
+    }
+}
+
+impl TrustEntry {
+    /// The most network keys of one peer.
+    pub const MAX_KEYS: usize = 64;
+
+    pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
+        Ok(Self {
+            keys: parse_list(fields, "keys", Self::MAX_KEYS)?.into_iter().collect(),
+            successions: parse_list(fields, "successions", Succession::MAX)?,
+            is_leaving: flag(fields, "leaving")?,
+        })
     }
 }
 

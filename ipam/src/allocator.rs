@@ -438,14 +438,14 @@ impl Allocator {
         taken
     }
 
-    /// Hands all our ranges to a peer within reach, if possible one that owns some already, and ends all
-    /// requests and holdings in the pool. Returns the new owner. `None` if no peer is within reach or we own
-    /// nothing; then nothing has changed.
-    pub fn hand_over(&mut self, now: Instant) -> Option<PeerName> {
+    /// Hands all our ranges to a peer within reach, and ends all requests and holdings in the pool. If possible, that
+    /// peer is not `ephemeral` and owns some ranges already. Returns the new owner. `None` if no peer is within reach
+    /// or we own nothing; then nothing has changed.
+    pub fn hand_over(&mut self, ephemeral: &BTreeSet<PeerName>, now: Instant) -> Option<PeerName> {
         let mut ring = self.replica.ring.clone()?;
         let live = self.replica.live();
-        let mut owners = ring.entries().values().map(|entry| entry.owner);
-        let new_owner = owners.find(|owner| live.contains(owner)).or_else(|| live.first().copied())?;
+        let live_owners = ring.entries().values().map(|entry| entry.owner).filter(|owner| live.contains(owner));
+        let new_owner = live_owners.chain(live.iter().copied()).min_by_key(|peer| ephemeral.contains(peer))?;
         if ring.take_over(self.replica.config.us, new_owner, Takeover::Owner) == 0 {
             return None;
         }

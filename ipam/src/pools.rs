@@ -246,9 +246,9 @@ impl Pools {
 
     /// Hands all our ranges to other peers. Returns the new owner in the first pool where we had any. See
     /// [`Allocator::hand_over`].
-    pub fn hand_over(&mut self, now: Instant) -> Option<PeerName> {
+    pub fn hand_over(&mut self, ephemeral: &BTreeSet<PeerName>, now: Instant) -> Option<PeerName> {
         let all = self.allocators.values_mut();
-        let new_owners: Vec<_> = all.filter_map(|a| a.hand_over(now)).collect();
+        let new_owners: Vec<_> = all.filter_map(|a| a.hand_over(ephemeral, now)).collect();
         new_owners.first().copied()
     }
 

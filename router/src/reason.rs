@@ -142,6 +142,8 @@ pub struct RemedyContext {
     pub implied_port: Option<u16>,
     /// Whether this host has a password.
     pub has_password: bool,
+    /// Whether this host has a certificate, so that no password is of any use.
+    pub has_certificate: bool,
 }
 
 impl Reason {
@@ -159,6 +161,7 @@ impl Reason {
         match self.refusal() {
             // The remedy says more than the refusal's own text, which cannot know who reads it.
             Some(refusal @ RefusalReason::PasswordOnOneSide) => format!("{}: {remedy}", refusal.words()),
+            Some(RefusalReason::WrongPassword) if context.has_certificate => remedy,
             Some(_) | None => format!("{self}: {remedy}"),
         }
     }
@@ -194,6 +197,10 @@ impl Reason {
             } else {
                 "this host has none and the other has one, or wants a line from `weft invite`"
             };
+            return Some(remedy.to_owned());
+        }
+        if self.refusal() == Some(RefusalReason::WrongPassword) && context.has_certificate {
+            let remedy = "the other host is not of this network, which admits only invited hosts: to move it here, run `weft reset` there, and then the line that `weft invite` prints";
             return Some(remedy.to_owned());
         }
         match self.primary() {
@@ -240,9 +247,15 @@ mod tests {
                 "cannot connect to 192.0.2.1:6783: Connection refused: no weft listens there, or at another port than ours, 7000: then name it as HOST:PORT",
             ),
         ] {
-            assert_eq!(reason.explain(RemedyContext { implied_port: Some(7000), has_password }), text);
+            assert_eq!(
+                reason.explain(RemedyContext { implied_port: Some(7000), has_password, has_certificate: false }),
+                text
+            );
         }
-        assert_eq!(closed.explain(RemedyContext { implied_port: None, has_password: true }), closed.to_string());
+        assert_eq!(
+            closed.explain(RemedyContext { implied_port: None, has_password: true, has_certificate: false }),
+            closed.to_string()
+        );
     }
 
     #[test]

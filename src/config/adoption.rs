@@ -41,9 +41,14 @@ impl Adopted {
 /// Adds the network's settings, on a host that has adopted them or has a certificate. Returns whether it has one.
 pub fn inherit(settings: &mut Settings) -> bool {
     let dir = &settings.state_dir;
-    let is_certified = crate::state::peek(dir).is_some_and(|state| state.trust.is_some());
-    if let Some(last) = Launched::last(dir).filter(|last| is_certified || last.adopted && !settings.no_resume) {
-        match settings.with_network(last.into_settings()) {
+    let certified = crate::state::peek(dir).filter(|state| state.trust.is_some());
+    let is_certified = certified.is_some();
+    let last = Launched::last(dir).filter(|last| is_certified || last.adopted && !settings.no_resume);
+    let mut network = last.map(Launched::into_settings).unwrap_or_default();
+    // The state counts most: it may have been restored beside the record of another launch, or without one.
+    network.extend(certified.into_iter().flat_map(|state| state.network_settings));
+    if !network.is_empty() {
+        match settings.with_network(network) {
             Ok(merged) => *settings = merged,
             Err(why) => warn!("the network's settings are not used: {why}"),
         }

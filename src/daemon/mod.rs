@@ -326,6 +326,8 @@ impl Daemon {
             datapath_changes: counters.datapath_changes,
             tracking: Tracker::ALL.map(|tracker| (tracker, self.peer.status().tracking_percent(tracker))),
             is_ready: self.peer.status().not_ready(now).is_none(),
+            trust: self.peer.status().trust(now),
+            roster: self.peer.status().roster(now),
             queries: self.io.resolver.iter().flat_map(|resolver| resolver.counters()).collect(),
         };
         metrics::render(&self.report(now), &counts, deployed)

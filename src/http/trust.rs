@@ -1,11 +1,12 @@
 //! The calls about certificates, admins and invitations.
 
 use axum::extract::State;
+use axum::response::Response;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
+use weft_api::roster::Departed;
 use weft_api::{routes, trust as api};
-use weft_gossip::Kind;
-use weft_peer::{Failure, Goal};
+use weft_peer::{Cancellation, Failure, Goal};
 
 use super::diagnosis::wait_for;
 use super::{Body, Reply, Segment, command, query, respond};
@@ -13,28 +14,55 @@ use crate::daemon::Handle;
 use crate::host::random;
 
 pub(super) fn routes() -> Router<Handle> {
-    let trust = async |State(daemon): State<Handle>| respond(daemon.call(|daemon, now| daemon.peer.trust(now)).await);
+    let trust =
+        async |State(daemon): State<Handle>| respond(daemon.call(|daemon, now| daemon.peer.status().trust(now)).await);
+    let roster =
+        async |State(daemon): State<Handle>| respond(daemon.call(|daemon, now| daemon.peer.status().roster(now)).await);
     let convert = command(|peer, Body::<api::Convert>(how), now| peer.convert(how.force, &[secret()?, secret()?], now));
     let network_key = get(query(|peer, ()| peer.export_key()))
         .put(command(|peer, Body(key), now| peer.unlock(&key, now)))
         .delete(command(|peer, Body(how), now| peer.lock(how, now)))
         .post(command(|peer, Body(request), now| peer.recover(&request, &secret()?, now)));
-    let add_admin = command(|peer, Segment::<String>(host), now| peer.add_admin(&host, now));
-    let cancel = command(|peer, Segment::<String>(id), now| peer.remove(Kind::Invitation, &id, now));
+    let replace_keys = command(|peer, Body(request), now| peer.replace_keys(&request, &secret()?, now));
+    let admin = put(command(|peer, Segment::<String>(host), now| peer.add_admin(&host, now)))
+        .delete(command(|peer, Segment::<String>(host), now| peer.remove_admin(&host, now)));
+    let revoke_invited =
+        command(|peer, Segment::<String>(id), now| peer.cancel_invitation(&id, Cancellation::RevokeHosts, now));
     let revoke = command(|peer, Body::<api::RevokeHosts>(request), now| peer.revoke_hosts(&request.hosts, now));
+    let lift = command(|peer, Segment::<String>(host), now| peer.lift_revocation(&host, now));
     Router::new()
         .route(routes::TRUST, get(trust).post(convert))
+        .route(routes::ROSTER, get(roster))
+        .route(routes::DEPARTURE, post(depart))
         .route(routes::NETWORK_KEY, network_key)
-        .route(routes::ADMIN, put(add_admin))
-        .route(routes::INVITATIONS, post(invite))
+        .route(routes::KEY_REPLACEMENT, post(replace_keys))
+        .route(routes::ADMIN, admin)
+        .route(routes::INVITATIONS, post(|daemon, request| invite(daemon, request, false)))
+        .route(routes::EPHEMERAL_INVITATIONS, post(|daemon, request| invite(daemon, request, true)))
         .route(routes::INVITATION, delete(cancel))
+        .route(routes::INVITED_HOSTS, delete(revoke_invited))
         .route(routes::REVOCATIONS, post(revoke))
+        .route(routes::REVOCATION, delete(lift))
 }
 
-async fn invite(State(daemon): State<Handle>, Body(request): Body<api::Invite>) -> Reply<Json<api::Invited>> {
+async fn invite(
+    State(daemon): State<Handle>,
+    Body(request): Body<api::Invite>,
+    is_ephemeral: bool,
+) -> Reply<Json<api::Invited>> {
     daemon.command(|peer, now| peer.found_if_alone(&[secret()?, secret()?], now)).await?;
     wait_for(&daemon, Goal::Founding).await?;
-    Ok(Json(daemon.command(move |peer, now| peer.invite(&request, secret()?, now)).await?))
+    Ok(Json(daemon.command(move |peer, now| peer.invite(&request, is_ephemeral, secret()?, now)).await?))
+}
+
+async fn cancel(State(daemon): State<Handle>, Segment(id): Segment<String>) -> Response {
+    let cancelled = daemon.command(move |peer, now| peer.cancel_invitation(&id, Cancellation::KeepHosts, now));
+    respond(cancelled.await.map(drop))
+}
+
+async fn depart(State(daemon): State<Handle>) -> Reply<Json<Departed>> {
+    daemon.command(|peer, now| peer.depart(now)).await?;
+    Ok(Json(daemon.query(|peer| Departed { is_revoked: peer.status().has_departed() }).await?))
 }
 
 fn secret() -> Result<[u8; 32], Failure> {

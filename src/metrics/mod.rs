@@ -19,7 +19,9 @@ use prometheus_client::registry::{Registry, Unit};
 use weft_api::Report;
 use weft_api::gateway::GatewayInfo;
 use weft_api::report::{ConnectionState, Known, Overlay, Owner, Reach};
+use weft_api::roster::{HostRole, Roster};
 use weft_api::service::ServiceStatus;
+use weft_api::trust::Trust;
 use weft_dataplane::{Counters, Traffic};
 use weft_desired::Tracker;
 use weft_peer::DatapathChanges;
@@ -56,6 +58,9 @@ pub(crate) struct Counts<'a> {
     pub(crate) tracking: [(Tracker, u8); 2],
     /// Whether `/ready` succeeds.
     pub(crate) is_ready: bool,
+    /// Admins, revocations and invitations.
+    pub(crate) trust: Trust,
+    pub(crate) roster: Roster,
     /// How DNS queries ended; none without a resolver.
     pub(crate) queries: Vec<(Outcome, u64)>,
 }
@@ -102,6 +107,9 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) 
     if report.all_pools().next().is_some() {
         ipam(&mut page, report);
     }
+    if counts.trust.network.is_some() {
+        certificates(&mut page, &counts.trust, &counts.roster);
+    }
     if let Some(own) = own_names(report) {
         page.gauge("dns_entries", "Names of containers of this host", own);
     }
@@ -134,6 +142,16 @@ pub(crate) fn render(report: &Report, counts: &Counts<'_>, deployed: &Deployed) 
 
 /// The last line of a page.
 const END: &str = "# EOF\n";
+
+fn certificates(page: &mut Page, trust: &Trust, roster: &Roster) {
+    let by_role = HostRole::ALL.map(|role| (role, roster.hosts.iter().filter(|host| host.role == role).count()));
+    page.gauges("roster_hosts", "Hosts that may connect, up or down", "role", by_role);
+    let holders = roster.hosts.iter().filter(|host| host.holds_key).count();
+    page.gauge("roster_key_holders", "Hosts that have saved the network key", holders);
+    page.gauge("roster_revoked", "Hosts that an operator has revoked", trust.revoked.len());
+    page.gauge("invitations_open", "Invitations that can be redeemed", trust.invitations.len());
+    page.gauge("network_keys", "Network keys that this host trusts", roster.network_keys.len());
+}
 
 fn objects(page: &mut Page, report: &Report, deployed: &Deployed) {
     let services = deployed.services.iter().map(|status| &status.info);

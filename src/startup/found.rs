@@ -55,9 +55,7 @@ impl Found {
                 if state.trust.is_some() {
                     // No later launch may take this for a host that never was in a network, and admit anybody.
                     Launched::with_password().save(dir)?;
-                    bail!(
-                        "the state is a copy of another host's, with that host's certificate: this one needs an invitation of its own, see `weft invite --reusable`"
-                    );
+                    bail!("{}", copied_certificate(&state));
                 }
                 // The targets are not private to the host we were cloned from.
                 let (targets, stopped_cleanly) = (state.targets, state.stopped_cleanly);
@@ -108,6 +106,20 @@ impl Found {
             neighbours: neighbours::load(self.store.path()),
         })
     }
+}
+
+/// Why a state with a certificate is not used on another machine than its own, and both ways on.
+pub(super) fn copied_certificate(state: &State) -> String {
+    let has_key = state.trust.as_ref().is_some_and(|trust| trust.network_key.is_some());
+    let as_new_host = if has_key {
+        "run `weft reset --identity`, and then the line that `weft invite` prints"
+    } else {
+        "run the line that `weft invite` prints"
+    };
+    format!(
+        "the state is a copy of another host's, with that host's {}. If this machine replaces that one, delete the section `machine` with `weft debug state edit`. Otherwise it needs an invitation of its own: {as_new_host}",
+        if has_key { "certificate and the network key" } else { "certificate" }
+    )
 }
 
 /// Locks the directory, or shares the predecessor's lock.

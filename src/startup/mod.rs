@@ -51,7 +51,7 @@ use crate::kubernetes::Kubernetes;
 use crate::log::{self, Log};
 use crate::process::program::{is_service, stand_by, start_over};
 use crate::resolver::{self, Resolver};
-use crate::state::{Launched, Writer};
+use crate::state::{Launched, TrustState, Writer};
 
 /// Events that may wait for the loop; a sender waits when there are more.
 const MAX_EVENTS: usize = 1024;
@@ -302,6 +302,9 @@ impl Starter<'_> {
             seeds: [random::seed()?, random::seed()?],
         };
         let peer = Peer::new(config.peer.clone(), start, now())?;
+        if found.state.trust.as_ref().is_some_and(TrustState::is_ephemeral) {
+            tokio::spawn(join::readmission::run(handle.clone(), found.identity.clone(), config.host.socket.clone()));
+        }
         let names = Arc::new(ArcSwap::from_pointee(peer.status().resolvable_names()));
         let resolver = config.dns.clone().map(|dns| Resolver::start(dns, names, sockets.clone())).transpose()?;
         if let Some(resolver) = &resolver {

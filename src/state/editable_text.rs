@@ -59,6 +59,11 @@ pub(super) fn write(state: &State, nicknames: &Nicknames, leave_out: LeaveOut) -
         keys.chain([&mut shown.secret])
             .chain(shown.trust.iter_mut().flat_map(TrustState::secrets_mut))
             .for_each(|secret| HIDDEN.clone_into(secret));
+        for manifest in shown.invitations.values_mut().filter_map(|invitation| invitation.manifest.as_mut()) {
+            if let Some(psk) = std::sync::Arc::make_mut(manifest).get_mut("psk") {
+                *psk = HIDDEN.into();
+            }
+        }
     }
     let text = serde_json::to_string_pretty(&shown)?;
     Ok(joined(&with_nicknames(&text, nicknames)))

@@ -23,6 +23,11 @@ pub(crate) fn save(dir: &Path, neighbours: &Neighbours) -> io::Result<()> {
     private_file::save(dir, FRESH, FILE, neighbours)
 }
 
+/// Forgets the neighbours of a former network.
+pub(crate) fn forget(dir: &Path) -> io::Result<()> {
+    weft_linux::system::files::remove_if_present(&dir.join(FILE))
+}
+
 #[cfg(test)]
 mod tests {
     use weft_wire::PeerName;

@@ -1,8 +1,10 @@
 //! Networks with certificates: the way there from a password, roles, revocation and relays.
 
+use std::process::Command;
 use std::time::Duration;
 
 use support::lab::{Lab, SOON, metrics};
+use support::programs::released;
 use support::{ensure, eventually, run};
 
 use super::handover::{POLICY, address, end_unharmed, sh, steady, terminations};
@@ -10,10 +12,10 @@ use super::joining::{attach, invite};
 
 const PASSWORD: &str = "--password=the-password-of-this-lab";
 /// How long a host may take to find its way back.
-const BACK: Duration = Duration::from_secs(30);
+pub(super) const BACK: Duration = Duration::from_secs(30);
 
 /// Host 1 has invited all others, and each has a container.
-fn invited(lab: &Lab, hosts: u16) {
+pub(super) fn invited(lab: &Lab, hosts: u16) {
     sh(lab, "host1", "weft launch");
     let line = invite(lab, "host1", "--reusable");
     attach(lab, 1);
@@ -25,7 +27,7 @@ fn invited(lab: &Lab, hosts: u16) {
 }
 
 #[track_caller]
-fn comes_to_show(lab: &Lab, host: &str, script: &str, text: &str) {
+pub(super) fn comes_to_show(lab: &Lab, host: &str, script: &str, text: &str) {
     eventually(&format!("{host} shows {text:?}"), BACK, || {
         let shown = sh(lab, host, script);
         ensure(shown.contains(text), shown)
@@ -92,7 +94,7 @@ fn only_admins_change_the_network_and_the_key_may_live_elsewhere() {
     is_refused("host2", "weft admin add host3");
 
     let key = sh(&lab, "host1", "weft admin export --remove");
-    is_refused("host1", &add("two"));
+    is_refused("host1", "weft admin add host3");
     sh(&lab, "host3", &format!("echo {} | weft admin unlock -; {}; weft admin lock", key.trim(), add("two")));
     is_refused("host3", &add("three"));
     for name in ["one", "two"] {
@@ -154,4 +156,45 @@ fn every_thread_of_the_router_has_only_the_capabilities_of_the_unit() {
     let sets = sh(&lab, "host1", &format!("grep -h ^Cap /proc/{}/task/*/status | cut -f2", lab.router("host1")));
     let held = sets.lines().fold(0, |held, set| held | u64::from_str_radix(set, 16).unwrap());
     assert!(held != 0 && held & !allowed == 0, "{held:x} beyond {allowed:x}");
+}
+
+#[test]
+#[ignore = "needs a release"]
+fn a_released_network_is_upgraded_under_traffic_and_a_host_that_was_down_is_admitted() {
+    let has_certificates = |program: &String| run(Command::new(program).args(["invite", "--help"])).code == Some(0);
+    let before = released().into_iter().rfind(has_certificates).expect("WEFT_RELEASED names no release that invites");
+    let lab = Lab::bare("upgrade-roster", 4, 1);
+    let as_before = |host: &str, script: &str| sh(&lab, host, &script.replace("weft ", &format!("{before} ")));
+    as_before("host1", "weft launch; weft attach --name c1 netns:c1");
+    let line = as_before("host1", "weft invite --reusable");
+    for n in 2..=4 {
+        as_before(&format!("host{n}"), &format!("{line}weft attach --name c{n} netns:c{n}"));
+        lab.pings("c1", &format!("c{n}"), SOON);
+    }
+    lab.pings("c2", "c3", SOON);
+    lab.crash("host4");
+    comes_to_show(&lab, "host1", "weft check --local || true", "host4 is down");
+    let (sink, stream) = (lab.helper("c3", &["flow-serve", "0.0.0.0:7000"]), lab.helper("c2", &["flow", "c3", "7000"]));
+    let tasks = vec![steady(&lab, "c1", "query", "c3.weft.local")];
+
+    sh(&lab, "host2", "weft restart");
+    sh(&lab, "host1", "weft restart");
+    comes_to_show(&lab, "host2", "weft host list | grep ^host1", "admin");
+    let refusal = lab.exec("host1", &["weft", "admin", "rotate"]).failure(1);
+    assert!(refusal.contains("too old") && refusal.contains("host3"), "{refusal}");
+    sh(&lab, "host1", "weft service add web --port 80 --label app=web");
+    comes_to_show(&lab, "host3", "weft service list", "web");
+    sh(&lab, "host3", "weft restart");
+    comes_to_show(&lab, "host3", "weft host list | grep -c member", "2");
+    let refusal = lab.exec("host1", &["weft", "admin", "rotate"]).failure(1);
+    assert!(refusal.contains("does not list"), "{refusal}");
+    end_unharmed(tasks);
+    assert_eq!(stream.end(), sink.wait());
+
+    as_before("host4", "weft launch");
+    lab.pings("c4", "c2", BACK);
+    sh(&lab, "host4", "weft restart");
+    comes_to_show(&lab, "host4", "weft host list | grep -c member", "3");
+    comes_to_show(&lab, "host1", "weft admin rotate 2>&1 || true", "is replaced");
+    lab.pings("c4", "c3", SOON);
 }

@@ -1,9 +1,12 @@
 //! A new host needs a peer and the password, or one pasted line.
 
+use serde_json::{Value, json};
 use support::lab::{Lab, SOON};
 use support::{ensure, eventually, run};
 
+use super::certificates::{BACK, comes_to_show};
 use super::handover::sh;
+use super::roster::comes_to_be_well;
 
 const SETTINGS: &str =
     "--ipalloc-range 10.99.0.0/16 --ipalloc-default-subnet 10.99.4.0/24 --mtu 1300 --dns-domain corp.test.";
@@ -101,7 +104,84 @@ fn an_invitation_that_does_not_serve_is_refused_with_its_reason() {
         refused(&foreign, "for another network");
     }
     sh(&lab, "host1", "weft stop");
-    refused(&good, "is still good");
+    sh(&lab, "host3", &format!("echo '{good}' | weft join - >/run/join.log 2>&1 &"));
+    comes_to_show(&lab, "host3", "cat /run/join.log", "is still good");
     sh(&lab, "host1", "weft launch");
-    sh(&lab, "host3", &format!("echo '{good}' | weft join -"));
+    comes_to_show(&lab, "host3", "cat /run/join.log", "has joined");
+    comes_to_show(&lab, "host1", "weft host list", "host3");
+}
+
+#[test]
+fn a_host_of_another_network_brings_no_ring_and_a_clone_gets_a_key_of_its_own() {
+    let lab = Lab::bare("foreign", 4, 1);
+    sh(&lab, "host1", "weft launch; weft attach --name c1 10.32.0.9/12 netns:c1");
+    let line = invite(&lab, "host1", "--reusable");
+    let launch = "weft launch --password=the-password-of-the-old-network";
+    sh(&lab, "host2", &format!("{launch} host3"));
+    sh(&lab, "host3", &format!("{launch} host2"));
+    sh(&lab, "host2", "weft attach --name c2 10.32.0.77/12 netns:c2");
+    sh(&lab, "host3", "weft stop");
+    sh(&lab, "host2", &format!("weft stop; {line}"));
+    lab.pings("c2", "c1", BACK);
+    let owners = lab.report("host1").ipam.unwrap().owners;
+    assert!(owners.iter().all(|owner| owner.reachable), "{owners:?}");
+    comes_to_be_well(&lab, "host2");
+
+    // host4 has the state of host2, with the marks of a third machine.
+    let mut state: Value = serde_json::from_str(&sh(&lab, "host2", "cat /var/lib/weft/state.json")).unwrap();
+    state["machine"] = json!({ "id": "0000", "hardware": "1111", "macs": [] });
+    let uuid = "mount -t tmpfs none /sys/class; mkdir -p /sys/class/dmi/id /sys/class/net; echo 2222 >/sys/class/dmi/id/product_uuid";
+    sh(&lab, "host4", &format!("{uuid}; mkdir -p /var/lib/weft; echo '{state}' >/var/lib/weft/state.json"));
+    assert!(lab.exec("host4", &["weft", "launch"]).failure(1).contains("an invitation of its own"));
+    assert!(sh(&lab, "host4", &format!("{line} 2>&1")).contains("gets a new key"));
+    attach(&lab, 4);
+    lab.pings("c4", "c2", BACK);
+    sh(&lab, "host4", "weft reset; [ ! -e /var/lib/weft/cloned-* ]");
+}
+
+#[test]
+fn the_state_file_is_enough_and_a_container_replaces_the_running_router() {
+    let lab = Lab::bare("restored", 2, 1);
+    sh(&lab, "host1", &format!("weft launch {SETTINGS} --cluster ours"));
+    attach(&lab, 1);
+    let line = invite(&lab, "host1", "");
+    let token = line.strip_prefix("weft join ").unwrap();
+    assert!(lab.exec("host2", &["weft", "launch", token]).failure(1).contains("weft join"));
+    sh(&lab, "host2", &line);
+    sh(&lab, "host2", "weft stop; cd /var/lib/weft; rm launched.json neighbours.json; weft launch");
+    has_the_settings(&lab);
+
+    assert!(sh(&lab, "host2", &format!("{line} --dns-ttl 5 2>&1")).contains("keeps its settings"));
+    sh(&lab, "host2", &format!("WEFT_TOKEN={token} setsid weft join --foreground --dns-ttl 7 >/run/join.log 2>&1 &"));
+    comes_to_show(&lab, "host2", "weft settings | grep dns-ttl", "7");
+    lab.pings("c2", "c1.corp.test", SOON);
+}
+
+#[test]
+fn flags_and_variables_reach_the_service_which_a_reset_disables() {
+    let lab = Lab::bare("join-service", 2, 0);
+    let systemctl = r#"case $1 in
+        is-enabled) [ -e /run/enabled ] && echo enabled ;;
+        enable) touch /run/enabled ;;
+        disable) rm /run/enabled ;;
+        start | restart) env -u WEFT_DNS_TTL weft launch --takeover && touch /run/started ;;
+        esac"#;
+    for host in ["host1", "host2"] {
+        sh(&lab, host, "rm -f /etc/systemd /etc/weft; mkdir -p /run/bin /run/systemd/system /etc/systemd/system");
+        sh(&lab, host, "touch /etc/systemd/system/weft.service");
+        sh(
+            &lab,
+            host,
+            &format!("printf '#!/bin/sh\\n%s' '{systemctl}' >/run/bin/systemctl; chmod +x /run/bin/systemctl"),
+        );
+    }
+    let path = "export PATH=/run/bin:$PATH; unset WEFT_CONFIG";
+    let line = sh(&lab, "host1", &format!("{path}; WEFT_DNS_TTL=7 weft launch --nickname first >&2; weft invite"));
+    sh(&lab, "host2", &format!("{path}; WEFT_DNS_TTL=7 {} --nickname second", line.trim()));
+    for (host, nickname) in [("host1", "first"), ("host2", "second")] {
+        let settings = sh(&lab, host, "[ -e /run/enabled -a -e /run/started ] && weft settings | grep weft.toml");
+        let values: Vec<_> = settings.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
+        assert!(values.contains(&nickname) && values.contains(&"7"), "{settings}");
+    }
+    sh(&lab, "host2", &format!("{path}; weft reset && [ ! -e /run/enabled ]"));
 }

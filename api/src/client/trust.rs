@@ -3,13 +3,24 @@
 use hyper::Method;
 
 use super::{Called, Client, NOTHING, unless_older};
+use crate::roster::{Departed, ReplaceKey, ReplacedKey, Roster};
 use crate::routes;
-use crate::trust::{Convert, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, Trust};
+use crate::trust::{Convert, Host, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, Trust};
 
 impl Client {
     /// How the network admits hosts.
     pub async fn trust(&self) -> Called<Trust> {
         unless_older(self.get(routes::TRUST).await)
+    }
+
+    /// The hosts that may connect. A router of release 0.2.0 knows of none.
+    pub async fn roster(&self) -> Called<Roster> {
+        unless_older(self.get(routes::ROSTER).await)
+    }
+
+    /// Asks the admins to end this host's certificate, once its addresses are handed over.
+    pub async fn depart(&self) -> Called<Departed> {
+        unless_older(self.ask(Method::POST, routes::DEPARTURE, NOTHING).await)
     }
 
     /// Begins to give the network certificates.
@@ -22,6 +33,16 @@ impl Client {
         self.ask(Method::POST, routes::INVITATIONS, Some(request)).await
     }
 
+    /// Makes an invitation for ephemeral hosts.
+    pub async fn invite_ephemeral(&self, request: &Invite) -> Called<Invited> {
+        self.ask(Method::POST, routes::EPHEMERAL_INVITATIONS, Some(request)).await
+    }
+
+    /// Ends an invitation, and revokes the members that came by it; returns those.
+    pub async fn revoke_invitation(&self, id: &str) -> Called<Vec<Host>> {
+        self.ask(Method::DELETE, &routes::invited_hosts(id), NOTHING).await
+    }
+
     /// Ends an invitation.
     pub async fn cancel_invitation(&self, id: &str) -> Called<()> {
         self.delete(&routes::invitation(id)).await
@@ -30,6 +51,16 @@ impl Client {
     /// Makes a host an admin.
     pub async fn add_admin(&self, host: &str) -> Called<()> {
         self.tell(Method::PUT, &routes::admin(host), NOTHING).await
+    }
+
+    /// Makes an admin a member again.
+    pub async fn remove_admin(&self, host: &str) -> Called<Kept> {
+        self.ask(Method::DELETE, &routes::admin(host), NOTHING).await
+    }
+
+    /// Lifts the revocation of a host.
+    pub async fn lift_revocation(&self, host: &str) -> Called<()> {
+        self.delete(&routes::revocation(host)).await
     }
 
     /// Shuts hosts out of a network with certificates.
@@ -50,6 +81,11 @@ impl Client {
     /// Has this host forget the network key.
     pub async fn lock(&self, how: Lock) -> Called<()> {
         self.tell(Method::DELETE, routes::NETWORK_KEY, Some(&how)).await
+    }
+
+    /// Replaces all network keys by one.
+    pub async fn replace_keys(&self, request: &ReplaceKey) -> Called<ReplacedKey> {
+        self.ask(Method::POST, routes::KEY_REPLACEMENT, Some(request)).await
     }
 
     /// Has this host trust a further network key.

@@ -1,15 +1,16 @@
 //! `weft admin`: certificates, admin hosts and the network key.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
-use weft_api::trust::{Convert, Host, Lock, NetworkKey, Recover, Role, Trust};
+use weft_api::roster::Roster;
+use weft_api::trust::{Convert, Host, Kept, Lock, Role, Trust};
 use weft_settings::parse::duration;
-use weft_settings::password::read_password;
 
+use super::network_key;
 use crate::caller::{Caller, Done};
 use crate::output::{joined, lines};
 use crate::table::Table;
@@ -23,7 +24,8 @@ const POLL: Duration = Duration::from_millis(100);
 #[command(after_help = "\
 Examples:
   weft admin show        this host's role, and the open invitations
-  weft admin add host2   host2 may invite, too")]
+  weft admin add host2   host2 may invite, too
+  weft admin rotate      replace the network key")]
 pub enum AdminCommand {
     /// Show this host's role, the admins, revoked hosts and open invitations
     #[command(after_help = "Example:\n  weft admin show")]
@@ -33,7 +35,7 @@ pub enum AdminCommand {
     /// Every host gets a certificate, and this one holds the network key. The password admits nobody afterwards.
     #[command(after_help = "Example:\n  weft admin init")]
     Init {
-        /// Shut out the hosts that are down or too old, until you invite them
+        /// Shut out the hosts that are down or too old until you invite them, and future nodes of Kubernetes
         #[arg(long)]
         force: bool,
     },
@@ -46,8 +48,15 @@ pub enum AdminCommand {
         #[arg(value_name = "HOST")]
         host: String,
     },
+    /// Make an admin a member again; needs the network key
+    #[command(visible_alias = "rm", alias = "delete", after_help = "Example:\n  weft admin remove host2")]
+    Remove {
+        /// Its name or nickname
+        #[arg(value_name = "HOST")]
+        host: String,
+    },
     /// Print the network key
-    #[command(after_help = "Example:\n  (umask 077; weft admin export --remove >network.key)")]
+    #[command(after_help = "Example:\n  weft admin export --remove >network.key")]
     Export {
         /// Delete it from this host afterwards
         #[arg(long)]
@@ -69,46 +78,55 @@ pub enum AdminCommand {
     /// Have this host forget the key that it was given for a while
     #[command(after_help = "Example:\n  weft admin lock")]
     Lock,
-    /// Replace a lost network key: makes a new one, and prints the line to run on all other hosts
-    #[command(after_help = "Example:\n  weft admin recover")]
+    /// Replace the network key while you have it; other hosts follow by themselves
+    ///
+    /// The old key counts for nothing afterwards, and open invitations end. Traffic goes on.
+    #[command(after_help = "Example:\n  weft admin rotate")]
+    Rotate,
+    /// Make a new network key after a loss or a theft; prints the line to run on all other hosts
+    #[command(after_help = "Example:\n  weft admin recover --replace")]
     Recover {
         /// Trust this key, which another host has made
         #[arg(value_name = "PUBLIC_KEY", allow_hyphen_values = true)]
         public_key: Option<String>,
+        /// End all other keys; without this, the lost one still counts
+        #[arg(long)]
+        replace: bool,
     },
 }
 
 pub(super) async fn run(caller: &mut Caller, what: AdminCommand) -> Done {
     let client = caller.client.clone();
     match what {
-        AdminCommand::Show => caller.show(&client.trust().await?, describe),
+        AdminCommand::Show => {
+            let roster = client.roster().await?;
+            caller.show(&client.trust().await?, |trust| describe(trust, &roster))
+        }
         AdminCommand::Init { force } => convert(caller, force).await,
-        AdminCommand::Add { host } => Ok(client.add_admin(&host).await?),
-        AdminCommand::Export { remove } => {
-            caller.show(&client.export_key().await?, |exported| lines([&exported.key]))?;
-            if remove {
-                client.lock(Lock { saved: true }).await?;
-                caller.output.note("this host has forgotten the key: keep what was printed");
-            }
-            Ok(())
+        AdminCommand::Add { host } => add(caller, &host).await,
+        AdminCommand::Remove { host } => {
+            let kept = client.remove_admin(&host).await?;
+            note_kept(caller, &kept);
+            caller.show(&kept, |_| String::new())
         }
-        AdminCommand::Unlock { file, time, keep } => {
-            let file = if file == Path::new("-") { "/dev/stdin".into() } else { file };
-            let key = read_password(&file).context("the network key cannot be read")?;
-            let seconds = (!keep).then_some(time.as_secs());
-            Ok(client.unlock(&NetworkKey { key: key.as_str().to_owned(), seconds }).await?)
-        }
+        AdminCommand::Export { remove } => network_key::export(caller, remove).await,
+        AdminCommand::Unlock { file, time, keep } => network_key::unlock(caller, &file, (!keep).then_some(time)).await,
         AdminCommand::Lock => Ok(client.lock(Lock::default()).await?),
-        AdminCommand::Recover { public_key } => {
-            let is_new = public_key.is_none();
-            let trusted = client.recover(&Recover { public_key }).await?;
-            if is_new {
-                caller.output.note("this host holds a new network key. The others accept what it signs once you have run this on each:");
-            }
-            let line = trusted.public_key.iter().filter(|_| is_new).map(|key| format!("weft admin recover {key}"));
-            caller.show(&trusted, |_| lines(line))
+        AdminCommand::Rotate => network_key::rotate(caller).await,
+        AdminCommand::Recover { public_key: Some(key), replace } => network_key::trust(caller, key, replace).await,
+        AdminCommand::Recover { public_key: None, replace } => network_key::recover(caller, replace).await,
+    }
+}
+
+/// Any member can take a nickname, so the operator is told which host has become an admin.
+async fn add(caller: &mut Caller, host: &str) -> Done {
+    caller.client.add_admin(host).await?;
+    for admin in caller.client.trust().await?.admins {
+        if admin.nickname == host || host.parse() == Ok(admin.name) {
+            caller.output.note(&format!("{} ({}) is an admin", admin.nickname, admin.name));
         }
     }
+    Ok(())
 }
 
 async fn convert(caller: &mut Caller, force: bool) -> Done {
@@ -134,7 +152,7 @@ async fn convert(caller: &mut Caller, force: bool) -> Done {
     }
 }
 
-fn describe(trust: &Trust) -> String {
+fn describe(trust: &Trust, roster: &Roster) -> String {
     let Some(network) = &trust.network else {
         return lines(["this network has no certificates: `weft admin init` converts it"]);
     };
@@ -147,7 +165,8 @@ fn describe(trust: &Trust) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let invitations = trust.invitations.iter().map(|it| {
         let uses = if it.reusable { "reusable" } else { "for one host" };
-        ("Invitation:", format!("{}  {uses}, expires in {}", it.id, span(it.expires.saturating_sub(now))))
+        let ephemeral = if roster.ephemeral_invitations.contains(&it.id) { ", ephemeral" } else { "" };
+        ("Invitation:", format!("{}  {uses}{ephemeral}, expires in {}", it.id, span(it.expires.saturating_sub(now))))
     });
     let rows = [
         ("Network:", network.clone()),
@@ -157,10 +176,26 @@ fn describe(trust: &Trust) -> String {
             if trust.converting { format!("waits for {}", nicknames(&trust.awaited)) } else { String::new() },
         ),
         ("Admin hosts:", nicknames(&trust.admins)),
+        ("Key held by:", joined(roster.hosts.iter().filter(|host| host.holds_key).map(|host| &host.nickname), ", ")),
         ("Revoked:", nicknames(&trust.revoked)),
     ];
     let rows = rows.into_iter().chain(invitations).filter(|(_, text)| !text.is_empty());
     Table::new(&[], rows.map(|(name, text)| vec![name.to_owned(), text])).text(false)
+}
+
+/// Lists what hosts that are no admins any more have signed.
+pub(super) fn note_kept(caller: &mut Caller, kept: &Kept) {
+    if !kept.hosts.is_empty() {
+        caller.output.note(&format!(
+            "these hosts were admitted by them, and stay; revoke those that are not yours: {}",
+            nicknames(&kept.hosts)
+        ));
+    }
+    if !kept.objects.is_empty() {
+        caller
+            .output
+            .note(&format!("these were changed last by them, and stay; check them: {}", kept.objects.join(", ")));
+    }
 }
 
 pub(super) fn nicknames(hosts: &[Host]) -> String {

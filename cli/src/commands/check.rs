@@ -173,7 +173,7 @@ impl Outcome {
 /// All problems, the most serious first.
 fn findings(survey: &SurveyWithCodes) -> Vec<Finding> {
     let hosts = &survey.hosts;
-    let lost: Vec<Finding> = hosts.iter().flat_map(lost_targets).collect();
+    let lost: Vec<Finding> = hosts.iter().flat_map(|host| lost_targets(host, survey)).collect();
     let mut findings = Vec::new();
     // An isolated host that already reports why need not list every other host as missing.
     if hosts.len() > 1 || lost.is_empty() {
@@ -299,15 +299,27 @@ fn with_remedy(info: &str, diagnosis: &Diagnosis, port: u16) -> String {
     }
 }
 
-/// A host's unconnected targets that lead to no known peer.
-fn lost_targets(host: &Host) -> impl Iterator<Item = Finding> {
-    host.diagnosed_targets().filter(|(target, _)| !target.connected && !target.ourselves && target.peer.is_none()).map(
-        |(target, diagnosis)| Finding {
+/// A host's unconnected targets that lead to no host of the survey: to none so far, or to one that was removed.
+fn lost_targets(host: &Host, survey: &SurveyWithCodes) -> Vec<Finding> {
+    let surveyed = survey.hosts.iter().map(|host| host.name).chain(survey.silent.iter().map(|host| host.name));
+    let surveyed: BTreeSet<_> = surveyed.collect();
+    let mut findings = Vec::new();
+    for (target, diagnosis) in host.diagnosed_targets().filter(|(target, _)| !target.connected && !target.ourselves) {
+        let problem = match target.peer {
+            None => target.info.clone(),
+            Some(peer) if surveyed.contains(&peer) => continue,
+            Some(_) => format!(
+                "{}; that host is gone, so run `weft host forget {}` on {}",
+                target.info, target.target, host.nickname
+            ),
+        };
+        findings.push(Finding {
             hosts: vec![host.nickname.clone(), target.target.clone()],
-            problem: target.info.clone(),
+            problem,
             code: Some(diagnosis.code),
-        },
-    )
+        });
+    }
+    findings
 }
 
 fn mtus(hosts: &[Host]) -> Option<Finding> {

@@ -4,6 +4,7 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use weft_api::report::{Connection, ConnectionState, Overlay, Reach, Router};
+use weft_api::roster::{HostRole, ListedHost};
 use weft_api::types::Connect;
 use weft_wire::PeerName;
 
@@ -25,6 +26,9 @@ Examples:
   weft host remove host3    host3 is permanently gone")]
 pub enum HostCommand {
     /// List all hosts, including those that are down
+    ///
+    /// With certificates these are all hosts that may connect, each with its role, whether it holds the network key, and
+    /// the invitation that it came by.
     #[command(visible_alias = "ls")]
     List,
     /// Connect to more hosts
@@ -38,6 +42,7 @@ pub enum HostCommand {
     ///
     /// Use this only if the host's containers and state directory will never come back. If they do, its containers
     /// lose the addresses that were given out again. Without this command, a dead host is removed after a day.
+    /// Its certificate still counts: `weft host revoke` ends that too.
     #[command(visible_alias = "rm", alias = "delete")]
     Remove(RemoveArgs),
     Revoke(RevokeArgs),
@@ -96,11 +101,41 @@ struct Host {
     version: Option<String>,
     /// What is wrong with the connection.
     note: Option<String>,
+    /// None unless the roster lists it.
+    #[serde(flatten)]
+    record: Option<Record>,
+}
+
+/// What the roster says of a host.
+#[derive(Debug, Serialize)]
+struct Record {
+    role: HostRole,
+    holds_key: bool,
+    invitation: Option<String>,
 }
 
 pub(super) async fn list(caller: &mut Caller) -> Done {
-    let hosts = hosts(&caller.client.status().await?.router);
+    let mut hosts = hosts(&caller.client.status().await?.router);
+    add_roster(&mut hosts, caller.client.roster().await?.hosts);
     caller.list(&hosts, &table(&hosts))
+}
+
+/// Adds to the hosts that the router knows of what the roster says of them, and the other hosts that it lists.
+fn add_roster(hosts: &mut Vec<Host>, roster: Vec<ListedHost>) {
+    for listed in roster {
+        let record = Some(Record { role: listed.role, holds_key: listed.holds_key, invitation: listed.invitation });
+        match hosts.iter_mut().find(|host| host.id == Some(listed.name)) {
+            Some(host) => host.record = record,
+            None => hosts.push(Host {
+                name: listed.nickname,
+                id: Some(listed.name),
+                state: "down",
+                record,
+                ..Host::default()
+            }),
+        }
+    }
+    hosts.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
 fn hosts(router: &Router) -> Vec<Host> {
@@ -144,6 +179,7 @@ fn host(router: &Router, id: PeerName, reach: Reach) -> Host {
         mtu: live.and_then(|live| live.mtu),
         version: router.peers.iter().find(|peer| peer.name == id).and_then(|peer| peer.version.clone()),
         note: best.map(|connection| connection.info.clone()).filter(|info| !info.is_empty()),
+        record: None,
     }
 }
 
@@ -157,8 +193,9 @@ pub(super) fn transport(connection: &Connection) -> &'static str {
 }
 
 fn table(hosts: &[Host]) -> Table {
+    let has_roster = hosts.iter().any(|host| host.record.is_some());
     let row = |host: &Host| {
-        let cells = vec![
+        let mut cells = vec![
             host.name.clone(),
             host.state.to_owned(),
             or_dash(host.address.as_ref()),
@@ -167,9 +204,19 @@ fn table(hosts: &[Host]) -> Table {
             or_dash(host.mtu),
             or_dash(host.version.as_ref()),
         ];
+        if has_roster {
+            let record = host.record.as_ref();
+            cells.push(or_dash(record.map(|record| record.role)));
+            cells.push(or_dash(record.filter(|record| record.holds_key).map(|_| "yes")));
+            cells.push(or_dash(record.and_then(|record| record.invitation.as_ref())));
+        }
         (cells, Vec::from_iter(host.note.clone()))
     };
-    let headings = &["NAME", "STATE", "ADDRESS", "TRANSPORT", "RTT", "MTU", "VERSION"];
+    let headings: &[&str] = if has_roster {
+        &["NAME", "STATE", "ADDRESS", "TRANSPORT", "RTT", "MTU", "VERSION", "ROLE", "KEY", "INVITATION"]
+    } else {
+        &["NAME", "STATE", "ADDRESS", "TRANSPORT", "RTT", "MTU", "VERSION"]
+    };
     Table::with_notes(headings, hosts.iter().map(row))
 }
 
@@ -217,6 +264,13 @@ pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArg
         format!("{count} IPs taken over from {}", taken.peer)
     };
     caller.show(&taken, |taken| lines(taken.iter().map(line)))?;
+    let listed = caller.client.roster().await?.hosts;
+    for TakenOver { peer, .. } in &taken {
+        let mut named = listed.iter().filter(|host| host.nickname == *peer || peer.parse() == Ok(host.name));
+        if named.any(|host| host.role != HostRole::Ephemeral) {
+            caller.output.note(&format!("the certificate of {peer} still counts: `weft host revoke {peer}` ends it"));
+        }
+    }
     let (failed, asked) = (peers.len() - taken.len(), peers.len());
     if failed > 0 {
         bail!("{failed} of {asked} peers could not be taken over");

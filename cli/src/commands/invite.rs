@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use weft_api::trust::Invite;
+use weft_settings::file::USUAL;
 use weft_settings::parse::duration;
 
 use crate::caller::{Caller, Done};
@@ -22,9 +23,9 @@ const INNER_LINKS: [&str; 10] = ["lo", "docker", "br-", "weft", "weave", "cni", 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  weft invite                         for one host, within an hour
-  weft invite --reusable --ttl 720h   for an autoscaling group
-  weft invite --cancel 5f0c31d2       `weft admin show` lists the open ones")]
+  weft invite                                     for one host, within an hour
+  weft invite --reusable --ephemeral --ttl 720h   for an autoscaling group
+  weft invite --cancel 5f0c31d2 --revoke          its token has leaked")]
 pub struct InviteArgs {
     /// How long it is valid
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
@@ -32,17 +33,25 @@ pub struct InviteArgs {
     /// Let any number of hosts use it, at any admin host
     #[arg(long)]
     pub reusable: bool,
+    /// Its hosts come and go: one that has vanished for three minutes is removed, with its addresses
+    #[arg(long)]
+    pub ephemeral: bool,
     /// Where the new host reaches this one; may be repeated [default: this host's addresses]
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub address: Vec<String>,
-    /// Cancel this invitation instead; hosts that have used it stay
-    #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "reusable", "address"])]
+    /// Cancel this invitation instead; `weft admin show` lists the open ones
+    #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "reusable", "ephemeral", "address"])]
     pub cancel: Option<String>,
+    /// Also revoke the hosts that have used it; they stay otherwise
+    #[arg(long, requires = "cancel")]
+    pub revoke: bool,
 }
 
 pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
-    if let Some(id) = args.cancel {
-        return Ok(caller.client.cancel_invitation(&id).await?);
+    match &args.cancel {
+        Some(id) if args.revoke => return super::revoke::revoke_invitation(caller, id).await,
+        Some(id) => return Ok(caller.client.cancel_invitation(id).await?),
+        None => {}
     }
     let is_first = caller.client.trust().await?.network.is_none();
     let request = Invite {
@@ -50,30 +59,38 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
         reusable: args.reusable,
         addresses: if args.address.is_empty() { own_addresses() } else { args.address },
     };
-    let invited = caller.client.invite(&request).await?;
+    let client = &caller.client;
+    let invited =
+        if args.ephemeral { client.invite_ephemeral(&request).await? } else { client.invite(&request).await? };
+    if client.roster().await?.is_clock_behind {
+        caller.output.note("this host's clock is behind, so the invitation may expire early: set the clock");
+    }
     if is_first {
         caller.output.note(
             "the network now admits only invited hosts. This one holds its key: keep a copy, `weft admin export >FILE`",
         );
-        start_at_boot(caller).await;
+        become_service(caller).await;
     }
-    let (hosts, time) =
-        (if args.reusable { "any number of new hosts" } else { "one new host" }, super::admin::span(request.seconds));
+    let hosts = if args.reusable { "any number of new hosts" } else { "one new host" };
+    let time = super::admin::span(request.seconds);
     caller.output.note(&format!("run this as root on {hosts} within {time}; it is a secret:"));
     caller.show(&invited, |invited| lines([format!("weft join {}", invited.token)]))
 }
 
-/// The hosts that join are services, so the one that they all dial has to come back too.
-async fn start_at_boot(caller: &mut Caller) {
+/// The hosts that join are services, so the one that they all dial has to be one too.
+async fn become_service(caller: &mut Caller) {
     let settings = caller.client.settings().await;
     let state_dir = settings.iter().flat_map(|all| &all.settings).find(|setting| setting.name == "state-dir");
     if !state_dir.is_some_and(|dir| service::is_available(caller.client.socket(), Path::new(&dir.value))) {
         return;
     }
-    caller.output.note(&match service::enable() {
-        Ok(()) => "weft starts at every boot from now on, with the network's settings; other flags belong in /etc/weft/weft.toml".to_owned(),
-        Err(error) => format!("weft will not start by itself at the next boot: {error:#}"),
-    });
+    match super::restart::hand_over_to_service(caller.client.socket()) {
+        Ok(true) => caller.output.note(&format!("weft is a service of systemd from now on; its settings are in {USUAL}")),
+        Ok(false) => {}
+        Err(error) => caller.output.note(&format!(
+            "weft goes on outside systemd, and may not start at the next boot: {error:#}. Then run `systemctl enable --now weft`"
+        )),
+    }
 }
 
 /// The addresses at which other hosts may reach this one, those of IPv4 first.

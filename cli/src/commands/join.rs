@@ -1,11 +1,11 @@
 //! `weft join`: redeems an invitation, saves the certificate and the network's settings, and starts the router.
 //!
-//! The token ends with this process: the router is another one, and starts from the state as after any reboot.
+//! The router is another process, and starts from the state as after any reboot.
 
 use std::ffi::OsString;
-use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::{env, io};
 
 use anyhow::{Context, bail};
 use clap::Args;
@@ -13,45 +13,54 @@ use weft_api::Client;
 use weft_api::values::decoded;
 use weft_daemon::config;
 use weft_daemon::process::program::{TOKEN, UNIT};
-use weft_daemon::startup::join::join;
+use weft_daemon::startup::join::{Outcome, join};
 use weft_linux::system::executor::block_on;
 use weft_linux::system::files;
-use weft_settings::{Layers, Password, Settings};
+use weft_settings::{Layers, Settings};
 use weft_trust::Token;
 
 use crate::commands::launch::{self, greeting};
-use crate::{GlobalArgs, Output, service};
+use crate::service::{self, Configuration};
+use crate::{GlobalArgs, Output};
 
 /// Add this host to a network, by the line that `weft invite` printed
 ///
-/// The host gets a certificate and the network's settings, and weft starts: as a service where there is systemd. On a
-/// host that has joined already it only starts weft, and leaves the invitation unused.
+/// The host gets a certificate and the network's settings, and weft starts: as a service where there is systemd. While no
+/// admin host answers, it keeps trying. On a host that has joined already it only starts weft, and leaves the invitation
+/// unused.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Examples:
-  weft join weft1_…                    as printed
-  weft join - </run/secrets/weft       the token from a file
-  weft join weft1_… --foreground       as the first process of a container")]
+  weft join weft1_…                        as printed
+  weft join - </run/secrets/weft           the token from a file
+  WEFT_TOKEN=… weft join --foreground      as the first process of a container")]
 pub(crate) struct JoinArgs {
     /// What `weft invite` printed; - reads it from standard input
-    #[arg(value_name = "TOKEN", env = TOKEN, hide_env_values = true)]
-    token: Password,
-    /// Flags for `weft launch`; with any, no service is set up
+    #[arg(value_name = "TOKEN", env = TOKEN, hide_env_values = true, allow_hyphen_values = true)]
+    token: OsString,
+    /// Flags for `weft launch`; the service keeps them, and weft's variables, in /etc/weft/weft.toml
     #[arg(value_name = "LAUNCH_ARGUMENT", trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }
 
-pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
-    let settings = Layers::read(launch::flags_of_arguments(&args.arguments)?).and_then(Settings::merge)?;
-    let token: Token = match args.token.as_str() {
-        "-" => {
-            let bytes = files::read_from(io::stdin(), files::MAX_SETTINGS)
-                .context("cannot read the invitation from standard input")?;
-            decoded(&bytes).parse()?
+impl JoinArgs {
+    /// The token's text and the arguments for `weft launch`. With the token in its variable, a flag may come first.
+    fn split(&self) -> anyhow::Result<(String, Vec<OsString>)> {
+        let first = self.token.to_string_lossy();
+        if first == "-" || !first.starts_with('-') {
+            return Ok((first.into_owned(), self.arguments.clone()));
         }
-        text => text.parse()?,
-    };
-    // All that can be known to fail comes first, since the invitation may serve only once.
+        let token = env::var_os(TOKEN).with_context(|| format!("give the token before the flags, or in {TOKEN}"))?;
+        let arguments = [&self.token].into_iter().chain(&self.arguments).cloned().collect();
+        Ok((token.to_string_lossy().into_owned(), arguments))
+    }
+}
+
+pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
+    let (token, arguments) = args.split()?;
+    let settings = Layers::read(launch::flags_of_arguments(&arguments)?).and_then(Settings::merge)?;
+    let token = read_token(&token)?;
+    // All that can be known to fail comes first, since the invitation may be valid only once.
     config::check(&settings)?;
     if !weft_linux::has_net_admin() {
         bail!("weft needs the right to change the network (CAP_NET_ADMIN): run it as root");
@@ -59,29 +68,59 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
     if settings.name.is_some() {
         bail!("a host that joins by invitation is named after its key: leave --name out, and use --nickname");
     }
+    let is_service = !settings.foreground && service::is_available(&global.socket, &settings.state_dir);
+    let directory = env::current_dir().unwrap_or_default();
+    let configuration = is_service.then(|| Configuration::with(&settings, &directory)).transpose()?;
+
     let client = Client::new(&global.socket);
     let mut output = Output::new(global.json);
-    if block_on(join(&client, &token, &settings.state_dir))?? {
-        output.note(&format!("this host has joined the network {}", token.network));
-    } else {
-        output.note("this host is in that network already");
-        if block_on(client.network())?.is_ok() {
-            return Ok(());
+    match block_on(join(&client, &token, &settings.state_dir, |note| output.note(note)))?? {
+        Outcome::Joined => output.note(&format!("this host has joined the network {}", token.network)),
+        Outcome::Already => output.note("this host is in that network already"),
+    }
+    let is_running = block_on(client.network())?.is_ok();
+    match configuration {
+        Some(configuration) if is_running && !configuration.has_changes => Ok(()),
+        Some(configuration) => {
+            start_service(&configuration).context("this host has joined, but its service does not start")?;
+            greeting::greet(global);
+            Ok(())
         }
+        None if is_running && !settings.foreground && !settings.takeover => {
+            if !service::given_values(&settings).is_empty() {
+                output.note("weft is running, and keeps its settings: give the new ones to `weft restart`");
+            }
+            Ok(())
+        }
+        None => Err(exec_launch(global, &arguments, is_running && !settings.takeover))
+            .context("this host has joined, but its router cannot be launched"),
     }
-    if args.arguments.is_empty() && service::is_available(&global.socket, &settings.state_dir) {
-        service::enable()?;
-        service::control("restart", UNIT).context("this host has joined, but its service does not start")?;
-        greeting::greet(global);
-        return Ok(());
+}
+
+fn read_token(text: &str) -> anyhow::Result<Token> {
+    if text != "-" {
+        return Ok(text.parse()?);
     }
-    let error = Command::new("/proc/self/exe")
+    let bytes =
+        files::read_from(io::stdin(), files::MAX_SETTINGS).context("cannot read the invitation from standard input")?;
+    Ok(decoded(&bytes).parse()?)
+}
+
+fn start_service(configuration: &Configuration) -> anyhow::Result<()> {
+    configuration.save()?;
+    service::enable()?;
+    service::control("restart", UNIT)
+}
+
+/// Becomes `weft launch`, without the token in its environment. A container `replaces` the router that runs.
+fn exec_launch(global: &GlobalArgs, arguments: &[OsString], replaces: bool) -> io::Error {
+    Command::new("/proc/self/exe")
         .arg0("weft")
         .args(global.json.then_some("--json"))
         .arg("launch")
-        .args(&args.arguments)
+        .args(replaces.then_some("--takeover"))
+        .args(arguments)
         .env("WEFT_SOCKET", &global.socket)
         .env_remove(TOKEN)
-        .exec();
-    Err(error).context("this host has joined, but its router cannot be launched")
+        .exec()
 }

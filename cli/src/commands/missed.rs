@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use weft_api::codes::Code;
 use weft_api::report::Reach;
 use weft_api::{Client, Report};
 use weft_wire::PeerName;
@@ -91,6 +92,22 @@ impl Missed {
         }
         if let Some(old) = are(&missed.too_old, "too old") {
             caller.output.note(&format!("{old}: a host with weft 0.1 ignores {what} until it is upgraded"));
+        }
+        Self::note_other_keys(caller, what).await;
+    }
+
+    /// Names the hosts that may ignore `what` this one signs, because they lack one of its network keys.
+    pub(super) async fn note_other_keys(caller: &mut Caller, what: &str) {
+        let Ok(report) = caller.client.status_with_codes().await else {
+            return;
+        };
+        let diagnoses = report.diagnosed_warnings().map(|(_, diagnosis)| diagnosis);
+        let hosts: Vec<String> = diagnoses.filter(|it| it.code == Code::KeysDiffer).filter_map(|it| it.host).collect();
+        if !hosts.is_empty() {
+            caller.output.note(&format!(
+                "{}: a host that has missed `weft admin recover` ignores {what} until the line that it has printed is run there",
+                hosts.join(", ")
+            ));
         }
     }
 

@@ -21,6 +21,7 @@ pub mod launch;
 mod migrate;
 mod missed;
 mod network;
+mod network_key;
 mod password;
 mod ping;
 pub(crate) mod plugin;

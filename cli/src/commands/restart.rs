@@ -3,6 +3,7 @@
 //! They are read from its process, so that it may be of any release. A service is left to systemd, which reads its
 //! settings anew and goes on supervising it.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -18,8 +19,9 @@ use weft_api::Client;
 use weft_daemon::process::program::{DETACHED, STANDING_BY};
 use weft_linux::system::descriptors::trusted_peer;
 use weft_linux::system::executor::block_on;
+use weft_settings::file::USUAL;
 use weft_settings::weave::AFTER_CRASH;
-use weft_settings::{Flags, Syntax, table};
+use weft_settings::{Flags, Layers, Settings, Syntax, table};
 
 use crate::commands::launch::{self, greeting};
 use crate::values::LAUNCH;
@@ -56,7 +58,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
     if let Some(unit) = router.unit() {
         if !args.arguments.is_empty() {
             bail!(
-                "the router is the service {unit}: put its settings into /etc/default/weft, and run `weft restart` without arguments"
+                "the router is the service {unit}: put its settings into {USUAL}, and run `weft restart` without arguments"
             );
         }
         restart_service(&router, &unit)?;
@@ -71,13 +73,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &RestartArgs) -> anyhow::Result<()>
     let before = launch::flags_of_command_line(&router.list("cmdline")?)?;
     let changes = launch::flags_of_arguments(&args.arguments)?;
     let words = successor_arguments(&before, &changes, |name| std::env::var_os(name).is_some());
-    let environment = router.list("environ")?;
-    let settings = environment.iter().filter_map(|entry| {
-        let (name, value) = entry.as_bytes().split_at(entry.as_bytes().iter().position(|byte| *byte == b'=')?);
-        let name = std::str::from_utf8(name).ok()?;
-        let is_kept = name.starts_with("WEFT_") && !OF_PROCESS.contains(&name) && std::env::var_os(name).is_none();
-        is_kept.then(|| (name, OsStr::from_bytes(value.get(1..).unwrap_or_default())))
-    });
+    let mut settings = router.variables()?;
+    settings.retain(|name, _| std::env::var_os(name).is_none());
     let mut launch = Command::new("/proc/self/exe");
     launch.arg0("weft").args(global.json.then_some("--json")).args(words).envs(settings);
     // The router's relative paths lead from there.
@@ -117,6 +114,21 @@ fn successor_arguments(before: &Flags, changes: &Flags, is_set: impl Fn(&str) ->
     [words, peers].concat()
 }
 
+/// Has the service take over from a router that was launched by hand, with that one's flags and variables. Returns
+/// whether there was such a router: one in a container stays there, and one that is a service stays one.
+pub(crate) fn hand_over_to_service(socket: &Path) -> anyhow::Result<bool> {
+    let router = Process::behind(socket)?;
+    if router.unit().is_some() || !router.is_here() {
+        return Ok(false);
+    }
+    let flags = launch::flags_of_command_line(&router.list("cmdline")?)?;
+    let settings = Settings::merge(Layers { variables: router.variables()?, ..Layers::read(flags)? })?;
+    service::Configuration::with(&settings, &fs::read_link(router.0.join("cwd"))?)?.save()?;
+    service::enable()?;
+    service::control("start", service::UNIT)?;
+    Ok(true)
+}
+
 /// Runs `weft probe`: succeeds if the router at the control socket is in this container, and not in another one that
 /// shares the socket.
 ///
@@ -139,6 +151,19 @@ fn restart_service(router: &Process, unit: &str) -> anyhow::Result<()> {
 struct Process(PathBuf);
 
 impl Process {
+    /// Those of weft's variables that are settings.
+    fn variables(&self) -> anyhow::Result<BTreeMap<String, OsString>> {
+        let mut variables = BTreeMap::new();
+        for entry in self.list("environ")? {
+            let mut parts = entry.as_bytes().splitn(2, |byte| *byte == b'=');
+            let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
+            if name.starts_with("WEFT_") && !OF_PROCESS.contains(&&*name) {
+                variables.insert(name.into_owned(), OsStr::from_bytes(parts.next().unwrap_or_default()).to_owned());
+            }
+        }
+        Ok(variables)
+    }
+
     fn behind(socket: &Path) -> anyhow::Result<Self> {
         let client = Client::new(socket);
         let pid = UnixStream::connect(client.socket()).and_then(|stream| trusted_peer(&stream));

@@ -10,13 +10,14 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep};
+use weft_api::roster::{HostRole, ListedHost};
 use weft_api::trust::RevokeHosts;
 use weft_api::types::{Revoke, Revoked, TakenOver};
 use weft_api::{CallError, Client};
 use weft_settings::password::{fresh_revocation_password, is_of_revocation};
 
 use crate::caller::{Caller, Done};
-use crate::commands::admin::nicknames;
+use crate::commands::admin::{nicknames, note_kept};
 use crate::commands::missed::Missed;
 use crate::commands::password::given_or;
 use crate::output::lines;
@@ -28,8 +29,9 @@ use crate::output::lines;
 /// launched with it.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
-Example:
-  weft host revoke host3")]
+Examples:
+  weft host revoke host3
+  weft host revoke --undo host3   it was the wrong one")]
 pub struct RevokeArgs {
     /// Names or ids of hosts
     #[arg(value_name = "HOST", required = true)]
@@ -40,9 +42,19 @@ pub struct RevokeArgs {
     /// Even if that shuts out hosts that cannot be given the new password
     #[arg(long)]
     pub force: bool,
+    /// Lift their revocations instead; needs certificates
+    #[arg(long, conflicts_with_all = ["password_file", "force"])]
+    pub undo: bool,
 }
 
 pub(super) async fn run(caller: &mut Caller, args: RevokeArgs) -> Done {
+    if args.undo {
+        for host in &args.hosts {
+            caller.client.lift_revocation(host).await?;
+            caller.output.note(&format!("{host} may connect again"));
+        }
+        return Ok(());
+    }
     if caller.client.trust().await?.network.is_some() {
         ensure!(
             args.password_file.is_none(),
@@ -105,22 +117,24 @@ async fn finish_revocation(caller: &mut Caller, gone: &[String], revoked: &Revok
 }
 
 async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Done {
-    let (before, request) = (caller.client.trust().await?, RevokeHosts { hosts });
+    let listed = caller.client.roster().await?.hosts;
+    let revoked_before = caller.client.trust().await?.revoked;
+    let request = RevokeHosts { hosts };
     let kept = caller.client.revoke_hosts(&request).await?;
     let after = caller.client.trust().await?;
-    if !kept.hosts.is_empty() {
-        caller.output.note(&format!(
-            "these hosts were admitted by them, and stay; revoke those that are not yours: {}",
-            nicknames(&kept.hosts)
-        ));
-    }
-    if !kept.objects.is_empty() {
-        caller
-            .output
-            .note(&format!("these were changed last by them, and stay; check them: {}", kept.objects.join(", ")));
-    }
-    if after.admins != before.admins {
-        caller.output.note("hosts that they have admitted and that are down now need a new invitation");
+    note_kept(caller, &kept);
+    for host in after.revoked.iter().filter(|host| !revoked_before.iter().any(|before| before.name == host.name)) {
+        match listed.iter().find(|listed| listed.name == host.name) {
+            Some(listed) if listed.holds_key => caller.output.note(&format!(
+                "{} holds the network key, with which it can undo this: run `weft admin recover --replace`",
+                host.nickname
+            )),
+            None if !listed.is_empty() => caller.output.note(&format!(
+                "the roster does not list {}: if that is a mistake, run `weft host revoke --undo {}`",
+                host.nickname, host.name
+            )),
+            Some(_) | None => {}
+        }
     }
     for open in after.invitations.iter().filter(|it| it.reusable) {
         caller.output.note(&format!(
@@ -128,8 +142,35 @@ async fn revoke_certificates(caller: &mut Caller, hosts: Vec<String>) -> Done {
             open.id
         ));
     }
-    let addresses = take_all_over(caller, &request.hosts, Instant::now() + TIMEOUT).await;
+    Missed::note_other_keys(caller, "revocations").await;
+    let still_listed = caller.client.roster().await?.hosts;
+    let gone: Vec<String> = request.hosts.iter().map(|host| id_of_revoked(host, &listed, &still_listed)).collect();
+    let addresses = take_all_over(caller, &gone, Instant::now() + TIMEOUT).await;
     caller.show(&json!({ "addresses": addresses, "kept": kept }), |_| String::new())
+}
+
+/// The id of the host with this nickname that is no longer listed, since an earlier host may have had it too.
+fn id_of_revoked(text: &str, before: &[ListedHost], after: &[ListedHost]) -> String {
+    let revoked =
+        before.iter().find(|host| host.nickname == text && !after.iter().any(|other| other.name == host.name));
+    revoked.map_or_else(|| text.to_owned(), |host| host.name.to_string())
+}
+
+/// Runs `weft invite --cancel ID --revoke`.
+pub(super) async fn revoke_invitation(caller: &mut Caller, id: &str) -> Done {
+    let revoked = caller.client.revoke_invitation(id).await?;
+    if !revoked.is_empty() {
+        caller.output.note(&format!("these hosts came by it, and are revoked: {}", nicknames(&revoked)));
+    }
+    for host in caller.client.roster().await?.hosts {
+        if host.invitation.as_deref() == Some(id) && host.role == HostRole::Admin {
+            caller.output.note(&format!("{} came by it too, and stays since it is an admin", host.nickname));
+        }
+    }
+    Missed::note_other_keys(caller, "revocations").await;
+    let gone: Vec<String> = revoked.iter().map(|host| host.name.to_string()).collect();
+    let addresses = take_all_over(caller, &gone, Instant::now() + TIMEOUT).await;
+    caller.show(&json!({ "addresses": addresses, "revoked": revoked }), |_| String::new())
 }
 
 /// Takes over the addresses of revoked hosts; returns how many.

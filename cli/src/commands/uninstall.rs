@@ -71,6 +71,8 @@ pub(super) async fn run(caller: &mut Caller, UninstallArgs { reset: args }: &Uni
         );
     }
 
+    reset::confirm_departure(caller, args).await?;
+
     if let Some(docker) = &docker {
         let removed = docker.remove_networks(is_our_driver).await;
         tolerate(caller, args.force, removed.map_err(Into::into))?;

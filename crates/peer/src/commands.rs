@@ -6,7 +6,7 @@ use tracing::info;
 use weft_api::gateway::Gateway as GatewaySpec;
 use weft_api::inspection::Inspect;
 use weft_api::service::Service as ServiceSpec;
-use weft_api::{Cidr, trust as trust_api, types as api};
+use weft_api::{Cidr, roster, trust as trust_api, types as api};
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Policy, label_keys};
 use weft_desired::service::Service;
@@ -23,8 +23,8 @@ use crate::outbox::{Enforce, Save};
 use crate::survey::{Topic, announce_removal};
 use crate::trust::Founding;
 use crate::{
-    Answer, EndpointCommands, Failure, Goal, Now, Object, Origin, Peer, Pending, Ticket, convert, gateways, passwords,
-    services, trust,
+    Answer, Cancellation, EndpointCommands, Failure, Goal, Now, Object, Origin, Peer, Pending, Ticket, convert,
+    gateways, passwords, services, trust,
 };
 
 /// Objects, which change on all hosts once they are on this one's disk.
@@ -34,9 +34,9 @@ impl Peer {
         self.apply(policies, now)
     }
 
-    /// Refuses policies as [`Self::apply_policies`] would, and asks all hosts for the labels that they select by.
+    /// Refuses the policies that an admin could not apply, and asks all hosts for the labels that they select by.
     pub fn try_policies(&mut self, policies: &[Policy], now: Now) -> Result<(), Failure> {
-        self.objects.apply(policies, now)?;
+        self.objects.revise(policies, now.unix_seconds())?;
         self.containers.wanted.ask(label_keys(policies.iter()), &mut self.mesh, now.instant);
         Ok(())
     }
@@ -106,7 +106,7 @@ impl Peer {
             self.objects.acknowledge(T::KIND, object.id());
         }
         if !edit.is_empty() {
-            return Ok(self.stage(edit, now).with(()));
+            return Ok(self.stage(vec![edit], now).with(()));
         }
         let enforce = if T::KIND == Kind::Policy { Enforce::SharedPolicies } else { Enforce::No };
         Ok(self.reply(Save::No, enforce).with(()))
@@ -131,12 +131,15 @@ impl Peer {
                     .hint(format!("remove it there: `kubectl delete {kind} {}`", id.name()))
             })
         })?;
-        Ok(self.stage(edit, now).with(()))
+        Ok(self.stage(vec![edit], now).with(()))
     }
 
-    fn stage(&mut self, edit: Edit, now: Now) -> Ticket {
+    /// Replies once the edits are in force; at once if they change nothing.
+    fn stage(&mut self, edits: Vec<Edit>, now: Now) -> Ticket {
         let ticket = self.outbox.ticket();
-        self.objects.stage(ticket, edit, now);
+        if !self.objects.stage(Some(ticket), edits, now) {
+            self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::No);
+        }
         ticket
     }
 }
@@ -179,11 +182,6 @@ impl Peer {
         Admission::of(self.objects.staged_trust(), self.config.mesh.password)
     }
 
-    /// The network's admins, revoked hosts and invitations.
-    pub fn trust(&self, now: Now) -> trust_api::Trust {
-        self.trust.describe(&self.objects, &self.mesh, now)
-    }
-
     /// Whether hosts need a certificate to be admitted.
     pub fn requires_certificates(&self) -> bool {
         self.trust.is_enforced()
@@ -192,6 +190,11 @@ impl Peer {
     /// Begins a network with certificates, if no other host is or was known and anybody may join. An invitation needs
     /// one. The `secrets` are those of [`Self::convert`], and [`Goal::Founding`] waits for the end.
     pub fn found_if_alone(&mut self, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
+        if self.cluster.is_node() && self.objects.trust.is_none() {
+            return Err(Failure::taken("this host is a node of Kubernetes, whose network has no invitations").hint(
+                "another host joins by the password in the Secret `weft`: `weft launch --password-file FILE HOST`",
+            ));
+        }
         if trust::is_alone_and_open(self.admission(), &self.mesh) {
             return self.convert(false, secrets, now);
         }
@@ -201,32 +204,60 @@ impl Peer {
     /// Begins the conversion to certificates. The two `secrets` are random: the network key, and the key of handshakes
     /// if there is no password. While a conversion is under way, `force` leaves out the hosts that it waits for.
     pub fn convert(&mut self, force: bool, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
-        let from = Founding { admission: self.admission(), passwords: &self.passwords };
+        let from =
+            Founding { admission: self.admission(), passwords: &self.passwords, is_node: self.cluster.is_node() };
         let edit = self.trust.convert(force, secrets, from, &self.objects, &self.mesh)?;
-        Ok(self.stage(edit, now).with(()))
+        Ok(self.stage(vec![edit], now).with(()))
     }
 
-    /// Makes an invitation with this random `secret`.
-    pub fn invite(&mut self, request: &trust_api::Invite, secret: [u8; 32], now: Now) -> Outcome<trust_api::Invited> {
-        let (edit, invited) =
-            self.trust.invite(request, secret, &mut self.objects, &self.mesh, &self.config.mesh, now)?;
-        Ok(self.stage(edit, now).with(invited))
+    /// Makes an invitation with this random `secret`, for permanent or for ephemeral hosts.
+    pub fn invite(
+        &mut self,
+        request: &trust_api::Invite,
+        is_ephemeral: bool,
+        secret: [u8; 32],
+        now: Now,
+    ) -> Outcome<trust_api::Invited> {
+        let (edits, invited) =
+            self.trust.invite((request, is_ephemeral), secret, &self.objects, &self.mesh, &self.config.mesh, now)?;
+        Ok(self.stage(edits, now).with(invited))
+    }
+
+    /// Ends an invitation. The result has the hosts that are revoked with it.
+    pub fn cancel_invitation(&mut self, id: &str, how: Cancellation, now: Now) -> Outcome<Vec<trust_api::Host>> {
+        let (edits, hosts) = self.trust.cancel(id, how, &self.objects, &self.mesh, now)?;
+        Ok(self.stage(edits, now).with(hosts))
     }
 
     /// Makes a host an admin.
     pub fn add_admin(&mut self, host: &str, now: Now) -> Outcome<()> {
         let edit = self.trust.add_admin(host, &self.objects, &self.mesh, now)?;
-        Ok(self.stage(edit, now).with(()))
+        Ok(self.stage(vec![edit], now).with(()))
+    }
+
+    /// Makes an admin a member again.
+    pub fn remove_admin(&mut self, host: &str, now: Now) -> Outcome<trust_api::Kept> {
+        let (kept, edits) = self.trust.remove_admin(host, &self.objects, &self.mesh, now)?;
+        Ok(self.stage(edits, now).with(kept))
     }
 
     /// Revokes the certificates of hosts.
     pub fn revoke_hosts(&mut self, hosts: &[String], now: Now) -> Outcome<trust_api::Kept> {
-        let (kept, edits) = self.trust.revoke_hosts(hosts, &self.objects, &self.mesh, now)?;
-        // The edits go into one write, so they come into force together.
-        for edit in edits {
-            self.objects.stage(None, edit, now);
-        }
-        Ok(self.stage(Edit::Revisions(Kind::Revocation, Vec::new()), now).with(kept))
+        let (kept, edits) = self.trust.revoke_named(hosts, &self.objects, &self.mesh, now)?;
+        Ok(self.stage(edits, now).with(kept))
+    }
+
+    /// Lifts the revocation of a host.
+    pub fn lift_revocation(&mut self, host: &str, now: Now) -> Outcome<()> {
+        let edits = self.trust.lift_revocation(host, &self.objects, &self.mesh, now)?;
+        Ok(self.stage(edits, now).with(()))
+    }
+
+    /// Before a reset, once this host's addresses are handed over: asks the admins to end its certificate. The reply waits
+    /// a few seconds for that, and [`Status::has_departed`](crate::Status::has_departed) tells the outcome.
+    pub fn depart(&mut self, now: Now) -> Outcome<()> {
+        self.trust.begin_departure(self.mesh.name(), now.instant);
+        self.wait_for(Goal::Departure, now)
     }
 
     /// The network key that this host has saved.
@@ -236,23 +267,27 @@ impl Peer {
 
     /// Takes the network key, for a while or for good.
     pub fn unlock(&mut self, given: &trust_api::NetworkKey, now: Now) -> Outcome<()> {
-        let edit = self.trust.unlock(given, &self.objects, now)?;
-        Ok(self.change_key(edit, now))
+        let edits = self.trust.unlock(given, &self.objects, now)?;
+        self.derive_trust(now);
+        Ok(self.stage(edits, now).with(()))
     }
 
     /// Forgets an unlocked network key, and if asked to, the saved one.
     pub fn lock(&mut self, how: trust_api::Lock, now: Now) -> Outcome<()> {
-        let edit = self.trust.lock(how, &self.objects)?;
-        Ok(self.change_key(edit, now))
+        let edits = self.trust.lock(how, &self.objects)?;
+        self.derive_trust(now);
+        Ok(self.stage(edits, now).with(()))
     }
 
-    /// Signs with the keys that this host has from now on, and replies once the `edit` is saved, if there is one.
-    fn change_key(&mut self, edit: Option<Edit>, now: Now) -> Pending<()> {
-        self.derive_trust(now);
-        match edit {
-            Some(edit) => self.stage(edit, now).with(()),
-            None => self.reply(Save::No, Enforce::No).with(()),
-        }
+    /// Replaces all network keys by one. A new key has this random `secret`.
+    pub fn replace_keys(
+        &mut self,
+        request: &roster::ReplaceKey,
+        secret: &[u8; 32],
+        now: Now,
+    ) -> Outcome<roster::ReplacedKey> {
+        let (edits, replaced) = self.trust.replace_keys(request, secret, &self.objects, &self.mesh, now)?;
+        Ok(self.stage(edits, now).with(replaced))
     }
 
     /// Trusts a further network key: the one that is named, or else a new one with this random `secret`.
@@ -263,7 +298,7 @@ impl Peer {
         now: Now,
     ) -> Outcome<trust_api::Recover> {
         let (edit, recovered) = self.trust.recover(request, secret, &self.objects)?;
-        Ok(self.stage(edit, now).with(recovered))
+        Ok(self.stage(vec![edit], now).with(recovered))
     }
 }
 
@@ -303,7 +338,7 @@ impl Peer {
     pub fn prepare_reset(&mut self, now: Now) -> Outcome<api::HandedOver> {
         self.upkeep.is_leaving = true;
         self.set_uptime(now);
-        let heir = self.mesh.ipam.hand_over(now.instant);
+        let heir = self.mesh.hand_over_addresses(now.instant);
         Ok(self.reply_when_saved(api::HandedOver { heir }))
     }
 

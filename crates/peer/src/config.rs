@@ -137,6 +137,20 @@ pub enum Rule {
     Seals,
     /// A revoked host's certificate does not count.
     Revocations,
+    /// The roster admits its hosts, whoever has signed their certificates.
+    Roster,
+    /// A host follows a rotation of the network key.
+    Successions,
+    /// Hosts with different network keys warn of each other.
+    ComparedKeys,
+    /// An admin signs its changes anew when the key was replaced without them.
+    Resigning,
+    /// An ephemeral host is no elector.
+    Observers,
+    /// An ephemeral host that has vanished is removed.
+    Vanishing,
+    /// No clock makes an invitation valid again.
+    Expiry,
     /// An attach that fails, or gets no interface, is taken back.
     Undo,
     /// A record ends when its owner no longer has it.

@@ -51,13 +51,15 @@ pub(crate) struct Reasons {
     pub(crate) port: u16,
     /// Whether we were given a password.
     pub(crate) password: bool,
+    /// Whether we have a certificate.
+    pub(crate) certificate: bool,
 }
 
 impl Reasons {
     /// The `info` of a connection or target, which has the reason's remedy too, and its diagnosis.
     fn explain(&self, target: Option<&Target>, reason: Option<&Reason>) -> (String, Option<Diagnosis>) {
         let implied_port = target.is_some_and(|target| target.port.is_none()).then_some(self.port);
-        let context = RemedyContext { implied_port, has_password: self.password };
+        let context = RemedyContext { implied_port, has_password: self.password, has_certificate: self.certificate };
         (reason.map(|reason| reason.explain(context)).unwrap_or_default(), reason.map(diagnosis))
     }
 }

@@ -130,6 +130,9 @@ impl Peer {
     fn maintain(&mut self, now: Now) {
         self.endpoints(now).maintain();
         self.trust.drop_void_objects(&mut self.objects, &self.mesh, now.instant);
+        if self.outbox.disk.failure().is_none() {
+            self.registrar.maintain(&self.trust, &mut self.objects, &mut self.mesh, &self.config, now);
+        }
         let of_services = self.services.addresses(&self.containers);
         let (mesh, at) = (&mut self.mesh, now.instant);
         self.cluster.review(mesh, at);
@@ -255,7 +258,7 @@ impl Peer {
                 self.effects.push_back(Effect::FindPorts(lookups));
             }
             Event::Published(peer, entry) => self.on_published(peer, entry, now),
-            Event::Withdrawn(peer, entry) => self.on_withdrawn(peer, entry),
+            Event::Withdrawn(peer, entry) => self.on_withdrawn(peer, entry, now),
             Event::CaughtUp(peer) => {
                 self.passwords.rejoining.handle_caught_up();
                 self.derived.hold(peer);
@@ -263,6 +266,7 @@ impl Peer {
             Event::Forget(peer) => {
                 self.objects.forget(peer);
                 self.passwords.forget(peer);
+                self.trust.set_peer(peer, None, now.instant);
                 self.containers.forget(peer);
                 self.networks.forget(peer);
                 self.gateways.forget(peer);
@@ -291,6 +295,12 @@ impl Peer {
         match entry {
             Entry::Network(key) => self.networks.add_peer(peer, &key),
             Entry::Grant(grant) => self.trust.handle_grant(*grant, self.config.verify),
+            Entry::Trust(entry) => {
+                if entry.is_leaving {
+                    self.registrar.expect_departure(peer, &self.trust, now.instant);
+                }
+                self.trust.set_peer(peer, Some(entry), now.instant);
+            }
             Entry::Password(id, entry) if self.admission() == Admission::Password => {
                 self.passwords.handle_published(peer, &id, &entry, &mut self.mesh, now);
             }
@@ -313,9 +323,10 @@ impl Peer {
         }
     }
 
-    fn on_withdrawn(&mut self, peer: PeerName, entry: Entry) {
+    fn on_withdrawn(&mut self, peer: PeerName, entry: Entry, now: Now) {
         match entry {
             Entry::Network(key) => self.networks.remove_peer(peer, &key),
+            Entry::Trust(_) => self.trust.set_peer(peer, None, now.instant),
             Entry::Password(id, _) => self.passwords.handle_withdrawn(peer, &id),
             Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),
             Entry::Container(id, _) => self.containers.set_remote(peer, id, None),
@@ -377,7 +388,7 @@ impl Peer {
                 &mut self.objects,
                 &mut self.mesh,
                 &mut self.outbox,
-                &self.config.mesh,
+                &self.config,
                 now,
             ),
             RouterEvent::Adopt(settings) => self.adopted = Some(settings),

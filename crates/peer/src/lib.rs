@@ -74,13 +74,15 @@ pub use self::kubernetes::{ClusterPolicy, ClusterView};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
 pub use self::objects::selection::ChosenAddress;
+pub use self::objects::trust::Cancellation;
 pub use self::passwords::Origin;
 use self::services::Services;
 pub use self::status::{
     Counters, Directory, GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView, Status,
 };
 pub use self::time::{Now, run_number};
-pub use self::trust::joining::{Joined, Joining};
+pub use self::trust::EPHEMERAL_TIMEOUT;
+pub use self::trust::joining::{Joined, Joining, Verdict};
 pub use self::waits::Goal;
 pub use self::warning::HostWarning;
 
@@ -101,7 +103,7 @@ use self::passwords::Passwords;
 use self::remembered_warnings::Warnings;
 use self::state::{Neighbours, State};
 use self::survey::Surveys;
-use self::trust::Trust;
+use self::trust::{Registrar, Trust};
 use self::waits::Waits;
 
 /// How often gateways are reviewed, and other things that depend on time, while there are any.
@@ -165,6 +167,7 @@ pub struct Peer {
     cluster: Cluster,
     passwords: Passwords,
     trust: Trust,
+    registrar: Registrar,
     /// The network's settings, once a target has told others than this run has.
     adopted: Option<BTreeMap<String, String>>,
     surveys: Surveys,
@@ -221,6 +224,10 @@ impl Peer {
                 return Err(StartError::OtherSubject(subject.name));
             }
             start.password = None;
+            if trust.is_ephemeral() && config.keeps(Rule::Observers) {
+                // The electors must not lose their majority when a group shrinks.
+                config.ipam.init = weft_ipam::Init::Observer;
+            }
         }
         let Start { state, password, .. } = &start;
         let (sections, at) = (&state.sections, now.instant);
@@ -243,6 +250,7 @@ impl Peer {
             cluster: Cluster::new(sections),
             passwords,
             trust: Trust::new(&start.identity, config.name),
+            registrar: Registrar::default(),
             adopted: None,
             surveys: Surveys::default(),
             waits: Waits::default(),
@@ -351,7 +359,7 @@ impl Peer {
             (self.passwords.poll_timeout(), "commit"),
             (self.surveys.poll_timeout(), "survey"),
             (self.waits.poll_timeout(), "other hosts"),
-            (self.trust.poll_timeout(), "lent key"),
+            (self.trust.poll_timeout(), "unlocked key or departure"),
             (self.containers.wanted.poll_timeout(), "dry run"),
             (self.attaches.poll_timeout(), "attach"),
         ];

@@ -14,7 +14,7 @@ use serde_json::Value;
 use weft_dns::NameTable;
 use weft_ipam::{Saved, Subnet};
 use weft_router::Psk;
-use weft_trust::{AdminSignature, Certificate, PublicKey};
+use weft_trust::{AdminSignature, Certificate, Fingerprint, PublicKey, Role, SigningKey, Succession};
 use weft_wire::hex::unhex;
 use weft_wire::{NetworkKey, PeerName};
 use zeroize::Zeroizing;
@@ -85,9 +85,63 @@ pub struct TrustState {
     /// While the network is being converted: the certificates that this host has made for the others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub converting: Option<Vec<Certificate>>,
+    /// The last rotations of the network key, the oldest first, for hosts that have missed them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub successions: Vec<Succession>,
+    /// The names that the network had under earlier keys. The line in a boot script may have one of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_names: Vec<String>,
 }
 
 impl TrustState {
+    /// How many former names are kept: the first, and the latest ones.
+    const MAX_FORMER_NAMES: usize = 64;
+
+    /// The place of a host that holds no network key, in a network that requires certificates.
+    pub fn new(network_keys: BTreeSet<PublicKey>, certificate: Certificate, psks: Vec<String>) -> Self {
+        Self {
+            network_keys,
+            certificate,
+            psks,
+            network_key: None,
+            converting: None,
+            successions: Vec::new(),
+            former_names: Vec::new(),
+        }
+    }
+
+    /// Whether this host is ephemeral.
+    pub fn is_ephemeral(&self) -> bool {
+        self.certificate.role == Role::Ephemeral
+    }
+
+    /// Whether the network has or had this name. Release 0.2.0 kept no former names, but each key alone gives one.
+    pub fn has_name(&self, name: Fingerprint) -> bool {
+        Fingerprint::of(&self.network_keys) == name
+            || self.former_names.contains(&name.to_string())
+            || self.network_keys.iter().any(|key| Fingerprint::of(&[*key].into()) == name)
+    }
+
+    /// The network key that this host has saved.
+    pub fn saved_key(&self) -> Option<SigningKey> {
+        Some(SigningKey::derive(&*unhex_key(self.network_key.as_ref()?)?))
+    }
+
+    /// Trusts exactly these keys from now on, and forgets the secret of any other.
+    pub fn set_keys(&mut self, keys: BTreeSet<PublicKey>) {
+        if keys == self.network_keys {
+            return;
+        }
+        if self.former_names.len() >= Self::MAX_FORMER_NAMES {
+            self.former_names.remove(1);
+        }
+        self.former_names.push(Fingerprint::of(&self.network_keys).to_string());
+        if self.saved_key().is_some_and(|saved| !keys.contains(&saved.public())) {
+            self.network_key = None;
+        }
+        self.network_keys = keys;
+    }
+
     /// All that must not be shown.
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
         self.psks.iter_mut().chain(&mut self.network_key)

@@ -35,6 +35,8 @@ const FOLLOW_DELAY: Duration = Duration::from_secs(2);
 const SURVEY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a host that is alone may take to begin its network: a few writes.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a host that is being reset waits for an admin to end its certificate.
+const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What [`crate::Peer::wait_for`] waits for.
 #[derive(Debug, Clone)]
@@ -51,6 +53,8 @@ pub enum Goal {
     Drain(Vec<IpAddr>),
     /// The conversion to certificates has ended, if this host has begun it and has no other to wait for.
     Founding,
+    /// Another host knows that this one is being reset.
+    Departure,
 }
 
 /// The commands that wait.
@@ -81,6 +85,8 @@ enum Phase {
     Labels,
     /// Until certificates are enforced.
     Certificates,
+    /// Until another host publishes this one's revocation.
+    Revocation,
     /// Until a survey finds all kernels up to date, this service's listeners included. It is a last phase.
     Listeners(String),
     /// Until a survey finds all kernels in agreement about these backends. It is a last phase.
@@ -173,6 +179,12 @@ impl Goal {
                 }
                 Some(_) | None => Vec::new(),
             },
+            Self::Departure => match &status.objects.trust {
+                Some(_) if status.mesh.reachable().is_empty() => Vec::new(),
+                Some(state) if state.is_ephemeral() => vec![Phase::Delay(GOSSIP_DELAY)],
+                Some(_) => vec![Phase::Revocation],
+                None => Vec::new(),
+            },
         }
     }
 }
@@ -184,6 +196,7 @@ impl Wait {
             Some(Phase::Gateway(_) | Phase::FloatingAddress(_)) => CARRY_TIMEOUT,
             Some(Phase::Labels) => GOSSIP_DELAY,
             Some(Phase::Certificates) => FOUNDING_TIMEOUT,
+            Some(Phase::Revocation) => DEPARTURE_TIMEOUT,
             Some(Phase::Listeners(_) | Phase::Drain(_)) | None => Duration::ZERO,
         };
         self.begun = now;
@@ -199,6 +212,7 @@ impl Wait {
             Some(Phase::Gateway(name)) => is_due || status.carrier(name).is_some(),
             Some(Phase::FloatingAddress(service)) => is_due || status.is_floating(service),
             Some(Phase::Certificates) => is_due || status.trust.is_enforced(),
+            Some(Phase::Revocation) => is_due || status.has_departed(),
             Some(Phase::Labels) if is_due => {
                 let before = std::mem::replace(&mut self.remote_changes, status.containers.changes().remote);
                 self.due = now + GOSSIP_DELAY;
@@ -232,9 +246,12 @@ impl Reports<'_> {
                 let behind = self.hosts_behind(addresses, waited < FOLLOW_DELAY);
                 (behind.is_empty() || waited > DRAIN_TIMEOUT).then_some(behind)
             }
-            Phase::Delay(_) | Phase::Gateway(_) | Phase::FloatingAddress(_) | Phase::Labels | Phase::Certificates => {
-                None
-            }
+            Phase::Delay(_)
+            | Phase::Gateway(_)
+            | Phase::FloatingAddress(_)
+            | Phase::Labels
+            | Phase::Certificates
+            | Phase::Revocation => None,
         }
     }
 

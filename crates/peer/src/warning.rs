@@ -107,6 +107,27 @@ pub(crate) enum Warning {
         "the network is being converted to certificates, and its password still admits any host: `weft admin init` on the host that has begun it says what is missing"
     )]
     Converting,
+    #[error(
+        "{host} does not trust all of this host's network keys, so it ignores the policies and revocations that they sign: on the host that has missed it, run the line that `weft admin recover` has printed"
+    )]
+    KeysDiffer { host: String },
+    #[error(
+        "{host} trusts a network key that this host does not, so policies and revocations may be missing here: if an operator has run `weft admin recover`, run the line that it has printed on this host too"
+    )]
+    UnknownKey { host: String },
+    #[error(
+        "the network key was replaced, and nothing that the new one has signed has arrived, so the old policies stay in force: connect this host to one that has the new key"
+    )]
+    NewKeyUnheard,
+    #[error(
+        "{host} is revoked, but holds the network key, with which it can undo that: run `weft admin recover --replace` on a host that you trust"
+    )]
+    RevokedHostHasKey { host: String },
+    #[error(
+        "no admin host is left{}, so nobody can invite or revoke hosts, or change policies: run `weft admin unlock --keep FILE` with a copy of the network key, or else `weft admin recover --replace`",
+        if removed.is_empty() { String::new() } else { format!(" ({}: gone)", removed.join(", ")) }
+    )]
+    NoAdmin { removed: Vec<String> },
 
     // This host
     #[error(
@@ -211,6 +232,11 @@ impl Warning {
             Self::MissedRevocation { .. } => Code::MissedRevocation,
             Self::InvalidCertificate { .. } => Code::InvalidCertificate,
             Self::Converting => Code::Converting,
+            Self::KeysDiffer { host } => return Diagnosis::about(Code::KeysDiffer, host),
+            Self::UnknownKey { host } => return Diagnosis::about(Code::UnknownKey, host),
+            Self::NewKeyUnheard => Code::NewKeyUnheard,
+            Self::RevokedHostHasKey { host } => return Diagnosis::about(Code::RevokedHostHasKey, host),
+            Self::NoAdmin { .. } => Code::NoAdmin,
             Self::StateCopied { .. } => Code::StateCopied,
             Self::StateUnwritable { .. } => Code::StateUnwritable,
             Self::Kernel { .. } => Code::Kernel,

@@ -18,6 +18,7 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 use weft_linux::system::files;
 
+use crate::definition::Syntax;
 use crate::table;
 use crate::value::Source;
 
@@ -98,6 +99,36 @@ impl ConfigFile {
     }
 }
 
+/// The text of a configuration file that has these values in place of its own for the same settings. A relative path
+/// among them leads from `directory`.
+///
+/// # Errors
+/// The result would not be read, as when one of these settings spans several lines of the text.
+pub fn with_values(text: &str, values: &[&crate::Value], directory: &Path) -> anyhow::Result<String> {
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    let places = lines_of_keys(text);
+    for value in values {
+        let definition = value.definition;
+        let mut items = value.public_items();
+        if definition.syntax == Syntax::Path {
+            items = items.iter().map(|path| directory.join(path).to_string_lossy().into_owned()).collect();
+        }
+        // JSON and TOML write strings and lists of them alike.
+        let written = match items.as_slice() {
+            [item] => Value::from(item.as_str()),
+            _ => Value::from(items),
+        };
+        let line = format!("{} = {written}", definition.name);
+        match places.get(definition.name).and_then(|number| lines.get_mut(number - 1)) {
+            Some(old) => *old = line,
+            None => lines.push(line),
+        }
+    }
+    let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
+    ConfigFile::parse(Path::new(USUAL), &text)?;
+    Ok(text)
+}
+
 /// The last line that begins with each key or table. The parser keeps no places.
 fn lines_of_keys(text: &str) -> BTreeMap<String, usize> {
     let mut lines = BTreeMap::new();
@@ -174,6 +205,20 @@ fn texts(value: &Value) -> Option<Vec<OsString>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn values_replace_their_lines_and_leave_the_rest() {
+        let value = |name, text| crate::Value::new(table::find(name).unwrap(), Source::Flag, text).unwrap();
+        let values = [value("dns-ttl", "5"), value("peers", "a,b"), value("resolv-conf", "dns.conf")];
+        let before = "# ours\ndns_ttl = 1\nmtu = 1300";
+        let after = with_values(before, &values.each_ref(), Path::new("/root")).unwrap();
+        assert_eq!(
+            after,
+            "# ours\ndns-ttl = \"5\"\nmtu = 1300\npeers = [\"a\",\"b\"]\nresolv-conf = \"/root/dns.conf\"\n"
+        );
+        assert_eq!(with_values(&after, &values.each_ref(), Path::new("/root")).unwrap(), after);
+        assert!(with_values("peers = [\n\"c\",\n]", &values.each_ref(), Path::new("/")).is_err());
+    }
 
     #[test]
     fn a_mistake_names_its_key_or_the_file() {

@@ -11,3 +11,8 @@ pub const DEFAULT_PLUGIN_SOCKET: &str = "/run/docker/plugins/weft.sock";
 pub fn runtime_copy_beside(socket: &Path) -> PathBuf {
     socket.with_extension("containers")
 }
+
+/// The file in which an ephemeral host keeps its token until the next boot, for the router with this control socket.
+pub fn token_beside(socket: &Path) -> PathBuf {
+    socket.with_extension("invitation")
+}

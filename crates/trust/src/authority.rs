@@ -2,13 +2,16 @@
 //!
 //! Power flows one way: a network key makes and revokes admin hosts, and those admit and revoke members. So no two
 //! revocations can cancel each other, and hosts that know the same ones judge alike, in whatever order they came.
+//!
+//! A host belongs to the network if the roster lists it, or if an admin has signed its certificate. The roster keeps hosts
+//! in when their signer's right or key ends. The signature lets a new host in before all have heard of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 use weft_wire::PeerName;
 
-use crate::certificate::{self, AdminSignature, Certificate, Role, Signer};
+use crate::certificate::{self, AdminSignature, Certificate, Role, Signer, Subject};
 use crate::key::{Digest, Fingerprint, PublicKey, SigningKey, Verify};
 
 /// What a host knows of its network's admins and revocations.
@@ -22,6 +25,8 @@ pub struct Authority {
     pub revoked_members: BTreeSet<PeerName>,
     /// Certificates by a network key that take the place of those that hosts show.
     pub reissued: BTreeMap<PeerName, Certificate>,
+    /// The hosts that the roster lists, revoked ones included.
+    pub listed: BTreeMap<PeerName, Subject>,
 }
 
 /// How much a signature counts.
@@ -37,7 +42,7 @@ pub enum Rank {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Distrust {
     /// It leads to an unknown network key.
-    #[error("it is of another network, or of a key that `weft admin recover` has not named on all hosts")]
+    #[error("it is of another network, or one of the two hosts has missed the replacement of the network key")]
     OtherNetwork,
     /// It is not what was signed.
     #[error("its signature is wrong")]
@@ -51,6 +56,9 @@ pub enum Distrust {
     /// The certificate's host was revoked.
     #[error("it was revoked")]
     Revoked,
+    /// The certificate's host is ephemeral, and the roster does not list it.
+    #[error("it is that of an ephemeral host, which the roster does not list")]
+    Unlisted,
 }
 
 impl Authority {
@@ -70,7 +78,7 @@ impl Authority {
             Signer::Host(host) if self.revoked.contains(&host.subject.name) => {
                 return Err(Distrust::SignerRevoked(host.subject.name));
             }
-            Signer::Host(host) if host.role == Role::Admin => {
+            Signer::Host(host) if host.role == Role::Admin && self.current(host).role == Role::Admin => {
                 self.check_chain(host, verify)?;
                 (&host.subject.signing_key, Rank::Host)
             }
@@ -84,12 +92,29 @@ impl Authority {
     /// # Errors
     /// [`Distrust`].
     pub fn check(&self, shown: &Certificate, verify: Verify) -> Result<(), Distrust> {
-        let (certificate, name) = (self.current(shown), &shown.subject.name);
-        let is_member = certificate.role == Role::Member;
-        if self.revoked.contains(name) || is_member && self.revoked_members.contains(name) {
+        let name = shown.subject.name;
+        if self.is_revoked(name) {
             return Err(Distrust::Revoked);
         }
-        self.check_chain(certificate, verify)
+        if self.listed.get(&name) == Some(&shown.subject) {
+            return Ok(());
+        }
+        self.check_chain(self.current(shown), verify)
+    }
+
+    /// Checks that a certificate counts without the roster. Only then can its role and signer be believed.
+    ///
+    /// # Errors
+    /// [`Distrust`].
+    pub fn check_chain(&self, certificate: &Certificate, verify: Verify) -> Result<(), Distrust> {
+        let Certificate { subject, role, signature } = certificate;
+        match (role, signature.signer.host()) {
+            (Role::Ephemeral, _) => Err(Distrust::Unlisted),
+            (Role::Admin, Some(host)) => Err(Distrust::NoRight(host)),
+            (Role::Admin | Role::Member, _) => {
+                self.check_signature(signature, &certificate::digest(subject, *role), verify).map(drop)
+            }
+        }
     }
 
     /// The certificate that counts for a host that shows this one.
@@ -100,25 +125,23 @@ impl Authority {
 
     /// The hosts whose certificates make them admins.
     pub fn admins(&self) -> impl Iterator<Item = PeerName> {
-        let admins = self.reissued.values().filter(|it| it.role == Role::Admin);
-        admins.map(|it| it.subject.name).filter(|name| !self.revoked.contains(name))
+        self.reissued.keys().copied().filter(|name| self.is_admin(*name))
     }
 
-    /// All hosts that are shut out.
+    /// Whether a network key has made this host an admin, and has not revoked it.
+    pub fn is_admin(&self, host: PeerName) -> bool {
+        self.reissued.get(&host).is_some_and(|certificate| certificate.role == Role::Admin)
+            && !self.revoked.contains(&host)
+    }
+
+    /// Whether a revocation of this host counts.
+    pub fn is_revoked(&self, host: PeerName) -> bool {
+        self.revoked.contains(&host) || self.revoked_members.contains(&host) && !self.is_admin(host)
+    }
+
+    /// All hosts that are revoked.
     pub fn all_revoked(&self) -> BTreeSet<PeerName> {
-        let mut revoked = &self.revoked | &self.revoked_members;
-        for admin in self.admins() {
-            revoked.remove(&admin);
-        }
-        revoked
-    }
-
-    fn check_chain(&self, certificate: &Certificate, verify: Verify) -> Result<(), Distrust> {
-        let Certificate { subject, role, signature } = certificate;
-        if let (Role::Admin, Some(host)) = (role, signature.signer.host()) {
-            return Err(Distrust::NoRight(host));
-        }
-        self.check_signature(signature, &certificate::digest(subject, *role), verify).map(drop)
+        self.revoked.union(&self.revoked_members).copied().filter(|host| self.is_revoked(*host)).collect()
     }
 }
 
@@ -142,7 +165,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{Admin, Binary, Subject, verify};
+    use crate::{Admin, Binary, verify};
 
     fn key(n: u8) -> SigningKey {
         SigningKey::derive(&[n; 32])
@@ -196,6 +219,36 @@ mod tests {
         assert_eq!(authority.check(&promoted, verify), Ok(()));
         assert_eq!(authority.check(&plain, verify), Err(Distrust::Revoked));
         assert_eq!(authority.all_revoked(), [subject(3).name].into());
+    }
+
+    #[test]
+    fn a_listed_host_outlasts_its_signer_and_an_ephemeral_one_counts_only_while_it_is_listed() {
+        let (mut authority, _, admin) = network();
+        let member = admin.certify(subject(2), Role::Member);
+        let ephemeral = admin.certify(subject(3), Role::Ephemeral);
+        let impostor = admin.certify(Subject { name: subject(3).name, ..subject(4) }, Role::Ephemeral);
+        assert_eq!(authority.check(&ephemeral, verify), Err(Distrust::Unlisted));
+        authority.listed = [2, 3].map(|n| (subject(n).name, subject(n))).into();
+        authority.network_keys = [key(9).public()].into();
+        let checked = [member, ephemeral, impostor].map(|certificate| authority.check(&certificate, verify));
+        assert_eq!(checked, [Ok(()), Ok(()), Err(Distrust::Unlisted)]);
+    }
+
+    #[test]
+    fn a_listed_member_does_not_escape_its_revocation_by_claiming_to_be_an_admin() {
+        let (mut authority, ..) = network();
+        authority.listed.insert(subject(2).name, subject(2));
+        authority.revoked_members.insert(subject(2).name);
+        let forged = Admin::network_key(key(2)).certify(subject(2), Role::Admin);
+        assert_eq!(authority.check(&forged, verify), Err(Distrust::Revoked));
+    }
+
+    #[test]
+    fn an_admin_that_is_a_member_again_signs_nothing() {
+        let (mut authority, root, admin) = network();
+        authority.reissued.insert(subject(1).name, root.certify(subject(1), Role::Member));
+        let admitted = admin.certify(subject(2), Role::Member);
+        assert_eq!(authority.check(&admitted, verify), Err(Distrust::NoRight(subject(1).name)));
     }
 
     proptest! {

@@ -1,7 +1,7 @@
 //! Certificates, and the signatures of admins.
 //!
 //! ```text
-//!  certificate       subject | 0: member, 1: admin | admin signature
+//!  certificate       subject | 0: member, 1: admin, 2: ephemeral | admin signature
 //!  subject           name (6) | static key (32) | signing key (32)
 //!  admin signature   0 | network key (32) | signature (64)
 //!                    1 | certificate, signed by a network key | signature (64)
@@ -33,6 +33,8 @@ pub enum Role {
     Member,
     /// Also admit and revoke members, and change objects.
     Admin,
+    /// Speak for itself, for as long as the roster lists it. The certificate alone admits nobody.
+    Ephemeral,
 }
 
 /// An admin's word that a host belongs to the network. It does not expire, so no clock and no lost key stops traffic.
@@ -138,7 +140,12 @@ impl Certificate {
     fn read_below(r: &mut Reader<'_>, may_be_of_host: bool) -> Result<Self, Malformed> {
         Ok(Self {
             subject: Subject::read(r)?,
-            role: if r.bool("role")? { Role::Admin } else { Role::Member },
+            role: match r.u8("role")? {
+                0 => Role::Member,
+                1 => Role::Admin,
+                2 => Role::Ephemeral,
+                value => return Err(Malformed::unknown("role", value)),
+            },
             signature: AdminSignature::read_below(r, may_be_of_host)?,
         })
     }
@@ -159,7 +166,7 @@ impl AdminSignature {
 impl Binary for Certificate {
     fn write(&self, w: &mut Writer) {
         self.subject.write(w);
-        self.signature.write(w.bool(self.role == Role::Admin));
+        self.signature.write(w.u8(self.role as u8));
     }
 
     fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {

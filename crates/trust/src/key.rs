@@ -29,6 +29,8 @@ weft_wire::labelled! {
         Application = "weft application 1",
         /// An admin answers it.
         Welcome = "weft welcome 1",
+        /// A network key names the key that replaces it.
+        Succession = "weft succession 1",
         /// The name of a network.
         Network = "weft network keys 1",
         /// The signing key that goes with a secret.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   network key ──▶ certificate of an admin host ──▶ certificate of a member; policies, services, gateways
-//!        └────────▶ anything
+//!        └────────▶ anything, and the key that replaces it
 //!   a host's own key ──▶ what it says of itself
 //! ```
 //!
@@ -14,11 +14,13 @@
 mod authority;
 mod certificate;
 mod key;
+mod succession;
 mod text;
 mod token;
 
 pub use authority::{Authority, Distrust, Member, Rank};
 pub use certificate::{Admin, AdminSignature, Certificate, Role, Signer, Subject};
 pub use key::{Digest, Fingerprint, Hasher, PublicKey, Purpose, Signature, SigningKey, Verify, assume, verify};
+pub use succession::Succession;
 pub use text::Binary;
 pub use token::{InvitationId, Token, TokenError};

@@ -21,6 +21,8 @@ use crate::key::{Fingerprint, Hasher, Purpose, SigningKey, first};
 use crate::text::{decode, encode};
 
 const PREFIX: &str = "weft1_";
+/// More characters than a token with eight host names of the greatest length has.
+const MAX_LEN: usize = 4096;
 
 /// All that a new host needs.
 #[derive(Clone, PartialEq, Eq)]
@@ -51,6 +53,11 @@ pub enum TokenError {
 }
 
 impl Token {
+    /// Whether a word begins like a token.
+    pub fn is_begun_by(word: &str) -> bool {
+        word.starts_with(PREFIX)
+    }
+
     /// The key that signs the new host's application.
     pub fn key(&self) -> SigningKey {
         SigningKey::derive(&self.secret)
@@ -100,12 +107,14 @@ fn checksum(fields: &[u8]) -> [u8; 4] {
 impl FromStr for Token {
     type Err = TokenError;
 
-    /// Takes a token as it arrives by mail or chat: wrapped over lines, or between quotation marks.
+    /// Takes a token as it arrives by mail or chat: wrapped over lines, between quotation marks, or amid other text.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let is_noise = |c: char| c.is_whitespace() || "\"'`\u{feff}".contains(c);
         let text = Zeroizing::new(text.replace(is_noise, ""));
         let (_, text) = text.split_once(PREFIX).ok_or(TokenError::NoToken)?;
-        Self::read(text).map_err(|_| TokenError::Altered)
+        // Words that follow cannot be told from a wrapped line, so the checksum finds the end.
+        let mut candidates = (1..=text.len().min(MAX_LEN)).filter_map(|end| text.get(..end));
+        candidates.find_map(|candidate| Self::read(candidate).ok()).ok_or(TokenError::Altered)
     }
 }
 
@@ -140,7 +149,14 @@ mod tests {
     fn a_token_is_read_however_it_was_pasted() {
         let text = token().reveal();
         let (head, tail) = text.split_at(60);
-        for pasted in [text.clone(), format!("weft join {text}\r\n"), format!("'{head}\n  {tail}'")] {
+        for pasted in [
+            text.clone(),
+            format!("weft join {text}\r\n"),
+            format!("'{head}\n  {tail}'"),
+            format!("Run \u{201c}weft join {text}\u{201d}."),
+            format!("{text}\nvalid until noon\n# for host2"),
+            format!(r#"{{"token":"{text}","expires":5}}"#),
+        ] {
             assert_eq!(pasted.parse(), Ok(token()));
         }
         assert_eq!("host1".parse::<Token>(), Err(TokenError::NoToken));

@@ -60,6 +60,8 @@ cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
 cargo xtask machines --defaults|--edge
                     only that part of a whole run, on one Debian 13 machine: slips in /etc/default/weft, or what each
                     feature opens on a host with Docker and ufw (root)
+cargo xtask machines --first-host
+                    only that part: of three Debian 13 machines with certificates, the first is lost and replaced (root)
 cargo xtask machines --upgrades N
                     the package is upgraded N times on Debian 13, under pings, a stream, queries, connections and
                     attaches, of which none may fail (root, a minute or two for each)

@@ -28,6 +28,7 @@ enum Need {
     Prometheus,
     AnyRelease,
     FirstRelease,
+    ReleaseWithCertificates,
 }
 
 impl Need {
@@ -38,6 +39,7 @@ impl Need {
             Self::Prometheus => &["alerts::each_alert_fires", "alerts::a_real_prometheus"],
             Self::AnyRelease => &["released_commands::the_list_has_all"],
             Self::FirstRelease => &["missed_hosts::a_host_that_is_too_old"],
+            Self::ReleaseWithCertificates => &["certificates::a_released_network"],
         }
     }
 
@@ -51,6 +53,9 @@ impl Need {
             Self::Prometheus => format!("not run without Prometheus: {tests}"),
             Self::AnyRelease => format!("not run without a release in WEFT_RELEASED: {tests}"),
             Self::FirstRelease => format!("not run without release 0.1 in WEFT_RELEASED: {tests}"),
+            Self::ReleaseWithCertificates => {
+                format!("not run without a release that invites in WEFT_RELEASED: {tests}")
+            }
         }
     }
 
@@ -73,6 +78,7 @@ impl Unmet {
             (Need::Prometheus, has_prometheus),
             (Need::AnyRelease, !released.is_empty()),
             (Need::FirstRelease, released.split_terminator(':').any(is_first_release)),
+            (Need::ReleaseWithCertificates, released.split_terminator(':').any(has_certificates)),
         ];
         Self(needs.into_iter().filter(|(_, is_met)| !is_met).map(|(need, _)| need).collect())
     }
@@ -110,6 +116,10 @@ impl Unmet {
 
 fn is_first_release(program: &str) -> bool {
     finish(Command::new(program).arg("--version")).is_ok_and(|version| version.contains(" 0.1."))
+}
+
+fn has_certificates(program: &str) -> bool {
+    finish(Command::new(program).args(["invite", "--help"])).is_ok()
 }
 
 #[cfg(test)]

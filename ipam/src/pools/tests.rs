@@ -63,7 +63,7 @@ fn priming_is_of_the_default_pools_of_both_families_and_answered_once() {
     let with_ring: Vec<_> = pools.iter().filter(|a| a.digest() != Digest::NONE).map(|a| a.pool().to_string()).collect();
     assert_eq!(with_ring, ["10.32.0.0/12", "fd57:1::/64"]);
     // Both refuse, and it is recorded once.
-    pools.hand_over(start());
+    pools.hand_over(&[].into(), start());
     pools.prime(RequestId(2), start());
     assert_eq!(answers(&mut pools).len(), 1);
 }

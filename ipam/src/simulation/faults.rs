@@ -204,7 +204,7 @@ fn a_peer_that_leaves_gives_its_space_to_one_that_stays() {
     cluster.address(id);
     cluster.run(5);
     let now = cluster.now;
-    let new_owner = cluster.with(1, |a| a.hand_over(now));
+    let new_owner = cluster.with(1, |a| a.hand_over(&[].into(), now));
     assert_eq!(new_owner, Some(name(0)));
     cluster.running.clear();
     cluster.run(1);
@@ -216,6 +216,6 @@ fn a_peer_that_leaves_gives_its_space_to_one_that_stays() {
 
     cluster.stop(2);
     let now = cluster.now;
-    assert_eq!(cluster.with(0, |a| a.hand_over(now)), None, "nobody is there");
+    assert_eq!(cluster.with(0, |a| a.hand_over(&[].into(), now)), None, "nobody is there");
     assert!(cluster.allocator(0).status().owners[0].addresses > 0);
 }

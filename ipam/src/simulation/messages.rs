@@ -468,7 +468,7 @@ fn a_peer_that_leaves_holds_nothing_any_more_and_says_so_to_those_that_wait() {
     hold(&mut allocator, "c", addr("10.0.0.1"));
     allocator.claim(RequestId(2), ContainerId::new("d").unwrap(), addr(FAR), 24, start());
     drain(&mut allocator);
-    assert_eq!(allocator.hand_over(start()), Some(name(1)));
+    assert_eq!(allocator.hand_over(&[].into(), start()), Some(name(1)));
     let events = drain(&mut allocator);
     assert_eq!(outcome(&events), Some(Err(RequestError::HandedOver)));
     assert_eq!(allocator.holders().count(), 0);

@@ -52,5 +52,5 @@ fn a_peer_that_leaves_returns_its_ranges_to_the_host_that_shares() {
     }
     cluster.run(30);
     let now = cluster.now;
-    assert_eq!(cluster.with(2, |a| a.hand_over(now)), Some(us));
+    assert_eq!(cluster.with(2, |a| a.hand_over(&[].into(), now)), Some(us));
 }

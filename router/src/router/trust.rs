@@ -116,6 +116,9 @@ impl Trust {
             Some(Distrust::Revoked) => {
                 format!("{host} was revoked: to bring it back, run `weft reset` there, and then {invite}")
             }
+            Some(Distrust::Unlisted) => {
+                format!("{host} is an ephemeral host that the roster does not list: run its `weft join` line again")
+            }
             Some(why) => {
                 format!("the certificate of {host} does not count, for {why}; to get another, run there {invite}")
             }

@@ -13,6 +13,7 @@ use crate::peer::Settings;
 use crate::reclaim::reclaim;
 use crate::rogue::rogue;
 use crate::world::World;
+use crate::year::year;
 
 /// The rule that is switched off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,10 +75,24 @@ pub(crate) enum Broken {
     NoUndo,
     /// Only a detach ends a record.
     NoEndings,
+    /// Only a certificate admits a host.
+    NoRoster,
+    /// No host follows a rotation.
+    NoSuccessions,
+    /// Nobody compares the network keys of hosts.
+    HiddenKeys,
+    /// What an admin has changed while the key was replaced without it lapses.
+    NoResigning,
+    /// Ephemeral hosts vote like others.
+    EphemeralElectors,
+    /// Ephemeral hosts stay listed.
+    NoVanishing,
+    /// The present clock alone says whether an invitation has expired.
+    NoExpiry,
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 28] = [
+    pub(crate) const ALL: [Self; 35] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -106,6 +121,13 @@ impl Broken {
         Self::NoRevocations,
         Self::NoUndo,
         Self::NoEndings,
+        Self::NoRoster,
+        Self::NoSuccessions,
+        Self::HiddenKeys,
+        Self::NoResigning,
+        Self::EphemeralElectors,
+        Self::NoVanishing,
+        Self::NoExpiry,
     ];
 
     /// What the rule is called on the command line.
@@ -140,6 +162,13 @@ impl Broken {
             Self::NoRevocations => "revocations",
             Self::NoUndo => "undo",
             Self::NoEndings => "endings",
+            Self::NoRoster => "roster",
+            Self::NoSuccessions => "successions",
+            Self::HiddenKeys => "compared-keys",
+            Self::NoResigning => "resigning",
+            Self::EphemeralElectors => "observers",
+            Self::NoVanishing => "vanishing",
+            Self::NoExpiry => "expiry",
         }
     }
 
@@ -175,6 +204,13 @@ impl Broken {
             Self::NoRevocations => "a revoked host's certificate does not count",
             Self::NoUndo => "an attach that fails or gets no interface is taken back",
             Self::NoEndings => "a record ends when its owner no longer has it",
+            Self::NoRoster => "the roster admits its hosts, whoever has signed their certificates",
+            Self::NoSuccessions => "a host follows a rotation of the network key",
+            Self::HiddenKeys => "hosts with different network keys name each other",
+            Self::NoResigning => "an admin signs anew what it has changed under a replaced key",
+            Self::EphemeralElectors => "an ephemeral host is no elector",
+            Self::NoVanishing => "an ephemeral host that has vanished is removed",
+            Self::NoExpiry => "no clock makes an invitation valid again",
         }
     }
 
@@ -208,9 +244,16 @@ impl Broken {
             Self::UnsignedTimes => &["has brought back an old object"],
             Self::NoCertificates => &["has admitted a stranger"],
             Self::NoSeals => &["has a name that its host never gave"],
-            Self::NoRevocations => &["still talks to the revoked host"],
+            Self::NoRevocations => &["still talks to the revoked host", "admits a host that has ended"],
             Self::NoUndo => &["was cut short and has left"],
             Self::NoEndings => &["outlives its container"],
+            Self::NoRoster => &["cannot connect", "has lost a connection"],
+            Self::NoSuccessions => &["trusts other keys"],
+            Self::HiddenKeys => &["is not named"],
+            Self::NoResigning => &["lacks the policy"],
+            Self::EphemeralElectors => &["is ephemeral and an elector"],
+            Self::NoVanishing => &["lists other hosts"],
+            Self::NoExpiry => &["by an expired invitation"],
         }
     }
 
@@ -243,6 +286,13 @@ impl Broken {
             | Self::NoSeals
             | Self::NoRevocations => rogue,
             Self::NoUndo | Self::NoEndings => endpoints,
+            Self::NoRoster
+            | Self::NoSuccessions
+            | Self::HiddenKeys
+            | Self::NoResigning
+            | Self::EphemeralElectors
+            | Self::NoVanishing
+            | Self::NoExpiry => year,
             _ => story,
         }
     }
@@ -264,6 +314,13 @@ impl Broken {
             Self::NoRevocations => Some(weft_peer::Rule::Revocations),
             Self::NoUndo => Some(weft_peer::Rule::Undo),
             Self::NoEndings => Some(weft_peer::Rule::Endings),
+            Self::NoRoster => Some(weft_peer::Rule::Roster),
+            Self::NoSuccessions => Some(weft_peer::Rule::Successions),
+            Self::HiddenKeys => Some(weft_peer::Rule::ComparedKeys),
+            Self::NoResigning => Some(weft_peer::Rule::Resigning),
+            Self::EphemeralElectors => Some(weft_peer::Rule::Observers),
+            Self::NoVanishing => Some(weft_peer::Rule::Vanishing),
+            Self::NoExpiry => Some(weft_peer::Rule::Expiry),
             _ => None,
         }
     }
@@ -293,8 +350,8 @@ const NARROW: u64 = 4;
 pub(crate) type Story = fn(u64, Broken) -> World;
 
 /// The stories that are asked for by name.
-pub(crate) const NAMED: [(&str, Story); 4] =
-    [("endpoints", endpoints), ("rogue", rogue), ("conversion", conversion), ("paths", paths)];
+pub(crate) const NAMED: [(&str, Story); 5] =
+    [("endpoints", endpoints), ("rogue", rogue), ("conversion", conversion), ("paths", paths), ("year", year)];
 
 /// What a seed stands for: one narrow story, faults of all kinds, or a network that is operated among faults.
 pub(crate) fn story(seed: u64, broken: Broken) -> World {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use weft_api::trust as api;
 use weft_peer::state::TrustState;
-use weft_peer::{Input, Joining};
-use weft_trust::{Admin, Digest, PublicKey, Role, Signature, SigningKey, Subject, Token};
+use weft_peer::{Failure, Input, Joining, Now, Pending, Verdict};
+use weft_trust::{Admin, Certificate, Digest, PublicKey, Role, Signature, SigningKey, Subject, Token};
 use weft_wire::hex::hex;
 
 use crate::commands::Request;
@@ -82,31 +82,61 @@ impl World {
 
     /// `weft invite`, for an hour.
     pub(crate) fn invite(&mut self, n: usize, reusable: bool) -> Token {
-        let (addresses, secret) = (vec![format!("n{n}")], self.seed_bytes());
-        let request = api::Invite { seconds: 3600, reusable, addresses };
-        let invited = self.command(n, Request::Other, |peer, now| peer.invite(&request, secret, now));
-        until(self, "an invitation is saved", |world| world.is_idle(n));
-        invited.unwrap().token.parse().unwrap()
+        self.invite_for(n, 3600, reusable, false)
+    }
+
+    /// `weft invite` with all its flags.
+    pub(crate) fn invite_for(&mut self, n: usize, seconds: u64, reusable: bool, is_ephemeral: bool) -> Token {
+        let request = api::Invite { seconds, reusable, addresses: vec![format!("n{n}")] };
+        let secret = self.seed_bytes();
+        self.operate_on(n, |peer, now| peer.invite(&request, is_ephemeral, secret, now)).token.parse().unwrap()
+    }
+
+    /// Gives a command that must not be refused, and waits for its reply.
+    pub(crate) fn operate_on<T>(
+        &mut self,
+        n: usize,
+        call: impl FnOnce(&mut weft_peer::Peer, Now) -> Result<Pending<T>, Failure>,
+    ) -> T {
+        let replay = self.replay();
+        let value = self.command(n, Request::Other, |peer, now| {
+            Ok(call(peer, now).unwrap_or_else(|failure| panic!("n{n} refuses a command: {} {replay}", failure.error)))
+        });
+        until(self, "a command is answered", |world| world.is_idle(n));
+        value.unwrap()
     }
 
     /// `weft join` on a host that does not run, which asks the host `at`; starts it if it is admitted.
     pub(crate) fn join(&mut self, n: usize, at: usize, token: &Token) -> Result<(), String> {
-        let (seed, now) = (self.seed_bytes(), self.now_at(at));
-        let mut joining = Joining::new(&self.peers[n].identity, token, seed);
-        let conn = self.up(at).accept(address(n), now).unwrap();
-        let end = self.end(at, conn);
-        self.net.to_applicants.insert(end, Vec::new());
-        let joined = loop {
-            self.tell_end(end, Input::Bytes(conn, joining.take_output()));
-            until(self, "an applicant is answered", |world| !world.net.to_applicants[&end].is_empty());
-            let bytes = self.net.to_applicants.insert(end, Vec::new()).unwrap();
-            if let Some(joined) = joining.handle_bytes(&bytes).map_err(|refusal| refusal.to_string())? {
-                break joined;
-            }
+        let Verdict::Admitted(joined) = self.apply_at(n, at, token, None)? else {
+            panic!("an application is answered like an inquiry");
         };
         self.peers[n].save_trust(joined.trust);
         self.boot(n);
         Ok(())
+    }
+
+    /// What the host `at` says to the application of another, or to its inquiry about a certificate.
+    pub(crate) fn apply_at(
+        &mut self,
+        n: usize,
+        at: usize,
+        token: &Token,
+        certificate: Option<&Certificate>,
+    ) -> Result<Verdict, String> {
+        let (seed, now) = (self.seed_bytes(), self.now_at(at));
+        let mut joining = Joining::new(&self.peers[n].identity, token, certificate, seed);
+        let conn = self.up(at).accept(address(n), now).unwrap();
+        let end = self.end(at, conn);
+        self.net.to_applicants.insert(end, Vec::new());
+        loop {
+            self.tell_end(end, Input::Bytes(conn, joining.take_output()));
+            until(self, "an applicant is answered", |world| !world.net.to_applicants[&end].is_empty());
+            let bytes = self.net.to_applicants.insert(end, Vec::new()).unwrap();
+            if let Some(verdict) = joining.handle_bytes(&bytes).map_err(|refusal| refusal.to_string())? {
+                return Ok(verdict);
+            }
+        }
     }
 
     /// Gives a host that does not run the certificate of a member, by an admin host that is not there.
@@ -115,19 +145,14 @@ impl World {
         let of_admin = Subject { signing_key: admin.public(), ..self.peers[0].subject() };
         let of_admin = Admin::network_key(root.clone()).certify(of_admin, Role::Admin);
         let peer = &mut self.peers[n];
-        peer.save_trust(TrustState {
-            network_keys: [root.public()].into(),
-            certificate: Admin::host(admin, of_admin).certify(peer.subject(), Role::Member),
-            psks: vec![hex(&[2; 32])],
-            network_key: None,
-            converting: None,
-        });
+        let certificate = Admin::host(admin, of_admin).certify(peer.subject(), Role::Member);
+        peer.save_trust(TrustState::new([root.public()].into(), certificate, vec![hex(&[2; 32])]));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use weft_gossip::Kind;
+    use weft_peer::Cancellation;
 
     use super::*;
     use crate::reclaim::cut_off;
@@ -162,7 +187,7 @@ mod tests {
         let mut world = three();
         let [once, late, cancelled] = [(); 3].map(|()| world.invite(0, false));
         let id = cancelled.id().to_string();
-        world.command(0, Request::Other, |peer, now| peer.remove(Kind::Invitation, &id, now));
+        world.command(0, Request::Other, |peer, now| peer.cancel_invitation(&id, Cancellation::KeepHosts, now));
         world.run_secs(1);
         cut_off(&mut world, 0);
         assert_refused(&mut world, 1, &once, "only n0 redeems");

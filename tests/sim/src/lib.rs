@@ -9,9 +9,9 @@
 //!   `underlay`, `dataplane`, `disk`, `kernel` and `clock` carry that out, and `commands` is the operator.
 //! * The checks: `model` has what must be true at any moment, and `settled` what must be true once all is quiet.
 //!   `objects`, `policies`, `passwords` and `certificates` each have what an operator does to these, and what must come of it.
-//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions`, `operations`, `endpoints`, `rogue` and `paths`. `broken` tells them with a rule
+//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions`, `operations`, `endpoints`, `rogue`, `paths` and `year`. `broken` tells them with a rule
 //!   switched off, and `seeds` counts what came of many.
-//! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones` and `pools`.
+//! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones`, `ephemeral` and `pools`.
 //!
 //! `cargo xtask sim` runs many more seeds than the tests do, or one of them alone.
 #![forbid(unsafe_code)]
@@ -39,6 +39,8 @@ mod declared;
 mod disk;
 mod effects;
 mod endpoints;
+#[cfg(test)]
+mod ephemeral;
 mod handover;
 mod kernel;
 #[cfg(test)]
@@ -64,5 +66,6 @@ mod settled;
 mod sparse;
 mod underlay;
 mod world;
+mod year;
 
 pub use program::run;

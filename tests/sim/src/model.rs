@@ -53,6 +53,8 @@ pub(crate) struct Model {
     pub(crate) reclaimed: u64,
     /// A peer that is cut off may be taken over: what it gave out shortly before is given out again.
     pub(crate) takeovers: bool,
+    /// Hosts are removed while they run, or get old disks back, so that only the barrier keeps addresses apart.
+    pub(crate) has_removals: bool,
     /// Frames sent, and how often each run of a peer delivered each.
     frames: Vec<Vec<u8>>,
     delivered: BTreeMap<(usize, usize, u64), u64>,
@@ -194,7 +196,7 @@ impl World {
                 });
             }
         }
-        if std::mem::take(&mut self.model.recheck_rings) {
+        if std::mem::take(&mut self.model.recheck_rings) && !self.model.has_removals {
             self.check_ranges();
             if !self.model.takeovers {
                 self.check_rings();

@@ -24,6 +24,7 @@ use weft_daemon::state::Launched;
 use weft_linux::system::executor::block_on;
 use weft_router::Target;
 use weft_settings::{Flags, Password, Settings};
+use weft_trust::Token;
 
 use self::background::running;
 use self::frontend::Commands;
@@ -62,6 +63,9 @@ pub(crate) fn flags_of_arguments(arguments: &[OsString]) -> anyhow::Result<Flags
 /// # Errors
 /// The settings conflict, a router is [`AlreadyRunning`], or the router did not come up.
 pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: &Command) -> anyhow::Result<()> {
+    if settings.peers.iter().any(|peer| Token::is_begun_by(peer)) {
+        bail!("this is the token of an invitation, and no host: give it to `weft join`");
+    }
     for note in warnings::about_unused(&settings, definition) {
         tell(&note);
     }
@@ -107,7 +111,7 @@ pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: &Comm
     }
     let report = background::start(&global.socket, settings, password)?;
     let _ = block_on(DockerSockets::expected(settings, &global.socket).network());
-    print_started(global, settings, report)?;
+    print_started(global, settings, is_certified, report)?;
     greeting::greet(global);
     Ok(())
 }
@@ -151,15 +155,15 @@ fn check_password(
 }
 
 /// Prints the id of a router that has started in the background, and what it took from the last run.
-fn print_started(global: &GlobalArgs, settings: &Settings, report: Report) -> anyhow::Result<()> {
+fn print_started(global: &GlobalArgs, settings: &Settings, is_certified: bool, report: Report) -> anyhow::Result<()> {
     if let Some(kept) = &report.copied_state {
         tell(&format!(
             "the state found here is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {kept}."
         ));
     }
     let resumed = resumed(&settings.peers, report.router.targets);
-    // Nodes of a cluster are those that there are now.
-    if !resumed.is_empty() && !settings.kubernetes && !settings.takeover {
+    // Nodes of a cluster are those that there are now, and an invited host is never given its peers.
+    if !resumed.is_empty() && !is_certified && !settings.kubernetes && !settings.takeover {
         tell(&format!(
             "connecting again to the peers of the last run: {}. `weft host forget` drops them, and so does `weft launch --no-resume`.",
             resumed.join(", ")

@@ -3,6 +3,7 @@
 //! The order ensures that nothing is lost: address space is handed over while the router still runs, and its state is
 //! deleted last, once it is unused and the links are gone.
 
+mod certificate;
 mod docker;
 mod foreign_state;
 
@@ -27,22 +28,23 @@ use weft_linux::resolver_address::remove_dns_address;
 use weft_linux::switch::bridge::note_of;
 use weft_linux::switch::{bridge_link, ownership};
 use weft_linux::system::busy_resources::retry_while_busy;
-use weft_linux::system::files::try_lock;
+use weft_linux::system::files::{self, try_lock};
 use weft_linux::{Netlink, reconcile};
 use weft_settings::parse::Ifname;
-use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, runtime_copy_beside};
+use weft_settings::paths::{DEFAULT_PLUGIN_SOCKET, DEFAULT_STATE_DIR, runtime_copy_beside, token_beside};
 
 use crate::caller::{Caller, Done, is_interactive};
 use crate::commands::env::{DOCKER_SOCKET, docker_socket, restore_advice};
 use crate::commands::setup::docker::still_used;
 use crate::flags::socket;
 use crate::output::joined;
+use certificate::Standing;
 use docker::end_plugin;
 
 /// Leave the network and delete this host's state
 ///
 /// Hands this host's addresses to another host, stops the router, and deletes its state, key and bridge.
-/// Containers lose the network.
+/// Containers lose the network. Its certificate ends; a network key that no other host holds is kept in a file.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "\
 Example:
@@ -82,9 +84,22 @@ pub(super) async fn run(caller: &mut Caller, args: &ResetArgs) -> Done {
             caller.confirm()?;
         }
     }
+    confirm_departure(caller, args).await?;
     let notes = reset(&caller.client, args).await?;
     caller.explain(&notes);
     Ok(())
+}
+
+/// On a terminal, asks before a host goes that the others depend on for the network key or as their last admin.
+pub(super) async fn confirm_departure(caller: &mut Caller, args: &ResetArgs) -> Done {
+    if args.force || args.identity || !is_interactive() {
+        return Ok(());
+    }
+    let Some(warning) = Standing::find(&caller.client, &args.state_dir).await.and_then(|it| it.warning()) else {
+        return Ok(());
+    };
+    caller.output.note(warning);
+    caller.confirm()
 }
 
 /// The containers that have an interface on the network, if there are any.
@@ -108,7 +123,12 @@ pub(super) fn ensure_nothing_to_hand_over(args: &ResetArgs) -> Done {
 
 /// Resets the host; returns notes for the user.
 pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<Vec<String>> {
+    let standing = Standing::find(client, &args.state_dir).await;
     let mut notes = end_router(client, args).await?;
+    if standing.is_some() {
+        notes.extend(certificate::disable_service(client.socket(), &args.state_dir)?);
+        files::remove_if_present(&token_beside(client.socket()))?;
+    }
     late::forget_all(client.socket());
     notes.extend(forget_joined(client.socket()).await?);
     // Remove the socket that a killed router left behind. This fails if the file is not ours.
@@ -127,6 +147,8 @@ pub(crate) async fn reset(client: &Client, args: &ResetArgs) -> anyhow::Result<V
     } else {
         if args.identity {
             notes.extend(set_aside(&args.state_dir)?);
+        } else {
+            notes.extend(certificate::keep_keys(&args.state_dir, standing.as_ref())?);
         }
         remove_state(&args.state_dir)?;
     }
@@ -150,6 +172,8 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
     }
     let links = client.status().await.map(|report| report.router.connections);
     let is_alone = !links.is_ok_and(|links| links.iter().any(|link| link.peer.is_some()));
+    let standing = Standing::find(client, &args.state_dir).await;
+    let still_counts = standing.as_ref().and_then(Standing::remaining_certificate);
     let note = match client.reset_prepare().await {
         Ok(handed) => match handed.heir {
             Some(owner) => format!("this peer's addresses belong to {owner} from here on"),
@@ -158,16 +182,19 @@ pub(crate) async fn end_router(client: &Client, args: &ResetArgs) -> anyhow::Res
         },
         Err(CallError::NotRunning { .. }) => {
             super::stop::forget_crash(client);
-            return ensure_nothing_to_hand_over(args).map(|()| Vec::new());
+            return ensure_nothing_to_hand_over(args).map(|()| Vec::from_iter(still_counts));
         }
         Err(error @ CallError::Refused { .. }) if args.force => {
             format!("this peer's addresses were not handed over: {error}")
         }
         Err(error) => return Err(error.into()),
     };
+    let is_revoked = standing.is_some() && client.depart().await?.is_revoked;
     client.stop().await?;
     wait_until_stopped(client).await?;
-    Ok(vec![note])
+    let mut notes = vec![note];
+    notes.extend(if is_revoked { Some("this host's certificate has ended".to_owned()) } else { still_counts });
+    Ok(notes)
 }
 
 /// Locks the state directory as a router would, so that none uses it meanwhile; none if it does not exist. Waits for a

@@ -36,7 +36,7 @@ use crate::mesh::{Key, Mesh};
 use crate::objects::service;
 use crate::services::{self, ServiceAllocator};
 use crate::state::Sections;
-use crate::trust::Founding;
+use crate::trust::{Founding, Registrar};
 use crate::{Config, Effect, Now, Peer, Rule, endpoints};
 
 /// How long a new run waits for its peers and the API server to bring it up to date. The tables of the last run stay until then.
@@ -198,7 +198,7 @@ impl Peer {
         differences
     }
 
-    /// Follows who is trusted, and advances a conversion or a rejoin.
+    /// Follows who is trusted, and advances a conversion, a rotation, the roster or a rejoin.
     fn follow_admission(&mut self, now: Now) {
         if self.derived.steps.trust.begin(&[self.objects.changes()]) {
             self.derive_trust(now);
@@ -206,6 +206,7 @@ impl Peer {
         let inputs = [
             self.objects.saved_changes(),
             self.mesh.changes().certificates,
+            self.trust.changes(),
             self.passwords.saved_changes(),
             self.passwords.rejoining.progress(),
             self.upkeep.maintenances,
@@ -213,9 +214,13 @@ impl Peer {
         ];
         if self.derived.steps.admission.begin(&inputs) {
             let admission = self.admission();
-            let from = Founding { admission, passwords: &self.passwords };
+            let from = Founding { admission, passwords: &self.passwords, is_node: self.cluster.is_node() };
             let can_save = self.outbox.disk.failure().is_none();
             self.trust.advance_conversion(from, can_save, &mut self.objects, &mut self.mesh, now);
+            self.trust.follow_keys(can_save, &mut self.objects, &mut self.mesh, &self.config, now);
+            if can_save {
+                Registrar::follow(&self.trust, &mut self.objects, &self.mesh, &self.config, now);
+            }
             if admission == Admission::Password {
                 if let Some(warning) = self.membership(now).finish_rejoining() {
                     self.warnings.add(warning);
@@ -469,6 +474,9 @@ impl Peer {
             ..Sections::default()
         };
         let mut history = self.objects.save(&mut sections);
+        if sections.trust.is_some() {
+            sections.network_settings = self.mesh.network_settings(&self.config.mesh);
+        }
         self.passwords.save(&mut sections, &mut history);
         self.containers.save(&mut sections, &self.derived.selectors);
         self.networks.save(&mut sections);

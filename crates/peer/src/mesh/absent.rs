@@ -58,6 +58,11 @@ impl Absent {
         all.filter(|peer| !links.knows(*peer) && !routes.unicast.contains_key(peer)).collect()
     }
 
+    /// Whether the owners of addresses have had their time for connecting.
+    pub(super) fn is_past_grace(&self) -> bool {
+        self.started.is_none()
+    }
+
     /// The names that the containers of a dead peer had.
     pub(super) fn last_names(&self, peer: PeerName) -> Option<Arc<[Record]>> {
         Some(self.dead.get(&peer)?.names.clone())

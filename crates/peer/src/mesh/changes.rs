@@ -75,6 +75,7 @@ impl Mesh {
             | Entry::Shared(..)
             | Entry::Container(..)
             | Entry::WantedLabels(_)
+            | Entry::Trust(_)
             | Entry::Carrier(..) => {
                 self.events.push_back(Event::Published(peer, entry));
             }
@@ -105,6 +106,7 @@ impl Mesh {
             | Entry::Shared(..)
             | Entry::Container(..)
             | Entry::WantedLabels(_)
+            | Entry::Trust(_)
             | Entry::Carrier(..) => {
                 self.events.push_back(Event::Withdrawn(peer, entry));
             }

@@ -79,6 +79,13 @@ impl Links {
         }
     }
 
+    /// Notes the nickname of a peer that may have departed before this run.
+    pub(super) fn remember(&mut self, peer: PeerName, nickname: &str) {
+        if self.former.len() < MAX_PEERS && !self.knows(peer) {
+            self.former.entry(peer).or_insert_with(|| Nickname::new(nickname));
+        }
+    }
+
     pub(crate) fn set(&mut self, peer: PeerName, to: PeerName, link: Link) {
         self.remote.set(peer, to, link);
         self.relinked.insert(peer);

@@ -12,10 +12,10 @@ mod changes;
 mod containers;
 mod dispatch;
 mod event;
+mod hosts;
 mod links;
 mod macs;
 mod names;
-mod roster;
 mod runs;
 mod targets;
 
@@ -29,6 +29,8 @@ use weft_ipam::Pools;
 use weft_router::{Psk, Router, Target};
 use weft_trust::Member;
 use weft_wire::{PeerName, Subnet};
+
+use crate::MeshConfig;
 
 pub(crate) use event::{Event, Trouble};
 pub use links::Links;
@@ -79,6 +81,8 @@ pub struct Mesh {
     gossip: Gossip,
     /// What gossip seals with, in a network with certificates.
     member: Option<Arc<Member>>,
+    /// The hosts that come and go, and that nobody misses.
+    ephemeral: BTreeSet<PeerName>,
     names: Names,
     macs: Macs,
     links: Links,
@@ -111,6 +115,7 @@ impl Mesh {
             published,
             gossip,
             member: None,
+            ephemeral: BTreeSet::new(),
             names,
             macs,
             links: Links::default(),
@@ -194,6 +199,7 @@ impl Mesh {
         self.count_targets(now);
         let owners = self.address_owners();
         self.absent.review(&owners, &self.links, self.router.routes(), self.names.table(), now);
+        self.dismiss_departed();
     }
 
     /// Answers [`Event::CaughtUp`]: the kernel enforces what was published before it.
@@ -234,10 +240,19 @@ impl Mesh {
 
     /// Sets what router and gossip sign with and judge by. The two differ only where the simulation breaks a rule.
     pub(crate) fn set_member(&mut self, of_router: Arc<Member>, of_gossip: Arc<Member>, now: Instant) {
-        self.router.forget_peers(&of_router.authority.all_revoked(), now);
+        self.forget_targets(&of_router.authority, now);
         self.router.set_member(of_router, now);
         self.gossip.set_member(of_gossip.clone(), now);
         self.member = Some(of_gossip);
+        self.dismiss_departed();
+    }
+
+    /// The settings that a host needs to be part of this network, by the names of their flags.
+    pub(crate) fn network_settings(&self, config: &MeshConfig) -> BTreeMap<String, String> {
+        let mut settings = self.router.settings().values.clone();
+        settings.insert("cluster".to_owned(), config.cluster.clone());
+        settings.insert("port".to_owned(), config.port.to_string());
+        settings
     }
 
     /// Has gossip report all objects that peers publish once more.

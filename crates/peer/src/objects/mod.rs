@@ -82,7 +82,7 @@ pub(crate) struct Objects {
     pub(crate) trust: Option<TrustState>,
     /// What follows from that, and from the objects.
     signing: Option<Signing>,
-    staged: Staged<Edit>,
+    staged: Staged<Vec<Edit>>,
     /// The last revision made on this host of each object, by kind and id.
     own: BTreeMap<String, BTreeMap<String, SharedState>>,
     /// Objects whose change on this host has lost to one made elsewhere at the same time.
@@ -111,6 +111,8 @@ impl Objects {
                 Set::of::<trust::Decree>(),
                 Set::of::<trust::Revocation>(),
                 Set::of::<trust::Invitation>(),
+                Set::of::<trust::HostRecord>(),
+                Set::of::<trust::EphemeralPage>(),
             ],
             publishers: BTreeMap::new(),
             trust: state.sections.trust.clone(),
@@ -182,15 +184,44 @@ impl Objects {
         })
     }
 
+    /// The objects of a kind as they will be once all staged commands are in force.
+    pub(crate) fn all_staged<T: Object>(&self) -> Vec<Arc<T>> {
+        self.with_staged(T::KIND).iter().filter_map(|(_, stored)| downcast(stored)).collect()
+    }
+
+    /// Whether there is a revision with this id that is not provisional.
+    pub(crate) fn is_confirmed(&self, kind: Kind, id: &str) -> bool {
+        self.set(kind).get(id).is_some_and(Stored::is_confirmed)
+    }
+
+    /// Whether another peer publishes an object, so that it outlives this one.
+    pub(crate) fn is_published_elsewhere(&self, kind: Kind, id: &str) -> bool {
+        let mut published = self.publishers.get(&kind).into_iter().flat_map(Publishers::objects);
+        published.any(|(_, other)| other == id)
+    }
+
     /// What applying these objects would change.
     pub(crate) fn apply<T: Object>(&self, objects: &[T], now: Now) -> Result<Edit, Failure> {
-        let mut set = self.with_staged(T::KIND);
+        self.sign(self.revise(objects, now.unix_seconds())?)
+    }
+
+    /// The same for a change that no operator has asked for. It follows the known revision directly, and so loses to
+    /// any command that this host has not heard of.
+    pub(crate) fn amend<T: Object>(&self, objects: &[T]) -> Result<Edit, Failure> {
+        self.sign(self.revise(objects, 0)?)
+    }
+
+    /// The revisions that these objects need at this time, before they are signed.
+    pub(crate) fn revise<T: Object>(&self, objects: &[T], unix_seconds: u64) -> Result<Edit, Failure> {
         let mut revisions = Vec::new();
+        if objects.is_empty() {
+            return Ok(Edit::Revisions(T::KIND, revisions));
+        }
+        let mut set = self.with_staged(T::KIND);
         for object in objects {
             let id = object.id();
-            let revision = set.revise(&id, Some(object.encode()), now.unix_seconds());
+            let revision = set.revise(&id, Some(object.encode()), unix_seconds);
             let revision = revision.map_err(|error| Failure::bad(format!("{id}: {error}")))?;
-            let revision = revision.map(|it| self.sign(T::KIND, &id, it)).transpose()?;
             // What another command has staged may yet fail, so this one brings it along.
             let is_staged = || set.get(&id).map(Stored::saved) != self.set(T::KIND).get(&id).map(Stored::saved);
             let staged = || set.get(&id).filter(|_| is_staged()).map(|stored| stored.revision.clone());
@@ -216,12 +247,11 @@ impl Objects {
             let list = match kind {
                 Kind::Policy | Kind::Gateway | Kind::Service => format!("weft {kind} list"),
                 Kind::Decree | Kind::Revocation | Kind::Invitation => "weft admin show".to_owned(),
+                Kind::Host | Kind::Ephemeral => "weft host list".to_owned(),
             };
             Failure::missing(format!("there is no {kind} {id}")).hint(format!("`{list}` lists the existing ones"))
         })?;
-        let (id, revision) = removal;
-        let revision = self.sign(kind, &id, revision)?;
-        Ok(Edit::Revisions(kind, vec![(id, revision)]))
+        self.sign(Edit::Revisions(kind, vec![removal]))
     }
 
     /// A set as it will be once all staged commands are in force.
@@ -234,10 +264,7 @@ impl Objects {
     }
 
     fn staged_revisions(&self, kind: Kind) -> impl Iterator<Item = &(String, Revision)> {
-        self.staged.edits().flat_map(move |edit| match edit {
-            Edit::Revisions(of, revisions) if *of == kind => revisions.as_slice(),
-            Edit::Revisions(..) | Edit::Trust(_) => &[],
-        })
+        self.staged.edits().flatten().flat_map(move |edit| edit.revisions_of(kind))
     }
 
     /// Applying an object again is how an operator confirms the revision that has won.
@@ -245,9 +272,18 @@ impl Objects {
         self.overruled.remove(&(kind, id));
     }
 
-    /// Puts an edit into the next write. It comes into force only if that succeeds.
-    pub(crate) fn stage(&mut self, ticket: impl Into<Option<Ticket>>, edit: Edit, now: Now) {
-        self.staged.push(ticket.into(), edit, now);
+    /// Puts edits into the next write. They come into force together, and only if that succeeds. Returns whether they
+    /// change anything; if not, no write begins, and the `ticket` gets no answer.
+    pub(crate) fn stage(&mut self, ticket: Option<Ticket>, mut edits: Vec<Edit>, now: Now) -> bool {
+        edits.retain(|edit| match edit {
+            Edit::Revisions(_, revisions) => !revisions.is_empty(),
+            Edit::Trust(trust) => self.trust.as_ref() != Some(trust) || self.staged_trust() != Some(trust),
+        });
+        if edits.is_empty() {
+            return false;
+        }
+        self.staged.push(ticket, edits, now);
+        true
     }
 
     pub(crate) fn has_staged(&self) -> bool {
@@ -256,7 +292,7 @@ impl Objects {
 
     /// This host's place in the network as it will be once all staged commands are in force.
     pub(crate) fn staged_trust(&self) -> Option<&TrustState> {
-        let staged = self.staged.edits().rev().find_map(|edit| match edit {
+        let staged = self.staged.edits().flatten().rev().find_map(|edit| match edit {
             Edit::Trust(trust) => Some(&**trust),
             Edit::Revisions(..) => None,
         });
@@ -286,8 +322,8 @@ impl Objects {
     /// A write has ended: puts its edits into force, or drops them with the `outcome`'s failure.
     pub(crate) fn handle_saved(&mut self, outcome: &Result<(), Failure>) -> Vec<Committed> {
         let mut committed = Vec::new();
-        for (ticket, edit) in self.staged.take_written() {
-            let result = outcome.clone().map(|()| self.commit(edit));
+        for (ticket, edits) in self.staged.take_written() {
+            let result = outcome.clone().map(|()| edits.into_iter().fold(None, |_, edit| self.commit(edit)));
             committed.extend(ticket.map(|ticket| (ticket, result)));
         }
         committed
@@ -308,7 +344,8 @@ impl Objects {
             info!(%kind, id, "{}", if revision.manifest.is_some() { "applied" } else { "removed" });
             own.insert(id.clone(), set::saved(&revision));
             set.merge(&id, revision.clone());
-            if set.get(&id).is_some_and(|stored| stored.revision.version() > revision.version()) {
+            if set.get(&id).is_some_and(|stored| stored.revision.version() > revision.version()) && !is_of_roster(kind)
+            {
                 warn!("{}", overruled(kind, &id));
                 self.overruled.insert((kind, id.clone()));
             }
@@ -350,6 +387,7 @@ impl Objects {
                 info!(%peer, %kind, id, "changed");
                 self.overruled.remove(&key);
             }
+            Merged::Overruled if is_of_roster(kind) => {}
             Merged::Overruled => {
                 warn!(%peer, "{}", overruled(kind, &id));
                 self.overruled.extend(was_own.then(|| key.clone()));
@@ -386,8 +424,10 @@ impl Objects {
     pub(crate) fn publish(&mut self, mesh: &mut Mesh, now: Instant) {
         for (kind, id) in std::mem::take(&mut self.unpublished) {
             let publishers = self.publishers.get(&kind);
+            let counts = |peer| self.signing.as_ref().is_none_or(|signing| signing.can_stand_in(peer, mesh));
             let is_ours = |stored: &&Stored| {
-                stored.is_confirmed() && publishers.is_none_or(|others| others.needs(mesh.name(), &id, stored.digest))
+                stored.is_confirmed()
+                    && publishers.is_none_or(|others| others.needs(mesh.name(), &id, stored.digest, counts))
             };
             match self.set(kind).get(&id).filter(is_ours) {
                 Some(stored) => mesh.publish(Entry::Shared(kind, id, stored.revision.clone()), now),
@@ -420,6 +460,7 @@ impl Objects {
     /// Restores this host's changes that a provisional revision had replaced, and drops the remaining provisional ones.
     /// Returns the kind and id of each object that is gone.
     pub(crate) fn drop_provisional(&mut self) -> Vec<String> {
+        self.forget_void_changes();
         let mut dropped = Vec::new();
         for set in &mut self.sets {
             let kind = set.kind;
@@ -469,19 +510,39 @@ impl Objects {
 }
 
 impl Edit {
-    /// The objects that it creates or changes, each as its kind and id.
+    /// The objects that it creates or changes, each as its kind and id. Records and decrees, which `weft host list`
+    /// shows better, are left out.
     pub(crate) fn objects(&self) -> Vec<String> {
-        let Self::Revisions(kind, revisions) = self else {
-            return Vec::new();
-        };
-        let existing = revisions.iter().filter(|(_, revision)| revision.manifest.is_some());
-        existing.map(|(id, _)| format!("{kind} {id}")).collect()
+        match self {
+            Self::Revisions(kind, revisions) if !is_of_roster(*kind) && *kind != Kind::Decree => {
+                let existing = revisions.iter().filter(|(_, revision)| revision.manifest.is_some());
+                existing.map(|(id, _)| format!("{kind} {id}")).collect()
+            }
+            Self::Revisions(..) | Self::Trust(_) => Vec::new(),
+        }
+    }
+
+    /// The objects of one type that it creates or changes.
+    pub(crate) fn decoded<T: Object>(&self) -> impl Iterator<Item = T> {
+        self.revisions_of(T::KIND).iter().filter_map(|(_, revision)| T::decode(revision.manifest.as_deref()?))
+    }
+
+    fn revisions_of(&self, kind: Kind) -> &[(String, Revision)] {
+        match self {
+            Self::Revisions(of, revisions) if *of == kind => revisions,
+            Self::Revisions(..) | Self::Trust(_) => &[],
+        }
     }
 
     /// Whether it changes nothing.
     pub(crate) fn is_empty(&self) -> bool {
         matches!(self, Self::Revisions(_, revisions) if revisions.is_empty())
     }
+}
+
+/// Whether admins keep a kind up to date by themselves, so that a change that is lost needs no operator.
+const fn is_of_roster(kind: Kind) -> bool {
+    matches!(kind, Kind::Host | Kind::Ephemeral)
 }
 
 fn downcast<T: Object>(stored: &Stored) -> Option<Arc<T>> {

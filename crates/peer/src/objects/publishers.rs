@@ -1,5 +1,8 @@
 //! Who publishes which revision. Every peer stores all objects, but a few publish them: a peer that sees [`PUBLISHERS`]
 //! peers with lower names publish the same revision is silent.
+//!
+//! A new host has no roster, and so hears only peers whose certificates count without one. Such a peer therefore leaves an
+//! object only to others like it.
 
 use std::collections::BTreeMap;
 
@@ -42,10 +45,10 @@ impl Publishers {
         self.0.remove(&peer).unwrap_or_default().into_keys()
     }
 
-    /// Whether the peer `own` has to publish the revision with this digest.
-    pub(super) fn needs(&self, own: PeerName, id: &str, digest: u64) -> bool {
-        let lower = self.0.range(..own).filter_map(|(_, published)| published.get(id));
-        lower.filter(|published| published.digest == digest).nth(PUBLISHERS - 1).is_none()
+    /// Whether the peer `own` has to publish the revision with this digest, since too few of the peers that it `counts` do.
+    pub(super) fn needs(&self, own: PeerName, id: &str, digest: u64, counts: impl Fn(PeerName) -> bool) -> bool {
+        let lower = self.0.range(..own).filter_map(|(peer, published)| Some((*peer, published.get(id)?)));
+        lower.filter(|(peer, published)| published.digest == digest && counts(*peer)).nth(PUBLISHERS - 1).is_none()
     }
 
     /// The objects that peers publish, without tombstones.
@@ -66,7 +69,7 @@ mod tests {
         let peer = |number| PeerName::from_bytes([2, 0, 0, 0, 0, number]);
         let tombstone = Revision::default();
         let revision = Revision { manifest: Some("a".into()), ..Revision::default() };
-        let needs = |publishers: &Publishers, own| publishers.needs(peer(own), "p", digest(&revision));
+        let needs = |publishers: &Publishers, own| publishers.needs(peer(own), "p", digest(&revision), |_| true);
         let mut publishers = Publishers::default();
         for number in 1..=4 {
             assert!(needs(&publishers, 9));

@@ -174,14 +174,8 @@ impl Set {
     /// Merges revisions from a file.
     pub(super) fn load(&mut self, saved: &BTreeMap<String, SharedState>) {
         for (id, saved) in saved {
-            let revision = Revision {
-                since: saved.since,
-                manifest: saved.manifest.as_ref().map(|json| json.to_string().into()),
-                after: Vec::new(),
-                signature: saved.signature.clone(),
-            };
             if let Some(id) = (self.canonical_id)(id) {
-                self.merge(&id, revision);
+                self.merge(&id, revision(saved));
             }
         }
     }
@@ -258,6 +252,16 @@ pub(super) fn saved(revision: &Revision) -> SharedState {
         since: revision.since,
         manifest: json(revision.manifest.as_deref()),
         signature: revision.signature.clone(),
+    }
+}
+
+/// The revision that a file has.
+pub(super) fn revision(saved: &SharedState) -> Revision {
+    Revision {
+        since: saved.since,
+        manifest: saved.manifest.as_ref().map(|json| json.to_string().into()),
+        after: Vec::new(),
+        signature: saved.signature.clone(),
     }
 }
 

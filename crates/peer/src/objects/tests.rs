@@ -26,7 +26,7 @@ fn saved(objects: &Objects) -> State {
 fn stage(objects: &mut Objects, names: &[&str], now: Now) {
     let policies: Vec<Policy> = names.iter().map(|name| policy(name)).collect();
     let edit = objects.apply(&policies, now).unwrap();
-    objects.stage(Ticket(1), edit, now);
+    objects.stage(Some(Ticket(1)), vec![edit], now);
 }
 
 /// Writes what is staged; returns whether each command succeeded.
@@ -123,7 +123,7 @@ fn gossip_of_release_0_2_0_is_read_whole_and_written_the_same() {
                 Kind::Policy => rewritten::<Policy>,
                 Kind::Gateway => rewritten::<Gateway>,
                 Kind::Service => rewritten::<Service>,
-                Kind::Decree | Kind::Revocation | Kind::Invitation => panic!("{key}"),
+                Kind::Decree | Kind::Revocation | Kind::Invitation | Kind::Host | Kind::Ephemeral => panic!("{key}"),
             };
             revision.manifest = revision.manifest.take().map(|manifest| rewrite(id, &manifest).into());
         }

@@ -16,7 +16,7 @@ use super::Object;
 pub(crate) enum Decree {
     /// The conversion is over: every host has a certificate, and nothing counts without one.
     Charter,
-    /// Replaces a host's certificate: it is an admin now, or the one that admitted it was revoked.
+    /// Replaces a host's certificate: it is an admin now, or a member again, or the admin that admitted it was revoked.
     Certificate(Certificate),
     /// Shuts out any host.
     Revocation(Revocation),
@@ -28,6 +28,39 @@ pub(crate) struct Revocation {
     pub(crate) host: PeerName,
     /// What it was called then.
     pub(crate) nickname: String,
+    /// Whether it has asked for this itself, by `weft reset`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_left: bool,
+}
+
+/// A host of the roster. Its role is in a [`Decree`], and its end in a [`Revocation`], which only their signers can undo.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HostRecord {
+    pub(crate) subject: Subject,
+    /// What it was called when an admin last saw it; empty until then.
+    pub(crate) nickname: String,
+    /// The invitation that it came by, if an admin with a roster has redeemed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) invitation: Option<InvitationId>,
+    /// The network key whose secret it has saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) network_key: Option<PublicKey>,
+}
+
+/// Some of the ephemeral hosts that one admin has admitted.
+///
+/// An object for each host would leave a tombstone for each. A page is used again, and its later revision is what keeps
+/// a host that has ended from coming back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EphemeralPage {
+    pub(crate) admin: PeerName,
+    pub(crate) number: usize,
+    pub(crate) hosts: Vec<HostRecord>,
+}
+
+impl EphemeralPage {
+    /// The most hosts of a page, so that it fits a manifest.
+    pub(crate) const MAX_HOSTS: usize = 15;
 }
 
 /// The right to join, for whoever has the secret.
@@ -38,18 +71,34 @@ pub(crate) struct Invitation {
     pub(crate) key: PublicKey,
     /// The key of the handshake, hex.
     pub(crate) psk: String,
-    /// Unix seconds.
+    /// Unix seconds; 0 once it has ended, so that no clock makes it valid again.
     pub(crate) expires: u64,
     /// The only host that redeems it, so that once means once in a partition too; none if it is reusable.
     pub(crate) issuer: Option<PeerName>,
     pub(crate) used_by: Option<Subject>,
+    /// Whether its hosts are ephemeral.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_ephemeral: bool,
+    /// How an operator has ended it, if one has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cancelled: Option<Cancellation>,
+}
+
+/// What becomes of the hosts that have used an invitation that is cancelled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cancellation {
+    /// They stay.
+    KeepHosts,
+    /// They are revoked, also those that an admin admits before it hears of this.
+    RevokeHosts,
 }
 
 /// Implements [`Object`] for a type whose manifest is its JSON.
 macro_rules! json_object {
-    ($Type:ident, $max:expr, $id:expr) => {
+    ($Type:ident, $kind:expr, $max:expr, $id:expr) => {
         impl Object for $Type {
-            const KIND: Kind = Kind::$Type;
+            const KIND: Kind = $kind;
             const MAX: usize = $max;
 
             fn id(&self) -> String {
@@ -68,10 +117,22 @@ macro_rules! json_object {
     };
 }
 
-json_object!(Decree, 4096, |decree: &Decree| match decree {
-    Decree::Charter => "charter".to_owned(),
+json_object!(Decree, Kind::Decree, 4096, |decree: &Decree| match decree {
+    Decree::Charter => Decree::CHARTER.to_owned(),
     Decree::Certificate(it) => format!("certificate-{}", it.subject.name),
-    Decree::Revocation(it) => format!("revocation-{}", it.host),
+    Decree::Revocation(it) => Decree::revocation_id(it.host),
 });
-json_object!(Revocation, 4096, |it: &Revocation| it.host.to_string());
-json_object!(Invitation, 256, |it: &Invitation| it.id.to_string());
+json_object!(Revocation, Kind::Revocation, 4096, |it: &Revocation| it.host.to_string());
+json_object!(Invitation, Kind::Invitation, 256, |it: &Invitation| it.id.to_string());
+json_object!(HostRecord, Kind::Host, 8192, |it: &HostRecord| it.subject.name.to_string());
+json_object!(EphemeralPage, Kind::Ephemeral, 512, |it: &EphemeralPage| format!("{}-{}", it.admin, it.number));
+
+impl Decree {
+    /// The id of the charter.
+    pub(crate) const CHARTER: &str = "charter";
+
+    /// The id of a host's revocation.
+    pub(crate) fn revocation_id(host: PeerName) -> String {
+        format!("revocation-{host}")
+    }
+}

@@ -56,7 +56,7 @@ pub struct Sections {
     /// can read the file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub passwords: BTreeMap<String, PasswordState>,
-    /// This host's place in a network with certificates. Left out otherwise, like the next three; so a release that
+    /// This host's place in a network with certificates. Left out otherwise, like the next six; so a release that
     /// would admit any host with the password does not start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trust: Option<TrustState>,
@@ -69,6 +69,15 @@ pub struct Sections {
     /// The invitations of the network, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub invitations: BTreeMap<String, SharedState>,
+    /// The permanent hosts of the roster, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hosts: BTreeMap<String, SharedState>,
+    /// The roster's pages of ephemeral hosts, by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ephemeral_hosts: BTreeMap<String, SharedState>,
+    /// The settings that all hosts share, by the names of their flags, so that this file is enough as a backup.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub network_settings: BTreeMap<String, String>,
     /// The policies of the network, by `NAMESPACE/NAME`. Left out without any, like the next.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, SharedState>,
@@ -124,6 +133,8 @@ impl Sections {
             Kind::Decree => &self.decrees,
             Kind::Revocation => &self.revocations,
             Kind::Invitation => &self.invitations,
+            Kind::Host => &self.hosts,
+            Kind::Ephemeral => &self.ephemeral_hosts,
         }
     }
 
@@ -136,6 +147,8 @@ impl Sections {
             Kind::Decree => &mut self.decrees,
             Kind::Revocation => &mut self.revocations,
             Kind::Invitation => &mut self.invitations,
+            Kind::Host => &mut self.hosts,
+            Kind::Ephemeral => &mut self.ephemeral_hosts,
         }
     }
 

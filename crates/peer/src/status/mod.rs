@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use weft_api::survey::{Located, Place};
-use weft_api::{ContainerId, endpoint, gateway, restart, types as api};
+use weft_api::{ContainerId, endpoint, gateway, restart, roster, trust, types as api};
 use weft_desired::policy::Labels;
 use weft_desired::service::Service;
 use weft_desired::{Part, Subject, Tracker};
@@ -38,8 +38,8 @@ use crate::outbox::Outbox;
 use crate::passwords::Passwords;
 use crate::remembered_warnings::Warnings;
 use crate::services::Services;
-use crate::trust::Trust;
-use crate::{Config, Failure, Key, Mesh, Object, Upkeep, convert};
+use crate::trust::{Trust, TrustReport};
+use crate::{Config, Failure, Key, Mesh, Now, Object, Upkeep, convert};
 
 /// A read-only view of a peer's parts at one moment. It costs nothing until one of its methods is called.
 pub struct Status<'a> {
@@ -107,6 +107,31 @@ impl<'a> Status<'a> {
     /// The revisions of all objects, tombstones included.
     pub fn revisions(&self) -> impl Iterator<Item = (Kind, &'a String, &'a Revision)> + use<'a> {
         self.objects.revisions()
+    }
+
+    /// The network's admins, revoked hosts and invitations.
+    pub fn trust(&self, now: Now) -> trust::Trust {
+        self.trust_report().describe(now)
+    }
+
+    /// The hosts that may connect, in a network with certificates.
+    pub fn roster(&self, now: Now) -> roster::Roster {
+        self.trust_report().roster(now)
+    }
+
+    /// Whether another host knows that this one's certificate has ended.
+    pub fn has_departed(&self) -> bool {
+        self.trust.has_departed(self.objects)
+    }
+
+    /// Whether this host is ephemeral and reaches no admin, so that one may have removed it.
+    pub fn may_be_unlisted(&self) -> bool {
+        let is_ephemeral = self.objects.trust.as_ref().is_some_and(|state| state.is_ephemeral());
+        is_ephemeral && !self.trust.reaches_admin(self.mesh)
+    }
+
+    fn trust_report(&self) -> TrustReport<'a> {
+        TrustReport { trust: self.trust, objects: self.objects, mesh: self.mesh }
     }
 
     /// The valid passwords.

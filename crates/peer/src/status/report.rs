@@ -155,7 +155,11 @@ impl Status<'_> {
     }
 
     fn reasons(&self) -> Reasons {
-        Reasons { port: self.config.mesh.port, password: self.config.mesh.password }
+        Reasons {
+            port: self.config.mesh.port,
+            password: self.config.mesh.password,
+            certificate: self.trust.is_enforced(),
+        }
     }
 
     fn peers(&self) -> Vec<out::Peer> {

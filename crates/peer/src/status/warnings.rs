@@ -64,6 +64,9 @@ impl Status<'_> {
             let is_us = target.is_some_and(|status| status.state == TargetState::Suspended);
             let peer = connection.peer.or(target.and_then(|status| status.peer));
             let is_reached = peer.is_some_and(|peer| self.mesh.reach(peer) != Reach::Unreachable);
+            if peer.is_some_and(|peer| self.mesh.is_ephemeral(peer)) {
+                continue;
+            }
             // A failed inbound connection is the remote operator's concern.
             let is_ours = connection.outbound || connection.state == ConnectionState::Pending;
             // A handshake is no fault, and the route over a new connection follows in a moment.
@@ -78,6 +81,13 @@ impl Status<'_> {
                 | ConnectionState::Connecting => Some(connection.info.clone()).filter(|info| !info.is_empty()),
             };
             if let Some(why) = why.filter(|_| is_ours && !is_us && !is_reached) {
+                // Where other hosts answer, this one may be gone for good.
+                let why = match target {
+                    Some(status) if !self.mesh.reachable().is_empty() && !self.cluster.is_node() => {
+                        format!("{why}; if no host will be at that address again: weft host forget {}", status.target)
+                    }
+                    Some(_) | None => why,
+                };
                 lost.insert(connection.nickname.as_ref().unwrap_or(&connection.address), why);
             }
         }
@@ -118,7 +128,7 @@ impl Status<'_> {
         }
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
         warnings.extend((!self.config.mesh.password).then_some(Warning::NoPassword));
-        warnings.extend(self.trust.warning());
+        warnings.extend(self.trust_report().warnings(self.config));
         warnings.extend(self.config.copied_state.clone().map(|path| Warning::StateCopied { path }));
         warnings.extend(mesh.duplicate().map(Duplicate::warning));
         warnings.extend(self.outbox.disk.failure().map(|why| Warning::StateUnwritable { why: why.to_owned() }));

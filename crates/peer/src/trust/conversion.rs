@@ -32,6 +32,8 @@ pub(crate) struct Founding<'a> {
     /// How hosts are admitted so far.
     pub(crate) admission: Admission,
     pub(crate) passwords: &'a Passwords,
+    /// Whether this host is a node of Kubernetes.
+    pub(crate) is_node: bool,
 }
 
 impl Trust {
@@ -54,6 +56,8 @@ impl Trust {
                 }
                 state
             }
+            // The command is repeated on the host that has converted the network.
+            Some(state) if state.network_key.is_some() => state,
             Some(_) => {
                 return Err(
                     Failure::taken("this network has certificates already").hint("`weft admin show` lists its admins")
@@ -76,6 +80,13 @@ impl Trust {
                 "launch all hosts with a password first; or `weft reset` this one, launch it alone, and invite the others",
             ));
         }
+        let has_nodes = mesh.info().node.is_some() || mesh.links().info().values().any(|info| info.node.is_some());
+        if (from.is_node || has_nodes) && !force {
+            return Err(Failure::taken(
+                "this network has nodes of Kubernetes, and new nodes join by its password, which would admit nobody any more",
+            )
+            .hint("keep the password; `weft admin init --force` converts the network anyway"));
+        }
         let (others, reachable) = (other_hosts(mesh), mesh.reachable());
         let subject = |peer: &PeerName| {
             let subject = mesh.links().info().get(peer)?.subject.as_deref()?;
@@ -91,12 +102,11 @@ impl Trust {
         let key = SigningKey::derive(secret);
         let admin = Admin::network_key(key.clone());
         let certify = |subject: Subject| admin.certify(subject, Role::Member);
+        let psks = if is_open { vec![hex(psk)] } else { handshake_keys(from.passwords) };
         Ok(TrustState {
-            network_keys: [key.public()].into(),
-            certificate: certify(self.subject),
-            psks: if is_open { vec![hex(psk)] } else { handshake_keys(from.passwords) },
             network_key: Some(hex(secret)),
             converting: Some(others.iter().filter_map(subject).map(certify).collect()),
+            ..TrustState::new([key.public()].into(), certify(self.subject), psks)
         })
     }
 
@@ -130,12 +140,11 @@ impl Trust {
         if !can_save || objects.has_staged() || from.passwords.has_staged() {
             return;
         }
-        for edit in self.next_edits(from, objects, mesh, now).unwrap_or_default() {
-            if matches!(edit, Edit::Trust(_)) {
-                mesh.withdraw_where(|topic| matches!(topic, Topic::Grant(_)), now.instant);
-            }
-            objects.stage(None, edit, now);
+        let edits = self.next_edits(from, objects, mesh, now).unwrap_or_default();
+        if edits.iter().any(|edit| matches!(edit, Edit::Trust(_))) {
+            mesh.withdraw_where(|topic| matches!(topic, Topic::Grant(_)), now.instant);
         }
+        objects.stage(None, edits, now);
     }
 
     fn next_edits(&self, from: Founding<'_>, objects: &Objects, mesh: &Mesh, now: Now) -> Result<Vec<Edit>, Failure> {
@@ -148,13 +157,8 @@ impl Trust {
         let offer = self.grant.as_ref().and_then(|grant| Some((network_key(grant)?, grant)));
         let is_better = |key| state.is_none_or(|state| state.network_keys.first() > Some(&key));
         if let Some((key, grant)) = offer.filter(|(key, _)| from.admission != Admission::Open && is_better(*key)) {
-            return save(TrustState {
-                network_keys: [key].into(),
-                certificate: grant.clone(),
-                psks: handshake_keys(from.passwords),
-                network_key: None,
-                converting: Some(Vec::new()),
-            });
+            let state = TrustState::new([key].into(), grant.clone(), handshake_keys(from.passwords));
+            return save(TrustState { converting: Some(Vec::new()), ..state });
         }
         if state.is_none_or(|state| state.network_key.is_none()) {
             return Ok(Vec::new());
@@ -163,7 +167,6 @@ impl Trust {
         if awaited(objects, mesh).is_empty() {
             edits.push(objects.apply(&[Decree::Charter], now)?);
         }
-        edits.retain(|edit| !edit.is_empty());
         Ok(edits)
     }
 }

@@ -1,7 +1,7 @@
 //! Invitations, as admins make and redeem them.
 //!
-//! An invitation is an object, so every host knows why one does not serve. Redeeming one that serves once changes it,
-//! and the applicant is answered when that is on the disk. The same applicant may come again, in case the answer was lost.
+//! An invitation is an object, so every host knows why one is not valid. Redeeming it lists the host in the roster, and the
+//! applicant is answered when that is on the disk. The same applicant may come again, in case the answer was lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,24 +10,26 @@ use tracing::info;
 use weft_api::trust as api;
 use weft_gossip::Kind;
 use weft_router::{Application, Psk, Target};
-use weft_trust::{InvitationId, Role, Subject, Token};
+use weft_trust::{Admin, Certificate, Distrust, InvitationId, Role, Subject, Token};
 use weft_wire::hex::hex;
 
-use super::joining::{Welcome, read_application};
+use super::joining::{ADMITTED, REVOKED, UNKNOWN, Welcome, read_application};
 use super::{Applicant, Trust};
 use crate::mesh::Mesh;
 use crate::objects::signing::no_admin;
-use crate::objects::trust::Invitation;
+use crate::objects::trust::{Cancellation, Invitation};
 use crate::objects::{Edit, Object, Objects};
 use crate::outbox::Outbox;
-use crate::state::key_from_hex;
-use crate::{Failure, MeshConfig, Now, Ticket};
+use crate::state::{TrustState, key_from_hex};
+use crate::{Config, Failure, MeshConfig, Now, Rule, Ticket};
 
 /// The most addresses in a token.
 const MAX_ADDRESSES: usize = 8;
+/// How far a clock may be behind that of another admin and still be believed, in seconds.
+const MAX_SKEW: u64 = 600;
 
 /// The invitations whose signatures count, each with the time of its last change.
-fn all(objects: &Objects) -> impl Iterator<Item = (Arc<Invitation>, u64)> {
+pub(super) fn all(objects: &Objects) -> impl Iterator<Item = (Arc<Invitation>, u64)> {
     objects.dated().filter(|(_, since)| *since > 0)
 }
 
@@ -36,30 +38,43 @@ pub(super) fn keys(objects: &Objects) -> BTreeMap<InvitationId, Psk> {
     all(objects).filter_map(|(it, _)| Some((it.id, key_from_hex(&it.psk)?))).collect()
 }
 
-/// Those that can still be redeemed.
-pub(super) fn list(objects: &Objects, now: Now) -> Vec<api::Invitation> {
-    all(objects).filter(|(it, _)| is_open(it, now)).map(|(it, _)| describe(&it)).collect()
+/// The invitations that can still be redeemed.
+pub(super) fn open(objects: &Objects, now: Now) -> impl Iterator<Item = Arc<Invitation>> {
+    all(objects).map(|(invitation, _)| invitation).filter(move |invitation| is_open(invitation, now))
+}
+
+/// Whether an operator has revoked the hosts of this invitation.
+pub(super) fn has_leaked(id: Option<InvitationId>, objects: &Objects) -> bool {
+    all(objects).any(|(it, _)| Some(it.id) == id && it.cancelled == Some(Cancellation::RevokeHosts))
+}
+
+/// Whether the clock is clearly before a time that has passed.
+pub(super) fn is_before(now: Now, unix_seconds: u64) -> bool {
+    now.unix_seconds().saturating_add(MAX_SKEW) < unix_seconds
 }
 
 fn is_open(invitation: &Invitation, now: Now) -> bool {
     invitation.used_by.is_none() && now.unix_seconds() < invitation.expires
 }
 
-fn describe(invitation: &Invitation) -> api::Invitation {
+pub(super) fn describe(invitation: &Invitation) -> api::Invitation {
     api::Invitation { id: invitation.id(), expires: invitation.expires, reusable: invitation.issuer.is_none() }
 }
 
 impl Trust {
-    /// Makes an invitation with this random `secret`, and returns it with the edit that stores it.
+    /// Makes an invitation with this random `secret`, and returns it with the edits that store it.
     pub(crate) fn invite(
         &self,
-        request: &api::Invite,
+        (request, is_ephemeral): (&api::Invite, bool),
         secret: [u8; 32],
-        objects: &mut Objects,
+        objects: &Objects,
         mesh: &Mesh,
         config: &MeshConfig,
         now: Now,
-    ) -> Result<(Edit, api::Invited), Failure> {
+    ) -> Result<(Vec<Edit>, api::Invited), Failure> {
+        if is_ephemeral {
+            self.ensure_upgraded("admit ephemeral hosts", mesh)?;
+        }
         let token = Token {
             network: weft_trust::Fingerprint::of(&self.state(objects)?.network_keys),
             secret: secret.into(),
@@ -73,19 +88,48 @@ impl Trust {
             expires: token.expires,
             issuer: (!request.reusable).then(|| mesh.name()),
             used_by: None,
+            is_ephemeral,
+            cancelled: None,
         };
-        let edit = objects.apply(std::slice::from_ref(&invitation), now)?;
-        // Those that serve no more are kept for their reasons, as long as half of the room is free.
+        let mut edits = vec![objects.apply(std::slice::from_ref(&invitation), now)?];
+        // Invitations that have ended are kept for their reasons, as long as half of the room is free.
         let mut spent: Vec<_> = all(objects).filter(|(it, _)| !is_open(it, now)).collect();
         spent.sort_by_key(|(_, since)| *since);
         let excess = all(objects).count().saturating_sub(Invitation::MAX / 2);
         for (old, _) in spent.into_iter().take(excess) {
-            if let Ok(removal) = objects.remove(Kind::Invitation, &old.id(), now) {
-                objects.stage(None, removal, now);
-            }
+            edits.extend(objects.remove(Kind::Invitation, &old.id(), now));
         }
         let invited = api::Invited { invitation: describe(&invitation), token: token.reveal() };
-        Ok((edit, invited))
+        Ok((edits, invited))
+    }
+
+    /// The edits that end an invitation, and the hosts that are revoked with it.
+    pub(crate) fn cancel(
+        &self,
+        id: &str,
+        how: Cancellation,
+        objects: &Objects,
+        mesh: &Mesh,
+        now: Now,
+    ) -> Result<(Vec<Edit>, Vec<api::Host>), Failure> {
+        self.admin(self.state(objects)?).ok_or_else(no_admin)?;
+        let known = all(objects).map(|(invitation, _)| invitation).find(|invitation| invitation.id() == id);
+        // Hosts outlast the invitations that they came by.
+        let mut used = self.roster.records.values().filter_map(|record| record.invitation);
+        let id = known.as_ref().map(|known| known.id).or_else(|| used.find(|used| used.to_string() == id)).ok_or_else(
+            || {
+                Failure::missing(format!("there is no invitation {id}"))
+                    .hint("`weft admin show` lists the open ones, and `weft host list` those that hosts came by")
+            },
+        )?;
+        let mut hosts = self.members_invited_by(id);
+        hosts.retain(|host| how == Cancellation::RevokeHosts && *host != mesh.name());
+        let (_, mut edits) = self.revoke(&hosts, false, objects, mesh, now)?;
+        if let Some(known) = known {
+            let cancelled = known.cancelled.max(Some(how));
+            edits.push(objects.apply(&[Invitation { expires: 0, cancelled, ..Invitation::clone(&known) }], now)?);
+        }
+        Ok((edits, hosts.into_iter().map(|host| self.describe_host(host, mesh)).collect()))
     }
 
     /// Where a new host is to ask: here, and for a reusable invitation at the other admins too.
@@ -96,7 +140,7 @@ impl Trust {
             addresses.push(Target { port: target.port.or(Some(config.port)), ..target }.to_string());
         }
         addresses.truncate(MAX_ADDRESSES / 2);
-        let admins: Vec<_> = self.member.iter().flat_map(|member| member.authority.admins()).collect();
+        let admins: Vec<_> = self.authority()?.admins().collect();
         let links = mesh.links().published();
         let of_admins = links.filter(|(peer, link)| request.reusable && !link.relayed && admins.contains(peer));
         addresses.extend(of_admins.map(|(_, link)| link.address.to_string()));
@@ -114,21 +158,21 @@ impl Trust {
         objects: &mut Objects,
         mesh: &mut Mesh,
         outbox: &mut Outbox,
-        config: &MeshConfig,
+        config: &Config,
         now: Now,
     ) {
         let (conn, invitation) = (application.conn, application.invitation);
-        let answer = match self.redeem(application, objects, mesh, config, now) {
-            Ok((welcome, Some(edit))) => {
+        match self.redeem(application, objects, mesh, config, now) {
+            Ok((welcome, edits)) => {
                 let ticket = outbox.ticket();
-                objects.stage(ticket, edit, now);
-                self.applicants.insert(ticket, Applicant { conn, invitation, welcome });
-                return;
+                if objects.stage(Some(ticket), edits, now) {
+                    self.applicants.insert(ticket, Applicant { conn, invitation, welcome });
+                } else {
+                    mesh.router.answer_applicant(conn, Ok(welcome), now.instant);
+                }
             }
-            Ok((welcome, None)) => Ok(welcome),
-            Err(why) => Err(why),
-        };
-        mesh.router.answer_applicant(conn, answer, now.instant);
+            Err(why) => mesh.router.answer_applicant(conn, Err(why), now.instant),
+        }
     }
 
     /// Answers the applicant that waits for this write, if it is one's; returns whether it is.
@@ -153,31 +197,55 @@ impl Trust {
         application: &Application,
         objects: &Objects,
         mesh: &Mesh,
-        config: &MeshConfig,
+        config: &Config,
         now: Now,
-    ) -> Result<(Vec<u8>, Option<Edit>), String> {
+    ) -> Result<(Vec<u8>, Vec<Edit>), String> {
         let state = self.state(objects).map_err(|failure| failure.error)?;
-        let mut known = all(objects).map(|(it, _)| it);
-        let invitation = known.find(|it| it.id == application.invitation).ok_or("the invitation was cancelled")?;
-        let subject = read_application(application, &invitation.key).ok_or("the invitation was altered")?;
-        self.check_invitation(&invitation, &subject, mesh, now)?;
+        let (invitation, since) =
+            all(objects).find(|(it, _)| it.id == application.invitation).ok_or("the invitation was cancelled")?;
+        let (subject, shown) = read_application(application, &invitation.key).ok_or("the invitation was altered")?;
         let us = mesh.nickname(mesh.name());
-        let admin =
-            self.admin(state).ok_or_else(|| format!("{us} cannot redeem the invitation: {}", no_admin().error))?;
+        let admin = self.admin(state).ok_or_else(|| format!("{us} cannot redeem the invitation: {}", no_admin().error));
+        if let Some(shown) = shown {
+            return Ok((self.answer_inquiry(shown, &admin?, state, mesh, config), Vec::new()));
+        }
+        self.check_invitation(&invitation, &subject, mesh, now)?;
+        if is_before(now, since) && config.keeps(Rule::Expiry) {
+            return Err(format!(
+                "the clock of {us} is before the time when the invitation was made, so it may have expired: set that clock"
+            ));
+        }
+        let admin = admin?;
         self.check_name(&subject, mesh)?;
-        let used = Invitation { used_by: invitation.issuer.map(|_| subject), ..(*invitation).clone() };
-        let edit = objects.apply(&[used], now).map_err(|failure| failure.error)?;
-        let mut settings = mesh.router.settings().values.clone();
-        settings.insert("cluster".to_owned(), config.cluster.clone());
-        settings.insert("port".to_owned(), config.port.to_string());
-        let welcome = Welcome {
-            network_keys: state.network_keys.clone(),
-            certificate: admin.certify(subject, Role::Member),
-            psks: state.psks.clone(),
-            settings,
-        };
+
+        let is_listed = self.roster.records.contains_key(&subject.name);
+        let is_ephemeral =
+            if is_listed { self.roster.ephemeral.contains(&subject.name) } else { invitation.is_ephemeral };
+        let used = Invitation { used_by: invitation.issuer.map(|_| subject), ..Invitation::clone(&invitation) };
+        let edits = [
+            objects.apply(&[used], now),
+            self.roster.enrol(subject, invitation.id, is_ephemeral, mesh.name(), objects, now),
+        ];
+        let edits = edits.into_iter().collect::<Result<_, _>>().map_err(|failure| failure.error)?;
+        let certificate = admin.certify(subject, if is_ephemeral { Role::Ephemeral } else { Role::Member });
         info!(host = %subject.name, invitation = %invitation.id, "a host has redeemed an invitation");
-        Ok((welcome.sign(&admin), Some(edit).filter(|edit| !edit.is_empty())))
+        Ok((welcome(certificate, state, mesh, &config.mesh).sign(&admin), edits))
+    }
+
+    /// Tells a host whether its certificate counts. If so, it gets the present keys and settings too.
+    fn answer_inquiry(
+        &self,
+        shown: Certificate,
+        admin: &Admin,
+        state: &TrustState,
+        mesh: &Mesh,
+        config: &Config,
+    ) -> Vec<u8> {
+        match self.authority().map(|authority| authority.check(&shown, config.verify)) {
+            Ok(Ok(())) => [vec![ADMITTED], welcome(shown, state, mesh, &config.mesh).sign(admin)].concat(),
+            Ok(Err(Distrust::Revoked)) => vec![REVOKED],
+            Ok(Err(_)) | Err(_) => vec![UNKNOWN],
+        }
     }
 
     fn check_invitation(
@@ -189,8 +257,11 @@ impl Trust {
     ) -> Result<(), String> {
         let is_underway = self.applicants.values().any(|other| other.invitation == invitation.id);
         if let Some(other) = invitation.used_by.filter(|other| other != subject) {
-            let other = mesh.display_names([other.name].into_iter()).concat();
+            let other = self.roster.display_name(other.name, mesh);
             return Err(format!("the invitation was used already, by {other}"));
+        }
+        if invitation.cancelled.is_some() {
+            return Err("the invitation was cancelled".to_owned());
         }
         if now.unix_seconds() >= invitation.expires {
             return Err("the invitation has expired".to_owned());
@@ -207,14 +278,27 @@ impl Trust {
 
     /// A name is 46 bits of a key's hash, so another key with the same name can be found.
     fn check_name(&self, subject: &Subject, mesh: &Mesh) -> Result<(), String> {
-        let is_revoked = self.member.iter().any(|member| member.authority.all_revoked().contains(&subject.name));
-        let is_taken = self.certificates(mesh).any(|it| it.subject.name == subject.name && it.subject != *subject);
-        match (is_revoked, is_taken) {
+        let recorded = self.roster.records.get(&subject.name).map(|record| record.subject);
+        let mut known = self.certificates(mesh).map(|certificate| certificate.subject).chain(recorded);
+        let is_taken = known.any(|other| other.name == subject.name && other != *subject);
+        match (self.is_revoked(subject.name), is_taken) {
             (false, false) => Ok(()),
             (true, _) => {
                 Err("this host was revoked: `weft reset` gives it a new identity, with which it can join".to_owned())
             }
             (_, true) => Err("another host has this one's name: `weft reset` gives it a new one".to_owned()),
         }
+    }
+}
+
+/// All that a host with this certificate needs.
+fn welcome(certificate: Certificate, state: &TrustState, mesh: &Mesh, config: &MeshConfig) -> Welcome {
+    let rings = mesh.ipam.iter().map(|pool| (pool.pool().to_string(), pool.status().ring));
+    Welcome {
+        network_keys: state.network_keys.clone(),
+        certificate,
+        psks: state.psks.clone(),
+        settings: mesh.network_settings(config),
+        rings: Some(rings.collect()),
     }
 }

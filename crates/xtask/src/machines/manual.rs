@@ -4,14 +4,14 @@ use std::fs;
 
 use crate::{failed_at, project};
 
-/// The blocks of commands of the pages on installing and on Docker.
+/// The blocks of commands of the pages on installing, Docker, joining and the network key.
 #[derive(Debug)]
 pub(super) struct Manual(Vec<String>);
 
 impl Manual {
     pub(super) fn read() -> Result<Self, String> {
         let mut all = Vec::new();
-        for page in ["docs/install.md", "docs/docker.md"] {
+        for page in ["docs/install.md", "docs/docker.md", "docs/joining.md", "docs/network-key.md"] {
             let path = project().join(page);
             all.extend(blocks(&fs::read_to_string(&path).map_err(failed_at(&path))?));
         }

@@ -7,6 +7,7 @@
 
 mod defaults;
 mod edge;
+mod first_host;
 mod image;
 mod machine;
 mod manual;
@@ -49,8 +50,12 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     for test in &options.alone {
         run_alone(*test, &program)?;
     }
+    if options.first_host {
+        first_host::run(&program)?;
+    }
+    let before_steps = options.alone.len() + usize::from(options.first_host);
     if options.steps.is_empty() {
-        println!("machines: {} passed, 0 failed", options.alone.len());
+        println!("machines: {before_steps} passed, 0 failed");
         return Ok(());
     }
     let lan = Lan::new()?;
@@ -63,7 +68,7 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
             return Err(why);
         }
     }
-    println!("machines: {} passed, 0 failed", options.alone.len() + options.steps.len());
+    println!("machines: {} passed, 0 failed", before_steps + options.steps.len());
     Ok(())
 }
 
@@ -88,6 +93,8 @@ struct Options<'a> {
     short: bool,
     /// The tests that come before the steps.
     alone: Vec<Alone>,
+    /// Whether the first host of a network with certificates is lost and replaced, also before the steps.
+    first_host: bool,
     /// After a failure the machines run on until somebody has looked at them.
     hold: bool,
     /// Only the images are made.
@@ -101,6 +108,7 @@ struct Options<'a> {
 impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
         let mut alone: Vec<Alone> = Vec::new();
+        let mut first_host = false;
         let (mut short, mut hold, mut images) = (false, false, false);
         let (mut chosen, mut suites, mut upgrades) = (None, None, None);
         let mut args = args.iter();
@@ -109,6 +117,7 @@ impl<'a> Options<'a> {
                 "--short" => short = true,
                 "--defaults" => alone.push(defaults::run),
                 "--edge" => alone.push(edge::run),
+                "--first-host" => first_host = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
                 "--upgrades" => {
@@ -132,16 +141,17 @@ impl<'a> Options<'a> {
                 steps.push(at.and_then(|at| STEPS.get(at)).ok_or_else(unknown)?);
             }
         }
-        if !alone.is_empty() {
+        if !alone.is_empty() || first_host {
             steps.clear();
         } else if !short && chosen.is_none() {
             alone = vec![defaults::run, edge::run];
+            first_host = true;
         }
         let suites: Vec<&str> = suites.unwrap_or(usual).split(',').collect();
         if suites.len() < 2 && !images {
             return Err(format!("a network takes at least two machines, such as {usual}"));
         }
-        Ok(Self { short, alone, hold, images, upgrades, steps, suites })
+        Ok(Self { short, alone, first_host, hold, images, upgrades, steps, suites })
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 
 use weft_api::report::Reach;
 use weft_dns::Record;
+use weft_trust::Authority;
 use weft_wire::PeerName;
 
 use super::Mesh;
@@ -29,20 +31,75 @@ impl Mesh {
         owners.map(|owner| owner.peer).collect()
     }
 
-    /// All other hosts, whether they are up or down.
+    /// All other hosts, whether they are up or down. An ephemeral host counts only while it is up.
     pub(crate) fn other_hosts(&self) -> BTreeSet<PeerName> {
         let mut hosts = self.address_owners();
         hosts.extend(self.links.info().keys());
         hosts.extend(self.down());
         hosts.remove(&self.name());
+        hosts.retain(|host| !self.is_ephemeral(*host) || self.router.routes().control.contains_key(host));
         hosts
     }
 
     /// The hosts that gossip has forgotten and that have neither left nor been removed.
     pub(crate) fn down(&self) -> BTreeSet<PeerName> {
         let mut down = self.absent.down(self.address_owners(), &self.links, self.router.routes());
-        down.remove(&self.name());
+        down.retain(|host| *host != self.name() && !self.is_ephemeral(*host));
         down
+    }
+
+    /// Whether this run is old enough for [`Self::down`] to name the hosts that have not connected.
+    pub(crate) fn knows_who_is_down(&self) -> bool {
+        self.absent.is_past_grace()
+    }
+
+    /// Whether a host may vanish at any time.
+    pub(crate) fn is_ephemeral(&self, host: PeerName) -> bool {
+        self.ephemeral.contains(&host)
+    }
+
+    /// Takes from the roster what its hosts are called, and which of them are ephemeral.
+    pub(crate) fn set_roster<'a>(
+        &mut self,
+        nicknames: impl Iterator<Item = (PeerName, &'a str)>,
+        ephemeral: BTreeSet<PeerName>,
+    ) {
+        let us = self.name();
+        for (host, nickname) in nicknames.filter(|(host, nickname)| *host != us && !nickname.is_empty()) {
+            self.links.remember(host, nickname);
+        }
+        for ended in self.ephemeral.difference(&ephemeral) {
+            self.absent.dismiss(*ended, &self.links);
+        }
+        self.ephemeral = ephemeral;
+    }
+
+    /// Gives this host's addresses to another one, which is permanent if possible.
+    pub(crate) fn hand_over_addresses(&mut self, now: Instant) -> Option<PeerName> {
+        self.ipam.hand_over(&self.ephemeral, now)
+    }
+
+    /// Stops missing the hosts that are revoked.
+    pub(super) fn dismiss_departed(&mut self) {
+        for host in self.member.iter().flat_map(|member| member.authority.all_revoked()) {
+            self.absent.dismiss(host, &self.links);
+        }
+    }
+
+    /// Stops dialling revoked hosts. If they were the only targets, a neighbour takes their place, so that this host finds
+    /// its network from the state file alone.
+    pub(super) fn forget_targets(&mut self, authority: &Authority, now: Instant) {
+        let had_targets = !self.router.targets().is_empty();
+        self.router.forget_peers(&authority.all_revoked(), now);
+        if !had_targets || !self.router.targets().is_empty() {
+            return;
+        }
+        let direct = self.links.published().filter(|(_, link)| link.established && !link.relayed);
+        let staying = direct.filter(|(host, _)| !authority.is_revoked(*host) && !self.is_ephemeral(*host));
+        let best = staying.min_by_key(|(host, _)| !authority.is_admin(*host));
+        if let Some(target) = best.and_then(|(_, link)| link.address.to_string().parse().ok()) {
+            self.router.connect(&[target], false, now);
+        }
     }
 
     /// The names that the containers of a dead peer had.
@@ -94,9 +151,7 @@ impl Mesh {
         let gone: BTreeSet<PeerName> = hosts.iter().map(|host| self.find_peer(host)).collect::<Result<_, _>>()?;
         let mut known = self.address_owners();
         known.extend(self.nicknames().into_keys());
-        // A certificate outlasts all that others know of its host.
-        let stranger = gone.iter().find(|peer| !known.contains(peer) && self.member.is_none());
-        if let Some(stranger) = stranger {
+        if let Some(stranger) = gone.iter().find(|peer| !known.contains(peer)) {
             let error = format!("there is no host {stranger}: nobody was shut out");
             return Err(Failure::missing(error).hint("`weft host list` lists the existing ones"));
         }

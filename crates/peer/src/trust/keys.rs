@@ -1,0 +1,278 @@
+//! The network key: how a host holds it, and how it is replaced.
+//!
+//! ```text
+//!   the host that replaces it                     each other host
+//!   saves the new key, and all objects
+//!   signed anew with it
+//!   rotation: publishes the old key's word ─────▶ trusts the new key alone
+//!   recovery: prints a line for root ───────────▶ the same
+//!                                                 keeps its objects in force until their replacements have come
+//! ```
+//!
+//! No connection ends on the way, since the roster admits its hosts whichever key has signed their certificates.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use weft_api::{roster, trust as api};
+use weft_gossip::{Kind, TrustEntry};
+use weft_trust::{Admin, PublicKey, Role, SigningKey, Succession};
+use weft_wire::PeerName;
+use weft_wire::hex::hex;
+
+use super::Trust;
+use crate::mesh::Mesh;
+use crate::objects::trust::{Decree, HostRecord, Revocation};
+use crate::objects::{Edit, Objects};
+use crate::state::{TrustState, unhex_key};
+use crate::{Config, Failure, Now, Rule};
+
+const KEY_PREFIX: &str = api::NetworkKey::PREFIX;
+/// The longest time for which a host holds a key that it has not saved.
+const MAX_UNLOCKED: Duration = Duration::from_secs(24 * 3600);
+/// How many revocations outlast the key. Older ones become tombstones, which make room when it is needed; the latest stay
+/// so that they can be lifted.
+const KEPT_REVOCATIONS: usize = 1024;
+
+impl Trust {
+    /// The network key that this host has saved.
+    pub(crate) fn export_key(&self, objects: &Objects) -> Result<api::NetworkKey, Failure> {
+        let saved = self.state(objects)?.network_key.as_ref();
+        let secret = saved.ok_or_else(|| {
+            Failure::missing("this host does not hold the network key").hint("`weft host list` shows which host does")
+        })?;
+        Ok(api::NetworkKey { key: format!("{KEY_PREFIX}{secret}"), seconds: None })
+    }
+
+    /// Takes the network key for a while, or returns the edit that saves it.
+    pub(crate) fn unlock(
+        &mut self,
+        given: &api::NetworkKey,
+        objects: &Objects,
+        now: Now,
+    ) -> Result<Vec<Edit>, Failure> {
+        let state = self.state(objects)?.clone();
+        let secret = given.key.split_once(KEY_PREFIX).and_then(|(_, rest)| unhex_key(rest.get(..64)?));
+        let secret = secret.ok_or_else(|| {
+            Failure::bad(format!("this is no network key, which is {KEY_PREFIX} and 64 digits"))
+                .hint("`weft admin export` prints it")
+        })?;
+        let key = SigningKey::derive(&secret);
+        if !state.network_keys.contains(&key.public()) {
+            return Err(Failure::bad("this is the key of another network, or one that was replaced"));
+        }
+        if let Some(seconds) = given.seconds {
+            self.unlocked = Some((key, now.instant + MAX_UNLOCKED.min(Duration::from_secs(seconds))));
+            return Ok(Vec::new());
+        }
+        ensure_permanent(&state)?;
+        if state.saved_key().is_some_and(|saved| saved.public() != key.public()) {
+            return Err(Failure::taken("this host holds another key of this network, which would be lost")
+                .hint("`weft admin export --remove >FILE` moves that one into a file"));
+        }
+        Ok(vec![Edit::Trust(TrustState { network_key: Some(hex(&*secret)), ..state }.into())])
+    }
+
+    /// Forgets an unlocked network key. If asked to, returns the edit that removes the saved one.
+    pub(crate) fn lock(&mut self, how: api::Lock, objects: &Objects) -> Result<Vec<Edit>, Failure> {
+        let mut state = self.state(objects)?.clone();
+        self.unlocked = None;
+        if how.saved {
+            state.network_key = None;
+        }
+        Ok(vec![Edit::Trust(state.into())])
+    }
+
+    /// The edit that trusts a further network key: the one that is named, or else a new one with this random `secret`.
+    /// Only root on each host can ask for that, so no admin is needed, and no member can do it for others.
+    pub(crate) fn recover(
+        &self,
+        request: &api::Recover,
+        secret: &[u8; 32],
+        objects: &Objects,
+    ) -> Result<(Edit, api::Recover), Failure> {
+        let mut state = self.state(objects)?.clone();
+        let key = match (&request.public_key, state.saved_key()) {
+            (Some(text), _) => parse_public_key(text)?,
+            // The command is repeated.
+            (None, Some(saved)) if state.network_keys.len() > 1 => saved.public(),
+            (None, Some(_)) => {
+                return Err(Failure::taken("this host holds a network key")
+                    .hint("`weft admin export` prints it; if it was stolen, run `weft admin recover --replace`"));
+            }
+            (None, None) => {
+                ensure_permanent(&state)?;
+                state.network_key = Some(hex(secret));
+                SigningKey::derive(secret).public()
+            }
+        };
+        let mut keys = state.network_keys.clone();
+        keys.insert(key);
+        if keys.len() > TrustEntry::MAX_KEYS {
+            return Err(Failure::taken("this host trusts as many network keys as it can").hint("add --replace"));
+        }
+        state.set_keys(keys);
+        Ok((Edit::Trust(state.into()), api::Recover { public_key: Some(key.to_string()) }))
+    }
+
+    /// The edits that replace all network keys by one. A new key has this random `secret`.
+    pub(crate) fn replace_keys(
+        &self,
+        request: &roster::ReplaceKey,
+        secret: &[u8; 32],
+        objects: &Objects,
+        mesh: &Mesh,
+        now: Now,
+    ) -> Result<(Vec<Edit>, roster::ReplacedKey), Failure> {
+        let mut state = self.state(objects)?.clone();
+        if objects.trust.as_ref() != Some(&state) {
+            return Err(Failure::unavailable("another change of the network key is being saved").hint("try again"));
+        }
+        let key = SigningKey::derive(secret);
+        match request {
+            roster::ReplaceKey::Rotate => {
+                let old = self.ensure_rotatable(&state, objects, mesh)?;
+                record_succession(&mut state, Succession::new(&old, key.public()));
+            }
+            roster::ReplaceKey::Recover => match state.saved_key() {
+                // The command is repeated while other hosts have yet to get the line.
+                Some(saved) if self.is_recovering(&state, mesh) => {
+                    return Ok((Vec::new(), roster::ReplacedKey::new(saved.public().to_string())));
+                }
+                Some(_) | None => state.successions.clear(),
+            },
+            roster::ReplaceKey::Trust(text) => {
+                let named = parse_public_key(text)?;
+                if state.network_keys != [named].into() {
+                    state.successions.clear();
+                    state.set_keys([named].into());
+                }
+                return Ok((vec![Edit::Trust(state.into())], roster::ReplacedKey::new(named.to_string())));
+            }
+        }
+        ensure_permanent(&state)?;
+        state.set_keys([key.public()].into());
+        state.network_key = Some(hex(secret));
+        let mut edits = self.sign_all(&key, objects, mesh, now)?;
+        let mut replaced = roster::ReplacedKey::new(key.public().to_string());
+        replaced.objects = edits.iter().flat_map(Edit::objects).collect();
+        edits.push(Edit::Trust(state.into()));
+        Ok((edits, replaced))
+    }
+
+    /// The edit that follows the rotations that other hosts tell of, if there are any.
+    pub(super) fn follow_rotations(&self, objects: &Objects, config: &Config) -> Option<Edit> {
+        let before = self.state(objects).ok().filter(|_| config.keeps(Rule::Successions))?;
+        let mut state = before.clone();
+        for succession in self.peers.values().flat_map(|peer| &peer.successions) {
+            if let Some(successor) = succession.successor_of(&state.network_keys, config.verify) {
+                record_succession(&mut state, *succession);
+                state.set_keys([successor].into());
+            }
+        }
+        (state.network_keys != before.network_keys).then(|| Edit::Trust(state.into()))
+    }
+
+    /// The hosts within reach that trust other keys than these, each with its own.
+    pub(super) fn with_other_keys<'a>(
+        &'a self,
+        keys: &'a BTreeSet<PublicKey>,
+        mesh: &'a Mesh,
+    ) -> impl Iterator<Item = (PeerName, &'a BTreeSet<PublicKey>)> {
+        let routes = &mesh.router.routes().control;
+        let peers = self.peers.iter().map(|(host, entry)| (*host, &entry.keys));
+        peers.filter(move |(host, theirs)| *theirs != keys && routes.contains_key(host))
+    }
+
+    /// The present network key, unless a rotation would leave a host behind.
+    fn ensure_rotatable(&self, state: &TrustState, objects: &Objects, mesh: &Mesh) -> Result<SigningKey, Failure> {
+        let old = self.signing_key(state).ok_or_else(|| super::admin::no_network_key("a rotation"))?;
+        self.ensure_upgraded("follow a rotation", mesh)?;
+        let behind = self.with_other_keys(&state.network_keys, mesh).filter(|(_, keys)| !keys.contains(&old.public()));
+        let behind = mesh.display_names(behind.map(|(host, _)| host));
+        if !behind.is_empty() {
+            return Err(Failure::taken(format!("these hosts do not trust the present key: {}", behind.join(", ")))
+                .hint("`weft check` says what to do there"));
+        }
+        let mut unlisted = mesh.other_hosts();
+        unlisted.retain(|host| !self.roster.records.contains_key(host) && !self.roster.revocations.contains_key(host));
+        if !unlisted.is_empty() {
+            let hosts = mesh.display_names(unlisted.into_iter()).join(", ");
+            return Err(Failure::taken(format!(
+                "the roster does not list these hosts yet, so they would be shut out: {hosts}"
+            ))
+            .hint("start each of them once, or run `weft host remove` for those that are gone"));
+        }
+        if !objects.is_confirmed(Kind::Decree, Decree::CHARTER) {
+            return Err(Failure::unavailable("this host has yet to get what the present key has signed")
+                .hint("connect it to the other hosts, and try again"));
+        }
+        Ok(old)
+    }
+
+    /// Whether this host's only key comes from a recovery that a host within reach has not followed.
+    fn is_recovering(&self, state: &TrustState, mesh: &Mesh) -> bool {
+        let was_recovered = state.network_keys.len() == 1 && state.successions.is_empty();
+        was_recovered && !state.former_names.is_empty() && self.with_other_keys(&state.network_keys, mesh).count() > 0
+    }
+
+    /// All objects under a new key, with this host as an admin that holds it.
+    fn sign_all(&self, key: &SigningKey, objects: &Objects, mesh: &Mesh, now: Now) -> Result<Vec<Edit>, Failure> {
+        let (admin, us) = (Admin::network_key(key.clone()), self.subject);
+        let mut decrees = vec![Decree::Charter, Decree::Certificate(admin.certify(us, Role::Admin))];
+        for decree in objects.all_staged::<Decree>() {
+            match &*decree {
+                Decree::Certificate(old) if old.subject.name != us.name => {
+                    decrees.push(Decree::Certificate(admin.certify(old.subject, old.role)));
+                }
+                Decree::Charter | Decree::Certificate(_) | Decree::Revocation(_) => {}
+            }
+        }
+        let mut records = self.unlisted_hosts(mesh);
+        records.retain(|record| record.subject != us);
+        let own = self.roster.records.get(&us.name).cloned().unwrap_or_else(|| HostRecord::unlisted(us, mesh));
+        records.push(HostRecord { network_key: Some(key.public()), ..own });
+        let changes = [objects.revise(&decrees, now.unix_seconds())?, objects.revise(&records, now.unix_seconds())?];
+
+        let forgotten = self.forgettable_hosts(objects);
+        // Whoever had the old key may have revoked this host.
+        let is_removed = |kind, id: &str| match kind {
+            Kind::Host => forgotten.contains(id),
+            Kind::Revocation => forgotten.contains(id) || id == us.name.to_string(),
+            Kind::Decree => id == Decree::revocation_id(us.name),
+            Kind::Policy | Kind::Gateway | Kind::Service | Kind::Invitation | Kind::Ephemeral => false,
+        };
+        Ok(objects.sign_all(&admin, &changes, is_removed, now))
+    }
+
+    /// The names of the hosts that were revoked long ago, and that nothing admits once their records and the old key are gone.
+    fn forgettable_hosts(&self, objects: &Objects) -> BTreeSet<String> {
+        let mut revocations: Vec<_> = objects.dated::<Revocation>().collect();
+        revocations.sort_by_key(|(_, since)| Reverse(*since));
+        let oldest = revocations.into_iter().skip(KEPT_REVOCATIONS).map(|(revocation, _)| revocation.host);
+        let is_reissued = |host: &PeerName| self.authority().is_ok_and(|it| it.reissued.contains_key(host));
+        oldest.filter(|host| *host != self.subject.name && !is_reissued(host)).map(|host| host.to_string()).collect()
+    }
+}
+
+fn record_succession(state: &mut TrustState, succession: Succession) {
+    if state.successions.len() >= Succession::MAX {
+        state.successions.remove(0);
+    }
+    state.successions.push(succession);
+}
+
+fn parse_public_key(text: &str) -> Result<PublicKey, Failure> {
+    text.parse().map_err(|_| {
+        Failure::bad("this is no public key").hint("copy the whole line that `weft admin recover` has printed")
+    })
+}
+
+fn ensure_permanent(state: &TrustState) -> Result<(), Failure> {
+    if state.is_ephemeral() {
+        return Err(Failure::taken("this host is ephemeral, so the network key would vanish with it")
+            .hint("run the command on a permanent host"));
+    }
+    Ok(())
+}

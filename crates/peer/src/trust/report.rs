@@ -1,0 +1,131 @@
+//! What the status says of certificates: the roster, the admins, and the warnings about them.
+
+use std::collections::BTreeSet;
+
+use weft_api::{roster, trust as api};
+use weft_gossip::Kind;
+use weft_trust::Authority;
+use weft_wire::PeerName;
+
+use super::roster::holds_key;
+use super::{Trust, conversion, invitations};
+use crate::mesh::Mesh;
+use crate::objects::Objects;
+use crate::objects::trust::{Decree, HostRecord};
+use crate::warning::Warning;
+use crate::{Config, Now, Rule};
+
+/// How many hosts are named in warnings of one kind.
+const MAX_NAMED: usize = 8;
+
+/// A view of the parts that a report about certificates is made from.
+pub(crate) struct TrustReport<'a> {
+    pub(crate) trust: &'a Trust,
+    pub(crate) objects: &'a Objects,
+    pub(crate) mesh: &'a Mesh,
+}
+
+impl TrustReport<'_> {
+    /// How the network admits hosts.
+    pub(crate) fn describe(&self, now: Now) -> api::Trust {
+        let Some((state, member)) = self.objects.trust.as_ref().zip(self.trust.member.as_ref()) else {
+            return api::Trust::default();
+        };
+        let authority = &member.authority;
+        let role = if state.network_key.is_some() {
+            api::Role::KeyHolder
+        } else if self.trust.signing_key(state).is_some() {
+            api::Role::Unlocked
+        } else if authority.is_admin(self.mesh.name()) {
+            api::Role::Admin
+        } else {
+            api::Role::Member
+        };
+        let revoked = authority.all_revoked().into_iter().filter(|host| !self.trust.has_left(*host));
+        api::Trust {
+            network: Some(authority.fingerprint().to_string()),
+            role,
+            converting: !member.is_enforced,
+            awaited: self.describe_hosts(conversion::awaited(self.objects, self.mesh)),
+            admins: self.describe_hosts(authority.admins()),
+            revoked: self.describe_hosts(revoked),
+            invitations: invitations::open(self.objects, now).map(|it| invitations::describe(&it)).collect(),
+        }
+    }
+
+    /// The hosts that may connect.
+    pub(crate) fn roster(&self, now: Now) -> roster::Roster {
+        let mut roster = roster::Roster::default();
+        if let Ok(authority) = self.trust.authority() {
+            roster.hosts = self.trust.roster.list(authority, self.mesh);
+            roster.network_keys = authority.network_keys.iter().map(ToString::to_string).collect();
+            let ephemeral = invitations::open(self.objects, now).filter(|invitation| invitation.is_ephemeral);
+            roster.ephemeral_invitations = ephemeral.map(|invitation| invitation.id.to_string()).collect();
+            let last_record = self.objects.dated::<HostRecord>().map(|(_, since)| since).max();
+            roster.is_clock_behind = last_record.is_some_and(|since| invitations::is_before(now, since));
+        }
+        roster
+    }
+
+    /// What is wrong with this host's place in the network, and with its keys and admins.
+    pub(crate) fn warnings(&self, config: &Config) -> Vec<Warning> {
+        let Some(member) = &self.trust.member else {
+            return Vec::new();
+        };
+        if !member.is_enforced {
+            return vec![Warning::Converting];
+        }
+        // A host that has just joined has yet to hear of the roster.
+        if self.objects.get::<Decree>(Decree::CHARTER).is_none() {
+            return Vec::new();
+        }
+        let authority = &member.authority;
+        if let Err(why) = authority.check(&member.certificate, weft_trust::assume) {
+            return vec![Warning::InvalidCertificate { why: why.to_string() }];
+        }
+        let mut warnings = if config.keeps(Rule::ComparedKeys) { self.other_keys(authority) } else { Vec::new() };
+        let has_new_objects = self.objects.is_confirmed(Kind::Decree, Decree::CHARTER);
+        warnings.extend((!has_new_objects).then_some(Warning::NewKeyUnheard));
+        for record in self.trust.roster.records.values() {
+            let host = record.subject.name;
+            if holds_key(record, authority) && authority.is_revoked(host) && !self.trust.has_left(host) {
+                warnings.push(Warning::RevokedHostHasKey { host: self.trust.roster.display_name(host, self.mesh) });
+            }
+        }
+        if !self.may_have_admin(authority) {
+            let removed = self.describe_hosts(authority.admins());
+            warnings.push(Warning::NoAdmin { removed: removed.into_iter().map(|host| host.nickname).collect() });
+        }
+        warnings
+    }
+
+    /// Warnings about the hosts that trust other network keys than this one.
+    fn other_keys(&self, authority: &Authority) -> Vec<Warning> {
+        let ours = &authority.network_keys;
+        let others = self.trust.with_other_keys(ours, self.mesh).take(MAX_NAMED);
+        let warnings = others.map(|(peer, theirs)| {
+            let host = self.trust.roster.display_name(peer, self.mesh);
+            if ours.is_subset(theirs) { Warning::UnknownKey { host } } else { Warning::KeysDiffer { host } }
+        });
+        warnings.collect()
+    }
+
+    /// Whether an admin is up or expected back. A host without a record may hold the key, and nobody would know.
+    fn may_have_admin(&self, authority: &Authority) -> bool {
+        let us = self.mesh.name();
+        let holds_key = self.objects.trust.as_ref().is_some_and(|state| state.network_key.is_some());
+        let hosts: BTreeSet<PeerName> = self.mesh.other_hosts();
+        holds_key
+            || authority.is_admin(us)
+            || !self.mesh.knows_who_is_down()
+            || !self.trust.hosts_without_roster(self.mesh).is_empty()
+            || hosts
+                .into_iter()
+                .filter(|host| !authority.is_revoked(*host))
+                .any(|host| authority.is_admin(host) || !self.trust.roster.records.contains_key(&host))
+    }
+
+    fn describe_hosts(&self, hosts: impl IntoIterator<Item = PeerName>) -> Vec<api::Host> {
+        hosts.into_iter().map(|host| self.trust.describe_host(host, self.mesh)).collect()
+    }
+}

@@ -1,0 +1,156 @@
+//! The roster: every host that may connect, whether it is up or down.
+//!
+//! It is a view of objects. A permanent host has a record of its own, an ephemeral one has it on a page, and decrees and
+//! revocations add its role and its end. A certificate from before the roster counts without a record, until the network
+//! key is replaced.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_api::roster as api;
+use weft_trust::{Authority, InvitationId, Subject};
+use weft_wire::PeerName;
+
+use crate::mesh::Mesh;
+use crate::objects::trust::{Decree, EphemeralPage, HostRecord, Revocation};
+use crate::objects::{Edit, Objects};
+use crate::{Failure, Now};
+
+/// What the objects say of hosts.
+#[derive(Debug, Default)]
+pub(super) struct Roster {
+    /// The records of all hosts, revoked ones included.
+    pub(super) records: BTreeMap<PeerName, HostRecord>,
+    pub(super) ephemeral: BTreeSet<PeerName>,
+    /// The revocations of both levels, whether they count or not. One that an operator has made comes first.
+    pub(super) revocations: BTreeMap<PeerName, Revocation>,
+}
+
+impl Roster {
+    /// Reads the roster from the store.
+    pub(super) fn read(objects: &Objects) -> Self {
+        let mut roster = Self::default();
+        for page in objects.all::<EphemeralPage>() {
+            roster.records.extend(page.hosts.iter().map(|record| (record.subject.name, record.clone())));
+        }
+        roster.ephemeral = roster.records.keys().copied().collect();
+        for record in objects.all::<HostRecord>() {
+            roster.ephemeral.remove(&record.subject.name);
+            roster.records.insert(record.subject.name, HostRecord::clone(&record));
+        }
+        let decreed = objects.all::<Decree>().filter_map(|decree| match &*decree {
+            Decree::Revocation(revocation) => Some(revocation.clone()),
+            Decree::Charter | Decree::Certificate(_) => None,
+        });
+        for revocation in decreed.chain(objects.all().map(|revocation| Revocation::clone(&revocation))) {
+            let first = roster.revocations.entry(revocation.host).or_insert_with(|| revocation.clone());
+            first.has_left &= revocation.has_left;
+        }
+        roster
+    }
+
+    /// The keys of the listed hosts.
+    pub(super) fn subjects(&self) -> BTreeMap<PeerName, Subject> {
+        self.records.iter().map(|(name, record)| (*name, record.subject)).collect()
+    }
+
+    /// The records of the hosts that may connect.
+    pub(super) fn admitted<'a>(&'a self, authority: &'a Authority) -> impl Iterator<Item = &'a HostRecord> {
+        self.records.values().filter(|record| !authority.is_revoked(record.subject.name))
+    }
+
+    /// The hosts that may connect, for the API.
+    pub(super) fn list(&self, authority: &Authority, mesh: &Mesh) -> Vec<api::ListedHost> {
+        let mut hosts = Vec::new();
+        for record in self.admitted(authority) {
+            let name = record.subject.name;
+            let role = if authority.is_admin(name) {
+                api::HostRole::Admin
+            } else if self.ephemeral.contains(&name) {
+                api::HostRole::Ephemeral
+            } else {
+                api::HostRole::Member
+            };
+            let mut host = api::ListedHost::new(name, self.display_name(name, mesh), role);
+            host.holds_key = holds_key(record, authority);
+            host.invitation = record.invitation.map(|id| id.to_string());
+            hosts.push(host);
+        }
+        hosts
+    }
+
+    /// What a host is called now, or was called last; its name if neither is known.
+    pub(super) fn display_name(&self, host: PeerName, mesh: &Mesh) -> String {
+        let recorded = self.records.get(&host).map(|record| record.nickname.as_str());
+        let revoked = self.revocations.get(&host).map(|revocation| revocation.nickname.as_str());
+        let former = mesh.links().former().get(&host).map(|nickname| nickname.as_str());
+        let mut known = [Some(mesh.nickname(host)), recorded, revoked, former].into_iter().flatten();
+        known.find(|nickname| !nickname.is_empty()).map_or_else(|| host.to_string(), str::to_owned)
+    }
+
+    /// The host with this name or nickname. Of several with one nickname, those that `is_meant` come first.
+    pub(super) fn find(
+        &self,
+        text: &str,
+        is_meant: impl Fn(PeerName) -> bool,
+        mesh: &Mesh,
+    ) -> Result<PeerName, Failure> {
+        let known = self.records.keys().chain(self.revocations.keys()).chain(mesh.links().info().keys());
+        let named: BTreeSet<PeerName> = known.copied().filter(|host| self.display_name(*host, mesh) == text).collect();
+        let (meant, others): (Vec<PeerName>, Vec<PeerName>) = named.into_iter().partition(|host| is_meant(*host));
+        match (text.parse(), meant.as_slice(), others.first()) {
+            (Ok(name), ..) => Ok(name),
+            (Err(_), [one, other, ..], _) => Err(Failure::bad(format!("several hosts are called {text:?}"))
+                .hint(format!("give its id instead, such as {one} or {other}: `weft host list --json` has all"))),
+            (Err(_), [host], _) | (Err(_), [], Some(host)) => Ok(*host),
+            (Err(_), [], None) => mesh.find_peer(text),
+        }
+    }
+
+    /// The edit that lists a host that has redeemed an invitation at this `admin`; an empty one if it is listed.
+    pub(super) fn enrol(
+        &self,
+        subject: Subject,
+        invitation: InvitationId,
+        is_ephemeral: bool,
+        admin: PeerName,
+        objects: &Objects,
+        now: Now,
+    ) -> Result<Edit, Failure> {
+        let record = HostRecord { subject, nickname: String::new(), invitation: Some(invitation), network_key: None };
+        if self.records.contains_key(&subject.name) {
+            return objects.apply::<HostRecord>(&[], now);
+        }
+        if !is_ephemeral {
+            return objects.apply(&[record], now);
+        }
+        // Hosts of a group apply at the same moment, so each must see the page as the one before has left it.
+        let mut pages = objects.all_staged::<EphemeralPage>();
+        pages.retain(|page| page.admin == admin);
+        let has_it = pages.iter().find(|page| page.hosts.iter().any(|host| host.subject == subject));
+        if let Some(page) = has_it {
+            return objects.apply(&[EphemeralPage::clone(page)], now);
+        }
+        let with_room = pages.iter().find(|page| page.hosts.len() < EphemeralPage::MAX_HOSTS);
+        let mut page = match with_room {
+            Some(page) => EphemeralPage::clone(page),
+            None => {
+                let number = pages.iter().map(|page| page.number + 1).max().unwrap_or(0);
+                EphemeralPage { admin, number, hosts: Vec::new() }
+            }
+        };
+        page.hosts.push(record);
+        objects.apply(&[page], now)
+    }
+}
+
+impl HostRecord {
+    /// The record of a host whose invitation is not known.
+    pub(super) fn unlisted(subject: Subject, mesh: &Mesh) -> Self {
+        Self { subject, nickname: mesh.nickname(subject.name).to_owned(), invitation: None, network_key: None }
+    }
+}
+
+/// Whether a host has the secret of a network key that counts.
+pub(super) fn holds_key(record: &HostRecord, authority: &Authority) -> bool {
+    record.network_key.is_some_and(|key| authority.network_keys.contains(&key))
+}

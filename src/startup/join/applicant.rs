@@ -1,0 +1,123 @@
+//! Asks the admin hosts that a token names.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use thiserror::Error;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use weft_peer::{Joined, Joining, Verdict};
+use weft_router::Identity;
+use weft_trust::{Certificate, Token};
+use weft_wire::Backoff;
+use weft_wire::control::{Refusal, RefusalReason};
+
+use crate::host::clock::now;
+use crate::host::random;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for an inquiry, which delays the start of a host that may need no answer.
+const INQUIRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer than an admin host waits for its disk.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The first and the longest pause of a host that waits for an admin.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+
+/// A host with a token.
+#[derive(Clone, Copy)]
+pub(super) struct Applicant<'a> {
+    pub(super) identity: &'a Identity,
+    pub(super) token: &'a Token,
+}
+
+/// Why no admin has given a verdict.
+#[derive(Debug, Error)]
+pub(super) enum Unanswered {
+    #[error("{0}. `weft invite` on an admin host prints a new one")]
+    Refused(String),
+    #[error("no host of the invitation answers ({0}): is weft running there, and its TCP port open?")]
+    Silent(String),
+}
+
+impl Applicant<'_> {
+    /// Redeems the token; returns the address of the admin that has admitted this host, and its answer.
+    pub(super) async fn redeem(self) -> Result<(String, Joined), Unanswered> {
+        match self.ask_all(None, CONNECT_TIMEOUT).await {
+            Ok((address, Verdict::Admitted(joined))) => Ok((address, *joined)),
+            Ok((address, Verdict::Revoked | Verdict::Unknown)) => {
+                Err(Unanswered::Refused(format!("{address} refuses")))
+            }
+            Err(Unanswered::Silent(_)) if now().unix_seconds() >= self.token.expires => {
+                Err(Unanswered::Refused("the invitation has expired".to_owned()))
+            }
+            Err(unanswered) => Err(unanswered),
+        }
+    }
+
+    /// Redeems the token, and tries again for as long as it is valid and no admin answers.
+    pub(super) async fn redeem_patiently(self, tell: impl FnOnce(&str)) -> Result<(String, Joined), Unanswered> {
+        let mut backoff = Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE);
+        let mut tell = Some(tell);
+        loop {
+            match self.redeem().await {
+                Err(silence @ Unanswered::Silent(_)) => {
+                    if let Some(tell) = tell.take() {
+                        tell(&format!("{silence} The invitation is still good: trying again until it expires"));
+                    }
+                    sleep(backoff.next_pause()).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Asks whether a certificate counts, without using the token up.
+    pub(super) async fn inquire(self, certificate: &Certificate) -> Result<(String, Verdict), Unanswered> {
+        self.ask_all(Some(certificate), INQUIRY_TIMEOUT).await
+    }
+
+    /// Asks at all addresses of the token in the order in which they answer, until one gives a verdict.
+    async fn ask_all(
+        self,
+        certificate: Option<&Certificate>,
+        connect_timeout: Duration,
+    ) -> Result<(String, Verdict), Unanswered> {
+        let mut dials = JoinSet::new();
+        for address in self.token.addresses.clone() {
+            dials.spawn(async move { (timeout(connect_timeout, TcpStream::connect(&address)).await, address) });
+        }
+        let mut refusals = Vec::new();
+        let mut failures = Vec::new();
+        while let Some(Ok((dialled, address))) = dials.join_next().await {
+            let asked = async { timeout(ANSWER_TIMEOUT, self.ask(dialled??, certificate)).await? };
+            match asked.await {
+                Ok(verdict) => return Ok((address, verdict)),
+                Err(error) => match error.downcast::<Refusal>() {
+                    Ok(refusal) => refusals.push((refusal, address)),
+                    Err(error) => failures.push(format!("{address}: {error}")),
+                },
+            }
+        }
+        // The word of the invitation's own network counts most.
+        match refusals.into_iter().min_by_key(|(refusal, _)| refusal.reason != RefusalReason::Invitation) {
+            Some((refusal, address)) => Err(Unanswered::Refused(format!("{address} refuses: {refusal}"))),
+            None => Err(Unanswered::Silent(failures.join("; "))),
+        }
+    }
+
+    async fn ask(self, mut stream: TcpStream, certificate: Option<&Certificate>) -> anyhow::Result<Verdict> {
+        let mut joining = Joining::new(self.identity, self.token, certificate, random::seed()?);
+        let mut buffer = [0; 4096];
+        loop {
+            stream.write_all(&joining.take_output()).await?;
+            let len = stream.read(&mut buffer).await?;
+            let bytes = buffer.get(..len).filter(|bytes| !bytes.is_empty());
+            if let Some(verdict) = joining.handle_bytes(bytes.context("it has closed the connection")?)? {
+                return Ok(verdict);
+            }
+        }
+    }
+}

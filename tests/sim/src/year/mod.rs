@@ -1,0 +1,235 @@
+//! The story `year`: a year in the life of a network with certificates.
+//!
+//! The operator does one thing after another, weeks apart: `hosts` has what happens to hosts, and `keys` what happens to
+//! the network key and the clocks. Meanwhile a host may be down or cut off. After each chapter, `checks` waits until the
+//! network is what the operator believes it to be.
+
+mod checks;
+mod hosts;
+mod keys;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use weft_api::roster::HostRole;
+use weft_router::Identity;
+use weft_trust::Token;
+
+use crate::broken::Broken;
+use crate::chaos::partition;
+use crate::disk::Disk;
+use crate::peer::Settings;
+use crate::reclaim::cut_off;
+use crate::world::World;
+
+/// How many machines there are. Permanent hosts run on the first ones, which all hosts dial.
+const MACHINES: usize = 10;
+const PERMANENT: usize = 6;
+/// How many chapters a year has.
+const LENGTH: u64 = 8;
+/// The time between two chapters, in seconds.
+const WEEKS: u64 = 45 * 86_400;
+
+/// Something that the operator does, or that happens to the network.
+type Chapter = fn(&mut Year);
+
+const CHAPTERS: [(&str, Chapter); 12] = [
+    ("invite", Year::invite),
+    ("clone", Year::clone_a_host),
+    ("restore", Year::restore_a_backup),
+    ("retire", Year::retire),
+    ("revoke", Year::revoke),
+    ("leak", Year::leak_a_token),
+    ("scale", Year::scale),
+    ("admins", Year::change_admins),
+    ("rotate", Year::rotate),
+    ("lose the key", Year::lose_the_key),
+    ("steal the key", Year::steal_the_key),
+    ("wrong clock", Year::boot_with_a_wrong_clock),
+];
+
+/// The network, and what its operator knows of it.
+struct Year {
+    world: World,
+    /// The hosts that may connect, by their machines.
+    roles: BTreeMap<usize, HostRole>,
+    /// The host on which the operator uses the network key.
+    holder: usize,
+    /// The ids of all policies that an admin has applied.
+    policies: BTreeSet<String>,
+    backups: BTreeMap<usize, Disk>,
+    /// The keys and disks of the hosts whose certificates have ended.
+    ended: Vec<(Identity, Disk)>,
+    /// The host that is down or cut off during this chapter.
+    absent: Option<usize>,
+    /// How far the calendar is from the year's end, in seconds.
+    remaining: u64,
+    /// The names of the chapters so far.
+    told: Vec<&'static str>,
+}
+
+/// Tells the story of a seed.
+pub(crate) fn year(seed: u64, broken: Broken) -> World {
+    let mut year = Year::begin(seed, broken);
+    for _ in 0..LENGTH {
+        year.turn_the_calendar();
+        while year.roles.len() < 4 {
+            year.invite();
+            year.check();
+        }
+        let (name, chapter) = CHAPTERS[year.world.pick(CHAPTERS.len())];
+        year.told.push(name);
+        chapter(&mut year);
+        year.end_absence();
+        year.apply_policy(year.holder);
+        year.check();
+        year.check_that_an_ended_host_stays_out();
+        year.check_that_addresses_come();
+    }
+    year.world
+}
+
+impl Year {
+    fn begin(seed: u64, broken: Broken) -> Self {
+        let mut world = World::new(seed);
+        world.is_story = true;
+        world.story = Some("year");
+        world.broken = broken;
+        world.model.has_removals = true;
+        world.net.weather.delay_ms = 1 + world.random(50);
+        world.hosts.disk_ms = world.random(50);
+        world.wrong_clocks = true;
+        world.rates = 950..1051;
+        for n in 0..MACHINES {
+            world.install(settings(n));
+        }
+        world.peers[0].settings.targets.clear();
+        let mut year = Self {
+            world,
+            roles: [(0, HostRole::Admin)].into(),
+            holder: 0,
+            policies: BTreeSet::new(),
+            backups: BTreeMap::new(),
+            ended: Vec::new(),
+            absent: None,
+            told: Vec::new(),
+            remaining: (LENGTH + 1) * WEEKS,
+        };
+        year.turn_the_calendar();
+        year.world.boot(0);
+        let secrets = [year.world.seed_bytes(), year.world.seed_bytes()];
+        year.world.operate_on(0, |peer, now| peer.convert(false, &secrets, now));
+        year.world.launch(0);
+        year.check();
+        year.world.peers[0].settings = settings(0);
+        year
+    }
+
+    /// Weeks pass on all wall clocks, which differ by up to a minute. Some host is backed up.
+    fn turn_the_calendar(&mut self) {
+        self.remaining -= WEEKS;
+        for n in 0..MACHINES {
+            self.world.peers[n].clock.late = self.remaining + self.world.random(60);
+        }
+        let n = self.any_host(|_, _| true);
+        if self.world.peers[n].up.is_some() {
+            self.backups.entry(n).or_insert_with(|| self.world.peers[n].disk.clone());
+        }
+    }
+
+    /// One of the hosts that are present and `is_chosen`, if there is any.
+    fn find_host(&mut self, is_chosen: impl Fn(usize, HostRole) -> bool) -> Option<usize> {
+        let present = self.roles.iter().filter(|(n, role)| Some(**n) != self.absent && is_chosen(**n, **role));
+        let hosts: Vec<usize> = present.map(|(n, _)| *n).collect();
+        (!hosts.is_empty()).then(|| hosts[self.world.pick(hosts.len())])
+    }
+
+    fn any_host(&mut self, is_chosen: impl Fn(usize, HostRole) -> bool) -> usize {
+        self.find_host(is_chosen).unwrap()
+    }
+
+    fn any_admin(&mut self) -> usize {
+        self.any_host(|_, role| role == HostRole::Admin)
+    }
+
+    /// In most chapters, a host that is not `needed` is down or cut off.
+    fn begin_absence(&mut self, needed: &[usize]) {
+        let Some(n) = self.find_host(|n, _| !needed.contains(&n)) else {
+            return;
+        };
+        match self.world.random(3) {
+            0 => return,
+            1 => {
+                self.world.fault("power lost");
+                self.world.kill(n, true);
+            }
+            _ => {
+                self.world.fault("cut both ways");
+                cut_off(&mut self.world, n);
+            }
+        }
+        self.absent = Some(n);
+    }
+
+    /// The absent host returns, perhaps after a partition of all.
+    fn end_absence(&mut self) {
+        if self.world.chance(200) {
+            partition(&mut self.world);
+            let seconds = self.world.random(30);
+            self.world.run_secs(seconds);
+        }
+        self.world.net.heal();
+        if let Some(n) = self.absent.take() {
+            self.world.start(n);
+        }
+    }
+
+    /// A free machine, with a new system on it.
+    fn install(&mut self, is_ephemeral: bool) -> Option<usize> {
+        let mut machines = if is_ephemeral { PERMANENT..MACHINES } else { 0..PERMANENT };
+        let n = machines.find(|n| !self.roles.contains_key(n))?;
+        self.world.kill(n, false);
+        self.world.peers[n].replace(settings(n), &mut self.world.rng);
+        Some(n)
+    }
+
+    /// A new host joins at an admin, and starts a container.
+    fn join(&mut self, at: usize, token: &Token, role: HostRole) -> Option<usize> {
+        let n = self.install(role == HostRole::Ephemeral)?;
+        let joined = self.world.join(n, at, token);
+        assert_eq!(joined, Ok(()), "n{n} cannot join at n{at} {}", self.world.replay());
+        self.roles.insert(n, role);
+        self.world.launch(n);
+        Some(n)
+    }
+
+    /// A host's certificate has ended, and its machine is free. Somebody keeps its disk.
+    fn end(&mut self, n: usize) {
+        self.world.kill(n, false);
+        self.world.model.forget_peer(n);
+        self.roles.remove(&n);
+        self.backups.remove(&n);
+        let peer = &self.world.peers[n];
+        self.ended.push((peer.identity.clone(), peer.disk.clone()));
+    }
+
+    fn apply_policy(&mut self, n: usize) {
+        let id = format!("default/p{}", self.policies.len());
+        let policy = self.world.some_policy(80).to_policy(&id);
+        self.world.operate_on(n, |peer, now| peer.apply_policies(&[policy], now));
+        self.policies.insert(id);
+    }
+
+    fn id(&self, n: usize) -> String {
+        self.world.peers[n].name.to_string()
+    }
+}
+
+/// The settings of a machine. Hosts become electors soon, so that it matters which ones do.
+fn settings(n: usize) -> Settings {
+    let mut settings = Settings::new(n);
+    settings.pools = vec!["10.32.0.0/16".parse().unwrap()];
+    settings.targets = (0..PERMANENT).filter(|to| *to != n).collect();
+    settings.times.probation = Duration::from_secs(15);
+    settings
+}
