@@ -95,9 +95,13 @@ impl Links {
     pub(crate) fn remove(&mut self, peer: PeerName, to: PeerName) {
         self.remote.unset(peer, to);
         self.relinked.insert(peer);
+        // A peer that gossip knows keeps the addresses at which it was reached: they may be the only ones that work.
+        self.readdressed.extend((!self.knows(to)).then_some(to));
     }
 
     pub(crate) fn forget(&mut self, peer: PeerName) {
+        let mentioned: Vec<PeerName> = self.of(peer).map(|(to, _)| to).filter(|to| !self.knows(*to)).collect();
+        self.readdressed.extend(mentioned);
         self.remote.forget(peer);
     }
 
@@ -167,7 +171,7 @@ impl Links {
     }
 
     /// Gives the router the addresses for discovery to dial: those a peer advertises, and those at which others have
-    /// reached it.
+    /// reached it. A peer that is neither known nor mentioned any more is not dialled.
     fn update_addresses(&self, peer: PeerName, router: &mut Router, now: Instant) {
         let advertised = self.info.get(&peer).map(|info| &info.addresses);
         let addresses = address_preference::in_order(
@@ -176,6 +180,9 @@ impl Links {
             &self.subnets,
         );
         let datagrams = self.remote.datagrams(peer);
+        if advertised.is_none() && addresses.is_empty() && datagrams.is_empty() {
+            return router.handle_peer_gone(peer, now);
+        }
         let info = weft_router::PeerInfo { addresses, datagrams };
         router.handle_peer_info(peer, info, now);
     }
