@@ -90,6 +90,11 @@ impl Router {
         }
     }
 
+    /// The peers that discovery has dialled in vain, each with the address that is dialled next.
+    pub fn unanswered(&self) -> impl Iterator<Item = (PeerName, SocketAddr)> {
+        self.discovery.failing().map(|(candidate, _)| (candidate.peer, candidate.address))
+    }
+
     /// How often a peer was left out, and is not dialled, because discovery knows
     /// [`MAX_DISCOVERED`](crate::MAX_DISCOVERED) already.
     pub fn undialled(&self) -> u64 {

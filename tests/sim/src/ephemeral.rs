@@ -42,8 +42,10 @@ fn a_thousand_ephemeral_hosts_leave_state_and_gossip_within_twice_their_size() {
             world.kill(n, false);
             world.model.forget_peer(n);
         }
-        world.run(EPHEMERAL_TIMEOUT / 2);
-        assert_eq!(warnings(&world), Vec::<String>::new(), "wave {wave}");
+        for _ in 0..9 {
+            world.run(EPHEMERAL_TIMEOUT / 18);
+            assert_eq!(warnings(&world), Vec::<String>::new(), "wave {wave}");
+        }
     }
 
     world.run_secs(1200);

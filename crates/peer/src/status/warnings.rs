@@ -7,7 +7,7 @@ use weft_api::report::{ConnectionState, Reach};
 use weft_desired::service::overshadowed;
 use weft_desired::{Part, Subject, Trouble};
 use weft_ipam::Allocator;
-use weft_router::TargetState;
+use weft_router::{Target, TargetState};
 
 use super::{Status, default_ranges};
 use crate::containers::projects;
@@ -58,13 +58,15 @@ impl Status<'_> {
     /// Peers that are to be connected and that no frames reach, with the reason.
     fn lost_peers(&self, now: Now) -> Vec<Warning> {
         let (connections, targets) = (self.connections(now).0, self.mesh.router().targets());
+        let vanished = self.mesh.router().unanswered().filter(|(peer, _)| self.mesh.is_ephemeral(*peer));
+        let vanished: Vec<String> = vanished.map(|(_, address)| Target::from(address).to_string()).collect();
         let mut lost = BTreeMap::new();
         for connection in &connections {
             let target = targets.iter().find(|status| status.target.to_string() == connection.address);
             let is_us = target.is_some_and(|status| status.state == TargetState::Suspended);
             let peer = connection.peer.or(target.and_then(|status| status.peer));
             let is_reached = peer.is_some_and(|peer| self.mesh.reach(peer) != Reach::Unreachable);
-            if peer.is_some_and(|peer| self.mesh.is_ephemeral(peer)) {
+            if peer.map_or(vanished.contains(&connection.address), |peer| self.mesh.is_ephemeral(peer)) {
                 continue;
             }
             // A failed inbound connection is the remote operator's concern.
