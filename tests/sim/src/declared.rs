@@ -68,6 +68,7 @@ fn a_declared_service_has_one_address_after_a_partition_and_keeps_it_while_it_ha
 #[test]
 fn a_drain_is_answered_once_all_hosts_have_followed() {
     let mut world = World::of(0, 3);
+    world.has_objects = true;
     world.connect(1, 0);
     world.connect(2, 1);
     world.launch(0);
