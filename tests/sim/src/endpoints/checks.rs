@@ -9,7 +9,7 @@ use super::{HOSTS, Life, name};
 use crate::world::World;
 
 /// Longer than a reservation waits for its interface.
-const EXPIRY: Duration = Duration::from_secs(50);
+pub(super) const EXPIRY: Duration = Duration::from_secs(50);
 
 impl World {
     /// A container on the network has all of its record, and one whose attach was cut short has none.
