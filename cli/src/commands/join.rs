@@ -82,7 +82,7 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
     match configuration {
         Some(configuration) if is_running && !configuration.has_changes => Ok(()),
         Some(configuration) => {
-            start_service(&configuration).context("this host has joined, but its service does not start")?;
+            start_service(&configuration, &mut output).context("this host has joined, but its service does not start")?;
             greeting::greet(global);
             Ok(())
         }
@@ -106,8 +106,14 @@ fn read_token(text: &str) -> anyhow::Result<Token> {
     Ok(decoded(&bytes).parse()?)
 }
 
-fn start_service(configuration: &Configuration) -> anyhow::Result<()> {
-    configuration.save()?;
+/// The invitation is used by now, so a file that cannot be written, as in a read-only `/etc`, does not keep the host out.
+fn start_service(configuration: &Configuration, output: &mut Output) -> anyhow::Result<()> {
+    if let Err(error) = configuration.save() {
+        output.note(&format!(
+            "{error:#}: the service starts without the flags and variables of this command; put them into that file, \
+             and run `weft restart`"
+        ));
+    }
     service::enable()?;
     service::control("restart", UNIT)
 }
