@@ -82,7 +82,8 @@ pub(crate) fn run(global: &GlobalArgs, args: &JoinArgs) -> anyhow::Result<()> {
     match configuration {
         Some(configuration) if is_running && !configuration.has_changes => Ok(()),
         Some(configuration) => {
-            start_service(&configuration, &mut output).context("this host has joined, but its service does not start")?;
+            start_service(&configuration, &mut output)
+                .context("this host has joined, but its service does not start")?;
             greeting::greet(global);
             Ok(())
         }

@@ -7,6 +7,7 @@ use weft_ipam::{Rule, Rules};
 use crate::chaos::chaos;
 use crate::decisions::decisions;
 use crate::endpoints::endpoints;
+use crate::ephemeral::ephemeral;
 use crate::operations::{conversion, objects, revocation, rotation};
 use crate::paths::paths;
 use crate::peer::Settings;
@@ -350,8 +351,14 @@ const NARROW: u64 = 4;
 pub(crate) type Story = fn(u64, Broken) -> World;
 
 /// The stories that are asked for by name.
-pub(crate) const NAMED: [(&str, Story); 5] =
-    [("endpoints", endpoints), ("rogue", rogue), ("conversion", conversion), ("paths", paths), ("year", year)];
+pub(crate) const NAMED: [(&str, Story); 6] = [
+    ("endpoints", endpoints),
+    ("rogue", rogue),
+    ("conversion", conversion),
+    ("paths", paths),
+    ("year", year),
+    ("ephemeral", ephemeral),
+];
 
 /// What a seed stands for: one narrow story, faults of all kinds, or a network that is operated among faults.
 pub(crate) fn story(seed: u64, broken: Broken) -> World {

@@ -2,6 +2,7 @@
 
 use weft_peer::EPHEMERAL_TIMEOUT;
 
+use crate::broken::Broken;
 use crate::peer::Settings;
 use crate::scale::until;
 use crate::world::World;
@@ -10,10 +11,15 @@ const PERMANENT: usize = 3;
 /// How many hosts of the group run at a time.
 const WAVE: usize = 10;
 
-#[test]
-fn a_thousand_ephemeral_hosts_leave_state_and_gossip_within_twice_their_size() {
-    let mut world = World::of(1, 0);
-    world.unchecked = true;
+/// Tells the story of a thousand hosts, which takes minutes.
+pub(crate) fn ephemeral(seed: u64, broken: Broken) -> World {
+    come_and_go(1000, seed, broken)
+}
+
+/// After so many hosts, state and gossip are within twice their size before.
+fn come_and_go(hosts: usize, seed: u64, broken: Broken) -> World {
+    let mut world = World::of(seed, 0);
+    (world.unchecked, world.story, world.broken) = (true, Some("ephemeral"), broken);
     world.found(settings(0));
     for n in 1..PERMANENT {
         let token = world.invite(0, false);
@@ -26,7 +32,7 @@ fn a_thousand_ephemeral_hosts_leave_state_and_gossip_within_twice_their_size() {
     world.run_secs(600);
     let before = sizes(&world);
 
-    for wave in 0..1000 / WAVE {
+    for wave in 0..hosts / WAVE {
         for &n in &machines {
             world.peers[n].replace(settings(n).to(0), &mut world.rng);
             world.join(n, 0, &token).unwrap();
@@ -44,7 +50,7 @@ fn a_thousand_ephemeral_hosts_leave_state_and_gossip_within_twice_their_size() {
         }
         for _ in 0..9 {
             world.run(EPHEMERAL_TIMEOUT / 18);
-            assert_eq!(warnings(&world), Vec::<String>::new(), "wave {wave}");
+            assert_eq!(warnings(&world), Vec::<String>::new(), "wave {wave} {}", world.replay());
         }
     }
 
@@ -59,6 +65,7 @@ fn a_thousand_ephemeral_hosts_leave_state_and_gossip_within_twice_their_size() {
     let after = sizes(&world);
     println!("bytes of state and gossip: {before:?} before, {after:?} after");
     assert!(after.iter().zip(&before).all(|(after, before)| *after <= 2 * before), "{before:?}, then {after:?}");
+    world
 }
 
 fn settings(n: usize) -> Settings {
@@ -86,4 +93,9 @@ fn sizes(world: &World) -> [usize; 2] {
 
 fn warnings(world: &World) -> Vec<String> {
     (0..PERMANENT).flat_map(|n| world.peers[n].up().status().report(world.now_at(n)).value.warnings).collect()
+}
+
+#[test]
+fn ephemeral_hosts_leave_no_warning_address_vote_or_record() {
+    come_and_go(60, 1, Broken::Nothing);
 }

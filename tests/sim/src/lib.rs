@@ -39,7 +39,6 @@ mod declared;
 mod disk;
 mod effects;
 mod endpoints;
-#[cfg(test)]
 mod ephemeral;
 mod handover;
 mod kernel;

@@ -18,7 +18,8 @@ cargo xtask sim [--seeds N] [--from S] [--seed S] [--story NAME] [--break RULE]
   --from S       begin with this seed instead of 0
   --seed S       run this seed alone, as a failing one says
   --story NAME   another story: rogue or conversion (certificates), paths (bad links),
-                 endpoints (attaches that are cut short), year (hosts and keys come and go)
+                 endpoints (attaches that are cut short), year (hosts and keys come and go),
+                 ephemeral (a thousand hosts come and go; one seed takes a minute)
   --break RULE   switch a rule off: the runs must fail. RULE is one of
 ";
 

@@ -170,7 +170,8 @@ fn whatever_happens_all_comes_right_in_the_end() {
 
 #[test]
 fn networks_with_certificates_come_right_too() {
-    for (_, story) in NAMED {
+    // The story of ephemeral hosts has a shorter test of its own.
+    for (_, story) in NAMED.into_iter().filter(|(name, _)| *name != "ephemeral") {
         assert_eq!(run_seeds(story, 0..6, Broken::Nothing).failures, []);
     }
 }
