@@ -346,6 +346,7 @@ fn announce(launch: &Launch<'_>, config: &Config) {
         docker.open().await;
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     });
+    weft_linux::system::allocator::release_free_pages();
     info!(name = %peer.name, nickname = %peer.nickname, port = peer.mesh.port, "weft {} is up", peer.version);
     if peer.ipam.default_subnets.len() > 1 && !weft_linux::container::attach::has_ipv6() {
         warn!("this host has no IPv6, so its containers get IPv4 addresses only");

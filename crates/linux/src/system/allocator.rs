@@ -1,5 +1,5 @@
 //! Tunes the C library's memory allocator.
-#![expect(unsafe_code, reason = "mallopt and madvise")]
+#![expect(unsafe_code, reason = "mallopt, malloc_trim and madvise")]
 
 use nix::libc;
 
@@ -10,6 +10,15 @@ pub fn use_one_heap() {
     #[cfg(target_env = "gnu")]
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
+    }
+}
+
+/// Gives the heap's free pages back to the kernel. glibc keeps those that lie between blocks in use.
+pub fn release_free_pages() {
+    // SAFETY: it takes a number, and locks what it changes.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
     }
 }
 
