@@ -208,9 +208,9 @@ mod tests {
         assert_eq!(host.allocate("new"), None);
         host.now += RETURN_TIMEOUT * 2;
         host.free("a-again", a);
-        assert_eq!(host.allocate("the third"), Some(a), "however much later");
+        assert_eq!(host.allocate("the-third"), Some(a), "however much later");
         let mut again = Host::start(host.disk);
-        assert_eq!(again.allocate("the third"), Some(a));
+        assert_eq!(again.allocate("the-third"), Some(a));
     }
 
     #[test]
