@@ -95,9 +95,18 @@ impl Electorate {
     }
 
     /// Removes an elector that is gone for good. `by` replaces it if no elector is left.
+    ///
+    /// No decision has named a replacement, so its removal cannot be noted beside one, and counts as the next decision.
     pub(crate) fn mark_removed(&mut self, peer: PeerName, by: PeerName) {
         if self.electors.contains(&peer) {
             self.removed.entry(peer).or_insert(by);
+        }
+        let mut left = self.electors();
+        if left.remove(&peer) {
+            if left.is_empty() {
+                left.insert(by);
+            }
+            self.enact(self.next_decision(), &left);
         }
     }
 }
@@ -149,6 +158,16 @@ mod tests {
             prop_assert_eq!(merged(&merged(&a, &b), &c), merged(&a, &merged(&b, &c)));
             prop_assert_eq!(merged(&a, &a), a.clone());
             prop_assert!(!merged(&a, &b).electors().is_empty());
+        }
+    }
+
+    #[test]
+    fn the_replacement_of_the_last_elector_can_be_removed_in_turn() {
+        let mut electorate = Electorate::first(&[peer(1)]);
+        for n in 1..6 {
+            let before = electorate.clone();
+            electorate.mark_removed(peer(n), peer(n + 1));
+            assert_eq!(merged(&before, &electorate).electors(), BTreeSet::from([peer(n + 1)]));
         }
     }
 
