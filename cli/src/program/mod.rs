@@ -113,7 +113,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
                 .and_then(Settings::merge)
                 .unwrap_or_else(|error| exit_with_usage(&values::usage_error(&error)));
             variables.add_settings(&settings);
-            launch::run(&global, settings, &Weft::command())
+            launch::run(&global, settings, Weft::command())
         }
         Command::Restart(args) => restart::run(&global, &args),
         Command::Join(args) => join::run(&global, &args),

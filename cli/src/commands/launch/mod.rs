@@ -62,13 +62,15 @@ pub(crate) fn flags_of_arguments(arguments: &[OsString]) -> anyhow::Result<Flags
 ///
 /// # Errors
 /// The settings conflict, a router is [`AlreadyRunning`], or the router did not come up.
-pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: &Command) -> anyhow::Result<()> {
+pub(crate) fn run(global: &GlobalArgs, mut settings: Settings, definition: Command) -> anyhow::Result<()> {
     if settings.peers.iter().any(|peer| Token::is_begun_by(peer)) {
         bail!("this is the token of an invitation, and no host: give it to `weft join`");
     }
-    for note in warnings::about_unused(&settings, definition) {
+    for note in warnings::about_unused(&settings, &definition) {
         tell(&note);
     }
+    // It is large, and the router may run in this process for months.
+    drop(definition);
     kubernetes::range::adopt(&settings, tell)?;
     hide_password(&settings)?;
     let password = settings.read_password()?;
