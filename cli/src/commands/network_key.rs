@@ -115,9 +115,9 @@ async fn confirm_end_of_invitations(caller: &mut Caller) -> Done {
 /// Lists all that the new key has signed, since a thief may have added to it.
 async fn note_what_stays(caller: &mut Caller, objects: &[String]) -> Done {
     let hosts = caller.client.roster().await?.hosts;
-    let names = hosts.iter().map(|host| match host.role {
-        HostRole::Admin => format!("{} (admin)", host.nickname),
-        _ => host.nickname.clone(),
+    let names = hosts.iter().map(|host| match host.role == HostRole::Admin {
+        true => format!("{} (admin)", host.nickname),
+        false => host.nickname.clone(),
     });
     caller
         .output

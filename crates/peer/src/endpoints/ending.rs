@@ -41,10 +41,10 @@ impl EndpointCommands<'_> {
 
     /// Takes the host's word on which processes and namespaces have ended.
     pub(crate) fn handle_ended(&mut self, ended: &BTreeSet<ContainerId>) {
-        self.review(&OF_THE_HOST, &BTreeSet::new(), |record| match record.owner {
-            _ if !ended.contains(&record.id) => Standing::Running,
-            Owner::Namespace => Standing::Stopped,
-            _ => Standing::Gone,
+        self.review(&OF_THE_HOST, &BTreeSet::new(), |record| match ended.contains(&record.id) {
+            false => Standing::Running,
+            true if record.owner == Owner::Namespace => Standing::Stopped,
+            true => Standing::Gone,
         });
     }
 

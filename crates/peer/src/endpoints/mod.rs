@@ -62,10 +62,8 @@ pub(crate) struct Endpoints {
 
 /// The key of the record that an id belongs to. An endpoint of a Docker network goes by a long and a short id.
 fn key(id: &str) -> &str {
-    match Owner::of(id) {
-        Owner::DockerEndpoint => id.get(..ENDPOINT_PREFIX.len() + NAMED_DIGITS).unwrap_or(id),
-        _ => id,
-    }
+    let short = id.get(..ENDPOINT_PREFIX.len() + NAMED_DIGITS);
+    short.filter(|_| Owner::of(id) == Owner::DockerEndpoint).unwrap_or(id)
 }
 
 impl Endpoints {
