@@ -122,7 +122,7 @@ pub const RESET_PREPARE: &str = "/reset-prepare";
 /// `DELETE`, by name or nickname: [`TakenOver`].
 pub const PEER: &str = "/peer/{peer}";
 /// `GET`: [`Endpoints`].
-/// `PUT` with [`Sync`](crate::endpoint::Sync): [`Synced`].
+/// `PUT` with [`Sync`]: [`Synced`].
 pub const ENDPOINTS: &str = "/endpoints";
 /// `PUT` with [`Attach`]: [`Attached`], when the record is saved and its policies are in force.
 /// `DELETE` with [`Detach`]: 204.

@@ -42,9 +42,7 @@ fn target() -> &'static Target {
 /// Puts the inputs to begin from where libFuzzer looks for them.
 fn begin() {
     if std::env::var_os("FUZZ_TARGET").is_none() {
-        targets::ALL
-            .iter()
-            .for_each(|target| println!("{}", target.name));
+        targets::ALL.iter().for_each(|target| println!("{}", target.name));
         std::process::exit(0);
     }
     let folder = std::env::args().nth(1).expect("a folder");
@@ -63,13 +61,8 @@ unsafe extern "C" {
 fn steps() -> u64 {
     // SAFETY: between these two are the program's counters, which this thread alone changes.
     let counters = unsafe {
-        let (begin, end) = (
-            __llvm_profile_begin_counters().cast::<u64>(),
-            __llvm_profile_end_counters().cast::<u64>(),
-        );
+        let (begin, end) = (__llvm_profile_begin_counters().cast::<u64>(), __llvm_profile_end_counters().cast::<u64>());
         slice::from_raw_parts(begin, end.offset_from(begin).unsigned_abs())
     };
-    counters
-        .iter()
-        .fold(0, |sum, count| sum.wrapping_add(*count))
+    counters.iter().fold(0, |sum, count| sum.wrapping_add(*count))
 }
