@@ -75,6 +75,8 @@ fn type_in(machines: &[Machine<'_>], block: &str) -> Result<(), String> {
 fn check(machines: &[Machine<'_>]) -> Result<(), String> {
     let addresses = in_parallel(machines, |machine| {
         machine.wait("the service runs", SOON, "systemctl is-enabled weft; systemctl is-active weft; weft status")?;
+        // On three emulated machines at once, the packet filter may take longer than the router waits for it.
+        machine.wait("the host has an address", SOON, "weft attach --host")?;
         machine.sh("weft attach --host")
     })?;
     let pings = format!("for to in {}; do ping -c 1 -W 3 $to; done", addresses.join(" "));
