@@ -252,7 +252,8 @@ impl<'a> Machine<'a> {
             "LogLevel=ERROR".to_owned(),
             "StrictHostKeyChecking=no".to_owned(),
             "UserKnownHostsFile=/dev/null".to_owned(),
-            "ConnectTimeout=5".to_owned(),
+            // A machine that is booting answers slowly, and each handshake that is given up makes it slower.
+            "ConnectTimeout=90".to_owned(),
             "ServerAliveInterval=10".to_owned(),
             "ControlMaster=auto".to_owned(),
             "ControlPersist=600".to_owned(),
