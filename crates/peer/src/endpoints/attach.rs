@@ -90,9 +90,11 @@ impl EndpointCommands<'_> {
         let ticket = self.outbox.ticket();
         let steps = self.plan(&container, &request);
         let addresses = self.held(&container);
+        let now = self.now;
         let record = self.edit(&container);
-        // An earlier attach stays as it is, since its caller may have made the interface.
         if !request.is_made {
+            // An earlier attach stays as it is for now, since its caller may be making the interface.
+            let earlier = record.reservation.take().map(|reservation| reservation.superseded(now));
             record.reservation = Some(Reservation {
                 ticket,
                 addresses,
@@ -102,6 +104,7 @@ impl EndpointCommands<'_> {
                 joined: steps.contains(&Step::Join).then(|| request.network.clone()),
                 port: None,
                 answered: None,
+                earlier,
             });
         }
         let deadline = request.timeout_ms.and_then(|ms| self.now.checked_add(Duration::from_millis(ms)));
@@ -302,6 +305,7 @@ impl EndpointCommands<'_> {
                 .remove_interfaces(self.mesh, self.now, |one| one.container == *container && one.port == port);
         }
         let record = self.edit(container);
+        record.reservation = before.earlier.map(|earlier| *earlier);
         record.suspended_names = before.suspended_names;
         if let Some(labels) = before.labels {
             record.labels.operator = labels;

@@ -67,6 +67,24 @@ pub(super) struct Reservation {
     pub(super) port: Option<String>,
     /// When the caller was told to make the interface.
     pub(super) answered: Option<Instant>,
+    /// What the attaches that this one overlaps have reserved. It counts again if this one is taken back.
+    pub(super) earlier: Option<Box<Reservation>>,
+}
+
+impl Reservation {
+    /// One reservation for this attach and those that it overlaps, since another one begins. It restores what was before
+    /// the first, once the last has had its time.
+    pub(super) fn superseded(mut self, now: Instant) -> Box<Self> {
+        self.answered.get_or_insert(now);
+        let Some(mut first) = self.earlier.take() else {
+            return Box::new(self);
+        };
+        first.labels = first.labels.or(self.labels);
+        first.joined = first.joined.or(self.joined);
+        first.port = self.port.or(first.port);
+        first.answered = self.answered;
+        first
+    }
 }
 
 impl Endpoint {

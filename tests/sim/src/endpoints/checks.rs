@@ -8,8 +8,8 @@ use weft_api::endpoint::{Endpoints, Owner};
 use super::{HOSTS, Life, name};
 use crate::world::World;
 
-/// Longer than a reservation waits for its interface.
-pub(super) const EXPIRY: Duration = Duration::from_secs(50);
+/// Longer than a reservation waits for its interface, and then one that it has overlapped.
+const EXPIRY: Duration = Duration::from_secs(60);
 
 impl World {
     /// A container on the network has all of its record, and one whose attach was cut short has none.

@@ -7,7 +7,6 @@ use weft_api::endpoint::{AddressSpec, Attach, Detach, Interface, Names, Owner};
 use weft_peer::{Failure, Input, Registered};
 use weft_wire::{MacAddr, NetworkKey};
 
-use super::checks::EXPIRY;
 use super::{name, port};
 use crate::commands::Request;
 use crate::world::World;
@@ -43,8 +42,7 @@ impl World {
         let router = self.peers[container.host].up.as_ref();
         let held = router.map(|up| up.status().lookup(&holder).cidrs);
         let step = if container.owner == Owner::DockerEndpoint { Step::Reserve } else { Step::Attach };
-        // The router takes back only the last attach, since the caller of an earlier one may have made its interface.
-        container.may_have_record |= container.cut.take().is_some_and(|cut| self.now < cut + EXPIRY);
+        container.cut = None;
         container.client = Some(Client { step, began: self.now, held: Vec::new(), address: None, reply: None });
         match held {
             Some(held) => self.client(c).held = held,

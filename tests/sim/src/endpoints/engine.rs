@@ -60,7 +60,10 @@ impl World {
         let (id, holder) = (engines.id(c), engines.holder(c));
         match engines.containers[c].owner {
             Owner::Cni => self.detach(c, id, &Detach::All),
-            Owner::Docker => self.detach(c, id, &Detach::Stop { of_engine: Vec::new() }),
+            Owner::Docker => {
+                self.model.engines.containers[c].may_have_record = true;
+                self.detach(c, id, &Detach::Stop { of_engine: Vec::new() });
+            }
             Owner::DockerEndpoint => {
                 self.detach(c, id, &Detach::All);
                 self.detach(c, holder, &Detach::All);
@@ -180,9 +183,14 @@ impl World {
             self.peers[n].drive = crate::disk::Drive::default();
             self.start(n);
         }
-        let mut quiet_since = self.now;
+        let (mut quiet_since, deadline) = (self.now, self.now + Duration::from_secs(600));
         while self.now < quiet_since + Duration::from_secs(QUIET_SECONDS) {
+            assert!(self.now < deadline, "it does not get quiet {}", self.replay());
             self.pass(2000);
+            // A router that could not save the number of its last run may take that run for a twin, until it is silent.
+            if self.peers.iter().any(|peer| peer.up().mesh().duplicate().is_some()) {
+                quiet_since = self.now;
+            }
             for c in 0..self.model.engines.containers.len() {
                 if self.model.engines.containers[c].client.is_some() {
                     quiet_since = self.now;

@@ -55,8 +55,8 @@ struct Container {
     /// Whether that attach has made its present interface.
     is_attached: bool,
     client: Option<Client>,
-    /// Whether any attach has made an interface, or may have outlived its router or overlapped the next. Only the end
-    /// frees what that left.
+    /// Whether any attach has made an interface, or may have outlived its router, or its engine has reported a stop.
+    /// Only the end frees what that left.
     may_have_record: bool,
     /// When its last attach was cut short.
     cut: Option<Instant>,
