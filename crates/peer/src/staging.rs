@@ -55,6 +55,11 @@ impl<E> Staged<E> {
         self.0.changes()
     }
 
+    /// Whether an edit has yet to get into a write.
+    pub(crate) fn awaits_write(&self) -> bool {
+        self.0.iter().any(|transaction| !transaction.is_submitted)
+    }
+
     /// A write has begun, with all that is staged.
     pub(crate) fn handle_submitted(&mut self) {
         if !self.is_empty() {

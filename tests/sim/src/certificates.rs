@@ -227,6 +227,17 @@ mod tests {
     }
 
     #[test]
+    fn a_command_that_is_repeated_while_it_is_being_saved_is_answered() {
+        let mut world = three();
+        for _ in 0..2 {
+            world.command(0, Request::Other, |peer, now| peer.add_admin("n2", now)).unwrap();
+        }
+        world.run_secs(1);
+        assert!(world.is_idle(0));
+        assert_eq!(world.sights.get("commands refused for the disk"), None);
+    }
+
+    #[test]
     fn what_a_revoked_admin_has_signed_stays_as_far_as_it_was_known() {
         let mut world = three();
         world.has_objects = true;

@@ -463,6 +463,10 @@ impl Peer {
         ];
         if self.derived.steps.state.begin(&inputs) {
             self.derive_state();
+            // A command that repeats one whose write is under way changes nothing, and still waits for a write of its own.
+            if self.objects.awaits_write() || self.passwords.awaits_write() {
+                self.outbox.disk.touch();
+            }
         }
     }
 

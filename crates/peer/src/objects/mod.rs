@@ -314,6 +314,11 @@ impl Objects {
         History { changes, ..History::default() }
     }
 
+    /// Whether a staged edit has yet to get into a write.
+    pub(crate) fn awaits_write(&self) -> bool {
+        self.staged.awaits_write()
+    }
+
     /// A write has begun, with all that is staged.
     pub(crate) fn handle_submitted(&mut self) {
         self.staged.handle_submitted();
