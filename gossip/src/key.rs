@@ -17,7 +17,7 @@
 //!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last if it cannot carry it
 //!  certificate                      certificate=..
 //!  seal                             a signature, see `seal.rs`
-//!  relay                            keys=<hex>,<hex>
+//!  relay                            keys=<hex>,<hex> messages=0|1
 //!  grant/<peer>                     certificate=..
 //!  trust                            keys=a,b successions=a,b leaving=0|1
 //!  decree/<id>                      as a policy, with signature=..

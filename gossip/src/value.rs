@@ -117,9 +117,14 @@ impl Revision {
     }
 }
 
-/// A peer's public X25519 keys for frames that others relay: the one that it sends with, and the next one.
+/// What a peer publishes for the frames and messages that others relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RelayKeys(pub [[u8; 32]; 2]);
+pub struct RelayKeys {
+    /// Its public X25519 keys: the one that it sends with, and the next one.
+    pub keys: [[u8; 32]; 2],
+    /// Whether it seals its messages with them too. Release 0.2.0 signs those.
+    pub seals_messages: bool,
+}
 
 /// What a peer of a network with certificates says of its trust.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -444,7 +449,8 @@ impl CarrierEntry {
 impl fmt::Display for RelayKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("keys=")?;
-        write_list(f, &self.0.map(|key| hex(&key)))
+        write_list(f, &self.keys.map(|key| hex(&key)))?;
+        write!(f, " messages={}", u8::from(self.seals_messages))
     }
 }
 
@@ -452,7 +458,12 @@ impl RelayKeys {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
         let key = |text| unhex(text)?.try_into().ok();
         let both = required(fields, "keys")?.split_once(',');
-        both.and_then(|(first, next)| Some(Self([key(first)?, key(next)?]))).ok_or(ParseEntryError::Field("keys"))
+        Ok(Self {
+            keys: both
+                .and_then(|(first, next)| Some([key(first)?, key(next)?]))
+                .ok_or(ParseEntryError::Field("keys"))?,
+            seals_messages: optional(fields, "messages", flag)?.unwrap_or(false),
+        })
     }
 }
 

@@ -55,6 +55,7 @@ impl Forwarder {
 
     /// Starts the data plane, with a predecessor's sessions if there are any.
     pub(crate) fn start(&mut self, sessions: Sessions, sockets: &Sockets, peer: &Peer, kernel: &Kernel) {
+        peer.mesh().router().tunnels().resume(&sessions.tunnels);
         for sending in sessions.sending {
             self.resume(sending);
         }
@@ -93,7 +94,7 @@ impl Forwarder {
     }
 
     /// Ends the data plane, and gives its sessions away.
-    pub(super) fn hand_over(&mut self) -> Sessions {
+    pub(super) fn hand_over(&mut self, peer: &Peer) -> Sessions {
         let numbers = self.data.halt();
         let sending = self.outgoing.iter().filter_map(|(&conn, outgoing)| {
             let mut sessions = outgoing.sessions.iter().map(|session| session.hand_over());
@@ -118,6 +119,7 @@ impl Forwarder {
             next_split: numbers.split,
             sending: sending.collect(),
             streams: streams.collect(),
+            tunnels: peer.mesh().router().tunnels().hand_over(),
             receiving: self.data.map_receivers(|receiver, Receiver { conn, peer, session, .. }| Session {
                 conn: *conn,
                 peer: *peer,

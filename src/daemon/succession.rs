@@ -66,7 +66,7 @@ impl Daemon {
         self.sources.kernel.close();
         // Without a runtime the driver ends with the process.
         let _ = block_on(self.io.kernel.stop());
-        if !successor.commit(self.io.forwarder.hand_over()) {
+        if !successor.commit(self.io.forwarder.hand_over(&self.peer)) {
             return Succession::Failed;
         }
         info!("handed over to the next router");

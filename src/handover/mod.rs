@@ -34,6 +34,7 @@ use serde::{Deserialize, Serialize};
 use weft_peer::Handover;
 use weft_router::ConnId;
 use weft_router::frames::session::HandedSession;
+use weft_router::frames::tunnels::HandedWindows;
 use weft_wire::PeerName;
 use weft_wire::handover::Bytes;
 use weft_wire::lane::Lanes;
@@ -76,6 +77,9 @@ pub(crate) struct Sessions {
     pub(crate) receiving: Vec<Session>,
     #[serde(default)]
     pub(crate) streams: Vec<HandedStream>,
+    /// The replay windows of tunnels, which have moved on since the peer was offered.
+    #[serde(default)]
+    pub(crate) tunnels: Vec<HandedWindows>,
 }
 
 /// A data stream, with its bytes that are in no kernel buffer.

@@ -1,4 +1,4 @@
-//! Tunnels: a second seal, from source to destination, for unicast frames that other peers relay.
+//! Tunnels: a second seal, from source to destination, for the unicast frames and the messages that other peers relay.
 //!
 //! ```text
 //!  | sender's key (2) | receiver's key (2) | counter (4) | frame, sealed in place | tag (16) |
@@ -9,8 +9,11 @@
 //! whichever hears of a change first, and the first frame waits for no handshake. The cipher is ChaCha20-Poly1305, the
 //! associated data are the frame's header without its hop count, and a key is named by its first bytes.
 //!
-//! Invariant: a sending key has one counter for all destinations, so no nonce repeats however often a pair's keys are
-//! derived anew. A successor gets only the newer key, with which nothing was sent.
+//! Messages take another way than frames, so they have counters and replay windows of their own.
+//!
+//! Invariants: a sending key has one counter for all destinations, so no nonce repeats however often a pair's keys are
+//! derived anew. A replay window lasts as long as its receiving key. A successor gets only the newer key, with which
+//! nothing was sent, and how far its windows have come.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,8 +23,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rand_core::CryptoRng;
 use ring::aead::{Aad, CHACHA20_POLY1305, Nonce};
 use ring::hkdf::{HKDF_SHA256, Salt};
+use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
-use weft_wire::message::{UNICAST_LEN, UnicastHeader};
+use weft_wire::message::UnicastHeader;
 use weft_wire::packet::{Counter, TAG_LEN};
 use x25519_dalek::x25519;
 use zeroize::Zeroizing;
@@ -36,7 +40,19 @@ const PREFIX_LEN: usize = 8;
 /// Bytes that a tunnel adds to a frame.
 pub const TUNNEL_OVERHEAD: usize = PREFIX_LEN + TAG_LEN;
 
+/// The most pairs of keys that are kept for one peer. An honest one has three in two hours, and one more at each restart.
+const MAX_SECRETS: usize = 64;
+
 type PublicKey = [u8; 32];
+
+/// What a peer publishes of its tunnels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PeerKeys {
+    /// The key that it sends with, and the next one.
+    pub keys: [PublicKey; 2],
+    /// Whether its messages take tunnels too. Release 0.2.0 signs them.
+    pub seals_messages: bool,
+}
 
 /// The tunnels to all peers. A copy is cheap, and shares counters and replay windows.
 #[derive(Debug, Clone, Default)]
@@ -50,16 +66,24 @@ pub struct Tunnels {
     pub(crate) is_required: bool,
 }
 
+/// What a tunnel carries.
+#[derive(Debug, Clone, Copy)]
+enum Cargo {
+    Frame,
+    Message,
+}
+
 #[derive(Debug)]
 struct OwnKey {
     pair: Identity,
-    /// The counter of the next frame.
-    next: AtomicU64,
+    /// The next counter, for each [`Cargo`].
+    next: [AtomicU64; 2],
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct Tunnel {
-    theirs: [PublicKey; 2],
+    /// `None` while the peer publishes no keys. A relay could bring the old ones back, so their secrets stay.
+    theirs: Option<PeerKeys>,
     /// Derived at their first use: most peers of a large network never exchange a frame.
     secrets: Arc<Mutex<Vec<Arc<Secrets>>>>,
 }
@@ -70,12 +94,21 @@ struct Secrets {
     theirs: PublicKey,
     sending: AeadKey,
     receiving: AeadKey,
-    window: Mutex<ReplayWindow>,
+    /// For each [`Cargo`].
+    windows: [Mutex<ReplayWindow>; 2],
 }
 
 /// Seals frames for one destination.
 #[derive(Debug)]
 pub struct Sealer(Arc<Secrets>);
+
+/// How much has come from one key of a peer to the key that a successor gets.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct HandedWindows {
+    pub(crate) peer: PeerName,
+    theirs: PublicKey,
+    next: [u64; 2],
+}
 
 impl Tunnels {
     /// The keys to publish.
@@ -94,9 +127,7 @@ impl Tunnels {
         if !self.is_used {
             return Ok(None);
         }
-        let both = self.peers.get(&to).zip(self.own.first());
-        let secrets = both.and_then(|(tunnel, own)| tunnel.secrets(own, tunnel.theirs[1]));
-        Ok(Some(Sealer(secrets.ok_or(DropReason::NoRoute)?)))
+        Ok(Some(Sealer(self.sending_secrets(to).ok_or(DropReason::NoRoute)?)))
     }
 
     /// Checks a frame that the neighbour `from` has sent without a tunnel.
@@ -115,27 +146,63 @@ impl Tunnels {
     /// # Errors
     /// It is not what the header's source has sealed for us, or was received before.
     pub fn open<'a>(&self, header: &UnicastHeader, sealed: &'a mut [u8]) -> Result<&'a [u8], DropReason> {
-        let (prefix, sealed) = sealed.split_first_chunk_mut().ok_or(DropReason::MalformedPacket)?;
-        let [s0, s1, r0, r1, counter @ ..]: [u8; PREFIX_LEN] = *prefix;
-        let counter = u32::from_be_bytes(counter);
-        let secrets = self.peers.get(&header.source).and_then(|tunnel| {
-            let theirs = tunnel.theirs.into_iter().find(|key| name(key) == [s0, s1])?;
-            let own = self.own.iter().find(|own| name(own.pair.public()) == [r0, r1])?;
-            tunnel.secrets(own, theirs)
-        });
-        let secrets = secrets.ok_or(DropReason::UnknownReceiver)?;
-        let opened = secrets.receiving.open_in_place(nonce(counter), associated(header), sealed);
-        let frame = opened.map_err(|_| DropReason::Forged)?;
-        locked(&secrets.window).mark(Counter(counter.into()))?;
-        Ok(frame)
+        self.open_cargo(Cargo::Frame, header.source, &without_hops(header).emit_tunnelled(), sealed)
     }
 
-    pub(crate) fn set_peer(&mut self, peer: PeerName, keys: Option<[PublicKey; 2]>) {
-        let peers = Arc::make_mut(&mut self.peers);
-        let secrets = peers.remove(&peer).map(|tunnel| tunnel.secrets).unwrap_or_default();
-        if let Some(theirs) = keys {
-            locked(&secrets).retain(|secrets| theirs.contains(&secrets.theirs));
-            peers.insert(peer, Tunnel { theirs, secrets });
+    /// Whether messages to and from a peer take its tunnel.
+    pub(crate) fn carries_messages(&self, peer: PeerName) -> bool {
+        let theirs = self.peers.get(&peer).and_then(|tunnel| tunnel.theirs);
+        !self.own.is_empty() && theirs.is_some_and(|theirs| theirs.seals_messages)
+    }
+
+    /// Seals a message; `None` if the destination's keys are not known or of no use.
+    pub(crate) fn seal_message(&self, us: PeerName, to: PeerName, body: &[u8]) -> Option<Vec<u8>> {
+        let mut room = vec![0; body.len() + TUNNEL_OVERHEAD];
+        let ends = [us.to_bytes(), to.to_bytes()];
+        self.sending_secrets(to)?
+            .seal(Cargo::Message, ends.as_flattened(), &mut room, |room| room.copy_from_slice(body))?;
+        Some(room)
+    }
+
+    /// Opens a message; `None` unless `from` has sealed it for us, and it has not come before.
+    pub(crate) fn open_message(&self, from: PeerName, us: PeerName, sealed: &[u8]) -> Option<Vec<u8>> {
+        let ends = [from.to_bytes(), us.to_bytes()];
+        self.open_cargo(Cargo::Message, from, ends.as_flattened(), &mut sealed.to_vec()).ok().map(<[u8]>::to_vec)
+    }
+
+    /// The replay windows of the key that a successor gets.
+    pub fn hand_over(&self) -> Vec<HandedWindows> {
+        let mut handed = Vec::new();
+        for (peer, tunnel) in self.peers.iter() {
+            for secrets in locked(&tunnel.secrets).iter() {
+                if self.own.get(1).is_some_and(|newer| Arc::ptr_eq(newer, &secrets.own)) {
+                    let next = secrets.windows.each_ref().map(|window| locked(window).next());
+                    handed.push(HandedWindows { peer: *peer, theirs: secrets.theirs, next });
+                }
+            }
+        }
+        handed
+    }
+
+    /// Refuses from now on what a predecessor has received with the key that it has passed on.
+    pub fn resume(&self, handed: &[HandedWindows]) {
+        for HandedWindows { peer, theirs, next } in handed {
+            let both = self.peers.get(peer).zip(self.own.first());
+            let Some(secrets) = both.and_then(|(tunnel, own)| tunnel.secrets(own, *theirs)) else {
+                continue;
+            };
+            for (window, next) in secrets.windows.iter().zip(next) {
+                let mut window = locked(window);
+                if window.next() < *next {
+                    *window = ReplayWindow::starting_at(*next);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn set_peer(&mut self, peer: PeerName, keys: Option<PeerKeys>) {
+        if keys.is_some() || !self.own.is_empty() {
+            Arc::make_mut(&mut self.peers).entry(peer).or_default().theirs = keys;
         }
     }
 
@@ -148,13 +215,15 @@ impl Tunnels {
                 self.add_key(pair);
             }
         }
-        for tunnel in self.peers.values() {
-            locked(&tunnel.secrets).retain(|secrets| self.own.iter().any(|own| Arc::ptr_eq(own, &secrets.own)));
-        }
+        Arc::make_mut(&mut self.peers).retain(|_, tunnel| {
+            let mut secrets = locked(&tunnel.secrets);
+            secrets.retain(|secrets| self.own.iter().any(|own| Arc::ptr_eq(own, &secrets.own)));
+            tunnel.theirs.is_some() || !secrets.is_empty()
+        });
     }
 
     pub(crate) fn add_key(&mut self, pair: Identity) {
-        self.own.push(Arc::new(OwnKey { pair, next: AtomicU64::new(0) }));
+        self.own.push(Arc::new(OwnKey { pair, next: Default::default() }));
     }
 
     /// The key for a successor.
@@ -164,14 +233,52 @@ impl Tunnels {
 
     /// Whether half of the sending key's counters are used.
     pub(crate) fn is_worn(&self) -> bool {
-        self.own.first().is_some_and(|own| own.next.load(Ordering::Relaxed) > u64::from(u32::MAX / 2))
+        let mut counters = self.own.first().into_iter().flat_map(|own| &own.next);
+        counters.any(|next| next.load(Ordering::Relaxed) > u64::from(u32::MAX / 2))
+    }
+
+    fn sending_secrets(&self, to: PeerName) -> Option<Arc<Secrets>> {
+        let tunnel = self.peers.get(&to)?;
+        tunnel.secrets(self.own.first()?, tunnel.theirs?.keys[1])
+    }
+
+    fn open_cargo<'a>(
+        &self,
+        cargo: Cargo,
+        source: PeerName,
+        associated: &[u8],
+        sealed: &'a mut [u8],
+    ) -> Result<&'a [u8], DropReason> {
+        let (prefix, sealed) = sealed.split_first_chunk_mut().ok_or(DropReason::MalformedPacket)?;
+        let [s0, s1, r0, r1, counter @ ..]: [u8; PREFIX_LEN] = *prefix;
+        let counter = u32::from_be_bytes(counter);
+        let secrets = self.peers.get(&source).and_then(|tunnel| {
+            let theirs = tunnel.theirs?.keys.into_iter().find(|key| name(key) == [s0, s1])?;
+            let own = self.own.iter().find(|own| name(own.pair.public()) == [r0, r1])?;
+            tunnel.secrets(own, theirs)
+        });
+        let secrets = secrets.ok_or(DropReason::UnknownReceiver)?;
+        let opened = secrets.receiving.open_in_place(nonce(cargo, counter), Aad::from(associated), sealed);
+        let content = opened.map_err(|_| DropReason::Forged)?;
+        locked(cargo.of(&secrets.windows)).mark(Counter(counter.into()))?;
+        Ok(content)
+    }
+}
+
+impl Cargo {
+    /// This cargo's one of a pair.
+    const fn of<T>(self, [frames, messages]: &[T; 2]) -> &T {
+        match self {
+            Self::Frame => frames,
+            Self::Message => messages,
+        }
     }
 }
 
 impl Tunnel {
     fn secrets(&self, own: &Arc<OwnKey>, theirs: PublicKey) -> Option<Arc<Secrets>> {
         let mut all = locked(&self.secrets);
-        if let Some(known) = all.iter().find(|it| Arc::ptr_eq(&it.own, own) && it.theirs == theirs) {
+        if let Some(known) = all.iter().rfind(|it| Arc::ptr_eq(&it.own, own) && it.theirs == theirs) {
             return Some(known.clone());
         }
         let shared = Zeroizing::new(x25519(**own.pair.secret(), theirs));
@@ -185,14 +292,33 @@ impl Tunnel {
             secret.expand(&[sender, receiver], HKDF_SHA256).ok()?.fill(key.as_mut_slice()).ok()?;
             Some(AeadKey::new(&CHACHA20_POLY1305, &key))
         };
+        if all.len() >= MAX_SECRETS {
+            all.remove(0);
+        }
         all.push(Arc::new(Secrets {
             own: own.clone(),
             theirs,
             sending: derive(own.pair.public(), &theirs)?,
             receiving: derive(&theirs, own.pair.public())?,
-            window: Mutex::new(ReplayWindow::new()),
+            windows: Default::default(),
         }));
         all.last().cloned()
+    }
+}
+
+impl Secrets {
+    /// Seals what `write` writes into `room`; `None` if the key is used up.
+    fn seal(&self, cargo: Cargo, associated: &[u8], room: &mut [u8], write: impl FnOnce(&mut [u8])) -> Option<()> {
+        let (prefix, rest) = room.split_first_chunk_mut::<PREFIX_LEN>()?;
+        let (content, tag) = rest.split_last_chunk_mut::<TAG_LEN>()?;
+        write(content);
+        let counter = u32::try_from(cargo.of(&self.own.next).fetch_add(1, Ordering::Relaxed)).ok()?;
+        let ([s0, s1], [r0, r1]) = (name(self.own.pair.public()), name(&self.theirs));
+        let [c0, c1, c2, c3] = counter.to_be_bytes();
+        *prefix = [s0, s1, r0, r1, c0, c1, c2, c3];
+        let made = self.sending.seal_in_place_separate_tag(nonce(cargo, counter), Aad::from(associated), content);
+        *tag = made.ok()?.as_ref().try_into().ok()?;
+        Some(())
     }
 }
 
@@ -200,19 +326,7 @@ impl Sealer {
     /// Fills `room`, which is [`TUNNEL_OVERHEAD`] longer than the frame that `write` writes. If the key is used up, it
     /// holds only zeroes afterwards.
     pub fn seal(&self, header: &UnicastHeader, room: &mut [u8], write: impl FnOnce(&mut [u8])) {
-        let Secrets { own, theirs, sending, .. } = &*self.0;
-        let sealed = || {
-            let (prefix, rest) = room.split_first_chunk_mut::<PREFIX_LEN>()?;
-            let (frame, tag) = rest.split_last_chunk_mut::<TAG_LEN>()?;
-            write(frame);
-            let counter = u32::try_from(own.next.fetch_add(1, Ordering::Relaxed)).ok()?;
-            let ([s0, s1], [r0, r1], [c0, c1, c2, c3]) = (name(own.pair.public()), name(theirs), counter.to_be_bytes());
-            *prefix = [s0, s1, r0, r1, c0, c1, c2, c3];
-            let made = sending.seal_in_place_separate_tag(nonce(counter), associated(header), frame);
-            *tag = made.ok()?.as_ref().try_into().ok()?;
-            Some(())
-        };
-        if sealed().is_none() {
+        if self.0.seal(Cargo::Frame, &without_hops(header).emit_tunnelled(), room, write).is_none() {
             room.fill(0);
         }
     }
@@ -228,13 +342,14 @@ const fn name(key: &PublicKey) -> [u8; 2] {
     [key[0], key[1]]
 }
 
-fn nonce(counter: u32) -> Nonce {
+fn nonce(cargo: Cargo, counter: u32) -> Nonce {
     let [a, b, c, d] = counter.to_be_bytes();
-    Nonce::assume_unique_for_key([0, 0, 0, 0, 0, 0, 0, 0, a, b, c, d])
+    Nonce::assume_unique_for_key([cargo as u8, 0, 0, 0, 0, 0, 0, 0, a, b, c, d])
 }
 
-fn associated(header: &UnicastHeader) -> Aad<[u8; UNICAST_LEN]> {
-    Aad::from(UnicastHeader { hops: 0, ..*header }.emit_tunnelled())
+/// The header as it is authenticated: relays change the hop count.
+const fn without_hops(header: &UnicastHeader) -> UnicastHeader {
+    UnicastHeader { hops: 0, ..*header }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -277,7 +392,7 @@ mod tests {
 
     fn publish(all: &mut [Tunnels; 3]) {
         for n in 0..3 {
-            let keys = all[usize::from(n)].public_keys();
+            let keys = all[usize::from(n)].public_keys().map(|keys| PeerKeys { keys, seals_messages: true });
             all.iter_mut().for_each(|other| other.set_peer(peer(n), keys));
         }
     }
@@ -315,6 +430,31 @@ mod tests {
         assert_eq!(all[0].sealer(peer(2)).unwrap_err(), DropReason::NoRoute);
         publish(&mut all);
         assert_ne!(first[..PREFIX_LEN], seal(&all[0], &header(0, 2))[..PREFIX_LEN]);
+    }
+
+    #[test]
+    fn nothing_is_taken_again_after_the_source_has_lapsed_or_by_a_successor() {
+        let (mut all, mut rng) = three();
+        let frame = seal(&all[0], &header(0, 2));
+        let message = all[0].seal_message(peer(0), peer(2), b"once").unwrap();
+        let open = |at: &Tunnels| {
+            (at.open(&header(0, 2), &mut frame.clone()).err(), at.open_message(peer(0), peer(2), &message))
+        };
+        assert_eq!(open(&all[2]), (None, Some(b"once".to_vec())));
+
+        all[2].set_peer(peer(0), None);
+        publish(&mut all);
+        assert_eq!(open(&all[2]), (Some(DropReason::Replayed), None));
+
+        let (key, windows) = (all[2].unused_key().unwrap().clone(), all[2].hand_over());
+        all[2] = Tunnels::default();
+        all[2].add_key(key);
+        all[2].rotate(&mut rng);
+        let next = seal(&all[0], &header(0, 2));
+        publish(&mut all);
+        all[2].resume(&windows);
+        assert_eq!(open(&all[2]), (Some(DropReason::Replayed), None));
+        assert_eq!(all[2].open(&header(0, 2), &mut next.clone()), Ok(FRAME));
     }
 
     proptest! {

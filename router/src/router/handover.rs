@@ -19,6 +19,7 @@ use weft_wire::lane::Lanes;
 use super::Router;
 use crate::control::{Channel, HandedChannel, Side};
 use crate::fast_datapath::HandedDatapath;
+use crate::frames::tunnels::HandedWindows;
 use crate::key_rotation::Keys;
 use crate::neighbours::fallback::{self, DataStream, Fallback};
 use crate::neighbours::link::{Link, Origin, Stage, Up};
@@ -42,9 +43,12 @@ pub struct HandedRouter {
     /// Those that end with the predecessor. The data plane may have keys for them.
     #[serde(default)]
     ended: Vec<ConnId>,
-    /// The secret of the tunnels that nothing was sent with.
+    /// The secret of the tunnels that nothing was sent with. Release 0.2.0 passes it on under another name, and without
+    /// its replay windows, so that one is not taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    relay_key: Option<Bytes>,
+    tunnel_key: Option<Bytes>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tunnel_windows: Vec<HandedWindows>,
 }
 
 /// Which network a router is in.
@@ -130,7 +134,8 @@ impl Router {
             membership: self.membership(),
             epoch: Moment::of(self.epoch, now),
             last_conn: self.conns.last,
-            relay_key: self.tunnels().unused_key().map(|key| key.secret().as_slice().into()),
+            tunnel_windows: self.tunnels().hand_over(),
+            tunnel_key: self.tunnels().unused_key().map(|key| key.secret().as_slice().into()),
             ended: all.filter(|conn| connections.iter().all(|one| one.conn != *conn)).collect(),
             targets: targets.filter_map(|status| Some((status.target, status.peer?))).collect(),
             connections,
@@ -148,8 +153,12 @@ impl Router {
             self.targets.leads_to(&target, peer);
         }
         let is_same_network = handed.membership == self.membership();
-        if let Some(secret) = handed.relay_key.and_then(|key| key.key()).filter(|_| is_same_network) {
+        if let Some(secret) = handed.tunnel_key.and_then(|key| key.key()).filter(|_| is_same_network) {
             self.trust.tunnels.add_key(Identity::from_secret(secret.into()));
+            for windows in &handed.tunnel_windows {
+                self.trust.tunnels.set_peer(windows.peer, None);
+            }
+            self.trust.tunnels.resume(&handed.tunnel_windows);
         }
         let may_go_on = is_same_network && handed.terms == self.terms();
         self.events.extend(handed.ended.into_iter().map(|conn| Event::Uninstall { conn }));

@@ -588,7 +588,7 @@ impl Router {
             source: self.config.name,
             destination: to,
             hops: HOP_LIMIT,
-            body: if self.conns.direct(to).is_some() { body } else { self.trust.sign(self.config.name, to, body) },
+            body: if self.conns.direct(to).is_some() { body } else { self.trust.protect(self.config.name, to, body) },
         });
         self.send_control(conn, &message, now);
         self.finish(now);

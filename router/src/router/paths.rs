@@ -18,7 +18,7 @@ use weft_wire::message::{Heartbeat, Probe};
 use weft_wire::{PeerName, Subnet};
 
 use super::Router;
-use crate::frames::tunnels::Tunnels;
+use crate::frames::tunnels::{PeerKeys, Tunnels};
 use crate::neighbours::link::Link;
 use crate::probes::lanes::LaneProbes;
 use crate::probes::liveness::Liveness;
@@ -228,7 +228,7 @@ impl Router {
     }
 
     /// A peer publishes these keys for relayed frames, or none any more.
-    pub fn handle_relay_keys(&mut self, peer: PeerName, keys: Option<[[u8; 32]; 2]>) {
+    pub fn handle_relay_keys(&mut self, peer: PeerName, keys: Option<PeerKeys>) {
         self.trust.tunnels.set_peer(peer, keys);
     }
 

@@ -1,8 +1,10 @@
 //! The router in a network with certificates: who may be a neighbour, and whose message it is.
 //!
-//! A neighbour's certificate must name the key of its handshake. A message that others pass on is signed by its source:
+//! A neighbour's certificate must name the key of its handshake. A message that others pass on takes the tunnel from its
+//! source to its destination. If either runs release 0.2.0 it is signed instead, and a relay can read and repeat it.
 //!
 //! ```text
+//!  '#' (1) | message, sealed as in `frames::tunnels`
 //!  '!' (1) | signature of source, destination and message (64) | message
 //! ```
 //!
@@ -23,9 +25,10 @@ use crate::Event;
 use crate::frames::tunnels::Tunnels;
 use crate::neighbours::link::Link;
 
-/// The first byte of a signed message; no other message begins with it.
+/// The first bytes of a sealed and of a signed message; no other message begins with them.
+const SEALED: u8 = b'#';
 const SIGNED: u8 = b'!';
-/// The bytes that a signature adds to a message.
+/// The bytes that a signature adds to a message. A seal adds fewer.
 pub(super) const SIGNED_LEN: usize = 65;
 /// How long a key for relayed frames is sent with. Each new one is gossiped to all hosts.
 const RELAY_KEY_LIFETIME: Duration = Duration::from_secs(3600);
@@ -128,11 +131,16 @@ impl Trust {
         Err(Refusal::new(reason, text))
     }
 
-    /// Signs a message for a peer that is no neighbour, if we have a certificate.
-    pub(super) fn sign(&self, us: PeerName, to: PeerName, body: Vec<u8>) -> Vec<u8> {
+    /// Seals or signs a message for a peer that is no neighbour, if we have a certificate.
+    pub(super) fn protect(&self, us: PeerName, to: PeerName, body: Vec<u8>) -> Vec<u8> {
         let Some(member) = self.member() else {
             return body;
         };
+        if self.tunnels.carries_messages(to) {
+            if let Some(sealed) = self.tunnels.seal_message(us, to, &body) {
+                return [vec![SEALED], sealed].concat();
+            }
+        }
         let signature = member.key.sign(&digest(us, to, &body));
         [&[SIGNED], signature.emit().as_slice(), &body].concat()
     }
@@ -140,8 +148,12 @@ impl Trust {
     /// The body of a message for us, unless it may be of another peer than it says.
     pub(super) fn authenticate(&self, routed: Routed, is_from_source: bool) -> Option<Vec<u8>> {
         let member = self.enforced().filter(|_| !is_from_source);
-        let Some((&SIGNED, signed)) = routed.body.split_first() else {
-            return member.is_none().then_some(routed.body);
+        let signed = match routed.body.split_first() {
+            Some((&SEALED, sealed)) => return self.tunnels.open_message(routed.source, routed.destination, sealed),
+            // Its source would have sealed it, so it may be a recording from before an upgrade.
+            Some((&SIGNED, _)) if member.is_some() && self.tunnels.carries_messages(routed.source) => return None,
+            Some((&SIGNED, signed)) => signed,
+            Some(_) | None => return member.is_none().then_some(routed.body),
         };
         let mut reader = Reader::new(signed);
         let (signature, body) = (Signature::read(&mut reader).ok()?, reader.rest());

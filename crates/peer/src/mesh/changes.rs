@@ -5,8 +5,10 @@ use std::time::Instant;
 use tracing::{debug, error, info};
 use weft_gossip::{Change, Entry, Event as GossipEvent, RelayKeys};
 use weft_router::frames::macs::table::Location;
+use weft_router::frames::tunnels::PeerKeys;
 use weft_wire::PeerName;
 
+use super::macs::Witness;
 use super::runs::Clash;
 use super::{Event, Mesh, Trouble, begin_gossip};
 
@@ -142,7 +144,8 @@ impl Mesh {
 
     fn on_relay_keys(&mut self, peer: PeerName, keys: Option<RelayKeys>) {
         self.changes.forwarding += 1;
-        self.router.handle_relay_keys(peer, keys.map(|keys| keys.0));
+        self.router
+            .handle_relay_keys(peer, keys.map(|RelayKeys { keys, seals_messages }| PeerKeys { keys, seals_messages }));
     }
 
     /// Turns all that gossip has received into events now, so that nothing older follows them.

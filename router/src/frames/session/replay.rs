@@ -32,7 +32,7 @@ impl ReplayWindow {
     }
 
     /// A window that has seen all counters below `next`.
-    pub(super) fn starting_at(next: u64) -> Self {
+    pub(crate) fn starting_at(next: u64) -> Self {
         let mut window = Self::new();
         if let Some(newest) = next.checked_sub(1) {
             window.newest = Some(newest);
@@ -46,7 +46,7 @@ impl ReplayWindow {
     }
 
     /// The counter after the newest.
-    pub(super) fn next(&self) -> u64 {
+    pub(crate) fn next(&self) -> u64 {
         self.newest.map_or(0, |newest| newest + 1)
     }
 

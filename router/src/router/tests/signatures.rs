@@ -6,6 +6,7 @@ use weft_trust::{Admin, Authority, Member, Role, SigningKey, Subject, verify};
 use weft_wire::control::Routed;
 
 use super::net::{Net, config};
+use crate::frames::tunnels::PeerKeys;
 
 const SOURCE: usize = 0;
 const DESTINATION: usize = 1;
@@ -31,7 +32,7 @@ fn members() -> Net {
 }
 
 fn signed(net: &Net, by: usize, to: usize) -> Vec<u8> {
-    net.nodes[by].router.trust.sign(net.nodes[by].name, net.nodes[to].name, b"mine".to_vec())
+    net.nodes[by].router.trust.protect(net.nodes[by].name, net.nodes[to].name, b"mine".to_vec())
 }
 
 /// What the destination makes of a message that the relay passes on in the source's name.
@@ -63,4 +64,22 @@ fn a_message_of_a_peer_without_a_certificate_is_dropped() {
     let source = net.nodes[SOURCE].name;
     net.nodes[DESTINATION].router.handle_certificate(source, None);
     assert_eq!(relayed(&net, signed(&net, SOURCE, DESTINATION)), None);
+}
+
+#[test]
+fn between_routers_with_tunnels_a_relay_can_neither_read_nor_repeat_a_message() {
+    let mut net = members();
+    let before_the_upgrade = signed(&net, SOURCE, DESTINATION);
+    for n in 0..3 {
+        let keys = net.nodes[n].router.tunnels().public_keys().map(|keys| PeerKeys { keys, seals_messages: true });
+        let name = net.nodes[n].name;
+        net.nodes.iter_mut().for_each(|node| node.router.handle_relay_keys(name, keys));
+    }
+    let genuine = signed(&net, SOURCE, DESTINATION);
+    assert!(!genuine.windows(4).any(|part| part == b"mine"));
+    assert_eq!(relayed(&net, signed(&net, RELAY, DESTINATION)), None);
+    assert_eq!(relayed(&net, signed(&net, SOURCE, RELAY)), None);
+    assert_eq!(relayed(&net, genuine.clone()), Some(b"mine".to_vec()));
+    assert_eq!(relayed(&net, genuine), None);
+    assert_eq!(relayed(&net, before_the_upgrade), None);
 }
