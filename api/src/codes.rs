@@ -255,6 +255,12 @@ weft_wire::labelled! {
         RevokedHostHasKey = "revoked_host_has_key",
         /// No host can invite, revoke or change objects.
         NoAdmin = "no_admin",
+        /// A container is in a namespace that its host was not granted, or its host is not listed.
+        OutsideScope = "outside_scope",
+        /// A host does not enforce scopes.
+        ScopeNotEnforced = "scope_not_enforced",
+        /// A host claims a nickname, name, address or MAC that is another's.
+        ClaimRefused = "claim_refused",
         /// The state found at the start was another host's.
         StateCopied = "state_copied",
         /// The state cannot be written.

@@ -1,7 +1,12 @@
 //! The roster of a network with certificates, and the replacement of its key.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
+
+use crate::trust::Invite;
 
 /// The hosts that may connect, whether they are up or down. It is empty in a network without certificates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +21,53 @@ pub struct Roster {
     pub ephemeral_invitations: Vec<String>,
     /// Whether this host's clock is before the roster's last change.
     pub is_clock_behind: bool,
+    /// The scopes of the open invitations that have one, by their ids.
+    pub invitation_scopes: BTreeMap<String, Vec<String>>,
+    /// The containers that are outside their hosts' scopes.
+    pub outside_scope: Vec<OutsideScope>,
+}
+
+/// A container in a namespace that its host was not granted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct OutsideScope {
+    /// Its host's nickname.
+    pub host: String,
+    /// Its addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The full names that it would have.
+    pub names: Vec<String>,
+    /// What follows from it, and what to do.
+    pub problem: String,
+}
+
+/// Makes an invitation, and says what becomes of its hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct InviteHosts {
+    /// For how long and how often it is valid.
+    #[serde(flatten)]
+    pub invite: Invite,
+    /// Whether its hosts are ephemeral.
+    #[serde(default)]
+    pub ephemeral: bool,
+    /// The scope of its hosts; empty for none.
+    #[serde(default)]
+    pub namespaces: Vec<String>,
+}
+
+impl From<Invite> for InviteHosts {
+    fn from(invite: Invite) -> Self {
+        Self { invite, ephemeral: false, namespaces: Vec::new() }
+    }
+}
+
+/// Sets the scope of a host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetScope {
+    /// The namespaces that its containers may be in, first that of those which name none; empty for any.
+    pub namespaces: Vec<String>,
 }
 
 /// A host of the roster.
@@ -32,12 +84,15 @@ pub struct ListedHost {
     pub holds_key: bool,
     /// The id of the invitation that it came by; none for the first host, and for one that is older than the roster.
     pub invitation: Option<String>,
+    /// The namespaces that its containers may be in; empty for any.
+    #[serde(default)]
+    pub namespaces: Vec<String>,
 }
 
 impl ListedHost {
-    /// A host without the key, and without an invitation.
+    /// A host without the key, an invitation or a scope.
     pub fn new(name: PeerName, nickname: String, role: HostRole) -> Self {
-        Self { name, nickname, role, holds_key: false, invitation: None }
+        Self { name, nickname, role, holds_key: false, invitation: None, namespaces: Vec::new() }
     }
 }
 

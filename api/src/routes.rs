@@ -68,8 +68,11 @@ pub const INVITATIONS: &str = "/invitations";
 pub const INVITATION: &str = "/invitations/{id}";
 /// `DELETE` cancels an invitation and revokes the members that came by it: a list of [`Host`](crate::trust::Host).
 pub const INVITED_HOSTS: &str = "/invitations/{id}/hosts";
-/// `POST` with [`Invite`], for ephemeral hosts: [`Invited`].
-pub const EPHEMERAL_INVITATIONS: &str = "/ephemeral-invitations";
+/// `POST` with [`InviteHosts`](crate::roster::InviteHosts): [`Invited`]. A router of release 0.2.0 would skip its further
+/// keys at [`INVITATIONS`].
+pub const ROSTER_INVITATIONS: &str = "/roster/invitations";
+/// `PUT` with [`SetScope`](crate::roster::SetScope): 204.
+pub const SCOPE: &str = "/scopes/{host}";
 /// `POST` with [`RevokeHosts`]: [`Kept`].
 pub const REVOCATIONS: &str = "/revocations";
 /// `DELETE`, by name or nickname: 204.
@@ -183,6 +186,7 @@ filled! {
     setting(name: &str) = SETTING;
     password(id: &str) = PASSWORD;
     admin(host: &str) = ADMIN;
+    scope(host: &str) = SCOPE;
     invitation(id: &str) = INVITATION;
     invited_hosts(id: &str) = INVITED_HOSTS;
     revocation(host: &str) = REVOCATION;

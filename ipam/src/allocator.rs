@@ -253,6 +253,11 @@ impl Allocator {
         self.replica.config.pool
     }
 
+    /// The peer to which our ring gives an address; `None` outside of the pool, or without a ring.
+    pub fn owner_of(&self, addr: Addr) -> Option<PeerName> {
+        self.replica.ring.as_ref()?.owner_of(addr)
+    }
+
     /// The digest of our ring, [`Digest::NONE`] without one.
     pub const fn digest(&self) -> Digest {
         self.replica.digest

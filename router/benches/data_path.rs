@@ -8,11 +8,13 @@
     reason = "a bench that cannot set itself up has nothing to measure, and has a clock"
 )]
 
+use std::sync::LazyLock;
 use std::time::Instant;
 
 use divan::counter::BytesCount;
 use divan::{Bencher, black_box};
 use weft_router::frames::fragment::{Reassembly, Split};
+use weft_router::frames::macs::owners::Owners;
 use weft_router::frames::macs::table::{Location, MacTable, MacView};
 use weft_router::frames::offload::{Coalescer, Kind, Partial, Segmenter, Segments, VnetHeader, checksum_place};
 use weft_router::frames::session::{RecvSession, SendSession};
@@ -223,5 +225,6 @@ fn macs() -> MacView {
 }
 
 fn view(macs: &MacView) -> View<'_> {
-    View { us: US, macs, dns: [169, 254, 67, 83].into(), conflicts: &[] }
+    static OWNERS: LazyLock<Owners> = LazyLock::new(Owners::default);
+    View { us: US, macs, owners: &OWNERS, dns: [169, 254, 67, 83].into(), conflicts: &[] }
 }

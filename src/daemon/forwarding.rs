@@ -12,15 +12,15 @@ use weft_dataplane::{
     PeerRoute, Receiver, Report, Streams, Taps, Traffic,
 };
 use weft_linux::reconcile::Kernel;
-use weft_linux::sockets::tap::Tap;
+use weft_linux::sockets::tap::{HEADER_LEN, Tap};
 use weft_peer::{Input, Now, Peer};
 use weft_router::frames::lanes;
 use weft_router::frames::macs::bindings::BindingView;
 use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::{ConnId, Event};
-use weft_wire::PeerName;
 use weft_wire::lane::{Lane, Lanes};
 use weft_wire::packet::ReceiverIndex;
+use weft_wire::{Network, PeerName};
 
 use super::outgoing::Outgoing;
 use crate::handover::{HandedStream, Sending, Session, Sessions, Sockets};
@@ -132,6 +132,14 @@ impl Forwarder {
     /// The default network's TAP.
     pub(super) fn tap(&self) -> Arc<Tap> {
         self.data.tap().clone()
+    }
+
+    /// Writes a frame to the TAP of a network, if this host has it.
+    pub(super) fn deliver(&self, network: Network, frame: &[u8]) {
+        let tap = if network == Network::DEFAULT { Some(self.data.tap()) } else { self.taps.get(&network) };
+        if let Some(Err(error)) = tap.map(|tap| tap.send(&[0; HEADER_LEN], frame)) {
+            debug!(%error, "a frame of the router's own is not delivered");
+        }
     }
 
     /// The socket of a data stream.
@@ -301,6 +309,7 @@ impl Forwarder {
             dns: dns_address(config),
             conflicts: peer.status().conflicts(),
             macs: macs.table().view(),
+            owners: macs.owners().clone(),
             bindings: if config.mesh.arp_answers { macs.bindings().view() } else { BindingView::default() },
             peer_routes,
             tunnels: router.tunnels().clone(),

@@ -88,6 +88,7 @@ impl Io {
             Effect::Place(network, mac, placement) => self.kernel.place(network, mac, placement),
             Effect::FindPorts(macs) => self.kernel.find_ports(macs),
             Effect::ProbeVxlan(to, at, frame) => self.kernel.send_probe(to, at, frame),
+            Effect::Deliver(network, frame) => self.forwarder.deliver(network, &frame),
             Effect::Forwarding => {
                 self.forwarder.invalidate();
                 self.notify_manager(peer);

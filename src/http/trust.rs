@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{delete, get, post, put};
 use axum::{Json, Router};
-use weft_api::roster::Departed;
+use weft_api::roster::{Departed, InviteHosts, SetScope};
 use weft_api::{routes, trust as api};
 use weft_peer::{Cancellation, Failure, Goal};
 
@@ -37,22 +37,27 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::NETWORK_KEY, network_key)
         .route(routes::KEY_REPLACEMENT, post(replace_keys))
         .route(routes::ADMIN, admin)
-        .route(routes::INVITATIONS, post(|daemon, request| invite(daemon, request, false)))
-        .route(routes::EPHEMERAL_INVITATIONS, post(|daemon, request| invite(daemon, request, true)))
+        .route(routes::SCOPE, put(set_scope))
+        .route(routes::INVITATIONS, post(invite))
+        .route(routes::ROSTER_INVITATIONS, post(invite))
         .route(routes::INVITATION, delete(cancel))
         .route(routes::INVITED_HOSTS, delete(revoke_invited))
         .route(routes::REVOCATIONS, post(revoke))
         .route(routes::REVOCATION, delete(lift))
 }
 
-async fn invite(
-    State(daemon): State<Handle>,
-    Body(request): Body<api::Invite>,
-    is_ephemeral: bool,
-) -> Reply<Json<api::Invited>> {
+async fn invite(State(daemon): State<Handle>, Body(request): Body<InviteHosts>) -> Reply<Json<api::Invited>> {
     daemon.command(|peer, now| peer.found_if_alone(&[secret()?, secret()?], now)).await?;
     wait_for(&daemon, Goal::Founding).await?;
-    Ok(Json(daemon.command(move |peer, now| peer.invite(&request, is_ephemeral, secret()?, now)).await?))
+    Ok(Json(daemon.command(move |peer, now| peer.invite(&request, secret()?, now)).await?))
+}
+
+async fn set_scope(
+    State(daemon): State<Handle>,
+    Segment(host): Segment<String>,
+    Body(scope): Body<SetScope>,
+) -> Response {
+    respond(daemon.command(move |peer, now| peer.set_scope(&host, &scope.namespaces, now)).await)
 }
 
 async fn cancel(State(daemon): State<Handle>, Segment(id): Segment<String>) -> Response {

@@ -65,6 +65,7 @@ mod rest;
 mod restart;
 mod revocation;
 mod roster;
+mod scopes;
 mod service_reach;
 mod services;
 mod settings;

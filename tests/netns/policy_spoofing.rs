@@ -13,20 +13,20 @@ use super::policies::apply;
 
 /// The addresses by which a frame says who sends it.
 #[derive(Clone, Copy)]
-struct Identity {
-    mac: MacAddr,
-    v4: Ipv4Addr,
-    v6: Ipv6Addr,
+pub(super) struct Identity {
+    pub(super) mac: MacAddr,
+    pub(super) v4: Ipv4Addr,
+    pub(super) v6: Ipv6Addr,
 }
 
 /// Container `n`, or with a higher number a floating address.
-fn addresses(n: u8) -> (Ipv4Addr, Ipv6Addr) {
+pub(super) fn addresses(n: u8) -> (Ipv4Addr, Ipv6Addr) {
     let v6 = Ipv6Addr::new(0xfd99, 0, 0, 0, 0, 0, 0, n.into());
     ([10, 99, 0, n].into(), v6)
 }
 
 /// Frames from `own` to `to`, each with one address of `claimed` and named by that. `tag` precedes the names.
-fn frames(own: Identity, claimed: Identity, to: Identity, tag: &str) -> Vec<String> {
+pub(super) fn frames(own: Identity, claimed: Identity, to: Identity, tag: &str) -> Vec<String> {
     let frame = |name: &str, mac: MacAddr, body: &dyn Fn(&[u8]) -> Vec<u8>| {
         let mark = format!("{FRAME_MARK}{tag} {name}");
         let frame = [&to.mac.to_bytes(), &mac.to_bytes(), &*body(mark.as_bytes())].concat();
@@ -69,7 +69,7 @@ fn frames(own: Identity, claimed: Identity, to: Identity, tag: &str) -> Vec<Stri
     frames
 }
 
-const KINDS: [&str; 5] = ["mac", "ipv4", "ipv6", "arp", "advertisement"];
+pub(super) const KINDS: [&str; 5] = ["mac", "ipv4", "ipv6", "arp", "advertisement"];
 
 #[test]
 fn a_container_sends_as_itself_and_as_a_router_but_not_as_another() {

@@ -3,7 +3,7 @@
 use hyper::Method;
 
 use super::{Called, Client, NOTHING, unless_older};
-use crate::roster::{Departed, ReplaceKey, ReplacedKey, Roster};
+use crate::roster::{Departed, InviteHosts, ReplaceKey, ReplacedKey, Roster, SetScope};
 use crate::routes;
 use crate::trust::{Convert, Host, Invite, Invited, Kept, Lock, NetworkKey, Recover, RevokeHosts, Trust};
 
@@ -33,9 +33,14 @@ impl Client {
         self.ask(Method::POST, routes::INVITATIONS, Some(request)).await
     }
 
-    /// Makes an invitation for ephemeral hosts.
-    pub async fn invite_ephemeral(&self, request: &Invite) -> Called<Invited> {
-        self.ask(Method::POST, routes::EPHEMERAL_INVITATIONS, Some(request)).await
+    /// Makes an invitation for ephemeral or scoped hosts.
+    pub async fn invite_hosts(&self, request: &InviteHosts) -> Called<Invited> {
+        self.ask(Method::POST, routes::ROSTER_INVITATIONS, Some(request)).await
+    }
+
+    /// Sets or ends the scope of a host.
+    pub async fn set_scope(&self, host: &str, request: &SetScope) -> Called<()> {
+        self.tell(Method::PUT, &routes::scope(host), Some(request)).await
     }
 
     /// Ends an invitation, and revokes the members that came by it; returns those.

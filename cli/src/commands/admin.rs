@@ -6,7 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::bail;
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
-use weft_api::roster::Roster;
+use weft_api::codes::Code;
+use weft_api::roster::{Roster, SetScope};
 use weft_api::trust::{Convert, Host, Kept, Lock, Role, Trust};
 use weft_settings::parse::duration;
 
@@ -19,7 +20,7 @@ use crate::table::Table;
 const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 
-/// Manage certificates, admin hosts and the network key
+/// Manage certificates, admin hosts, scopes and the network key
 #[derive(Debug, Clone, Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -54,6 +55,22 @@ pub enum AdminCommand {
         /// Its name or nickname
         #[arg(value_name = "HOST")]
         host: String,
+    },
+    /// Limit a host's containers to some namespaces
+    ///
+    /// A container in another namespace matches no selector, has no name and is no backend. The host keeps the nickname
+    /// that it has now, and carries only the gateways and published ports that name it.
+    #[command(after_help = "Examples:\n  weft admin scope host2 web,test\n  weft admin scope host2 --none")]
+    Scope {
+        /// Its name or nickname
+        #[arg(value_name = "HOST")]
+        host: String,
+        /// The namespaces; a container that names none is in the first
+        #[arg(value_name = "NAMESPACES", value_delimiter = ',', required_unless_present = "none")]
+        namespaces: Vec<String>,
+        /// End its scope instead
+        #[arg(long, conflicts_with = "namespaces")]
+        none: bool,
     },
     /// Print the network key
     #[command(after_help = "Example:\n  weft admin export --remove >network.key")]
@@ -109,6 +126,10 @@ pub(super) async fn run(caller: &mut Caller, what: AdminCommand) -> Done {
             note_kept(caller, &kept);
             caller.show(&kept, |_| String::new())
         }
+        AdminCommand::Scope { host, namespaces, none: _ } => {
+            client.set_scope(&host, &SetScope { namespaces }).await?;
+            note_unenforced_scopes(caller).await
+        }
         AdminCommand::Export { remove } => network_key::export(caller, remove).await,
         AdminCommand::Unlock { file, time, keep } => network_key::unlock(caller, &file, (!keep).then_some(time)).await,
         AdminCommand::Lock => Ok(client.lock(Lock::default()).await?),
@@ -124,6 +145,17 @@ async fn add(caller: &mut Caller, host: &str) -> Done {
     for admin in caller.client.trust().await?.admins {
         if admin.nickname == host || host.parse() == Ok(admin.name) {
             caller.output.note(&format!("{} ({}) is an admin", admin.nickname, admin.name));
+        }
+    }
+    Ok(())
+}
+
+/// Names the hosts that do not enforce scopes, and the containers that are outside theirs.
+pub(super) async fn note_unenforced_scopes(caller: &mut Caller) -> Done {
+    let report = caller.client.status_with_codes().await?;
+    for (text, diagnosis) in report.diagnosed_warnings() {
+        if matches!(diagnosis.code, Code::ScopeNotEnforced | Code::OutsideScope) {
+            caller.output.note(text);
         }
     }
     Ok(())
@@ -166,7 +198,15 @@ fn describe(trust: &Trust, roster: &Roster) -> String {
     let invitations = trust.invitations.iter().map(|it| {
         let uses = if it.reusable { "reusable" } else { "for one host" };
         let ephemeral = if roster.ephemeral_invitations.contains(&it.id) { ", ephemeral" } else { "" };
-        ("Invitation:", format!("{}  {uses}{ephemeral}, expires in {}", it.id, span(it.expires.saturating_sub(now))))
+        let scope = roster
+            .invitation_scopes
+            .get(&it.id)
+            .map(|scope| format!(", scope {}", scope.join(",")))
+            .unwrap_or_default();
+        (
+            "Invitation:",
+            format!("{}  {uses}{ephemeral}{scope}, expires in {}", it.id, span(it.expires.saturating_sub(now))),
+        )
     });
     let rows = [
         ("Network:", network.clone()),

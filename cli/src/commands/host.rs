@@ -112,6 +112,8 @@ struct Record {
     role: HostRole,
     holds_key: bool,
     invitation: Option<String>,
+    /// Its scope; empty if it has none.
+    namespaces: Vec<String>,
 }
 
 pub(super) async fn list(caller: &mut Caller) -> Done {
@@ -123,7 +125,12 @@ pub(super) async fn list(caller: &mut Caller) -> Done {
 /// Adds to the hosts that the router knows of what the roster says of them, and the other hosts that it lists.
 fn add_roster(hosts: &mut Vec<Host>, roster: Vec<ListedHost>) {
     for listed in roster {
-        let record = Some(Record { role: listed.role, holds_key: listed.holds_key, invitation: listed.invitation });
+        let record = Some(Record {
+            role: listed.role,
+            holds_key: listed.holds_key,
+            invitation: listed.invitation,
+            namespaces: listed.namespaces,
+        });
         match hosts.iter_mut().find(|host| host.id == Some(listed.name)) {
             Some(host) => host.record = record,
             None => hosts.push(Host {
@@ -194,6 +201,7 @@ pub(super) fn transport(connection: &Connection) -> &'static str {
 
 fn table(hosts: &[Host]) -> Table {
     let has_roster = hosts.iter().any(|host| host.record.is_some());
+    let has_scopes = hosts.iter().flat_map(|host| &host.record).any(|record| !record.namespaces.is_empty());
     let row = |host: &Host| {
         let mut cells = vec![
             host.name.clone(),
@@ -210,14 +218,22 @@ fn table(hosts: &[Host]) -> Table {
             cells.push(or_dash(record.filter(|record| record.holds_key).map(|_| "yes")));
             cells.push(or_dash(record.and_then(|record| record.invitation.as_ref())));
         }
+        if has_scopes {
+            let scope = host.record.as_ref().map(|record| record.namespaces.join(","));
+            cells.push(or_dash(scope.filter(|scope| !scope.is_empty())));
+        }
         (cells, Vec::from_iter(host.note.clone()))
     };
-    let headings: &[&str] = if has_roster {
-        &["NAME", "STATE", "ADDRESS", "TRANSPORT", "RTT", "MTU", "VERSION", "ROLE", "KEY", "INVITATION"]
+    const HEADINGS: &[&str] =
+        &["NAME", "STATE", "ADDRESS", "TRANSPORT", "RTT", "MTU", "VERSION", "ROLE", "KEY", "INVITATION", "SCOPE"];
+    let columns = if has_scopes {
+        11
+    } else if has_roster {
+        10
     } else {
-        &["NAME", "STATE", "ADDRESS", "TRANSPORT", "RTT", "MTU", "VERSION"]
+        7
     };
-    Table::with_notes(headings, hosts.iter().map(row))
+    Table::with_notes(&HEADINGS[..columns], hosts.iter().map(row))
 }
 
 /// Makes the router dial peers, and reports whether they answer.

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
+use weft_api::roster::InviteHosts;
 use weft_api::trust::Invite;
 use weft_settings::file::USUAL;
 use weft_settings::parse::duration;
@@ -25,6 +26,7 @@ const INNER_LINKS: [&str; 10] = ["lo", "docker", "br-", "weft", "weave", "cni", 
 Examples:
   weft invite                                     for one host, within an hour
   weft invite --reusable --ephemeral --ttl 720h   for an autoscaling group
+  weft invite --namespace web,test                its containers stay in these namespaces
   weft invite --cancel 5f0c31d2 --revoke          its token has leaked")]
 pub struct InviteArgs {
     /// How long it is valid
@@ -36,11 +38,14 @@ pub struct InviteArgs {
     /// Its hosts come and go: one that has vanished for three minutes is removed, with its addresses
     #[arg(long)]
     pub ephemeral: bool,
+    /// The only namespaces that its hosts' containers may be in; one that names none is in the first
+    #[arg(long, value_name = "NAMESPACES", value_delimiter = ',')]
+    pub namespace: Vec<String>,
     /// Where the new host reaches this one; may be repeated [default: this host's addresses]
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub address: Vec<String>,
     /// Cancel this invitation instead; `weft admin show` lists the open ones
-    #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "reusable", "ephemeral", "address"])]
+    #[arg(long, value_name = "ID", conflicts_with_all = ["ttl", "reusable", "ephemeral", "namespace", "address"])]
     pub cancel: Option<String>,
     /// Also revoke the hosts that have used it; they stay otherwise
     #[arg(long, requires = "cancel")]
@@ -54,16 +59,25 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
         None => {}
     }
     let is_first = caller.client.trust().await?.network.is_none();
-    let request = Invite {
+    let mut request = InviteHosts::from(Invite {
         seconds: args.ttl.as_secs(),
         reusable: args.reusable,
         addresses: if args.address.is_empty() { own_addresses() } else { args.address },
-    };
+    });
+    request.ephemeral = args.ephemeral;
+    request.namespaces = args.namespace;
     let client = &caller.client;
-    let invited =
-        if args.ephemeral { client.invite_ephemeral(&request).await? } else { client.invite(&request).await? };
+    let is_scoped = !request.namespaces.is_empty();
+    let invited = if is_scoped || args.ephemeral {
+        client.invite_hosts(&request).await?
+    } else {
+        client.invite(&request.invite).await?
+    };
     if client.roster().await?.is_clock_behind {
         caller.output.note("this host's clock is behind, so the invitation may expire early: set the clock");
+    }
+    if is_scoped {
+        super::admin::note_unenforced_scopes(caller).await?;
     }
     if is_first {
         caller.output.note(
@@ -72,7 +86,7 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
         become_service(caller).await;
     }
     let hosts = if args.reusable { "any number of new hosts" } else { "one new host" };
-    let time = super::admin::span(request.seconds);
+    let time = super::admin::span(request.invite.seconds);
     caller.output.note(&format!("run this as root on {hosts} within {time}; it is a secret:"));
     caller.show(&invited, |invited| lines([format!("weft join {}", invited.token)]))
 }

@@ -8,6 +8,7 @@ use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::offload::{Coalesced, Coalescer, Partial, Segmenter, checksum_place, super_frame_header};
+use weft_router::frames::sources::Arrival;
 use weft_router::frames::switch::{self, Flooded, Received};
 use weft_wire::message::{FloodHeader, Message, UnicastHeader};
 use weft_wire::{Frame, Network, PeerName};
@@ -190,9 +191,10 @@ impl<'a> Delivery<'a> {
     ) -> Result<(), DropReason> {
         let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
         let (view, now) = (forwarding.view(), Instant::now());
+        let arrival = Arrival { from, way_back: forwarding.peer_routes.get(&header.origin).map(|way| way.egress.peer) };
         let decision = {
             let mut duplicates = self.shared.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
-            switch::decide_flood(&header, &frame, &view, &mut duplicates, now)
+            switch::decide_flood(&header, &frame, arrival, &view, &mut duplicates, now)
         };
         match decision {
             Flooded::Drop(reason) => return Err(reason),

@@ -10,6 +10,7 @@ use weft_linux::sockets::tap::Tap;
 use weft_router::ConnId;
 use weft_router::frames::lanes::lane_of;
 use weft_router::frames::macs::bindings::{BindingView, answer};
+use weft_router::frames::macs::owners::Owners;
 use weft_router::frames::macs::table::MacView;
 use weft_router::frames::session::SendSession;
 use weft_router::frames::switch::View;
@@ -84,6 +85,8 @@ pub struct Forwarding {
     pub conflicts: Vec<IpAddr>,
     /// Where each MAC is.
     pub macs: MacView,
+    /// Which host may use which address.
+    pub owners: Owners,
     /// The addresses of remote containers; empty if proxy replies are off.
     pub bindings: BindingView,
     /// The route to each peer.
@@ -115,6 +118,7 @@ impl Forwarding {
             dns,
             conflicts: Vec::new(),
             macs: MacView::default(),
+            owners: Owners::default(),
             bindings: BindingView::default(),
             peer_routes: ByPeer::default(),
             tunnels: Tunnels::default(),
@@ -129,7 +133,7 @@ impl Forwarding {
 
     /// The data needed to decide where a frame goes.
     pub fn view(&self) -> View<'_> {
-        View { us: self.us, macs: &self.macs, dns: self.dns, conflicts: &self.conflicts }
+        View { us: self.us, macs: &self.macs, owners: &self.owners, dns: self.dns, conflicts: &self.conflicts }
     }
 
     /// The proxy reply, if any, to a request that would otherwise be flooded.

@@ -1,6 +1,7 @@
 //! Names for network-wide addresses, such as those of services, rather than for a container.
 //!
-//! Every peer derives them locally, so they are not published. They shadow a container of the same name.
+//! Every peer derives them locally, so they are not published. They shadow containers of the same name, except their
+//! namesakes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,14 +11,28 @@ use crate::Name;
 /// Names and their addresses, the same on all peers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FixedNames {
-    names: BTreeMap<Name, Vec<IpAddr>>,
+    names: BTreeMap<Name, FixedName>,
     addresses: BTreeMap<IpAddr, Name>,
 }
 
+/// What a fixed name stands for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FixedName {
+    /// Its addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The addresses of the containers that keep the same name.
+    pub namesakes: Vec<IpAddr>,
+}
+
 impl FixedNames {
-    /// The addresses of a name, if it is one of these.
-    pub fn lookup(&self, name: &Name) -> Option<&[IpAddr]> {
-        self.names.get(name).map(Vec::as_slice)
+    /// What a name stands for, if it is one of these.
+    pub(crate) fn lookup(&self, name: &Name) -> Option<&FixedName> {
+        self.names.get(name)
+    }
+
+    /// The names that have namesakes, each with one of their addresses.
+    pub fn namesakes(&self) -> impl Iterator<Item = (&Name, IpAddr)> {
+        self.names.iter().flat_map(|(name, fixed)| fixed.namesakes.iter().map(move |addr| (name, *addr)))
     }
 
     /// The name of an address, if it has one of these.
@@ -26,13 +41,13 @@ impl FixedNames {
     }
 }
 
-impl FromIterator<(Name, Vec<IpAddr>)> for FixedNames {
-    fn from_iter<T: IntoIterator<Item = (Name, Vec<IpAddr>)>>(names: T) -> Self {
+impl FromIterator<(Name, FixedName)> for FixedNames {
+    fn from_iter<T: IntoIterator<Item = (Name, FixedName)>>(names: T) -> Self {
         let mut fixed = Self::default();
-        for (name, addresses) in names {
-            let reverse = addresses.iter().map(|addr| (*addr, name.clone()));
+        for (name, meaning) in names {
+            let reverse = meaning.addresses.iter().map(|addr| (*addr, name.clone()));
             fixed.addresses.extend(reverse);
-            fixed.names.insert(name, addresses);
+            fixed.names.insert(name, meaning);
         }
         fixed
     }

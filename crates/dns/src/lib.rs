@@ -21,6 +21,6 @@ mod table;
 
 pub use answer::{Answer, Transport, Verdict, View, answer, failure, over_udp};
 pub use client::Client;
-pub use fixed::FixedNames;
+pub use fixed::{FixedName, FixedNames};
 pub use name::{Domain, Flaw, Name, NameError, ParseDomainError};
 pub use table::{AddError, Filter, NameTable, Record, SetError};

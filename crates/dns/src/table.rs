@@ -96,6 +96,7 @@ pub struct NameTable {
     primary: Shards<IpAddr, Records>,
     counts: BTreeMap<PeerName, usize>,
     fixed: Arc<FixedNames>,
+    hidden: Arc<BTreeSet<Record>>,
 }
 
 /// Records in ascending order, each once.
@@ -125,12 +126,18 @@ impl NameTable {
             primary: Shards::new(),
             counts: BTreeMap::new(),
             fixed: Arc::default(),
+            hidden: Arc::default(),
         }
     }
 
-    /// Sets the fixed names, which take precedence over all others.
+    /// Sets the fixed names.
     pub fn fix(&mut self, names: Arc<FixedNames>) {
         self.fixed = names;
+    }
+
+    /// Leaves these records out of lookups and of [`Self::records`].
+    pub fn hide(&mut self, records: Arc<BTreeSet<Record>>) {
+        self.hidden = records;
     }
 
     /// Adds a local record. Returns it if it is new, so that it can be published. It is primary unless
@@ -213,9 +220,15 @@ impl NameTable {
         records
     }
 
-    /// Every record, by name.
+    /// Every record that is not hidden, by name.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
-        self.records_where(|_| true).into_iter()
+        self.records_where(|record| !self.hidden.contains(record)).into_iter()
+    }
+
+    /// The records of one name that are not hidden.
+    pub fn records_of(&self, name: &Name) -> impl Iterator<Item = &Record> + use<'_> {
+        let records = self.names.find(name).into_iter().flat_map(|entry| &entry.records);
+        records.map(Arc::as_ref).filter(|record| !self.hidden.contains(record))
     }
 
     /// The records of the names under a name, in no particular order.
@@ -238,12 +251,10 @@ impl NameTable {
 
     /// All addresses of a name, each once, in ascending order; none if nobody has that name.
     pub fn lookup(&self, name: &Name) -> Vec<IpAddr> {
-        if let Some(addresses) = self.fixed.lookup(name) {
-            return addresses.to_vec();
-        }
-        let entry = self.names.find(name).into_iter();
-        let records = entry.flat_map(|entry| &entry.records);
-        let mut addresses: Vec<IpAddr> = records.map(|record| record.addr).collect();
+        let mut addresses: Vec<IpAddr> = match self.fixed.lookup(name) {
+            None => self.records_of(name).map(|record| record.addr).collect(),
+            Some(fixed) => [fixed.addresses.as_slice(), &fixed.namesakes].concat(),
+        };
         addresses.sort_unstable();
         addresses.dedup();
         addresses
@@ -252,15 +263,17 @@ impl NameTable {
     /// All names of an address, each once: primary ones, then the others in order; none if no container has a name for it.
     pub fn reverse(&self, addr: IpAddr) -> Vec<Name> {
         let records = [&self.primary, &self.addresses].map(|by_address| by_address.find(&addr));
-        let names = records.into_iter().flatten().flatten().map(|record| &record.name);
-        let names = self.fixed.reverse(addr).into_iter().chain(names);
+        let shown = records.into_iter().flatten().flatten().filter(|record| !self.hidden.contains(&***record));
+        let names = self.fixed.reverse(addr).into_iter().chain(shown.map(|record| &record.name));
         let mut seen = BTreeSet::new();
         names.filter(|name| seen.insert(*name)).cloned().collect()
     }
 
     /// Whether there are records of this name, or of names under it.
     pub(crate) fn exists(&self, name: &Name) -> bool {
-        self.fixed.lookup(name).is_some() || self.names.find(name).is_some()
+        self.fixed.lookup(name).is_some()
+            || self.names.find(name).is_some_and(|entry| entry.under > 0)
+            || self.records_of(name).next().is_some()
     }
 
     fn records_where(&self, wanted: impl Fn(&Record) -> bool) -> Vec<&Record> {
@@ -269,7 +282,8 @@ impl NameTable {
         found
     }
 
-    fn unordered(&self) -> impl Iterator<Item = &Record> {
+    /// Every record, hidden or not, in no particular order.
+    pub fn unordered(&self) -> impl Iterator<Item = &Record> {
         let records = self.names.values().flat_map(|entry| &entry.records);
         records.map(Arc::as_ref)
     }

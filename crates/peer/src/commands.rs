@@ -20,6 +20,7 @@ use crate::io::Outcome;
 use crate::objects::selection::{self, ChosenAddress, Source};
 use crate::objects::{Edit, service};
 use crate::outbox::{Enforce, Save};
+use crate::scope::Scope;
 use crate::survey::{Topic, announce_removal};
 use crate::trust::Founding;
 use crate::{
@@ -210,16 +211,9 @@ impl Peer {
         Ok(self.stage(vec![edit], now).with(()))
     }
 
-    /// Makes an invitation with this random `secret`, for permanent or for ephemeral hosts.
-    pub fn invite(
-        &mut self,
-        request: &trust_api::Invite,
-        is_ephemeral: bool,
-        secret: [u8; 32],
-        now: Now,
-    ) -> Outcome<trust_api::Invited> {
-        let (edits, invited) =
-            self.trust.invite((request, is_ephemeral), secret, &self.objects, &self.mesh, &self.config.mesh, now)?;
+    /// Makes an invitation with this random `secret`.
+    pub fn invite(&mut self, request: &roster::InviteHosts, secret: [u8; 32], now: Now) -> Outcome<trust_api::Invited> {
+        let (edits, invited) = self.trust.invite(request, secret, &self.objects, &self.mesh, &self.config.mesh, now)?;
         Ok(self.stage(edits, now).with(invited))
     }
 
@@ -233,6 +227,12 @@ impl Peer {
     pub fn add_admin(&mut self, host: &str, now: Now) -> Outcome<()> {
         let edit = self.trust.add_admin(host, &self.objects, &self.mesh, now)?;
         Ok(self.stage(vec![edit], now).with(()))
+    }
+
+    /// Limits a host's containers to these namespaces; none end its scope.
+    pub fn set_scope(&mut self, host: &str, namespaces: &[String], now: Now) -> Outcome<()> {
+        let edits = self.trust.set_scope(host, Scope::parse(namespaces)?, &self.objects, &self.mesh, now)?;
+        Ok(self.stage(edits, now).with(()))
     }
 
     /// Makes an admin a member again.

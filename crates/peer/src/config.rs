@@ -155,6 +155,16 @@ pub enum Rule {
     Undo,
     /// A record ends when its owner no longer has it.
     Endings,
+    /// A container outside its host's scope matches no selector, and has no name.
+    Scopes,
+    /// A scoped host gets no name that a container outside its scope has.
+    ScopedNames,
+    /// A scoped host has the nickname of its record, and carries only what names it.
+    ScopedHosts,
+    /// A declared service does not take an address that is in use.
+    ServiceAddresses,
+    /// A MAC or an address has one owner, and no other host sends from it.
+    Sources,
 }
 
 impl Config {

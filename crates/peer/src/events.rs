@@ -15,6 +15,7 @@ use weft_router::dialling::address_preference::subnet_of;
 use weft_router::frames::macs::local::Port;
 use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
 use weft_wire::control::RefusalReason;
+use weft_wire::resolution::announcement;
 use weft_wire::{Nickname, PeerName};
 
 use crate::admission::Admission;
@@ -247,6 +248,9 @@ impl Peer {
             Event::Router(event) => self.on_router(event, now),
             Event::Ipam(event) => self.on_ipam(*event, now),
             Event::Place(key) => self.place(key),
+            Event::Moved((network, mac), addr) => {
+                self.effects.push_back(Effect::Deliver(network, announcement(mac, addr)))
+            }
             Event::FindPorts(keys) => {
                 let mut lookups = Vec::new();
                 for (number, mac) in keys {

@@ -104,9 +104,16 @@ impl Exposure {
     }
 
     /// Registers the bridge as the host's interface while the host is exposed or may carry a gateway. Requests for a
-    /// gateway's address are answered by the host that has it, since a registration would lag when it moves.
-    pub(crate) fn register(&mut self, is_gateway: bool, mesh: &mut Mesh, now: Instant) {
-        let addresses = self.addresses.keys().copied().take(api::Bind::MAX_ADDRESSES);
+    /// gateway's address are answered by the host that has it, since a registration would lag when it moves. An
+    /// `ingress` address does not move.
+    pub(crate) fn register(
+        &mut self,
+        is_gateway: bool,
+        ingress: impl Iterator<Item = IpAddr>,
+        mesh: &mut Mesh,
+        now: Instant,
+    ) {
+        let addresses = self.addresses.keys().copied().chain(ingress).take(api::Bind::MAX_ADDRESSES);
         let wanted = (is_gateway || self.is_exposed()).then(|| addresses.collect::<Vec<_>>());
         if wanted == self.registered {
             return;

@@ -13,7 +13,7 @@ use weft_dns::Client;
 use weft_router::frames::macs::table::Location;
 use weft_router::{ConnId, Reason, Usage};
 use weft_wire::message::{Heartbeat, Probe};
-use weft_wire::{MacAddr, NetworkKey, Nickname, PeerName};
+use weft_wire::{MacAddr, Network, NetworkKey, Nickname, PeerName};
 
 use crate::kubernetes::ClusterView;
 use crate::mesh::Key;
@@ -96,6 +96,8 @@ pub enum Effect {
     FindPorts(Vec<(NetworkKey, MacAddr)>),
     /// Send a frame through the VXLAN to a peer's bridge at this address.
     ProbeVxlan(PeerName, (Ipv4Addr, u16), Vec<u8>),
+    /// Give this frame to the host's containers in a network, as if it came from another host.
+    Deliver(Network, Vec<u8>),
     /// Find out which of these processes and namespaces have ended.
     FindEnded(Vec<ContainerId>),
     /// Look at a local container for another peer.

@@ -41,6 +41,7 @@ mod objects;
 mod outbox;
 mod passwords;
 mod remembered_warnings;
+mod scope;
 mod services;
 mod staging;
 pub mod state;

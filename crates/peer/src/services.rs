@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use weft_api::{Cidr, ContainerId};
 use weft_desired::ServiceRules;
-use weft_desired::gateway::{Gateway, rank};
+use weft_desired::gateway::Gateway;
 use weft_desired::service::{Publishing, Service};
 use weft_gossip::Kind;
 use weft_wire::{Network, PeerName};
@@ -106,12 +106,11 @@ impl Services {
         mut allocator: ServiceAllocator<'_>,
     ) {
         let now = allocator.now;
-        containers.review_declared(|name| objects.get::<Service>(name).is_some(), &mut allocator, now);
-
         let us = allocator.mesh.name();
-        let nickname = allocator.mesh.nickname(us);
+        containers.review_declared(us, |name| objects.get::<Service>(name).is_some(), &mut allocator, now);
+
         let published = objects.all::<Service>().filter(|service| {
-            service.publication().is_some_and(|publication| rank(&publication.hosts, us, nickname).is_some())
+            service.publication().is_some_and(|publication| allocator.mesh.rank(&publication.hosts, us).is_some())
         });
         self.published.update(published.collect());
 
@@ -125,6 +124,11 @@ impl Services {
         // An ingress address is this host's alone, so it need not wait for news from others.
         allocator.may_allocate = true;
         self.ingress.update(subnets.into_iter().filter_map(|subnet| allocator.obtain(INGRESS, subnet)).collect());
+    }
+
+    /// This host's ingress addresses.
+    pub(crate) fn ingress(&self) -> impl Iterator<Item = IpAddr> {
+        self.ingress.iter().map(|cidr| cidr.addr())
     }
 
     /// The addresses that services have beside those of objects, each with its holder.
@@ -192,6 +196,8 @@ pub(crate) struct ServiceAllocator<'a> {
     pub(crate) outbox: &'a mut Outbox,
     /// Whether the peer knows the services of the other hosts, whose addresses it would adopt instead.
     pub(crate) may_allocate: bool,
+    /// [`crate::Rule::ServiceAddresses`].
+    pub(crate) checks_addresses: bool,
     pub(crate) now: Instant,
 }
 
@@ -204,6 +210,20 @@ impl Allocator for ServiceAllocator<'_> {
     fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr> {
         let holder = self.may_allocate.then(|| holder(Kind::Service, service))?.ok()?;
         self.reservations.obtain(holder, subnet, &mut self.mesh.ipam, self.outbox, self.now)
+    }
+
+    fn may_publish(&self, host: PeerName, addr: IpAddr, is_of_other_service: bool) -> bool {
+        if !self.checks_addresses {
+            return true;
+        }
+        let (owners, scopes) = (self.mesh.macs().owners(), self.mesh.scopes());
+        let allocator = self.mesh.allocator_of(addr);
+        // A scoped host could otherwise end a service by registering its address.
+        let is_believed = |owner: PeerName| scopes.of(owner).is_none() || Some(owner) == allocator;
+        if owners.of(addr).any(|owner| owner.peer().is_none_or(is_believed)) {
+            return false;
+        }
+        scopes.of(host).is_none() || allocator.is_some() && !is_of_other_service && !owners.is_reserved(addr)
     }
 }
 

@@ -129,6 +129,37 @@ pub(crate) enum Warning {
     )]
     NoAdmin { removed: Vec<String> },
 
+    // Scopes and claims
+    #[error(
+        "the container at {address} on {host} is in the namespace {namespace:?}, outside that host's scope ({scope}), so it matches no selector, has no name and is no backend: change its label weft.namespace, or widen the scope with `weft admin scope {host} NAMESPACES` on an admin host"
+    )]
+    OutsideScope { address: String, host: String, namespace: String, scope: String },
+    #[error(
+        "{host} ({nickname:?}) is not in the roster while scopes are in use, so its containers match no selector and have no names: on an admin host, run `weft admin scope {host} --none`, or give it a scope"
+    )]
+    HostUnlisted { host: String, nickname: String },
+    #[error(
+        "the weft of these hosts is too old to enforce scopes, so a scoped host can pass the policies of their containers: {}; upgrade them",
+        hosts.join(", ")
+    )]
+    TooOldForScopes { hosts: Vec<String> },
+    #[error(
+        "with --no-mac-gossip, a scoped host can send in the name of other hosts' containers to this host's, and in their name to others: launch this host without it"
+    )]
+    SourcesUnchecked,
+    #[error(
+        "{host} does not get the name {name:?}, since a container outside its scope has that name too: rename one of them, or put both into one namespace"
+    )]
+    NameRefused { host: String, name: String },
+    #[error(
+        "{host} has a scope, and does not get the nickname {nickname:?} that it gives itself: if that is right and no other host in `weft host list` has it, run `weft admin scope {host} {scope}` on an admin host"
+    )]
+    NicknameRefused { host: String, nickname: String, scope: String },
+    #[error(
+        "a container on {host} has {address}, which belongs to {holder}, so its frames from that address are dropped: detach one of them, or revoke {host} if nobody has attached it"
+    )]
+    AddressRefused { host: String, address: String, holder: String },
+
     // This host
     #[error(
         "the state found at the start is another host's, copied with its disk: this is a new peer that owns nothing. The copy is kept as {path}"
@@ -201,6 +232,10 @@ pub(crate) enum Warning {
     Service { name: String, why: String },
     #[error("the service {name:?}, which a container's labels declare: {why}")]
     DeclaredService { name: String, why: String },
+    #[error(
+        "a container on {host} declares the service {name:?}, which is also the name of a container here, so the name leads to both: rename one, or give this container the same labels"
+    )]
+    ServiceSharesName { name: String, host: String },
     #[error("{why}")]
     ServiceAddressTaken { why: String },
     #[error("the container {container} does not reach services: {why}")]
@@ -237,6 +272,13 @@ impl Warning {
             Self::NewKeyUnheard => Code::NewKeyUnheard,
             Self::RevokedHostHasKey { host } => return Diagnosis::about(Code::RevokedHostHasKey, host),
             Self::NoAdmin { .. } => Code::NoAdmin,
+            Self::OutsideScope { host, .. } | Self::HostUnlisted { host, .. } => {
+                return Diagnosis::about(Code::OutsideScope, host);
+            }
+            Self::TooOldForScopes { .. } | Self::SourcesUnchecked => Code::ScopeNotEnforced,
+            Self::NameRefused { host, .. } | Self::NicknameRefused { host, .. } | Self::AddressRefused { host, .. } => {
+                return Diagnosis::about(Code::ClaimRefused, host);
+            }
             Self::StateCopied { .. } => Code::StateCopied,
             Self::StateUnwritable { .. } => Code::StateUnwritable,
             Self::Kernel { .. } => Code::Kernel,
@@ -253,7 +295,7 @@ impl Warning {
             Self::PolicyBypass { .. } => Code::PolicyBypass,
             Self::LabelsUnmatched { .. } => Code::LabelsUnmatched,
             Self::IgnoredSettings { .. } => Code::IgnoredSettings,
-            Self::SharedName { .. } => Code::SharedName,
+            Self::SharedName { .. } | Self::ServiceSharesName { .. } => Code::SharedName,
             Self::KubernetesSilent { .. } => Code::KubernetesSilent,
             Self::KubernetesNodeUnknown { .. } => Code::KubernetesNodeUnknown,
             Self::Gateway { .. } => Code::Gateway,

@@ -1,14 +1,13 @@
 //! An Ethernet frame as the router looks at it, and the network it belongs to.
 //!
-//! [`Frame::new_checked`] is called once per frame; after it no accessor can fail. Only the header
-//! is inspected: the payload is left to the containers. The one exception is ARP, because the
-//! resolver's address exists on every host at once and must not be learned by neighbours (see
-//! [`Frame::arp`]).
+//! [`Frame::new_checked`] is called once per frame; after it no accessor can fail. Frames are forwarded by their
+//! Ethernet headers. The payload is inspected only to drop some: ARP about the resolver's address, which exists on every
+//! host at once (see [`Frame::arp`]), and packets from an address that is not their sender's (see `ends`).
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::Ipv4Addr;
 
-use etherparse::{ArpPacketSlice, EtherType, Ethernet2HeaderSlice, IpNumber, Ipv4HeaderSlice, Ipv6HeaderSlice};
+use etherparse::{ArpPacketSlice, EtherType, Ethernet2HeaderSlice};
 
 use crate::{MacAddr, Malformed};
 
@@ -94,7 +93,7 @@ impl<'a> Frame<'a> {
 
     /// The payload and its type, after any VLAN tags: a host treats a frame with any number of VLAN 0 tags as
     /// untagged.
-    fn packet(&self) -> Option<(EtherType, &'a [u8])> {
+    pub(crate) fn packet(&self) -> Option<(EtherType, &'a [u8])> {
         let mut kind = self.header.ether_type();
         let mut rest = self.bytes.get(ETHERNET_HEADER..)?;
         while TAGS.contains(&kind) {
@@ -102,24 +101,6 @@ impl<'a> Frame<'a> {
             (kind, rest) = (EtherType(u16::from_be_bytes([tag[2], tag[3]])), packet);
         }
         Some((kind, rest))
-    }
-
-    /// The sender's IP address: the source of a packet, the sender of an ARP message, the address a
-    /// neighbour advertisement is about; `None` for every other frame.
-    pub fn sender(&self) -> Option<IpAddr> {
-        let (kind, packet) = self.packet()?;
-        match kind {
-            EtherType::IPV4 => {
-                let header = Ipv4HeaderSlice::from_slice(packet).ok()?;
-                Some(header.source_addr().into())
-            }
-            EtherType::IPV6 => {
-                let header = Ipv6HeaderSlice::from_slice(packet).ok()?;
-                let source = header.source_addr();
-                Some(advertised(&header, packet).unwrap_or(source).into())
-            }
-            _ => self.arp().map(|arp| arp.sender.into()),
-        }
     }
 
     /// The addresses of an ARP packet for IPv4; `None` for every other frame.
@@ -131,25 +112,15 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// The address a neighbour advertisement says its sender has (RFC 4861 §4.4), which need not be the
-/// one it comes from.
-fn advertised(header: &Ipv6HeaderSlice<'_>, packet: &[u8]) -> Option<Ipv6Addr> {
-    let message = packet.get(IPV6_HEADER..)?;
-    let is_advertisement = header.next_header() == IpNumber::IPV6_ICMP && message.first() == Some(&ADVERTISEMENT);
-    let target = message.get(ICMPV6_HEADER..)?.first_chunk::<16>()?;
-    is_advertisement.then_some(Ipv6Addr::from(*target))
-}
-
 /// The ethertypes of VLAN tags, current and legacy.
 const TAGS: [EtherType; 3] =
     [EtherType::VLAN_TAGGED_FRAME, EtherType::PROVIDER_BRIDGING, EtherType::VLAN_DOUBLE_TAGGED_FRAME];
 pub(crate) const IPV6_HEADER: usize = 40;
-const ICMPV6_HEADER: usize = 8;
-/// The type of a neighbour advertisement.
-const ADVERTISEMENT: u8 = 136;
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv6Addr;
+
     use super::*;
 
     #[test]

@@ -18,6 +18,7 @@ pub mod codec;
 pub mod container;
 pub mod control;
 pub mod data_stream;
+pub mod ends;
 mod error;
 pub mod fast_datapath;
 pub mod frame;

@@ -33,6 +33,10 @@ weft_wire::labelled! {
         DnsAddress = "dns_address",
         /// A container sends from an address that another one holds; it is cut off until it has a new one.
         AddressConflict = "address_conflict",
+        /// A frame from another host has a MAC or an address that is not that host's.
+        ForeignSource = "foreign_source",
+        /// A captured packet would go to a scoped host, but its destination is not that host's.
+        ForeignDestination = "foreign_destination",
         /// A captured frame is for a container of this host; the bridge has brought it there.
         LocalDestination = "local_destination",
         /// No connection leads to the peer a frame is for.

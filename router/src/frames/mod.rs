@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | [`macs`] | which MAC is behind which peer |
 //! | [`switch`], [`flood`] | whether a frame is forwarded, flooded or dropped |
+//! | [`sources`] | whether a host may send a frame in that name |
 //! | [`offload`] | segmenting super-frames, and coalescing frames |
 //! | [`fragment`], [`pieces`] | splitting what is too long for the path, before or after it is sealed |
 //! | [`lanes`] | which UDP flow a frame takes, and its key |
@@ -20,5 +21,6 @@ pub mod macs;
 pub mod offload;
 pub mod pieces;
 pub mod session;
+pub mod sources;
 pub mod switch;
 pub mod tunnels;

@@ -12,8 +12,8 @@
 //!
 //! Invariants: a frame from a peer is never sent to a peer again but along its own route or tree,
 //! so the mesh has no loop even though every bridge floods; nothing crosses that must end at a host
-//! (link-local groups, ARP about the resolver's address). Everything else that containers say to each
-//! other passes, IPv6 router advertisements too.
+//! (link-local groups, ARP about the resolver's address). With certificates, `sources` also drops
+//! what a host says in another's name. Everything else passes, IPv6 router advertisements too.
 
 use std::time::Instant;
 
@@ -24,6 +24,7 @@ use crate::frames::drop_reason::DropReason;
 use crate::frames::flood::DuplicateFilter;
 use crate::frames::macs::table::Location;
 pub use crate::frames::macs::view::View;
+use crate::frames::sources::{self, Arrival};
 
 /// The action for a frame captured on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +72,10 @@ pub fn decide_captured(frame: &Frame<'_>, network: Network, view: &View<'_>) -> 
     }
     match view.macs.lookup(network, frame.dst()) {
         Some(Location::Local) => Captured::Drop(DropReason::LocalDestination),
-        Some(Location::Peer(peer)) => Captured::Forward(peer),
+        Some(Location::Peer(peer)) => match sources::check_destination(frame, network, peer, view) {
+            Ok(()) => Captured::Forward(peer),
+            Err(reason) => Captured::Drop(reason),
+        },
         None => Captured::Flood,
     }
 }
@@ -81,6 +85,10 @@ pub fn decide_unicast(header: &UnicastHeader, frame: &Frame<'_>, view: &View<'_>
     match (decide_route(header, view.us), may_cross(frame, view)) {
         (Received::Drop(DropReason::Looped), _) => Received::Drop(DropReason::Looped),
         (_, Err(reason)) => Received::Drop(reason),
+        (Received::Deliver, Ok(())) => match sources::check_source(frame, header.network, header.source, view) {
+            Ok(()) => Received::Deliver,
+            Err(reason) => Received::Drop(reason),
+        },
         (decision, Ok(())) => decision,
     }
 }
@@ -103,6 +111,7 @@ pub fn decide_route(header: &UnicastHeader, us: PeerName) -> Received {
 pub fn decide_flood(
     header: &FloodHeader,
     frame: &Frame<'_>,
+    arrival: Arrival,
     view: &View<'_>,
     duplicates: &mut DuplicateFilter,
     now: Instant,
@@ -110,7 +119,10 @@ pub fn decide_flood(
     if header.origin == view.us {
         return Flooded::Drop(DropReason::Looped);
     }
-    if let Err(reason) = may_cross(frame, view) {
+    let checked = may_cross(frame, view);
+    if let Err(reason) =
+        checked.and_then(|()| sources::check_flood(frame, header.network, header.origin, arrival, view))
+    {
         return Flooded::Drop(reason);
     }
     if !duplicates.first_time(header.origin, header.number, now) {
@@ -145,12 +157,14 @@ fn may_cross(frame: &Frame<'_>, view: &View<'_>) -> Result<(), DropReason> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
     use std::time::Instant;
 
     use weft_wire::MacAddr;
     use weft_wire::message::HOP_LIMIT;
 
     use super::*;
+    use crate::frames::macs::owners::Owners;
     use crate::frames::macs::table::MacTable;
     use crate::frames::macs::table::MacView;
     use std::net::Ipv4Addr;
@@ -285,10 +299,12 @@ mod tests {
     const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
     const LOCAL: MacAddr = mac(10);
     const REMOTE: MacAddr = mac(20);
+    const DIRECT: Arrival = Arrival { from: THEM, way_back: Some(THEM) };
+    static NO_OWNERS: LazyLock<Owners> = LazyLock::new(Owners::default);
 
     fn view(macs: &MacView) -> View<'_> {
         let (us, dns) = (US, DNS);
-        View { us, macs, dns, conflicts: &[] }
+        View { us, macs, owners: &NO_OWNERS, dns, conflicts: &[] }
     }
 
     fn macs() -> MacView {
@@ -308,7 +324,7 @@ mod tests {
     fn flood(origin: PeerName, number: u32, hops: u8, duplicates: &mut DuplicateFilter) -> Flooded {
         let header = FloodHeader { hops, network: NET, origin, number };
         let frame = Ether::to(MacAddr::BROADCAST);
-        decide_flood(&header, &frame.view(), &view(&macs()), duplicates, crate::clock::start())
+        decide_flood(&header, &frame.view(), DIRECT, &view(&macs()), duplicates, crate::clock::start())
     }
 
     /// Captured or received, by whichever way, the frame is dropped for this reason, and a flood
@@ -325,7 +341,7 @@ mod tests {
         }
         let header = FloodHeader { hops: 3, network: NET, origin: THEM, number: 1 };
         let mut duplicates = DuplicateFilter::default();
-        let flooded = decide_flood(&header, &frame, &view, &mut duplicates, crate::clock::start());
+        let flooded = decide_flood(&header, &frame, DIRECT, &view, &mut duplicates, crate::clock::start());
         assert_eq!(flooded, Flooded::Drop(reason));
         assert!(duplicates.first_time(THEM, 1, crate::clock::start()));
     }

@@ -13,6 +13,7 @@ use crate::paths::paths;
 use crate::peer::Settings;
 use crate::reclaim::reclaim;
 use crate::rogue::rogue;
+use crate::stolen::stolen;
 use crate::world::World;
 use crate::year::year;
 
@@ -90,10 +91,20 @@ pub(crate) enum Broken {
     NoVanishing,
     /// The present clock alone says whether an invitation has expired.
     NoExpiry,
+    /// A container counts in whatever namespace it names.
+    NoScopes,
+    /// A scoped host gets any name.
+    NoScopedNames,
+    /// A scoped host takes any nickname, and carries any gateway.
+    NoScopedHosts,
+    /// A declared service has whatever address is published for it.
+    NoServiceAddresses,
+    /// Any host registers any MAC or address, and sends from it.
+    NoSources,
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 35] = [
+    pub(crate) const ALL: [Self; 40] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -129,6 +140,11 @@ impl Broken {
         Self::EphemeralElectors,
         Self::NoVanishing,
         Self::NoExpiry,
+        Self::NoScopes,
+        Self::NoScopedNames,
+        Self::NoScopedHosts,
+        Self::NoServiceAddresses,
+        Self::NoSources,
     ];
 
     /// What the rule is called on the command line.
@@ -170,6 +186,11 @@ impl Broken {
             Self::EphemeralElectors => "observers",
             Self::NoVanishing => "vanishing",
             Self::NoExpiry => "expiry",
+            Self::NoScopes => "scopes",
+            Self::NoScopedNames => "scoped-names",
+            Self::NoScopedHosts => "scoped-hosts",
+            Self::NoServiceAddresses => "service-addresses",
+            Self::NoSources => "sources",
         }
     }
 
@@ -212,6 +233,11 @@ impl Broken {
             Self::EphemeralElectors => "an ephemeral host is no elector",
             Self::NoVanishing => "an ephemeral host that has vanished is removed",
             Self::NoExpiry => "no clock makes an invitation valid again",
+            Self::NoScopes => "a container outside its host's scope matches no selector",
+            Self::NoScopedNames => "a scoped host gets no name that a container outside its scope has",
+            Self::NoScopedHosts => "a scoped host keeps its nickname, and carries only what names it",
+            Self::NoServiceAddresses => "a declared service takes no address that is in use",
+            Self::NoSources => "no host registers or sends from what another has published",
         }
     }
 
@@ -255,6 +281,11 @@ impl Broken {
             Self::EphemeralElectors => &["is ephemeral and an elector"],
             Self::NoVanishing => &["lists other hosts"],
             Self::NoExpiry => &["by an expired invitation"],
+            Self::NoScopes => &["reaches"],
+            Self::NoScopedNames => &["leads to the thief"],
+            Self::NoScopedHosts => &["the thief carries"],
+            Self::NoServiceAddresses => &["takes the address"],
+            Self::NoSources => &["reaches", "draws", "takes the address"],
         }
     }
 
@@ -294,6 +325,9 @@ impl Broken {
             | Self::EphemeralElectors
             | Self::NoVanishing
             | Self::NoExpiry => year,
+            Self::NoScopes | Self::NoScopedNames | Self::NoScopedHosts | Self::NoServiceAddresses | Self::NoSources => {
+                stolen
+            }
             _ => story,
         }
     }
@@ -322,6 +356,11 @@ impl Broken {
             Self::EphemeralElectors => Some(weft_peer::Rule::Observers),
             Self::NoVanishing => Some(weft_peer::Rule::Vanishing),
             Self::NoExpiry => Some(weft_peer::Rule::Expiry),
+            Self::NoScopes => Some(weft_peer::Rule::Scopes),
+            Self::NoScopedNames => Some(weft_peer::Rule::ScopedNames),
+            Self::NoScopedHosts => Some(weft_peer::Rule::ScopedHosts),
+            Self::NoServiceAddresses => Some(weft_peer::Rule::ServiceAddresses),
+            Self::NoSources => Some(weft_peer::Rule::Sources),
             _ => None,
         }
     }
@@ -351,12 +390,13 @@ const NARROW: u64 = 4;
 pub(crate) type Story = fn(u64, Broken) -> World;
 
 /// The stories that are asked for by name.
-pub(crate) const NAMED: [(&str, Story); 6] = [
+pub(crate) const NAMED: [(&str, Story); 7] = [
     ("endpoints", endpoints),
     ("rogue", rogue),
     ("conversion", conversion),
     ("paths", paths),
     ("year", year),
+    ("stolen", stolen),
     ("ephemeral", ephemeral),
 ];
 

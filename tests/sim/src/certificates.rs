@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_api::roster::InviteHosts;
 use weft_api::trust as api;
 use weft_peer::state::TrustState;
 use weft_peer::{Failure, Input, Joining, Now, Pending, Verdict};
@@ -85,11 +86,18 @@ impl World {
         self.invite_for(n, 3600, reusable, false)
     }
 
-    /// `weft invite` with all its flags.
+    /// `weft invite` with `--ttl`, `--reusable` and `--ephemeral`.
     pub(crate) fn invite_for(&mut self, n: usize, seconds: u64, reusable: bool, is_ephemeral: bool) -> Token {
-        let request = api::Invite { seconds, reusable, addresses: vec![format!("n{n}")] };
+        let mut request = InviteHosts::from(api::Invite { seconds, reusable, addresses: Vec::new() });
+        request.ephemeral = is_ephemeral;
+        self.invite_hosts(n, request)
+    }
+
+    /// `weft invite` with any flags.
+    pub(crate) fn invite_hosts(&mut self, n: usize, mut request: InviteHosts) -> Token {
+        request.invite.addresses.push(format!("n{n}"));
         let secret = self.seed_bytes();
-        self.operate_on(n, |peer, now| peer.invite(&request, is_ephemeral, secret, now)).token.parse().unwrap()
+        self.operate_on(n, |peer, now| peer.invite(&request, secret, now)).token.parse().unwrap()
     }
 
     /// Gives a command that must not be refused, and waits for its reply.
@@ -213,6 +221,17 @@ mod tests {
     }
 
     #[test]
+    fn a_command_that_is_repeated_while_it_is_being_saved_is_answered() {
+        let mut world = three();
+        for _ in 0..2 {
+            world.command(0, Request::Other, |peer, now| peer.add_admin("n2", now)).unwrap();
+        }
+        world.run_secs(1);
+        assert!(world.is_idle(0));
+        assert_eq!(world.sights.get("commands refused for the disk"), None);
+    }
+
+    #[test]
     fn any_admin_redeems_a_reusable_invitation_and_no_member() {
         let mut world = three();
         let token = world.invite(0, true);
@@ -224,17 +243,6 @@ mod tests {
         }
         world.start(0);
         world.settle();
-    }
-
-    #[test]
-    fn a_command_that_is_repeated_while_it_is_being_saved_is_answered() {
-        let mut world = three();
-        for _ in 0..2 {
-            world.command(0, Request::Other, |peer, now| peer.add_admin("n2", now)).unwrap();
-        }
-        world.run_secs(1);
-        assert!(world.is_idle(0));
-        assert_eq!(world.sights.get("commands refused for the disk"), None);
     }
 
     #[test]

@@ -9,8 +9,10 @@ use weft_peer::Input;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::flood::DuplicateFilter;
+use weft_router::frames::macs::owners::Owners;
 use weft_router::frames::macs::table::{Location, MacView};
 use weft_router::frames::session::{RecvSession, SendSession};
+use weft_router::frames::sources::Arrival;
 use weft_router::frames::switch::{self, Captured, Flooded, Received, View};
 use weft_router::frames::tunnels::{TUNNEL_OVERHEAD, Tunnels};
 use weft_wire::control::Suite;
@@ -65,6 +67,7 @@ pub(crate) struct Forwarding {
     /// Addresses of ours that are being claimed anew.
     pub(crate) unsettled: Vec<Addr>,
     macs: MacView,
+    owners: Owners,
     next_hops: BTreeMap<PeerName, Egress>,
     tunnels: Tunnels,
     flood: BTreeMap<PeerName, Vec<Egress>>,
@@ -77,6 +80,7 @@ impl Forwarding {
             conflicts: Vec::new(),
             unsettled: Vec::new(),
             macs,
+            owners: Owners::default(),
             next_hops: BTreeMap::new(),
             tunnels: Tunnels::default(),
             flood: BTreeMap::new(),
@@ -85,7 +89,7 @@ impl Forwarding {
     }
 
     fn view(&self, us: PeerName) -> View<'_> {
-        View { us, macs: &self.macs, dns: DNS, conflicts: &self.conflicts }
+        View { us, macs: &self.macs, owners: &self.owners, dns: DNS, conflicts: &self.conflicts }
     }
 }
 
@@ -116,6 +120,7 @@ impl World {
             conflicts,
             unsettled: unsettled.collect(),
             macs: up.mesh().macs().table().view(),
+            owners: up.mesh().macs().owners().clone(),
             next_hops: next_hops.collect(),
             tunnels: up.router().tunnels().clone(),
             flood: flood.collect(),
@@ -218,7 +223,8 @@ impl World {
                     _ => &mut up.duplicates,
                 };
                 let view = up.forwarding.view(us);
-                match switch::decide_flood(&header, &frame, &view, duplicates, now) {
+                let way_back = up.forwarding.next_hops.get(&header.origin).map(|next| next.peer);
+                match switch::decide_flood(&header, &frame, Arrival { from: peer, way_back }, &view, duplicates, now) {
                     Flooded::Drop(reason) => return Err(reason),
                     Flooded::Deliver => {}
                     Flooded::DeliverAndPassOn => {
@@ -259,7 +265,7 @@ impl World {
         }
     }
 
-    fn originate(&mut self, n: usize, header: UnicastHeader, frame: &[u8]) -> Result<(), DropReason> {
+    pub(crate) fn originate(&mut self, n: usize, header: UnicastHeader, frame: &[u8]) -> Result<(), DropReason> {
         let (forwarding, to) = (&self.peers[n].up().forwarding, header.destination);
         let is_relayed = forwarding.next_hops.get(&to).is_some_and(|next| next.peer != to);
         let sealer = if is_relayed { forwarding.tunnels.sealer(to)? } else { None };
@@ -283,7 +289,7 @@ impl World {
         self.forward(n, header.destination, &emit(UnicastHeader { hops, ..header }), rest)
     }
 
-    fn forward(&mut self, n: usize, to: PeerName, header: &[u8], rest: &[u8]) -> Result<(), DropReason> {
+    pub(crate) fn forward(&mut self, n: usize, to: PeerName, header: &[u8], rest: &[u8]) -> Result<(), DropReason> {
         let egress = self.peers[n].up().forwarding.next_hops.get(&to).cloned();
         let egress = egress.ok_or(DropReason::NoRoute)?;
         self.seal(n, &egress.session, egress.carrier, header, rest);
@@ -353,7 +359,11 @@ impl World {
     fn inject(&mut self, n: usize, bytes: &[u8], source: PeerName) {
         let mac = Frame::new_checked(bytes).unwrap().src();
         self.see(n, mac, source);
-        self.note_delivery(n, bytes);
+        if self.model.theft.is_some() {
+            self.check_delivery(n, bytes);
+        } else {
+            self.note_delivery(n, bytes);
+        }
     }
 
     /// A frame came from there: learned if the table does not have it so.

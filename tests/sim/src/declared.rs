@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use weft_api::policy::SetLabels;
 use weft_api::service::{NAME_LABEL, PORTS_LABEL, SetHealth};
+use weft_api::types::AddName;
 use weft_peer::Goal;
 
 use crate::commands::Request;
@@ -88,5 +89,32 @@ fn a_drain_is_answered_once_all_hosts_have_followed() {
     }
     for n in 0..3 {
         assert!(world.up(n).status().followed().out_of_service.contains(&addr), "n{n} has not followed");
+    }
+}
+
+#[test]
+fn a_declared_service_hides_its_backends_at_every_moment_and_no_container_of_another_host() {
+    let mut world = World::of(0, 3);
+    world.has_objects = true;
+    world.connect(1, 0);
+    world.connect(2, 0);
+    let namesake = world.launch(0);
+    world.settle();
+    let backends = [1, 2].map(|n| declare(&mut world, n));
+    for c in [namesake, backends[0], backends[1]] {
+        let (n, container) = world.model.who(c);
+        let addr = world.model.address(c).unwrap().into();
+        let name = AddName { name: "web".to_owned(), container, addr };
+        world.command(n, Request::Other, |peer, now| peer.endpoints(now).add_name(&name)).unwrap();
+    }
+    // The last backend of a host loses its interface, and its engine has yet to report its end.
+    let (_, ended) = world.model.who(backends[1]);
+    world.command(2, Request::Other, |peer, now| peer.endpoints(now).unbind(&ended)).unwrap();
+    world.run_secs(1);
+    for n in 0..3 {
+        let status = world.peers[n].up().status();
+        let service = status.service("web").unwrap().spec().addresses[0].addr();
+        let expected = BTreeSet::from([service, world.model.address(namesake).unwrap().into()]);
+        assert_eq!(BTreeSet::from_iter(status.find_name("web").unwrap().addresses), expected, "n{n}");
     }
 }

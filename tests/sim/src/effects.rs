@@ -135,7 +135,7 @@ impl World {
             Effect::ProbeVxlan(..) => panic!("a probe of the fast datapath without trust"),
             Effect::FindEnded(asked) => self.input(n, Input::Ended(self.model.engines.ended(&asked))),
             // There is no bridge to be told, and no container is of a Compose project.
-            Effect::Place(..) | Effect::Inspect(..) | Effect::Clients(_) => {}
+            Effect::Deliver(..) | Effect::Place(..) | Effect::Inspect(..) | Effect::Clients(_) => {}
         }
     }
 

@@ -21,6 +21,7 @@ use crate::objects::Change;
 use crate::passwords::Keyring;
 use crate::policies::Interface;
 use crate::rogue::Rogue;
+use crate::stolen::Theft;
 use crate::world::World;
 
 #[derive(Default)]
@@ -34,6 +35,7 @@ pub(crate) struct Model {
     pub(crate) engines: Engines,
     pub(crate) keyring: Keyring,
     pub(crate) rogue: Option<Rogue>,
+    pub(crate) theft: Option<Theft>,
     /// Containers that ended.
     pub(crate) gone: BTreeSet<usize>,
     /// Addresses in use: answered, not freed, not lost to another peer.

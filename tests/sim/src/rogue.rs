@@ -153,7 +153,7 @@ impl World {
         self.work(host);
     }
 
-    fn one_of<T: Clone>(&mut self, all: &[T]) -> Option<T> {
+    pub(crate) fn one_of<T: Clone>(&mut self, all: &[T]) -> Option<T> {
         (!all.is_empty()).then(|| all[self.pick(all.len())].clone())
     }
 

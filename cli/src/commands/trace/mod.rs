@@ -21,6 +21,7 @@ use weft_api::Client;
 use weft_api::inspection::Inspect;
 use weft_api::policy::TestPolicies;
 use weft_api::report::Reach;
+use weft_api::roster::OutsideScope;
 use weft_api::service::{Protocol, ServiceStatus};
 use weft_api::survey::Place;
 use weft_wire::NetworkKey;
@@ -77,6 +78,7 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
         us: &names.report.router.nickname,
         sender: &Sender::find(&names, &args.first).await?,
         names: &names,
+        outside: &caller.client.roster().await?.outside_scope,
         port: to.port.clone(),
         service: None,
         steps: Steps::default(),
@@ -95,14 +97,27 @@ async fn from_host(caller: &mut Caller, to: &str) -> Done {
         Err(error) if has_port && error.is::<Missing>() => {
             bail!("a port is tried from a container: name one first, as in `weft trace FROM {to}`")
         }
+        Err(error) if error.is::<Missing>() => {
+            let outside = caller.client.roster().await?.outside_scope;
+            let found = outside_by_name(&outside, &Names::read(&caller.client).await?, to);
+            Err(found.map_or(error, |found| Missing(found.problem.clone()).into()))
+        }
         pongs => caller.show(&pongs?, |pongs| lines(pongs.iter().map(Pong::line))),
     }
+}
+
+/// The container that would have this name if it were inside its host's scope.
+fn outside_by_name<'a>(outside: &'a [OutsideScope], names: &Names, target: &str) -> Option<&'a OutsideScope> {
+    let full = format!("{}.{}.", names.short(target), names.domain());
+    outside.iter().find(|one| one.names.iter().any(|name| name.eq_ignore_ascii_case(&full)))
 }
 
 /// A trace in progress.
 struct Trace<'a> {
     client: &'a Client,
     names: &'a Names,
+    /// The containers that are outside their hosts' scopes.
+    outside: &'a [OutsideScope],
     /// This host's nickname.
     us: &'a str,
     sender: &'a Sender,
@@ -120,6 +135,7 @@ impl<'a> Trace<'a> {
             return blocked(self.us, unattached(name));
         }
         self.steps.pass(self.us, format!("{name} has {}", joined(own, ", ")));
+        self.note_scope(own);
         let mut addresses = self.resolve(target).await?;
         let is_usable = |to: &&IpAddr| own.iter().any(|own| own.is_ipv4() == to.is_ipv4());
         let Some(&first) = addresses.iter().filter(is_usable).min() else {
@@ -129,6 +145,13 @@ impl<'a> Trace<'a> {
         match self.names.service_at(first) {
             Some(service) => self.balance(service, first).await,
             None => self.reach_all(addresses).await,
+        }
+    }
+
+    /// Says so if a container with one of these addresses is outside its host's scope. Only policies stop its traffic.
+    fn note_scope(&mut self, addresses: &[IpAddr]) {
+        if let Some(found) = self.outside.iter().find(|one| one.addresses.iter().any(|addr| addresses.contains(addr))) {
+            self.steps.pass(&found.host, &found.problem);
         }
     }
 
@@ -144,6 +167,9 @@ impl<'a> Trace<'a> {
             Ok(Found::Host(..)) => Err(anyhow::anyhow!(is_a_host(target))),
             Err(error) => Err(error),
         };
+        if let Some(found) = outside_by_name(self.outside, self.names, target).filter(|_| on_weft.is_err()) {
+            return blocked(&found.host, &found.problem);
+        }
         // `netns:` and `pid:` are no names that a container would use.
         if target.contains(':') {
             return on_weft;
@@ -289,6 +315,7 @@ impl<'a> Trace<'a> {
 
     async fn reach_container(&mut self, place: &Place) -> Done {
         let (host, to) = (place.nickname.as_str(), place.address);
+        self.note_scope(&[to]);
         let from = self.route(to)?;
         if !self.sender.addresses.contains(&from) {
             let why = format!(

@@ -103,11 +103,6 @@ impl Gateway {
         self.addresses().next().map_or(Ip::V4, Ip::of)
     }
 
-    /// A host's rank among the candidates; none if it is not one.
-    pub fn rank(&self, peer: PeerName, nickname: &str) -> Option<Rank> {
-        rank(&self.spec.hosts, peer, nickname)
-    }
-
     /// The name of the nftables set that holds its [`Self::users`].
     pub(super) fn users_set(&self) -> Name {
         versioned(&format!("users_{}", self.spec.name), self.ip())
@@ -206,11 +201,10 @@ pub(crate) mod tests {
     #[test]
     fn hosts_are_ranked_by_the_list_and_without_one_by_name() {
         let [a, b] = [1, 2].map(|n| PeerName::from_bytes([2, 0, 0, 0, 0, n]));
-        let listed = gateway(&json!({ "hosts": ["host2", a.to_string()] })).unwrap();
-        assert!(listed.rank(b, "host2").unwrap() < listed.rank(a, "host1").unwrap());
-        assert_eq!(listed.rank(b, "host3"), None);
-        let any = gateway(&json!({ "hosts": [], "address": "192.0.2.7" })).unwrap();
-        assert!(any.rank(a, "host1").unwrap() < any.rank(b, "host2").unwrap());
+        let listed = ["host2".to_owned(), a.to_string()];
+        assert!(rank(&listed, b, "host2").unwrap() < rank(&listed, a, "host1").unwrap());
+        assert_eq!(rank(&listed, b, "host3"), None);
+        assert!(rank(&[], a, "host1").unwrap() < rank(&[], b, "host2").unwrap());
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! goes with the last. Only its addresses need agreement. A peer that declares it publishes them with its containers, having
 //! adopted those of another peer or else allocated some. Where peers differ, all adopt the lowest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use weft_api::Cidr;
 use weft_api::service::{self as api, NAME_LABEL, PORTS_LABEL, SUBNET_LABEL};
 use weft_desired::policy::{Container, Labels};
 use weft_desired::service::{Service, check};
+use weft_wire::PeerName;
 
 use crate::warning::Warning;
 
@@ -28,6 +29,8 @@ const MAX_WARNINGS: usize = 8;
 pub(crate) struct Declared {
     /// In the order of their names.
     pub(crate) services: Vec<Arc<Service>>,
+    /// The hosts whose containers declare each of them.
+    pub(crate) hosts: BTreeMap<String, BTreeSet<PeerName>>,
     /// What is wrong with the declarations of local containers.
     pub(crate) warnings: Vec<Warning>,
     addresses: BTreeMap<String, Addresses>,
@@ -48,10 +51,17 @@ pub(crate) trait Allocator {
     fn subnet_of(&self, addr: IpAddr) -> Option<Cidr>;
     /// A service's address in a subnet, once it has been allocated.
     fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr>;
+    /// Whether another host may say that a service has this address. All traffic to it would go to that service.
+    fn may_publish(&self, host: PeerName, addr: IpAddr, is_of_other_service: bool) -> bool;
 }
 
-/// A container's labels and addresses.
-type Declarer<'a> = (&'a Labels, &'a [IpAddr]);
+/// A container that declares a service.
+#[derive(Clone, Copy)]
+struct Declarer<'a> {
+    host: PeerName,
+    labels: &'a Labels,
+    addresses: &'a [IpAddr],
+}
 
 impl Declared {
     pub(crate) fn new(saved: &BTreeMap<String, Vec<Cidr>>, now: Instant) -> Self {
@@ -72,19 +82,22 @@ impl Declared {
     }
 
     /// Derives the services anew, but for those that an operator has `added`; returns whether they have changed.
-    pub(crate) fn review(
+    pub(crate) fn review<'a>(
         &mut self,
-        [local, remote]: [&mut dyn Iterator<Item = &Arc<Container>>; 2],
+        us: PeerName,
+        containers: impl Iterator<Item = (PeerName, &'a Arc<Container>)>,
         added: impl Fn(&str) -> bool,
         allocator: &mut impl Allocator,
         now: Instant,
     ) -> bool {
         let mut by_name = BTreeMap::<&String, [Vec<Declarer<'_>>; 2]>::new();
-        for (side, containers) in [local, remote].into_iter().enumerate() {
-            for (labels, addresses) in containers.filter_map(|one| Some((one.labels.as_ref()?, &one.addresses[..]))) {
-                if let Some(name) = labels.get(NAME_LABEL).filter(|name| !added(name)) {
-                    by_name.entry(name).or_default()[side].push((labels, addresses));
-                }
+        for (host, container) in containers {
+            let Some(labels) = &container.labels else {
+                continue;
+            };
+            if let Some(name) = labels.get(NAME_LABEL).filter(|name| !added(name)) {
+                let declarer = Declarer { host, labels, addresses: &container.addresses };
+                by_name.entry(name).or_default()[usize::from(host != us)].push(declarer);
             }
         }
         self.addresses.retain(|name, it| {
@@ -92,19 +105,25 @@ impl Declared {
             it.is_local &= declarers.is_some_and(|[local, _]| !local.is_empty());
             declarers.is_some() || now < it.seen + RETENTION
         });
-        let (mut services, mut warnings) = (Vec::new(), Vec::new());
+        let mut services = Vec::new();
+        let mut hosts = BTreeMap::new();
+        let mut warnings = Vec::new();
         for (name, [local, remote]) in by_name {
             let mut trouble = None;
             let room = self.addresses.len() < MAX_SERVICES || self.addresses.contains_key(name);
             let derived = room.then(|| self.derive(name, [&local, &remote], allocator, now, &mut trouble));
-            services.extend(derived.flatten().map(Arc::new));
+            if let Some(service) = derived.flatten() {
+                services.push(Arc::new(service));
+                hosts.insert(name.clone(), local.iter().chain(&remote).map(|declarer| declarer.host).collect());
+            }
             let trouble = trouble.or_else(|| (!room).then(|| format!("more than {MAX_SERVICES} are declared")));
             let trouble = trouble.filter(|_| !local.is_empty() && warnings.len() < MAX_WARNINGS);
             warnings.extend(trouble.map(|why| Warning::DeclaredService { name: name.to_owned(), why }));
         }
         self.warnings = warnings;
-        let has_changed = services != self.services;
-        if has_changed {
+        let has_changed = services != self.services || hosts != self.hosts;
+        self.hosts = hosts;
+        if services != self.services {
             self.services = services;
         }
         has_changed
@@ -119,7 +138,7 @@ impl Declared {
         trouble: &mut Option<String>,
     ) -> Option<Service> {
         let mut definitions = Vec::new();
-        for (labels, _) in local.iter().chain(remote) {
+        for Declarer { labels, .. } in local.iter().chain(remote) {
             match definition(name, labels) {
                 Ok(definition) => definitions.push((labels.get(PORTS_LABEL), definition)),
                 Err(why) => *trouble = Some(why),
@@ -129,7 +148,7 @@ impl Declared {
         if definitions.iter().any(|(_, other)| *other != definition) {
             *trouble = Some(format!("its containers differ in {PORTS_LABEL}, and {} counts", ports?));
         }
-        let published = remote.iter().filter_map(|(labels, _)| parse_list(labels.get(ADDRESSES_LABEL)?).ok());
+        let published = remote.iter().filter_map(|declarer| self.published_by(declarer, name, allocator));
         let known = self.addresses.get(name);
         let own = known.filter(|it| it.is_local).map(|it| it.cidrs.clone());
         let agreed = published.chain(own).min();
@@ -145,6 +164,14 @@ impl Declared {
         let service = Service::new(definition).ok()?;
         self.addresses.insert(name.to_owned(), Addresses { cidrs, is_local: !local.is_empty(), seen: now });
         Some(service)
+    }
+
+    /// The addresses that a remote container gives for its service, unless its host may not.
+    fn published_by(&self, declarer: &Declarer<'_>, name: &str, allocator: &impl Allocator) -> Option<Vec<Cidr>> {
+        let cidrs: Vec<Cidr> = parse_list(declarer.labels.get(ADDRESSES_LABEL)?).ok()?;
+        let is_of_other = |addr| self.addresses().any(|(other, cidr)| cidr.addr() == addr && other != name);
+        let mut addresses = cidrs.iter().map(|cidr| cidr.addr());
+        addresses.all(|addr| allocator.may_publish(declarer.host, addr, is_of_other(addr))).then_some(cidrs)
     }
 
     /// The labels by which other peers learn of the service that a local container with these labels declares.
@@ -175,7 +202,7 @@ fn definition(name: &str, labels: &Labels) -> Result<api::Definition, String> {
 /// The lowest subnet of each family that the local containers are in.
 fn subnets(local: &[Declarer<'_>], allocator: &impl Allocator) -> Result<Vec<Cidr>, String> {
     let mut subnets = Vec::new();
-    for (labels, addresses) in local {
+    for Declarer { labels, addresses, .. } in local {
         let chosen: Option<Vec<Cidr>> = labels.get(SUBNET_LABEL).map(|text| parse_list(text)).transpose()?;
         let held = addresses.iter().filter_map(|addr| allocator.subnet_of(*addr));
         subnets.extend(held.filter(|subnet| chosen.as_ref().is_none_or(|chosen| chosen.contains(subnet))));
@@ -196,6 +223,9 @@ fn parse_list<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<Vec<T>,
 mod tests {
     use super::*;
 
+    const US: PeerName = PeerName::from_bytes([2; 6]);
+    const THEM: PeerName = PeerName::from_bytes([6; 6]);
+
     /// Gives out this address.
     struct Fixed(&'static str);
 
@@ -206,6 +236,10 @@ mod tests {
 
         fn obtain(&mut self, _: &str, _: Cidr) -> Option<Cidr> {
             self.0.parse().ok()
+        }
+
+        fn may_publish(&self, _: PeerName, _: IpAddr, _: bool) -> bool {
+            true
         }
     }
 
@@ -224,7 +258,8 @@ mod tests {
         let (mut declared, start) = (Declared::default(), crate::Now::for_test().instant);
         let mut address = |seconds, local: &[Arc<Container>], remote: &[Arc<Container>], free| {
             let now = start + Duration::from_secs(seconds);
-            declared.review([&mut local.iter(), &mut remote.iter()], |_| false, &mut Fixed(free), now);
+            let all = local.iter().map(|one| (US, one)).chain(remote.iter().map(|one| (THEM, one)));
+            declared.review(US, all, |_| false, &mut Fixed(free), now);
             Some(declared.services.first()?.spec().addresses[0].to_string())
         };
         let (own, other) = ([container("80", None)], |address| [container("80", Some(address))]);
@@ -243,7 +278,7 @@ mod tests {
         for (ports, services, said) in [(&["http"][..], 0, "not a service port"), (&["81", "80"], 1, "80 counts")] {
             let (mut declared, now) = (Declared::default(), crate::Now::for_test().instant);
             let local: Vec<_> = ports.iter().map(|ports| container(ports, None)).collect();
-            declared.review([&mut local.iter(), &mut [].iter()], |_| false, &mut Fixed("10.32.0.9/12"), now);
+            declared.review(US, local.iter().map(|one| (US, one)), |_| false, &mut Fixed("10.32.0.9/12"), now);
             assert_eq!(declared.services.len(), services);
             assert!(declared.warnings[0].to_string().contains(said), "{:?}", declared.warnings);
         }

@@ -2,13 +2,14 @@
 //!
 //! ```text
 //!   records of endpoints ──▶ local containers ──▶ gossip, with the labels that something selects by
-//!   gossip ────────────────▶ remote containers
+//!   gossip ────────────────▶ remote containers, as far as the scopes of their hosts allow
 //! ```
 //!
 //! A container is rebuilt only when it changes, and keeps its `Arc` otherwise, so that rules can be built incrementally.
 
 pub(crate) mod declared;
 pub(crate) mod projects;
+pub(crate) mod scoping;
 mod selectors;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,16 +19,21 @@ use std::time::Instant;
 
 use weft_api::ContainerId;
 use weft_api::bypass::{Bypass, OTHER_NETWORKS_LABEL, OtherNetwork};
+use weft_api::endpoint::Owner;
+use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::project::project_of;
+use weft_api::service::NAME_LABEL;
 use weft_desired::OtherLink;
 use weft_desired::policy::{Container, Direction, Labels, Namespaces};
-use weft_dns::{Client, Domain};
+use weft_dns::{Client, Domain, Name};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_wire::PeerName;
 
 use self::declared::{ADDRESSES_LABEL, Allocator, Declared};
 use self::projects::{Membership, Projects};
+use self::scoping::{Described, Scoping};
 pub(crate) use self::selectors::{Selectors, Wanted};
+use crate::Config;
 use crate::counted::Counted;
 use crate::endpoints::{self, Endpoints, Interface};
 use crate::mesh::Mesh;
@@ -48,7 +54,13 @@ pub(crate) struct Containers {
     other_links: BTreeMap<String, Vec<OtherLink>>,
     /// One for each interface, by container id.
     local: BTreeMap<String, Vec<Arc<Container>>>,
+    /// As their hosts describe them.
     remote: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
+    pub(crate) scoping: Scoping,
+    /// What takes the place of remote containers because of scopes.
+    restricted: Counted<BTreeMap<(PeerName, String), Arc<Container>>>,
+    /// The local containers that declare a service whose name this host does not get.
+    refused_declarers: BTreeSet<String>,
     /// The local containers that have to be rebuilt for a reason other than their records.
     changed: BTreeSet<String>,
     /// How often local containers were rebuilt.
@@ -62,7 +74,9 @@ pub(crate) struct Containers {
 pub(crate) struct Changes {
     /// Anything that links and rules read of local containers, as of the last [`Containers::rebuild`].
     pub(crate) local: u64,
-    /// The containers of other hosts.
+    /// The containers of other hosts, as those describe them.
+    pub(crate) described: u64,
+    /// The containers of other hosts, as they count.
     pub(crate) remote: u64,
     /// The services that containers declare.
     pub(crate) declared: u64,
@@ -81,6 +95,9 @@ impl Containers {
             other_links: BTreeMap::new(),
             local: BTreeMap::new(),
             remote: Counted::default(),
+            scoping: Scoping::default(),
+            restricted: Counted::default(),
+            refused_declarers: BTreeSet::new(),
             changed: BTreeSet::new(),
             rebuilds: 0,
             declarations: 0,
@@ -90,7 +107,8 @@ impl Containers {
     pub(crate) fn changes(&self) -> Changes {
         Changes {
             local: self.rebuilds,
-            remote: self.remote.changes(),
+            described: self.remote.changes(),
+            remote: self.remote.changes() + self.restricted.changes(),
             declared: self.declarations,
             saved: self.rebuilds + self.declarations,
         }
@@ -144,20 +162,56 @@ impl Containers {
         ids
     }
 
+    /// Applies the scopes of all hosts. Call [`Self::rebuild`] afterwards.
+    pub(crate) fn review_scopes(&mut self, mesh: &Mesh, config: &Config, now: Instant) {
+        let (us, scopes) = (mesh.name(), mesh.scopes());
+        if self.endpoints.scope.as_ref() != scopes.of(us) {
+            self.endpoints.scope = scopes.of(us).cloned();
+            self.changed.extend(self.local.keys().cloned());
+        }
+        let mut own = Vec::new();
+        let mut described = Vec::new();
+        if scopes.are_in_use() {
+            own.extend(
+                self.endpoints.interfaces().filter_map(|interface| {
+                    Some((interface, self.endpoints.given_labels(interface.container.as_str())?))
+                }),
+            );
+            described.extend(own.iter().map(|(one, labels)| Described { host: us, labels, addresses: &one.addresses }));
+            described.extend(self.remote.iter().filter_map(|((host, _), one)| {
+                Some(Described { host: *host, labels: one.labels.as_ref()?, addresses: &one.addresses })
+            }));
+        }
+        self.scoping.review(&described, mesh, config, now);
+
+        let refused = own.iter().filter(|(_, labels)| self.scoping.refuses_service(us, labels, config));
+        let refused: BTreeSet<String> = refused.map(|(interface, _)| interface.container.to_string()).collect();
+        self.changed.extend(refused.symmetric_difference(&self.refused_declarers).cloned());
+        self.refused_declarers = refused;
+
+        let mut restricted = BTreeMap::new();
+        for (key, container) in self.remote.iter().take_while(|_| scopes.are_in_use()) {
+            if let Some(container) = self.scoping.restrict(key.0, container, mesh, config) {
+                let unchanged = self.restricted.get(key).filter(|before| ***before == container);
+                restricted.insert(key.clone(), unchanged.cloned().unwrap_or_else(|| Arc::new(container)));
+            }
+        }
+        self.restricted.update(restricted);
+    }
+
     /// As [`Declared::review`].
     pub(crate) fn review_declared(
         &mut self,
+        us: PeerName,
         added: impl Fn(&str) -> bool,
         allocator: &mut impl Allocator,
         now: Instant,
     ) {
-        let saved = self.declared.saved();
-        let has_changed = self.declared.review(
-            [&mut self.local.values().flatten(), &mut self.remote.values()],
-            added,
-            allocator,
-            now,
-        );
+        let mut declared = std::mem::take(&mut self.declared);
+        let saved = declared.saved();
+        let all = self.local().map(|container| (us, container)).chain(self.remote());
+        let has_changed = declared.review(us, all, added, allocator, now);
+        self.declared = declared;
         self.declarations += u64::from(has_changed || saved != self.declared.saved());
     }
 
@@ -177,10 +231,16 @@ impl Containers {
         for id in ids {
             let entry = filter.as_ref().zip(self.local.get(&id)).and_then(|(filter, interfaces)| {
                 let addresses = interfaces.iter().flat_map(|one| one.addresses.iter().copied());
-                let own = interfaces.first()?.labels.as_ref()?;
-                let mut labels = filter.apply(own);
-                labels.remove(ADDRESSES_LABEL);
-                labels.extend(self.declared.published(own).into_iter().flatten());
+                let labels = match &interfaces.first()?.labels {
+                    Some(own) => {
+                        let mut labels = filter.apply(own);
+                        labels.remove(ADDRESSES_LABEL);
+                        labels.extend(self.declared.published(own).into_iter().flatten());
+                        labels
+                    }
+                    // Other hosts need its namespace to hide its names, and to say why.
+                    None => [(NAMESPACE_LABEL.to_owned(), self.endpoints.foreign_namespace(&id)?)].into(),
+                };
                 Some(ContainerEntry { labels, addresses: addresses.take(Binding::MAX_ADDRESSES).collect() })
             });
             match entry {
@@ -196,6 +256,9 @@ impl Containers {
         if let Some(labels) = &mut labels {
             // An image has no say in it.
             labels.remove(OTHER_NETWORKS_LABEL);
+            if self.refused_declarers.contains(interface.container.as_str()) {
+                labels.remove(NAME_LABEL);
+            }
             if let Some(links) = self.other_links.get(&interface.port) {
                 let networks: Vec<_> =
                     links.iter().map(|link| OtherNetwork::new(link.network.clone(), link.address)).collect();
@@ -212,12 +275,37 @@ impl Containers {
 
     /// The containers of other hosts, each with its peer.
     pub(crate) fn remote(&self) -> impl Iterator<Item = (PeerName, &Arc<Container>)> {
-        self.remote.iter().map(|((peer, _), container)| (*peer, container))
+        self.remote.iter().map(|(key, described)| (key.0, self.restricted.get(key).unwrap_or(described)))
+    }
+
+    /// The addresses that keep a `name` although a service of that name is declared: those of hosts that do not declare it.
+    ///
+    /// A backend often has its service's name, and that comes before its labels and goes after its interface. So a
+    /// container counts only while its labels are known.
+    pub(crate) fn namesakes(&self, service: &str, name: &Name, mesh: &Mesh) -> Vec<IpAddr> {
+        let Some(declaring) = self.declared.hosts.get(service) else {
+            return Vec::new();
+        };
+        let mut namesakes = Vec::new();
+        for record in mesh.names().records_of(name) {
+            if declaring.contains(&record.origin) || self.scoping.hidden.contains(record) {
+                continue;
+            }
+            let mut all = self.local().map(|container| (mesh.name(), container)).chain(self.remote());
+            if Owner::of(&record.container) == Owner::Operator
+                || all.any(|(host, one)| {
+                    host == record.origin && one.labels.is_some() && one.addresses.contains(&record.addr)
+                })
+            {
+                namesakes.push(record.addr);
+            }
+        }
+        namesakes
     }
 
     /// The containers of all hosts.
     pub(crate) fn all(&self) -> Vec<Arc<Container>> {
-        self.local().chain(self.remote.values()).cloned().collect()
+        self.local().chain(self.remote().map(|(_, container)| container)).cloned().collect()
     }
 
     /// The local containers whose Compose project decides what some names mean, by their addresses.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_api::bypass::OTHER_NETWORKS_LABEL;
+use weft_api::policy::NAMESPACE_LABEL;
 use weft_api::service::HEALTH_LABEL;
 use weft_desired::gateway::Gateway;
 use weft_desired::policy::{Labels, NegatedKeys, Policy, label_keys};
@@ -24,6 +25,8 @@ pub(crate) struct Selectors {
     pub(crate) policies: Vec<Arc<Policy>>,
     pub(crate) gateways: Vec<Arc<Gateway>>,
     pub(crate) services: Vec<Arc<Service>>,
+    /// Whether scopes are in use, which go by the namespaces of all containers.
+    pub(crate) has_scopes: bool,
 }
 
 /// The labels that dry runs ask for, by the peers on which they run. They are never saved.
@@ -42,7 +45,7 @@ pub(super) struct LabelFilter<'a> {
 
 impl Selectors {
     pub(crate) fn is_empty(&self) -> bool {
-        self.policies.is_empty() && self.gateways.is_empty() && self.services.is_empty()
+        self.policies.is_empty() && self.gateways.is_empty() && self.services.is_empty() && !self.has_scopes
     }
 
     /// `None` if containers need not be published at all.
@@ -51,6 +54,7 @@ impl Selectors {
         let mut keys = label_keys(policies());
         keys.extend((!self.policies.is_empty()).then_some(OTHER_NETWORKS_LABEL));
         keys.extend((!self.services.is_empty()).then_some(HEALTH_LABEL));
+        keys.extend(self.has_scopes.then_some(NAMESPACE_LABEL));
         let of_gateways = self.gateways.iter().flat_map(|gateway| gateway.spec().labels.keys());
         let of_services = self.services.iter().flat_map(|service| service.spec().labels.keys());
         let of_dry_runs = wanted.keys.values().flat_map(|wanted| &wanted.0);

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tracing::info;
 use weft_desired::gateway::Gateway;
 use weft_desired::{FastDatapath, HostPort, Part, Subject};
-use weft_dns::{Client, FixedNames};
+use weft_dns::{Client, FixedNames, Name};
 use weft_gossip::Kind;
 use weft_router::frames::macs::bindings::BindingView;
 use weft_wire::{Network, NetworkKey, PeerName};
@@ -79,10 +79,12 @@ struct Steps {
     trust: Step,
     admission: Step,
     networks: Step,
+    scopes: Step,
     reservations: Step,
     services: Step,
     selectors: Step,
     published_labels: Step,
+    service_names: Step,
     gateways: Step,
     links: Step,
     routes: Step,
@@ -158,6 +160,7 @@ impl Peer {
             self.follow_networks(now);
         }
         self.follow_selectors(at);
+        self.follow_service_names();
         self.follow_gateways(now);
         self.follow_kernel(at);
         self.release_held(are_held, at);
@@ -182,6 +185,8 @@ impl Peer {
         let desired = self.kernel.desired.clone();
         let selectors = self.derived.selectors.changes() + self.derived.carried.changes();
         let state = self.outbox.disk.last_change();
+        let hidden = self.containers.scoping.hidden.changes();
+        self.containers.review_scopes(&self.mesh, &self.config, now.instant);
         self.derive_selectors();
         self.derive_links(now.instant);
         self.derive_rules(now.instant);
@@ -191,6 +196,9 @@ impl Peer {
         let mut differences: Vec<String> = parts.map(|part| format!("{part:?}")).collect();
         if selectors != self.derived.selectors.changes() + self.derived.carried.changes() {
             differences.push("the selectors".to_owned());
+        }
+        if hidden != self.containers.scoping.hidden.changes() {
+            differences.push("the hidden names".to_owned());
         }
         if state != self.outbox.disk.last_change() {
             differences.push("the saved state".to_owned());
@@ -258,7 +266,14 @@ impl Peer {
 
     /// Follows services and all else that selects containers, and publishes the labels that they select by.
     fn follow_selectors(&mut self, now: Instant) {
-        let rebuilt = self.containers.rebuild();
+        let mut rebuilt = self.containers.rebuild();
+        let (mesh, containers) = (self.mesh.changes(), self.containers.changes());
+        let is_alone = u64::from(self.mesh.links().info().is_empty());
+        let inputs = [mesh.scopes, mesh.names, mesh.owners, containers.local, containers.described, is_alone];
+        if self.derived.steps.scopes.begin(&inputs) {
+            self.containers.review_scopes(&self.mesh, &self.config, now);
+            rebuilt.append(&mut self.containers.rebuild());
+        }
         let objects = self.objects.changes();
         if self.derived.steps.reservations.begin(&[objects]) {
             self.upkeep.reservations.follow(self.objects.addresses().collect(), &mut self.mesh.ipam, now);
@@ -268,6 +283,8 @@ impl Peer {
             self.containers.changes().local,
             self.containers.changes().remote,
             self.cluster.policy_changes(),
+            mesh.scopes,
+            if self.mesh.macs().owners().is_enforced() { mesh.owners } else { 0 },
             self.upkeep.reservations.answers(),
             self.upkeep.maintenances,
             u64::from(self.derived.is_up_to_date()),
@@ -275,6 +292,7 @@ impl Peer {
         if self.derived.steps.services.begin(&inputs) {
             let allocator = ServiceAllocator {
                 may_allocate: self.derived.is_up_to_date() && self.cluster.ensure_nodes_known(&self.mesh).is_ok(),
+                checks_addresses: self.config.keeps(Rule::ServiceAddresses),
                 reservations: &mut self.upkeep.reservations,
                 mesh: &mut self.mesh,
                 outbox: &mut self.outbox,
@@ -286,6 +304,7 @@ impl Peer {
         if self.derived.steps.selectors.begin(&[
             objects,
             declared,
+            mesh.scopes,
             self.cluster.policy_changes(),
             self.services.changes(),
         ]) {
@@ -302,10 +321,28 @@ impl Peer {
             policies: self.objects.all().chain(of_cluster).collect(),
             gateways: self.objects.all().collect(),
             services: services::all(&self.objects, &self.containers),
+            has_scopes: self.mesh.scopes().are_in_use(),
         });
         self.derived.carried.update(self.objects.all().chain(self.services.ways_in()).collect());
+    }
+
+    /// Follows the names of services, and the containers that share them.
+    fn follow_service_names(&mut self) {
+        let containers = self.containers.changes();
+        let inputs = [
+            self.derived.selectors.changes(),
+            self.mesh.changes().names,
+            self.containers.scoping.hidden.changes(),
+            containers.local,
+            containers.remote,
+            containers.declared,
+        ];
+        if !self.derived.steps.service_names.begin(&inputs) {
+            return;
+        }
         if let Some(dns) = &self.config.dns {
-            let names = service::names(&self.derived.selectors.services, &dns.domain);
+            let namesakes = |service: &str, name: &Name| self.containers.namesakes(service, name, &self.mesh);
+            let names = service::names(&self.derived.selectors.services, &dns.domain, namesakes);
             self.derived.service_names.update(Arc::new(names));
         }
     }
@@ -327,7 +364,8 @@ impl Peer {
     fn follow_kernel(&mut self, now: Instant) {
         let containers = self.containers.changes();
         let host = self.networks.changes() + self.exposure.changes() + self.derived.roles.changes();
-        let inputs = [host, containers.local, self.mesh.changes().pools, u64::from(self.cluster.is_node())];
+        let is_guarded = u64::from(self.mesh.macs().owners().is_enforced());
+        let inputs = [host, containers.local, self.mesh.changes().pools, u64::from(self.cluster.is_node()), is_guarded];
         if self.derived.steps.links.begin(&inputs) {
             self.derive_links(now);
         }
@@ -355,7 +393,10 @@ impl Peer {
     }
 
     fn derive_links(&mut self, now: Instant) {
-        self.exposure.register(self.gateways.is_candidate(), &mut self.mesh, now);
+        // Only where addresses have owners does the registration of an ingress address guard anything.
+        let is_guarded = self.mesh.macs().owners().is_enforced();
+        let ingress = self.services.ingress().take_while(|_| is_guarded);
+        self.exposure.register(self.gateways.is_candidate(), ingress, &mut self.mesh, now);
         let ports = endpoints::host_ports(&self.containers.endpoints, &self.exposure.cidrs());
         if !ports.is_empty() || self.derived.host_ports.is_some() {
             self.derived.host_ports.update(Some(ports));
@@ -500,7 +541,12 @@ impl Peer {
         if self.derived.steps.forwarding.begin(&[mesh.forwarding, self.networks.changes()]) {
             self.effects.push_back(Effect::Forwarding);
         }
-        let inputs = [mesh.names, self.derived.service_names.changes(), u64::from(self.derived.awaits_names())];
+        let inputs = [
+            mesh.names,
+            self.derived.service_names.changes(),
+            self.containers.scoping.hidden.changes(),
+            u64::from(self.derived.awaits_names()),
+        ];
         if self.derived.steps.names.begin(&inputs) {
             self.effects.push_back(Effect::Names);
         }

@@ -23,6 +23,7 @@ use super::record::Reservation;
 use super::{EndpointCommands, check_labels};
 use crate::io::{Outcome, Registered};
 use crate::outbox::{Enforce, Save};
+use crate::warning::Warning;
 use crate::{Answer, Effect, Failure, Rule, Ticket, convert};
 
 /// The attaches that are under way, by the ticket of the step that each waits for.
@@ -204,6 +205,8 @@ impl EndpointCommands<'_> {
             reservation.labels = Some(attach.registered.former_labels.clone());
         }
         self.register_names(attach)?;
+        let outside = self.outside_scope(attach);
+        attach.registered.notes.extend(outside.as_ref().map(Warning::to_string));
         if let Some(attachment) = attach.request.at_restart.clone() {
             self.record_attachment(&container, attachment);
         }
@@ -212,6 +215,17 @@ impl EndpointCommands<'_> {
         let save = if is_new || !attach.request.is_made { Save::Reservation } else { Save::No };
         let enforce = if is_new { self.enforcement(&container) } else { Enforce::No };
         Ok(self.outbox.reply(self.kernel, save, enforce).with(()))
+    }
+
+    /// The warning for a container that is outside this host's scope. It is attached all the same, since an admin may be
+    /// about to widen that.
+    fn outside_scope(&self, attach: &Attaching) -> Option<Warning> {
+        Some(Warning::OutsideScope {
+            namespace: self.endpoints.foreign_namespace(attach.container.as_str())?,
+            address: attach.registered.addresses.first()?.addr().to_string(),
+            host: self.mesh.nickname(self.mesh.name()).to_owned(),
+            scope: self.endpoints.scope.as_ref()?.to_string(),
+        })
     }
 
     /// Returns whether the interface had to be registered.

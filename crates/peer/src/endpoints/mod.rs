@@ -44,6 +44,7 @@ pub(crate) use self::record::Endpoint;
 use self::record::{Reservation, Standing};
 use crate::convert;
 use crate::mesh::Mesh;
+use crate::scope::Scope;
 use crate::state::{NameState, Sections};
 
 /// How many digits of its id an endpoint of a Docker network has its names under.
@@ -58,6 +59,8 @@ pub(crate) struct Endpoints {
     ports: Option<Ports>,
     /// The ids of the records that were edited since [`Self::take_edited`].
     edited: BTreeSet<String>,
+    /// This host's scope, if it has one.
+    pub(crate) scope: Option<Scope>,
 }
 
 /// The key of the record that an id belongs to. An endpoint of a Docker network goes by a long and a short id.
@@ -192,8 +195,24 @@ impl Endpoints {
         std::mem::take(&mut self.edited)
     }
 
-    /// The labels of a container; `None` while they are not known.
+    /// The labels by which a container is selected; `None` while they are not known, or outside this host's scope.
     pub(crate) fn labels(&self, id: &str) -> Option<Labels> {
+        let labels = self.given_labels(id)?;
+        match &self.scope {
+            Some(scope) => scope.admit(labels),
+            None => Some(labels),
+        }
+    }
+
+    /// The namespace of a container, if that is outside this host's scope.
+    pub(crate) fn foreign_namespace(&self, id: &str) -> Option<String> {
+        let (scope, labels) = (self.scope.as_ref()?, self.given_labels(id)?);
+        let namespace = scope.namespace_of(Some(&labels));
+        (!scope.contains(namespace)).then(|| namespace.to_owned())
+    }
+
+    /// The labels that its engine and the operator have given a container; `None` while they are not known.
+    pub(crate) fn given_labels(&self, id: &str) -> Option<Labels> {
         match self.get(id) {
             Some(record) => record.labels.selectable(),
             None => KnownLabels::new(Owner::of(id)).selectable(),

@@ -188,7 +188,11 @@ impl Gateways {
     fn within_reach(&self, gateway: &Gateway, mesh: &Mesh) -> impl Iterator<Item = (PeerName, &CarrierEntry)> {
         let entries = self.remote.get(&gateway.spec().name).into_iter().flatten();
         let routes = &mesh.router().routes().unicast;
-        entries.filter(|(peer, _)| routes.contains_key(peer)).map(|(peer, entry)| (*peer, entry))
+        let may_carry =
+            |peer: PeerName| mesh.scopes().of(peer).is_none() || mesh.rank(&gateway.spec().hosts, peer).is_some();
+        entries
+            .filter(move |(peer, _)| routes.contains_key(peer) && may_carry(**peer))
+            .map(|(peer, entry)| (*peer, entry))
     }
 
     /// Whether this host may carry any gateway.
@@ -244,7 +248,7 @@ impl Gateways {
         let (Rank(_, peer), since) = others
             .map(|(peer, entry)| (peer, entry.since))
             .chain(own.map(|local| (mesh.name(), local.since)))
-            .filter_map(|(peer, since)| Some((gateway.rank(peer, mesh.nickname(peer))?, since)))
+            .filter_map(|(peer, since)| Some((mesh.rank(&gateway.spec().hosts, peer)?, since)))
             .min()?;
         Some(api::Carrier { peer, nickname: mesh.nickname(peer).to_owned(), since })
     }
@@ -300,7 +304,10 @@ fn is_able(trouble: Option<&GatewayTrouble>) -> bool {
 
 /// A host's rank, with the last resorts behind all others.
 fn ranked(gateway: &Gateway, peer: PeerName, trouble: Option<&GatewayTrouble>, mesh: &Mesh) -> Option<Rank> {
-    let Rank(place, peer) = gateway.rank(peer, mesh.nickname(peer))?;
+    if gateway.is_ingress() {
+        return Some(Rank(0, peer));
+    }
+    let Rank(place, peer) = mesh.rank(&gateway.spec().hosts, peer)?;
     let behind = if trouble == Some(&GatewayTrouble::LastResort) { gateway.spec().hosts.len() + 1 } else { 0 };
     Some(Rank(place + behind, peer))
 }

@@ -46,7 +46,10 @@ impl Mesh {
 
     fn on_published(&mut self, peer: PeerName, entry: Entry, now: Instant) {
         match entry {
-            Entry::Peer(info) => self.links.set_info(peer, info),
+            Entry::Peer(info) => {
+                self.links.set_info(peer, info);
+                self.links.assign_nickname(peer, self.assigned_nickname(peer));
+            }
             Entry::Link(to, link) => self.links.set(peer, to, link),
             Entry::Ring(pool, digest) => {
                 if let (Ok(pool), Ok(digest)) = (pool.parse(), digest.parse()) {
@@ -60,7 +63,8 @@ impl Mesh {
             }
             Entry::Mac(network, mac, binding) => {
                 if self.settings.mac_gossip {
-                    self.macs.handle_binding(peer, (network, mac), &binding, &mut self.events, now);
+                    let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+                    self.macs.handle_binding(peer, (network, mac), &binding, &witness, &mut self.events, now);
                 }
             }
             Entry::RelayKeys(keys) => self.on_relay_keys(peer, Some(keys)),
@@ -98,7 +102,8 @@ impl Mesh {
             }
             Entry::Name { fqdn, container, addr, .. } => self.names.unset(peer, &fqdn, &container, addr),
             Entry::Mac(network, mac, _) => {
-                self.macs.withdraw((network, mac), Location::Peer(peer), &mut self.events, now)
+                let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+                self.macs.withdraw((network, mac), Location::Peer(peer), &witness, &mut self.events, now);
             }
             Entry::RelayKeys(_) => self.on_relay_keys(peer, None),
             Entry::Certificate(_) => self.router.handle_certificate(peer, None),
@@ -138,7 +143,8 @@ impl Mesh {
         self.router.handle_certificate(peer, None);
         self.on_relay_keys(peer, None);
         self.names.forget(peer);
-        self.macs.forget_peer(peer, &mut self.events, now);
+        let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+        self.macs.forget_peer(peer, &witness, &mut self.events, now);
         self.events.push_back(Event::Forget(peer));
     }
 

@@ -6,8 +6,10 @@ use std::time::Instant;
 use weft_dns::{AddError, Filter, Name};
 use weft_gossip::Topic;
 use weft_router::frames::macs::local::{self, Full, Port};
+use weft_router::frames::macs::owners::Rights;
 use weft_router::frames::macs::table::Location;
 
+use super::macs::Witness;
 use super::{Key, Mesh, macs};
 
 impl Mesh {
@@ -36,12 +38,20 @@ impl Mesh {
     /// # Errors
     /// There are too many; the container is still reachable once it has sent a frame.
     pub(crate) fn register_mac(&mut self, key: Key, addresses: Vec<IpAddr>, now: Instant) -> Result<(), Full> {
-        self.macs.register(key, addresses, &mut self.events, now)
+        let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+        self.macs.register(key, addresses, &witness, &mut self.events, now)
     }
 
     /// Unregisters the MAC of a local container.
     pub(crate) fn unregister_mac(&mut self, key: Key, now: Instant) {
-        self.macs.unregister(key, &mut self.events, now);
+        let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+        self.macs.unregister(key, &witness, &mut self.events, now);
+    }
+
+    /// Judges the contested MACs and addresses again, after routes or rings have changed; all if the `rights` have.
+    pub(super) fn review_claims(&mut self, rights: Option<Rights>, now: Instant) {
+        let witness = Witness { router: &self.router, ipam: &self.ipam, us: self.settings.name };
+        self.macs.review_claims(rights, &witness, &mut self.events, now);
     }
 
     /// A frame came from where the MAC table does not expect its sender.

@@ -28,6 +28,7 @@ impl Mesh {
             RouterEvent::TunnelsChanged => return self.publish_relay_keys(now),
             RouterEvent::RoutesChanged => {
                 self.changes.forwarding += 1;
+                self.review_claims(None, now);
                 let reachable = self.reachable();
                 return self.ipam.set_reachable(reachable, now);
             }
@@ -107,6 +108,7 @@ impl Mesh {
     }
 
     pub(crate) fn announce_ring(&mut self, pool: Subnet, digest: Digest, now: Instant) {
+        self.review_claims(None, now);
         self.gossip_entry(&Entry::Ring(pool.to_string(), digest.to_string()), now);
     }
 

@@ -1,5 +1,7 @@
 //! What the mesh reports to the rest of the peer.
 
+use std::net::IpAddr;
+
 use thiserror::Error;
 use weft_gossip::{Entry, PublishError};
 use weft_wire::{Malformed, PeerName};
@@ -17,6 +19,8 @@ pub(crate) enum Event {
     Ipam(Box<weft_ipam::Event>),
     /// This MAC moved in the MAC table or became registered: update the bridge.
     Place(Key),
+    /// An address has passed to this MAC of another host, whose own announcement of it was dropped.
+    Moved(Key, IpAddr),
     /// Look up the bridge ports of these MACs, for [`super::Mesh::handle_port`].
     FindPorts(Vec<Key>),
     /// A peer publishes this: a network, a password, a policy, or a container's labels.

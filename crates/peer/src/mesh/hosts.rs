@@ -1,16 +1,20 @@
 //! Who the other peers are, what people call them, and how they are reached.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use weft_api::report::Reach;
+use weft_desired::gateway::{Rank, rank};
 use weft_dns::Record;
+use weft_router::frames::macs::owners::Rights;
 use weft_trust::Authority;
-use weft_wire::PeerName;
+use weft_wire::{Nickname, PeerName};
 
 use super::Mesh;
-use crate::Failure;
+use crate::scope::Scopes;
+use crate::{Failure, Rule};
 
 impl Mesh {
     /// How frames get to a peer.
@@ -74,6 +78,43 @@ impl Mesh {
         self.ephemeral = ephemeral;
     }
 
+    /// Applies the scopes of hosts to their nicknames, and their `rights` to MACs and addresses.
+    pub(crate) fn set_scopes(&mut self, scopes: Scopes, rights: Rights, broken: Option<Rule>, now: Instant) {
+        self.limits_hosts = broken != Some(Rule::ScopedHosts);
+        self.review_claims(Some(rights), now);
+        if scopes == self.scopes {
+            return;
+        }
+        self.scopes = scopes;
+        self.changes.scopes += 1;
+        for peer in Vec::from_iter(self.links.info().keys().copied()) {
+            self.links.assign_nickname(peer, self.assigned_nickname(peer));
+        }
+    }
+
+    /// The scopes of all hosts.
+    pub(crate) fn scopes(&self) -> &Scopes {
+        &self.scopes
+    }
+
+    /// The nickname that counts for a host whatever it calls itself; `None` if it may choose.
+    pub(super) fn assigned_nickname(&self, host: PeerName) -> Option<Nickname> {
+        self.scopes.nickname(host).filter(|_| self.limits_hosts)
+    }
+
+    /// A host's place among the `hosts` that an object names. An empty list stands for all hosts without a scope.
+    pub(crate) fn rank(&self, hosts: &[String], host: PeerName) -> Option<Rank> {
+        if hosts.is_empty() && self.limits_hosts && self.scopes.of(host).is_some() {
+            return None;
+        }
+        rank(hosts, host, self.nickname(host))
+    }
+
+    /// The host to which a ring gives an address.
+    pub(crate) fn allocator_of(&self, addr: IpAddr) -> Option<PeerName> {
+        self.ipam.iter().find_map(|pool| pool.owner_of(addr.into()))
+    }
+
     /// Gives this host's addresses to another one, which is permanent if possible.
     pub(crate) fn hand_over_addresses(&mut self, now: Instant) -> Option<PeerName> {
         self.ipam.hand_over(&self.ephemeral, now)
@@ -112,24 +153,33 @@ impl Mesh {
         self.absent.dismiss(peer, &self.links);
     }
 
-    /// The nickname that a peer publishes; empty if it publishes none.
+    /// The nickname that counts for a peer; empty if it publishes none.
     pub(crate) fn nickname(&self, peer: PeerName) -> &str {
+        if peer == self.name() {
+            let assigned = self.scopes.scoped.get(&peer).filter(|_| self.limits_hosts);
+            return assigned.map_or(&self.info().nickname, |(_, nickname)| nickname).as_str();
+        }
+        self.links.info().get(&peer).map_or("", |info| info.nickname.as_str())
+    }
+
+    /// The nickname that a peer publishes, which does not count if it has a scope.
+    pub(crate) fn claimed_nickname(&self, peer: PeerName) -> &str {
         if peer == self.name() {
             return self.info().nickname.as_str();
         }
-        self.links.info().get(&peer).map_or("", |info| info.nickname.as_str())
+        self.links.claimed_nickname(peer).map_or("", Nickname::as_str)
     }
 
     /// The nicknames of current and former peers, including this one.
     pub(crate) fn nicknames(&self) -> BTreeMap<PeerName, String> {
         let mut all = BTreeMap::new();
         for (name, nickname) in self.router.connections().into_iter().filter_map(|c| c.peer) {
-            all.insert(name, nickname.to_string());
+            all.insert(name, self.assigned_nickname(name).unwrap_or(nickname).to_string());
         }
         for (name, info) in self.links.info() {
             all.insert(*name, info.nickname.to_string());
         }
-        all.insert(self.name(), self.info().nickname.to_string());
+        all.insert(self.name(), self.nickname(self.name()).to_owned());
         let taken: BTreeSet<String> = all.values().cloned().collect();
         for (name, nickname) in self.links.former() {
             // If a host came back as a new peer, its nickname now refers to that peer.

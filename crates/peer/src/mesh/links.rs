@@ -18,6 +18,8 @@ use weft_wire::{Nickname, PeerName, Subnet};
 #[derive(Debug, Default)]
 pub struct Links {
     info: BTreeMap<PeerName, PeerInfo>,
+    /// What scoped peers call themselves, where `info` has another nickname instead.
+    claimed: BTreeMap<PeerName, Nickname>,
     remote: weft_gossip::Links,
     /// Nicknames of departed peers, which people still know them by.
     former: BTreeMap<PeerName, Nickname>,
@@ -65,12 +67,31 @@ impl Links {
     }
 
     pub(crate) fn set_info(&mut self, peer: PeerName, info: PeerInfo) {
+        self.claimed.remove(&peer);
         self.info.insert(peer, info);
         self.relinked.insert(peer);
         self.readdressed.insert(peer);
     }
 
+    /// Replaces the nickname that a peer publishes by this one, or by none any more.
+    pub(super) fn assign_nickname(&mut self, peer: PeerName, assigned: Option<Nickname>) {
+        let Some(info) = self.info.get_mut(&peer) else {
+            return;
+        };
+        let claimed = self.claimed.remove(&peer).unwrap_or_else(|| info.nickname.clone());
+        info.nickname = assigned.unwrap_or_else(|| claimed.clone());
+        if info.nickname != claimed {
+            self.claimed.insert(peer, claimed);
+        }
+    }
+
+    /// The nickname that a peer publishes, whether it counts or not.
+    pub(super) fn claimed_nickname(&self, peer: PeerName) -> Option<&Nickname> {
+        self.claimed.get(&peer).or_else(|| Some(&self.info.get(&peer)?.nickname))
+    }
+
     pub(crate) fn remove_info(&mut self, peer: PeerName) {
+        self.claimed.remove(&peer);
         if let Some(info) = self.info.remove(&peer) {
             if self.former.len() >= MAX_PEERS {
                 self.former.pop_first();

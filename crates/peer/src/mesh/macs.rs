@@ -1,9 +1,9 @@
 //! The MAC table, and the publishing of this host's MACs.
 //!
 //! ```text
-//!   frames seen ────┐                       ┌──▶ Event::Place: the host's bridge
-//!   peers' entries ─┼─▶ table ─▶ Peer::place┤
-//!   registrations ──┘                       └──▶ local MACs ─▶ gossip
+//!   frames seen ───────────────┐                        ┌──▶ Event::Place: the host's bridge
+//!   peers' entries ─┬─▶ claims ┴─▶ table ─▶ Macs::place ┤
+//!   registrations ──┘                                   └──▶ local MACs ─▶ gossip
 //! ```
 //!
 //! Invariant: every move of a MAC in the table goes through `Macs::place`, so that the host, the data plane and other
@@ -15,8 +15,12 @@ use std::time::Instant;
 
 use tracing::{debug, info};
 use weft_gossip::{Binding, Entry};
+use weft_ipam::Pools;
+use weft_router::Router;
 use weft_router::frames::macs::bindings::Bindings;
+use weft_router::frames::macs::claims::{self, Claims, Grant};
 use weft_router::frames::macs::local::{Full, LocalMacs};
+use weft_router::frames::macs::owners::{Owners, Rights};
 use weft_router::frames::macs::table::{Kind, Learned, Location, MacTable};
 use weft_wire::PeerName;
 
@@ -27,10 +31,31 @@ pub use weft_router::frames::macs::local::Key;
 /// All MAC state.
 #[derive(Debug, Default)]
 pub struct Macs {
+    claims: Claims,
     table: MacTable,
     bindings: Bindings,
     pub(crate) local: LocalMacs,
     changes: u64,
+    /// How often the claims may have got other owners.
+    rulings: u64,
+}
+
+/// The routes and rings by which claims are judged.
+pub(super) struct Witness<'a> {
+    pub(super) router: &'a Router,
+    pub(super) ipam: &'a Pools,
+    pub(super) us: PeerName,
+}
+
+impl claims::Witness for Witness<'_> {
+    fn is_reachable(&self, host: PeerName) -> bool {
+        self.router.routes().control.contains_key(&host)
+    }
+
+    fn allocator_of(&self, addr: IpAddr) -> Option<Location> {
+        let host = self.ipam.iter().find_map(|pool| pool.owner_of(addr.into()))?;
+        Some(if host == self.us { Location::Local } else { Location::Peer(host) })
+    }
 }
 
 impl Macs {
@@ -44,6 +69,21 @@ impl Macs {
         &self.bindings
     }
 
+    /// Which host may use which address.
+    pub fn owners(&self) -> &Owners {
+        self.claims.owners()
+    }
+
+    /// The registrations of all hosts.
+    pub(crate) fn claims(&self) -> &Claims {
+        &self.claims
+    }
+
+    /// Counts the changes of [`Self::owners`].
+    pub(super) fn rulings(&self) -> u64 {
+        self.rulings
+    }
+
     /// All gossip entries for this host's MACs.
     pub(crate) fn entries(&self) -> Vec<Entry> {
         let published = self.local.published();
@@ -53,7 +93,7 @@ impl Macs {
 
     /// Counts the changes of the table and of the bindings.
     pub(super) fn changes(&self) -> u64 {
-        self.changes
+        self.changes + self.rulings
     }
 
     /// A frame came from where the table does not expect its sender.
@@ -70,23 +110,19 @@ impl Macs {
         &mut self,
         key: Key,
         addresses: Vec<IpAddr>,
+        witness: &Witness<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
     ) -> Result<(), Full> {
-        let ((network, mac), at) = (key, Location::Local);
         self.local.register(key, addresses.clone())?;
-        let table = &mut self.table;
-        let claimed = table.claim(network, mac, at, Kind::Registered, now);
-        self.bindings.bind(network, mac, at, &addresses);
-        self.changes += 1;
-        self.follow(key, claimed, events, now);
+        self.claim(key, Location::Local, &addresses, witness, events, now);
         Ok(())
     }
 
     /// Unregisters the MAC of a local container.
-    pub(super) fn unregister(&mut self, key: Key, events: &mut VecDeque<Event>, now: Instant) {
+    pub(super) fn unregister(&mut self, key: Key, witness: &Witness<'_>, events: &mut VecDeque<Event>, now: Instant) {
         self.local.forget(key);
-        self.withdraw(key, Location::Local, events, now);
+        self.withdraw(key, Location::Local, witness, events, now);
     }
 
     /// Asks for the bridge ports of the local MACs that are due.
@@ -102,34 +138,50 @@ impl Macs {
         peer: PeerName,
         key: Key,
         binding: &Binding,
+        witness: &Witness<'_>,
         events: &mut VecDeque<Event>,
         now: Instant,
     ) {
-        let ((network, mac), at) = (key, Location::Peer(peer));
-        let (kind, addresses) = if binding.registered {
-            (Kind::Registered, binding.addresses.as_slice())
-        } else {
-            (Kind::Learned, [].as_slice())
-        };
-        let was_registered = self.table.is_registered(network, mac);
-        let claimed = self.table.claim(network, mac, at, kind, now);
-        self.follow(key, claimed, events, now);
-        if claimed == Learned::Known && kind == Kind::Registered && !was_registered {
-            // The MAC has not moved, but from now on learning cannot move it.
-            self.place(key, events, now);
+        let at = Location::Peer(peer);
+        if binding.registered {
+            return self.claim(key, at, &binding.addresses, witness, events, now);
         }
-        let left_out = self.bindings.bind(network, mac, at, addresses);
-        if left_out > 0 {
-            debug!(%peer, %mac, left_out, "addresses of a MAC are ignored: ARP requests for them are forwarded");
-        }
-        self.changes += 1;
+        let grants = self.claims.remove(key, at, witness);
+        self.apply(grants, events, now);
+        self.enter(key, at, Kind::Learned, &[], events, now);
     }
 
     /// A peer is gone, and with it the MACs behind it.
-    pub(super) fn forget_peer(&mut self, peer: PeerName, events: &mut VecDeque<Event>, now: Instant) {
-        self.changes += u64::from(self.bindings.remove_peer(peer));
+    pub(super) fn forget_peer(
+        &mut self,
+        peer: PeerName,
+        witness: &Witness<'_>,
+        events: &mut VecDeque<Event>,
+        now: Instant,
+    ) {
+        for key in self.claims.keys_of(Location::Peer(peer)) {
+            self.withdraw(key, Location::Peer(peer), witness, events, now);
+        }
         for (network, mac, _) in self.table.remove_peer(peer) {
             self.place((network, mac), events, now);
+        }
+    }
+
+    /// Judges all claims by new `rights`, or else the contested ones by what the witness says now.
+    pub(super) fn review_claims(
+        &mut self,
+        rights: Option<Rights>,
+        witness: &Witness<'_>,
+        events: &mut VecDeque<Event>,
+        now: Instant,
+    ) {
+        let grants = match rights {
+            Some(rights) => self.claims.set_rights(rights, witness),
+            None => self.claims.review(witness),
+        };
+        if let Some(grants) = grants {
+            self.rulings += 1;
+            self.apply(grants, events, now);
         }
     }
 
@@ -141,7 +193,76 @@ impl Macs {
     }
 
     /// A MAC is no longer at this location.
-    pub(super) fn withdraw(&mut self, key: Key, at: Location, events: &mut VecDeque<Event>, now: Instant) {
+    pub(super) fn withdraw(
+        &mut self,
+        key: Key,
+        at: Location,
+        witness: &Witness<'_>,
+        events: &mut VecDeque<Event>,
+        now: Instant,
+    ) {
+        let grants = self.claims.remove(key, at, witness);
+        if grants.is_empty() {
+            self.leave(key, at, events, now);
+        }
+        self.apply(grants, events, now);
+    }
+
+    /// A host registers a MAC with these addresses.
+    fn claim(
+        &mut self,
+        key: Key,
+        at: Location,
+        addresses: &[IpAddr],
+        witness: &Witness<'_>,
+        events: &mut VecDeque<Event>,
+        now: Instant,
+    ) {
+        self.rulings += 1;
+        match self.claims.set(key, at, addresses, witness) {
+            Some(grants) => self.apply(grants, events, now),
+            None => events.push_back(Trouble::MacTableFull.into()),
+        }
+    }
+
+    fn apply(&mut self, grants: Vec<Grant>, events: &mut VecDeque<Event>, now: Instant) {
+        self.rulings += u64::from(!grants.is_empty());
+        for Grant { key, at, addresses, won } in grants {
+            match addresses {
+                Some(addresses) => self.enter(key, at, Kind::Registered, &addresses, events, now),
+                None => self.leave(key, at, events, now),
+            }
+            events.extend(won.into_iter().map(|addr| Event::Moved(key, addr)));
+        }
+    }
+
+    /// Enters a claim that counts in the table and the bindings.
+    fn enter(
+        &mut self,
+        key: Key,
+        at: Location,
+        kind: Kind,
+        addresses: &[IpAddr],
+        events: &mut VecDeque<Event>,
+        now: Instant,
+    ) {
+        let (network, mac) = key;
+        let was_registered = self.table.is_registered(network, mac);
+        let claimed = self.table.claim(network, mac, at, kind, now);
+        self.follow(key, claimed, events, now);
+        if claimed == Learned::Known && kind == Kind::Registered && !was_registered && at != Location::Local {
+            // The MAC has not moved, but from now on learning cannot move it.
+            self.place(key, events, now);
+        }
+        let left_out = self.bindings.bind(network, mac, at, addresses);
+        if left_out > 0 {
+            debug!(?at, %mac, left_out, "addresses of a MAC are ignored: ARP requests for them are forwarded");
+        }
+        self.changes += 1;
+    }
+
+    /// Takes a claim out of the table and the bindings.
+    fn leave(&mut self, key: Key, at: Location, events: &mut VecDeque<Event>, now: Instant) {
         let (network, mac) = key;
         self.bindings.unbind(network, mac, at);
         self.changes += 1;

@@ -31,6 +31,7 @@ use weft_trust::Member;
 use weft_wire::{PeerName, Subnet};
 
 use crate::MeshConfig;
+use crate::scope::Scopes;
 
 pub(crate) use event::{Event, Trouble};
 pub use links::Links;
@@ -69,6 +70,10 @@ pub(crate) struct Changes {
     pub(crate) targets: u64,
     /// The certificates and grants that other peers publish.
     pub(crate) certificates: u64,
+    /// The scopes of hosts.
+    pub(crate) scopes: u64,
+    /// The owners of addresses.
+    pub(crate) owners: u64,
 }
 
 /// The state machines that make peers one network.
@@ -83,6 +88,9 @@ pub struct Mesh {
     member: Option<Arc<Member>>,
     /// The hosts that come and go, and that nobody misses.
     ephemeral: BTreeSet<PeerName>,
+    scopes: Scopes,
+    /// Whether scopes limit nicknames and gateways. They do unless the simulation breaks that rule.
+    limits_hosts: bool,
     names: Names,
     macs: Macs,
     links: Links,
@@ -116,6 +124,8 @@ impl Mesh {
             gossip,
             member: None,
             ephemeral: BTreeSet::new(),
+            scopes: Scopes::default(),
+            limits_hosts: true,
             names,
             macs,
             links: Links::default(),
@@ -315,6 +325,7 @@ impl Mesh {
     pub(crate) fn changes(&self) -> Changes {
         Changes {
             forwarding: self.changes.forwarding + self.macs.changes(),
+            owners: self.macs.rulings(),
             names: self.names.changes(),
             own_names: self.names.own_changes(),
             ..self.changes

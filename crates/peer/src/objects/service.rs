@@ -1,11 +1,12 @@
 //! Services as shared objects, and their names.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
 use weft_api::service::{Definition, WithOptions};
 use weft_desired::service::Service;
-use weft_dns::{Domain, FixedNames, Name};
+use weft_dns::{Domain, FixedName, FixedNames, Name};
 use weft_gossip::Kind;
 
 use super::{Object, Objects};
@@ -77,11 +78,18 @@ pub(crate) fn ensure_own_ports(service: &Service, objects: &Objects, router_port
     Ok(())
 }
 
-/// The names and addresses of all services.
-pub(crate) fn names(all: &[Arc<Service>], domain: &Domain) -> FixedNames {
+/// The names and addresses of all services, each with the containers that keep the same name.
+pub(crate) fn names(
+    all: &[Arc<Service>],
+    domain: &Domain,
+    namesakes: impl Fn(&str, &Name) -> Vec<IpAddr>,
+) -> FixedNames {
     let names = all.iter().filter_map(|service| {
-        let name = Name::new(&service.spec().name, domain).ok()?;
-        Some((name, service.spec().addresses.iter().map(|cidr| cidr.addr()).collect()))
+        let spec = service.spec();
+        let name = Name::new(&spec.name, domain).ok()?;
+        let addresses = spec.addresses.iter().map(|cidr| cidr.addr()).collect();
+        let namesakes = namesakes(&spec.name, &name);
+        Some((name, FixedName { addresses, namesakes }))
     });
     names.collect()
 }

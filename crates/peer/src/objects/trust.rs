@@ -9,6 +9,7 @@ use weft_trust::{Certificate, InvitationId, PublicKey, Subject};
 use weft_wire::PeerName;
 
 use super::Object;
+use crate::scope::Scope;
 
 /// What only a network key can say.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -37,7 +38,7 @@ pub(crate) struct Revocation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HostRecord {
     pub(crate) subject: Subject,
-    /// What it was called when an admin last saw it; empty until then.
+    /// What it was called when an admin last saw it, or with a scope, first saw it; empty until then.
     pub(crate) nickname: String,
     /// The invitation that it came by, if an admin with a roster has redeemed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -45,6 +46,8 @@ pub(crate) struct HostRecord {
     /// The network key whose secret it has saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) network_key: Option<PublicKey>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scope: Option<Scope>,
 }
 
 /// Some of the ephemeral hosts that one admin has admitted.
@@ -59,8 +62,18 @@ pub(crate) struct EphemeralPage {
 }
 
 impl EphemeralPage {
-    /// The most hosts of a page, so that it fits a manifest.
-    pub(crate) const MAX_HOSTS: usize = 15;
+    /// The most bytes of a record without a scope, once it has its nickname.
+    const RECORD_LEN: usize = 340;
+    /// The most bytes of a page's records, so that it fits a manifest.
+    const MAX_LEN: usize = 15 * Self::RECORD_LEN;
+
+    /// Whether the page can take this host too.
+    pub(crate) fn has_room_for(&self, host: &HostRecord) -> bool {
+        let records = self.hosts.iter().chain([host]);
+        let scopes = records.clone().flat_map(|record| &record.scope).flat_map(Scope::namespaces);
+        records.count() * Self::RECORD_LEN + scopes.map(|name| name.len() + r#""","#.len()).sum::<usize>()
+            <= Self::MAX_LEN
+    }
 }
 
 /// The right to join, for whoever has the secret.
@@ -73,7 +86,7 @@ pub(crate) struct Invitation {
     pub(crate) psk: String,
     /// Unix seconds; 0 once it has ended, so that no clock makes it valid again.
     pub(crate) expires: u64,
-    /// The only host that redeems it, so that once means once in a partition too; none if it is reusable.
+    /// Read it by [`Self::sole_redeemer`].
     pub(crate) issuer: Option<PeerName>,
     pub(crate) used_by: Option<Subject>,
     /// Whether its hosts are ephemeral.
@@ -82,6 +95,20 @@ pub(crate) struct Invitation {
     /// How an operator has ended it, if one has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cancelled: Option<Cancellation>,
+    /// The scope of its hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scope: Option<Scope>,
+}
+
+impl Invitation {
+    /// The issuer of a reusable invitation with a scope. An admin of release 0.2.0 would admit its hosts without the scope,
+    /// and leaves it to this host instead, which does not exist.
+    pub(crate) const NO_ISSUER: PeerName = PeerName::from_bytes([0; 6]);
+
+    /// The only host that redeems it, so that once means once in a partition too; none if it is reusable.
+    pub(crate) fn sole_redeemer(&self) -> Option<PeerName> {
+        self.issuer.filter(|issuer| *issuer != Self::NO_ISSUER)
+    }
 }
 
 /// What becomes of the hosts that have used an invitation that is cancelled.

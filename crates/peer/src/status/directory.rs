@@ -49,7 +49,7 @@ impl Status<'_> {
         let down = mesh.down().into_iter();
         Directory {
             local: self.local_containers().collect(),
-            names: mesh.names().clone(),
+            names: self.resolvable_names(),
             last_names: down.filter_map(|peer| mesh.last_names(peer)).collect(),
             suffix: self.name_suffix(),
             bindings: mesh.macs().bindings().view(),
@@ -105,7 +105,7 @@ impl Status<'_> {
                 peer: self.mesh.name(),
                 host: self.mesh.info().nickname.to_string(),
                 down: false,
-                labels: self.containers.labels(&interface.container),
+                labels: self.containers.labels(&id).or_else(|| self.containers.endpoints.given_labels(id.as_str())),
                 port: Some(interface.port.clone()),
                 id,
             }

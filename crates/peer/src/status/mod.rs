@@ -4,6 +4,7 @@ mod default_ranges;
 mod descriptions;
 mod directory;
 mod report;
+mod scopes;
 mod views;
 mod warnings;
 
@@ -116,7 +117,9 @@ impl<'a> Status<'a> {
 
     /// The hosts that may connect, in a network with certificates.
     pub fn roster(&self, now: Now) -> roster::Roster {
-        self.trust_report().roster(now)
+        let mut roster = self.trust_report().roster(now);
+        roster.outside_scope = self.outside_scope();
+        roster
     }
 
     /// Whether another host knows that this one's certificate has ended.
@@ -143,14 +146,14 @@ impl<'a> Status<'a> {
     pub fn resolvable_names(&self) -> NameTable {
         let mut names = self.mesh.names().clone();
         names.fix(self.derived.service_names.clone());
+        names.hide(self.containers.scoping.hidden.clone());
         names
     }
 
     /// The addresses that a name stands for.
     pub fn find_name(&self, text: &str) -> Result<api::Found, Failure> {
         let name = self.config.parse_name(text)?;
-        let addresses =
-            self.derived.service_names.lookup(&name).map_or_else(|| self.mesh.names().lookup(&name), <[_]>::to_vec);
+        let addresses = self.resolvable_names().lookup(&name);
         if addresses.is_empty() {
             return Err(Failure::missing(format!("no container is called {name}")));
         }

@@ -230,7 +230,8 @@ impl Status<'_> {
 
     fn dns_report(&self) -> Option<out::Dns> {
         let dns = self.config.dns.as_ref()?;
-        let entries = self.mesh.names().records().filter_map(|record| {
+        let names = self.resolvable_names();
+        let entries = names.records().filter_map(|record| {
             Some(out::Name {
                 name: record.name.to_string(),
                 container: ContainerId::new(record.container.clone()).ok()?,

@@ -124,6 +124,7 @@ impl Status<'_> {
         warnings.extend(overshadowed.map(|why| Warning::ServiceAddressTaken { why }));
         warnings.extend(self.service_trouble());
         warnings.extend_from_slice(&self.containers.declared.warnings);
+        warnings.extend(self.shared_service_names());
         for service in &selectors.services {
             let why = self.trouble_of_service(service).join("; ");
             warnings.extend((!why.is_empty()).then(|| Warning::Service { name: service.spec().name.clone(), why }));
@@ -131,6 +132,7 @@ impl Status<'_> {
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
         warnings.extend((!self.config.mesh.password).then_some(Warning::NoPassword));
         warnings.extend(self.trust_report().warnings(self.config));
+        warnings.extend(self.scope_warnings());
         warnings.extend(self.config.copied_state.clone().map(|path| Warning::StateCopied { path }));
         warnings.extend(mesh.duplicate().map(Duplicate::warning));
         warnings.extend(self.outbox.disk.failure().map(|why| Warning::StateUnwritable { why: why.to_owned() }));

@@ -29,6 +29,12 @@ impl Trust {
         if self.roster.ephemeral.contains(&host) {
             return Err(Failure::taken(format!("{text} is ephemeral")).hint("choose a permanent host"));
         }
+        if self.roster.records.get(&host).is_some_and(|record| record.scope.is_some())
+            && !self.authority()?.is_admin(host)
+        {
+            return Err(Failure::taken(format!("{text} has a scope, which would not bind an admin"))
+                .hint(format!("end it first: `weft admin scope {text} --none`")));
+        }
         let recorded = self.roster.records.get(&host).map(|record| record.subject);
         let shown = || self.certificates(mesh).map(|it| it.subject).find(|subject| subject.name == host);
         let subject = recorded
@@ -186,7 +192,7 @@ impl Trust {
     }
 
     /// The host with this name or nickname. One that is revoked counts only if no other has that nickname.
-    fn find_admitted(&self, text: &str, mesh: &Mesh) -> Result<PeerName, Failure> {
+    pub(super) fn find_admitted(&self, text: &str, mesh: &Mesh) -> Result<PeerName, Failure> {
         self.roster.find(text, |host| !self.is_revoked(host), mesh)
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tracing::info;
+use weft_api::roster::InviteHosts;
 use weft_api::trust as api;
 use weft_gossip::Kind;
 use weft_router::{Application, Psk, Target};
@@ -20,6 +21,7 @@ use crate::objects::signing::no_admin;
 use crate::objects::trust::{Cancellation, Invitation};
 use crate::objects::{Edit, Object, Objects};
 use crate::outbox::Outbox;
+use crate::scope::Scope;
 use crate::state::{TrustState, key_from_hex};
 use crate::{Config, Failure, MeshConfig, Now, Rule, Ticket};
 
@@ -58,21 +60,23 @@ fn is_open(invitation: &Invitation, now: Now) -> bool {
 }
 
 pub(super) fn describe(invitation: &Invitation) -> api::Invitation {
-    api::Invitation { id: invitation.id(), expires: invitation.expires, reusable: invitation.issuer.is_none() }
+    api::Invitation { id: invitation.id(), expires: invitation.expires, reusable: invitation.sole_redeemer().is_none() }
 }
 
 impl Trust {
     /// Makes an invitation with this random `secret`, and returns it with the edits that store it.
     pub(crate) fn invite(
         &self,
-        (request, is_ephemeral): (&api::Invite, bool),
+        hosts: &InviteHosts,
         secret: [u8; 32],
         objects: &Objects,
         mesh: &Mesh,
         config: &MeshConfig,
         now: Now,
     ) -> Result<(Vec<Edit>, api::Invited), Failure> {
-        if is_ephemeral {
+        let request = &hosts.invite;
+        let scope = Scope::parse(&hosts.namespaces)?;
+        if hosts.ephemeral {
             self.ensure_upgraded("admit ephemeral hosts", mesh)?;
         }
         let token = Token {
@@ -86,12 +90,16 @@ impl Trust {
             key: token.key().public(),
             psk: hex(&*token.psk()),
             expires: token.expires,
-            issuer: (!request.reusable).then(|| mesh.name()),
+            issuer: if request.reusable { scope.as_ref().map(|_| Invitation::NO_ISSUER) } else { Some(mesh.name()) },
             used_by: None,
-            is_ephemeral,
+            is_ephemeral: hosts.ephemeral,
             cancelled: None,
+            scope,
         };
         let mut edits = vec![objects.apply(std::slice::from_ref(&invitation), now)?];
+        if invitation.scope.is_some() {
+            edits.push(objects.amend(&self.hosts_to_list(mesh))?);
+        }
         // Invitations that have ended are kept for their reasons, as long as half of the room is free.
         let mut spent: Vec<_> = all(objects).filter(|(it, _)| !is_open(it, now)).collect();
         spent.sort_by_key(|(_, since)| *since);
@@ -221,11 +229,9 @@ impl Trust {
         let is_listed = self.roster.records.contains_key(&subject.name);
         let is_ephemeral =
             if is_listed { self.roster.ephemeral.contains(&subject.name) } else { invitation.is_ephemeral };
-        let used = Invitation { used_by: invitation.issuer.map(|_| subject), ..Invitation::clone(&invitation) };
-        let edits = [
-            objects.apply(&[used], now),
-            self.roster.enrol(subject, invitation.id, is_ephemeral, mesh.name(), objects, now),
-        ];
+        let used =
+            Invitation { used_by: invitation.sole_redeemer().map(|_| subject), ..Invitation::clone(&invitation) };
+        let edits = [objects.apply(&[used], now), self.roster.enrol(subject, &invitation, mesh.name(), objects, now)];
         let edits = edits.into_iter().collect::<Result<_, _>>().map_err(|failure| failure.error)?;
         let certificate = admin.certify(subject, if is_ephemeral { Role::Ephemeral } else { Role::Member });
         info!(host = %subject.name, invitation = %invitation.id, "a host has redeemed an invitation");
@@ -266,7 +272,7 @@ impl Trust {
         if now.unix_seconds() >= invitation.expires {
             return Err("the invitation has expired".to_owned());
         }
-        match invitation.issuer {
+        match invitation.sole_redeemer() {
             Some(issuer) if issuer != mesh.name() => {
                 let issuer = mesh.display_names([issuer].into_iter()).concat();
                 Err(format!("only {issuer} redeems this invitation, so that it serves once"))

@@ -6,8 +6,8 @@
 //!                                                      └─▶ objects: signatures
 //! ```
 //!
-//! `roster` reads the list of hosts, and `registrar` keeps it true. `admin` has the commands about hosts, and `keys` those
-//! about the network key. `conversion` is the way here from a password, `invitations` the admin's side of joining, and
+//! `roster` reads the list of hosts, and `registrar` keeps it true. `admin` has the commands about hosts, `scopes` what
+//! they are granted, and `keys` the commands about the network key. `conversion` is the way here from a password, `invitations` the admin's side of joining, and
 //! `joining` the new host's. `report` tells the operator.
 
 mod admin;
@@ -18,6 +18,7 @@ mod keys;
 mod registrar;
 mod report;
 mod roster;
+mod scopes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 use weft_api::trust as api;
 use weft_gossip::{Entry, Kind, TrustEntry};
+use weft_router::frames::macs::owners::Rights;
 use weft_router::{ConnId, Identity, Psk};
 use weft_trust::{Admin, Authority, Certificate, Member, Role, SigningKey, Subject};
 use weft_wire::PeerName;
@@ -147,6 +149,11 @@ impl Trust {
         self.member.as_ref().is_some_and(|member| member.is_enforced)
     }
 
+    /// Whether this host is an admin, or has the network key for a while.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.unlocked.is_some() || self.authority().is_ok_and(|authority| authority.is_admin(self.subject.name))
+    }
+
     /// Whether another admin host is within reach.
     pub(crate) fn reaches_admin(&self, mesh: &Mesh) -> bool {
         let routes = &mesh.router.routes().control;
@@ -184,6 +191,11 @@ impl Trust {
         }
         let nicknames = self.roster.records.iter().map(|(host, record)| (*host, record.nickname.as_str()));
         mesh.set_roster(nicknames, self.roster.ephemeral.clone());
+        let scopes = self.roster.scopes(self.subject.name, &member.authority, objects);
+        let reserved = scopes::reserved_addresses(&scopes, objects);
+        let checks_sources = member.is_enforced && config.mesh.mac_gossip && config.keeps(Rule::Sources);
+        let rights = Rights { is_enforced: checks_sources, unscoped: scopes.unscoped.clone(), reserved };
+        mesh.set_scopes(scopes, rights, config.broken, now);
         let is_same = |it: Arc<Member>| {
             (&it.authority, &it.certificate, it.is_enforced)
                 == (&member.authority, &member.certificate, member.is_enforced)
@@ -309,7 +321,7 @@ impl Trust {
     }
 
     /// The hosts within reach whose release has no roster.
-    fn hosts_without_roster(&self, mesh: &Mesh) -> Vec<PeerName> {
+    pub(crate) fn hosts_without_roster(&self, mesh: &Mesh) -> Vec<PeerName> {
         let mut hosts = mesh.reachable();
         hosts.retain(|host| mesh.links().knows(*host) && !self.peers.contains_key(host));
         hosts.into_iter().collect()

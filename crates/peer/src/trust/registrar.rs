@@ -233,15 +233,23 @@ impl<'a> Duties<'a> {
 
     /// Lists the hosts that are admitted by their certificates alone.
     fn record_new_hosts(&self) -> Result<Vec<Edit>, Failure> {
-        let records = if self.is_first_admin() { self.trust.unlisted_hosts(self.mesh) } else { Vec::new() };
+        let records = if self.is_first_admin() { self.trust.hosts_to_list(self.mesh) } else { Vec::new() };
         Ok(vec![self.objects.amend(&records)?])
     }
 
-    /// Brings the recorded nicknames up to date, as far as `may_change` selects them.
+    /// Brings the recorded nicknames up to date, as far as `may_change` selects them. A scoped host gets only its first.
     fn record_nicknames(&self, may_change: impl Fn(&str) -> bool) -> Result<Vec<Edit>, Failure> {
-        let rename = |record: &mut HostRecord| {
-            let nickname = self.mesh.nickname(record.subject.name);
-            let is_outdated = !nickname.is_empty() && nickname != record.nickname && may_change(&record.nickname);
+        let mut given = BTreeSet::new();
+        let mut rename = |record: &mut HostRecord| {
+            let host = record.subject.name;
+            let nickname = self.mesh.claimed_nickname(host);
+            let is_outdated = !nickname.is_empty()
+                && nickname != record.nickname
+                && may_change(&record.nickname)
+                && (record.scope.is_none()
+                    || record.nickname.is_empty()
+                        && self.trust.roster.is_free(nickname, host, self.authority)
+                        && given.insert(nickname));
             if is_outdated {
                 nickname.clone_into(&mut record.nickname);
             }
@@ -251,10 +259,10 @@ impl<'a> Duties<'a> {
         if self.is_first_admin() {
             let known = self.mesh.links().info().keys().copied().chain([self.mesh.name()]);
             records.extend(known.filter_map(|host| self.confirmed_record(host)));
-            records.retain_mut(rename);
+            records.retain_mut(&mut rename);
         }
         let mut pages = self.kept_pages();
-        pages.retain_mut(|page| page.hosts.iter_mut().map(rename).filter(|is_renamed| *is_renamed).count() > 0);
+        pages.retain_mut(|page| page.hosts.iter_mut().map(&mut rename).filter(|is_renamed| *is_renamed).count() > 0);
         Ok(vec![self.objects.amend(&records)?, self.objects.amend(&pages)?])
     }
 

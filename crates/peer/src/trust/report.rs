@@ -61,6 +61,10 @@ impl TrustReport<'_> {
             roster.network_keys = authority.network_keys.iter().map(ToString::to_string).collect();
             let ephemeral = invitations::open(self.objects, now).filter(|invitation| invitation.is_ephemeral);
             roster.ephemeral_invitations = ephemeral.map(|invitation| invitation.id.to_string()).collect();
+            for invitation in invitations::open(self.objects, now) {
+                let scope = invitation.scope.as_ref().map(|scope| scope.namespaces().to_vec());
+                roster.invitation_scopes.extend(scope.map(|scope| (invitation.id.to_string(), scope)));
+            }
             let last_record = self.objects.dated::<HostRecord>().map(|(_, since)| since).max();
             roster.is_clock_behind = last_record.is_some_and(|since| invitations::is_before(now, since));
         }

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::roster as api;
-use weft_trust::{Authority, InvitationId, Subject};
+use weft_trust::{Authority, Subject};
 use weft_wire::PeerName;
 
 use crate::mesh::Mesh;
-use crate::objects::trust::{Decree, EphemeralPage, HostRecord, Revocation};
+use crate::objects::trust::{Decree, EphemeralPage, HostRecord, Invitation, Revocation};
 use crate::objects::{Edit, Objects};
 use crate::{Failure, Now};
 
@@ -73,6 +73,7 @@ impl Roster {
             let mut host = api::ListedHost::new(name, self.display_name(name, mesh), role);
             host.holds_key = holds_key(record, authority);
             host.invitation = record.invitation.map(|id| id.to_string());
+            host.namespaces = record.scope.iter().flat_map(|scope| scope.namespaces().to_vec()).collect();
             hosts.push(host);
         }
         hosts
@@ -110,17 +111,22 @@ impl Roster {
     pub(super) fn enrol(
         &self,
         subject: Subject,
-        invitation: InvitationId,
-        is_ephemeral: bool,
+        invitation: &Invitation,
         admin: PeerName,
         objects: &Objects,
         now: Now,
     ) -> Result<Edit, Failure> {
-        let record = HostRecord { subject, nickname: String::new(), invitation: Some(invitation), network_key: None };
+        let record = HostRecord {
+            subject,
+            nickname: String::new(),
+            invitation: Some(invitation.id),
+            network_key: None,
+            scope: invitation.scope.clone(),
+        };
         if self.records.contains_key(&subject.name) {
             return objects.apply::<HostRecord>(&[], now);
         }
-        if !is_ephemeral {
+        if !invitation.is_ephemeral {
             return objects.apply(&[record], now);
         }
         // Hosts of a group apply at the same moment, so each must see the page as the one before has left it.
@@ -130,7 +136,7 @@ impl Roster {
         if let Some(page) = has_it {
             return objects.apply(&[EphemeralPage::clone(page)], now);
         }
-        let with_room = pages.iter().find(|page| page.hosts.len() < EphemeralPage::MAX_HOSTS);
+        let with_room = pages.iter().find(|page| page.has_room_for(&record));
         let mut page = match with_room {
             Some(page) => EphemeralPage::clone(page),
             None => {
@@ -146,7 +152,13 @@ impl Roster {
 impl HostRecord {
     /// The record of a host whose invitation is not known.
     pub(super) fn unlisted(subject: Subject, mesh: &Mesh) -> Self {
-        Self { subject, nickname: mesh.nickname(subject.name).to_owned(), invitation: None, network_key: None }
+        Self {
+            subject,
+            nickname: mesh.claimed_nickname(subject.name).to_owned(),
+            invitation: None,
+            network_key: None,
+            scope: None,
+        }
     }
 }
 

@@ -79,18 +79,6 @@ impl Bindings {
         }
     }
 
-    /// Removes all bindings of a peer; returns whether there were any.
-    pub fn remove_peer(&mut self, peer: PeerName) -> bool {
-        let gone = Location::Peer(peer);
-        let first = (gone, Network::from_bytes([0; 3]), MacAddr::from_bytes([0; 6]));
-        let keys: Vec<_> =
-            self.addresses.range(first..).map(|(key, _)| *key).take_while(|(location, ..)| *location == gone).collect();
-        for (location, network, mac) in &keys {
-            self.unbind(*network, *mac, *location);
-        }
-        !keys.is_empty()
-    }
-
     /// The addresses of `mac` in this place, in order.
     pub fn addresses(&self, network: Network, mac: MacAddr, location: Location) -> impl Iterator<Item = IpAddr> {
         self.addresses.get(&(location, network, mac)).into_iter().flatten().copied()
@@ -204,7 +192,7 @@ pub fn answer(
 }
 
 /// Whether one host can have this address on a network.
-fn is_of_one_host(addr: IpAddr) -> bool {
+pub(super) fn is_of_one_host(addr: IpAddr) -> bool {
     let broadcast = matches!(addr, IpAddr::V4(addr) if addr.is_broadcast());
     !(broadcast || addr.is_multicast() || addr.is_unspecified() || addr.is_loopback())
 }
@@ -236,7 +224,7 @@ mod tests {
         table.bind(NET, mac(1), at(1), &[ip(1)]);
         assert_eq!(table.view().holder(NET, ip(2)), None);
         table.unbind(NET, mac(1), at(1));
-        assert!(table.len() == 0 && !table.remove_peer(peer(1)));
+        assert_eq!(table.len(), 0);
         table.check();
     }
 
@@ -246,7 +234,7 @@ mod tests {
         table.bind(NET, mac(1), at(1), &[ip(1)]);
         table.bind(NET, mac(2), at(2), &[ip(1)]);
         assert_eq!(table.view().holder(NET, ip(1)), None);
-        assert!(table.remove_peer(peer(1)));
+        table.unbind(NET, mac(1), at(1));
         assert_eq!(table.view().holder(NET, ip(1)), Some((at(2), mac(2))));
         table.check();
     }
@@ -323,7 +311,8 @@ mod tests {
                 &target.octets(),
             ];
             let bytes = parts.concat();
-            let view = View { us: peer(0), macs: &self.macs, dns: DNS, conflicts: &[ip(6)] };
+            let owners = &crate::frames::macs::owners::Owners::default();
+            let view = View { us: peer(0), macs: &self.macs, owners, dns: DNS, conflicts: &[ip(6)] };
             let frame = Frame::new_checked(&bytes).unwrap();
             answer(&frame, NET, &self.bindings, &view, |at| at != peer(4))
         }
@@ -340,9 +329,6 @@ mod tests {
                         table.bind(NET, mac(n), location, &addresses);
                     }
                     Step::Unbind(n, location) => table.unbind(NET, mac(n), location),
-                    Step::RemovePeer(n) => {
-                        table.remove_peer(peer(n));
-                    }
                 }
                 table.check();
             }
@@ -353,7 +339,6 @@ mod tests {
     enum Step {
         Bind(usize, Location, Vec<usize>),
         Unbind(usize, Location),
-        RemovePeer(usize),
     }
 
     fn step() -> impl Strategy<Value = Step> {
@@ -362,7 +347,6 @@ mod tests {
         prop_oneof![
             6 => (0..4_usize, location(), addresses).prop_map(|(n, at, addresses)| Step::Bind(n, at, addresses)),
             2 => (0..4_usize, location()).prop_map(|(n, at)| Step::Unbind(n, at)),
-            1 => (0..3_usize).prop_map(Step::RemovePeer),
         ]
     }
 

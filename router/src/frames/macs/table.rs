@@ -408,6 +408,11 @@ impl MacView {
         Some(self.places.get(&(network, mac))?.location)
     }
 
+    /// Where `mac` is registered, if that is in one place.
+    pub fn registered_at(&self, network: Network, mac: MacAddr) -> Option<Location> {
+        self.places.get(&(network, mac)).filter(|place| place.settled).map(|place| place.location)
+    }
+
     /// Whether the table should be told ([`MacTable::learn`]) that `mac` has sent from `location`:
     /// it is not known there, and not only there for sure. If it is known there, that it was seen again
     /// is noted here.

@@ -153,7 +153,9 @@ fn knock(to: SocketAddr) {
 /// Sends frames, given in hex, as a container with `NET_RAW` can.
 fn send(frames: &[&str]) {
     report("ready");
-    let (sender, link) = (PacketSender::new().unwrap(), if_nametoindex("ethwe"));
+    // On a host, the frames go straight to the router, past the rules of its bridge.
+    let (sender, link) =
+        (PacketSender::new().unwrap(), if_nametoindex("ethwe").or_else(|_| if_nametoindex("weft-tap")));
     for hex in frames {
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let frame: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();

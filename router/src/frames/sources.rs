@@ -1,0 +1,221 @@
+//! Keeps a host from speaking for another's container, in a network with certificates.
+//!
+//! The source of a unicast frame is proven, by its link or by its tunnel. The origin of a flood is proven only where it
+//! is the neighbour that has sent it. A relayed flood is therefore taken only as far as a forgery would do little harm.
+//!
+//! MACs and addresses that no host has published are anybody's, as on any Ethernet, so floating addresses work.
+
+use weft_wire::ends::{Content, Ends};
+use weft_wire::{Frame, Network, PeerName};
+
+use super::drop_reason::DropReason;
+use super::macs::table::Location;
+use super::macs::view::View;
+
+/// The hop limits that operating systems give their packets. A packet with another one has passed a router.
+const INITIAL_HOP_LIMITS: [u8; 3] = [64, 128, 255];
+
+/// How a flood has come to this host.
+#[derive(Debug, Clone, Copy)]
+pub struct Arrival {
+    /// The neighbour that has sent it.
+    pub from: PeerName,
+    /// The neighbour by which this host reaches the flood's origin.
+    pub way_back: Option<PeerName>,
+}
+
+/// Checks a frame that is known to come from the host `source`.
+pub(super) fn check_source(
+    frame: &Frame<'_>,
+    network: Network,
+    source: PeerName,
+    view: &View<'_>,
+) -> Result<(), DropReason> {
+    if !view.owners.is_enforced() {
+        return Ok(());
+    }
+    if view.macs.registered_at(network, frame.src()).is_some_and(|at| at != Location::Peer(source)) {
+        return Err(DropReason::ForeignSource);
+    }
+    let Some(ends) = Ends::parse(frame) else {
+        return Ok(());
+    };
+    let is_foreign = |addr| view.owners.is_foreign(network, addr, source);
+    let is_forged = match ends.content {
+        // A routing container passes on packets of others. A thief can feign that, so only a host without a scope may.
+        Content::Data { hop_limit } => {
+            is_foreign(ends.source) && (INITIAL_HOP_LIMITS.contains(&hop_limit) || view.owners.is_scoped(source))
+        }
+        Content::Resolution { address, .. } => is_foreign(ends.source) || is_foreign(address),
+    };
+    if is_forged { Err(DropReason::ForeignSource) } else { Ok(()) }
+}
+
+/// Checks a flooded frame that is said to come from the host `origin`.
+pub(super) fn check_flood(
+    frame: &Frame<'_>,
+    network: Network,
+    origin: PeerName,
+    arrival: Arrival,
+    view: &View<'_>,
+) -> Result<(), DropReason> {
+    check_source(frame, network, origin, view)?;
+    if !view.owners.is_enforced() || arrival.from == origin {
+        return Ok(());
+    }
+    if view.owners.is_scoped(arrival.from) && arrival.way_back == Some(origin) {
+        return Err(DropReason::ForeignSource);
+    }
+    let Some(ends) = Ends::parse(frame).filter(|ends| view.owners.is_guarded(ends.claimed())) else {
+        return Ok(());
+    };
+    let is_plausible = match ends.content {
+        // A packet for a published container needs no flood.
+        Content::Data { .. } => {
+            !view.owners.is_guarded(ends.destination) && view.macs.registered_at(network, frame.dst()).is_none()
+        }
+        // A claim that leads to the origin is harmless, whoever has made it.
+        Content::Resolution { mac, .. } => {
+            mac.is_none_or(|mac| view.macs.registered_at(network, mac) == Some(Location::Peer(origin)))
+        }
+    };
+    if is_plausible { Ok(()) } else { Err(DropReason::ForeignSource) }
+}
+
+/// Checks that a captured packet for another host's container does not go to a scoped host, whatever has made its sender
+/// choose that MAC.
+pub(super) fn check_destination(
+    frame: &Frame<'_>,
+    network: Network,
+    host: PeerName,
+    view: &View<'_>,
+) -> Result<(), DropReason> {
+    if !view.owners.is_enforced() || !view.owners.is_scoped(host) {
+        return Ok(());
+    }
+    match Ends::parse(frame) {
+        Some(ends) if view.owners.is_foreign(network, ends.destination, host) => Err(DropReason::ForeignDestination),
+        Some(_) | None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use weft_wire::MacAddr;
+
+    use super::*;
+    use crate::frames::macs::claims::{Claims, Witness};
+    use crate::frames::macs::owners::Rights;
+    use crate::frames::macs::table::{Kind, MacTable};
+
+    const NET: Network = Network::DEFAULT;
+    /// Each of these hosts has published one container, with its own number as MAC and address.
+    const VICTIM: u8 = 1;
+    const UNSCOPED: u8 = 2;
+    const SCOPED: u8 = 3;
+    /// Addresses that no host has published.
+    const FLOATING: u8 = 8;
+    const GATEWAY: u8 = 9;
+    const ALL: u8 = 255;
+
+    #[test]
+    fn a_host_sends_from_its_own_and_from_floating_addresses_and_routes_unless_it_is_scoped() {
+        for (from, mac, source, ttl, passes) in [
+            (SCOPED, SCOPED, SCOPED, 64, true),
+            (SCOPED, FLOATING, FLOATING, 64, true),
+            (SCOPED, SCOPED, VICTIM, 63, false),
+            (SCOPED, SCOPED, GATEWAY, 64, false),
+            (UNSCOPED, UNSCOPED, GATEWAY, 64, true),
+            (UNSCOPED, UNSCOPED, VICTIM, 63, true),
+            (UNSCOPED, UNSCOPED, VICTIM, 64, false),
+            (UNSCOPED, VICTIM, UNSCOPED, 64, false),
+        ] {
+            let checked = with_view(&packet(mac, source, FLOATING, ttl), |frame, view| {
+                check_source(frame, NET, host(from), view)
+            });
+            assert_eq!(checked.is_ok(), passes, "{from} {mac} {source} {ttl}");
+        }
+    }
+
+    #[test]
+    fn a_relay_passes_on_multicast_and_true_claims_and_nothing_else_in_the_origins_name() {
+        for (bytes, from, way_back, passes) in [
+            (packet(VICTIM, VICTIM, ALL, 64), SCOPED, SCOPED, true),
+            (packet(VICTIM, VICTIM, ALL, 64), SCOPED, VICTIM, false),
+            (packet(VICTIM, VICTIM, UNSCOPED, 64), UNSCOPED, UNSCOPED, false),
+            (packet(VICTIM, VICTIM, UNSCOPED, 64), VICTIM, VICTIM, true),
+            (arp(VICTIM, VICTIM), UNSCOPED, UNSCOPED, true),
+            (arp(VICTIM, UNSCOPED), UNSCOPED, UNSCOPED, false),
+            (arp(GATEWAY, SCOPED), SCOPED, SCOPED, false),
+        ] {
+            let arrival = Arrival { from: host(from), way_back: Some(host(way_back)) };
+            let checked = with_view(&bytes, |frame, view| check_flood(frame, NET, host(VICTIM), arrival, view));
+            assert_eq!(checked.is_ok(), passes, "{bytes:?} {arrival:?}");
+        }
+    }
+
+    #[test]
+    fn a_scoped_host_gets_no_packet_for_a_container_of_another() {
+        for (to, destination, passes) in
+            [(SCOPED, SCOPED, true), (SCOPED, FLOATING, true), (SCOPED, VICTIM, false), (UNSCOPED, VICTIM, true)]
+        {
+            let bytes = packet(FLOATING, FLOATING, destination, 64);
+            let checked = with_view(&bytes, |frame, view| check_destination(frame, NET, host(to), view));
+            assert_eq!(checked.is_ok(), passes, "{to} {destination}");
+        }
+    }
+
+    struct NoRing;
+
+    impl Witness for NoRing {
+        fn is_reachable(&self, _: PeerName) -> bool {
+            true
+        }
+
+        fn allocator_of(&self, _: IpAddr) -> Option<Location> {
+            None
+        }
+    }
+
+    fn with_view<T>(bytes: &[u8], check: impl FnOnce(&Frame<'_>, &View<'_>) -> T) -> T {
+        let mut claims = Claims::default();
+        let mut table = MacTable::default();
+        let unscoped = Some([host(VICTIM), host(UNSCOPED)].into());
+        let reserved = [(address(GATEWAY).into(), [].into())].into();
+        claims.set_rights(Rights { is_enforced: true, unscoped, reserved }, &NoRing);
+        for n in [VICTIM, UNSCOPED, SCOPED] {
+            let (key, at) = ((NET, MacAddr::from_bytes(mac(n))), Location::Peer(host(n)));
+            claims.set(key, at, &[address(n).into()], &NoRing);
+            table.claim(NET, key.1, at, Kind::Registered, crate::clock::start());
+        }
+        let view =
+            View { us: host(0), macs: &table.view(), owners: claims.owners(), dns: [0; 4].into(), conflicts: &[] };
+        check(&Frame::new_checked(bytes).unwrap(), &view)
+    }
+
+    /// A broadcast frame with an IPv4 header.
+    fn packet(from: u8, source: u8, destination: u8, ttl: u8) -> Vec<u8> {
+        let header = [8, 0, 0x45, 0, 0, 20, 0, 0, 0, 0, ttl, 17, 0, 0];
+        [&[0xff; 6][..], &mac(from), &header, &address(source), &address(destination)].concat()
+    }
+
+    /// The victim's MAC says that an address is at a MAC.
+    fn arp(claimed: u8, at: u8) -> Vec<u8> {
+        let header = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+        [&[0xff; 6][..], &mac(VICTIM), &header, &mac(at), &address(claimed), &[0; 6], &address(FLOATING)].concat()
+    }
+
+    fn host(n: u8) -> PeerName {
+        PeerName::from_bytes([6, 0, 0, 0, 0, n])
+    }
+
+    fn mac(n: u8) -> [u8; 6] {
+        [2, 0, 0, 0, 1, n]
+    }
+
+    fn address(n: u8) -> [u8; 4] {
+        [10, 32, 0, n]
+    }
+}

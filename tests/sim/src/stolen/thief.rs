@@ -1,0 +1,122 @@
+//! What the thief publishes and sends. It has its host's keys, and keeps none of the router's rules.
+
+use std::net::IpAddr;
+
+use weft_api::policy::NAMESPACE_LABEL;
+use weft_api::service::{NAME_LABEL, PORTS_LABEL};
+use weft_gossip::{Binding, CarrierEntry, ContainerEntry, Entry, PeerInfo};
+use weft_wire::message::{FloodHeader, HOP_LIMIT, UnicastHeader};
+use weft_wire::{MacAddr, Network, Nickname};
+
+use super::checks::{FORGED, arp, packet};
+use super::{GATEWAYS, HONEST, SERVICE};
+use crate::world::World;
+
+impl World {
+    /// Publishes one entry that is meant to harm.
+    pub(super) fn publish_lies(&mut self) {
+        let thief = self.theft().thief;
+        let (fault, entry) = match self.random(8) {
+            0..=2 => ("labels made up", self.made_up_container()),
+            3 => {
+                let victim = self.pick(self.model.containers.len() + 2);
+                let name = if self.chance(200) { SERVICE.to_owned() } else { format!("c{victim}") };
+                let (fqdn, addr) = (format!("{name}.weft.local."), self.own_address());
+                ("name taken", Entry::Name { fqdn, container: "stolen".to_owned(), addr, primary: false })
+            }
+            4 | 5 => {
+                let network = if self.chance(200) { Network::from_bytes([0, 0, 7]) } else { Network::DEFAULT };
+                let binding = Binding { registered: self.chance(800), addresses: vec![self.any_address()] };
+                ("MAC or address taken", Entry::Mac(network, self.any_mac(), binding))
+            }
+            6 => {
+                let nickname = if self.chance(800) { "n0".to_owned() } else { self.peers[0].name.to_string() };
+                let info = self.peers[thief].up().mesh().info().clone();
+                ("nickname taken", Entry::Peer(PeerInfo { nickname: Nickname::new(&nickname), ..info }))
+            }
+            _ => {
+                let (gateway, _) = GATEWAYS[self.pick(GATEWAYS.len())];
+                let carrier = CarrierEntry { ready: true, carries: true, since: 1, trouble: None };
+                ("gateway taken", Entry::Carrier(gateway.to_owned(), carrier))
+            }
+        };
+        self.fault(fault);
+        let now = self.clock(thief);
+        self.up(thief).mesh_mut().publish(entry, now);
+        self.work(thief);
+    }
+
+    /// A container in any namespace, which may declare a service at any address.
+    fn made_up_container(&mut self) -> Entry {
+        let namespace = [HONEST[0], HONEST[1], "test", ""][self.pick(4)];
+        let mut labels = vec![(NAMESPACE_LABEL, namespace.to_owned())];
+        if self.chance(600) {
+            let victim = format!("c{}", self.pick(self.theft().older));
+            let name = [SERVICE, "bait", "bait", &victim][self.pick(4)].to_owned();
+            let addresses = format!("{}/24", self.any_address());
+            labels.extend([(NAME_LABEL, name), (PORTS_LABEL, "80".to_owned()), ("weft.service.addresses", addresses)]);
+        }
+        let address = if self.chance(700) { self.own_address() } else { self.any_address() };
+        self.model.theft.as_mut().unwrap().labelled.push(address);
+        let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+        Entry::Container(format!("stolen{}", self.random(6)), ContainerEntry { labels, addresses: vec![address] })
+    }
+
+    /// Sends a packet or an ARP claim to an honest container, in any host's name and by any way.
+    pub(super) fn send_forgery(&mut self) {
+        let thief = self.theft().thief;
+        let Some(victim) = self.one_of(&self.victims()) else {
+            return;
+        };
+        let labelled = self.one_of(&self.theft().labelled.clone()).filter(|_| self.chance(400));
+        let source = labelled.unwrap_or_else(|| self.any_address());
+        let macs = (if self.chance(700) { victim.mac } else { MacAddr::BROADCAST }, self.any_mac());
+        let frame = if self.chance(700) {
+            packet(macs, (source, victim.address), [64, 63][self.pick(2)], FORGED)
+        } else {
+            arp(macs, (source, self.thief_mac()), victim.address)
+        };
+        let named = if self.chance(500) { thief } else { self.pick(thief) };
+        let (origin, destination) = (self.peers[named].name, self.peers[victim.host].name);
+        let network = Network::DEFAULT;
+        let unicast = UnicastHeader { hops: HOP_LIMIT, unfinished: false, network, source: origin, destination };
+        let flood =
+            FloodHeader { hops: HOP_LIMIT, network, origin, number: u32::try_from(self.random(1 << 32)).unwrap() };
+        self.fault("frame forged");
+        // The thief may have no way to that host.
+        let _ = match self.random(3) {
+            0 => self.originate(thief, unicast, &frame),
+            1 => self.forward(thief, destination, &unicast.emit(), &frame),
+            _ => self.forward(thief, destination, &flood.emit(), &frame),
+        };
+        self.work(thief);
+    }
+
+    /// One of the addresses that lead to the thief, outside the pool.
+    fn own_address(&mut self) -> IpAddr {
+        [10, 66, 0, u8::try_from(1 + self.random(4)).unwrap()].into()
+    }
+
+    /// The address of an honest container, of one to come, of a gateway or of the service.
+    fn any_address(&mut self) -> IpAddr {
+        let victim = self.one_of(&self.victims()).map(|victim| victim.address);
+        let service = self.peers[self.theft().thief].up().status().service(SERVICE);
+        let chosen = match (self.random(8), victim) {
+            (0, _) => Some(GATEWAYS[self.pick(GATEWAYS.len())].1.into()),
+            (1, _) => service.map(|service| service.spec().addresses[0].addr()),
+            (2, Some(IpAddr::V4(taken))) => Some(std::net::Ipv4Addr::from_bits(taken.to_bits() + 1).into()),
+            _ => victim,
+        };
+        chosen.unwrap_or_else(|| self.own_address())
+    }
+
+    /// The MAC of an honest container or host, or the thief's own.
+    fn any_mac(&mut self) -> MacAddr {
+        let host = self.pick(self.theft().thief);
+        match (self.random(5), self.one_of(&self.victims())) {
+            (0 | 1, Some(victim)) => victim.mac,
+            (2, _) => self.peers[host].name.to_mac(),
+            _ => self.thief_mac(),
+        }
+    }
+}
