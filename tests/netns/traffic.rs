@@ -94,7 +94,8 @@ fn a_container_gets_big_tcp_packets_unless_that_is_switched_off() {
 fn several_threads_carry_all_flows_over_restarts_and_the_loss_of_the_tap() {
     let lab = Lab::up("threads", 3, 1, &["--threads", "3"]);
     let carries = |threads: usize| {
-        let names = format!("cat /proc/{}/task/*/comm", lab.router("host1"));
+        // A thread that has waited for work may end between the listing and the read.
+        let names = format!("cat /proc/{}/task/*/comm || true", lab.router("host1"));
         let names = lab.ok("host1", &["sh", "-c", &names]);
         for name in ["weft-capture", "weft-receive"] {
             assert_eq!(names.matches(name).count(), threads, "{names}");
