@@ -267,7 +267,8 @@ impl Broken {
             Self::StaleLabels => &["wrong verdict"],
             Self::UncountedContainers => &["differs from a full derivation"],
             Self::EarlyReplies => &["before its change is on the disk"],
-            Self::UnsignedObjects => &["has taken a forged object"],
+            // A forged record of the roster admits its host.
+            Self::UnsignedObjects => &["has taken a forged object", "has admitted a stranger"],
             Self::UnsignedTimes => &["has brought back an old object"],
             Self::NoCertificates => &["has admitted a stranger"],
             Self::NoSeals => &["has a name that its host never gave"],
@@ -281,7 +282,7 @@ impl Broken {
             Self::EphemeralElectors => &["is ephemeral and an elector"],
             Self::NoVanishing => &["lists other hosts"],
             Self::NoExpiry => &["by an expired invitation"],
-            Self::NoScopes => &["reaches"],
+            Self::NoScopes => &["reaches", "leads to the thief"],
             Self::NoScopedNames => &["leads to the thief"],
             Self::NoScopedHosts => &["the thief carries"],
             Self::NoServiceAddresses => &["takes the address"],

@@ -102,7 +102,7 @@ fn a_declared_service_hides_its_backends_at_every_moment_and_no_container_of_ano
     world.settle();
     let backends = [1, 2].map(|n| declare(&mut world, n));
     for c in [namesake, backends[0], backends[1]] {
-        let (n, container) = world.model.who(c);
+        let (n, container) = (world.model.containers[c].host, format!("{c:064x}").parse().unwrap());
         let addr = world.model.address(c).unwrap().into();
         let name = AddName { name: "web".to_owned(), container, addr };
         world.command(n, Request::Other, |peer, now| peer.endpoints(now).add_name(&name)).unwrap();
