@@ -22,6 +22,7 @@ use weft_router::{ConnId, HandedRouter};
 use weft_wire::PeerName;
 
 use crate::StartError;
+use crate::containers::scoping::HandedTenures;
 use crate::gateways::HandedGateway;
 
 /// All of a peer that is neither saved nor derived. It holds keys; see [`weft_wire::handover`] for its format.
@@ -35,6 +36,8 @@ pub struct Handover {
     pub(crate) gossip: HandedGossip,
     pub(crate) leases: Vec<HandedLease>,
     pub(crate) gateways: BTreeMap<String, HandedGateway>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tenures: HandedTenures,
     /// The ports of containers that are being attached.
     pub(crate) expected_ports: BTreeSet<String>,
     /// The neighbours that have sent their standing.

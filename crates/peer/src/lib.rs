@@ -296,6 +296,7 @@ impl Peer {
     /// Brings the parts to where the predecessor's were, before anything is derived from them.
     fn resume(&mut self, handover: Handover, now: Now) {
         self.gateways = Gateways::resume(handover.gateways, now.instant);
+        self.containers.scoping.resume(handover.tenures, now.instant);
         self.containers.endpoints.expect(&handover.expected_ports, now.instant);
         self.handle_mesh_events(now);
         self.mesh.router.finish_resuming(now.instant);
@@ -455,6 +456,7 @@ impl Peer {
             gossip: mesh.hand_over_gossip(at),
             leases: mesh.ipam.leases(),
             gateways: self.gateways.hand_over(at),
+            tenures: self.containers.scoping.hand_over(at),
             expected_ports: self.containers.endpoints.expected_ports(),
             standings: self.passwords.rejoining.neighbours.clone(),
             is_up_to_date: self.derived.is_up_to_date(),

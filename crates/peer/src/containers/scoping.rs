@@ -18,6 +18,7 @@ use weft_desired::policy::{Container, Labels, namespace};
 use weft_dns::Record;
 use weft_router::frames::macs::table::Location;
 use weft_wire::PeerName;
+use weft_wire::handover::Moment;
 
 use crate::counted::Counted;
 use crate::mesh::Mesh;
@@ -67,6 +68,9 @@ struct Tenure {
     /// When it was found to have given the name up. A host that is down or cut off has not.
     given_up: Option<Instant>,
 }
+
+/// Since when each scoped host has had each of its names, for a successor.
+pub(crate) type HandedTenures = Vec<(String, PeerName, Moment)>;
 
 /// One use of a name.
 struct Use<'a> {
@@ -154,12 +158,24 @@ impl Scoping {
             self.tenures.entry(key).or_insert(Tenure { since, given_up: None });
         }
         for ((name, host), mut tenure) in before.into_iter().take(MAX_TENURES) {
-            if host == mesh.name() || mesh.links().knows(host) {
-                tenure.given_up.get_or_insert(now);
-            }
+            let is_up = host == mesh.name() || mesh.links().knows(host);
+            tenure.given_up = is_up.then(|| tenure.given_up.unwrap_or(now));
             if mesh.scopes().scoped.contains_key(&host) && tenure.given_up.is_none_or(|at| now < at + TENURE_GRACE) {
                 self.tenures.insert((name, host), tenure);
             }
+        }
+    }
+
+    /// What a successor needs to give each name to the same hosts.
+    pub(crate) fn hand_over(&self, now: Instant) -> HandedTenures {
+        let tenures = self.tenures.iter();
+        tenures.map(|((name, host), tenure)| (name.clone(), *host, Moment::of(tenure.since, now))).collect()
+    }
+
+    /// Takes over from a predecessor, before the first review.
+    pub(crate) fn resume(&mut self, handed: HandedTenures, now: Instant) {
+        for (name, host, since) in handed {
+            self.tenures.insert((name, host), Tenure { since: since.at(now), given_up: None });
         }
     }
 
