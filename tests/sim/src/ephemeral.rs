@@ -45,6 +45,7 @@ fn come_and_go(hosts: usize, seed: u64, broken: Broken) -> World {
                 world.operate_on(n, |peer, now| peer.depart(now));
                 world.leave(n);
             }
+            world.fault("killed");
             world.kill(n, false);
             world.model.forget_peer(n);
         }
