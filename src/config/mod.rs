@@ -51,6 +51,8 @@ pub(crate) struct HostConfig {
     pub(crate) address: Option<IpAddr>,
     pub(crate) tap: String,
     pub(crate) vxlan: String,
+    /// Whether the plugin process forwards the queries of containers on Docker's networks.
+    pub(crate) has_docker_names: bool,
     /// Data-plane threads in each direction.
     pub(crate) threads: NonZeroUsize,
     pub(crate) socket: PathBuf,
@@ -150,6 +152,7 @@ impl Config {
                 address: settings.host,
                 tap: settings.tap.as_str().to_owned(),
                 vxlan: settings.vxlan.as_str().to_owned(),
+                has_docker_names: !(settings.no_docker_names || settings.no_plugin || settings.no_dns),
                 threads: settings.threads.unwrap_or_else(weft_dataplane::default_threads),
                 socket: socket.to_owned(),
                 is_status_private: settings.status_private,
@@ -174,6 +177,7 @@ impl Config {
             vxlan: self.host.vxlan.clone(),
             vxlan_port: self.peer.mesh.fast_port.unwrap_or_default(),
             port_prefix: HOST_PREFIX,
+            has_docker_names: self.host.has_docker_names,
             bridge_links: self.host.state_dir.join(bridge_link::LIST),
             host_timeout: self.host.state_dir.join(HOST_TIMEOUT_FILE),
         }

@@ -31,10 +31,12 @@ use weft_api::types::LogLevel;
 use weft_engines::docker::driver::{self, Plugin, Role};
 use weft_engines::docker::proxy::own_socket;
 use weft_engines::docker::watch;
+use weft_linux::system::process::raise_file_limit;
 use weft_linux::system::{executor, files};
 use weft_settings::parse::log_level_name;
 use weft_settings::{Settings, weave};
 
+use super::names::{Ending, Forwarder};
 use crate::log;
 use crate::process::program::companion;
 use crate::process::scope;
@@ -49,6 +51,8 @@ pub struct PluginConfig {
     pub socket: PathBuf,
     /// Whether the plugin creates its Docker network, and again if that is removed.
     pub maintains_network: bool,
+    /// Whether the plugin gives containers the names of other hosts.
+    pub forwards_names: bool,
     /// Whether Docker itself runs the plugin, for a swarm.
     pub is_for_swarm: bool,
     /// What is logged.
@@ -75,20 +79,35 @@ async fn serve(config: &PluginConfig) -> anyhow::Result<()> {
     let network = docker_network(weave::is_called());
     let plugin = Arc::new(Plugin::new(router.patient(), role));
     // Once-per-host work is left to the host's own plugin.
+    let mut forwarder = None;
     if role == Role::Host {
-        tokio::spawn(watch::watch(Arc::clone(&plugin), router.clone(), config.maintains_network.then_some(network)));
+        let (sender, local_names) = tokio::sync::watch::channel(watch::LocalNames::default());
+        if config.forwards_names {
+            raise_file_limit().context("cannot raise the limit of open files")?;
+            forwarder = Some(Forwarder::start(router.clone(), local_names)?);
+        }
+        let maintained = config.maintains_network.then_some(network);
+        tokio::spawn(watch::watch(Arc::clone(&plugin), router.clone(), maintained, sender));
         tokio::spawn(watch::start_given_up(router, network));
     }
     let calls = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_BODY)).with_state(plugin);
     // As PID 1 in a container, the process only gets signals that it handles.
     let mut stop = signal(SignalKind::terminate())?;
     let lost = lose(path.clone(), number);
-    tokio::select! {
+    let ending = tokio::select! {
         served = axum::serve(listener, calls).with_graceful_shutdown(lost) => {
             served?;
             info!("the plugin's socket was replaced or deleted: exiting");
+            if path.exists() { Ending::Replaced } else { Ending::Stopped }
         }
-        _ = stop.recv() => info!("received a signal: exiting"),
+        _ = stop.recv() => {
+            info!("received a signal: exiting");
+            Ending::Stopped
+        }
+    };
+    // This blocks the plugin's other tasks, which must not go on beside those of a successor.
+    if let Some(forwarder) = forwarder {
+        forwarder.end(ending);
     }
     Ok(())
 }
@@ -180,10 +199,14 @@ pub(crate) fn docker_is_here() -> bool {
 pub(crate) fn keep_running(router: PathBuf, settings: &Settings) {
     let plugin_socket = settings.plugin_socket.clone();
     let level = settings.log_level;
+    let no_docker_names = settings.no_docker_names;
     let uses_weave_names = weave::uses_weave_names(settings.bridge.as_str());
     let docker = settings.docker_socket.clone().filter(|socket| overrules_docker_host(socket));
     SUPERVISOR.spawn("weft-plugin", docker_is_here, move || {
         let mut command = program(&router, &plugin_socket, level);
+        if no_docker_names {
+            command.arg("--no-docker-names");
+        }
         if let Some(socket) = &docker {
             command.env("DOCKER_HOST", format!("unix://{}", socket.display()));
         }

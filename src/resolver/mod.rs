@@ -16,8 +16,8 @@ mod outcome;
 mod quota;
 mod service;
 mod sockets;
-mod tcp;
-mod upstream;
+pub(crate) mod tcp;
+pub(crate) mod upstream;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -6,7 +6,7 @@
 //!
 //! Invariant: none of our own addresses is among them, so queries cannot loop.
 
-mod exchange;
+pub(crate) mod exchange;
 mod flights;
 mod resolv_conf;
 mod silence;

@@ -55,13 +55,9 @@ fn follow(bed: &Bed, page: &str) {
     }
 }
 
-/// These hosts have no systemd.
 fn carry_out(bed: &Bed, host: &str, command: &str, expected: &str) {
     let run = || bed.on(host, &["sh", "-c", &format!("cd /run/clone; {command}")]);
-    if command == "systemctl restart docker" {
-        bed.stop_docker(host);
-        bed.start_docker(host);
-    } else if expected.is_empty() {
+    if expected.is_empty() {
         run().success();
     } else {
         eventually(command, SOON * 2, || {

@@ -16,6 +16,7 @@ mod deployments;
 mod docker_network;
 mod engines;
 mod example;
+mod first_query;
 mod groups;
 mod handover;
 mod isolation;

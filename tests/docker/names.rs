@@ -10,7 +10,7 @@ use super::networks::network_is_there;
 
 /// Docker, a router and the plugin on this many hosts.
 #[track_caller]
-fn hosts(count: usize) -> Bed {
+pub(crate) fn hosts(count: usize) -> Bed {
     let bed = Bed::up(count);
     bed.launch(&[]);
     bed.on_all(network_is_there);
@@ -19,7 +19,7 @@ fn hosts(count: usize) -> Bed {
 
 /// Waits until a name stands for so many addresses on a host, and gives them back.
 #[track_caller]
-fn resolves(bed: &Bed, host: &str, name: &str, count: usize) -> Vec<String> {
+pub(crate) fn resolves(bed: &Bed, host: &str, name: &str, count: usize) -> Vec<String> {
     eventually(&format!("{host} finds {count} of {name}"), COMMAND_TIMEOUT, || {
         let found = bed.on(host, &["weft", "dns-lookup", name]);
         let addresses: Vec<_> = found.stdout.split_whitespace().map(str::to_owned).collect();

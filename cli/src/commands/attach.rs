@@ -252,7 +252,7 @@ pub(super) async fn run(caller: &mut Caller, args: AttachArgs) -> Done {
         if let Target::Docker(name) = &target {
             if asks_weft(&client, name).await == Some(false) {
                 caller.output.note(&format!(
-            "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run $(weft env --dns-args) …`, or after `weft setup docker --dns` and a restart of dockerd"
+            "{name} does not use weft's resolver, so it does not find the network's containers by name: create it with `docker run --net weft …` instead, or with `$(weft env --dns-args)`"
         ));
             }
         }

@@ -27,7 +27,7 @@ use crate::weave_name;
 Examples:
   eval $(weft env)             from here on, `docker run` puts containers on the network
   eval $(weft env --restore)   and from here on it does not
-  docker run --net weft $(weft env --dns-args) IMAGE")]
+  docker run --runtime=weft --net other $(weft env --dns-args) IMAGE")]
 pub struct EnvArgs {
     /// Print the commands that undo it
     #[arg(long)]

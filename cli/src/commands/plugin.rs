@@ -24,6 +24,9 @@ pub(crate) struct PluginArgs {
     /// Do not make the Docker network `weft`, nor look after it
     #[arg(long, env = "WEFT_NO_DOCKER_NETWORK", value_parser = FalseyValueParser::new())]
     no_docker_network: bool,
+    /// Leave the queries of containers to Docker's resolver, which knows only this host
+    #[arg(long, env = "WEFT_NO_DOCKER_NAMES", value_parser = FalseyValueParser::new())]
+    no_docker_names: bool,
     /// Serve a swarm, as a plugin that Docker itself runs: see `weft setup docker-plugin`
     #[arg(long)]
     swarm: bool,
@@ -37,6 +40,7 @@ pub(crate) fn run(global: &GlobalArgs, args: PluginArgs) -> anyhow::Result<()> {
         router: global.socket.clone(),
         socket: args.plugin_socket,
         maintains_network: !args.no_docker_network,
+        forwards_names: !args.no_docker_names,
         is_for_swarm: args.swarm,
         log_level: args.log_level,
     })

@@ -10,18 +10,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rand_core::Rng;
 
 use crate::labels::{LOCALHOST, Labels};
-use crate::query::{Header, PLAIN_UDP, Query, QueryError, class, flag, kind};
+use crate::query::{Header, PLAIN_UDP, Query, QueryError, Transport, class, flag, kind};
 use crate::reply::{Code, Data, Reply};
 use crate::{Client, Domain, Name, NameTable};
-
-/// The transport of a query, which limits the size of its reply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Transport {
-    /// One datagram: 512 bytes, or what the client's EDNS says up to 1232.
-    Udp,
-    /// A connection: 65,535 bytes.
-    Tcp,
-}
 
 /// What answers are made from.
 #[derive(Debug, Clone, Copy)]
@@ -92,13 +83,9 @@ pub fn answer(
         return Answer::Wait;
     }
     let Some(finding) = find(&query, view, is_elsewhere) else {
-        return Answer::Forward;
+        return if query.wants_own_names() { rejection(query.header, Code::Refused) } else { Answer::Forward };
     };
-    let limit = match transport {
-        Transport::Tcp => u16::MAX,
-        Transport::Udp => query.udp_limit(),
-    };
-    reply(&query, finding, view, limit, rng)
+    reply(&query, finding, view, query.limit(transport), rng)
 }
 
 /// A reply that came over a connection, as it goes to a client that asked over UDP: if it is too long, only
@@ -162,14 +149,20 @@ fn find(query: &Query<'_>, view: &View<'_>, is_elsewhere: impl Fn(IpAddr) -> boo
     if !matches!(query.class, class::IN | class::ANY) {
         return Some(Finding::Refused(Code::Refused));
     }
+    // A bare label that weft does not have may be a name of Docker's, or of the host's servers.
+    let leaves_unknown_names = query.wants_own_names() && !query.name.is_within(view.domain.wire());
     Some(match place {
         Place::Apex if kind == kind::SOA => Finding::Authority,
         Place::Apex if kind == kind::ANY => Finding::Any,
         Place::Apex => Finding::NoData,
+        Place::Inside(None) if leaves_unknown_names => return None,
         Place::Inside(None) => Finding::NoName,
         Place::Inside(Some(name)) => {
             let own = view.client.and_then(|c| c.lookup(&name, view.table));
             let exists = own.is_none() && view.table.exists(&name);
+            if own.is_none() && !exists && leaves_unknown_names {
+                return None;
+            }
             match own.unwrap_or_else(|| view.table.lookup(&name)) {
                 found if !found.is_empty() => of_type(kind, nearest(found, is_elsewhere)),
                 _ if exists => Finding::NoData,

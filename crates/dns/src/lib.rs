@@ -12,6 +12,7 @@
 mod answer;
 mod client;
 mod fixed;
+pub mod forwarding;
 mod labels;
 mod name;
 mod query;
@@ -19,8 +20,9 @@ mod reply;
 mod shards;
 mod table;
 
-pub use answer::{Answer, Transport, Verdict, View, answer, failure, over_udp};
+pub use answer::{Answer, Verdict, View, answer, failure, over_udp};
 pub use client::Client;
 pub use fixed::{FixedName, FixedNames};
 pub use name::{Domain, Flaw, Name, NameError, ParseDomainError};
+pub use query::Transport;
 pub use table::{AddError, Filter, NameTable, Record, SetError};

@@ -12,6 +12,15 @@
 
 use crate::labels::Labels;
 
+/// The transport of a query, which limits the size of its reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Transport {
+    /// One datagram: 512 bytes, or what the client's EDNS says up to 1232.
+    Udp,
+    /// A connection: 65,535 bytes.
+    Tcp,
+}
+
 /// A query that can be answered.
 #[derive(Debug)]
 pub(crate) struct Query<'a> {
@@ -70,6 +79,19 @@ impl<'a> Query<'a> {
         Self::body(header, records, bytes).ok_or(QueryError::Malformed(header))
     }
 
+    /// Whether its sender has another resolver for the names that weft does not have.
+    pub(crate) fn wants_own_names(&self) -> bool {
+        self.header.flags & flag::OWN_NAMES != 0
+    }
+
+    /// The size of the largest reply to send over a transport.
+    pub(crate) fn limit(&self, transport: Transport) -> u16 {
+        match transport {
+            Transport::Tcp => u16::MAX,
+            Transport::Udp => self.udp_limit(),
+        }
+    }
+
     /// The size of the largest reply to send in one datagram.
     pub(crate) fn udp_limit(&self) -> u16 {
         let offered = self.edns.map_or(PLAIN_UDP, |edns| edns.max_payload);
@@ -96,7 +118,7 @@ impl<'a> Query<'a> {
 }
 
 /// Takes 16-bit words off the front of `bytes`.
-fn words<const N: usize>(bytes: &mut &[u8]) -> Option<[u16; N]> {
+pub(crate) fn words<const N: usize>(bytes: &mut &[u8]) -> Option<[u16; N]> {
     let mut words = [0; N];
     for word in &mut words {
         let (first, rest) = bytes.split_first_chunk()?;
@@ -107,7 +129,7 @@ fn words<const N: usize>(bytes: &mut &[u8]) -> Option<[u16; N]> {
 
 /// A name ends with an empty label or at the first pointer. Pointers are not followed: the target may be long, and a
 /// thousand records may point to it.
-fn step_over_name(bytes: &mut &[u8]) -> Option<()> {
+pub(crate) fn step_over_name(bytes: &mut &[u8]) -> Option<()> {
     loop {
         let (&first, rest) = bytes.split_first()?;
         let (length, is_last) = match first & POINTER {
@@ -130,6 +152,8 @@ pub(crate) mod flag {
     pub(crate) const TRUNCATED: u16 = 0x0200;
     pub(crate) const RECURSION_DESIRED: u16 = 0x0100;
     pub(crate) const RECURSION_AVAILABLE: u16 = 0x0080;
+    /// The reserved bit, which only weft's own forwarder sets: see [`crate::forwarding::for_own_names`].
+    pub(crate) const OWN_NAMES: u16 = 0x0040;
     pub(crate) const CHECKING_DISABLED: u16 = 0x0010;
     pub(crate) const RCODE: u16 = 0x000f;
 }

@@ -269,6 +269,10 @@ const HOST: &[Definition] = &[
         .variable("WEFT_NO_PLUGIN")
         .help("Do not start the network plugin for Docker")
         .details("The plugin provides Docker's network `weft`, and keeps running when the router stops."),
+    Definition::switch("no-docker-names")
+        .variable("WEFT_NO_DOCKER_NAMES")
+        .help("Leave the queries of containers on Docker's networks to Docker's resolver")
+        .details("They then resolve the names of other hosts only with `$(weft env --dns-args)`."),
     Definition::value("plugin-socket", "PATH", Syntax::Path)
         .variable("WEFT_PLUGIN_SOCKET")
         .default(DEFAULT_PLUGIN_SOCKET)

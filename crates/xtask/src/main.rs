@@ -57,9 +57,9 @@ cargo xtask machines [--short] [--steps N,…] [--hold] [--images] [SUITE,…]
                     restarted, cut off and firewalled (root); --short takes two machines and fewer steps,
                     --steps takes some of them only, --hold lets you look in after a failure, --images only makes
                     the machines' disks
-cargo xtask machines --defaults|--edge
-                    only that part of a whole run, on one Debian 13 machine: slips in /etc/default/weft, or what each
-                    feature opens on a host with Docker and ufw (root)
+cargo xtask machines --defaults|--edge|--names
+                    only that part of a whole run, on one Debian 13 machine: slips in /etc/default/weft, what each
+                    feature opens on a host with Docker and ufw, or containers' first queries with systemd-resolved (root)
 cargo xtask machines --first-host
                     only that part: of three Debian 13 machines with certificates, the first is lost and replaced (root)
 cargo xtask machines --upgrades N

@@ -13,15 +13,14 @@ use crate::resolver::tcp::{MAX_MESSAGE, read_message, write_message};
 /// Asks a server over the same transport as the client asked us.
 pub(super) async fn exchange(query: &[u8], server: SocketAddr, transport: Transport) -> io::Result<Vec<u8>> {
     match transport {
-        Transport::Udp => by_datagram(query, server).await,
-        Transport::Tcp => by_connection(query, server).await,
+        Transport::Udp => by_datagram(query, UdpSocket::bind((any(server.ip()), 0)).await?, server).await,
+        Transport::Tcp => by_connection(query, TcpStream::connect(server).await?).await,
     }
 }
 
-/// A socket of its own for each query: the system gives it a random port, which a forger of replies
+/// Asks over a socket that is for this query alone: the system gives it a random port, which a forger of replies
 /// would have to guess, and lets through nothing but what comes from that server.
-async fn by_datagram(query: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
-    let socket = UdpSocket::bind((any(server.ip()), 0)).await?;
+pub(crate) async fn by_datagram(query: &[u8], socket: UdpSocket, server: SocketAddr) -> io::Result<Vec<u8>> {
     socket.connect(server).await?;
     socket.send(query).await?;
     loop {
@@ -50,8 +49,8 @@ pub(super) fn any(addr: IpAddr) -> IpAddr {
     if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
-async fn by_connection(query: &[u8], server: SocketAddr) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+/// Asks over a connection that is for this query alone.
+pub(crate) async fn by_connection(query: &[u8], mut stream: TcpStream) -> io::Result<Vec<u8>> {
     stream.set_nodelay(true)?;
     write_message(&mut stream, query).await?;
     let reply = read_message(&mut stream).await?;

@@ -18,7 +18,7 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 use thiserror::Error;
 use weft_api::project::{Claim, project_of};
-use weft_api::service::HEALTH_LABEL;
+use weft_api::service::{HEALTH_LABEL, NAME_LABEL};
 use weft_api::types::is_engine_id;
 use weft_api::{Cidr, ContainerId, ContainerIdError};
 use weft_wire::MacAddr;
@@ -73,8 +73,12 @@ pub struct ListedContainer {
     pub health: Option<String>,
     /// The service of a Compose project that it answers for.
     pub service: Option<Claim>,
+    /// The service of weft's that its labels declare.
+    pub declares: Option<String>,
     /// Where it is on Docker's networks.
     pub endpoints: Vec<Endpoint>,
+    /// Whether one of them is user-defined, so that Docker's resolver knows its names.
+    pub has_resolver: bool,
 }
 
 /// A container's interface to one of Docker's networks.
@@ -572,6 +576,7 @@ fn seen(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError
         Endpoint { id: end.endpoint_id, addresses: addresses.filter_map(|addr| addr.parse().ok()).collect() }
     };
     let networks = summary.network_settings.networks;
+    let has_resolver = networks.keys().any(|name| !matches!(name.as_str(), "bridge" | "host" | "none"));
     let mut endpoints: Vec<_> = networks.into_values().map(endpoint).collect();
     endpoints.sort();
     Some(Ok(ListedContainer {
@@ -580,7 +585,9 @@ fn seen(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError
         running: matches!(summary.state.as_str(), "running" | "paused"),
         health: health(&summary.status),
         service: project_service(&summary.labels),
+        declares: summary.labels.get(NAME_LABEL).cloned(),
         endpoints,
+        has_resolver,
     }))
 }
 

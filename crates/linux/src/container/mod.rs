@@ -8,9 +8,11 @@
 mod arp;
 pub mod attach;
 pub mod big_tcp;
+pub mod docker_queries;
 pub mod gateway_routes;
 pub mod inside;
 pub(crate) mod netns_lookup;
 pub mod poller;
 pub mod ports;
+pub mod sandboxes;
 pub mod survey;

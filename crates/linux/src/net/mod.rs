@@ -5,6 +5,7 @@
 
 pub(crate) mod addresses;
 mod bandwidth;
+pub(crate) mod link_cache;
 pub(crate) mod link_local;
 pub(crate) mod links;
 pub(crate) mod netlink;

@@ -18,7 +18,6 @@ mod filter;
 mod flows;
 mod gateways;
 mod host_timeout;
-mod link_cache;
 mod links;
 mod listeners;
 mod macs;
@@ -85,6 +84,8 @@ pub struct KernelConfig {
     pub vxlan_port: u16,
     /// How the names of the host's ends of containers' interfaces begin.
     pub port_prefix: &'static str,
+    /// Whether a plugin process is to forward the queries of containers on Docker's networks.
+    pub has_docker_names: bool,
     /// The file that lists the bridges joined to the default one, see [`crate::switch::bridge_link`].
     pub bridge_links: PathBuf,
     /// The file that records the host's own timeout for half-closed connections while services need a longer one.

@@ -87,6 +87,7 @@ pub struct Settings {
     pub metrics_addr: Option<SocketAddr>,
     /// Set by `--no-plugin`, or by Weave Net's `--plugin=false`.
     pub no_plugin: bool,
+    pub no_docker_names: bool,
     pub plugin_socket: PathBuf,
     pub docker_socket: Option<PathBuf>,
     /// Set by `--no-proxy`, or by Weave Net's `--proxy=false`.
@@ -272,6 +273,7 @@ impl Settings {
             http_addr: merged.get("http-addr")?.optional(or_off(parse::status_address))?.flatten(),
             metrics_addr: merged.get("metrics-addr")?.optional(or_off(parse::status_address))?.flatten(),
             no_plugin: merged.is_on("no-plugin")? || weave::is_off(merged.get("plugin")?.text().as_deref()),
+            no_docker_names: merged.is_on("no-docker-names")?,
             plugin_socket: merged.get("plugin-socket")?.checked_path(parse::socket_path)?,
             docker_socket: merged.get("docker-socket")?.one(or_off(parse::docker_socket))?,
             no_proxy: merged.is_on("no-proxy")? || weave::is_off(merged.get("proxy")?.text().as_deref()),

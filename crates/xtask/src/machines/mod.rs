@@ -11,6 +11,7 @@ mod first_host;
 mod image;
 mod machine;
 mod manual;
+mod names;
 mod packaging;
 mod stream;
 mod upgrades;
@@ -117,6 +118,7 @@ impl<'a> Options<'a> {
                 "--short" => short = true,
                 "--defaults" => alone.push(defaults::run),
                 "--edge" => alone.push(edge::run),
+                "--names" => alone.push(names::run),
                 "--first-host" => first_host = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
@@ -144,7 +146,7 @@ impl<'a> Options<'a> {
         if !alone.is_empty() || first_host {
             steps.clear();
         } else if !short && chosen.is_none() {
-            alone = vec![defaults::run, edge::run];
+            alone = vec![defaults::run, edge::run, names::run];
             first_host = true;
         }
         let suites: Vec<&str> = suites.unwrap_or(usual).split(',').collect();
@@ -299,9 +301,7 @@ impl<'a> Site<'a> {
             let number = machine.number;
             // What people rely on after a reboot.
             machine.sh(&format!("docker update --restart=always app{number}"))?;
-            machine.sh(&format!(
-                "docker run -d --restart=always --net weft $(weft dns-args) --name db{number} alpine tail -f /dev/null"
-            ))
+            machine.sh(&format!("docker run -d --restart=always --net weft --name db{number} alpine tail -f /dev/null"))
         })
     }
 

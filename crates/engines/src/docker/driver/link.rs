@@ -4,8 +4,8 @@
 //! Both names are derived from the endpoint's id, so an end left behind by a crash can be found. The host's end has
 //! weft's usual prefix, so `weft reset` finds it too.
 //!
-//! The note on the host's end lists the endpoint's addresses, preceded by the sandbox once a container has joined:
-//! `SANDBOX ADDRESS/N ADDRESS6/N`. The note on the container's end records what Docker will configure, so that it can
+//! The note on the host's end lists the endpoint's addresses, and is a [`SandboxNote`] once a container has joined.
+//! The note on the container's end records what Docker will configure, so that it can
 //! be restored.
 
 use std::collections::BTreeSet;
@@ -13,11 +13,12 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use weft_api::Cidr;
 use weft_linux::container::attach::by_engine::{expect_addresses, expect_routes};
+use weft_linux::container::sandboxes::SandboxNote;
 use weft_linux::switch::fdb::fdb_keep;
 use weft_linux::{Netlink, NetlinkError};
 use weft_wire::MacAddr;
 
-use super::PluginError;
+use super::{PluginError, Role};
 use crate::attach::{HOST_PREFIX, overlap};
 
 /// What the container's ends begin with while they are on the host.
@@ -80,7 +81,7 @@ impl Ends {
 
     /// Notes whose interface it becomes, by the container's sandbox; says whether that has another one of
     /// ours, and which addresses this one has. `None` if there is no such pair.
-    pub(super) async fn join(&self, sandbox: &str) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
+    pub(super) async fn join(&self, sandbox: &str, role: Role) -> Result<Option<(bool, Vec<Cidr>)>, PluginError> {
         let links = Netlink::new()?;
         let Some(note) = links.note(&self.host).await? else {
             return Ok(None);
@@ -99,8 +100,9 @@ impl Ends {
             }
         }
         if !note.starts_with(&of_sandbox) {
-            let note = format!("{of_sandbox}{note}");
-            links.set_note(&self.host, &note).await?;
+            let note =
+                SandboxNote { key: sandbox.to_owned(), addresses: addresses.clone(), is_local: role == Role::Host };
+            links.set_note(&self.host, &note.to_string()).await?;
         }
         Ok(Some((ends.iter().any(|end| *end != self.host), addresses)))
     }

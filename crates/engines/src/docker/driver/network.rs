@@ -100,7 +100,10 @@ impl Plugin {
     /// the default route and the published ports.
     pub(super) async fn join(&self, asked: &OfEndpoint) -> Result<Value, PluginError> {
         let ends = Ends::of(&asked.endpoint)?;
-        let joined = ends.join(&asked.sandbox).await?.ok_or_else(|| PluginError::NoEndpoint(asked.endpoint.clone()))?;
+        let joined = ends
+            .join(&asked.sandbox, self.role)
+            .await?
+            .ok_or_else(|| PluginError::NoEndpoint(asked.endpoint.clone()))?;
         let (on_weft, addresses) = joined;
         let others = interfaces(&asked.sandbox).await;
         refuse_same_subnet(&others, &addresses)?;

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 use weft_api::endpoint::{Endpoints, Owner, Sync};
@@ -26,19 +26,27 @@ use crate::docker_client::{Docker, Event, ListedContainer, NO_EVENTS};
 
 mod claims;
 mod failed_starts;
+mod local_names;
 mod naming;
 mod reattach;
 mod restarts;
 
 pub use failed_starts::start_given_up;
+pub use local_names::LocalNames;
 use naming::Naming;
 use reattach::attach_again;
 
 /// Follows Docker for the life of the process, and waits for it while it is not running. If a name is given, Docker gets
-/// a weft network of that name.
-pub async fn watch(plugin: Arc<Plugin>, router: Client, docker_network: Option<&'static str>) {
+/// a weft network of that name. `local_names` is kept up to date.
+pub async fn watch(
+    plugin: Arc<Plugin>,
+    router: Client,
+    docker_network: Option<&'static str>,
+    local_names: watch::Sender<LocalNames>,
+) {
     let upkeep = Upkeep { plugin: &plugin, docker_network };
     let mut watch = Watch::new(router);
+    watch.naming.local_names = local_names;
     let mut last_logged = String::new();
     upkeep.handle_docker_away();
     loop {

@@ -7,12 +7,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use tokio::sync::watch;
 use tracing::warn;
 use weft_api::endpoint::{Endpoints, Owner};
 use weft_api::service::{HEALTH_LABEL, STOPPING};
 use weft_api::{CallError, Client, ContainerId};
 
-use super::claims;
+use super::{LocalNames, claims};
 use crate::DockerNames;
 use crate::attach::names::{of_container, primary};
 use crate::calls::{add_name, remove_names};
@@ -54,6 +55,8 @@ pub(super) struct Naming {
     health: BTreeMap<String, String>,
     /// Names that the router rejected, so that each is logged once.
     refused: BTreeSet<String>,
+    /// What is told to the forwarder of containers' queries.
+    pub(super) local_names: watch::Sender<LocalNames>,
 }
 
 impl Naming {
@@ -78,7 +81,8 @@ impl Naming {
         // First, since Docker is slow to describe a container that is starting.
         claims::reconcile(router, records, seen, &self.called).await?;
         let is_attached = |c: &ListedContainer| attached.contains(c.id.as_str());
-        self.learn(docker, seen, |c| is_attached(c) || ours(c, ends).next().is_some()).await?;
+        self.learn(docker, seen, |c| is_attached(c) || c.has_resolver).await?;
+        self.local_names.send_replace(LocalNames::new(&self.called));
         self.label(router, records, ends, attached).await;
         let Some(domain) = &records.network.domain else {
             return Ok(());

@@ -16,13 +16,16 @@ use crate::Netlink;
 use crate::container::attach::restore::{Place, Restored, remove_lost, restore};
 use crate::container::attach::{AttachError, AttachSpec, attach, other_links};
 use crate::container::big_tcp::allows_big_tcp;
+use crate::container::docker_queries;
 use crate::container::gateway_routes::{self, Routes};
 use crate::container::netns_lookup::Location;
+use crate::container::sandboxes::SandboxNote;
 use crate::firewall::nftables::conntrack::{SweepError, Usage};
 use crate::firewall::nftables::{Batches, TableWriter};
 use crate::net::links::{group_at, group_of, master_of, note_at, peer_namespace_of, peer_of};
 use crate::net::netlink::attribute;
 use crate::net::netns::{NetNs, Tour};
+use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::links::Switches;
 
@@ -81,6 +84,8 @@ pub(super) struct Container {
     pub(super) is_table_refused: bool,
     /// How full its table of tracked flows was at the last visit.
     pub(super) tracking: Usage,
+    /// Since when nobody has redirected its queries for Docker's resolver, though the plugin process should.
+    unredirected: Option<Instant>,
     /// When its namespace was entered last; `None` for a new container, whose attach may be waiting.
     pub(super) entered: Option<Instant>,
     /// When its link was first seen, and since when it is missing.
@@ -107,6 +112,7 @@ impl Container {
             trouble: None,
             is_table_refused: false,
             tracking: Usage::default(),
+            unredirected: None,
             entered: None,
             appeared: Instant::now(),
             missing: None,
@@ -200,7 +206,14 @@ impl Container {
     }
 
     /// Enters its namespace, and does what is due.
-    pub(super) async fn visit(&mut self, tour: &Tour, name: &str, visit: Visit, mtu: u32, batches: &Batches) {
+    pub(super) async fn visit(
+        &mut self,
+        tour: &Tour,
+        name: &str,
+        visit: Visit,
+        config: &KernelConfig,
+        batches: &Batches,
+    ) {
         if visit.interface {
             self.checked = (Instant::now(), self.port.carrier_changes);
         }
@@ -229,7 +242,10 @@ impl Container {
             Err(error) => return self.fail_settings(&error.to_string()),
         };
         if visit.interface {
-            self.check_interface(&tour.host, &there, name, mtu).await;
+            self.check_interface(&tour.host, &there, name, config.mtu).await;
+            let is_sandbox = SandboxNote::parse(&self.port.note).is_some_and(|note| note.has_ipv4());
+            let is_missing = config.has_docker_names && is_sandbox && !docker_queries::are_redirected();
+            self.unredirected = is_missing.then(|| self.unredirected.unwrap_or_else(Instant::now));
         }
         if visit.other_links {
             if let Ok(links) = other_links(&tour.host, &tour.home, &there).await {
@@ -263,6 +279,18 @@ impl Container {
         let full = self.tracking.warning(&format!("the container {}", self.port.note));
         let unlisted = self.client.lacks_netlink.then(|| SweepError::NoNetlink.to_string());
         full.into_iter().chain(unlisted)
+    }
+
+    /// The warning for a container on a Docker network that has lacked weft's names for longer than a plugin takes to start.
+    pub(super) fn names_warning(&self) -> Option<String> {
+        let since = self.unredirected.filter(|_| self.is_present())?;
+        if self.checked.0.saturating_duration_since(since) < PLUGIN_START {
+            return None;
+        }
+        let address = SandboxNote::parse(&self.port.note)?.addresses.first()?.addr();
+        Some(format!(
+            "the Docker container with the address {address} does not resolve the names of other hosts, because `weft plugin` does not get its queries: the router's log says why"
+        ))
     }
 
     /// Has its tracked flows follow the table of services that was written.
@@ -377,6 +405,8 @@ const REST: Duration = Duration::from_secs(2);
 const ATTACHING: Duration = Duration::from_millis(300);
 /// The age at which a container is searched for other networks in every round; earlier, that would delay its start.
 const STARTING: Range<Duration> = Duration::from_millis(500)..Duration::from_secs(3);
+/// How long a plugin process may take to start again and to find all containers.
+const PLUGIN_START: Duration = Duration::from_secs(10);
 /// How long it takes to replace a link by one of the same name.
 const REPLACING: Duration = Duration::from_millis(100);
 /// How long the peer may still list a detached container after its interface is gone.

@@ -23,13 +23,14 @@ use weft_desired::{self as desired, OtherLink, Ports, Report, Subject, Tracker, 
 use weft_wire::Network;
 
 use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
-use super::link_cache::LinkCache;
+
 use super::links::Switches;
 use super::{Context, KernelConfig};
 use crate::Netlink;
 use crate::container::gateway_routes::Routes;
 use crate::container::netns_lookup::{Location, locate};
 use crate::firewall::nftables::Batches;
+use crate::net::link_cache::LinkCache;
 use crate::net::links::name_of;
 use crate::net::netns::Tour;
 use crate::switch::fdb::{self, Known};
@@ -252,7 +253,8 @@ impl Containers {
             return false;
         }
         due.sort_by_key(|(_, container, _)| container.entered);
-        let (mtu, until) = (self.config.mtu, Instant::now() + TIME_SLICE);
+        let config = &self.config;
+        let until = Instant::now() + TIME_SLICE;
         let toured = Tour::run(async |tour| {
             let (batches, mut is_cut_short) = (Batches::default(), false);
             for (name, container, visit) in &mut due {
@@ -260,7 +262,7 @@ impl Containers {
                 if is_cut_short {
                     break;
                 }
-                container.visit(tour, name, *visit, mtu, &batches).await;
+                container.visit(tour, name, *visit, config, &batches).await;
             }
             // Only now, because closing any socket right after a transaction takes milliseconds.
             drop(batches);
@@ -315,6 +317,8 @@ impl Containers {
     fn trouble(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<Trouble> {
         let interfaces = self.known.values().filter_map(Container::trouble);
         let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, &why)).collect();
+        let without_names = self.known.values().filter_map(Container::names_warning).take(MAX_NAMED);
+        troubles.extend(without_names.map(|why| trouble(Subject::Host, &why)));
         let tracking: BTreeSet<_> = self.known.values().flat_map(Container::tracking_warnings).collect();
         troubles.extend(tracking.iter().map(|why| trouble(Subject::Tracking, why)));
         troubles.extend(self.tables.troubles());
@@ -343,3 +347,5 @@ const TIME_SLICE: Duration = Duration::from_secs(2);
 const CHECKS_AT_ONCE: usize = 8;
 /// How often all links are listed.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
+/// How many containers without names are warned of. They have one cause.
+const MAX_NAMED: usize = 4;

@@ -21,12 +21,12 @@ use weft_desired::{Subject, Trouble};
 
 use super::faults::{Comparison, Fault, Names};
 use super::{Switch, Switches};
+use crate::net::link_cache::LinkCache;
 use crate::net::link_local;
 use crate::net::links::{group_of, name_of};
 use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::driver::trouble;
-use crate::reconcile::link_cache::LinkCache;
 use crate::switch::bridge::{
     BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port, set_router_port,
 };

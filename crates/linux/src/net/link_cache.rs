@@ -13,7 +13,7 @@ use crate::net::notices::Notices;
 use crate::{Netlink, NetlinkError};
 
 /// The host's links, by index.
-pub(super) struct LinkCache {
+pub(crate) struct LinkCache {
     links: BTreeMap<u32, LinkMessage>,
     notices: Notices,
     stale: BTreeSet<u32>,
@@ -25,7 +25,7 @@ pub(super) struct LinkCache {
 
 impl LinkCache {
     /// Listens to notices of links, and to those of these further `RTMGRP_…` groups.
-    pub(super) fn new(groups: i32, max_age: Duration) -> Self {
+    pub(crate) fn new(groups: i32, max_age: Duration) -> Self {
         let notices = Notices::listen(SockProtocol::NetlinkRoute, (groups | RTMGRP_LINK) as u32)
             .inspect_err(|error| debug!(%error, "changes of links are detected late"))
             .unwrap_or_default();
@@ -33,7 +33,7 @@ impl LinkCache {
     }
 
     /// Brings the copy up to date; returns whether that took a list of all links.
-    pub(super) async fn refresh(&mut self, netlink: &Netlink) -> Result<bool, NetlinkError> {
+    pub(crate) async fn refresh(&mut self, netlink: &Netlink) -> Result<bool, NetlinkError> {
         let is_complete = self.notices.read(|notice| self.stale.extend(link_of(notice)));
         let stale = std::mem::take(&mut self.stale);
         // It stays unset after an error.
@@ -55,22 +55,22 @@ impl LinkCache {
     }
 
     /// The links as of the last refresh.
-    pub(super) fn links(&self) -> impl Iterator<Item = &LinkMessage> {
+    pub(crate) fn links(&self) -> impl Iterator<Item = &LinkMessage> {
         self.links.values()
     }
 
     /// Has the next refresh read this link.
-    pub(super) fn invalidate(&mut self, index: u32) {
+    pub(crate) fn invalidate(&mut self, index: u32) {
         self.stale.insert(index);
     }
 
     /// Has the next refresh read all links.
-    pub(super) fn invalidate_all(&mut self) {
+    pub(crate) fn invalidate_all(&mut self) {
         self.listed = None;
     }
 
     /// Waits for a notice since the last refresh.
-    pub(super) async fn changed(&self) {
+    pub(crate) async fn changed(&self) {
         self.notices.next().await;
     }
 }

@@ -1,0 +1,184 @@
+//! Reads and writes messages for a forwarder that chooses between weft's resolver and Docker's.
+
+use std::net::IpAddr;
+
+use crate::Domain;
+use crate::query::{Query, Transport, flag, kind, step_over_name, words};
+use crate::reply::{Code, Data, Reply};
+
+/// What a query asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Question {
+    /// A name in weft's domain.
+    InDomain,
+    /// The addresses of a bare label.
+    Bare {
+        /// The label, in lower case.
+        label: String,
+        /// Whether those of IPv6 are asked for.
+        is_ipv6: bool,
+    },
+    /// The name of this address.
+    Reverse(IpAddr),
+    /// Anything else, including what is malformed.
+    Other,
+}
+
+impl Question {
+    /// Classifies a query.
+    pub fn of(query: &[u8], domain: &Domain) -> Self {
+        let Ok(query) = Query::parse(query) else {
+            return Self::Other;
+        };
+        if query.name.is_within(domain.wire()) {
+            return Self::InDomain;
+        }
+        let mut labels = query.name.iter();
+        match (labels.next(), labels.next(), query.kind) {
+            (Some(label), None, kind::A | kind::AAAA) => Self::Bare {
+                label: String::from_utf8_lossy(label).to_ascii_lowercase(),
+                is_ipv6: query.kind == kind::AAAA,
+            },
+            _ => query.name.reversed_address().map_or(Self::Other, Self::Reverse),
+        }
+    }
+}
+
+/// What a reply says.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The name exists, and the reply has these addresses, possibly none, each with its time to live.
+    Addresses(Vec<(IpAddr, u32)>),
+    /// The name does not exist.
+    NoName,
+    /// The server leaves the name to others.
+    Refused,
+    /// The server has failed, or the reply is malformed.
+    Failed,
+}
+
+impl Outcome {
+    /// Reads a reply.
+    pub fn of(mut reply: &[u8]) -> Self {
+        let Some([_, flags, questions, answers, ..]) = words::<6>(&mut reply) else {
+            return Self::Failed;
+        };
+        match flags & flag::RCODE {
+            code if code == Code::NoError as u16 => {
+                addresses(reply, questions, answers).map_or(Self::Failed, Self::Addresses)
+            }
+            code if code == Code::NxDomain as u16 => Self::NoName,
+            code if code == Code::Refused as u16 => Self::Refused,
+            _ => Self::Failed,
+        }
+    }
+}
+
+/// The same query for weft's resolver, which then refuses what it would forward, and bare labels that it does not have.
+pub fn for_own_names(query: &[u8]) -> Vec<u8> {
+    let mut query = query.to_vec();
+    for (byte, bits) in query.iter_mut().skip(2).zip(flag::OWN_NAMES.to_be_bytes()) {
+        *byte |= bits;
+    }
+    query
+}
+
+/// A reply with these addresses, each with its time to live; `None` if the query is malformed.
+pub fn reply_with(query: &[u8], transport: Transport, addresses: &[(IpAddr, u32)]) -> Option<Vec<u8>> {
+    let query = Query::parse(query).ok()?;
+    let mut reply = Reply::new(&query, Code::NoError, query.limit(transport));
+    addresses.iter().all(|(address, ttl)| reply.answer(query.name, *ttl, Data::Address(*address)));
+    Some(reply.finish())
+}
+
+/// The address records in the answer section of a message's body.
+fn addresses(mut body: &[u8], questions: u16, answers: u16) -> Option<Vec<(IpAddr, u32)>> {
+    for _ in 0..questions {
+        step_over_name(&mut body)?;
+        words::<2>(&mut body)?;
+    }
+    let mut addresses = Vec::new();
+    for _ in 0..answers {
+        step_over_name(&mut body)?;
+        let [kind, _class, ttl_high, ttl_low, length] = words(&mut body)?;
+        let (data, rest) = body.split_at_checked(length.into())?;
+        body = rest;
+        let address = match kind {
+            kind::A => IpAddr::from(<[u8; 4]>::try_from(data).ok()?),
+            kind::AAAA => IpAddr::from(<[u8; 16]>::try_from(data).ok()?),
+            _ => continue,
+        };
+        addresses.push((address, u32::from(ttl_high) << 16 | u32::from(ttl_low)));
+    }
+    Some(addresses)
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::op::{self, Message};
+    use hickory_proto::rr::{self, RecordType};
+    use proptest::prelude::*;
+    use rand_chacha::ChaCha20Rng;
+    use rand_core::SeedableRng;
+    use weft_wire::PeerName;
+
+    use super::*;
+    use crate::{Answer, Client, Name, NameTable, View, answer};
+
+    #[test]
+    fn queries_are_told_apart() {
+        let bare = Question::Bare { label: "web".to_owned(), is_ipv6: false };
+        for (name, kind, expected) in [
+            ("Web.", RecordType::A, bare),
+            ("org.", RecordType::NS, Question::Other),
+            ("web.weft.local.", RecordType::TXT, Question::InDomain),
+            ("tasks.web.", RecordType::A, Question::Other),
+            ("1.0.32.10.in-addr.arpa.", RecordType::PTR, Question::Reverse([10, 32, 0, 1].into())),
+        ] {
+            assert_eq!(Question::of(&query(name, kind), &domain()), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_resolver_leaves_only_names_to_the_forwarder_that_are_not_its_own() {
+        let table = NameTable::new(PeerName::from_bytes([2; 6]));
+        let domain = domain();
+        let names = std::sync::Arc::new([Name::new("db", &domain).unwrap()].into());
+        let client = Client::Member { project: "shop".to_owned(), names };
+        let view = View { table: &table, domain: &domain, ttl: 1, client: Some(&client) };
+        for (name, expected) in [
+            ("printer.", Outcome::Refused),
+            ("example.org.", Outcome::Refused),
+            ("printer.weft.local.", Outcome::NoName),
+            ("db.", Outcome::NoName),
+        ] {
+            let query = for_own_names(&query(name, RecordType::A));
+            let answer = answer(&query, Transport::Udp, &view, |_| false, &mut ChaCha20Rng::seed_from_u64(0));
+            assert!(matches!(&answer, Answer::Reply { bytes, .. } if Outcome::of(bytes) == expected), "{name}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn addresses_are_read_back_and_never_from_a_reply_that_is_cut_short(
+            addresses in proptest::collection::vec(any::<(IpAddr, u32)>(), 0..9),
+        ) {
+            let reply = reply_with(&query("web.", RecordType::A), Transport::Tcp, &addresses).unwrap();
+            prop_assert_eq!(Message::from_vec(&reply).unwrap().answers().len(), addresses.len());
+            prop_assert_eq!(Outcome::of(&reply), Outcome::Addresses(addresses));
+            for length in 0..reply.len() {
+                prop_assert_eq!(Outcome::of(&reply[..length]), Outcome::Failed);
+            }
+        }
+    }
+
+    fn domain() -> Domain {
+        "weft.local".parse().unwrap()
+    }
+
+    fn query(name: &str, kind: RecordType) -> Vec<u8> {
+        let mut message = Message::new();
+        message.add_query(op::Query::query(rr::Name::from_ascii(name).unwrap(), kind));
+        message.to_vec().unwrap()
+    }
+}

@@ -1,0 +1,149 @@
+//! Docker's sandboxes, which are the network namespaces of its containers, as far as they are on weft's Docker networks.
+//!
+//! The plugin notes the sandbox at the host's end of an endpoint's interface when a container joins, which is before the
+//! container's first process starts. So any process of the host can learn of a sandbox in time, whichever plugin joined it.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use weft_api::Cidr;
+
+use crate::container::inside::namespace_behind;
+use crate::net::link_cache::LinkCache;
+use crate::net::links::{name_of, note_at, peer_namespace_of};
+use crate::net::netns::NetNs;
+use crate::{Netlink, NetlinkError};
+
+/// The note at the host's end of a joined endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SandboxNote {
+    /// The path at which Docker mounts the namespace.
+    pub key: String,
+    /// The endpoint's addresses.
+    pub addresses: Vec<Cidr>,
+    /// Whether the network is known not to be one of a swarm.
+    pub is_local: bool,
+}
+
+impl SandboxNote {
+    /// Reads a note; `None` if it is not that of a joined endpoint.
+    pub fn parse(note: &str) -> Option<Self> {
+        let mut words = note.split(' ');
+        let key = words.next().filter(|key| key.starts_with('/'))?;
+        Some(Self {
+            key: key.to_owned(),
+            addresses: words.clone().filter_map(|word| word.parse().ok()).collect(),
+            is_local: words.any(|word| word == LOCAL),
+        })
+    }
+
+    /// Whether the container can reach weft's resolver, whose address is of IPv4.
+    pub fn has_ipv4(&self) -> bool {
+        self.addresses.iter().any(|cidr| cidr.addr().is_ipv4())
+    }
+}
+
+impl fmt::Display for SandboxNote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.key)?;
+        for cidr in &self.addresses {
+            write!(f, " {cidr}")?;
+        }
+        if self.is_local {
+            write!(f, " {LOCAL}")?;
+        }
+        Ok(())
+    }
+}
+
+/// A sandbox, with all its endpoints on weft.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sandbox {
+    /// The notes of its endpoints, joined into one.
+    pub note: SandboxNote,
+    /// The host's end of an interface that Docker has moved into it, if there is one yet.
+    port: Option<String>,
+}
+
+impl Sandbox {
+    /// Opens its namespace, once that exists. A process that does not see Docker's mounts finds it only later, by the
+    /// interface.
+    pub async fn open(&self) -> Option<NetNs> {
+        match NetNs::open(Path::new(&self.note.key)) {
+            Ok(ns) => Some(ns),
+            Err(_) => namespace_behind(self.port.as_ref()?).await,
+        }
+    }
+}
+
+/// Follows the sandboxes of this host.
+pub struct Sandboxes {
+    netlink: Netlink,
+    cache: LinkCache,
+    port_prefix: &'static str,
+}
+
+impl Sandboxes {
+    /// Begins to follow the links whose names have this prefix.
+    ///
+    /// # Errors
+    /// The kernel gives no netlink socket.
+    pub fn new(port_prefix: &'static str) -> Result<Self, NetlinkError> {
+        Ok(Self { netlink: Netlink::new()?, cache: LinkCache::new(0, LIST_INTERVAL), port_prefix })
+    }
+
+    /// The present sandboxes, by their keys.
+    ///
+    /// # Errors
+    /// The kernel does not list its links.
+    pub async fn list(&mut self) -> Result<BTreeMap<String, Sandbox>, NetlinkError> {
+        self.cache.refresh(&self.netlink).await?;
+        let mut sandboxes = BTreeMap::<String, Sandbox>::new();
+        for link in self.cache.links().filter(|link| name_of(link).starts_with(self.port_prefix)) {
+            let Some(note) = note_at(link).and_then(SandboxNote::parse) else {
+                continue;
+            };
+            let port = peer_namespace_of(link).map(|_| name_of(link).to_owned());
+            if let Some(known) = sandboxes.get_mut(&note.key) {
+                known.note.addresses.extend(note.addresses);
+                known.note.is_local &= note.is_local;
+                known.port = known.port.take().or(port);
+            } else {
+                sandboxes.insert(note.key.clone(), Sandbox { note, port });
+            }
+        }
+        Ok(sandboxes)
+    }
+
+    /// Waits until a link has changed since the last [`Self::list`].
+    pub async fn changed(&self) {
+        self.cache.changed().await;
+    }
+}
+
+impl fmt::Debug for Sandboxes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sandboxes").finish_non_exhaustive()
+    }
+}
+
+const LOCAL: &str = "local";
+/// How often all links are listed, in case the kernel has not announced a change.
+const LIST_INTERVAL: Duration = Duration::from_secs(60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_of_all_releases_are_read() {
+        for (text, is_local) in [("/run/a 10.32.0.1/12 fd57::1/64 local", true), ("/run/a 10.32.0.1/12", false)] {
+            let note = SandboxNote::parse(text).unwrap();
+            assert_eq!((note.key.as_str(), note.is_local), ("/run/a", is_local));
+            assert_eq!(note.to_string(), text);
+        }
+        assert_eq!(SandboxNote::parse("10.32.0.1/12"), None);
+    }
+}

@@ -1,0 +1,242 @@
+//! Gives the containers on weft's Docker networks the names of other hosts, without any option.
+//!
+//! Such a container asks Docker's resolver, which knows only this host and may forward from the host's namespace, where
+//! its queries cannot be told from others. So the plugin process takes each query before Docker does:
+//!
+//! ```text
+//!   container ──▶ 127.0.0.11:53 ──▶ sockets of this process, in the container ──┬──▶ weft's resolver
+//!                                                                                └──▶ Docker's, and the servers behind it
+//! ```
+//!
+//! This is the plugin's work and not the router's, so that all other names go on resolving while the router is stopped.
+//!
+//! Docker 20.10 makes a container's namespace only after its last call to the plugin, so no call can wait for the
+//! sockets. They are opened as soon as the namespace exists, while Docker has yet to run `iptables` there several times,
+//! to move the interfaces, and to start the first process.
+//!
+//! This file follows the containers, `serving` reads their queries, and `choice` decides who answers.
+
+mod choice;
+mod serving;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::{Instant, sleep};
+use tracing::{debug, warn};
+use weft_api::Client;
+use weft_engines::attach::HOST_PREFIX;
+use weft_engines::docker::watch::LocalNames;
+use weft_linux::container::docker_queries::Redirect;
+use weft_linux::container::sandboxes::{Sandbox, Sandboxes};
+use weft_linux::net::netns::NetNs;
+use weft_linux::system::executor;
+
+use self::choice::{Container, Zone};
+
+/// The running forwarder.
+#[derive(Debug)]
+pub(super) struct Forwarder {
+    end: oneshot::Sender<Ending>,
+    thread: thread::JoinHandle<()>,
+}
+
+/// Why the plugin process ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// A newer one takes the containers over.
+    Replaced,
+    /// None follows.
+    Stopped,
+}
+
+/// What the tasks of all containers share.
+#[derive(Debug, Clone)]
+struct Shared {
+    /// `None` until the router has told it, and while its resolver is switched off.
+    zone: watch::Receiver<Option<Zone>>,
+    local_names: watch::Receiver<LocalNames>,
+    /// Limits the queries and connections of all containers together.
+    permits: Arc<Semaphore>,
+}
+
+/// The task that serves one sandbox, for as long as the sender exists.
+struct Served {
+    sandbox: watch::Sender<Sandbox>,
+    task: JoinHandle<()>,
+}
+
+impl Forwarder {
+    /// Starts the forwarder on a thread of its own, where no call of Docker's delays it.
+    pub(super) fn start(router: Client, local_names: watch::Receiver<LocalNames>) -> io::Result<Self> {
+        let (end, ended) = oneshot::channel();
+        let thread = thread::Builder::new().name("weft-names".to_owned()).spawn(move || {
+            let outcome = executor::block_on(run(router, local_names, ended));
+            if let Err(error) = outcome.map_err(anyhow::Error::from).and_then(|ran| ran) {
+                warn!(%error, "containers on Docker's networks do not resolve the names of other hosts");
+            }
+        })?;
+        Ok(Self { end, thread })
+    }
+
+    /// Ends the forwarder, and waits for that.
+    pub(super) fn end(self, ending: Ending) {
+        // A thread that has ended already has logged why.
+        let _ = self.end.send(ending);
+        let _ = self.thread.join();
+    }
+}
+
+async fn run(
+    router: Client,
+    local_names: watch::Receiver<LocalNames>,
+    mut ended: oneshot::Receiver<Ending>,
+) -> anyhow::Result<()> {
+    spawn_blocking(load_kernel_modules);
+    let (zone_sender, zone) = watch::channel(None);
+    tokio::spawn(follow_zone(router, zone_sender));
+    let shared = Shared { zone, local_names, permits: Arc::new(Semaphore::new(MAX_QUERIES)) };
+    let mut sandboxes = Sandboxes::new(HOST_PREFIX)?;
+    let mut served = BTreeMap::new();
+    let ending = loop {
+        match sandboxes.list().await {
+            Ok(present) => reconcile(&mut served, present, &shared),
+            Err(error) => debug!(%error, "the host's links cannot be listed"),
+        }
+        tokio::select! {
+            () = sandboxes.changed() => {}
+            () = sleep(IDLE_INTERVAL) => {}
+            ending = &mut ended => break ending.unwrap_or(Ending::Stopped),
+        }
+    };
+    if ending == Ending::Replaced {
+        // The tables are left alone: those that do not go with this process are the successor's by then.
+        let count = u32::try_from(served.len()).unwrap_or(u32::MAX);
+        sleep(SUCCESSOR_TIME.saturating_mul(count)).await;
+        return Ok(());
+    }
+    let tasks: Vec<_> = served.into_values().map(|served| served.task).collect();
+    for task in tasks {
+        task.await?;
+    }
+    Ok(())
+}
+
+/// Starts a task for each new sandbox, tells the others what has changed, and ends those whose sandbox is gone.
+fn reconcile(served: &mut BTreeMap<String, Served>, mut present: BTreeMap<String, Sandbox>, shared: &Shared) {
+    present.retain(|_, sandbox| sandbox.note.has_ipv4());
+    served.retain(|key, _| present.contains_key(key));
+    for (key, sandbox) in present {
+        if let Some(known) = served.get(&key) {
+            known.sandbox.send_replace(sandbox);
+        } else {
+            let (sender, receiver) = watch::channel(sandbox);
+            served.insert(key, Served { sandbox: sender, task: tokio::spawn(serve(receiver, shared.clone())) });
+        }
+    }
+}
+
+/// Serves one sandbox from when its namespace exists until it is gone.
+async fn serve(sandbox: watch::Receiver<Sandbox>, mut shared: Shared) {
+    let mut changes = sandbox.clone();
+    let mut gone = std::pin::pin!(async move { while changes.changed().await.is_ok() {} });
+    let installed = async {
+        // Until then a predecessor answers better, or else Docker no worse.
+        let _ = shared.zone.wait_for(Option::is_some).await;
+        install(&sandbox).await
+    };
+    let (ns, redirect, udp, tcp) = tokio::select! {
+        installed = installed => installed,
+        () = &mut gone => return,
+    };
+    let container = Arc::new(Container::new(ns.clone(), sandbox, shared.zone, shared.local_names));
+    tokio::select! {
+        error = serving::serve(container, udp, tcp, shared.permits) => warn!(%error, "a container's queries cannot be read"),
+        () = gone => {}
+    }
+    // Closing the socket that owns a table takes milliseconds.
+    if let Ok(Err(error)) = spawn_blocking(move || redirect.remove(&ns)).await {
+        debug!(%error, "the rules for a container's queries stay");
+    }
+}
+
+/// A namespace, and the redirection of its queries to two sockets.
+type Installed = (Arc<NetNs>, Redirect, std::net::UdpSocket, std::net::TcpListener);
+
+/// Redirects a sandbox's queries, and tries until that succeeds.
+async fn install(sandbox: &watch::Receiver<Sandbox>) -> Installed {
+    let begun = Instant::now();
+    let mut is_logged = false;
+    let mut failures = 0_u32;
+    loop {
+        let present = sandbox.borrow().clone();
+        let error = match present.open().await {
+            Some(ns) => match spawn_blocking(move || install_in(ns)).await.unwrap_or_else(|error| Err(error.into())) {
+                Ok(installed) => return installed,
+                Err(error) => {
+                    failures = failures.saturating_add(1);
+                    error.to_string()
+                }
+            },
+            None => "its namespace is not found: in a container, weft needs `--pid=host`".to_owned(),
+        };
+        if begun.elapsed() < START_TIME && failures < MAX_QUICK_ATTEMPTS {
+            sleep(START_INTERVAL).await;
+            continue;
+        }
+        if !std::mem::replace(&mut is_logged, true) {
+            warn!(sandbox = present.note.key, error, "a container does not resolve the names of other hosts");
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn install_in(ns: NetNs) -> io::Result<Installed> {
+    let (redirect, udp, tcp) = Redirect::install(&ns)?;
+    if let Err(error) = redirect.capture_older_flows(&ns) {
+        debug!(%error, "a client that keeps its socket may go on asking Docker's resolver");
+    }
+    Ok((Arc::new(ns), redirect, udp, tcp))
+}
+
+/// Writes the table into a namespace of its own, so that the first container does not wait for `modprobe`.
+fn load_kernel_modules() {
+    if let Err(error) = NetNs::create().and_then(|ns| Redirect::install(&ns)) {
+        debug!(%error, "the rules for containers' queries could not be tried");
+    }
+}
+
+/// Asks the router for its resolver until it answers. A router that starts with other settings starts a new plugin.
+async fn follow_zone(router: Client, zone: watch::Sender<Option<Zone>>) {
+    let network = loop {
+        match router.network().await {
+            Ok(network) => break network,
+            Err(_) => sleep(ROUTER_INTERVAL).await,
+        }
+    };
+    if let Some((address, domain)) = network.dns.zip(network.domain.and_then(|domain| domain.parse().ok())) {
+        zone.send_replace(Some(Zone { resolver: SocketAddr::from((address, 53)), domain }));
+    }
+    zone.closed().await;
+}
+
+/// How often a starting container's namespace is looked for, and for how long; then less often.
+const START_INTERVAL: Duration = Duration::from_millis(3);
+const START_TIME: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a namespace that exists is tried at the quick pace. Its loopback may be about to come up.
+const MAX_QUICK_ATTEMPTS: u32 = 200;
+/// How often links are looked at if the kernel announces nothing.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a router that does not answer is asked.
+const ROUTER_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a successor may take for each container.
+const SUCCESSOR_TIME: Duration = Duration::from_millis(100);
+/// The most queries and connections of all containers at a time. Each takes a socket or two.
+const MAX_QUERIES: usize = 4096;

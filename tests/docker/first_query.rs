@@ -1,0 +1,158 @@
+//! Containers on weft's Docker networks resolve the names of other hosts without any option, and all others as before.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use support::bed::images::BUSYBOX;
+use support::bed::{Bed, COMMAND_TIMEOUT, SOON};
+use support::{ensure, eventually, volume};
+
+use super::names::{hosts, resolves};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/docker/name_server.py");
+/// What the host's name server answers for every name, and what one that a user has chosen does.
+const OF_HOST: &str = "203.0.113.1";
+const OF_USER: &str = "203.0.113.2";
+
+#[test]
+fn the_first_query_of_a_container_finds_a_name_of_another_host() {
+    let bed = hosts(2);
+    // As with systemd-resolved, dockerd asks this server from the host's namespace.
+    serve_names(&bed, "node02", "127.0.0.53", OF_HOST);
+    bed.sh("node02", "rm /etc/resolv.conf; echo nameserver 127.0.0.53 >/etc/resolv.conf");
+    let web = start(&bed, "node01", "web", "--net weft");
+    resolves(&bed, "node02", "web", 1);
+    let runs = 10 * volume();
+    for run in 0..runs {
+        let answer = bed.sh("node02", &format!("docker run --rm --net weft {BUSYBOX} nslookup -type=a web"));
+        assert!(answer.contains(&web), "run {run}: {answer}");
+    }
+    println!("{runs} of {runs} first queries were answered by weft");
+    assert_eq!(asked(&bed, "node02", "127.0.0.53"), BTreeSet::new());
+}
+
+#[test]
+fn all_other_names_resolve_as_before_and_no_outside_server_answers_for_weft() {
+    let bed = hosts(2);
+    let host = "node02";
+    serve_names(&bed, host, "10.77.0.2", OF_HOST);
+    serve_names(&bed, "node01", "10.77.0.1", OF_USER);
+    bed.sh(host, "rm /etc/resolv.conf; echo nameserver 10.77.0.2 >/etc/resolv.conf; docker network create back");
+    let web = start(&bed, "node01", "web", "--net weft --network-alias cache");
+    let cache = start(&bed, host, "cache", "--net back");
+    let near = start(&bed, host, "near", "--net weft");
+    start(&bed, host, "app", "--net weft");
+    start(&bed, host, "own", "--net weft --dns 10.77.0.1");
+    bed.ok(host, &["docker", "network", "connect", "back", "app"]);
+    resolves(&bed, host, "web", 1);
+    for (client, name, address) in [
+        ("app", "web", &*web),
+        ("app", "web.weft.local", &web),
+        ("app", "cache", &cache),
+        ("app", "near.weft", &near),
+        ("app", "example.org", OF_HOST),
+        ("app", "printer", OF_HOST),
+        ("own", "web", &web),
+        ("own", "example.org", OF_USER),
+    ] {
+        finds(&bed, host, client, name, &[address]);
+    }
+    assert!(bed.ok(host, &["docker", "exec", "app", "nslookup", &web]).contains("web.weft.local"));
+    let over_tcp =
+        format!("nsenter -n -t $(docker inspect -f '{{{{.State.Pid}}}}' app) python3 {SCRIPT} ask 127.0.0.11");
+    assert_eq!(bed.sh(host, &format!("{over_tcp} web; {over_tcp} cache")), format!("{web}\n{cache}\n"));
+
+    // No query fails while one plugin process replaces the other.
+    let again = "until [ -e /tmp/end ]; do nslookup -type=a web || echo failed; done >/tmp/answers 2>&1";
+    bed.ok(host, &["docker", "exec", "-d", "app", "sh", "-c", again]);
+    let plugins = || bed.sh(host, "pgrep -f ' [p]lugin --plugin-socket' || true");
+    let first = plugins();
+    bed.ok(host, &["weft", "restart"]);
+    eventually("the first plugin has ended", SOON, || ensure(!plugins().contains(&first), plugins()));
+    let answers = bed.ok(host, &["docker", "exec", "app", "sh", "-c", "touch /tmp/end; cat /tmp/answers"]);
+    assert!(answers.contains(&web) && !answers.contains("failed") && !answers.contains(OF_HOST), "{answers}");
+
+    bed.ok(host, &["weft", "stop"]);
+    for (name, address) in [("near", &*near), ("cache", &cache), ("example.org", OF_HOST)] {
+        finds(&bed, host, "app", name, &[address]);
+    }
+    let failed = bed.on(host, &["docker", "exec", "app", "nslookup", "-type=a", "web.weft.local"]);
+    assert!(failed.code != Some(0) && !failed.stdout.contains("NXDOMAIN"), "{failed:?}");
+    assert_eq!(addresses(&bed, host, "app", "web"), BTreeSet::new());
+    assert_eq!(asked(&bed, host, "10.77.0.2"), ["example.org", "printer"].map(str::to_owned).into());
+
+    // Without any process of weft's, Docker answers by itself.
+    bed.sh(host, &format!("kill -9 {}", plugins().replace('\n', " ")));
+    finds(&bed, host, "app", "example.org", &[OF_HOST]);
+    bed.ok(host, &["weft", "launch"]);
+    finds(&bed, host, "app", "web", &[&web]);
+    bed.ok(host, &["weft", "stop"]);
+    bed.ok(host, &["weft", "launch", "--no-docker-names"]);
+    finds(&bed, host, "app", "web", &[OF_HOST]);
+}
+
+#[test]
+fn projects_on_one_docker_network_keep_their_names_apart() {
+    let bed = hosts(2);
+    let service = |host, project: &str, service: &str| {
+        let labels = format!("-l com.docker.compose.project={project} -l com.docker.compose.service={service}");
+        start(&bed, host, &format!("{project}-{service}-1"), &format!("--net weft --network-alias {service} {labels}"))
+    };
+    let of_shop = service("node02", "shop", "db");
+    let of_blog = service("node01", "blog", "db");
+    resolves(&bed, "node01", "db", 2);
+    for (project, db) in [("shop", &of_shop), ("blog", &of_blog)] {
+        service("node01", project, "app");
+        assert_eq!(addresses(&bed, "node01", &format!("{project}-app-1"), "db"), [db.clone()].into());
+    }
+    bed.ok("node02", &["docker", "kill", "shop-db-1"]);
+    finds(&bed, "node01", "shop-app-1", "db", &[]);
+    bed.ok("node01", &["weft", "stop"]);
+    finds(&bed, "node01", "blog-app-1", "db", &[&of_blog]);
+    assert_eq!(addresses(&bed, "node01", "shop-app-1", "db"), BTreeSet::new());
+}
+
+#[test]
+fn a_container_whose_queries_do_not_reach_weft_is_named() {
+    let bed = hosts(1);
+    let address = start(&bed, "node01", "app", "--net weft");
+    // The plugin ends with its socket, and the next cannot make one.
+    bed.sh("node01", "cd /run/docker/plugins; touch file; mv file weft.sock");
+    eventually("the check names it", COMMAND_TIMEOUT, || {
+        let found = bed.on("node01", &["weft", "check", "--local"]);
+        ensure(found.stdout.contains(&format!("{address} does not resolve the names of other hosts")), found.stdout)
+    });
+}
+
+/// Starts a container, and returns its address.
+fn start(bed: &Bed, host: &str, name: &str, options: &str) -> String {
+    bed.sh(host, &format!("docker run -d --name {name} {options} {BUSYBOX} sleep infinity"));
+    let address = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
+    bed.ok(host, &["docker", "inspect", "-f", address, name]).trim().to_owned()
+}
+
+fn serve_names(bed: &Bed, host: &str, address: &str, answer: &str) {
+    let log = format!("/run/asked-{address}");
+    bed.sh(host, &format!("setsid -f python3 {SCRIPT} serve {address} {answer} {log} >/dev/null 2>&1"));
+    eventually("the name server is up", SOON, || ensure(bed.path(host, &log).exists(), "it has no log"));
+}
+
+/// The names that a server was asked for.
+fn asked(bed: &Bed, host: &str, server: &str) -> BTreeSet<String> {
+    let log = fs::read_to_string(bed.path(host, &format!("/run/asked-{server}"))).unwrap();
+    log.lines().map(str::to_owned).collect()
+}
+
+/// The IPv4 addresses that a container gets for a name.
+fn addresses(bed: &Bed, host: &str, container: &str, name: &str) -> BTreeSet<String> {
+    let answer = bed.on(host, &["docker", "exec", container, "nslookup", "-type=a", name]).stdout;
+    answer.lines().filter_map(|line| line.strip_prefix("Address: ")).map(str::to_owned).collect()
+}
+
+#[track_caller]
+fn finds(bed: &Bed, host: &str, container: &str, name: &str, expected: &[&str]) {
+    eventually(&format!("{container} finds {name} at {expected:?}"), SOON, || {
+        let found = addresses(bed, host, container, name);
+        ensure(found.iter().eq(expected), format!("{found:?}"))
+    });
+}
