@@ -229,6 +229,8 @@ pub struct Sync {
     pub stopped: Vec<ContainerId>,
     /// The records whose end the engine has announced a moment ago. They get no grace.
     pub just_ended: Vec<ContainerId>,
+    /// The services that the labels of Docker's containers declare, whether those run or not.
+    pub declared: Vec<String>,
 }
 
 impl Sync {

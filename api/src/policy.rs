@@ -11,6 +11,8 @@ use crate::service::HEALTH_LABEL;
 
 /// The label of a container that names its namespace; without it that is `default`.
 pub const NAMESPACE_LABEL: &str = "weft.namespace";
+/// The label by which a rule's `podSelector` names the clients of published ports, with the value `true`.
+pub const OUTSIDE_LABEL: &str = "weft.outside";
 /// The label of a container that names its ports: `web=80,dns=53/udp`.
 pub const PORTS_LABEL: &str = "weft.ports";
 /// The label of a container that names its pod, as engines write it.

@@ -24,6 +24,10 @@ pub const DRAINED: &str = "drained";
 pub const NAME_LABEL: &str = "weft.service";
 /// The label with that service's ports, such as `80:8080,53/udp`.
 pub const PORTS_LABEL: &str = "weft.service.ports";
+/// The label with that service's [`Balance`].
+pub const BALANCE_LABEL: &str = "weft.service.balance";
+/// The label of a container that Docker has paused.
+pub const PAUSED_LABEL: &str = "weft.paused";
 /// The label that chooses among the container's subnets.
 pub const SUBNET_LABEL: &str = "weft.service.subnet";
 
@@ -96,6 +100,58 @@ pub struct Options {
     /// The subnets of the clients that its published ports admit. Empty = all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub publish_from: Vec<Cidr>,
+    /// Whether its published ports lead only to the backends of their own host, which then see the client's address.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub publish_local: bool,
+    /// How a backend is chosen.
+    #[serde(default, skip_serializing_if = "Balance::is_random")]
+    pub balance: Balance,
+}
+
+/// How the backend of a new connection is chosen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Balance {
+    /// At random.
+    #[default]
+    Random,
+    /// By the client's address, so that one client keeps its backend.
+    Client,
+    /// At random among those of the client's own host, if it has any.
+    Local,
+}
+
+/// An invalid [`Balance`].
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{0:?} is no way to choose a backend: use random, client or local")]
+pub struct ParseBalanceError(String);
+
+impl Balance {
+    /// Whether it is the default.
+    pub fn is_random(&self) -> bool {
+        *self == Self::Random
+    }
+}
+
+impl fmt::Display for Balance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Random => "random",
+            Self::Client => "client",
+            Self::Local => "local",
+        })
+    }
+}
+
+impl FromStr for Balance {
+    type Err = ParseBalanceError;
+
+    fn from_str(text: &str) -> Result<Self, ParseBalanceError> {
+        let mut all = [Self::Random, Self::Client, Self::Local].into_iter();
+        all.find(|balance| balance.to_string().eq_ignore_ascii_case(text.trim()))
+            .ok_or_else(|| ParseBalanceError(text.to_owned()))
+    }
 }
 
 /// A port of a service, and the one that its containers listen on. As text: `80`, `80:8080`, `53/udp`.
@@ -198,11 +254,16 @@ pub struct ServiceStatuses {
 pub struct ServicesWithOptions {
     /// Sorted by name.
     pub services: Vec<WithOptions<ServiceStatus>>,
+    /// The ingress addresses, from which hosts pass the connections to their published ports on, each with its host's
+    /// nickname. Those of release 0.2.0 are missing.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ingress: BTreeMap<IpAddr, String>,
 }
 
-impl From<Vec<WithOptions<ServiceStatus>>> for ServicesWithOptions {
-    fn from(services: Vec<WithOptions<ServiceStatus>>) -> Self {
-        Self { services }
+impl ServicesWithOptions {
+    /// The answer with these services and ingress addresses.
+    pub fn new(services: Vec<WithOptions<ServiceStatus>>, ingress: BTreeMap<IpAddr, String>) -> Self {
+        Self { services, ingress }
     }
 }
 

@@ -15,6 +15,8 @@
 //!  container/<id>                   labels=a%3d1,b%3d2 addresses=a,b
 //!  labels                           keys=a,b
 //!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last if it cannot carry it
+//!  declared/<service>               record=<json>
+//!  ingress/<addr>                   (empty: the key says it all)
 //!  certificate                      certificate=..
 //!  seal                             a signature, see `seal.rs`
 //!  relay                            keys=<hex>,<hex> messages=0|1
@@ -42,7 +44,7 @@ use weft_wire::{MacAddr, Network, NetworkKey, PeerName};
 use crate::text::{Fields, escape, is_hex, unescape};
 use crate::value::{
     Binding, CarrierEntry, ContainerEntry, Link, ParseEntryError, PasswordEntry, PeerInfo, RelayKeys, Revision,
-    TrustEntry, WantedLabels, parse_certificate, parse_digest,
+    TrustEntry, WantedLabels, parse_certificate, parse_digest, parse_record,
 };
 
 /// The longest key, in bytes.
@@ -82,6 +84,10 @@ pub enum Entry {
     Container(String, ContainerEntry),
     /// A gateway that it may carry, by name.
     Carrier(String, CarrierEntry),
+    /// What it remembers of a service that labels declare, by name, as JSON.
+    Declared(String, String),
+    /// An address from which it passes the connections to its published ports on.
+    Ingress(IpAddr),
     /// The labels that all peers are to publish for their containers, though no object selects by them.
     WantedLabels(WantedLabels),
     /// Its certificate.
@@ -147,6 +153,10 @@ pub enum Topic {
     Container(String),
     /// A gateway.
     Carrier(String),
+    /// A declared service.
+    Declared(String),
+    /// An ingress address.
+    Ingress(IpAddr),
     /// The labels that it asks for.
     WantedLabels,
     /// Its certificate.
@@ -192,6 +202,8 @@ impl Entry {
             Self::Shared(kind, id, _) => Topic::Shared(*kind, id.clone()),
             Self::Container(id, _) => Topic::Container(id.clone()),
             Self::Carrier(gateway, _) => Topic::Carrier(gateway.clone()),
+            Self::Declared(service, _) => Topic::Declared(service.clone()),
+            Self::Ingress(addr) => Topic::Ingress(*addr),
             Self::WantedLabels(_) => Topic::WantedLabels,
             Self::Certificate(_) => Topic::Certificate,
             Self::RelayKeys(_) => Topic::RelayKeys,
@@ -245,6 +257,8 @@ impl Entry {
             Topic::Shared(kind, id) => Self::Shared(kind, id, Revision::parse(&fields)?),
             Topic::Container(id) => Self::Container(id, ContainerEntry::parse(&fields)?),
             Topic::Carrier(gateway) => Self::Carrier(gateway, CarrierEntry::parse(&fields)?),
+            Topic::Declared(service) => Self::Declared(service, parse_record(&fields)?),
+            Topic::Ingress(addr) => Self::Ingress(addr),
             Topic::WantedLabels => Self::WantedLabels(WantedLabels::parse(&fields)?),
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
             Topic::RelayKeys => Self::RelayKeys(RelayKeys::parse(&fields)?),
@@ -263,7 +277,8 @@ impl Entry {
             Self::Link(_, link) => link.to_string(),
             Self::Ring(_, digest) => format!("digest={digest}"),
             Self::Name { primary: true, .. } => "primary=1".to_owned(),
-            Self::Name { .. } | Self::Network(_) => String::new(),
+            Self::Name { .. } | Self::Network(_) | Self::Ingress(_) => String::new(),
+            Self::Declared(_, record) => format!("record={}", escape(record)),
             Self::Mac(_, _, binding) => binding.to_string(),
             Self::Password(_, password) => password.to_string(),
             Self::Shared(_, _, revision) => revision.to_string(),
@@ -293,6 +308,8 @@ impl Topic {
             Self::Shared(kind, id) => format!("{}/{}", kind.label(), escape(id)),
             Self::Container(id) => format!("container/{}", escape(id)),
             Self::Carrier(gateway) => format!("carrier/{}", escape(gateway)),
+            Self::Declared(service) => format!("declared/{}", escape(service)),
+            Self::Ingress(addr) => format!("ingress/{addr}"),
             Self::WantedLabels => "labels".to_owned(),
             Self::Certificate => CERTIFICATE.to_owned(),
             Self::RelayKeys => "relay".to_owned(),
@@ -324,6 +341,8 @@ impl Topic {
             "trust" => Some(Self::Trust),
             "grant" => rest.parse().ok().map(Self::Grant),
             "carrier" => unescape(rest).map(Self::Carrier),
+            "declared" => unescape(rest).map(Self::Declared),
+            "ingress" => rest.parse().ok().map(Self::Ingress),
             other => match Kind::ALL.into_iter().find(|kind| kind.label() == other) {
                 Some(kind) => unescape(rest).map(|id| Self::Shared(kind, id)),
                 None => return Ok(None),

@@ -494,6 +494,10 @@ pub(crate) fn parse_certificate(fields: &Fields<'_>) -> Result<Box<Certificate>,
     parsed(fields, "certificate").map(Box::new)
 }
 
+pub(crate) fn parse_record(fields: &Fields<'_>) -> Result<String, ParseEntryError> {
+    text(fields, "record")
+}
+
 pub(crate) fn parse_digest(fields: &Fields<'_>) -> Result<String, ParseEntryError> {
     let digest = required(fields, "digest")?;
     if (1..=MAX_DIGEST).contains(&digest.len()) && is_hex(digest) {

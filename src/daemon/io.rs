@@ -47,6 +47,8 @@ pub(crate) struct Waiting {
     resolver: bool,
     /// What it said then, as far as that has not passed.
     resolver_trouble: Vec<String>,
+    /// What it has last said of the host's name servers.
+    upstream_trouble: Option<String>,
     /// Reachable and known peers, as last reported to the service manager.
     manager: Option<(usize, usize)>,
 }
@@ -157,7 +159,8 @@ impl Io {
         }
     }
 
-    /// Which clients cannot reach the resolver, once after each change of the bridges, and which can again.
+    /// Which clients cannot reach the resolver, once after each change of the bridges, and which can again; and whether
+    /// the host's name servers answer.
     pub(super) fn resolver_trouble(&mut self) -> Vec<Input> {
         let settled = self.resolver.as_ref().filter(|resolver| self.waiting.resolver && resolver.is_settled());
         self.waiting.resolver &= settled.is_none();
@@ -169,6 +172,12 @@ impl Io {
         if settled.is_some() {
             inputs.extend(now.iter().cloned().map(HostWarning::Resolver).map(Input::Warning));
             *shown = now;
+        }
+        let upstream = self.resolver.as_ref().and_then(Resolver::upstream_trouble);
+        if upstream != self.waiting.upstream_trouble {
+            let before = std::mem::replace(&mut self.waiting.upstream_trouble, upstream.clone());
+            inputs.extend(before.map(HostWarning::Resolver).map(Input::WarningOver));
+            inputs.extend(upstream.map(HostWarning::Resolver).map(Input::Warning));
         }
         inputs
     }

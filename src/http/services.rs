@@ -29,7 +29,8 @@ pub(super) fn routes() -> Router<Handle> {
 }
 
 async fn list(State(daemon): State<Handle>) -> Reply<Json<api::ServicesWithOptions>> {
-    Ok(Json(daemon.examine(view, ServiceView::describe_all).await?.into()))
+    let describe = |view: &ServiceView| api::ServicesWithOptions::new(view.describe_all(), view.ingress.clone());
+    Ok(Json(daemon.examine(view, describe).await?))
 }
 
 /// The status of all services.

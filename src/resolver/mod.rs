@@ -186,6 +186,16 @@ impl Resolver {
         self.found.borrow().trouble.clone()
     }
 
+    /// The warning that no upstream server answers, if so.
+    pub(crate) fn upstream_trouble(&self) -> Option<String> {
+        let servers: Vec<String> =
+            self.service.upstream.all_failing()?.iter().map(|server| server.ip().to_string()).collect();
+        Some(format!(
+            "the host's name server {} does not answer, so containers resolve no names outside weft: check /etc/resolv.conf and the way to that server",
+            servers.join(", ")
+        ))
+    }
+
     /// The upstream servers, in the order they are queried.
     pub(crate) fn upstream(&self) -> Vec<SocketAddr> {
         self.service.upstream.servers().to_vec()

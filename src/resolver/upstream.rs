@@ -71,6 +71,14 @@ impl Upstream {
         self.servers_at(Instant::now()).0
     }
 
+    /// The servers, if none of them answers.
+    pub(super) fn all_failing(&self) -> Option<Arc<[SocketAddr]>> {
+        let servers = self.list.lock().unwrap_or_else(PoisonError::into_inner).servers.clone();
+        let now = Instant::now();
+        let are_failing = self.silence(|silence| servers.iter().all(|server| silence.is_failing(*server, now)));
+        (are_failing && !servers.is_empty()).then_some(servers)
+    }
+
     /// The servers, and whether they are asked over TCP only.
     fn servers_at(&self, now: Instant) -> (Arc<[SocketAddr]>, bool) {
         let mut list = self.list.lock().unwrap_or_else(PoisonError::into_inner);

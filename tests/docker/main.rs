@@ -30,6 +30,7 @@ mod plain;
 mod policies;
 mod routers;
 mod runtime;
+mod services;
 mod swarm;
 mod traces;
 mod weave;

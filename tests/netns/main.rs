@@ -14,6 +14,7 @@
 mod abuse;
 mod advice;
 mod alerts;
+mod balancing;
 mod best_path;
 mod breakages;
 mod certificates;
@@ -57,6 +58,7 @@ mod policy_model;
 mod policy_spoofing;
 mod pools;
 mod privacy;
+mod published_ports;
 mod refusals;
 mod relay;
 mod released_commands;

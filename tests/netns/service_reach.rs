@@ -13,12 +13,12 @@ const FLOATING: &str = "198.18.0.77";
 /// What the manual states for a host that has lost its power, with as much again for a busy machine.
 const MOST: Duration = Duration::from_secs(2 * 10);
 
-fn sh(lab: &Lab, place: &str, script: &str) -> String {
+pub(crate) fn sh(lab: &Lab, place: &str, script: &str) -> String {
     lab.ok(place, &["sh", "-ec", script])
 }
 
 #[track_caller]
-fn lists(lab: &Lab, host: &str, what: &str) {
+pub(crate) fn lists(lab: &Lab, host: &str, what: &str) {
     eventually(&format!("{host} lists {what}"), SOON, || {
         let listed = sh(lab, host, "weft service list");
         ensure(listed.contains(what), listed)
@@ -26,7 +26,7 @@ fn lists(lab: &Lab, host: &str, what: &str) {
 }
 
 /// The address from which a host passes connections on.
-fn ingress(lab: &Lab, host: &str) -> String {
+pub(crate) fn ingress(lab: &Lab, host: &str) -> String {
     eventually("it has an ingress address", SOON, || {
         let found = sh(lab, host, "ip -4 -o addr show weft | grep dynamic | grep -o '10[.0-9]*/' | tr -d '/\n'");
         ensure(!found.is_empty(), "none").map(|()| found)

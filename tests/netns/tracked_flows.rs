@@ -12,7 +12,10 @@ const SERVICE: &str = "10.32.7.7";
 const OUTER: [&str; 2] = ["198.18.0.77", "198.18.0.78"];
 /// The addresses of `c1` and `c2`.
 const BACKENDS: [&str; 2] = ["10.32.7.1", "10.32.7.2"];
-const KINDS: usize = 8;
+/// The address of the host that has no router.
+const OUTSIDER: &str = "198.18.0.4";
+const BALANCES: [&str; 3] = ["random", "local", "client"];
+const KINDS: usize = 10;
 
 /// What has been asked for.
 #[derive(Debug, Default)]
@@ -20,6 +23,8 @@ struct Rules {
     is_service_removed: bool,
     target: usize,
     is_unpublished: bool,
+    is_published_locally: bool,
+    balance: usize,
     is_drained: [bool; 2],
     is_gateway_removed: bool,
     preferred: usize,
@@ -29,8 +34,12 @@ struct Rules {
 impl Rules {
     fn service(&self) -> String {
         let publish = if self.is_unpublished { "" } else { "--publish 5353:53/udp" };
+        let mode = if self.is_published_locally && !self.is_unpublished { "--publish-local" } else { "" };
+        let balance = BALANCES[self.balance];
         let ports = format!("--port 80:8080 --port 53:{}/udp", PORTS[self.target]);
-        format!("weft service add web --address {SERVICE}/12 --label app=web {ports} {publish}")
+        format!(
+            "weft service add web --address {SERVICE}/12 --label app=web {ports} --balance {balance} {publish} {mode}"
+        )
     }
 
     fn gateway(&self) -> String {
@@ -63,9 +72,11 @@ impl Rules {
                 let stateful = "add table inet own; add chain inet own in { type filter hook input priority 0; }; add rule inet own in ct state new";
                 return (host, format!("nft 'flush ruleset; {stateful}'"));
             }
+            8 => (self.is_published_locally, self.is_unpublished) = (!self.is_published_locally, false),
+            9 => self.balance = (self.balance + 1) % BALANCES.len(),
             _ => {}
         }
-        if kind < 3 {
+        if !(3..=5).contains(&kind) {
             self.is_service_removed = false;
             (host, self.service())
         } else {
@@ -74,24 +85,27 @@ impl Rules {
         }
     }
 
-    /// Whether this is what a client of the service may hear.
-    fn serves(&self, heard: &str) -> bool {
-        let mut serving = BACKENDS
-            .iter()
-            .zip(self.is_drained)
-            .filter(|(_, is_drained)| !is_drained && !self.is_service_removed)
-            .peekable();
-        serving.peek().is_none() && heard == "-"
-            || serving.any(|(addr, _)| heard.starts_with(&format!("{addr}:{} ", PORTS[self.target])))
+    /// Whether this is what a client of the service may hear, whose host has the backend of this number, if any.
+    fn serves(&self, heard: &str, own: Option<usize>, only_own: bool) -> bool {
+        let mut serving: Vec<usize> = (0..2).filter(|n| !self.is_drained[*n] && !self.is_service_removed).collect();
+        if only_own || BALANCES[self.balance] == "local" && own.is_some_and(|own| serving.contains(&own)) {
+            serving.retain(|n| Some(*n) == own);
+        }
+        serving.is_empty() && heard == "-"
+            || serving.iter().any(|n| heard.starts_with(&format!("{}:{} ", BACKENDS[*n], PORTS[self.target])))
     }
 
-    fn allows(&self, to: &str, heard: &str) -> bool {
+    fn allows(&self, place: &str, to: &str, heard: &str) -> bool {
         match to.split(':').next().unwrap() {
             WORLD if self.is_gateway_removed => heard == "-",
             WORLD => heard.ends_with(&format!(" {}", OUTER[self.outer])),
-            SERVICE => self.serves(heard),
+            SERVICE => self.serves(heard, (place == "c1").then_some(0), false),
             _ if self.is_unpublished => heard == "-",
-            _ => self.serves(heard),
+            host => {
+                let sees_client = heard.ends_with(&format!(" {OUTSIDER}"));
+                self.serves(heard, (host == "198.18.0.1").then_some(0), self.is_published_locally)
+                    && (heard == "-" || sees_client == self.is_published_locally)
+            }
         }
     }
 }
@@ -136,7 +150,7 @@ fn flows_follow(seed: u64, filters_bridged: bool) {
             flows.iter_mut().try_for_each(|(place, to, flow)| {
                 flow.go_on();
                 let heard = flow.line();
-                ensure(rules.allows(to, &heard), format!("{place} to {to}: {heard}"))
+                ensure(rules.allows(place, to, &heard), format!("{place} to {to}: {heard}"))
             })
         });
         if rules.is_drained == [false; 2] && !rules.is_service_removed {

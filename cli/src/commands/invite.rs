@@ -77,7 +77,10 @@ pub(super) async fn run(caller: &mut Caller, args: InviteArgs) -> Done {
         caller.output.note("this host's clock is behind, so the invitation may expire early: set the clock");
     }
     if is_scoped {
-        super::admin::note_unenforced_scopes(caller).await?;
+        // The invitation exists, and its token must be printed whatever happens here.
+        if let Err(error) = super::admin::note_unenforced_scopes(caller).await {
+            caller.output.note(&format!("cannot tell whether all hosts enforce scopes: {error}"));
+        }
     }
     if is_first {
         caller.output.note(

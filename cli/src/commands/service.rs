@@ -5,7 +5,9 @@ use std::net::IpAddr;
 use anyhow::ensure;
 use clap::{Args, Subcommand};
 use weft_api::Cidr;
-use weft_api::service::{DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions};
+use weft_api::service::{
+    Balance, DRAINED, Definition, Options, Port, Publication, Service, ServiceStatus, WithOptions,
+};
 use weft_engines::attach::health::set_health;
 
 use crate::caller::{Caller, Done, Missing};
@@ -17,7 +19,7 @@ use crate::table::{Table, or_dash};
 
 /// Balance one name and address over several containers
 ///
-/// Each connection goes to one healthy backend, chosen at random in the client's kernel. Containers can also declare
+/// Each connection goes to one healthy backend, chosen in the client's kernel. Containers can also declare
 /// their service with the labels weft.service=NAME and weft.service.ports=PORTS.
 #[derive(Debug, Clone, Subcommand)]
 #[command(after_help = "\
@@ -37,7 +39,7 @@ pub enum ServiceCommand {
     },
     /// Add or replace a service
     Add(Box<AddServiceArgs>),
-    /// Remove services
+    /// Remove services, or forget declared ones that do not run
     #[command(visible_alias = "rm", alias = "delete")]
     Remove {
         /// Names of the services
@@ -71,6 +73,9 @@ pub struct AddServiceArgs {
     /// Address of the service, or net:SUBNET; at most one per family [default: a free one]
     #[arg(long = "address", value_name = "CIDR", value_parser = address)]
     pub addresses: Vec<Cidr>,
+    /// How a backend is chosen: random, client (the same for one client) or local (of the own host first)
+    #[arg(long, value_name = "HOW", default_value_t)]
+    pub balance: Balance,
     /// Port on the hosts for clients outside the network, and the service's port if that differs; repeatable
     #[arg(long, value_name = "OUTER[:PORT][/udp]")]
     pub publish: Vec<Port>,
@@ -80,6 +85,9 @@ pub struct AddServiceArgs {
     /// Subnet of the clients that the published ports admit; repeatable [default: all]
     #[arg(long, value_name = "CIDR", value_delimiter = ',', requires = "publish")]
     pub publish_from: Vec<Cidr>,
+    /// Lead each host's published ports only to its own backends, which then see the client's address
+    #[arg(long, requires = "publish")]
+    pub publish_local: bool,
     /// Publish on this floating address of the hosts' LAN, instead of their own
     #[arg(long, value_name = "IP", requires = "publish")]
     pub publish_address: Option<IpAddr>,
@@ -108,6 +116,8 @@ pub(super) async fn run(caller: &mut Caller, what: ServiceCommand) -> Done {
             });
             let mut options = Options::default();
             options.publish_from = args.publish_from;
+            options.publish_local = args.publish_local;
+            options.balance = args.balance;
             let request = WithOptions { options, service: Definition { service, publish } };
             let added = caller.client.define_service_with_options(&request).await?;
             Missed::note(caller, "services").await;
@@ -186,7 +196,8 @@ fn row(status: &ServiceStatus, options: &Options) -> Vec<String> {
             [] => String::new(),
             subnets => format!(" for {}", joined(subnets, ",")),
         };
-        format!("published as {} on {place}{clients}", joined(&publish.ports, " "))
+        let mode = if options.publish_local { ", to local backends" } else { "" };
+        format!("published as {} on {place}{clients}{mode}", joined(&publish.ports, " "))
     });
     let mut row = vec![
         service.name.clone(),
@@ -195,7 +206,11 @@ fn row(status: &ServiceStatus, options: &Options) -> Vec<String> {
         joined(labels, " "),
         containers,
     ];
-    row.extend(published.or_else(|| status.declared.then(|| "declared".to_owned())));
+    let mut remarks = Vec::from_iter(published.or_else(|| status.declared.then(|| "declared".to_owned())));
+    if !options.balance.is_random() {
+        remarks.push(format!("balance {}", options.balance));
+    }
+    row.extend((!remarks.is_empty()).then(|| remarks.join(", ")));
     row
 }
 

@@ -3,12 +3,14 @@
 //! Engines need weft's drivers to let go of its networks, so those go first, then the setups, then all that
 //! `weft reset` removes, and the program last. A run that fails half way can be repeated.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::{env, fs, io};
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use weft_api::{CallError, routes};
+use weft_api::{CallError, Client, ContainerId, routes};
+use weft_engines::attach::list::list;
 use weft_engines::docker::driver::is_our_driver;
 use weft_engines::docker::proxy::{Daemon, socket_beside};
 use weft_engines::docker::setup::{DAEMON_JSON, users_of_runtime};
@@ -127,9 +129,24 @@ async fn dependents(
     let users = users_of_runtime(Path::new(DAEMON_JSON), &Daemon::from(Path::new(DOCKER_SOCKET))).await;
     groups.push(("made with weft's runtime".to_owned(), users));
     groups.extend(of_podman.iter().map(|it| (format!("on podman's network {}", it.name), it.containers.clone())));
-    groups.push(("attached now".to_owned(), Vec::from_iter(reset::attached(&caller.client).await)));
+    let listed: Vec<&String> = groups.iter().flat_map(|(_, names)| names).collect();
+    let others = attached_beside(&caller.client, &listed).await;
+    groups.push(("attached now".to_owned(), others));
     groups.retain(|(_, containers)| !containers.is_empty());
     Ok(groups.iter().map(|(group, containers)| format!("{group}: {}", containers.join(", "))).collect())
+}
+
+/// The attached containers that have none of these names.
+async fn attached_beside(client: &Client, names: &[&String]) -> Vec<String> {
+    let mut named = client.containers().await.map(|all| all.containers).unwrap_or_default();
+    named.retain(|one| one.port.is_some() && one.names.iter().any(|name| names.contains(&name)));
+    let mut attached = list(client, &[]).await.unwrap_or_default();
+    attached.retain(|one| {
+        let is_named = one.addresses.iter().any(|own| named.iter().any(|other| other.addresses.contains(&own.addr())));
+        !is_named && one.container != ContainerId::EXPOSE
+    });
+    let attached: BTreeSet<String> = attached.into_iter().map(|one| one.container).collect();
+    attached.into_iter().collect()
 }
 
 /// Whether there is anything to undo, where undoing would fail otherwise.

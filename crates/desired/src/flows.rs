@@ -14,6 +14,7 @@ use weft_api::service::Port;
 
 use crate::HostPort;
 use crate::gateway::Gateway;
+use crate::nft::Ip;
 use crate::policy::Container;
 use crate::service::{Service, ServiceRules, balance};
 
@@ -45,13 +46,20 @@ pub enum Stage {
     Closed,
 }
 
+/// Where a flow has reached a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Entrance {
+    Address,
+    PublishedPort,
+}
+
 /// Judges flows by the table of services.
 #[derive(Debug)]
 pub struct ServiceFlows<'a> {
     rules: &'a ServiceRules,
     by_address: BTreeMap<IpAddr, &'a Arc<Service>>,
     /// The backends of the services that flows have asked for.
-    backends: BTreeMap<&'a str, Vec<IpAddr>>,
+    backends: BTreeMap<(&'a str, Ip, Entrance), Vec<IpAddr>>,
 }
 
 impl<'a> ServiceFlows<'a> {
@@ -71,9 +79,12 @@ impl<'a> ServiceFlows<'a> {
     pub fn is_stale(&mut self, flow: &Flow) -> bool {
         flow.stage == Stage::Movable
             && match self.by_address.get(&flow.asked.ip()).copied() {
-                Some(service) => {
-                    !self.leads_to_backend(flow, service, port(flow, service.spec().ports.iter().copied()))
-                }
+                Some(service) => !self.leads_to_backend(
+                    flow,
+                    service,
+                    Entrance::Address,
+                    port(flow, service.spec().ports.iter().copied()),
+                ),
                 None => self.is_balanced(flow),
             }
     }
@@ -84,10 +95,19 @@ impl<'a> ServiceFlows<'a> {
         flow.asked != flow.server && is_inside(flow.asked) && is_inside(flow.server)
     }
 
-    fn leads_to_backend(&mut self, flow: &Flow, service: &'a Arc<Service>, port: Option<Port>) -> bool {
+    fn leads_to_backend(
+        &mut self,
+        flow: &Flow,
+        service: &'a Arc<Service>,
+        entrance: Entrance,
+        port: Option<Port>,
+    ) -> bool {
         let ServiceRules { reached, lost, .. } = self.rules;
-        let backends = self.backends.entry(&service.spec().name);
-        let backends = backends.or_insert_with(|| balance(service, reached, lost).backends);
+        let ip = Ip::of(flow.asked.ip());
+        let backends = self.backends.entry((&service.spec().name, ip, entrance)).or_insert_with(|| match entrance {
+            Entrance::Address => balance(service, reached, lost).for_clients(ip),
+            Entrance::PublishedPort => balance(service, reached, lost).for_published_ports(ip),
+        });
         port.is_some_and(|port| port.target == flow.server.port()) && backends.binary_search(&flow.server.ip()).is_ok()
     }
 }
@@ -110,6 +130,8 @@ pub struct HostFlows {
     pub exposed: Vec<(Cidr, bool)>,
     /// The host's ports that lead to containers. None if it never had any: then such translations are other programs'.
     pub ports: Option<Vec<HostPort>>,
+    /// The protocols and ports that it has ever published in the local mode, whose flows look like those of other programs.
+    pub local_ports: BTreeSet<(u8, u16)>,
 }
 
 impl HostFlows {
@@ -140,11 +162,14 @@ impl HostFlows {
                     && own.contains(&asked)
                     && asked.is_ipv4() == ingress.addr().is_ipv4()
                     && service.admits(flow.client);
-                Some((*service, port(flow, service.published_ports()).filter(|_| is_at)?, ingress.addr()))
+                Some((*service, port(flow, service.published_ports()).filter(|_| is_at)?, *ingress))
             });
             match way_in {
                 Some((service, port, ingress)) => {
-                    flow.seen_as != ingress || !services.leads_to_backend(flow, service, Some(port))
+                    let keeps_source = service.options().publish_local && !ingress.contains(flow.client);
+                    let source = if keeps_source { flow.client } else { ingress.addr() };
+                    flow.seen_as != source
+                        || !services.leads_to_backend(flow, service, Entrance::PublishedPort, Some(port))
                 }
                 None if own.contains(&asked) && self.has_wrong_target(flow) => true,
                 None if own.contains(&asked) && self.host_port(flow).is_some() => false,
@@ -152,7 +177,9 @@ impl HostFlows {
                 // It came by a port that is no longer published.
                 None if self.is_inside(flow.server.ip()) => {
                     let is_ingress = published.iter().any(|(.., ingress)| ingress.addr() == flow.seen_as);
-                    is_translated && (is_ingress || !own.contains(&flow.seen_as))
+                    let was_local =
+                        flow.asked != flow.server && self.local_ports.contains(&(flow.protocol, flow.asked.port()));
+                    is_translated && (is_ingress || !own.contains(&flow.seen_as)) || was_local && !self.is_inside(asked)
                 }
                 None => self.leaves(flow, own) && !self.is_right_source(flow, self.gateway(flow, &users, own), own),
             }
@@ -291,7 +318,7 @@ mod tests {
             gateways: vec![(Arc::new(Gateway::new(serde_json::from_value(gateway).unwrap()).unwrap()), carries)],
             containers,
             exposed: vec![("10.32.0.6/12".parse().unwrap(), true)],
-            ports: None,
+            ..HostFlows::default()
         }
     }
 

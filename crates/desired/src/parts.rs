@@ -11,7 +11,7 @@ use weft_api::Cidr;
 use weft_wire::{MacAddr, Network, NetworkKey};
 
 use crate::gateway::Gateway;
-use crate::service::ServiceRules;
+use crate::service::{ReturnRoute, ServiceRules};
 use crate::tables::expose::Exposed;
 
 /// The links of this host's networks. Those of the default network are fixed when the router starts.
@@ -65,6 +65,8 @@ pub struct GatewayInstance {
     pub announces: bool,
     /// Whether to ask the LAN for the outer address before taking it. Not after a host that may still answer for it.
     pub probes: bool,
+    /// Whether to give the outer address up while another machine answers for it, because this host could serve nobody.
+    pub yields: bool,
     /// The containers that leave by the outer address, while it is active.
     pub users: Vec<IpAddr>,
 }
@@ -88,6 +90,8 @@ pub struct ContainerPort {
     pub mac: MacAddr,
     /// The subnets that it reaches through gateways, each with the gateway's address; `None` if there never was a gateway.
     pub routes: Option<BTreeMap<Cidr, IpAddr>>,
+    /// Its routes to the clients of published ports; `None` if no service was ever added.
+    pub return_routes: Option<BTreeSet<ReturnRoute>>,
 }
 
 /// Where a bridge sends the frames for a MAC. MACs are too many to compare as a whole, so each change is passed on its own.

@@ -110,6 +110,8 @@ pub struct GatewayStatus {
     pub trouble: Option<GatewayTrouble>,
     /// Whether the host has its addresses.
     pub has_address: bool,
+    /// Whether another machine answers for the outer address too.
+    pub is_contested: bool,
 }
 
 /// Why a host cannot carry a gateway, or should not.
@@ -127,6 +129,9 @@ pub enum GatewayTrouble {
         /// The address and the link, as in `192.0.2.9 on eth0`.
         place: String,
     },
+    /// The floating address is that of a service in the local mode, and the host has none of its backends.
+    #[error("{}", NO_BACKEND)]
+    NoBackend,
     /// Any other fault.
     #[error("{0}")]
     Other(String),
@@ -137,6 +142,9 @@ impl GatewayTrouble {
     pub fn from_wire(text: &str) -> Self {
         if text == LAST_RESORT {
             return Self::LastResort;
+        }
+        if text == NO_BACKEND {
+            return Self::NoBackend;
         }
         match text.strip_prefix(IN_USE) {
             Some(rest) => Self::AddressInUse { place: rest.trim_end_matches(IN_USE_REMEDY).to_owned() },
@@ -157,6 +165,7 @@ impl From<String> for GatewayTrouble {
 }
 
 const LAST_RESORT: &str = "only its default route leads to the destination";
+const NO_BACKEND: &str = "it has no healthy backend";
 const IN_USE: &str = "another machine answers for ";
 const IN_USE_REMEDY: &str = ": choose a free address";
 

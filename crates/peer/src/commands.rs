@@ -115,11 +115,10 @@ impl Peer {
 
     /// Removes an object.
     pub fn remove(&mut self, kind: Kind, id: &str, now: Now) -> Outcome<()> {
+        if kind == Kind::Service && self.objects.get::<Service>(id).is_none() {
+            return self.remove_declared_service(id, now);
+        }
         let edit = self.objects.remove(kind, id, now).map_err(|missing| {
-            if kind == Kind::Service && self.status().service(id).is_some() {
-                return Failure::bad(format!("the service {id} is declared by the labels of its containers"))
-                    .hint("it goes with the last of them");
-            }
             let canonical = Policy::canonical_id(id).filter(|_| kind == Kind::Policy);
             let mut of_cluster = self.cluster.policies().iter().map(|one| &one.policy.id);
             of_cluster.find(|id| Some(id.to_string()) == canonical).map_or(missing, |id| {
@@ -132,6 +131,25 @@ impl Peer {
                     .hint(format!("remove it there: `kubectl delete {kind} {}`", id.name()))
             })
         })?;
+        Ok(self.stage(vec![edit], now).with(()))
+    }
+
+    /// Forgets a declared service of which no container runs, and its address.
+    fn remove_declared_service(&mut self, name: &str, now: Now) -> Outcome<()> {
+        let declared = &mut self.containers.declared;
+        if declared.records.is_running(name) {
+            let hosts = self.mesh.display_names(declared.hosts.get(name).into_iter().flatten().copied());
+            return Err(Failure::bad(format!("the service {name} is declared by the labels of its containers"))
+                .hint(format!("stop or remove those on {} first", hosts.join(", "))));
+        }
+        if self.mesh.scopes().of(self.mesh.name()).is_none() && declared.records.remove(name, now) {
+            return Ok(self.reply_when_saved(()));
+        }
+        if declared.records.down(name).is_some() {
+            return Err(Failure::bad("this host has a scope, so the others would not follow it")
+                .hint("remove the service on a host without one"));
+        }
+        let edit = self.objects.remove(Kind::Service, name, now)?;
         Ok(self.stage(vec![edit], now).with(()))
     }
 

@@ -274,6 +274,7 @@ impl Peer {
                 self.containers.forget(peer);
                 self.networks.forget(peer);
                 self.gateways.forget(peer);
+                self.services.forget(peer);
                 self.datapaths.forget(peer);
                 self.containers.wanted.set(peer, None);
             }
@@ -314,6 +315,10 @@ impl Peer {
             }
             Entry::Container(id, entry) => self.containers.set_remote(peer, id, Some(entry)),
             Entry::Carrier(gateway, entry) => self.gateways.set_remote(peer, gateway, Some(entry)),
+            Entry::Declared(service, record) => {
+                self.containers.declared.records.set_remote(peer, service, Some(&record))
+            }
+            Entry::Ingress(addr) => self.services.add_remote_ingress(peer, addr),
             Entry::WantedLabels(keys) => self.containers.wanted.set(peer, Some(keys)),
             // Passwords count under no other admission, and the mesh handles the rest itself.
             Entry::Password(..)
@@ -335,6 +340,8 @@ impl Peer {
             Entry::Shared(kind, id, _) => self.objects.handle_withdrawn(peer, kind, id),
             Entry::Container(id, _) => self.containers.set_remote(peer, id, None),
             Entry::Carrier(gateway, _) => self.gateways.set_remote(peer, gateway, None),
+            Entry::Declared(service, _) => self.containers.declared.records.set_remote(peer, service, None),
+            Entry::Ingress(addr) => self.services.remove_remote_ingress(peer, addr),
             Entry::WantedLabels(_) => self.containers.wanted.set(peer, None),
             Entry::Peer(_)
             | Entry::Certificate(_)

@@ -12,7 +12,7 @@ use weft_api::{Cidr, ContainerId};
 use weft_desired::ServiceRules;
 use weft_desired::gateway::Gateway;
 use weft_desired::service::{Publishing, Service};
-use weft_gossip::Kind;
+use weft_gossip::{Entry, Kind, Topic};
 use weft_wire::{Network, PeerName};
 
 use crate::containers::Containers;
@@ -23,7 +23,7 @@ use crate::kernel::Kernel;
 use crate::objects::Objects;
 use crate::objects::addresses::{Reservations, holder};
 use crate::outbox::Outbox;
-use crate::{Mesh, convert};
+use crate::{Mesh, Now, convert};
 
 /// How long the backends of a host that is out of reach are waited for, if no others are left.
 const LOST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,6 +37,10 @@ pub(crate) struct Services {
     published: Counted<Vec<Arc<Service>>>,
     /// Its ingress addresses.
     ingress: Counted<Vec<Cidr>>,
+    /// Those that the other hosts publish.
+    remote_ingress: Counted<BTreeSet<(PeerName, IpAddr)>>,
+    /// The protocols and ports that it has published in the local mode in this run.
+    local_ports: BTreeSet<(u8, u16)>,
     /// The hosts with containers that are out of reach, each with the end of the wait for it unless that has come.
     lost: BTreeMap<PeerName, Option<Instant>>,
     /// How many of those waits have ended.
@@ -95,7 +99,7 @@ impl Services {
 
     /// Counts the changes of what this host publishes, and of the hosts that were given up.
     pub(crate) fn changes(&self) -> u64 {
-        self.published.changes() + self.ingress.changes() + self.given_up
+        self.published.changes() + self.ingress.changes() + self.remote_ingress.changes() + self.given_up
     }
 
     /// Derives the services that containers declare, and which services this host publishes by which addresses.
@@ -107,7 +111,15 @@ impl Services {
     ) {
         let now = allocator.now;
         let us = allocator.mesh.name();
-        containers.review_declared(us, |name| objects.get::<Service>(name).is_some(), &mut allocator, now);
+        let is_added = |name: &str| objects.get::<Service>(name).is_some();
+        let of_objects: BTreeMap<IpAddr, ContainerId> =
+            objects.addresses().map(|(id, cidr)| (cidr.addr(), id)).collect();
+        containers.declared.merge_records(allocator.mesh, |name, addr| {
+            let is_of_other = |id: &ContainerId| holder(Kind::Service, name).is_ok_and(|own| own != *id);
+            allocator.is_of_container(addr) || of_objects.get(&addr).is_some_and(is_of_other)
+        });
+        let running = containers.find_running_services(us, is_added, &mut allocator);
+        containers.review_declared(running, is_added, allocator.knows_others, allocator.mesh, now);
 
         let published = objects.all::<Service>().filter(|service| {
             service.publication().is_some_and(|publication| allocator.mesh.rank(&publication.hosts, us).is_some())
@@ -116,14 +128,53 @@ impl Services {
 
         let mut subnets = BTreeSet::new();
         for service in self.published.iter() {
+            if service.options().publish_local {
+                self.local_ports.extend(service.published_ports().map(|port| (port.protocol.number(), port.port)));
+            }
             let floating = service.publication().and_then(|publication| publication.address);
             let addresses = service.spec().addresses.iter();
             let needed = addresses.filter(|own| floating.is_none_or(|at| at.is_ipv4() == own.addr().is_ipv4()));
             subnets.extend(needed.map(|own| own.subnet()));
         }
         // An ingress address is this host's alone, so it need not wait for news from others.
-        allocator.may_allocate = true;
-        self.ingress.update(subnets.into_iter().filter_map(|subnet| allocator.obtain(INGRESS, subnet)).collect());
+        allocator.knows_others = true;
+        let ingress: Vec<Cidr> = subnets.into_iter().filter_map(|subnet| allocator.obtain(INGRESS, subnet)).collect();
+        for former in self.ingress.iter().filter(|former| !ingress.contains(former)) {
+            allocator.mesh.withdraw(&Topic::Ingress(former.addr()), now.instant);
+        }
+        for cidr in &ingress {
+            allocator.mesh.publish(Entry::Ingress(cidr.addr()), now.instant);
+        }
+        self.ingress.update(ingress);
+    }
+
+    /// Another host has published an ingress address.
+    pub(crate) fn add_remote_ingress(&mut self, host: PeerName, addr: IpAddr) {
+        self.remote_ingress.insert((host, addr));
+    }
+
+    /// Another host has withdrawn an ingress address.
+    pub(crate) fn remove_remote_ingress(&mut self, host: PeerName, addr: IpAddr) {
+        self.remote_ingress.remove(&(host, addr));
+    }
+
+    /// A peer is gone.
+    pub(crate) fn forget(&mut self, peer: PeerName) {
+        self.remote_ingress.retain(|(host, _)| *host != peer);
+    }
+
+    /// The ingress addresses of all hosts, this one's first. Those of a scoped host count only if a service names it.
+    pub(crate) fn all_ingress(&self, all: &[Arc<Service>], mesh: &Mesh) -> Vec<(PeerName, IpAddr)> {
+        let remote = self.remote_ingress.iter().copied().filter(|(host, _)| {
+            let mut publications = all.iter().filter_map(|service| service.publication());
+            publications.any(|publication| mesh.rank(&publication.hosts, *host).is_some())
+        });
+        self.ingress().map(|addr| (mesh.name(), addr)).chain(remote).collect()
+    }
+
+    /// The protocols and ports that this host has published in the local mode in this run.
+    pub(crate) fn local_ports(&self) -> &BTreeSet<(u8, u16)> {
+        &self.local_ports
     }
 
     /// This host's ingress addresses.
@@ -195,10 +246,24 @@ pub(crate) struct ServiceAllocator<'a> {
     pub(crate) mesh: &'a mut Mesh,
     pub(crate) outbox: &'a mut Outbox,
     /// Whether the peer knows the services of the other hosts, whose addresses it would adopt instead.
-    pub(crate) may_allocate: bool,
+    pub(crate) knows_others: bool,
     /// [`crate::Rule::ServiceAddresses`].
     pub(crate) checks_addresses: bool,
-    pub(crate) now: Instant,
+    pub(crate) now: Now,
+}
+
+impl ServiceAllocator<'_> {
+    /// Whether a container of any host is known to have an address.
+    fn is_of_container(&self, addr: IpAddr) -> bool {
+        let owners = self.mesh.macs().owners();
+        if !owners.is_enforced() {
+            return self.mesh.macs().bindings().holders(Network::DEFAULT, addr).next().is_some();
+        }
+        // A scoped host could otherwise end a service by registering its address.
+        let allocator = self.mesh.allocator_of(addr);
+        let is_believed = |owner: PeerName| self.mesh.scopes().of(owner).is_none() || Some(owner) == allocator;
+        owners.of(addr).any(|owner| owner.peer().is_none_or(is_believed))
+    }
 }
 
 impl Allocator for ServiceAllocator<'_> {
@@ -208,22 +273,20 @@ impl Allocator for ServiceAllocator<'_> {
     }
 
     fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr> {
-        let holder = self.may_allocate.then(|| holder(Kind::Service, service))?.ok()?;
-        self.reservations.obtain(holder, subnet, &mut self.mesh.ipam, self.outbox, self.now)
+        let holder = self.knows_others.then(|| holder(Kind::Service, service))?.ok()?;
+        self.reservations.obtain(holder, subnet, &mut self.mesh.ipam, self.outbox, self.now.instant)
     }
 
     fn may_publish(&self, host: PeerName, addr: IpAddr, is_of_other_service: bool) -> bool {
         if !self.checks_addresses {
             return true;
         }
-        let (owners, scopes) = (self.mesh.macs().owners(), self.mesh.scopes());
-        let allocator = self.mesh.allocator_of(addr);
-        // A scoped host could otherwise end a service by registering its address.
-        let is_believed = |owner: PeerName| scopes.of(owner).is_none() || Some(owner) == allocator;
-        if owners.of(addr).any(|owner| owner.peer().is_none_or(is_believed)) {
+        let owners = self.mesh.macs().owners();
+        if owners.is_enforced() && self.is_of_container(addr) {
             return false;
         }
-        scopes.of(host).is_none() || allocator.is_some() && !is_of_other_service && !owners.is_reserved(addr)
+        self.mesh.scopes().of(host).is_none()
+            || self.mesh.allocator_of(addr).is_some() && !is_of_other_service && !owners.is_reserved(addr)
     }
 }
 

@@ -4,6 +4,7 @@ mod machine;
 mod pool;
 mod readable;
 mod sections;
+mod service_record;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -19,6 +20,7 @@ use weft_wire::hex::unhex;
 use weft_wire::{NetworkKey, PeerName};
 use zeroize::Zeroizing;
 
+pub use self::service_record::ServiceRecord;
 pub use machine::{Machine, Verdict};
 pub use pool::{Form, PoolState, RingError};
 pub use readable::{Misfit, Pool, Promises};

@@ -77,6 +77,20 @@ const WRITTEN: u64 = 1_760_000_000;
 /// In seconds.
 const CENTURY: u64 = 100 * 365 * 86_400;
 
+/// A Unix time as `2026-12-30 14:05 UTC`.
+pub(crate) fn utc(seconds: u64) -> String {
+    // The calendar repeats after 400 years. Years are counted from March, so that a leap day is the last of its year.
+    let days = seconds / 86_400 + 719_468;
+    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let months = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * months + 2) / 5 + 1;
+    let month = (months + 2) % 12 + 1;
+    let year = era * 400 + year_of_era + u64::from(month <= 2);
+    format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", seconds / 3600 % 24, seconds / 60 % 60)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,6 +105,18 @@ mod tests {
         for clock in [0, NOW - 86_400, NOW] {
             let copy = run_number(clock, 0, first);
             assert!(copy > first && started(copy) > started(first), "{clock}");
+        }
+    }
+
+    #[test]
+    fn times_are_written_by_the_calendar() {
+        for (seconds, text) in [
+            (0, "1970-01-01 00:00 UTC"),
+            (951_868_799, "2000-02-29 23:59 UTC"),
+            (1_798_761_600, "2027-01-01 00:00 UTC"),
+            (4_107_542_400, "2100-03-01 00:00 UTC"),
+        ] {
+            assert_eq!(utc(seconds), text);
         }
     }
 

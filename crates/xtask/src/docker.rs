@@ -13,6 +13,7 @@ pub(crate) fn test(release: Option<&str>, name: &str) -> Result<(), String> {
     let mut step = cargo("docker", &args)
         .env("WEFT_TEST_PODMAN", engines::podman()?)
         .env("WEFT_TEST_CONDA", engines::nomad_and_compose()?)
+        .env("WEFT_TEST_NGINX", engines::nginx()?)
         // It comes with containerd 2.
         .env("WEFT_TEST_CONTAINERD", docker_release("28")?);
     if let Some(release) = release {

@@ -26,3 +26,12 @@ pub(crate) fn podman() -> Result<PathBuf, String> {
 pub(crate) fn nomad_and_compose() -> Result<PathBuf, String> {
     conda::programs("engines", &["nomad=1.11", "docker-compose=5"])
 }
+
+/// A folder with nginx. It is unpacked, since its package would start a server.
+pub(crate) fn nginx() -> Result<PathBuf, String> {
+    let root = debian::cache("nginx")?;
+    if !root.join("complete").exists() {
+        debian::unpack("bookworm", &["nginx"], &root)?;
+    }
+    Ok(root)
+}

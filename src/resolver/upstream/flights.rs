@@ -36,7 +36,7 @@ impl Flights {
             let mut silence = lock(&silence);
             match reply {
                 Some(_) => silence.end(server),
-                None => silence.give_up(server),
+                None => silence.give_up(server, std::time::Instant::now()),
             }
             (place, reply)
         });

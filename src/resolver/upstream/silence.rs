@@ -3,7 +3,7 @@
 //! Every server keeps its place in the order: the first may know names that the others do not. One that
 //! was silent is asked first all the same, but the next one follows sooner.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -13,8 +13,8 @@ use tokio::task::AbortHandle;
 #[derive(Debug, Default)]
 pub(super) struct Silence {
     silent: HashMap<SocketAddr, Silent>,
-    /// Servers that timed out on a whole query and have not replied since.
-    given_up: HashSet<SocketAddr>,
+    /// Servers that timed out on a whole query and have not replied since, and when they last did so.
+    given_up: HashMap<SocketAddr, Instant>,
     /// Queries that only we are still waiting for.
     late: HashMap<SocketAddr, AbortHandle>,
 }
@@ -49,13 +49,18 @@ impl Silence {
     }
 
     /// The server did not reply within its full timeout.
-    pub(super) fn give_up(&mut self, server: SocketAddr) {
-        self.given_up.insert(server);
+    pub(super) fn give_up(&mut self, server: SocketAddr, now: Instant) {
+        self.given_up.insert(server, now);
+    }
+
+    /// Whether it has left a query unanswered lately, and has not replied since.
+    pub(super) fn is_failing(&self, server: SocketAddr, now: Instant) -> bool {
+        self.given_up.get(&server).is_some_and(|at| now.saturating_duration_since(*at) < FAILING_TIME)
     }
 
     /// Whether it is likely not to reply at all.
     pub(super) fn is_given_up(&self, server: SocketAddr) -> bool {
-        self.given_up.contains(&server)
+        self.given_up.contains_key(&server)
     }
 
     /// Keeps a query running after its client has been answered. If this server already has one, the task is handed
@@ -75,6 +80,8 @@ const HEAD_START: Duration = Duration::from_millis(700);
 const ALL_ASKED: Duration = Duration::from_millis(2100);
 /// How often a head start is halved: what is left is enough for a server nearby that is back.
 const MOST_HALVINGS: u32 = 4;
+/// For how long a server counts as failing without another query to prove it.
+const FAILING_TIME: Duration = Duration::from_secs(120);
 /// After this time a silent server gets its full head start again, in case it is back but slow.
 const FORGOTTEN: Duration = Duration::from_secs(30);
 

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use weft_api::endpoint::{Owner, Sync};
 use weft_api::policy::SetLabels;
 use weft_api::service::{NAME_LABEL, PORTS_LABEL, SetHealth};
 use weft_api::types::AddName;
+use weft_gossip::{Entry, Kind};
 use weft_peer::Goal;
 
 use crate::commands::Request;
@@ -62,8 +64,128 @@ fn a_declared_service_has_one_address_after_a_partition_and_keeps_it_while_it_ha
         assert_eq!(addresses(&world), agreed);
         world.kill(1, true);
         world.run_secs(60);
-        assert_eq!(addresses(&world), [None].into());
+        assert_eq!(addresses(&world), agreed);
     }
+}
+
+/// Whether the peers that run warn that the service is down.
+fn are_warning(world: &World) -> BTreeSet<bool> {
+    let running = world.peers.iter().filter_map(|peer| peer.up.as_ref());
+    let troubles = running.map(|up| up.status().service_view().describe("web").map(|web| web.service.info.trouble));
+    troubles.map(|trouble| trouble.is_some_and(|all| all.iter().any(|why| why.contains("it is down")))).collect()
+}
+
+/// Tells a peer which services Docker's containers declare there, running or not.
+fn report_docker(world: &mut World, n: usize, declared: &[&str]) {
+    let mut report = Sync::new([Owner::Docker]);
+    report.declared = declared.iter().map(|name| (*name).to_owned()).collect();
+    report.running = world.model.containers.iter().map(|container| container.id.clone()).collect();
+    world.command(n, Request::Other, |peer, now| peer.endpoints(now).sync(&report)).unwrap();
+}
+
+#[test]
+fn a_declared_service_is_down_while_it_has_stopped_containers_and_keeps_its_address_after_them() {
+    for seed in 0..3 {
+        let mut world = World::of(seed, 3);
+        world.has_objects = true;
+        world.connect(1, 0);
+        world.connect(2, 0);
+        world.launch(0);
+        world.settle();
+        let first = declare(&mut world, 1);
+        report_docker(&mut world, 1, &["web"]);
+        let address = addresses(&world);
+        assert_eq!(are_warning(&world), [false].into());
+
+        world.remove(first);
+        for restarted in 0..3 {
+            world.kill(restarted, seed == 0);
+            world.restart(restarted);
+            world.run_secs(120);
+            assert_eq!((addresses(&world), are_warning(&world)), (address.clone(), [true].into()));
+        }
+        report_docker(&mut world, 1, &[]);
+        world.run_secs(2);
+        assert_eq!(addresses(&world), [None].into());
+
+        world.run_secs(600);
+        for n in 0..3 {
+            world.launch(n);
+        }
+        declare(&mut world, 2);
+        assert_eq!((addresses(&world), are_warning(&world)), (address, [false].into()));
+    }
+}
+
+#[test]
+fn a_host_that_joins_after_the_last_backends_host_has_died_gives_the_service_its_address() {
+    let mut world = World::of(0, 4);
+    world.has_objects = true;
+    world.connect(1, 0);
+    world.connect(2, 0);
+    world.launch(0);
+    world.run_secs(30);
+    declare(&mut world, 1);
+    let address = world.up(1).status().service("web").unwrap().spec().addresses[0].to_string();
+    world.kill(1, false);
+    world.run_secs(300);
+    world.connect(3, 0);
+    world.run_secs(120);
+    assert_eq!(are_warning(&world), [true].into());
+    declare(&mut world, 3);
+    world.run_secs(5);
+    assert_eq!(addresses(&world), [Some(address)].into());
+}
+
+#[test]
+fn a_removed_service_stays_removed_when_the_host_of_its_stopped_containers_returns() {
+    let mut world = World::of(0, 3);
+    world.has_objects = true;
+    world.connect(1, 0);
+    world.connect(2, 0);
+    world.launch(0);
+    world.settle();
+    let backend = declare(&mut world, 1);
+    report_docker(&mut world, 1, &["web"]);
+    let now = world.now_at(2);
+    assert!(world.up(2).remove(Kind::Service, "web", now).is_err(), "it runs");
+    world.remove(backend);
+    world.run_secs(5);
+    world.kill(1, false);
+    world.run_secs(120);
+    world.command(2, Request::Other, |peer, now| peer.remove(Kind::Service, "web", now)).unwrap();
+    world.run_secs(2);
+    assert_eq!(addresses(&world), [None].into());
+    world.kill(2, false);
+    world.restart(1);
+    world.run_secs(60);
+    report_docker(&mut world, 1, &["web"]);
+    world.run_secs(60);
+    assert_eq!(addresses(&world), [None].into());
+    let holders: Vec<_> = world.peers[1].up().mesh().ipam().holders().map(|(id, ..)| id.to_string()).collect();
+    assert!(!holders.contains(&"weft:service:web".to_owned()), "{holders:?}");
+}
+
+#[test]
+fn at_the_limit_the_oldest_idle_service_makes_room() {
+    let mut world = World::of(0, 2);
+    world.has_objects = true;
+    world.connect(1, 0);
+    world.launch(0);
+    world.settle();
+    let time = world.now_at(1).unix_seconds();
+    for n in 0..512_u64 {
+        let record = format!(r#"{{"time":{},"addresses":["10.99.{}.{}/16"]}}"#, time - 1000 + n, n / 200, n % 200 + 1);
+        let now = world.clock(1);
+        world.up(1).mesh_mut().publish(Entry::Declared(format!("idle{n}"), record), now);
+    }
+    world.work(1);
+    world.run_secs(5);
+    declare(&mut world, 0);
+    assert!(!addresses(&world).contains(&None));
+    let now = world.now_at(0);
+    assert!(world.up(0).remove(Kind::Service, "idle0", now).is_err(), "it has made room");
+    world.command(0, Request::Other, |peer, now| peer.remove(Kind::Service, "idle1", now)).unwrap();
 }
 
 #[test]

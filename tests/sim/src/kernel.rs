@@ -131,6 +131,7 @@ impl World {
                 kernel.gateways = desired.gateways.iter().filter(|one| one.is_active).map(name).collect();
                 let status = |name: String| {
                     let status = GatewayStatus {
+                        is_contested: false,
                         trouble: kernel.is_uplink_down.then(|| "the uplink is down".to_owned().into()),
                         has_address: kernel.gateways.contains(&name) || found.contains(&name),
                     };

@@ -4,7 +4,7 @@ mod budget;
 pub(crate) mod documents;
 mod manifests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -132,7 +132,11 @@ pub(super) async fn run(caller: &mut Caller, what: PolicyCommand) -> Done {
         PolicyCommand::Test(args) => test_policies(caller, &args).await,
         PolicyCommand::Denied => {
             let denied = caller.client.denied_traffic().await?;
-            caller.list(&denied.flows, &denied_flows(&denied.flows))
+            let ingress = match caller.client.services_with_options().await {
+                Err(error) if error.is_not_found() => BTreeMap::new(),
+                found => found?.ingress,
+            };
+            caller.list(&denied.flows, &denied_flows(&denied.flows, &ingress, &Names::read(&caller.client).await?))
         }
     }
 }
@@ -262,7 +266,8 @@ fn table(policies: &[PolicyInfo]) -> Table {
     Table::new(&["NAME", "CONTAINERS"], policies.iter().map(row))
 }
 
-fn denied_flows(flows: &[DeniedFlow]) -> Table {
+/// The denied flows, each with the names of its ends. `ingress` has the host of each ingress address.
+fn denied_flows(flows: &[DeniedFlow], ingress: &BTreeMap<IpAddr, String>, names: &Names) -> Table {
     let row = |flow: &DeniedFlow| {
         let frames = match flow.frames {
             1 => "1 frame".to_owned(),
@@ -272,7 +277,14 @@ fn denied_flows(flows: &[DeniedFlow]) -> Table {
             SPOOFED => spoofing(flow.to),
             _ => connection(flow),
         };
-        vec![flow.from.to_string(), how, whom, frames, why]
+        let sender = ingress
+            .get(&flow.from)
+            .map_or_else(|| names.name_of(flow.from), |host| format!("published port of {host}"));
+        let mut ends = format!("({sender} to {})", names.name_of(flow.to));
+        if flow.protocol == SPOOFED || ends == format!("({} to {})", flow.from, flow.to) {
+            ends.clear();
+        }
+        vec![flow.from.to_string(), how, whom, frames, why, ends]
     };
     Table::new(&["FROM", "", "TO", "COUNT", "VERDICT"], flows.iter().map(row))
 }

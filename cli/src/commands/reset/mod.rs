@@ -103,7 +103,7 @@ pub(super) async fn confirm_departure(caller: &mut Caller, args: &ResetArgs) -> 
 }
 
 /// The containers that have an interface on the network, if there are any.
-pub(super) async fn attached(client: &Client) -> Option<String> {
+async fn attached(client: &Client) -> Option<String> {
     let listed = list(client, &[]).await.ok()?.into_iter().map(|one| one.container);
     let containers: BTreeSet<String> = listed.filter(|name| name != ContainerId::EXPOSE).collect();
     (!containers.is_empty()).then(|| joined(containers, ", "))

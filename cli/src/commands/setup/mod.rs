@@ -168,7 +168,9 @@ fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> Done {
         setup::unlink(&args.driver_dir, podman::DRIVER).context(NOT_SET_UP)?;
         podman::release_quadlets(quadlets)
     } else {
-        let driver = setup::link(&args.driver_dir, podman::DRIVER).context(NOT_SET_UP)?;
+        let is_root = nix::unistd::geteuid().is_root();
+        let linked = setup::link(&args.driver_dir, podman::DRIVER);
+        let driver = linked.context(if is_root { NOT_SET_UP } else { podman::NEEDS_ROOT })?;
         let driver = driver.display();
         caller.output.note(&format!("{driver} is in place: podman network create -d weft NAME"));
         podman::order_quadlets(quadlets)

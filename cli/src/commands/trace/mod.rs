@@ -7,6 +7,7 @@
 //! Invariant: a step names only a cause that was seen. Where a connection fails, the hosts of both ends watch its packets.
 
 mod cause;
+mod published;
 mod resolver;
 mod sender;
 mod steps;
@@ -24,9 +25,12 @@ use weft_api::report::Reach;
 use weft_api::roster::OutsideScope;
 use weft_api::service::{Protocol, ServiceStatus};
 use weft_api::survey::Place;
+use weft_linux::Netlink;
+use weft_linux::switch::overlap::routes_to;
 use weft_wire::NetworkKey;
 
 use self::cause::{Cause, End};
+use self::published::OutsideTrace;
 use self::resolver::{Resolution, Resolver};
 use self::sender::Sender;
 use self::steps::{Steps, blocked};
@@ -53,12 +57,14 @@ const MAX_TRIED: usize = 16;
 #[command(override_usage = "weft trace [OPTIONS] [FROM] <TO[:PORT[/udp]]>")]
 #[command(after_help = "\
 Arguments:
-  [FROM]  A container of this host: any of its names, its address, or as for `weft attach`
+  [FROM]  A container of this host: any of its names, its address, or as for `weft attach`;
+          or the address of a client outside, and TO is a host or floating address
   <TO>    A name or address, as the container would use it
 
 Examples:
   weft trace web db:5432   why web does not reach db
-  weft trace db            whether this host reaches db, and by which path")]
+  weft trace db            whether this host reaches db, and by which path
+  weft trace 203.0.113.9 host2:8000   why that client does not reach a published port")]
 pub struct TraceArgs {
     /// The container, or else the destination.
     #[arg(value_name = "TO", hide = true)]
@@ -73,20 +79,28 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
         return from_host(caller, &args.first).await;
     };
     let names = Names::read(&caller.client).await?;
-    let mut trace = Trace {
-        client: &caller.client,
-        us: &names.report.router.nickname,
-        sender: &Sender::find(&names, &args.first).await?,
-        names: &names,
-        outside: &caller.client.roster().await?.outside_scope,
-        port: to.port.clone(),
-        service: None,
-        steps: Steps::default(),
+    let is_outside = |from: &IpAddr| {
+        names.container_at(*from).is_none() && !names.report.all_pools().any(|pool| pool.range.contains(*from))
     };
-    if let Err(error) = trace.follow(&to.target).await {
-        trace.steps.stop(error.downcast()?);
+    let (outcome, mut steps) = if let Some(from) = args.first.parse().ok().filter(is_outside) {
+        let mut trace = OutsideTrace { client: &caller.client, names: &names, from, steps: Steps::default() };
+        (trace.follow(to).await, trace.steps)
+    } else {
+        let mut trace = Trace {
+            client: &caller.client,
+            us: &names.report.router.nickname,
+            sender: &Sender::find(&names, &args.first).await?,
+            names: &names,
+            outside: &caller.client.roster().await?.outside_scope,
+            port: to.port.clone(),
+            service: None,
+            steps: Steps::default(),
+        };
+        (trace.follow(&to.target).await, trace.steps)
+    };
+    if let Err(error) = outcome {
+        steps.stop(error.downcast()?);
     }
-    let steps = trace.steps;
     caller.show(&steps, Steps::text)?;
     caller::verdict(steps.passes())
 }
@@ -192,10 +206,35 @@ impl<'a> Trace<'a> {
                 self.steps.pass(self.us, found);
                 Ok(addresses)
             }
+            Resolution::Silent if on_weft.is_err() && target.contains('.') => {
+                blocked(self.us, self.silent_server(target, &resolver))
+            }
             failure @ (Resolution::Unknown | Resolution::Silent) => {
                 blocked(self.us, self.why_unresolved(target, &on_weft?, &resolver, &failure))
             }
         }
+    }
+
+    /// Which server does not answer for a name outside weft's domain.
+    fn silent_server(&self, target: &str, resolver: &Resolver) -> String {
+        let (name, report) = (&self.sender.name, &self.names.report);
+        let ours = report.network.dns.map(IpAddr::from).filter(|ours| resolver.servers.contains(ours));
+        let own_name = format!("{}.", self.names.domain());
+        if ours.is_some_and(|ours| resolver::ask(self.sender, ours, &own_name) != Resolution::Silent) {
+            let servers = joined(report.dns.iter().flat_map(|dns| &dns.upstream), ", ");
+            return format!(
+                "{name} cannot resolve {target}: the host's name server {servers} does not answer, or fails; check /etc/resolv.conf and the way to that server"
+            );
+        }
+        if resolver.servers.contains(&cause::DOCKER_RESOLVER) {
+            return format!(
+                "{name} cannot resolve {target}: the name server behind Docker's resolver does not answer, or fails; it is that of `--dns`, or else the host's in /etc/resolv.conf"
+            );
+        }
+        format!(
+            "{name} cannot resolve {target}: its name server {} does not answer, or fails",
+            joined(&resolver.servers, ", ")
+        )
     }
 
     /// Why the sender does not resolve a name that weft knows with these addresses.
@@ -234,7 +273,7 @@ impl<'a> Trace<'a> {
                 let outcome =
                     if *failure == Resolution::Silent { "gives no answer" } else { "does not know weft's names" };
                 format!(
-                    "{cannot}: its resolver {servers} {outcome}. It needs weft's, {ours}: create it with `docker run $(weft env --dns-args) …`, or after `weft setup docker --dns`"
+                    "{cannot}: its resolver {servers} {outcome}. It needs weft's, {ours}: create it with `docker run --net weft …`, or with `$(weft env --dns-args)`"
                 )
             }
         }
@@ -339,6 +378,7 @@ impl<'a> Trace<'a> {
         self.policies(host, "ingress", from, to).await?;
         let (name, answer) = (self.names.name_of(to), ms(pong.answer_us.unwrap_or_default()));
         self.steps.pass(host, format!("{name} has {to} and answers in {answer}"));
+        cause::ensure_running(self.names, host, to)?;
         if let Some(port) = self.port_of(Protocol::Tcp) {
             self.connect(from, (to, port).into(), host).await?;
         }
@@ -353,7 +393,7 @@ impl<'a> Trace<'a> {
         let is_ours = self.names.report.all_pools().any(|pool| pool.range.contains(to));
         let port = self.port_of(Protocol::Tcp);
         if self.names.container_at(to).is_some_and(|one| one.down) || is_ours && port.is_none() {
-            return blocked(self.us, self.names.nobody(to));
+            return self.nobody(to).await;
         }
         let from = self.route(to)?;
         if self.sender.addresses.contains(&from) {
@@ -368,13 +408,25 @@ impl<'a> Trace<'a> {
         match self.sender.connect((from, 0).into(), (to, port).into(), CONNECT_TIMEOUT).await {
             Ok(()) => self.steps.pass(self.us, format!("{to} accepts connections at TCP port {port}")),
             Err(error) if is_ours && error.kind() != ErrorKind::ConnectionRefused => {
-                return blocked(self.us, self.names.nobody(to));
+                return self.nobody(to).await;
             }
             Err(error) => {
                 return blocked(self.us, format!("{to} does not accept connections at TCP port {port}: {error}"));
             }
         }
         Ok(())
+    }
+
+    /// Ends the trace at an address in weft's range that no container has.
+    async fn nobody(&self, to: IpAddr) -> Done {
+        let mut why = self.names.nobody(to);
+        let routes = routes_to(&Netlink::new()?, to, &self.names.report.network.bridge).await.unwrap_or_default();
+        if let Some(route) = routes.first() {
+            why += &format!(
+                "; this host's route {route} leads there, but overlaps weft's range, so containers do not take it"
+            );
+        }
+        blocked(self.us, why)
     }
 
     fn port_of(&self, wanted: Protocol) -> Option<u16> {

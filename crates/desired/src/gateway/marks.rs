@@ -12,12 +12,13 @@
 //! A reply to a client whose own address is in the subnet stays unmarked, and so leaves by the host's routes. The mark
 //! is one bit, and is cleared once the packet is routed, so other programs' marks keep their meaning.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Gateway;
-use crate::nft::Field::{Iifname, Oifname, OriginalSaddr, ReplyDaddr, Saddr};
-use crate::nft::{Chain, Hook, Rule, Table};
+use crate::nft::Field::{Iifname, Oifname, OriginalSaddr, ReplyDaddr, ReplySaddr, Saddr};
+use crate::nft::{Chain, Hook, Ip, Rule, Set, Table, Type, versioned};
 
 /// The bit of a packet's mark that selects the routes to containers. kube-proxy, Cilium, Tailscale and the CNI plugins
 /// use others.
@@ -31,7 +32,12 @@ const CLEAR_PRIORITY: i32 = -300;
 const BY_FLOW: &str = "mark_by_flow";
 
 /// Adds the chains that set and clear the mark. The table of services marks the first packet to a published port.
-pub(super) fn add_chains(table: &mut Table, bridge: &str, gateways: &[Arc<Gateway>]) {
+pub(super) fn add_chains(
+    table: &mut Table,
+    bridge: &str,
+    gateways: &[Arc<Gateway>],
+    local_backends: &BTreeSet<IpAddr>,
+) {
     let from_bridge = Rule::new().eq(Iifname, bridge);
     let mut by_flow = Vec::new();
     let mut arriving = Vec::new();
@@ -46,6 +52,13 @@ pub(super) fn add_chains(table: &mut Table, bridge: &str, gateways: &[Arc<Gatewa
         // A host without a default route finds these routes too, but it was not attached.
         let own = Rule::new().eq(Oifname, bridge).eq(Saddr(gateway.ip()), inner.addr());
         sent.push(own.ct_new().drop());
+    }
+    for ip in Ip::ALL.into_iter().filter(|_| !local_backends.is_empty()) {
+        let set = versioned("local_backends", ip);
+        let backends = local_backends.iter().copied().filter(|addr| Ip::of(*addr) == ip);
+        table.add_set(set.clone(), Set::new([Type::Addr(ip)]).with_keys(backends));
+        let to_backend = Rule::new().ip(ip).ct_original().ct_dnat().in_set([ReplySaddr(ip)], set);
+        by_flow.push(to_backend.set_mark_bits(TO_CONTAINERS));
     }
     arriving.push(from_bridge.set_mark_bits(TO_CONTAINERS).accept());
     arriving.push(Rule::new().goto(BY_FLOW));

@@ -14,6 +14,7 @@ mod marks;
 mod object;
 pub mod replies;
 mod table;
+pub mod uplinks;
 
 pub use marks::TO_CONTAINERS;
 pub use object::{Gateway, GatewayError, Rank, check, rank};

@@ -13,6 +13,8 @@
 //! Containers appear only as elements of each gateway's set of users.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::Cidr;
@@ -40,6 +42,8 @@ pub struct GatewayRules {
     pub gateways: Vec<Arc<Gateway>>,
     /// The containers of all hosts.
     pub containers: Vec<Arc<Container>>,
+    /// The host's own backends of the ports that it publishes in the local mode.
+    pub local_backends: BTreeSet<IpAddr>,
     /// Whether the host may carry any gateway. It may be forwarding then, so it keeps the table while its uplinks are down.
     pub is_candidate: bool,
     /// Whether the host has addresses of its own in the network.
@@ -104,7 +108,7 @@ fn table(rules: &GatewayRules) -> Table {
     table.add_chain("hide", Chain::filter(Hook::Postrouting, AFTER_NAT, hide));
     table.add_chain("pass", Chain::filter(Hook::Forward, FILTER_PRIORITY, pass));
     table.add_chain("arrive", arrive(rules.gateways.iter().map(AsRef::as_ref)));
-    marks::add_chains(&mut table, &rules.bridge, &rules.gateways);
+    marks::add_chains(&mut table, &rules.bridge, &rules.gateways, &rules.local_backends);
     table
 }
 

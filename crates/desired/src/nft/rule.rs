@@ -106,6 +106,8 @@ pub enum Field {
     OriginalSaddr(Ip),
     /// `ct reply ip daddr` or `ct reply ip6 daddr`: the flow's source after translation.
     ReplyDaddr(Ip),
+    /// `ct reply ip saddr` or `ct reply ip6 saddr`: the flow's destination after translation.
+    ReplySaddr(Ip),
     /// `ct original proto-dst`
     OriginalDport,
     /// `meta mark`; it can be set.
@@ -118,6 +120,8 @@ pub enum Field {
     ReversePath,
     /// `numgen random mod N`
     Random(u32),
+    /// `jhash ip saddr mod N`, with the same seed on all hosts.
+    SaddrHash(Ip, u32),
     /// A constant zero, as a part of a key.
     Zero(Type),
 }
@@ -138,6 +142,7 @@ impl Field {
             | Self::Daddr(ip)
             | Self::OriginalDaddr(ip)
             | Self::OriginalSaddr(ip)
+            | Self::ReplySaddr(ip)
             | Self::ReplyDaddr(ip) => Type::Addr(ip),
             Self::Sport | Self::Dport | Self::OriginalDport => Type::Port,
             Self::TcpFlags | Self::CtDirection => Type::Bytes(1),
@@ -151,6 +156,7 @@ impl Field {
             | Self::SaddrType
             | Self::DaddrType
             | Self::ReversePath
+            | Self::SaddrHash(..)
             | Self::Random(_) => Type::Integer,
             Self::Zero(kind) => kind,
         }
@@ -246,6 +252,7 @@ pub enum Step {
     Notrack,
     Masquerade,
     Snat(IpAddr),
+    KeepSource(Ip),
     Dnat { ip: Ip, addr: Source, port: u16 },
     Reject,
     RejectWithReset,
@@ -460,6 +467,11 @@ impl Rule {
     /// `snat to addr`
     pub fn snat(self, addr: IpAddr) -> Self {
         self.step(Step::Snat(addr))
+    }
+
+    /// `snat ip to ip saddr`, after which no other rule translates the flow's source.
+    pub fn keep_source(self, ip: Ip) -> Self {
+        self.step(Step::KeepSource(ip))
     }
 
     /// `dnat ip to addr:port`

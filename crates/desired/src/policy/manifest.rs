@@ -98,6 +98,13 @@ pub(crate) struct Peer {
     pub(crate) ip_block: Option<IpBlock>,
 }
 
+impl Peer {
+    /// Whether it stands for the clients from outside the network, and for no container.
+    pub(crate) fn is_outside(&self) -> bool {
+        self.pod_selector.as_ref().is_some_and(Selector::names_outside)
+    }
+}
+
 /// An address range, inside or outside the network.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct IpBlock {

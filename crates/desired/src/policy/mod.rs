@@ -33,4 +33,4 @@ pub use manifest::{Direction, KIND, Policy, PolicyProtocol};
 pub use selector::{Labels, Namespaces, namespace};
 pub use shared::{NegatedKeys, label_keys};
 pub use table::{Builder, Host, Interface, PolicyRules, TABLE};
-pub use verdicts::{Denied, Packet, Verdict, Verdicts, compile};
+pub use verdicts::{Denied, Outside, Packet, Verdict, Verdicts, compile};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use weft_api::policy::{NAMESPACE_LABEL, check_label};
+use weft_api::policy::{NAMESPACE_LABEL, OUTSIDE_LABEL, check_label};
 
 use crate::policy::field::{Field, Origin, Read};
 
@@ -62,6 +62,13 @@ impl Selector {
         let label = |(key, field): (&str, Field<'_>)| Ok((key.to_owned(), value(key, &field)?));
         let labels: Read<Labels> = labels.entries()?.into_iter().map(label).collect();
         Ok(Self { match_labels: labels?, match_expressions: expressions.list(Requirement::read)? })
+    }
+
+    /// Whether it asks for [`OUTSIDE_LABEL`] and nothing else.
+    pub(crate) fn names_outside(&self) -> bool {
+        self.match_expressions.is_empty()
+            && self.match_labels.len() == 1
+            && self.match_labels.get(OUTSIDE_LABEL).is_some_and(|value| value == "true")
     }
 
     /// Whether these labels meet every requirement.

@@ -27,6 +27,7 @@ mod base;
 mod blocks;
 mod isolation;
 mod members;
+mod outside;
 mod spoofing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,6 +67,10 @@ pub struct PolicyRules {
 pub struct Host {
     /// The host's own addresses; all traffic between them and its containers passes.
     pub addresses: BTreeSet<IpAddr>,
+    /// The MAC of its bridges.
+    pub mac: MacAddr,
+    /// The ingress addresses of all hosts.
+    pub ingress: BTreeSet<IpAddr>,
     /// The interfaces of its containers.
     pub interfaces: Vec<Interface>,
     /// The addresses that are registered on any host.
@@ -142,6 +147,7 @@ impl Builder {
         let mut table = self.base.clone();
         base::add_host_addresses(&mut table, &rules.host.addresses);
         spoofing::add_registered(&mut table, rules);
+        outside::add_sets(&mut table, &rules.host);
         self.isolation.add_to(&mut table);
         table.sets.extend(self.members.clone());
         Some(Arc::new(table))

@@ -1,6 +1,9 @@
 //! What policies mean: whether they allow a connection, and which of them deny it.
 
-use std::net::IpAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use weft_api::Cidr;
 
 use crate::policy::container::{Container, PeerSelector, named_port};
 use crate::policy::id::PolicyId;
@@ -15,6 +18,22 @@ pub struct Verdicts {
     policies: Vec<Policy>,
     containers: Vec<Container>,
     namespaces: Namespaces,
+    outside: Outside,
+}
+
+/// What tells the clients from outside the network from its containers.
+#[derive(Debug, Clone, Default)]
+pub struct Outside {
+    /// The ingress addresses of all hosts.
+    pub ingress: BTreeSet<IpAddr>,
+    /// weft's address ranges.
+    pub ranges: Vec<Cidr>,
+}
+
+impl Outside {
+    fn contains(&self, addr: IpAddr) -> bool {
+        self.ingress.contains(&addr) || !self.ranges.iter().any(|range| range.contains(addr))
+    }
 }
 
 /// The first packet of a connection.
@@ -54,10 +73,24 @@ pub fn compile<'a>(
 ) -> Verdicts {
     let mut policies: Vec<Policy> = policies.into_iter().cloned().collect();
     policies.sort_by_cached_key(|policy| (policy.rank(), policy.id.is_of_cluster().then(|| policy.id.clone())));
-    Verdicts { policies, containers: containers.to_vec(), namespaces: namespaces.clone() }
+    Verdicts { policies, containers: containers.to_vec(), namespaces: namespaces.clone(), outside: Outside::default() }
 }
 
 impl Verdicts {
+    /// Tells which addresses are those of clients from outside. Without that, all are that no container has.
+    #[must_use]
+    pub fn with_outside(self, outside: Outside) -> Self {
+        Self { outside, ..self }
+    }
+
+    /// An address at each end of every `ipBlock`. If a policy admits any client by its address, it admits one of these,
+    /// unless exceptions cover both ends.
+    pub fn named_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let rules = self.policies.iter().flat_map(|policy| policy.rules(Direction::Ingress));
+        let blocks = rules.flat_map(|rule| rule.peers).filter_map(|peer| peer.ip_block.as_ref());
+        blocks.flat_map(|block| [block.cidr.subnet().addr(), last_address(block.cidr)])
+    }
+
     /// Whether a new connection is allowed. Only an end that is a container with a port can deny it.
     pub fn judge(&self, packet: &Packet) -> Verdict {
         let ends = [(Direction::Egress, packet.from), (Direction::Ingress, packet.to)];
@@ -98,6 +131,7 @@ impl Verdicts {
             let matches = |rule: &PolicyRule<'_>| {
                 let has_peer = |peer: &Peer| match &peer.ip_block {
                     Some(block) => is_in_block(addr, block),
+                    None if peer.is_outside() => self.outside.contains(addr) && self.at(addr).next().is_none(),
                     None => {
                         let selector = PeerSelector::new(policy, peer, rule.action);
                         others.iter().any(|other| selector.selects(other, &self.namespaces))
@@ -121,6 +155,14 @@ impl Verdicts {
             }
         }
         None
+    }
+}
+
+fn last_address(cidr: Cidr) -> IpAddr {
+    let prefix = u32::from(cidr.prefix());
+    match cidr.addr() {
+        IpAddr::V4(addr) => Ipv4Addr::from_bits(addr.to_bits() | u32::MAX.checked_shr(prefix).unwrap_or(0)).into(),
+        IpAddr::V6(addr) => Ipv6Addr::from_bits(addr.to_bits() | u128::MAX.checked_shr(prefix).unwrap_or(0)).into(),
     }
 }
 

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_api::service::{HEALTH_LABEL, HEALTHY};
+use weft_api::service::{Balance, HEALTH_LABEL, HEALTHY};
 
+use crate::nft::Ip;
 use crate::policy::Container;
 use crate::service::Service;
 
@@ -17,26 +18,53 @@ pub struct Balanced {
     pub service: Arc<Service>,
     /// The addresses of the backends, of either family.
     pub backends: Vec<IpAddr>,
+    /// Those of them that are on this host.
+    pub local: Vec<IpAddr>,
     /// The addresses of containers excluded as unhealthy, each with its health status.
     pub ill: BTreeMap<IpAddr, String>,
 }
 
 impl Balanced {
-    /// Selects a service's backends from these containers, each given by its labels and addresses.
-    fn new<'a>(
-        service: Arc<Service>,
-        containers: impl Iterator<Item = (&'a BTreeMap<String, String>, &'a [IpAddr])>,
-    ) -> Self {
-        let (mut backends, mut ill) = (BTreeSet::new(), BTreeMap::new());
-        for (labels, addresses) in containers {
-            let own = service.backends(labels, addresses);
-            match labels.get(HEALTH_LABEL).filter(|health| *health != HEALTHY) {
-                None => backends.extend(own),
-                Some(health) => ill.extend(own.map(|addr| (addr, health.clone()))),
+    /// Selects a service's backends from these containers.
+    fn new<C: Borrow<Container>>(service: Arc<Service>, containers: &[C]) -> Self {
+        let mut backends = BTreeSet::new();
+        let mut local = BTreeSet::new();
+        let mut ill = BTreeMap::new();
+        for container in containers.iter().map(C::borrow) {
+            let Some(labels) = &container.labels else {
+                continue;
+            };
+            for addr in service.backends(labels, &container.addresses) {
+                if let Some(health) = labels.get(HEALTH_LABEL).filter(|health| *health != HEALTHY) {
+                    ill.insert(addr, health.clone());
+                    continue;
+                }
+                backends.insert(addr);
+                if container.port.is_some() {
+                    local.insert(addr);
+                }
             }
         }
-        Self { backends: backends.into_iter().collect(), ill, service }
+        Self { backends: backends.into_iter().collect(), local: local.into_iter().collect(), ill, service }
     }
+
+    /// The backends of one IP version that a client on this host may get, in ascending order.
+    pub(crate) fn for_clients(&self, ip: Ip) -> Vec<IpAddr> {
+        let local = of_version(&self.local, ip);
+        if self.service.options().balance == Balance::Local && !local.is_empty() {
+            return local;
+        }
+        of_version(&self.backends, ip)
+    }
+
+    /// The backends of one IP version that a client of this host's published ports may get, in ascending order.
+    pub(crate) fn for_published_ports(&self, ip: Ip) -> Vec<IpAddr> {
+        if self.service.options().publish_local { of_version(&self.local, ip) } else { self.for_clients(ip) }
+    }
+}
+
+fn of_version(all: &[IpAddr], ip: Ip) -> Vec<IpAddr> {
+    all.iter().copied().filter(|addr| Ip::of(*addr) == ip).collect()
 }
 
 /// Why a service does not work, if another of these, which come in the order of their names, has its address.
@@ -53,23 +81,16 @@ pub fn overshadowed<'a>(service: &Service, all: impl Iterator<Item = &'a Arc<Ser
 /// Selects a service's backends among the containers of hosts within reach. If there are none, uses those of hosts that were
 /// just lost and may be back soon, for example after a router upgrade, so that connections wait for them.
 pub fn balance<C: Borrow<Container>>(service: &Arc<Service>, reached: &[C], lost: &[C]) -> Balanced {
-    let among = |containers: &[C]| {
-        let labelled =
-            containers.iter().map(C::borrow).filter_map(|one| Some((one.labels.as_ref()?, &one.addresses[..])));
-        Balanced::new(service.clone(), labelled)
-    };
-    let reached = among(reached);
+    let reached = Balanced::new(service.clone(), reached);
     if !reached.backends.is_empty() {
         return reached;
     }
-    let lost = among(lost);
+    let lost = Balanced::new(service.clone(), lost);
     if lost.backends.is_empty() { reached } else { lost }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{iter, slice};
-
     use serde_json::json;
 
     use super::*;
@@ -82,8 +103,8 @@ mod tests {
         for (health, serves) in [(None, true), (Some("healthy"), true), (Some("starting"), false)] {
             let mut labels = BTreeMap::from([("app".to_owned(), "web".to_owned())]);
             labels.extend(health.map(|health| (HEALTH_LABEL.to_owned(), health.to_owned())));
-            let containers = iter::once((&labels, slice::from_ref(&addr)));
-            let balanced = Balanced::new(service.clone(), containers);
+            let container = Container { labels: Some(labels), addresses: vec![addr], port: None };
+            let balanced = Balanced::new(service.clone(), &[container]);
             assert_eq!(balanced.backends == [addr], serves, "{health:?}");
             assert_eq!(balanced.ill.contains_key(&addr), !serves, "{health:?}");
         }

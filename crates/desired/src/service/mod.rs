@@ -10,11 +10,12 @@
 //! Nothing here does I/O or reads a clock. Start with [`Service`], then [`Builder`].
 
 mod backends;
+mod choice;
 mod object;
 mod rules;
 mod table;
 
 pub use backends::{Balanced, balance, overshadowed};
 pub use object::{Service, ServiceError, check};
-pub use rules::{Publishing, ServiceRules};
+pub use rules::{Publishing, ReturnRoute, ServiceRules};
 pub use table::{Builder, TABLE, idle_table};

@@ -78,7 +78,7 @@ impl Service {
     }
 
     /// Whether its published ports admit a client with this address.
-    pub(crate) fn admits(&self, client: IpAddr) -> bool {
+    pub fn admits(&self, client: IpAddr) -> bool {
         let subnets = &self.options.publish_from;
         subnets.is_empty() || subnets.iter().any(|subnet| subnet.contains(client))
     }
@@ -89,6 +89,7 @@ impl Service {
         let mut closed = self.clone();
         closed.spec.ports.clear();
         closed.publication = None;
+        closed.options = api::Options::default();
         closed
     }
 

@@ -1,13 +1,13 @@
 //! What the table of services is built from.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use weft_api::Cidr;
 use weft_wire::Network;
 
-use crate::policy::Container;
+use crate::policy::{Container, Labels};
 use crate::service::Service;
 
 /// The services of one client, and the containers that may serve them.
@@ -38,6 +38,17 @@ pub struct Publishing {
     pub ingress: Vec<Cidr>,
 }
 
+/// A backend's route for what it sends from one port, which leads back through the host that has published that port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReturnRoute {
+    /// The number of the transport protocol.
+    pub protocol: u8,
+    /// The backend's address and port.
+    pub from: SocketAddr,
+    /// The host's ingress address.
+    pub via: Cidr,
+}
+
 impl Publishing {
     /// Each service with each ingress address by which it is published. Floating addresses come first, since they are among
     /// the host's own.
@@ -53,6 +64,25 @@ impl Publishing {
         }
         ways.sort_by_key(|(_, at, _)| at.is_none());
         ways
+    }
+
+    /// The routes by which a local container with these labels and addresses answers the clients of ports that are
+    /// published in the local mode. It keeps them while it is unhealthy, for the connections that it has.
+    pub fn return_routes(&self, labels: &Labels, addresses: &[IpAddr]) -> BTreeSet<ReturnRoute> {
+        let mut routes = BTreeSet::new();
+        for (service, _, ingress) in self.ways_in() {
+            if !service.options().publish_local {
+                continue;
+            }
+            for from in service.backends(labels, addresses).filter(|addr| ingress.contains(*addr)) {
+                routes.extend(service.published_ports().map(|port| ReturnRoute {
+                    protocol: port.protocol.number(),
+                    from: SocketAddr::new(from, port.target),
+                    via: ingress,
+                }));
+            }
+        }
+        routes
     }
 }
 

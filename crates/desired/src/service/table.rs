@@ -1,9 +1,10 @@
 //! The nftables table in the network namespace of each client.
 //!
 //! ```text
-//!   a new connection to a service's address and port     goes to one of its containers, chosen at random
+//!   a new connection to a service's address and port     goes to one of its containers
 //!   any other packet to that address                     is refused at once
-//!   on a host, a new connection to a published port      likewise, and from the host's ingress address
+//!   on a host, a new connection to a published port      likewise, and from the host's ingress address; in the
+//!                                                        local mode from the client's own
 //!   a refusal by a backend that has just been accepting  is dropped
 //! ```
 //!
@@ -28,11 +29,11 @@ use weft_api::service::{Port, Protocol};
 use crate::changed::changed;
 use crate::gateway::TO_CONTAINERS;
 use crate::nft::{
-    Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Source, Table, TableId, Type, Verdict, versioned,
+    Chain, Family, Field, Hook, Ip, LOCAL, Map, Name, Rule, Set, Table, TableId, Type, Verdict, versioned,
 };
 use crate::policy::Container;
 use crate::service::backends::balance;
-use crate::service::{Publishing, Service, ServiceRules};
+use crate::service::{Publishing, Service, ServiceRules, choice};
 use crate::tables::stray_resets;
 
 /// The table of services.
@@ -156,22 +157,27 @@ struct Compiled {
 impl Compiled {
     fn new(service: &Arc<Service>, rules: &ServiceRules) -> Self {
         let spec = service.spec();
-        let backends = balance(service, &rules.reached, &rules.lost).backends;
+        let balanced = balance(service, &rules.reached, &rules.lost);
         let chains = spec.addresses.iter().map(|own| {
             let ip = Ip::of(own.addr());
             let name = format!("to_{}_{}", spec.name, ip.name());
-            (own.addr(), name.into(), Arc::new(chain(ip, &spec.ports, &backends)))
+            (own.addr(), name.into(), Arc::new(chain(service, ip, &spec.ports, &balanced.for_clients(ip))))
         });
         Self { service: service.clone(), chains: chains.collect() }
     }
 }
 
 /// The chain for a service's address of one IP version.
-fn chain(ip: Ip, ports: &[Port], backends: &[IpAddr]) -> Chain {
-    let backends: Vec<IpAddr> = backends.iter().copied().filter(|addr| Ip::of(*addr) == ip).collect();
-    let spread = |port: &Port| of(port).eq(Field::Dport, port.port).dnat(ip, at_random(&backends), port.target);
-    let spread = ports.iter().filter(|_| !backends.is_empty()).map(spread);
-    Chain::new(spread.chain([Rule::new().reject_with_reset(), Rule::new().reject()]))
+fn chain(service: &Service, ip: Ip, ports: &[Port], backends: &[IpAddr]) -> Chain {
+    let mut rules = Vec::new();
+    if !backends.is_empty() {
+        let backend = choice::backend(service.options().balance, ip, backends);
+        rules.extend(
+            ports.iter().map(|port| of(port).eq(Field::Dport, port.port).dnat(ip, backend.clone(), port.target)),
+        );
+    }
+    rules.extend([Rule::new().reject_with_reset(), Rule::new().reject()]);
+    Chain::new(rules)
 }
 
 /// Adds the chains of published ports, and returns the rules that lead to them.
@@ -181,8 +187,8 @@ fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rule
         let (ip, subnet) = (Ip::of(ingress.addr()), ingress.subnet());
         let ports: Vec<Port> = service.published_ports().collect();
         let name = versioned(&format!("published_{}", service.spec().name), ip);
-        let backends = balance(service, &rules.reached, &rules.lost).backends;
-        table.add_chain(name.clone(), chain(ip, &ports, &backends));
+        let backends = balance(service, &rules.reached, &rules.lost).for_published_ports(ip);
+        table.add_chain(name.clone(), chain(service, ip, &ports, &backends));
         let clients = versioned(&format!("clients_{}", service.spec().name), ip);
         table.add_chain(clients.clone(), admit(service, ip, name));
         let to = |rule: Rule, field: fn(Ip) -> Field| match at {
@@ -193,7 +199,12 @@ fn publish(table: &mut Table, handshake: &mut Vec<Rule>, host: &Publishing, rule
             let new = to(of(port).eq(Field::Dport, port.port), Field::Daddr);
             arrive.push(new.eq(Field::DaddrType, LOCAL).jump(clients.clone()));
             let translated = to(of(port).ip(ip).ct_dnat().eq(Field::OriginalDport, port.port), Field::OriginalDaddr);
-            leave.push(translated.clone().in_subnet(Field::Daddr, subnet).snat(ingress.addr()));
+            let to_backend = translated.clone().in_subnet(Field::Daddr, subnet);
+            if service.options().publish_local {
+                // A backend would answer a client of its own subnet directly.
+                leave.push(to_backend.clone().not_in_subnet(Field::Saddr, subnet).keep_source(ip));
+            }
+            leave.push(to_backend.snat(ingress.addr()));
             handshake.push(translated.in_subnet(Field::Saddr, subnet).goto(RETRY));
         }
     }
@@ -245,12 +256,6 @@ fn of(port: &Port) -> Rule {
         Protocol::Tcp => Rule::new().tcp(),
         Protocol::Udp => Rule::new().udp(),
     }
-}
-
-/// One of these addresses, chosen anew for each packet.
-fn at_random(all: &[IpAddr]) -> Source {
-    let numbered = (0_u32..).zip(all.iter().copied());
-    Source::Map(Field::Random(all.len() as u32), Map::inline(numbered))
 }
 
 fn loopback(ip: Ip) -> Cidr {

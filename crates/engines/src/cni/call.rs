@@ -56,6 +56,14 @@ impl Call {
 
 /// The id that an attachment's addresses are filed under.
 pub(super) fn attachment_id(network: &str, container: &str, ifname: &str) -> Result<ContainerId, Failure> {
+    if let Err(error) = ContainerId::new(format!("{PREFIX}{network}")) {
+        return Err(Failure::config(format!(
+            "the network's name {network:?} cannot be part of an id ({error}): rename the network"
+        )));
+    }
+    if let Err(error) = ContainerId::new(format!("{PREFIX}{ifname}")) {
+        return Err(Failure::variable("CNI_IFNAME", error));
+    }
     let id = format!("{PREFIX}{network}:{container}:{ifname}");
     ContainerId::new(id).map_err(|error| Failure::variable("CNI_CONTAINERID", error))
 }
@@ -70,4 +78,22 @@ fn arguments(text: &str) -> BTreeMap<String, String> {
         .filter_map(|pair| pair.split_once('='))
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_part_of_an_id_that_is_at_fault_is_named() {
+        for (network, container, ifname, blamed) in [
+            ("my net", "c1", "eth0", "the network's name"),
+            ("réseau", "c1", "eth0", "the network's name"),
+            ("weft", "c 1", "eth0", "CNI_CONTAINERID"),
+            ("weft", "c1", "é", "CNI_IFNAME"),
+        ] {
+            let failure = format!("{:?}", attachment_id(network, container, ifname).unwrap_err());
+            assert!(failure.contains(blamed), "{failure}");
+        }
+    }
 }

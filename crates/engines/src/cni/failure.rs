@@ -8,6 +8,7 @@ use thiserror::Error;
 use weft_api::CallError;
 
 use crate::attach::AttachError;
+use crate::podman;
 
 /// Why something failed, with the specification's code for it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -86,6 +87,9 @@ impl From<AttachError> for Failure {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
+        if error.is_absence() && podman::is_rootless() {
+            return Self::attaching(podman::NEEDS_ROOT);
+        }
         let mut failure = if error.is_absence() { Self::later(&error) } else { Self::attaching(&error) };
         failure.is_router_missing = matches!(error, CallError::NotRunning { .. });
         failure.details = error.hint().unwrap_or_default().to_owned();

@@ -1,6 +1,6 @@
 //! The names and labels of an attachment, from all that its engine says.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_api::policy::{LABELS_LOST, NAMESPACE_LABEL, POD_NAME_LABEL, POD_UID_LABEL};
 
@@ -10,6 +10,9 @@ use super::engine::Described;
 
 /// The arguments that are not labels, by their beginnings.
 const OWN_ARGS: [&str; 3] = ["NOMAD_", "K8S_", "IgnoreUnknown"];
+
+/// How many digits of a container's id podman makes a name of.
+const SHORT_ID: usize = 12;
 
 /// What an attachment is called and selected by.
 #[derive(Debug, Default)]
@@ -28,6 +31,8 @@ impl Identity {
         identity.add_allocation(call);
         identity.labels.extend(config.labels.clone());
         identity.add_pod(call);
+        // Lists show the first name, and podman gives the beginning of the container's id as an alias.
+        identity.names.sort_by_key(|name| name.len() >= SHORT_ID && call.container.starts_with(name.as_str()));
         identity
     }
 
@@ -53,10 +58,12 @@ impl Identity {
 
     /// A pod is `POD.NAMESPACE`, and the router looks up its labels by name and uid. podman gives only the name.
     fn add_pod(&mut self, call: &Call) {
-        let (pod, Some(namespace)) = (call.arg("K8S_POD_NAME"), call.arg("K8S_POD_NAMESPACE")) else {
-            return self.names.extend(call.arg("K8S_POD_NAME").map(str::to_owned));
+        let pod = call.arg("K8S_POD_NAME");
+        let Some(namespace) = call.arg("K8S_POD_NAMESPACE") else {
+            self.names.splice(..0, pod.map(str::to_owned));
+            return;
         };
-        self.names.extend(pod.map(|pod| format!("{pod}.{namespace}")));
+        self.names.splice(..0, pod.map(|pod| format!("{pod}.{namespace}")));
         for (label, value) in
             [(NAMESPACE_LABEL, Some(namespace)), (POD_NAME_LABEL, pod), (POD_UID_LABEL, call.arg("K8S_POD_UID"))]
         {
@@ -70,16 +77,14 @@ impl Identity {
         self.labels.insert(key.to_owned(), value.to_owned());
     }
 
-    /// The names to register. One with a dot is written whole, so that it is not taken for one of another domain.
+    /// The names to register, the container's own first. One with a dot is written whole, so that it is not taken for one of another domain.
     pub(super) fn names(&self, domain: Option<&str>) -> Vec<String> {
         let whole = |name: &String| match domain {
             Some(domain) if name.contains('.') => format!("{name}.{domain}"),
             Some(_) | None => name.clone(),
         };
-        let mut names: Vec<String> = self.names.iter().map(whole).collect();
-        names.sort_unstable();
-        names.dedup();
-        names
+        let mut seen = BTreeSet::new();
+        self.names.iter().map(whole).filter(|name| seen.insert(name.clone())).collect()
     }
 }
 
@@ -109,7 +114,7 @@ mod tests {
     fn an_allocation_has_its_group_job_namespace_and_arguments() {
         let args = "IgnoreUnknown=true;NOMAD_JOB_ID=shop/periodic-1;NOMAD_GROUP_NAME=api;NOMAD_NAMESPACE=prod;role=web;nomad.job=x";
         let (names, labels) = identity(json!({}), args, Value::Null);
-        assert_eq!(names, ["api.shop.prod.weft.local.", "api.shop.weft.local."]);
+        assert_eq!(names, ["api.shop.weft.local.", "api.shop.prod.weft.local."]);
         assert_eq!(
             labels,
             json!({ NAMESPACE_LABEL: "prod", "nomad.job": "shop", "nomad.group": "api", "role": "web" })

@@ -18,7 +18,7 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 use thiserror::Error;
 use weft_api::project::{Claim, project_of};
-use weft_api::service::{HEALTH_LABEL, NAME_LABEL};
+use weft_api::service::{HEALTH_LABEL, NAME_LABEL, PAUSED_LABEL};
 use weft_api::types::is_engine_id;
 use weft_api::{Cidr, ContainerId, ContainerIdError};
 use weft_wire::MacAddr;
@@ -69,6 +69,8 @@ pub struct ListedContainer {
     pub name: String,
     /// Whether it runs, paused or not.
     pub running: bool,
+    /// Whether it is paused.
+    pub paused: bool,
     /// What its health check says, if it has one, in Docker's words.
     pub health: Option<String>,
     /// The service of a Compose project that it answers for.
@@ -583,6 +585,7 @@ fn seen(summary: ContainerSummary) -> Option<Result<ListedContainer, DockerError
         id,
         name: summary.names.into_iter().next().unwrap_or_default(),
         running: matches!(summary.state.as_str(), "running" | "paused"),
+        paused: summary.state == "paused",
         health: health(&summary.status),
         service: project_service(&summary.labels),
         declares: summary.labels.get(NAME_LABEL).cloned(),
@@ -609,6 +612,10 @@ pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerCon
     if !matches!(state.health.status.as_str(), "" | "none") {
         labels.insert(HEALTH_LABEL.to_owned(), state.health.status);
     }
+    labels.remove(PAUSED_LABEL);
+    if state.paused {
+        labels.insert(PAUSED_LABEL.to_owned(), true.to_string());
+    }
     let ends = found.network_settings.networks.into_values();
     let aliases = ends.flat_map(|end| aliases_at(end.endpoint_id, end.aliases));
     let sources = NameSources {
@@ -628,8 +635,19 @@ pub(crate) fn container(name: &str, found: ContainerDetails) -> Result<DockerCon
 }
 
 /// The container events that may affect names and services.
-const EVENTS: &[&str] =
-    &["create", "start", "kill", "die", "destroy", "rename", "unpause", "connect", "disconnect", "health_status"];
+const EVENTS: &[&str] = &[
+    "create",
+    "start",
+    "kill",
+    "die",
+    "destroy",
+    "rename",
+    "pause",
+    "unpause",
+    "connect",
+    "disconnect",
+    "health_status",
+];
 /// The error when the event stream ends.
 pub(crate) const NO_EVENTS: &str = "Docker's event stream ended";
 const PING_TIMEOUT: Duration = Duration::from_millis(500);

@@ -55,6 +55,7 @@ objects! {
 
     struct State {
         running: bool = "Running",
+        paused: bool = "Paused",
         pid: i64 = "Pid",
         error: String = "Error",
         started_at: String = "StartedAt",

@@ -14,5 +14,6 @@ pub mod inside;
 pub(crate) mod netns_lookup;
 pub mod poller;
 pub mod ports;
+pub(crate) mod return_routes;
 pub mod sandboxes;
 pub mod survey;

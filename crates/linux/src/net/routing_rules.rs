@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
 use weft_api::Cidr;
 
 use crate::net::netlink::{NetlinkResultExt, attribute};
@@ -21,6 +21,8 @@ pub(crate) struct Rule {
     /// A subnet other than that of all addresses.
     pub(crate) to: Option<Cidr>,
     pub(crate) iif: Option<String>,
+    /// A transport protocol and a source port.
+    pub(crate) source_port: Option<(u8, u16)>,
     pub(crate) mark: Option<u32>,
     /// The bits of the mark that count, unless all do.
     pub(crate) mark_mask: Option<u32>,
@@ -60,6 +62,8 @@ impl Rule {
             from: attribute!(all, RuleAttribute::Source(addr) => *addr),
             to: attribute!(all, RuleAttribute::Destination(addr) => Cidr::of(*addr, message.header.dst_len)),
             iif: attribute!(all, RuleAttribute::Iifname(name) => name.clone()),
+            source_port: attribute!(all, RuleAttribute::IpProtocol(protocol) => u8::from(*protocol))
+                .zip(attribute!(all, RuleAttribute::SourcePortRange(ports) => ports.start)),
             mark: attribute!(all, RuleAttribute::FwMark(mark) => *mark),
             mark_mask: attribute!(all, RuleAttribute::FwMask(mask) => *mask).filter(|mask| *mask != u32::MAX),
             table: attribute!(all, RuleAttribute::Table(table) => *table).unwrap_or(0),
@@ -80,6 +84,8 @@ impl Rule {
             self.from.map(RuleAttribute::Source),
             self.to.map(|to| RuleAttribute::Destination(to.addr())),
             self.iif.map(RuleAttribute::Iifname),
+            self.source_port.map(|(protocol, _)| RuleAttribute::IpProtocol(protocol.into())),
+            self.source_port.map(|(_, port)| RuleAttribute::SourcePortRange(RulePortRange { start: port, end: port })),
             self.mark.map(RuleAttribute::FwMark),
             self.mark_mask.map(RuleAttribute::FwMask),
             self.skips_default.then_some(RuleAttribute::SuppressPrefixLen(0)),

@@ -368,7 +368,7 @@ pub fn remove_tables() -> Result<(), nftables::Error> {
 /// # Errors
 /// The kernel refuses.
 pub async fn remove_routing_rules(netlink: &Netlink, bridge: &str) -> Result<(), NetlinkError> {
-    gateways::steer(netlink, bridge, &BTreeSet::new(), BTreeSet::new()).await
+    gateways::remove_routes(netlink, bridge).await
 }
 
 /// Makes a value the next version for other parts, unless it is the same as the last.
@@ -381,8 +381,15 @@ fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
 }
 
 /// The driver's tables on the host, but for the interlock, which ends with the router.
-const TABLES: [TableId; 6] =
-    [vxlan_guard::TABLE, expose::TABLE, router_advertisements::TABLE, policy::TABLE, gateway::TABLE, service::TABLE];
+const TABLES: [TableId; 7] = [
+    vxlan_guard::TABLE,
+    expose::TABLE,
+    router_advertisements::TABLE,
+    policy::TABLE,
+    gateway::TABLE,
+    gateway::uplinks::TABLE,
+    service::TABLE,
+];
 /// The most reports that wait to be read.
 const MAX_REPORTS: usize = 256;
 /// How long a stopping router waits for the parts: less than its successor waits for the lock.

@@ -29,16 +29,16 @@ use weft_dns::{Client, Domain, Name};
 use weft_gossip::{Binding, ContainerEntry, Entry, Topic};
 use weft_wire::PeerName;
 
-use self::declared::{ADDRESSES_LABEL, Allocator, Declared};
+use self::declared::{ADDRESSES_LABEL, Allocator, Declared, Running};
 use self::projects::{Membership, Projects};
 use self::scoping::{Described, Scoping};
 pub(crate) use self::selectors::{Selectors, Wanted};
-use crate::Config;
 use crate::counted::Counted;
 use crate::endpoints::{self, Endpoints, Interface};
 use crate::mesh::Mesh;
 use crate::state::Sections;
 use crate::warning::Warning;
+use crate::{Config, Now};
 
 /// How many containers are named in warnings of one kind.
 const MAX_WARNINGS: usize = 8;
@@ -80,6 +80,8 @@ pub(crate) struct Changes {
     pub(crate) remote: u64,
     /// The services that containers declare.
     pub(crate) declared: u64,
+    /// The services of which Docker has containers, running or not.
+    pub(crate) stopped: u64,
     /// Anything that [`Containers::save`] writes.
     pub(crate) saved: u64,
 }
@@ -90,7 +92,7 @@ impl Containers {
         Self {
             endpoints: Endpoints::new(state, ports, mesh, now),
             wanted: Wanted::default(),
-            declared: Declared::new(&state.declared_services, now),
+            declared: Declared::new(state),
             projects: Projects::default(),
             other_links: BTreeMap::new(),
             local: BTreeMap::new(),
@@ -110,13 +112,21 @@ impl Containers {
             described: self.remote.changes(),
             remote: self.remote.changes() + self.restricted.changes(),
             declared: self.declarations,
-            saved: self.rebuilds + self.declarations,
+            stopped: self.endpoints.docker_services.changes(),
+            saved: self.rebuilds
+                + self.declarations
+                + self.declared.records.changes()
+                + self.endpoints.docker_services.changes(),
         }
     }
 
     pub(crate) fn save(&self, state: &mut Sections, selectors: &Selectors) {
         self.endpoints.save(state, !selectors.is_empty());
-        state.declared_services = self.declared.saved();
+        let records = self.declared.records.all();
+        state.declared_services.clone_from(self.declared.local());
+        state.service_records.clone_from(records);
+        state.docker_services =
+            self.endpoints.docker_services.iter().filter(|name| records.contains_key(*name)).cloned().collect();
     }
 
     /// The labels of a local container; `None` while they are not known.
@@ -143,6 +153,7 @@ impl Containers {
     /// A peer is gone, and its containers with it.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.remote.retain(|(of, _), _| *of != peer);
+        self.declared.records.forget(peer);
     }
 
     /// Rebuilds the local containers that have changed, and returns their ids.
@@ -199,20 +210,35 @@ impl Containers {
         self.restricted.update(restricted);
     }
 
-    /// As [`Declared::review`].
-    pub(crate) fn review_declared(
+    /// As [`Declared::find_running`].
+    pub(crate) fn find_running_services(
         &mut self,
         us: PeerName,
         added: impl Fn(&str) -> bool,
         allocator: &mut impl Allocator,
-        now: Instant,
-    ) {
+    ) -> Running {
         let mut declared = std::mem::take(&mut self.declared);
-        let saved = declared.saved();
+        let before = declared.local().clone();
         let all = self.local().map(|container| (us, container)).chain(self.remote());
-        let has_changed = declared.review(us, all, added, allocator, now);
+        let running = declared.find_running(us, all, added, allocator);
         self.declared = declared;
-        self.declarations += u64::from(has_changed || saved != self.declared.saved());
+        self.declarations += u64::from(before != *self.declared.local());
+        running
+    }
+
+    /// As [`Declared::review`].
+    pub(crate) fn review_declared(
+        &mut self,
+        running: Running,
+        added: impl Fn(&str) -> bool,
+        knows_others: bool,
+        mesh: &mut Mesh,
+        now: Now,
+    ) {
+        let unplugged = self.endpoints.iter().filter(|record| record.interfaces.is_empty());
+        let mut stopped: BTreeSet<&str> = unplugged.filter_map(|record| record.labels.get(NAME_LABEL)).collect();
+        stopped.extend(self.endpoints.docker_services.iter().map(String::as_str));
+        self.declarations += u64::from(self.declared.review(running, &stopped, added, knows_others, mesh, now));
     }
 
     /// Publishes these local containers, or `all` if the selectors have changed.
@@ -235,7 +261,7 @@ impl Containers {
                     Some(own) => {
                         let mut labels = filter.apply(own);
                         labels.remove(ADDRESSES_LABEL);
-                        labels.extend(self.declared.published(own).into_iter().flatten());
+                        labels.extend(self.declared.published(own));
                         labels
                     }
                     // Other hosts need its namespace to hide its names, and to say why.
@@ -286,21 +312,26 @@ impl Containers {
         let Some(declaring) = self.declared.hosts.get(service) else {
             return Vec::new();
         };
+        let mut labelled: Option<BTreeSet<(PeerName, IpAddr)>> = None;
         let mut namesakes = Vec::new();
         for record in mesh.names().records_of(name) {
             if declaring.contains(&record.origin) || self.scoping.hidden.contains(record) {
                 continue;
             }
-            let mut all = self.local().map(|container| (mesh.name(), container)).chain(self.remote());
             if Owner::of(&record.container) == Owner::Operator
-                || all.any(|(host, one)| {
-                    host == record.origin && one.labels.is_some() && one.addresses.contains(&record.addr)
-                })
+                || labelled.get_or_insert_with(|| self.labelled(mesh.name())).contains(&(record.origin, record.addr))
             {
                 namesakes.push(record.addr);
             }
         }
         namesakes
+    }
+
+    /// The addresses of the containers whose labels are known, each with its host.
+    fn labelled(&self, us: PeerName) -> BTreeSet<(PeerName, IpAddr)> {
+        let all = self.local().map(|container| (us, container)).chain(self.remote());
+        let known = all.filter(|(_, container)| container.labels.is_some());
+        known.flat_map(|(host, container)| container.addresses.iter().map(move |addr| (host, *addr))).collect()
     }
 
     /// The containers of all hosts.

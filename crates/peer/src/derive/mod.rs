@@ -159,7 +159,7 @@ impl Peer {
         if self.derived.steps.networks.begin(&[self.networks.changes()]) {
             self.follow_networks(now);
         }
-        self.follow_selectors(at);
+        self.follow_selectors(now);
         self.follow_service_names();
         self.follow_gateways(now);
         self.follow_kernel(at);
@@ -265,7 +265,8 @@ impl Peer {
     }
 
     /// Follows services and all else that selects containers, and publishes the labels that they select by.
-    fn follow_selectors(&mut self, now: Instant) {
+    fn follow_selectors(&mut self, time: Now) {
+        let now = time.instant;
         let mut rebuilt = self.containers.rebuild();
         let (mesh, containers) = (self.mesh.changes(), self.containers.changes());
         let is_alone = u64::from(self.mesh.links().info().is_empty());
@@ -282,6 +283,9 @@ impl Peer {
             objects,
             self.containers.changes().local,
             self.containers.changes().remote,
+            self.containers.changes().stopped,
+            self.containers.declared.records.changes(),
+            self.containers.declared.records.remote_changes(),
             self.cluster.policy_changes(),
             mesh.scopes,
             if self.mesh.macs().owners().is_enforced() { mesh.owners } else { 0 },
@@ -291,12 +295,12 @@ impl Peer {
         ];
         if self.derived.steps.services.begin(&inputs) {
             let allocator = ServiceAllocator {
-                may_allocate: self.derived.is_up_to_date() && self.cluster.ensure_nodes_known(&self.mesh).is_ok(),
+                knows_others: self.derived.is_up_to_date() && self.cluster.ensure_nodes_known(&self.mesh).is_ok(),
                 checks_addresses: self.config.keeps(Rule::ServiceAddresses),
                 reservations: &mut self.upkeep.reservations,
                 mesh: &mut self.mesh,
                 outbox: &mut self.outbox,
-                now,
+                now: time,
             };
             self.services.review(&self.objects, &mut self.containers, allocator);
         }
@@ -310,7 +314,7 @@ impl Peer {
         ]) {
             self.derive_selectors();
         }
-        let inputs = [self.derived.selectors.changes(), self.containers.wanted.changes()];
+        let inputs = [self.derived.selectors.changes(), declared, self.containers.wanted.changes()];
         let all = self.derived.steps.published_labels.begin(&inputs);
         self.containers.publish(rebuilt, &self.derived.selectors, all, &mut self.mesh, now);
     }
@@ -377,6 +381,7 @@ impl Peer {
             self.objects.changes(),
             self.cluster.policy_changes(),
             self.services.changes(),
+            self.mesh.changes().scopes,
             self.derived.selectors.changes(),
             self.derived.host_addresses.changes(),
             self.derived.host_ports.changes(),

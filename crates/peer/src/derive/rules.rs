@@ -2,9 +2,11 @@
 //!
 //! Invariant: what is built here depends on the fields of [`Sources`] alone, so building it twice changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use weft_desired::policy::{Host, Interface};
+use weft_desired::service::Publishing;
 use weft_desired::{
     ContainerPort, Containers as DesiredContainers, Desired, Exposed, GatewayRules, HostFilter, HostFlows, Links,
     PolicyRules, ServiceRules,
@@ -70,7 +72,9 @@ impl Sources<'_> {
         let had_gateways = self.objects.ever_had(Kind::Gateway) || self.objects.ever_had(Kind::Service);
         let had_services = self.services.ever_had_tables();
         desired.policies.set(self.policy_rules());
-        let ports = self.container_ports();
+        let ports = self.container_ports(of_host.host.as_ref());
+        let return_routes = ports.values().filter_map(|port| port.return_routes.as_ref()).flatten();
+        let local_backends = return_routes.map(|route| route.from.ip()).collect();
         desired.containers.set(DesiredContainers { ports, services: had_services.then_some(services) });
         if had_gateways || self.exposure.is_exposed() {
             desired.flows.set(self.host_flows(of_host.clone()));
@@ -80,7 +84,7 @@ impl Sources<'_> {
             desired.listeners.set(self.services.published_at_own_addresses());
         }
         if had_gateways {
-            desired.gateway_rules.set(self.gateway_rules());
+            desired.gateway_rules.set(self.gateway_rules(local_backends));
         }
         desired
     }
@@ -91,6 +95,7 @@ impl Sources<'_> {
         let exposed = self.exposure.cidrs().into_iter();
         HostFlows {
             services,
+            local_ports: self.services.local_ports().clone(),
             ports: Option::clone(&self.derived.host_ports),
             gateways: gateways.iter().map(|one| (one.clone(), self.gateways.is_active(one))).collect(),
             containers: if gateways.is_empty() { Vec::new() } else { self.containers.all() },
@@ -113,6 +118,7 @@ impl Sources<'_> {
             addresses: interface.addresses.clone(),
             is_up: interface.is_up(),
         });
+        let ingress = self.services.all_ingress(&self.derived.selectors.services, self.mesh);
         let (known_addresses, known_macs) = self.derived.registered.iter().unzip();
         PolicyRules {
             policies,
@@ -120,6 +126,8 @@ impl Sources<'_> {
             containers: self.containers.all(),
             host: Host {
                 addresses: self.derived.own_addresses(self.config, self.exposure, self.kernel),
+                mac: self.mesh.name().to_mac(),
+                ingress: ingress.into_iter().map(|(_, addr)| addr).collect(),
                 interfaces: interfaces.collect(),
                 known_addresses,
                 known_macs,
@@ -128,7 +136,7 @@ impl Sources<'_> {
         }
     }
 
-    fn gateway_rules(&self) -> GatewayRules {
+    fn gateway_rules(&self, local_backends: BTreeSet<IpAddr>) -> GatewayRules {
         let gateways = self.gateways.with_uplink(&self.derived.carried);
         GatewayRules {
             bridge: self.config.bridge.clone(),
@@ -138,23 +146,29 @@ impl Sources<'_> {
                 self.containers.all()
             },
             gateways,
+            local_backends,
             is_candidate: self.gateways.is_candidate(),
             is_exposed: self.exposure.is_exposed(),
             is_complete: self.derived.is_up_to_date(),
         }
     }
 
-    fn container_ports(&self) -> BTreeMap<String, ContainerPort> {
-        let (all, has_routes) = (&self.derived.selectors.gateways, self.objects.ever_had(Kind::Gateway));
-        let ports = self.containers.endpoints.interfaces().map(|interface| {
-            let routes = (has_routes && interface.is_on_default_network()).then(|| {
-                gateways::routes(all, self.containers.labels(&interface.container).as_ref(), &interface.addresses)
-            });
-            (
-                interface.port.clone(),
-                ContainerPort { network: interface.key.map(|(network, _)| network), mac: interface.mac, routes },
-            )
-        });
-        ports.collect()
+    fn container_ports(&self, publishing: Option<&Publishing>) -> BTreeMap<String, ContainerPort> {
+        let had_gateways = self.objects.ever_had(Kind::Gateway);
+        let publishing = publishing.filter(|_| self.objects.ever_had(Kind::Service));
+        let mut ports = BTreeMap::new();
+        for interface in self.containers.endpoints.interfaces() {
+            let network = interface.key.map(|(network, _)| network);
+            let mut port = ContainerPort { network, mac: interface.mac, routes: None, return_routes: None };
+            if interface.is_on_default_network() && (had_gateways || publishing.is_some()) {
+                let labels = self.containers.labels(&interface.container);
+                let addresses = &interface.addresses;
+                port.routes = had_gateways
+                    .then(|| gateways::routes(&self.derived.selectors.gateways, labels.as_ref(), addresses));
+                port.return_routes = publishing.map(|host| host.return_routes(&labels.unwrap_or_default(), addresses));
+            }
+            ports.insert(interface.port.clone(), port);
+        }
+        ports
     }
 }

@@ -29,6 +29,9 @@ const OF_THE_HOST: [Owner; 2] = [Owner::Process, Owner::Namespace];
 impl EndpointCommands<'_> {
     /// Takes an engine's report of all that it has.
     pub fn sync(&mut self, report: &Sync) -> Outcome<Synced> {
+        if report.owners.contains(&Owner::Docker) {
+            self.endpoints.docker_services.update(report.declared.iter().cloned().collect());
+        }
         let running = keys(&report.running);
         let stopped = keys(&report.stopped);
         let synced = self.review(&report.owners, &keys(&report.just_ended), |record| match key(record.id.as_str()) {

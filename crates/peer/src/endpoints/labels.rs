@@ -65,6 +65,11 @@ impl KnownLabels {
         Some(labels)
     }
 
+    /// The value of one label, as far as it is known.
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
+        self.operator.get(key).or_else(|| self.engine.as_ref()?.get(key)).map(String::as_str)
+    }
+
     /// Whether the engine has yet to report its labels.
     pub(crate) fn are_awaited(&self) -> bool {
         self.engine.is_none() && self.is_reported_again

@@ -43,6 +43,7 @@ pub use self::labels::check_labels;
 pub(crate) use self::record::Endpoint;
 use self::record::{Reservation, Standing};
 use crate::convert;
+use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::scope::Scope;
 use crate::state::{NameState, Sections};
@@ -59,6 +60,8 @@ pub(crate) struct Endpoints {
     ports: Option<Ports>,
     /// The ids of the records that were edited since [`Self::take_edited`].
     edited: BTreeSet<String>,
+    /// The services that the labels of Docker's containers declare, whether those run or not.
+    pub(crate) docker_services: Counted<BTreeSet<String>>,
     /// This host's scope, if it has one.
     pub(crate) scope: Option<Scope>,
 }
@@ -73,7 +76,7 @@ impl Endpoints {
     /// Restores the records of the last run. `ports` are those that exist, if that is known. Their interfaces are
     /// registered by [`Self::renumber`].
     pub(crate) fn new(state: &Sections, ports: Option<&BTreeSet<String>>, mesh: &Mesh, now: Instant) -> Self {
-        let mut all = Self::default();
+        let mut all = Self { docker_services: Counted::new(state.docker_services.clone()), ..Self::default() };
         for (holder, ..) in mesh.ipam.holders() {
             // Its attach may have been under way, unless the state has an interface of it.
             all.restore(holder.as_str(), now, |record| record.awaits_interface = true);

@@ -44,7 +44,7 @@ impl Gateways {
                 ..Local::default()
             };
             let trouble = gateway.trouble.as_deref().map(GatewayTrouble::from_wire);
-            let status = GatewayStatus { trouble, has_address: gateway.is_active };
+            let status = GatewayStatus { trouble, has_address: gateway.is_active, is_contested: false };
             gateways.local.insert(name.clone(), local);
             gateways.status.insert(name, status);
         }

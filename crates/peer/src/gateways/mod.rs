@@ -9,6 +9,7 @@
 //!
 //! Rules are installed before the host carries a gateway and stay when it steps down, so no packet bypasses them.
 
+mod backends;
 mod candidacy;
 mod handover;
 mod holder;
@@ -22,12 +23,14 @@ use tracing::info;
 use weft_api::report::Reach;
 use weft_api::{Cidr, gateway as api};
 use weft_desired::gateway::{Gateway, Rank};
+use weft_desired::nft::Ip;
 use weft_desired::policy::{Container, Labels};
 use weft_desired::service::Service;
 use weft_desired::{GatewayInstance, GatewayStatus, GatewayTrouble, Part, Subject};
 use weft_gossip::{CarrierEntry, Entry, Topic};
 use weft_wire::PeerName;
 
+use self::backends::Backends;
 use self::candidacy::{Candidacy, Own, Rival};
 pub(crate) use self::handover::HandedGateway;
 use self::holder::Holder;
@@ -68,6 +71,7 @@ struct Local {
     candidacy: Candidacy,
     /// Why it cannot carry it, if so.
     trouble: Option<GatewayTrouble>,
+    backends: Backends,
     /// The first version of the gateways' table that has its rules, and the gateway that those are for.
     rules: Option<(u64, Arc<Gateway>)>,
     /// It has the gateway's addresses: from when its rules are in force.
@@ -131,11 +135,22 @@ impl Gateways {
                 .trouble(Part::GatewayRules, &Subject::Host)
                 .or_else(|| kernel.trouble(Part::GatewayRules, &Subject::Object(name.clone())))
                 .map(|why| GatewayTrouble::Other(why.to_owned()));
-            let trouble = rules.or_else(|| status?.trouble.clone());
+            let backends = Backends::of(gateway, &kernel.desired.services);
+            let lacks_backends = match backends {
+                Backends::Available => false,
+                Backends::NoneLocal => true,
+                // Who else has an IPv6 address cannot be asked, so any host that is missing may.
+                Backends::NoneReached => {
+                    gateway.ip() == Ip::V6
+                        && mesh.other_hosts().into_iter().any(|host| mesh.reach(host) == Reach::Unreachable)
+                }
+            };
+            let trouble =
+                rules.or_else(|| status?.trouble.clone()).or(lacks_backends.then_some(GatewayTrouble::NoBackend));
             let Some(rank) = ranked(gateway, mesh.name(), trouble.as_ref(), mesh) else {
                 continue;
             };
-            let mut local = Local { trouble, ..before.remove(name).unwrap_or_default() };
+            let mut local = Local { trouble, backends, ..before.remove(name).unwrap_or_default() };
             let own = Own {
                 rank,
                 can: status.is_some() && is_able(local.trouble.as_ref()),
@@ -224,6 +239,7 @@ impl Gateways {
                 is_active: local.is_active,
                 announces: local.announced_until.is_some_and(|until| now < until),
                 probes: !local.holder.may_be_rival(now),
+                yields: local.backends == Backends::NoneReached,
                 users: match (local.is_active, gateway.spec().address, gateway.inner()) {
                     (true, Some(_), Some(_)) => gateway.users(&containers()).collect(),
                     _ => Vec::new(),
@@ -270,9 +286,19 @@ impl Gateways {
             let has_better = all.iter().any(|(peer, why)| Some(*peer) == carrier && why.is_none());
             let unable = |(peer, why): (PeerName, Option<GatewayTrouble>)| {
                 let why = why.filter(|why| has_better || !is_able(Some(why)))?;
+                if is_carried && why == GatewayTrouble::NoBackend {
+                    return None;
+                }
                 Some(format!("{} cannot carry it: {why}", mesh.nickname(peer)))
             };
             trouble.extend(all.into_iter().filter_map(unable).take(MAX_NAMED));
+        }
+        if let Some(address) = spec.address.filter(|_| self.status.get(&spec.name).is_some_and(|own| own.is_contested))
+        {
+            trouble.push(format!(
+                "another machine answers for {address} beside {}, so connections may fail: `arping {address}` from a third one shows its MAC",
+                mesh.nickname(mesh.name())
+            ));
         }
         trouble.extend(missing_hosts(&spec.hosts, mesh));
         trouble

@@ -82,6 +82,8 @@ impl Mesh {
             | Entry::Container(..)
             | Entry::WantedLabels(_)
             | Entry::Trust(_)
+            | Entry::Declared(..)
+            | Entry::Ingress(_)
             | Entry::Carrier(..) => {
                 self.events.push_back(Event::Published(peer, entry));
             }
@@ -114,6 +116,8 @@ impl Mesh {
             | Entry::Container(..)
             | Entry::WantedLabels(_)
             | Entry::Trust(_)
+            | Entry::Declared(..)
+            | Entry::Ingress(_)
             | Entry::Carrier(..) => {
                 self.events.push_back(Event::Withdrawn(peer, entry));
             }

@@ -3,7 +3,7 @@
 //! A new section is a field here, with `default` and `skip_serializing_if`: earlier releases refuse a key that they do
 //! not know. The part that owns it fills it in its `save`, and nothing else has to copy it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::swap;
 use std::net::IpAddr;
 
@@ -105,6 +105,12 @@ pub struct Sections {
     /// The addresses of the services that our own containers declare, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared_services: BTreeMap<String, Vec<Cidr>>,
+    /// The records of the services that containers of any host declare, or did, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub service_records: BTreeMap<String, super::ServiceRecord>,
+    /// Those of them of which Docker has containers on this host, running or not.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub docker_services: BTreeSet<String>,
 }
 
 impl Sections {

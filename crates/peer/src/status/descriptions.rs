@@ -54,7 +54,7 @@ impl PolicyView {
         });
         let policies = self.policies.iter().map(|entry| entry.policy.as_ref());
         let containers: Vec<Container> = containers.collect();
-        let verdicts = compile(policies, &containers, &self.namespaces);
+        let verdicts = compile(policies, &containers, &self.namespaces).with_outside(self.outside.clone());
         let by = |denied: &Denied| DeniedBy {
             direction: denied.direction.label().to_owned(),
             policies: denied.policies.iter().map(PolicyId::to_string).collect(),
@@ -63,7 +63,8 @@ impl PolicyView {
         let local: BTreeSet<&IpAddr> = local.flat_map(|container| &container.addresses).collect();
         let is_with_own_host = |&Packet { from, to, .. }: &Packet| {
             let is = |container, host| local.contains(&container) && self.host.contains(&host);
-            is(from, to) || is(to, from)
+            // What comes from an ingress address is forwarded, and not the host's own.
+            is(from, to) || is(to, from) && !self.outside.ingress.contains(&from)
         };
         let denied = |packet: &Packet| match verdicts.judge(packet) {
             Verdict::Denied(denied) if !is_with_own_host(packet) => denied.iter().map(by).collect(),
@@ -114,7 +115,9 @@ impl ServiceView {
         let service = &state.service;
         let (spec, balanced) = (service.spec(), balance(service, &self.rules.reached, &self.rules.lost));
         let mut trouble = Vec::new();
-        if balanced.backends.is_empty() && balanced.ill.is_empty() {
+        if state.is_down {
+            // Its own trouble says more.
+        } else if balanced.backends.is_empty() && balanced.ill.is_empty() {
             let labels = spec.labels.iter().map(|(key, value)| format!("{key}={value}"));
             let labels = labels.collect::<Vec<_>>().join(" ");
             trouble.push(match self.first_selected(service) {

@@ -9,14 +9,15 @@ use weft_api::gateway::Carrier;
 use weft_api::policy::Source;
 use weft_api::service::{HEALTH_LABEL, HEALTHY};
 use weft_desired::gateway::Gateway;
-use weft_desired::policy::{Container, Namespaces, Policy};
+use weft_desired::policy::{Container, Namespaces, Outside, Policy};
 use weft_desired::service::Service;
 use weft_desired::{Part, ServiceRules, Subject};
 
 use super::Status;
-use crate::Followed;
 use crate::services::{self, floating};
+use crate::state::ServiceRecord;
 use crate::warning::Warning;
+use crate::{Followed, time};
 
 /// How many closed policies are named.
 const MAX_NAMED: usize = 8;
@@ -34,6 +35,8 @@ pub struct PolicyView {
     pub namespaces: Arc<Namespaces>,
     /// This host's addresses, which its own containers always reach.
     pub host: BTreeSet<IpAddr>,
+    /// What tells the clients from outside from containers.
+    pub outside: Outside,
     /// Why policies are not in force on this host, if so.
     pub trouble: Option<String>,
 }
@@ -78,6 +81,8 @@ pub struct ServiceView {
     pub services: Vec<ServiceState>,
     /// The containers that may be their backends.
     pub rules: ServiceRules,
+    /// The ingress addresses of all hosts, each with its host's nickname.
+    pub ingress: BTreeMap<IpAddr, String>,
     /// Which clients on this host do not reach them, and why.
     pub trouble: Vec<String>,
 }
@@ -91,7 +96,9 @@ pub struct ServiceState {
     pub since: Option<u64>,
     /// Who has its floating address.
     pub carrier: Option<Carrier>,
-    /// What is wrong with its way in.
+    /// Whether it is declared, and none of its containers runs.
+    pub is_down: bool,
+    /// What is wrong with it, as far as that does not follow from its backends.
     pub trouble: Vec<String>,
 }
 
@@ -111,6 +118,7 @@ impl Status<'_> {
             containers: self.containers.all(),
             namespaces: self.cluster.namespaces(),
             host: self.derived.own_addresses(self.config, self.exposure, self.kernel),
+            outside: self.outside(),
             trouble: self.policy_trouble().as_ref().map(Warning::to_string),
         }
     }
@@ -133,10 +141,13 @@ impl Status<'_> {
         let state = |service: Arc<Service>| ServiceState {
             since: since.get(&service.spec().name).copied(),
             carrier: floating(&service).and_then(|floating| self.gateways.carrier(&floating, self.mesh)),
+            is_down: self.down_record(&service).is_some(),
             trouble: self.trouble_of_service(&service),
             service,
         };
+        let ingress = self.services.all_ingress(&self.derived.selectors.services, self.mesh);
         ServiceView {
+            ingress: ingress.into_iter().map(|(host, addr)| (addr, self.mesh.nickname(host).to_owned())).collect(),
             services: services::all(self.objects, self.containers).into_iter().map(state).collect(),
             rules: self.services.rules(
                 &self.derived.selectors.services,
@@ -182,6 +193,15 @@ impl Status<'_> {
     /// What is wrong with one service, as far as this host can tell.
     pub(super) fn trouble_of_service(&self, service: &Service) -> Vec<String> {
         let mut trouble = self.publication_trouble(service);
+        if let Some(record) = self.down_record(service) {
+            trouble.push(format!(
+                "it is down, and refuses connections: its last container ran on {} until {}; start one, or forget the service with `weft service remove {}`",
+                record.last_host,
+                time::utc(record.time),
+                service.spec().name
+            ));
+        }
+        trouble.extend(self.shut_port(service));
         let subject = Subject::Object(service.spec().name.clone());
         for (part, clients) in
             [(Part::Containers, "this host's containers"), (Part::Services, "this host and its published ports")]
@@ -192,6 +212,13 @@ impl Status<'_> {
         }
         trouble.extend(self.taken_ports().remove(&service.spec().name).into_iter().flatten());
         trouble
+    }
+
+    /// The record of a declared service that is down. A new run cannot tell before other hosts have had their say.
+    fn down_record(&self, service: &Service) -> Option<&ServiceRecord> {
+        let name = &service.spec().name;
+        let is_known = self.derived.is_up_to_date() && self.objects.get::<Service>(name).is_none();
+        self.containers.declared.records.down(name).filter(|_| is_known)
     }
 
     /// The warnings about programs of this host whose ports are published, by service.

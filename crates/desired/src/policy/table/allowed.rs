@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use weft_api::Cidr;
 
-use super::Way;
 use super::base::denial;
 use super::members::{PortName, Query};
+use super::{Way, outside};
 use crate::nft::{Chain, Field, Ip, Name, Rule};
 use crate::policy::container::PeerSelector;
 use crate::policy::manifest::{Action, IpBlock, Number, Peer, PolicyRule, Port};
@@ -70,12 +70,13 @@ impl Compiler<'_> {
                     for ip in versions(peer, port, way) {
                         let rule = ip.map_or_else(Rule::new, |ip| Rule::new().ip(ip));
                         let rule = self.match_port(rule, port, ip, way);
-                        let rule = self.match_peer(rule, peer.zip(ip), way, action);
-                        rules.push(match action {
-                            Action::Accept => self.accept(rule, peer, way),
-                            Action::Deny => denial(rule, way),
-                            Action::Pass => rule.ret(),
-                        });
+                        for rule in self.match_peer(rule, peer.zip(ip), way, action) {
+                            rules.push(match action {
+                                Action::Accept => self.accept(rule, peer, way),
+                                Action::Deny => denial(rule, way),
+                                Action::Pass => rule.ret(),
+                            });
+                        }
                     }
                 }
             }
@@ -105,16 +106,19 @@ impl Compiler<'_> {
         }
     }
 
-    fn match_peer(&mut self, rule: Rule, peer: Option<(&Peer, Ip)>, way: Way, action: Action) -> Rule {
+    fn match_peer(&mut self, rule: Rule, peer: Option<(&Peer, Ip)>, way: Way, action: Action) -> Vec<Rule> {
         let Some((peer, ip)) = peer else {
-            return rule;
+            return vec![rule];
         };
         let field = way.peer();
         if let Some(block) = &peer.ip_block {
-            return rule.in_subnet(field, block.cidr.subnet());
+            return vec![rule.in_subnet(field, block.cidr.subnet())];
+        }
+        if peer.is_outside() {
+            return outside::matches(rule, ip, way);
         }
         let query = Query::Peers(PeerSelector::new(self.policy, peer, action), ip);
-        rule.in_set([field(ip)], self.set(query))
+        vec![rule.in_set([field(ip)], self.set(query))]
     }
 
     /// Ends a rule by passing its packets, unless their peer is excepted. Only rules that accept have exceptions.

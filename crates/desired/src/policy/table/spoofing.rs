@@ -26,7 +26,7 @@ pub(super) const NOTE_ROUTED: &str = "note_routed";
 const SPOOFED: &str = "spoofed";
 
 /// The addresses of all containers.
-const REGISTERED: &str = "registered";
+pub(super) const REGISTERED: &str = "registered";
 const REGISTERED_MAC: &str = "registered_mac";
 /// The addresses of the container behind each port.
 const OWN: &str = "own";

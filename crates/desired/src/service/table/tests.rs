@@ -5,6 +5,7 @@ use serde_json::json;
 use weft_wire::Network;
 
 use super::*;
+use crate::nft::Source;
 use crate::nft::{Change, diff};
 use crate::policy::Labels;
 use crate::service::object::tests::service;

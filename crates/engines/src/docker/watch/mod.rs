@@ -201,6 +201,7 @@ fn report(
 ) -> Sync {
     let mut report = Sync::new([Owner::Docker, Owner::DockerEndpoint, Owner::DockerAddress]);
     for container in seen {
+        report.declared.extend(container.declares.clone());
         if !container.running {
             report.stopped.push(container.id.clone());
             continue;

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use tokio::sync::watch;
 use tracing::warn;
 use weft_api::endpoint::{Endpoints, Owner};
-use weft_api::service::{HEALTH_LABEL, STOPPING};
+use weft_api::service::{HEALTH_LABEL, PAUSED_LABEL, STOPPING};
 use weft_api::{CallError, Client, ContainerId};
 
 use super::{LocalNames, claims};
@@ -20,6 +20,8 @@ use crate::calls::{add_name, remove_names};
 use crate::docker::driver::host_end;
 use crate::docker_client::{Docker, DockerError, ENDPOINT_PREFIX, Endpoint, ListedContainer, names_holder};
 
+/// The labels that change while a container runs.
+const CHANGING_LABELS: [&str; 2] = [HEALTH_LABEL, PAUSED_LABEL];
 const SIGKILL: i32 = 9;
 const SIGTERM: i32 = 15;
 
@@ -51,8 +53,8 @@ pub(super) struct Naming {
     pub(super) signals: BTreeSet<(ContainerId, i32)>,
     /// The stop signals of those running containers that have chosen one.
     stop_signals: BTreeMap<ContainerId, i32>,
-    /// The health last reported to the router, by the containers' ids there.
-    health: BTreeMap<String, String>,
+    /// The values of the [`CHANGING_LABELS`] that were last reported to the router, by the containers' ids there.
+    reported: BTreeMap<String, [Option<String>; 2]>,
     /// Names that the router rejected, so that each is logged once.
     refused: BTreeSet<String>,
     /// What is told to the forwarder of containers' queries.
@@ -152,8 +154,8 @@ impl Naming {
                 labels.to_mut().insert(HEALTH_LABEL.to_owned(), STOPPING.to_owned());
             }
             for (id, is_ours) in interfaces {
-                let health = labels.get(HEALTH_LABEL).filter(|_| is_ours);
-                let is_news = is_ours && self.health.get(&id) != health;
+                let values = CHANGING_LABELS.map(|key| labels.get(key).cloned());
+                let is_news = is_ours && self.reported.get(&id).cloned().unwrap_or_default() != values;
                 if is_news || unlabelled.contains(id.as_str()) {
                     let Ok(container) = ContainerId::new(&id) else {
                         continue;
@@ -164,10 +166,12 @@ impl Naming {
                         continue;
                     }
                 }
-                published.extend(health.map(|health| (id, health.clone())));
+                if is_ours {
+                    published.insert(id, values);
+                }
             }
         }
-        self.health = published;
+        self.reported = published;
     }
 
     /// Asks Docker what these containers are called, unless we know.

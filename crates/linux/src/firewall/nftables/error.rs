@@ -89,6 +89,7 @@ impl Feature {
             "counter" => Self("NFT_COUNTER", "nft_counter"),
             "ct" | "notrack" => Self("NFT_CT", "nft_ct"),
             "fib" => Self("NFT_FIB_INET", "nft_fib_inet"),
+            "hash" => Self("NFT_HASH", "nft_hash"),
             "masq" => Self("NFT_MASQ", "nft_masq"),
             "nat" => Self("NFT_NAT", "nft_nat"),
             "numgen" => Self("NFT_NUMGEN", "nft_numgen"),

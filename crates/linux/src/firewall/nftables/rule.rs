@@ -34,6 +34,8 @@ const CT_DST_IP6: u32 = 22;
 const CT_ORIGINAL: u8 = 0;
 const CT_REPLY: u8 = 1;
 const NAT_RANGE_PROTO_SPECIFIED: u32 = 2;
+/// Without a seed the kernel would choose one for each rule.
+const HASH_SEED: u32 = 6783;
 
 /// A rule as the kernel takes it.
 #[derive(Debug)]
@@ -120,6 +122,10 @@ impl Compiled {
                 let ip = Ip::of(*addr);
                 self.source(Type::Addr(ip), &(*addr).into())?;
                 self.numbers("nat", &[(1, libc::NFT_NAT_SNAT as u32), (2, nfproto(ip).into()), (3, REGISTER)]);
+            }
+            Step::KeepSource(ip) => {
+                self.load(&[Field::Saddr(*ip)]);
+                self.numbers("nat", &[(1, libc::NFT_NAT_SNAT as u32), (2, nfproto(*ip).into()), (3, REGISTER)]);
             }
             Step::Dnat { ip, addr, port } => {
                 self.source(Type::Addr(*ip), addr)?;
@@ -255,6 +261,8 @@ impl Compiled {
             Field::OriginalSaddr(Ip::V6) => return self.tuple(register, CT_ORIGINAL, CT_SRC_IP6),
             Field::OriginalDaddr(Ip::V4) => return self.tuple(register, CT_ORIGINAL, CT_DST_IP),
             Field::OriginalDaddr(Ip::V6) => return self.tuple(register, CT_ORIGINAL, CT_DST_IP6),
+            Field::ReplySaddr(Ip::V4) => return self.tuple(register, CT_REPLY, CT_SRC_IP),
+            Field::ReplySaddr(Ip::V6) => return self.tuple(register, CT_REPLY, CT_SRC_IP6),
             Field::ReplyDaddr(Ip::V4) => return self.tuple(register, CT_REPLY, CT_DST_IP),
             Field::ReplyDaddr(Ip::V6) => return self.tuple(register, CT_REPLY, CT_DST_IP6),
             Field::OriginalDport => {
@@ -265,6 +273,11 @@ impl Compiled {
             Field::DaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_DADDR),
             Field::ReversePath => fib(FIB_RESULT_OIF, FIB_SADDR | FIB_IIF | FIB_PRESENT),
             Field::Random(modulus) => ("numgen", vec![(2, modulus), (3, libc::NFT_NG_RANDOM as u32)]),
+            Field::SaddrHash(ip, modulus) => {
+                self.load_into(register, Field::Saddr(ip));
+                let hashed = self::length(Type::Addr(ip)) as u32;
+                ("hash", vec![(2, register), (3, hashed), (4, modulus), (5, HASH_SEED)])
+            }
             Field::Ip6FragOff => {
                 return self.expression("exthdr", |out| {
                     out.number(1, register).bytes(2, &[libc::IPPROTO_FRAGMENT as u8]).number(3, 2).number(4, 2);
@@ -286,7 +299,7 @@ impl Compiled {
     #[expect(clippy::wildcard_enum_match_arm, reason = "most fields imply nothing")]
     fn require_protocols(&mut self, field: Field) {
         match field {
-            Field::Saddr(ip) | Field::Daddr(ip) => self.require_ip(ip),
+            Field::Saddr(ip) | Field::Daddr(ip) | Field::SaddrHash(ip, _) => self.require_ip(ip),
             Field::IpFragOff => self.require_ip(Ip::V4),
             Field::Ip6FragOff => self.require_untagged(Ip::V6),
             Field::ArpSaddrIp | Field::ArpSaddrEther => self.require_ether_type(libc::ETH_P_ARP as u16),

@@ -385,6 +385,12 @@ fn samples(family: Family) -> Vec<(Rule, &'static str)> {
             rule().set(Mark, random([7_u32.into(), 8_u32.into()])),
             "meta mark set numgen random mod 2 map { 0 : 7, 1 : 8 }",
         ),
+        (
+            rule().udp().dnat(v4, Source::Map(SaddrHash(v4, 1), Map::inline([(0_u32, addr("10.0.0.1"))])), 53),
+            "meta l4proto udp dnat ip to jhash ip saddr mod 1 seed 6783 map { 0 : 10.0.0.1 } : 53",
+        ),
+        (rule().keep_source(v6), "snat ip6 to ip6 saddr"),
+        (rule().ip(v4).eq(ReplySaddr(v4), addr("10.0.0.1")), "meta nfproto ipv4 ct reply ip saddr 10.0.0.1"),
         (rule().vmap(Mark, Map::inline([(1_u32, Verdict::Drop)])), "meta mark vmap { 1 : drop }"),
         (rule().ct_invalid().ct_reply().eq(Iif, 0_u32), "ct state invalid ct direction reply iif 0"),
         (

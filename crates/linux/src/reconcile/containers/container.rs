@@ -1,5 +1,6 @@
 //! One interface of a container: what is known of it, and what is done on a visit to its namespace.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use tokio::time::Instant;
 use tracing::info;
 use weft_desired::OtherLink;
 use weft_desired::gateway::replies;
+use weft_desired::service::ReturnRoute;
 
 use super::services::{Client, Services};
 use super::setting::Setting;
@@ -16,10 +18,10 @@ use crate::Netlink;
 use crate::container::attach::restore::{Place, Restored, remove_lost, restore};
 use crate::container::attach::{AttachError, AttachSpec, attach, other_links};
 use crate::container::big_tcp::allows_big_tcp;
-use crate::container::docker_queries;
 use crate::container::gateway_routes::{self, Routes};
 use crate::container::netns_lookup::Location;
 use crate::container::sandboxes::SandboxNote;
+use crate::container::{docker_queries, return_routes};
 use crate::firewall::nftables::conntrack::{SweepError, Usage};
 use crate::firewall::nftables::{Batches, TableWriter};
 use crate::net::links::{group_at, group_of, master_of, note_at, peer_namespace_of, peer_of};
@@ -77,6 +79,7 @@ pub(super) struct Container {
     /// Its interfaces to other networks, as of the last check.
     pub(super) other_links: Vec<OtherLink>,
     pub(super) routes: Setting<Routes>,
+    pub(super) return_routes: Setting<BTreeSet<ReturnRoute>>,
     pub(super) services: Setting<Arc<Services>>,
     /// Since when something is wrong with the interface, and what, as a complete warning.
     trouble: Option<(Instant, String)>,
@@ -108,6 +111,7 @@ impl Container {
             location: None,
             other_links: Vec::new(),
             routes: Setting::new(port.index),
+            return_routes: Setting::new(port.index),
             services: Setting::new(port.index),
             trouble: None,
             is_table_refused: false,
@@ -155,6 +159,7 @@ impl Container {
             }
             self.port = port;
             self.routes.hasten();
+            self.return_routes.hasten();
             self.services.hasten();
         }
     }
@@ -183,7 +188,11 @@ impl Container {
     }
 
     pub(super) fn has_due_settings(&self) -> bool {
-        self.routes.due().is_some() || self.services.due().is_some()
+        self.has_due_routes() || self.services.due().is_some()
+    }
+
+    fn has_due_routes(&self) -> bool {
+        self.routes.due().is_some() || self.return_routes.due().is_some()
     }
 
     pub(super) fn namespace_id(&self) -> Option<i32> {
@@ -201,7 +210,9 @@ impl Container {
     pub(super) fn next_attempt(&self) -> Option<Instant> {
         match self.missing {
             Some(since) => self.counts_as_present().then(|| since + REPLACING),
-            None => self.routes.retry().into_iter().chain(self.services.retry()).min(),
+            None => {
+                [self.routes.retry(), self.return_routes.retry(), self.services.retry()].into_iter().flatten().min()
+            }
         }
     }
 
@@ -234,7 +245,7 @@ impl Container {
             let is_empty = services.table.is_none() && written != Ok(true);
             self.services.note(written.map(drop).map_err(|error| error.to_string()), is_empty);
         }
-        if !visit.other_links && self.routes.due().is_none() {
+        if !visit.other_links && !self.has_due_routes() {
             return;
         }
         let there = match Netlink::new() {
@@ -252,6 +263,10 @@ impl Container {
                 self.other_links = links;
             }
         }
+        if let Some(desired) = self.return_routes.due() {
+            let written = return_routes::replace(&there, desired).await;
+            self.return_routes.note(written.map_err(|error| error.to_string()), desired.is_empty());
+        }
         if let Some(desired) = self.routes.due() {
             let written = match gateway_routes::replace(&there, desired).await {
                 Ok(needs_marks) => {
@@ -268,6 +283,9 @@ impl Container {
     pub(super) fn fail_settings(&mut self, why: &str) {
         if let Some(routes) = self.routes.due() {
             self.routes.note(Err(why.to_owned()), routes.is_empty());
+        }
+        if let Some(routes) = self.return_routes.due() {
+            self.return_routes.note(Err(why.to_owned()), routes.is_empty());
         }
         if let Some(services) = self.services.due() {
             self.services.note(Err(why.to_owned()), services.table.is_none());
@@ -318,6 +336,7 @@ impl Container {
                     info!(container = self.port.note, "restored: {}", restored.missed.join(", "));
                     // Routes go with the addresses that they lead from.
                     self.routes.hasten();
+                    self.return_routes.hasten();
                 }
                 // One that was deleted just now is made again from what it was.
                 if restored.is_some() || matches!(there.link_at(index).await, Ok(Some(_))) {

@@ -19,6 +19,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
+use weft_desired::service::ReturnRoute;
 use weft_desired::{self as desired, OtherLink, Ports, Report, Subject, Tracker, Trouble, Versioned};
 use weft_wire::Network;
 
@@ -59,6 +60,7 @@ pub(super) struct Containers {
 struct Namespace<'a> {
     ports: Vec<&'a str>,
     routes: Option<Routes>,
+    return_routes: Option<BTreeSet<ReturnRoute>>,
     networks: BTreeSet<Network>,
     services: Option<Arc<Services>>,
 }
@@ -177,6 +179,9 @@ impl Containers {
             if let Some(routes) = &port.routes {
                 namespace.routes.get_or_insert_default().extend(routes);
             }
+            if let Some(routes) = &port.return_routes {
+                namespace.return_routes.get_or_insert_default().extend(routes);
+            }
             namespace.networks.extend(port.network);
         }
         if let Some(rules) = &spec.services {
@@ -206,6 +211,7 @@ impl Containers {
         for (name, container) in &mut self.known {
             let namespace = namespaces.get(name.as_str());
             container.routes.set(namespace.and_then(|ns| ns.routes.as_ref()));
+            container.return_routes.set(namespace.and_then(|ns| ns.return_routes.as_ref()));
             container.services.set(namespace.and_then(|ns| ns.services.as_ref()));
             let is_starting = is_round && starting < CHECKS_AT_ONCE && container.is_starting();
             starting += usize::from(is_starting);
@@ -329,6 +335,11 @@ impl Containers {
             };
             let routes = routes.filter(|_| namespace.routes.iter().any(|routes| !routes.is_empty()));
             let services = services.filter(|_| namespace.services.iter().any(|built| built.table.is_some()));
+            let unanswered = self.known.get(*first).and_then(|known| known.return_routes.trouble());
+            if let Some(why) = unanswered.filter(|_| namespace.return_routes.iter().any(|routes| !routes.is_empty())) {
+                let why = format!("the container behind {first} cannot answer the clients of published ports: {why}");
+                troubles.push(trouble(Subject::Host, &why));
+            }
             for port in &namespace.ports {
                 troubles.extend(routes.map(|why| trouble(Subject::Routes((*port).to_owned()), &why)));
                 troubles.extend(services.map(|why| trouble(Subject::Services((*port).to_owned()), &why)));

@@ -12,6 +12,7 @@
 
 mod inner_routes;
 mod neighbours;
+mod reply_routes;
 mod route;
 mod uplink;
 
@@ -42,7 +43,8 @@ use crate::net::routing_rules::{self, Rule};
 use crate::sockets::packet::PacketSender;
 use crate::switch::bridge::allow_ipv6;
 use crate::{Netlink, NetlinkError};
-use neighbours::{Neighbours, Presence};
+use neighbours::{Neighbour, Neighbours, Presence};
+use reply_routes::ReplyRoutes;
 use uplink::{HostRoutes, LIFETIME, Uplink};
 
 /// An address that a link has for a while.
@@ -57,6 +59,11 @@ pub(super) struct Gateways {
     sender: Option<PacketSender>,
     temporary: BTreeSet<TemporaryAddress>,
     neighbours: Neighbours,
+    /// The gateways whose outer address another machine answers for too, while this host has it.
+    contested: BTreeSet<String>,
+    /// Counts the rounds.
+    round: u32,
+    reply_routes: ReplyRoutes,
     /// Whether the host may have routes and routing rules of ours.
     is_steered: bool,
     rewritten: Rewritten,
@@ -79,6 +86,11 @@ impl Reconcile for Gateways {
             self.reports.send(Report::Gateways(statuses.1.clone())).await;
             self.reported = statuses;
         }
+        let ingress = instances.iter().filter(|instance| instance.gateway.is_ingress());
+        let subnets: Vec<Cidr> = ingress.filter_map(|instance| Some(instance.gateway.inner()?.subnet())).collect();
+        if let Err(error) = self.reply_routes.reconcile(&self.netlink, &self.bridge, &subnets).await {
+            return Outcome::of([error]);
+        }
         Outcome { next: instances.is_empty().then(|| Instant::now() + IDLE_INTERVAL), ..Outcome::default() }
     }
 
@@ -91,6 +103,9 @@ impl Gateways {
     pub(super) fn new(Context { config, netlink, reports }: Context, rewritten: Rewritten) -> Self {
         Self {
             neighbours: Neighbours::default(),
+            contested: BTreeSet::new(),
+            round: 0,
+            reply_routes: ReplyRoutes::new(),
             is_steered: true,
             rewritten,
             netlink,
@@ -110,6 +125,7 @@ impl Gateways {
         let (mut families, mut rules) = (BTreeMap::new(), BTreeSet::new());
         let mut inner_addresses = BTreeSet::new();
         self.neighbours.begin_round();
+        self.round = self.round.wrapping_add(1);
         for instance in instances {
             let (gateway, name) = (&instance.gateway, &instance.gateway.spec().name);
             let seen = match families.entry(gateway.ip()) {
@@ -139,7 +155,13 @@ impl Gateways {
                 }
             }
             let trouble = done.map_or_else(Some, |uplink| uplink.is_last_resort.then_some(GatewayTrouble::LastResort));
-            found.insert(name.clone(), GatewayStatus { trouble, has_address });
+            if !instance.is_active {
+                self.contested.remove(name);
+            }
+            found.insert(
+                name.clone(),
+                GatewayStatus { trouble, has_address, is_contested: self.contested.contains(name) },
+            );
         }
         let is_steered = !rules.is_empty() || !inner_addresses.is_empty();
         if self.is_steered || is_steered {
@@ -161,6 +183,7 @@ impl Gateways {
             }
         }
         self.failed.retain(|name, _| found.contains_key(name));
+        self.contested.retain(|name| found.contains_key(name));
         Ok(found)
     }
 
@@ -196,16 +219,19 @@ impl Gateways {
     ) -> Result<(), GatewayTrouble> {
         let gateway = &instance.gateway;
         let outer = gateway.spec().address.zip(uplink.link.as_ref());
-        if let Some((addr, link)) =
-            outer.filter(|(addr, link)| instance.probes && link.is_on_link && !seen.has_temporary(*addr))
-        {
-            match self.neighbours.ask(&self.netlink, (link.index, addr)).await {
-                Presence::Answers => {
-                    return Err(GatewayTrouble::AddressInUse { place: format!("{addr} on {}", link.name) });
+        if let Some((addr, link)) = outer.filter(|(_, link)| instance.probes && link.is_on_link) {
+            let in_use = || GatewayTrouble::AddressInUse { place: format!("{addr} on {}", link.name) };
+            if !seen.has_temporary(addr) {
+                match self.neighbours.ask(&self.netlink, (link.index, addr)).await {
+                    Presence::Answers => return Err(in_use()),
+                    Presence::Unknown => return Ok(()),
+                    Presence::Silent => {}
                 }
-                Presence::Unknown => return Ok(()),
-                Presence::Silent => {}
+            } else if self.is_contested(instance, (link.index, addr)).await && instance.yields {
+                return Err(in_use());
             }
+        } else {
+            self.contested.remove(&gateway.spec().name);
         }
         if gateway.ip() == Ip::V4 {
             // Forwarding waits for its guard, which another part writes.
@@ -247,6 +273,21 @@ impl Gateways {
         Ok(())
     }
 
+    /// Whether another machine answers for an outer address that this host has (RFC 5227, section 2.4). The kernel ignores
+    /// such answers for IPv6.
+    async fn is_contested(&mut self, instance: &GatewayInstance, address: Neighbour) -> bool {
+        let name = &instance.gateway.spec().name;
+        let is_due = instance.yields || self.contested.contains(name) || self.round % WATCH_PERIOD < WATCH_ROUNDS;
+        if is_due && address.1.is_ipv4() {
+            match self.neighbours.ask(&self.netlink, address).await {
+                Presence::Answers => drop(self.contested.insert(name.clone())),
+                Presence::Silent => drop(self.contested.remove(name)),
+                Presence::Unknown => {}
+            }
+        }
+        self.contested.contains(name)
+    }
+
     async fn announce(&mut self, link: &str, addr: IpAddr) -> io::Result<()> {
         let link = self.netlink.link(link).await.map_err(io::Error::other)?;
         let Some(mac) = crate::net::links::mac_of(&link) else {
@@ -263,8 +304,14 @@ impl Gateways {
     }
 }
 
+/// Removes all routes and routing rules of gateways and published ports.
+pub(super) async fn remove_routes(netlink: &Netlink, bridge: &str) -> Result<(), NetlinkError> {
+    reply_routes::replace_rules(netlink, BTreeSet::new()).await?;
+    steer(netlink, bridge, &BTreeSet::new(), BTreeSet::new()).await
+}
+
 /// Replaces the host's routes from these inner addresses, and its routing rules for detours.
-pub(super) async fn steer(
+async fn steer(
     netlink: &Netlink,
     bridge: &str,
     inner_addresses: &BTreeSet<Cidr>,
@@ -278,6 +325,9 @@ pub(super) async fn steer(
 const DETOUR_PRIORITY: u32 = 6784;
 /// How often addresses are renewed and uplinks checked.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
+/// In how many rounds of each period the LAN is asked for an address that this host has. An answer takes two.
+const WATCH_ROUNDS: u32 = 2;
+const WATCH_PERIOD: u32 = 8;
 /// The interval of a host without gateways, which has nothing to check.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// How long a gateway that could not be opened is left to other hosts: each attempt breaks the connections of one that

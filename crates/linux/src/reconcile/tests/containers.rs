@@ -9,6 +9,7 @@ use crate::container::attach::{AttachSpec, attach};
 
 async fn bind(host: &mut Host, ports: &[impl ToString], services: Option<ServiceRules>) -> Vec<Trouble> {
     let port = ContainerPort {
+        return_routes: None,
         network: Some(weft_wire::Network::DEFAULT),
         mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
         routes: None,

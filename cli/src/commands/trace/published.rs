@@ -1,0 +1,203 @@
+//! Traces the connection of a client outside the network to a published port.
+//!
+//! ```text
+//!   the host ─▶ its published port ─▶ admitted clients ─▶ backends ─▶ ingress policies ─▶ path ─▶ port
+//! ```
+//!
+//! Nothing can be sent from the client's address, so the way from there to the host is not tried.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+use anyhow::{Context, bail};
+use weft_api::Client;
+use weft_api::inspection::Inspect;
+use weft_api::policy::TestPolicies;
+use weft_api::service::{Options, Port, Publication, ServiceStatus, ServicesWithOptions};
+
+use super::cause;
+use super::steps::{Steps, blocked};
+use crate::caller::Done;
+use crate::commands::ping;
+use crate::commands::policy::{Destination, verdict};
+use crate::lookup::{Found, Names};
+use crate::output::{count, joined};
+use crate::with_causes;
+
+/// How many backends are tried.
+const MAX_TRIED: usize = 16;
+
+/// A trace from outside, in progress.
+pub(super) struct OutsideTrace<'a> {
+    pub(super) client: &'a Client,
+    pub(super) names: &'a Names,
+    /// The address of the client outside.
+    pub(super) from: IpAddr,
+    pub(super) steps: Steps,
+}
+
+/// A published port, and the host at which the client arrives.
+struct Entrance<'a> {
+    host: String,
+    service: &'a ServiceStatus,
+    options: &'a Options,
+    /// Its target is a port of the service.
+    port: Port,
+}
+
+impl OutsideTrace<'_> {
+    pub(super) async fn follow(&mut self, to: &Destination) -> Done {
+        let Some((protocol, number)) = &to.port else {
+            bail!(
+                "{} is outside the network: give a host and its published port, as in `weft trace {0} HOST:8080`",
+                self.from
+            );
+        };
+        let all = self.client.services_with_options().await?;
+        let entrance = self.entrance(&all, &to.target, protocol, *number).await?;
+        let Entrance { host, service, options, port } = &entrance;
+        let name = &service.info.service.name;
+        self.steps.pass(host, format!("port {number}/{protocol} is published for the service {name}; routes and firewalls on the way from {} are not tried", self.from));
+        if !options.publish_from.is_empty() && !options.publish_from.iter().any(|subnet| subnet.contains(self.from)) {
+            let admitted = joined(&options.publish_from, ", ");
+            return blocked(host, format!("{} is not admitted: --publish-from has only {admitted}", self.from));
+        }
+        let source = self.source(&all, &entrance)?;
+        let (backends, inner) =
+            self.names.backends(service, Some(&(protocol.clone(), port.target))).or_else(|why| blocked(host, why))?;
+        let is_local = |backend: &IpAddr| self.names.container_at(*backend).is_some_and(|one| one.host == *host);
+        let mut backends: Vec<IpAddr> =
+            backends.iter().copied().filter(|one| one.is_ipv4() == source.is_ipv4()).collect();
+        if options.publish_local {
+            backends.retain(is_local);
+        }
+        if backends.is_empty() {
+            return blocked(
+                host,
+                format!("connections are refused: no healthy backend of {name} is one that this port leads to"),
+            );
+        }
+        let backend_count = count(backends.len(), "backend");
+        self.steps.pass(host, format!("connections go to port {} of {backend_count}, from {source}", inner.target));
+        for backend in backends.into_iter().take(MAX_TRIED) {
+            self.reach(host, source, backend, inner).await?;
+        }
+        Ok(())
+    }
+
+    /// Finds the service that publishes a port at a floating address, or at a host that is given by its name or address.
+    async fn entrance<'s>(
+        &self,
+        all: &'s ServicesWithOptions,
+        target: &str,
+        protocol: &str,
+        number: u16,
+    ) -> anyhow::Result<Entrance<'s>> {
+        let us = &self.names.report.router.nickname;
+        let address: Option<IpAddr> = target.parse().ok();
+        let is_floating = address.is_some()
+            && all.services.iter().filter_map(|one| one.service.publish.as_ref()).any(|it| it.address == address);
+        let host = if is_floating { None } else { Some(self.host(target).await?) };
+        let is_there = |publication: &Publication| match &host {
+            None => publication.address == address,
+            Some([nickname, name]) => {
+                publication.address.is_none()
+                    && (publication.hosts.is_empty()
+                        || publication.hosts.iter().any(|one| one == nickname || one == name))
+            }
+        };
+        for one in &all.services {
+            let ports = one.service.publish.iter().filter(|publication| is_there(publication)).flat_map(|it| &it.ports);
+            let Some(port) = ports.copied().find(|port| port.protocol.label() == protocol && port.port == number)
+            else {
+                continue;
+            };
+            let carrier = one.service.carrier.as_ref().map(|carrier| &carrier.nickname);
+            let Some(host) = host.as_ref().map(|[nickname, _]| nickname).or(carrier) else {
+                return blocked(
+                    us,
+                    format!("no host has the address {target}: {}", one.service.info.trouble.join("; ")),
+                );
+            };
+            return Ok(Entrance { host: host.clone(), service: &one.service, options: &one.options, port });
+        }
+        blocked(
+            host.as_ref().map_or(us, |[nickname, _]| nickname),
+            format!(
+                "no service publishes port {number}/{protocol} at {target}: `weft service list` shows those that do, and `docker ps` Docker's own ports"
+            ),
+        )
+    }
+
+    /// The nickname and the name of the host with this name or address.
+    async fn host(&self, target: &str) -> anyhow::Result<[String; 2]> {
+        let router = &self.names.report.router;
+        let peer = match target.parse::<IpAddr>() {
+            // Only an address of this host can be bound.
+            Ok(address) if UdpSocket::bind((address, 0)).is_ok() => Some(router.name),
+            Ok(address) => {
+                let mut connections = router.connections.iter();
+                connections
+                    .find(|one| one.address.parse().is_ok_and(|at: SocketAddr| at.ip() == address))
+                    .and_then(|one| one.peer)
+            }
+            Err(_) => match self.names.find(&[], target).await? {
+                Found::Host(peer, _) => Some(peer),
+                Found::Addresses(_) | Found::Service(_) => None,
+            },
+        };
+        let host = router.hosts().find(|(name, ..)| Some(*name) == peer);
+        let (name, nickname, _) = host.with_context(|| {
+            format!("clients outside the network reach hosts and floating addresses, and {target} is not known to be one: `weft host list` has the hosts' names")
+        })?;
+        Ok([nickname.to_owned(), name.to_string()])
+    }
+
+    /// The address from which backends see the client.
+    fn source(&self, all: &ServicesWithOptions, entrance: &Entrance<'_>) -> anyhow::Result<IpAddr> {
+        let info = &entrance.service.info;
+        let is_usable = |address: IpAddr| {
+            address.is_ipv4() == self.from.is_ipv4() && info.service.addresses.iter().any(|own| own.contains(address))
+        };
+        let ingress = all.ingress.iter().find(|(address, host)| **host == entrance.host && is_usable(**address));
+        let Some((ingress, _)) = ingress else {
+            return blocked(
+                &entrance.host,
+                "it has told no ingress address for this client's IP version: it is down, has a scope or runs release 0.2.0, or `weft status` there says why",
+            );
+        };
+        Ok(if entrance.options.publish_local { self.from } else { *ingress })
+    }
+
+    /// Asks a backend's policies, and its host whether it listens.
+    async fn reach(&mut self, entrance: &str, from: IpAddr, to: IpAddr, port: Port) -> Done {
+        let places = self.client.locate(to).await?.places;
+        let Some(place) = places.first() else {
+            return blocked(entrance, self.names.nobody(to));
+        };
+        let (host, name) = (&place.nickname, self.names.name_of(to));
+        let request = TestPolicies { from, to, port: Some((port.protocol.to_string(), port.target)) };
+        let denied = self.client.test_policies(&request).await?.denied;
+        if !denied.is_empty() {
+            return blocked(
+                host,
+                format!("{} at {name}: a rule admits clients from outside by the label weft.outside", verdict(&denied)),
+            );
+        }
+        ping::container(self.client, &self.names.report, place)
+            .await
+            .or_else(|error| blocked(host, with_causes(&error)))?;
+        cause::ensure_running(self.names, host, to)?;
+        let request = Inspect { container: to, protocol: port.protocol, connection: None };
+        let protocol = port.protocol.label().to_uppercase();
+        let Some(listeners) = self.client.inspect(&request).await.ok().and_then(|seen| seen.listeners) else {
+            self.steps.pass(host, format!("no policy denies it at {name}, whose sockets are not visible"));
+            return Ok(());
+        };
+        if let Some(why) = cause::no_listener(&name, &listeners, &protocol, (to, port.target).into()) {
+            return blocked(host, why);
+        }
+        self.steps
+            .pass(host, format!("no policy denies it at {name}, which listens on {protocol} port {}", port.target));
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! Has the replies of published ports leave by the uplink that the host's own replies would take.
+//!
+//! [`uplinks`] says how. The host's routing rules are read in each round, since nobody tells weft of them.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::Arc;
+
+use rtnetlink::packet_route::link::InetDevConf;
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use thiserror::Error;
+use weft_api::Cidr;
+use weft_desired::gateway::uplinks;
+
+use crate::firewall::nftables::{self, TableWriter};
+use crate::net::addresses::MAIN;
+use crate::net::links::name_of;
+use crate::net::routing_rules::{self, Rule};
+use crate::{Netlink, NetlinkError};
+
+/// Why some replies may leave by the wrong uplink.
+#[derive(Debug, Error)]
+pub(super) enum ReplyRoutesError {
+    #[error(transparent)]
+    Netlink(#[from] NetlinkError),
+    #[error(transparent)]
+    Nftables(#[from] nftables::Error),
+    #[error("published ports answer by only {} of this host's routing tables", uplinks::marks().count())]
+    TooManyTables,
+}
+
+/// The table and the routing rules for replies.
+pub(super) struct ReplyRoutes {
+    writer: TableWriter,
+    /// Whether the host may have any of them.
+    are_written: bool,
+    /// The uplinks whose reverse path filter sees marks because of them.
+    marked_links: BTreeSet<String>,
+}
+
+impl ReplyRoutes {
+    pub(super) fn new() -> Self {
+        Self { writer: TableWriter::new(uplinks::TABLE), are_written: true, marked_links: BTreeSet::new() }
+    }
+
+    /// Follows the host's rules, for the backends in these subnets.
+    pub(super) async fn reconcile(
+        &mut self,
+        netlink: &Netlink,
+        bridge: &str,
+        subnets: &[Cidr],
+    ) -> Result<(), ReplyRoutesError> {
+        let mut by_source = Vec::new();
+        for is_ipv4 in [true, false] {
+            if subnets.iter().any(|subnet| subnet.addr().is_ipv4() == is_ipv4) {
+                by_source.extend(netlink.routing_rules(is_ipv4).await?.iter().filter_map(source_and_table));
+            }
+        }
+        if by_source.is_empty() && !self.are_written {
+            return Ok(());
+        }
+        self.are_written = true;
+        let tables: BTreeSet<u32> = by_source.iter().map(|(_, table)| *table).collect();
+        let mut sources = Vec::new();
+        let mut rules = BTreeSet::new();
+        for (source, table) in &by_source {
+            let Some((_, mark)) = tables.iter().zip(uplinks::marks()).find(|(numbered, _)| *numbered == table) else {
+                continue;
+            };
+            sources.push((*source, mark));
+            let rule = Rule {
+                priority: PRIORITY + 1,
+                is_ipv4: source.addr().is_ipv4(),
+                iif: Some(bridge.to_owned()),
+                mark: Some(mark),
+                mark_mask: Some(uplinks::MASK),
+                table: *table,
+                ..Rule::default()
+            };
+            // Clients on the host's own links, such as Docker's containers, stay where they are.
+            rules.insert(Rule { priority: PRIORITY, table: MAIN, skips_default: true, ..rule.clone() });
+            rules.insert(rule);
+        }
+        replace_rules(netlink, rules).await?;
+        let table = (!sources.is_empty()).then(|| Arc::new(uplinks::table(&sources, subnets)));
+        self.writer.sync(table.as_ref())?;
+        self.show_marks(netlink, &sources).await?;
+        self.are_written = !sources.is_empty();
+        if tables.len() > uplinks::marks().count() {
+            return Err(ReplyRoutesError::TooManyTables);
+        }
+        Ok(())
+    }
+
+    /// Lets a strict reverse path filter on the uplinks see the marks. It would drop the clients' packets otherwise.
+    async fn show_marks(&mut self, netlink: &Netlink, sources: &[(Cidr, u32)]) -> Result<(), NetlinkError> {
+        let mut strict = BTreeSet::new();
+        for address in netlink.host_addresses().await? {
+            let addr = address.cidr.addr();
+            if addr.is_ipv4() && sources.iter().any(|(source, _)| source.contains(addr)) {
+                let link = netlink.link_at(address.index).await?;
+                strict
+                    .extend(link.map(|link| name_of(&link).to_owned()).filter(|name| setting(name, "rp_filter") == 1));
+            }
+        }
+        for link in strict.iter().filter(|link| setting(link, "src_valid_mark") == 0) {
+            let mut settings = InetDevConf::default();
+            settings.src_vmark = 1;
+            netlink.set_ipv4(link, settings, || format!("let the reverse path filter of {link} see marks")).await?;
+            self.marked_links.insert(link.clone());
+        }
+        let unneeded: Vec<String> = self.marked_links.difference(&strict).cloned().collect();
+        for link in unneeded {
+            self.marked_links.remove(&link);
+            // The netlink library sends no setting whose value is zero. The link may be gone, or the file read-only.
+            let _ = fs::write(format!("/proc/sys/net/ipv4/conf/{link}/src_valid_mark"), "0");
+        }
+        Ok(())
+    }
+}
+
+/// Replaces the routing rules for replies.
+pub(super) async fn replace_rules(netlink: &Netlink, rules: BTreeSet<Rule>) -> Result<(), NetlinkError> {
+    routing_rules::replace(netlink, PRIORITY..=PRIORITY + 1, rules).await
+}
+
+/// The subnet and the table of a rule that selects by the source address alone, unless it is weft's or leads to `main`.
+fn source_and_table(rule: &RuleMessage) -> Option<(Cidr, u32)> {
+    let mut source = None;
+    let mut table = None;
+    for attribute in &rule.attributes {
+        if let RuleAttribute::Source(addr) = attribute {
+            source = Some(Cidr::of(*addr, rule.header.src_len));
+        } else if let RuleAttribute::Table(number) = attribute {
+            table = Some(*number);
+        } else if !matches!(
+            attribute,
+            RuleAttribute::Priority(_) | RuleAttribute::Protocol(_) | RuleAttribute::SuppressPrefixLen(u32::MAX)
+        ) {
+            return None;
+        }
+    }
+    let is_plain = rule.header.action == RuleAction::ToTable && rule.header.flags.is_empty() && rule.header.tos == 0;
+    source.zip(table).filter(|(_, table)| is_plain && !IGNORED_TABLES.contains(table))
+}
+
+/// The IPv4 setting that counts for a link: the greater of its own and that for all links.
+fn setting(link: &str, name: &str) -> u8 {
+    let values = [link, "all"].map(|scope| fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/{name}")));
+    values.into_iter().filter_map(|text| text.ok()?.trim().parse().ok()).max().unwrap_or(0)
+}
+
+/// The priority of the first rule: before all others of weft's, so that a gateway's detour does not take a reply.
+const PRIORITY: u32 = 6780;
+/// `main`, and the tables of weft's resolver and gateways.
+const IGNORED_TABLES: [u32; 3] = [MAIN, 6783, 6784];

@@ -1,0 +1,230 @@
+//! The records by which declared services outlast their containers.
+//!
+//! ```text
+//!              its last container stops,            those are removed,          30 days, or
+//!              or their host goes down              or their host is            the limit
+//!   running ─────────────────────────────▶ down ─────────────────────▶ idle ──────────────▶ no record
+//!      ▲            listed, without backends │       its address is kept │
+//!      └──────────────── a container starts ─┴───────────────────────────┘
+//! ```
+//!
+//! Every peer keeps and saves a record of each service, since any host may own its address, or be the one that is lost.
+//! Few of them are in gossip: a host with stopped containers publishes its own, and the record of a service that does not
+//! run is published by one peer, for those that were away or join later.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use weft_api::Cidr;
+use weft_api::report::Reach;
+use weft_gossip::{Entry, Topic};
+use weft_wire::PeerName;
+
+use crate::Now;
+use crate::counted::Counted;
+use crate::mesh::Mesh;
+use crate::state::ServiceRecord;
+
+/// The most records, and so the most declared services.
+pub(super) const MAX_SERVICES: usize = 512;
+/// How long the record of an idle service is kept, in seconds.
+const RETENTION: u64 = 30 * 86_400;
+/// How often the time of a running service is renewed, in seconds. It shows after a power cut of all hosts.
+const RENEWAL: u64 = 3600;
+
+/// The records of this peer, and those that others publish.
+#[derive(Debug, Default)]
+pub(crate) struct Records {
+    own: Counted<BTreeMap<String, ServiceRecord>>,
+    remote: Counted<BTreeMap<String, BTreeMap<PeerName, ServiceRecord>>>,
+    /// The services that ran at the last review.
+    running: BTreeSet<String>,
+    /// The services whose records this peer publishes.
+    published: BTreeSet<String>,
+}
+
+impl Records {
+    pub(super) fn new(saved: BTreeMap<String, ServiceRecord>) -> Self {
+        Self { own: Counted::new(saved), ..Self::default() }
+    }
+
+    /// This peer's records, by the names of their services.
+    pub(crate) fn all(&self) -> &BTreeMap<String, ServiceRecord> {
+        &self.own
+    }
+
+    /// Counts the changes of this peer's records.
+    pub(crate) fn changes(&self) -> u64 {
+        self.own.changes()
+    }
+
+    /// Counts the changes of what other peers publish.
+    pub(crate) fn remote_changes(&self) -> u64 {
+        self.remote.changes()
+    }
+
+    /// The addresses that a service had when it last ran, if they are still kept for it.
+    pub(super) fn addresses(&self, service: &str) -> Option<&Vec<Cidr>> {
+        self.own.get(service).filter(|record| !record.is_removed).map(|record| &record.addresses)
+    }
+
+    /// Whether a container of a service runs.
+    pub(crate) fn is_running(&self, service: &str) -> bool {
+        self.running.contains(service)
+    }
+
+    /// The record of a service that is down.
+    pub(crate) fn down(&self, service: &str) -> Option<&ServiceRecord> {
+        self.own.get(service).filter(|record| !record.hosts.is_empty() && !self.is_running(service))
+    }
+
+    /// Sets or removes the record that another peer publishes. One that cannot be read counts as none.
+    pub(crate) fn set_remote(&mut self, peer: PeerName, service: String, text: Option<&str>) {
+        let record = text.and_then(|text| serde_json::from_str(text).ok());
+        let publishers = self.remote.entry(service.clone()).or_default();
+        match record {
+            Some(record) => publishers.insert(peer, record),
+            None => publishers.remove(&peer),
+        };
+        if publishers.is_empty() {
+            self.remote.remove(&service);
+        }
+    }
+
+    /// A peer is gone, and what it has published.
+    pub(crate) fn forget(&mut self, peer: PeerName) {
+        self.remote.retain(|_, publishers| {
+            publishers.remove(&peer);
+            !publishers.is_empty()
+        });
+    }
+
+    /// Ends a service that does not run, on all hosts; returns whether there was one.
+    pub(crate) fn remove(&mut self, service: &str, now: Now) -> bool {
+        let Some(record) = self.own.get(service).filter(|record| !record.is_removed) else {
+            return false;
+        };
+        let removed = ServiceRecord { time: after(record.time, now), is_removed: true, ..ServiceRecord::default() };
+        self.own.insert(service.to_owned(), removed);
+        true
+    }
+
+    /// Takes in the records of other peers. Drops those of services that do not run if `is_taken` holds for one of their
+    /// addresses, as it may after a partition.
+    pub(super) fn merge(&mut self, mesh: &Mesh, is_taken: impl Fn(&str, IpAddr) -> bool) {
+        let mut records = self.own.clone();
+        let is_usable = |name: &str, record: &ServiceRecord| {
+            record.addresses.len() <= 2 && !record.addresses.iter().any(|cidr| is_taken(name, cidr.addr()))
+        };
+        records.retain(|name, record| self.is_running(name) || is_usable(name, record));
+        for (name, publishers) in self.remote.iter() {
+            for (peer, theirs) in publishers {
+                if is_believed(*peer, mesh) && is_usable(name, theirs) {
+                    merge(records.entry(name.clone()).or_default(), theirs, self.is_running(name));
+                }
+            }
+        }
+        self.own.update(records);
+    }
+
+    /// Brings the records up to date. `running` has those of the services that run, without a time, and this host has
+    /// stopped containers of the `stopped` ones.
+    pub(super) fn review(
+        &mut self,
+        running: BTreeMap<String, ServiceRecord>,
+        stopped: &BTreeSet<&str>,
+        mesh: &Mesh,
+        now: Now,
+    ) {
+        let mut records = self.own.clone();
+        let down = if records.is_empty() { BTreeSet::new() } else { mesh.down() };
+        for (name, record) in &mut records {
+            record.hosts.retain(|host| match mesh.reach(*host) {
+                Reach::Us => stopped.contains(name.as_str()),
+                Reach::Unreachable => down.contains(host) || mesh.links().knows(*host) || !mesh.knows_who_is_down(),
+                Reach::Direct | Reach::Via(_) => self.says_stopped(*host, name) || !mesh.links().knows(*host),
+            });
+            if self.is_running(name) && !running.contains_key(name) {
+                record.time = after(record.time, now);
+            }
+        }
+        for (name, present) in &running {
+            let record = records.entry(name.clone()).or_default();
+            let is_due = record.is_removed || record.time.saturating_add(RENEWAL) <= now.unix_seconds();
+            let time = if is_due { after(record.time, now) } else { record.time };
+            *record = ServiceRecord { time, hosts: &record.hosts | &present.hosts, ..present.clone() };
+        }
+        records
+            .retain(|_, record| !record.hosts.is_empty() || now.unix_seconds() < record.time.saturating_add(RETENTION));
+        self.running = running.into_keys().collect();
+
+        let mut idle: Vec<_> = records.iter().filter(|(name, _)| !self.is_running(name)).collect();
+        idle.sort_by_key(|(_, record)| (!record.hosts.is_empty(), record.time));
+        let excess = records.len().saturating_sub(MAX_SERVICES);
+        let evicted: Vec<String> = idle.into_iter().take(excess).map(|(name, _)| name.clone()).collect();
+        for name in evicted {
+            records.remove(&name);
+        }
+        self.own.update(records);
+    }
+
+    /// Publishes the records of the services whose containers on this host are all stopped, which are not among `local`.
+    /// If it `knows_others`, also those of the services that do not run, unless another peer does.
+    pub(super) fn publish(&mut self, local: impl Fn(&str) -> bool, knows_others: bool, mesh: &mut Mesh, now: Now) {
+        let mut published = BTreeSet::new();
+        for (name, record) in self.own.iter() {
+            let has_stopped = record.hosts.contains(&mesh.name()) && !local(name);
+            if has_stopped
+                || knows_others && !self.is_running(name) && !self.is_published_by_another(name, record, mesh)
+            {
+                // Every field can be represented in JSON.
+                mesh.publish(
+                    Entry::Declared(name.clone(), serde_json::to_string(record).unwrap_or_default()),
+                    now.instant,
+                );
+                published.insert(name.clone());
+            }
+        }
+        for name in self.published.difference(&published) {
+            mesh.withdraw(&Topic::Declared(name.clone()), now.instant);
+        }
+        self.published = published;
+    }
+
+    /// Whether a host says that it has stopped containers of a service.
+    fn says_stopped(&self, host: PeerName, service: &str) -> bool {
+        let record = self.remote.get(service).and_then(|publishers| publishers.get(&host));
+        record.is_some_and(|record| record.hosts.contains(&host))
+    }
+
+    /// Whether another peer publishes a record that is as new, and will not leave that to this one.
+    fn is_published_by_another(&self, service: &str, own: &ServiceRecord, mesh: &Mesh) -> bool {
+        self.remote.get(service).into_iter().flatten().any(|(peer, theirs)| {
+            let goes_on = *peer < mesh.name() || theirs.hosts.contains(peer);
+            is_believed(*peer, mesh) && (theirs.time, theirs.is_removed) >= (own.time, own.is_removed) && goes_on
+        })
+    }
+}
+
+/// A host with a scope could otherwise end any service that is down, or give it another address.
+fn is_believed(peer: PeerName, mesh: &Mesh) -> bool {
+    mesh.scopes().of(peer).is_none()
+}
+
+/// Merges another peer's record into this peer's. While the service runs, its containers define it.
+fn merge(own: &mut ServiceRecord, theirs: &ServiceRecord, is_running: bool) {
+    let mut hosts = std::mem::take(&mut own.hosts);
+    let is_newer = ServiceRecord { hosts: BTreeSet::new(), ..theirs.clone() } > *own;
+    if is_running {
+        own.time = own.time.max(theirs.time);
+    } else if is_newer {
+        own.clone_from(theirs);
+    }
+    hosts.extend(&theirs.hosts);
+    own.hosts = if own.is_removed { BTreeSet::new() } else { hosts };
+}
+
+/// The time of a change to a record, which is later than its last whatever the clock says.
+fn after(time: u64, now: Now) -> u64 {
+    now.unix_seconds().max(time.saturating_add(1))
+}
