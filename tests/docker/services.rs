@@ -64,10 +64,13 @@ fn in_the_local_mode_a_backends_log_has_the_clients_address() {
         "node01",
     );
 
-    bed.sh("node01", "docker pause app");
     bed.sh("node02", &format!("docker run -d --name client --net weft {BUSYBOX} sleep infinity"));
-    shows(&bed, "node02", "weft trace client app:8080", "✗ app is paused");
+    // A bed with a frozen process cannot be taken down, so nothing may fail before the container is resumed.
+    bed.sh("node01", "docker pause app");
+    let traced = bed
+        .on("node02", &["sh", "-c", "for _ in $(seq 20); do weft trace client app | grep ✗ && break; sleep 1; done"]);
     bed.sh("node01", "docker unpause app");
+    assert!(traced.stdout.contains("app is paused"), "{traced:?}");
     shows(&bed, "node02", "weft trace client app:8080", "TCP port 8080 accepts connections");
 }
 

@@ -9,11 +9,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use weft_api::inspection::Inspection;
-use weft_api::service::PAUSED_LABEL;
 
-use super::steps::blocked;
-use crate::caller::Done;
-use crate::lookup::Names;
 use crate::output::joined;
 
 /// Docker's embedded resolver, which listens in the container but is not its own.
@@ -97,16 +93,6 @@ pub(super) fn of_connection<'a>(
     } else {
         inside(client, format!("{} receives {reply}, but does not take them", client.name))
     }
-}
-
-/// Ends the trace at a paused container, whose kernel would accept connections that no program answers.
-pub(super) fn ensure_running(names: &Names, host: &str, address: IpAddr) -> Done {
-    let labels = names.container_at(address).and_then(|container| container.labels.as_ref());
-    if labels.is_some_and(|labels| labels.contains_key(PAUSED_LABEL)) {
-        let name = names.name_of(address);
-        return blocked(host, format!("{name} is paused, so it answers no request: run `docker unpause {name}` there"));
-    }
-    Ok(())
 }
 
 /// Why none of a container's sockets gets what is sent to an address; none if one does.

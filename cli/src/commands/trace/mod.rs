@@ -7,6 +7,7 @@
 //! Invariant: a step names only a cause that was seen. Where a connection fails, the hosts of both ends watch its packets.
 
 mod cause;
+mod paused;
 mod published;
 mod resolver;
 mod sender;
@@ -30,6 +31,7 @@ use weft_linux::switch::overlap::routes_to;
 use weft_wire::NetworkKey;
 
 use self::cause::{Cause, End};
+use self::paused::Paused;
 use self::published::OutsideTrace;
 use self::resolver::{Resolution, Resolver};
 use self::sender::Sender;
@@ -79,11 +81,12 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
         return from_host(caller, &args.first).await;
     };
     let names = Names::read(&caller.client).await?;
+    let paused = &Paused::find(&caller.client).await;
     let is_outside = |from: &IpAddr| {
         names.container_at(*from).is_none() && !names.report.all_pools().any(|pool| pool.range.contains(*from))
     };
     let (outcome, mut steps) = if let Some(from) = args.first.parse().ok().filter(is_outside) {
-        let mut trace = OutsideTrace { client: &caller.client, names: &names, from, steps: Steps::default() };
+        let mut trace = OutsideTrace { client: &caller.client, names: &names, paused, from, steps: Steps::default() };
         (trace.follow(to).await, trace.steps)
     } else {
         let mut trace = Trace {
@@ -91,6 +94,7 @@ pub(super) async fn run(caller: &mut Caller, args: &TraceArgs) -> Done {
             us: &names.report.router.nickname,
             sender: &Sender::find(&names, &args.first).await?,
             names: &names,
+            paused,
             outside: &caller.client.roster().await?.outside_scope,
             port: to.port.clone(),
             service: None,
@@ -130,6 +134,7 @@ fn outside_by_name<'a>(outside: &'a [OutsideScope], names: &Names, target: &str)
 struct Trace<'a> {
     client: &'a Client,
     names: &'a Names,
+    paused: &'a Paused,
     /// The containers that are outside their hosts' scopes.
     outside: &'a [OutsideScope],
     /// This host's nickname.
@@ -378,7 +383,7 @@ impl<'a> Trace<'a> {
         self.policies(host, "ingress", from, to).await?;
         let (name, answer) = (self.names.name_of(to), ms(pong.answer_us.unwrap_or_default()));
         self.steps.pass(host, format!("{name} has {to} and answers in {answer}"));
-        cause::ensure_running(self.names, host, to)?;
+        self.paused.ensure_running(place)?;
         if let Some(port) = self.port_of(Protocol::Tcp) {
             self.connect(from, (to, port).into(), host).await?;
         }

@@ -15,6 +15,7 @@ use weft_api::policy::TestPolicies;
 use weft_api::service::{Options, Port, Publication, ServiceStatus, ServicesWithOptions};
 
 use super::cause;
+use super::paused::Paused;
 use super::steps::{Steps, blocked};
 use crate::caller::Done;
 use crate::commands::ping;
@@ -30,6 +31,7 @@ const MAX_TRIED: usize = 16;
 pub(super) struct OutsideTrace<'a> {
     pub(super) client: &'a Client,
     pub(super) names: &'a Names,
+    pub(super) paused: &'a Paused,
     /// The address of the client outside.
     pub(super) from: IpAddr,
     pub(super) steps: Steps,
@@ -186,7 +188,7 @@ impl OutsideTrace<'_> {
         ping::container(self.client, &self.names.report, place)
             .await
             .or_else(|error| blocked(host, with_causes(&error)))?;
-        cause::ensure_running(self.names, host, to)?;
+        self.paused.ensure_running(place)?;
         let request = Inspect { container: to, protocol: port.protocol, connection: None };
         let protocol = port.protocol.label().to_uppercase();
         let Some(listeners) = self.client.inspect(&request).await.ok().and_then(|seen| seen.listeners) else {

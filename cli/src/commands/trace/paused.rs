@@ -1,0 +1,33 @@
+//! Paused containers, whose kernel accepts connections that no program answers.
+
+use weft_api::Client;
+use weft_api::directory::Container;
+use weft_api::service::PAUSED_LABEL;
+use weft_api::survey::Place;
+
+use super::steps::blocked;
+use crate::caller::Done;
+
+/// The paused containers of all hosts.
+#[derive(Debug)]
+pub(super) struct Paused(Vec<Container>);
+
+impl Paused {
+    /// Asks all hosts, since only its own has all labels of a container. An older router knows of none.
+    pub(super) async fn find(client: &Client) -> Self {
+        let mut containers = client.survey_containers().await.map(|all| all.containers).unwrap_or_default();
+        containers.retain(|one| one.labels.as_ref().is_some_and(|labels| labels.contains_key(PAUSED_LABEL)));
+        Self(containers)
+    }
+
+    /// Ends the trace if the container at this place is paused.
+    pub(super) fn ensure_running(&self, place: &Place) -> Done {
+        match self.0.iter().find(|one| one.peer == place.peer && one.addresses.contains(&place.address)) {
+            Some(Container { name, .. }) => blocked(
+                &place.nickname,
+                format!("{name} is paused, so it answers no request: `docker unpause` resumes it"),
+            ),
+            None => Ok(()),
+        }
+    }
+}
