@@ -66,11 +66,10 @@ impl OutsideTrace<'_> {
         let source = self.source(&all, &entrance)?;
         let (backends, inner) =
             self.names.backends(service, Some(&(protocol.clone(), port.target))).or_else(|why| blocked(host, why))?;
-        let is_local = |backend: &IpAddr| self.names.container_at(*backend).is_some_and(|one| one.host == *host);
         let mut backends: Vec<IpAddr> =
             backends.iter().copied().filter(|one| one.is_ipv4() == source.is_ipv4()).collect();
         if options.publish_local {
-            backends.retain(is_local);
+            backends = self.on_host(backends, host).await?;
         }
         if backends.is_empty() {
             return blocked(
@@ -152,6 +151,17 @@ impl OutsideTrace<'_> {
             format!("clients outside the network reach hosts and floating addresses, and {target} is not known to be one: `weft host list` has the hosts' names")
         })?;
         Ok([nickname.to_owned(), name.to_string()])
+    }
+
+    /// Those of these addresses that containers of one host have.
+    async fn on_host(&self, addresses: Vec<IpAddr>, host: &str) -> anyhow::Result<Vec<IpAddr>> {
+        let mut there = Vec::new();
+        for address in addresses {
+            if self.client.locate(address).await?.places.iter().any(|place| place.nickname == host) {
+                there.push(address);
+            }
+        }
+        Ok(there)
     }
 
     /// The address from which backends see the client.
