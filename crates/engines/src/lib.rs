@@ -17,6 +17,7 @@ pub mod cni;
 pub mod docker;
 pub mod docker_client;
 pub mod podman;
+pub mod rootless;
 #[cfg(test)]
 mod testing;
 

@@ -10,14 +10,6 @@ use weft_linux::system::files::{self, remove_if_present};
 
 use crate::cni;
 
-/// Why a user's own podman cannot use weft.
-pub const NEEDS_ROOT: &str = "rootless podman cannot reach the host's bridge, and so cannot use weft: run podman and `weft setup podman` as root";
-
-/// Whether rootless podman has started this process, in its user namespace.
-pub(crate) fn is_rootless() -> bool {
-    std::env::var("_CONTAINERS_ROOTLESS_UID").is_ok_and(|uid| uid != "0")
-}
-
 /// What podman calls the network driver.
 pub const DRIVER: &str = "weft";
 /// Where it looks for drivers from release 5 on.

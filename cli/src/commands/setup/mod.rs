@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::{Args, Subcommand};
 use weft_engines::cni::setup;
-use weft_engines::podman;
+use weft_engines::{podman, rootless};
 
 use self::docker::{SetupDockerArgs, SetupDockerPluginArgs};
 use self::kubernetes::SetupKubernetesArgs;
@@ -170,7 +170,7 @@ fn setup_podman(caller: &mut Caller, args: &SetupPodmanArgs) -> Done {
     } else {
         let is_root = nix::unistd::geteuid().is_root();
         let linked = setup::link(&args.driver_dir, podman::DRIVER);
-        let driver = linked.context(if is_root { NOT_SET_UP } else { podman::NEEDS_ROOT })?;
+        let driver = linked.context(if is_root { NOT_SET_UP } else { rootless::NEEDS_ROOT })?;
         let driver = driver.display();
         caller.output.note(&format!("{driver} is in place: podman network create -d weft NAME"));
         podman::order_quadlets(quadlets)

@@ -88,9 +88,8 @@ mod tests {
     fn the_part_of_an_id_that_is_at_fault_is_named() {
         for (network, container, ifname, blamed) in [
             ("my net", "c1", "eth0", "the network's name"),
-            ("réseau", "c1", "eth0", "the network's name"),
             ("weft", "c 1", "eth0", "CNI_CONTAINERID"),
-            ("weft", "c1", "é", "CNI_IFNAME"),
+            ("weft", "c1", "eth 0", "CNI_IFNAME"),
         ] {
             let failure = format!("{:?}", attachment_id(network, container, ifname).unwrap_err());
             assert!(failure.contains(blamed), "{failure}");

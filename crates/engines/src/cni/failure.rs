@@ -8,7 +8,7 @@ use thiserror::Error;
 use weft_api::CallError;
 
 use crate::attach::AttachError;
-use crate::podman;
+use crate::rootless;
 
 /// Why something failed, with the specification's code for it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -87,8 +87,8 @@ impl From<AttachError> for Failure {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
-        if error.is_absence() && podman::is_rootless() {
-            return Self::attaching(podman::NEEDS_ROOT);
+        if error.is_absence() && rootless::is_parent() {
+            return Self::attaching(rootless::NEEDS_ROOT);
         }
         let mut failure = if error.is_absence() { Self::later(&error) } else { Self::attaching(&error) };
         failure.is_router_missing = matches!(error, CallError::NotRunning { .. });
