@@ -76,7 +76,8 @@ fn a_policy_that_shuts_a_port_is_named_and_one_label_admits_the_clients_from_out
         assert!(is_shut("host4", "198.18.0.1:81"));
         assert!(trace(&lab, "host1:81").contains("✗ denied by ingress of default/web"));
         let denied = sh(&lab, "host1", "weft policy denied");
-        assert!(denied.contains("(published port of host1 to ") && !denied.contains("allowed now"), "{denied}");
+        let client = if mode.is_empty() { "(published port of host1 to " } else { CLIENT };
+        assert!(denied.lines().any(|flow| flow.contains(client) && flow.contains("denied by ingress")), "{denied}");
 
         admit(r#"{"matchLabels": {"weft.outside": "true"}}"#);
         for host in hosts {
