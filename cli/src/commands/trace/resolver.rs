@@ -80,17 +80,20 @@ impl Resolver {
         if !listed.is_empty() {
             return Resolution::Found(listed, "/etc/hosts".to_owned());
         }
-        let (begun, mut outcome) = (Instant::now(), Resolution::Silent);
-        for name in self.candidates(name) {
+        let begun = Instant::now();
+        let mut outcome = Resolution::Silent;
+        let mut is_unanswered = false;
+        for candidate in self.candidates(name) {
             let servers = self.servers.iter().take_while(|_| begun.elapsed() < PATIENCE);
-            let mut answers = servers.map(|server| ask(sender, *server, &name));
+            let mut answers = servers.map(|server| ask(sender, *server, &candidate));
             match answers.find(|answer| *answer != Resolution::Silent) {
                 Some(found @ Resolution::Found(..)) => return found,
                 Some(unknown) => outcome = unknown,
-                None => {}
+                None => is_unanswered |= candidate == name && name.contains('.'),
             }
         }
-        outcome
+        // That a search domain lacks a qualified name says nothing about the name itself.
+        if is_unanswered { Resolution::Silent } else { outcome }
     }
 
     fn in_hosts(&self, name: &str) -> Vec<IpAddr> {
