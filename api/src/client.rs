@@ -30,6 +30,7 @@ use tokio::time::{Instant, sleep, timeout};
 use weft_http::HttpError;
 use weft_wire::NetworkKey;
 
+use crate::paths::HostPaths;
 use crate::survey::{Located, Survey};
 use crate::types::{
     AddName, AddPassword, AddedPassword, Bind, ChangeSetting, Connect, Expose, Forget, Found, HandedOver, Hide,
@@ -114,6 +115,11 @@ impl Client {
     /// Locates the containers that have an address.
     pub async fn locate(&self, addr: IpAddr) -> Called<Located> {
         self.get(&routes::locate(addr)).await
+    }
+
+    /// The route and the paths to a host, given by name or nickname.
+    pub async fn paths(&self, host: &str) -> Called<HostPaths> {
+        self.get(&routes::paths(host)).await
     }
 
     /// The passwords that peers can join with.

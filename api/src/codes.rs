@@ -204,8 +204,12 @@ weft_wire::labelled! {
         HeartbeatLost = "heartbeat_lost",
         /// Frames take TCP or a detour because UDP does not pass; also a warning.
         UdpBlocked = "udp_blocked",
-        /// The path loses packets.
+        /// UDP loses packets, or all long ones; also a warning.
         Lossy = "lossy",
+        /// The address at which the connection was made no longer answers, and frames take another; also a warning.
+        OnBackup = "on_backup",
+        /// Frames flow, but TCP no longer passes, so the connection could not be made again; also a warning.
+        TcpBlocked = "tcp_blocked",
         /// Control messages go over `host`, because neither end can dial the other.
         Relayed = "relayed",
         /// No host passes on the control messages.

@@ -22,6 +22,7 @@ pub mod directory;
 pub mod endpoint;
 pub mod gateway;
 pub mod inspection;
+pub mod paths;
 pub mod policy;
 pub mod project;
 pub mod report;

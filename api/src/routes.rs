@@ -36,6 +36,8 @@ pub const CONTAINERS: &str = "/containers";
 pub const SURVEY_CONTAINERS: &str = "/survey/containers";
 /// `POST` with [`Inspect`]: [`Inspection`], within a few seconds.
 pub const INSPECT: &str = "/inspect";
+/// `GET`, by name or nickname: [`HostPaths`](crate::paths::HostPaths).
+pub const PATHS: &str = "/paths/{host}";
 /// `GET`: [`Located`], possibly empty.
 pub const LOCATE: &str = "/locate/{ip}";
 /// `GET`: [`Passwords`].
@@ -197,6 +199,7 @@ filled! {
     gateway_routes(container: &ContainerId) = GATEWAY_ROUTES;
     labels(container: &ContainerId) = LABELS;
     peer(peer: &str) = PEER;
+    paths(host: &str) = PATHS;
     endpoint(container: &ContainerId) = ENDPOINT;
     ip(container: &ContainerId) = IP;
     ip_addr(container: &ContainerId, addr: IpAddr) = IP_ADDR;

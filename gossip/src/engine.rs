@@ -40,6 +40,8 @@ const MANY: usize = 16;
 pub const TICK: Duration = Duration::from_secs(1);
 /// Ticks between two checksums to the same neighbour.
 const ROUND: usize = 5;
+/// A metered neighbour gets a checksum in one of so many rounds.
+const METERED_ROUNDS: usize = 6;
 
 /// An action or notification for the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,6 +110,8 @@ pub(crate) struct Neighbour {
     pub(crate) partial: Option<Partial>,
     /// It has sent the run of a peer that does not belong to the network, as far as we knew then.
     pub(crate) has_sent_stranger: bool,
+    /// Bytes to it cost money.
+    is_metered: bool,
 }
 
 impl Neighbour {
@@ -266,6 +270,13 @@ impl Gossip {
         self.look_soon(now);
     }
 
+    /// Sets the neighbours to which bytes cost money. Changes reach them as quickly as others, but checksums rarely.
+    pub fn set_metered(&mut self, metered: &BTreeSet<PeerName>) {
+        for (peer, neighbour) in &mut self.neighbours {
+            neighbour.is_metered = metered.contains(peer);
+        }
+    }
+
     /// Does what is due.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.tick_at <= now {
@@ -350,9 +361,10 @@ impl Gossip {
             neighbour.partial.take_if(Partial::is_stalled);
         }
         let turn = self.ticks % ROUND;
-        let all = self.neighbours.keys().enumerate();
-        let now_due = all.filter(|(at, _)| at % ROUND == turn);
-        let due: Vec<_> = now_due.map(|(_, peer)| *peer).collect();
+        let is_for_all = self.ticks / ROUND % METERED_ROUNDS == 0;
+        let in_turn = self.neighbours.iter().skip(turn).step_by(ROUND);
+        let now_due = in_turn.filter(|(_, neighbour)| is_for_all || !neighbour.is_metered || neighbour.differs);
+        let due: Vec<_> = now_due.map(|(peer, _)| *peer).collect();
         if !due.is_empty() {
             let summary = message::summary(self.sum());
             for peer in due {

@@ -27,6 +27,9 @@ pub struct PeerInfo {
     pub port: u16,
     /// Underlay addresses it may be dialled at, at most [`PeerInfo::MAX_ADDRESSES`].
     pub addresses: Vec<SocketAddr>,
+    /// The addresses of its network cards, at most [`PeerInfo::MAX_CARDS`]. Release 0.2.0 does not say, and keeps no list
+    /// of paths.
+    pub cards: Option<Vec<IpAddr>>,
     /// MTU of its default network, in bytes.
     pub mtu: u16,
     /// The program's version, for people; at most [`PeerInfo::MAX_VERSION`] bytes.
@@ -215,6 +218,10 @@ impl fmt::Display for PeerInfo {
             self.started,
         )?;
         write_list(f, &self.addresses)?;
+        if let Some(cards) = &self.cards {
+            f.write_str(" cards=")?;
+            write_list(f, cards)?;
+        }
         if !self.ranges.is_empty() {
             f.write_str(" ranges=")?;
             write_list(f, &self.ranges)?;
@@ -232,6 +239,8 @@ impl fmt::Display for PeerInfo {
 impl PeerInfo {
     /// The most addresses that a peer publishes for itself.
     pub const MAX_ADDRESSES: usize = 64;
+    /// The most addresses of cards.
+    pub const MAX_CARDS: usize = 8;
     /// The longest version text, in bytes.
     pub const MAX_VERSION: usize = 64;
     /// The longest name of a node with its cluster, in bytes.
@@ -259,6 +268,7 @@ impl PeerInfo {
             uid: PeerUid(uid.map_err(|_| ParseEntryError::Field("uid"))?),
             port: parsed(fields, "port")?,
             addresses: parse_list(fields, "addresses", Self::MAX_ADDRESSES)?,
+            cards: optional(fields, "cards", |fields, name| parse_list(fields, name, Self::MAX_CARDS))?,
             mtu: parsed(fields, "mtu")?,
             version,
             started: parsed(fields, "started")?,

@@ -168,6 +168,11 @@ impl Allocator {
         self.replica.clock = Clock::new(uptime.max(self.replica.clock.last()), now);
     }
 
+    /// Sets the neighbours to which bytes cost money. The lease is renewed less often with them.
+    pub fn set_metered(&mut self, metered: &BTreeSet<PeerName>) {
+        self.replica.metered.clone_from(metered);
+    }
+
     /// Sets how many peers the operator named as targets.
     pub fn set_targets(&mut self, targets: usize) {
         self.bootstrap.targets = targets;

@@ -252,6 +252,11 @@ impl Pools {
         new_owners.first().copied()
     }
 
+    /// Sets the neighbours to which bytes cost money, for the pools that there are.
+    pub fn set_metered(&mut self, metered: &BTreeSet<PeerName>) {
+        self.allocators.values_mut().for_each(|a| a.set_metered(metered));
+    }
+
     /// Sets how many peers the operator named as targets.
     pub fn set_targets(&mut self, targets: usize) {
         self.config.targets = targets;

@@ -71,7 +71,7 @@ pub(crate) fn of_silent(aes_in_hardware: bool) -> &'static [Suite] {
 
 /// The handshake list: one byte per cipher, and one for each of our capabilities.
 pub(crate) fn emit(suites: &[Suite]) -> Vec<u8> {
-    suites.iter().map(|suite| suite.code()).chain([JOINS, INTRODUCTIONS, PATHS]).collect()
+    suites.iter().map(|suite| suite.code()).chain([JOINS, INTRODUCTIONS, PATHS, PATH_OPTIONS]).collect()
 }
 
 /// Whether such a list says that its sender reassembles fragmented packets.
@@ -89,6 +89,11 @@ pub(crate) fn knows_paths(codes: &[u8]) -> bool {
     codes.contains(&PATHS)
 }
 
+/// Whether such a list says that its sender reads [`PathOptions`](weft_wire::control::PathOptions).
+pub(crate) fn reads_path_options(codes: &[u8]) -> bool {
+    codes.contains(&PATH_OPTIONS)
+}
+
 /// Those of such a list that this release knows.
 pub(crate) fn parse(codes: &[u8]) -> Vec<Suite> {
     codes.iter().filter_map(|code| Suite::from_code(*code)).take(Suite::ALL.len()).collect()
@@ -98,6 +103,8 @@ pub(crate) fn parse(codes: &[u8]) -> Vec<Suite> {
 const JOINS: u8 = 0xfe;
 const INTRODUCTIONS: u8 = 0xfd;
 const PATHS: u8 = 0xfc;
+/// The one capability that a connection can gain while it is up.
+pub(crate) const PATH_OPTIONS: u8 = 0xfb;
 const BY_GAIN: [Suite; 4] = [Suite::Aegis256X2, Suite::Aegis256, Suite::Aes256Gcm, Suite::ChaCha20Poly1305];
 /// Bytes of a message that fills a datagram.
 const MESSAGE: usize = 1400;

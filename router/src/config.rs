@@ -2,9 +2,10 @@
 
 use std::net::IpAddr;
 
-use weft_wire::control::{Hello, Suite};
+use weft_wire::control::{Hello, PathOptions, Suite};
 use weft_wire::{Nickname, PeerName, PeerUid, Subnet};
 
+use crate::routing::costs::{METERED, NO_RELAY};
 use crate::{Identity, Psk};
 
 /// The startup configuration of a [`crate::Router`].
@@ -41,6 +42,10 @@ pub struct Config {
     pub trusted: Vec<Subnet>,
     /// The ciphers that frames may be sealed with, the best first; see [`by_speed`](crate::ciphers::by_speed).
     pub ciphers: Vec<Suite>,
+    /// What the operator has set for this host's paths.
+    pub path_options: PathOptions,
+    /// Whether routes between other peers may lead through this host.
+    pub relays: bool,
 }
 
 impl Config {
@@ -57,6 +62,23 @@ impl Config {
             mtu: self.mtu,
             pools: self.pools.clone(),
             version: self.version.clone(),
+        }
+    }
+
+    /// The options of a link: what either operator has set holds for both ends.
+    pub(crate) fn joint_options(&self, theirs: PathOptions) -> PathOptions {
+        PathOptions {
+            is_metered: self.path_options.is_metered || theirs.is_metered,
+            is_tcp_only: self.path_options.is_tcp_only || theirs.is_tcp_only,
+        }
+    }
+
+    /// What is added to the cost of each of our links. Every route to this host pays it once, and one through it twice.
+    pub(crate) fn surcharge(&self) -> u16 {
+        match (self.relays, self.path_options.is_metered) {
+            (false, _) => NO_RELAY,
+            (true, true) => METERED,
+            (true, false) => 0,
         }
     }
 

@@ -7,11 +7,11 @@ use weft_trust::InvitationId;
 use weft_wire::PeerName;
 use weft_wire::control::{Hello, RefusalReason, SessionKey};
 use weft_wire::lane::Lanes;
-use weft_wire::message::{Heartbeat, Probe};
+use weft_wire::message::{Heartbeat, Probe, SegmentHeader};
 use weft_wire::packet::ReceiverIndex;
 
 use crate::ConnId;
-use crate::{Datapath, Target};
+use crate::{Datapath, Target, Via};
 
 /// An action or notification for the caller, from [`crate::Router::poll_event`].
 ///
@@ -21,6 +21,8 @@ use crate::{Datapath, Target};
 ///  Dial · [Transmit] · Connected · InstallReceive · InstallSend · [SendHeartbeat, SendProbe, Limit, Remote, Lanes] ·
 ///  Established · [InstallReceive, InstallSend, RetireReceive, Message, Gossip] · Uninstall · Disconnected · Close
 /// ```
+///
+/// A connection that goes on without TCP has its `Close` early, and `SendSegment` in place of `Transmit`.
 ///
 /// A data stream has a number of its own: Dial, at one end · InstallStream · [SendHeartbeat, Carrier] · Close.
 ///
@@ -45,8 +47,8 @@ pub enum Event {
         /// What to write.
         bytes: Vec<u8>,
     },
-    /// Close a control connection or a data stream (or cancel a dial) once pending bytes are written, and forget it: no further events
-    /// follow, and the router needs no notification. Also emitted after `handle_closed`.
+    /// Close the socket of a control connection or of a data stream, once pending bytes are written, or cancel its dial. The
+    /// router needs no notification. Also emitted after `handle_closed`.
     Close {
         /// The connection.
         conn: ConnId,
@@ -122,25 +124,29 @@ pub enum Event {
     },
     /// Seal this heartbeat for the connection's peer and send it.
     SendHeartbeat {
-        /// The connection, for UDP; or the data stream that it is to take.
+        /// The connection.
         conn: ConnId,
+        /// The way that it is to take.
+        via: Via,
         /// What to send.
         heartbeat: Heartbeat,
     },
-    /// Seal this heartbeat for the connection's peer and send it to an address where the peer may be seen.
-    PunchHole {
+    /// Seal this segment of the control connection, and send it the way that frames take.
+    SendSegment {
+        /// The connection.
+        conn: ConnId,
+        /// The segment's header.
+        header: SegmentHeader,
+        /// Its bytes; the datagram fits every path.
+        payload: Vec<u8>,
+    },
+    /// Pad this probe to its size, seal it for the connection's peer and send it on its lane. If the kernel
+    /// rejects it as too long, and frames go to the same address, call `handle_too_long`.
+    SendProbe {
         /// The connection.
         conn: ConnId,
         /// Where to.
         to: SocketAddr,
-        /// What to send.
-        heartbeat: Heartbeat,
-    },
-    /// Pad this probe to its size, seal it for the connection's peer and send it on its lane. If the kernel
-    /// rejects it as too long, call `handle_too_long`.
-    SendProbe {
-        /// The connection.
-        conn: ConnId,
         /// What to send.
         probe: Probe,
     },
@@ -161,7 +167,7 @@ pub enum Event {
     /// The peer is connected: start gossip and compare rings. Frames may not flow yet.
     ///
     /// Comes again with another `conn`, and no `Disconnected` between, when a better connection to
-    /// the same run of the peer takes over.
+    /// the same run of the peer takes over; and with the same `conn` when a relayed connection begins to carry gossip.
     Connected {
         /// Who.
         peer: PeerName,
@@ -181,6 +187,11 @@ pub enum Event {
     },
     /// Both ends are ready: frames may flow to and from this neighbour.
     Established {
+        /// Who.
+        peer: PeerName,
+    },
+    /// Frames no longer flow to and from this neighbour, though it is still connected.
+    Interrupted {
         /// Who.
         peer: PeerName,
     },

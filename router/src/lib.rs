@@ -18,7 +18,8 @@
 //! | `dialling` | whom to dial, where and when |
 //! | `control`, `ciphers`, `key_rotation` | the control connection, and the cipher and keys that seal frames |
 //! | `neighbours` | our connections, and which peers are worth one |
-//! | `probes` | whether a peer answers and how well, how long datagrams to it may be, and on which lanes |
+//! | `paths` | all ways to one neighbour, and which of them frames take |
+//! | `probes` | whether one path answers and how well, how long its datagrams may be, and which lanes it has |
 //! | `routing` | who is connected with whom, and the routes that follow |
 //! | `fast_datapath` | which peers the kernel can carry frames to |
 //! | `applicant` | the connection of a new host that redeems an invitation |
@@ -44,6 +45,7 @@ mod identity;
 mod key_rotation;
 mod neighbours;
 pub mod networks;
+mod paths;
 mod probes;
 mod reason;
 mod router;
@@ -59,6 +61,9 @@ pub use dialling::targets::{ParseTargetError, Target, TargetStatus};
 pub use event::{Application, Event, FastDatapathEvent};
 pub use fast_datapath::{Datapath, DatapathStatus};
 pub use identity::{Identity, PasswordId, Psk, PskError, name_of_key};
+pub use paths::cost::price;
+pub use paths::{Measured, PathStatus, Rank, Via};
+pub use probes::quality::Loss;
 pub use reason::{Reason, RemedyContext};
 pub use router::{HandedRouter, NetworkSettings, PeerInfo, Router, SendError, Usage};
 pub use status::{ConnectionState, ConnectionStatus, OwnLink};

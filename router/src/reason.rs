@@ -2,7 +2,7 @@
 //!
 //! Each [`Reason`] has one text and at most one remedy. Code matches on the variants, never on the text.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use thiserror::Error;
@@ -84,8 +84,19 @@ pub enum Reason {
     #[error("UDP does not pass, so frames take TCP or a detour, which is slower: open UDP port {0} both ways")]
     UdpBlocked(u16),
     /// Many heartbeats are lost.
-    #[error("the path loses packets, so frames take a detour if there is one: check the network between the hosts")]
+    #[error("UDP loses packets, so frames take TCP or a detour if that is better: check the network between the hosts")]
     Lossy,
+    /// Short datagrams pass, and those of the size that every path has to carry do not.
+    #[error(
+        "UDP packets of 576 bytes are dropped, so frames take TCP or a detour: check the network between the hosts"
+    )]
+    LongDatagramsDropped,
+    /// This address has worked, and no longer does, but another one has taken over.
+    #[error("{0} does not answer any more, so frames take another address: check that link")]
+    OnBackup(IpAddr),
+    /// The control connection has fallen silent while UDP works, and no data stream to this port has answered since.
+    #[error("TCP no longer passes; frames flow, but may not after a reboot. Open TCP port {0} between them")]
+    TcpBlocked(u16),
     /// Control messages go over this neighbour, because neither end can dial the other.
     #[error("control over {0}")]
     Relayed(Nickname),
@@ -108,6 +119,9 @@ pub enum Reason {
     /// The peer was silent for this long.
     #[error("nothing was received over TCP for {} s", .0.as_secs())]
     KeepaliveTimeout(Duration),
+    /// The peer does not acknowledge the bytes of the control connection.
+    #[error("the peer does not acknowledge what is sent to it")]
+    NotAcknowledged,
     /// The peer has made a new connection, and the old one did not answer.
     #[error("it did not respond when its peer reconnected")]
     Superseded,

@@ -29,7 +29,7 @@ pub enum ConnectionState {
 pub struct ConnectionStatus {
     /// Whether we dial, or dialled.
     pub outbound: bool,
-    /// The address at the other end, once known.
+    /// The address at the other end, once known; that of the path in use if frames have moved to another.
     pub remote: Option<SocketAddr>,
     /// The target that was configured or discovered.
     pub target: Option<Target>,
@@ -41,7 +41,7 @@ pub struct ConnectionStatus {
     pub suite: Option<Suite>,
     /// The round-trip time, once measured.
     pub rtt: Option<Duration>,
-    /// Whether its frames take a data stream, since UDP does not pass.
+    /// Whether its frames take a data stream.
     pub is_over_tcp: bool,
     /// The largest packet that fits one datagram, in bytes, capped at the network's MTU; larger ones are
     /// fragmented.

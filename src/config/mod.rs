@@ -20,11 +20,12 @@ use weft_ipam::{Init, MAX_POOLS, Rules, Subnet, Times};
 use weft_kubernetes::{Account, AccountError};
 use weft_linux::reconcile::{HOST_TIMEOUT_FILE, KernelConfig};
 use weft_linux::switch::bridge_link;
-use weft_peer::{IpamConfig, MeshConfig, convert};
+use weft_peer::{AdvertisedName, IpamConfig, MeshConfig, convert};
 use weft_router::ParseTargetError;
 use weft_router::ciphers::by_speed;
 use weft_settings::Settings;
 use weft_settings::parse::{IpallocInit, MIN_IPV6_MTU};
+use weft_wire::control::PathOptions;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
 use crate::kubernetes::KubernetesConfig;
@@ -198,9 +199,16 @@ pub fn check(settings: &Settings) -> anyhow::Result<()> {
 
 /// The part of the settings that is about connections.
 pub(crate) fn mesh(settings: &Settings, password: bool) -> Result<MeshConfig, ConfigError> {
-    let advertised = settings.advertise_address.iter();
-    let advertised = advertised.map(|at| SocketAddr::new(at.ip, at.port.unwrap_or(settings.port)));
-    if advertised.len() > PeerInfo::MAX_ADDRESSES {
+    let mut advertised = Vec::new();
+    let mut advertised_names = Vec::new();
+    for given in &settings.advertise_address {
+        let port = given.port.unwrap_or(settings.port);
+        match given.host.parse() {
+            Ok(ip) => advertised.push(SocketAddr::new(ip, port)),
+            Err(_) => advertised_names.push(AdvertisedName { name: given.host.clone(), port }),
+        }
+    }
+    if settings.advertise_address.len() > PeerInfo::MAX_ADDRESSES {
         return Err(ConfigError::TooManyAddresses);
     }
     let trusted = settings.trusted_subnets.iter().map(|cidr| cidr.subnet());
@@ -215,7 +223,11 @@ pub(crate) fn mesh(settings: &Settings, password: bool) -> Result<MeshConfig, Co
         port => port,
     };
     Ok(MeshConfig {
-        advertised: advertised.collect(),
+        listens_at: settings.host.filter(|host| !host.is_unspecified()),
+        advertised,
+        advertised_names,
+        path_options: PathOptions { is_metered: settings.metered, is_tcp_only: settings.force_tcp },
+        relays: !settings.no_relay,
         cluster: settings.cluster.clone(),
         password,
         port: settings.port,

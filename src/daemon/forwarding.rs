@@ -17,7 +17,7 @@ use weft_peer::{Input, Now, Peer};
 use weft_router::frames::lanes;
 use weft_router::frames::macs::bindings::BindingView;
 use weft_router::frames::session::{RecvSession, SendSession};
-use weft_router::{ConnId, Event};
+use weft_router::{ConnId, Event, Via};
 use weft_wire::lane::{Lane, Lanes};
 use weft_wire::packet::ReceiverIndex;
 use weft_wire::{Network, PeerName};
@@ -32,7 +32,7 @@ pub(crate) struct Forwarder {
     outgoing: BTreeMap<ConnId, Outgoing>,
     /// The traffic on each connection, shared across its keys.
     activity: BTreeMap<ConnId, Arc<Activity>>,
-    /// What is sent to each peer, in a sparse mesh.
+    /// What is sent to each peer by a detour, and in a sparse mesh to all.
     demand: BTreeMap<PeerName, Arc<Activity>>,
     /// Both are replaced only when they change.
     taps: Arc<Taps>,
@@ -161,13 +161,19 @@ impl Forwarder {
         Ok(())
     }
 
-    /// Closes the data stream with this number, or those of this connection.
-    pub(super) fn close_streams(&mut self, which: ConnId) {
-        let streams = self.streams.clone();
-        for stream in streams.values().filter(|stream| [stream.id, stream.conn].contains(&which)) {
+    /// Closes the data stream with this number, if there is one.
+    pub(super) fn close_stream(&mut self, id: ConnId) {
+        if let Some(stream) = self.streams.get(&id) {
             stream.close();
-            Arc::make_mut(&mut self.streams).remove(&stream.id);
+            Arc::make_mut(&mut self.streams).remove(&id);
             self.is_stale = true;
+        }
+    }
+
+    fn carrier(&self, via: Via) -> Option<Carrier> {
+        match via {
+            Via::Udp(to) => Some(Carrier::Udp(Lane::MAIN, to)),
+            Via::Stream(id) => self.streams.get(&id).cloned().map(Carrier::Tcp),
         }
     }
 
@@ -217,25 +223,21 @@ impl Forwarder {
                 debug!(%peer, limit, "the path MTU to a peer has changed");
                 self.change(conn)?.limit = limit.into();
             }
-            Event::SendHeartbeat { conn, heartbeat } => {
-                let (conn, carrier) = match self.streams.get(&conn) {
-                    Some(stream) => (stream.conn, Carrier::Tcp(stream.clone())),
-                    None => (conn, Carrier::Udp(Lane::MAIN, self.outgoing.get(&conn)?.remote)),
-                };
+            Event::SendHeartbeat { conn, via, heartbeat } => {
                 let session = self.outgoing.get(&conn)?.session(Lane::MAIN)?;
-                self.data.send_heartbeat(session, &carrier, heartbeat);
+                self.data.send_heartbeat(session, &self.carrier(via)?, heartbeat);
             }
-            Event::PunchHole { conn, to, heartbeat } => {
-                let session = self.outgoing.get(&conn)?.session(Lane::MAIN)?;
-                self.data.send_heartbeat(session, &Carrier::Udp(Lane::MAIN, to), heartbeat);
-            }
-            Event::SendProbe { conn, probe } => {
+            Event::SendSegment { conn, header, payload } => {
                 let outgoing = self.outgoing.get(&conn)?;
-                let is_sent = self.data.send_probe(outgoing.session(probe.lane)?, outgoing.remote, probe);
-                return (!is_sent).then_some(Input::TooLong(conn, probe.size));
+                let via = outgoing.stream.map_or(Via::Udp(outgoing.remote), Via::Stream);
+                self.data.send_segment(outgoing.session(Lane::MAIN)?, &self.carrier(via)?, header, &payload);
+            }
+            Event::SendProbe { conn, to, probe } => {
+                let outgoing = self.outgoing.get(&conn)?;
+                let is_sent = self.data.send_probe(outgoing.session(probe.lane)?, to, probe);
+                return (!is_sent && to == outgoing.remote).then_some(Input::TooLong(conn, probe.size));
             }
             Event::Uninstall { conn } => {
-                self.close_streams(conn);
                 self.outgoing.remove(&conn);
                 self.activity.remove(&conn);
                 self.data.uninstall(conn);
@@ -249,7 +251,12 @@ impl Forwarder {
     /// Passes on what a data-plane thread has reported.
     pub(super) fn handle_report(&self, report: Report, peer: &mut Peer, now: Now) {
         match report {
-            Report::Heartbeat { conn, from, heartbeat } => peer.handle(Input::Heartbeat(conn, from, heartbeat), now),
+            // A path through weft's own network would carry its own frames, for ever.
+            Report::Heartbeat { to: Some(to), .. } if peer.mesh().links().is_on_overlay(to) => {}
+            Report::Heartbeat { conn, from, heartbeat, .. } => {
+                peer.handle(Input::Heartbeat(conn, from, heartbeat), now)
+            }
+            Report::Segment { conn, header, payload } => peer.handle(Input::Segment(conn, header, payload), now),
             Report::Probed { conn, answer } => peer.handle(Input::Probed(conn, answer), now),
             Report::TooLong { conn, size } => {
                 peer.handle(Input::TooLong(conn, u16::try_from(size).unwrap_or(u16::MAX)), now)
@@ -293,8 +300,8 @@ impl Forwarder {
             }
             sessions.insert(conn, egress);
         }
-        let watched = routes.unicast.keys().filter(|_| router.is_sparse());
-        self.demand = watched.map(|peer| (*peer, self.demand.get(peer).cloned().unwrap_or_default())).collect();
+        let watched = routes.unicast.iter().filter(|(peer, via)| router.is_sparse() || peer != via);
+        self.demand = watched.map(|(peer, _)| (*peer, self.demand.get(peer).cloned().unwrap_or_default())).collect();
         let peer_routes = routes.unicast.iter().filter_map(|(peer, via)| {
             Some((*peer, PeerRoute { egress: neighbours.get(via)?.clone(), demand: self.demand.get(peer).cloned() }))
         });

@@ -110,8 +110,9 @@ impl Io {
     fn route(&mut self, event: RouterEvent, peer: &Peer) -> Option<Input> {
         match event {
             RouterEvent::Dial { conn, target } => {
-                let config = &peer.config().mesh;
-                self.streams.dial(conn, target.host, target.port.unwrap_or(config.port), &config.advertised);
+                let info = peer.mesh().info();
+                let overlay = peer.mesh().links().overlay_addresses();
+                self.streams.dial(conn, target.host, target.port.unwrap_or(info.port), &info.addresses, overlay);
             }
             RouterEvent::Transmit { conn, bytes } => {
                 return self.streams.send(conn, bytes).err().map(|full| self.close(conn, full.to_string()));
@@ -124,7 +125,7 @@ impl Io {
             }
             RouterEvent::Close { conn } => {
                 self.streams.close(conn);
-                self.forwarder.close_streams(conn);
+                self.forwarder.close_stream(conn);
             }
             event => return self.forwarder.execute(event),
         }

@@ -3,6 +3,7 @@
 //! One task carries out all of the peer's effects, waits for the next input or the peer's deadline, and passes that on. It
 //! never waits for anything else: the disk, the kernel and the data plane have threads of their own.
 
+mod advertised;
 mod forwarding;
 mod handle;
 mod io;
@@ -26,6 +27,7 @@ use weft_peer::{HostWarning, Input, Now, Peer};
 use weft_settings::Settings;
 use weft_wire::Nickname;
 
+use self::advertised::AdvertisedNames;
 pub(crate) use self::forwarding::{Forwarder, dns_address};
 pub(crate) use self::handle::{Event, Handle};
 pub(crate) use self::io::{Io, Waiting};
@@ -61,6 +63,7 @@ pub(crate) struct Daemon {
     pub(crate) denials: Arc<Mutex<Denials>>,
     sources: Sources,
     sampling: Interval,
+    advertised: AdvertisedNames,
     turns: Turns,
     ending: Option<Ending>,
 }
@@ -92,6 +95,7 @@ impl Daemon {
             denials: Arc::default(),
             sources,
             sampling,
+            advertised: AdvertisedNames::default(),
             turns: Turns::new(Instant::now()),
             ending: None,
         };
@@ -246,9 +250,10 @@ impl Daemon {
         // A loop that hangs stops feeding the service manager's watchdog.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Watchdog]);
         let mut inputs = self.io.forwarder.traffic();
-        for (conn, ip) in self.io.streams.stranded() {
-            inputs.push(self.io.close(conn, format!("this host does not have the address {ip} any more")));
+        for (conn, why) in self.io.streams.stranded(|ip| self.peer.mesh().links().is_on_overlay(ip)) {
+            inputs.push(self.io.close(conn, why));
         }
+        inputs.extend(self.advertised.poll(&self.peer.config().mesh.advertised_names, now.instant));
         inputs.extend(self.io.resolver_trouble());
         inputs.push(Input::HostName(Nickname::new(&host_name())));
         let mut entropy = [0; 32];
@@ -261,7 +266,7 @@ impl Daemon {
         }
     }
 
-    /// Shuts down cleanly, and records that in the state. Only a host that is being reset tells its peers.
+    /// Shuts down cleanly, and records that in the state. Only a host that is being reset takes its leave of its peers.
     pub(crate) async fn stop(mut self) {
         info!("stopping");
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
@@ -279,6 +284,8 @@ impl Daemon {
             self.peer.shut_down(now());
             self.wait_for_disk().await;
         }
+        self.peer.announce_exit();
+        self.execute();
         drop(self.sources);
         // The connections send what is queued meanwhile.
         tokio::join!(self.io.kernel.stop(), sleep(Duration::from_millis(50)));

@@ -74,13 +74,22 @@ impl Streams {
     }
 
     /// Resolves `host` afresh and connects to it; the outcome arrives as [`Event::Dialed`]. Others reach this host at the
-    /// addresses that are `advertised`.
-    pub(crate) fn dial(&mut self, conn: ConnId, host: String, port: u16, advertised: &[SocketAddr]) {
+    /// addresses that are `advertised`, and no connection may leave from its addresses on the `overlay`.
+    pub(crate) fn dial(
+        &mut self,
+        conn: ConnId,
+        host: String,
+        port: u16,
+        advertised: &[SocketAddr],
+        overlay: &[IpAddr],
+    ) {
         self.dialling.retain(|_, task| !task.is_finished());
         let inputs = self.inputs.clone();
-        let (own, advertised) = (self.own, advertised.to_vec());
+        let own = self.own;
+        let advertised = advertised.to_vec();
+        let overlay = overlay.to_vec();
         let task = tokio::spawn(async move {
-            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised)).await;
+            let outcome = timeout(DIAL_TIMEOUT, connect(&host, port, own, &advertised, &overlay)).await;
             let outcome = outcome.unwrap_or(Err(Reason::DialTimeout { host, port, waited: DIAL_TIMEOUT }));
             let _ = inputs.send(Event::Dialed { conn, outcome }).await;
         });
@@ -129,12 +138,19 @@ impl Streams {
         (stream.queued.load(Ordering::Relaxed) == 0).then(|| stream.socket.as_fd())
     }
 
-    /// Streams whose local address this host no longer has; nothing will arrive on them.
-    pub(crate) fn stranded(&self) -> Vec<(ConnId, IpAddr)> {
+    /// The streams that are of no use because of their local address, each with the reason: this host no longer has it, or
+    /// it `is_on_overlay`, so that the stream leads through weft itself.
+    pub(crate) fn stranded(&self, is_on_overlay: impl Fn(IpAddr) -> bool) -> Vec<(ConnId, String)> {
         let mut known = BTreeMap::new();
-        let streams = self.open.iter();
-        let local = streams.filter_map(|(conn, stream)| Some((*conn, stream.local?)));
-        local.filter(|(_, ip)| !*known.entry(*ip).or_insert_with(|| is_here(*ip))).collect()
+        let mut stranded = Vec::new();
+        for (conn, ip) in self.open.iter().filter_map(|(conn, stream)| Some((*conn, stream.local?))) {
+            if is_on_overlay(ip) {
+                stranded.push((conn, through_overlay(ip)));
+            } else if !*known.entry(ip).or_insert_with(|| is_here(ip)) {
+                stranded.push((conn, format!("this host does not have the address {ip} any more")));
+            }
+        }
+        stranded
     }
 
     /// Gives a stream away without ending it. What is queued is not sent.
@@ -151,6 +167,11 @@ impl Streams {
             task.abort();
         }
     }
+}
+
+/// Why a connection from this local address is refused.
+fn through_overlay(local: IpAddr) -> String {
+    format!("the route to it leads into weft's own bridge, from {local}: remove that route, which `ip route` shows")
 }
 
 /// Whether an address is this host's.
@@ -254,6 +275,7 @@ async fn connect(
     port: u16,
     own: OwnAddress,
     advertised: &[SocketAddr],
+    overlay: &[IpAddr],
 ) -> Result<(TcpStream, SocketAddr), Reason> {
     let mut addresses = look_up(host, port)
         .await
@@ -264,6 +286,10 @@ async fn connect(
     let share = DIAL_TIMEOUT / u32::try_from(addresses.len()).unwrap_or(1).max(1);
     for address in addresses {
         let address = own.way_to(host, address, advertised);
+        if let Some(local) = source_for(address).filter(|local| *local != address.ip() && overlay.contains(local)) {
+            why = Reason::ConnectFailed(address, through_overlay(local));
+            continue;
+        }
         match timeout(share, connect_one(address, own.host)).await {
             Ok(Ok(stream)) => return Ok((stream, weft_linux::sockets::udp::canonical(address))),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
@@ -274,6 +300,13 @@ async fn connect(
         }
     }
     Err(why)
+}
+
+/// The address of this host that its routes choose for a destination. Nothing is sent.
+fn source_for(destination: SocketAddr) -> Option<IpAddr> {
+    let socket = socket2::Socket::new(socket2::Domain::for_address(destination), socket2::Type::DGRAM, None).ok()?;
+    socket.connect(&destination.into()).ok()?;
+    Some(socket.local_addr().ok()?.as_socket()?.ip().to_canonical())
 }
 
 async fn connect_one(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {

@@ -1,13 +1,15 @@
-//! The calls that ask other hosts: surveys, the containers of all hosts, a look at one, and the wait after a change.
+//! The calls about other hosts: surveys, the containers of all hosts, a look at one, the paths to a host, and the wait
+//! after a change.
 
 use std::collections::BTreeMap;
 
-use axum::extract::State;
+use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use weft_api::codes::SurveyWithCodes;
 use weft_api::directory::Containers;
 use weft_api::inspection::{Inspect, Inspection};
+use weft_api::paths::HostPaths;
 use weft_api::routes;
 use weft_peer::{Answer, Details, Failure, Goal, Now, Peer, Pending};
 use weft_wire::PeerName;
@@ -22,6 +24,7 @@ pub(super) fn routes() -> Router<Handle> {
         .route(routes::CONTAINERS, get(containers))
         .route(routes::SURVEY_CONTAINERS, get(survey_containers))
         .route(routes::INSPECT, post(inspect))
+        .route(routes::PATHS, get(paths))
 }
 
 /// Has the peer wait for other hosts, and returns what it has found meanwhile.
@@ -76,4 +79,8 @@ async fn inspect(State(daemon): State<Handle>, Body(request): Body<Inspect>) -> 
         None => "its host does not answer",
     };
     Err(Failure::unavailable(why).into())
+}
+
+async fn paths(State(daemon): State<Handle>, Path(host): Path<String>) -> Reply<Json<HostPaths>> {
+    Ok(Json(daemon.call(move |daemon, now| daemon.peer.status().paths(&host, now)).await??))
 }

@@ -101,32 +101,146 @@ fn a_lossy_link_gives_way_to_a_detour() {
             printed.contains("host3") && (printed.contains("loses packets") || printed.contains("detour")),
             "{printed}"
         );
+        let paths = sh(&lab, "host1", "weft host paths host2");
+        assert!(paths.starts_with("Frames go to host2 by way of host3"), "{paths}");
     }
 }
 
 #[test]
-fn a_second_link_takes_over_before_the_control_connection_times_out() {
-    let lab = Lab::up("second-link", 2, 1, &[PASSWORD]);
+fn lossy_udp_is_left_for_tcp_and_named() {
+    let lab = Lab::up("lossy-udp", 2, 1, &[PASSWORD]);
+    let _pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+    drop_at_host2(&lab, "iifname eth0 meta l4proto udp numgen random mod 100 < 40");
+    wait_for_carrier(&lab, true);
+    eventually("the check names the loss", SOON * 2, || {
+        let checked = lab.exec("host1", &["weft", "check"]).stdout;
+        ensure(checked.contains("UDP loses packets"), checked)
+    });
+}
+
+/// Gives both hosts a second card, of which nobody tells weft.
+fn add_second_cards(lab: &Lab) {
     for (host, n) in HOSTS.into_iter().zip(1..) {
         let add = "ip link add side0 link eth0 up type macvlan mode bridge";
-        sh(&lab, host, &format!("{add}; ip addr add 192.0.2.{n}/24 dev side0"));
+        sh(lab, host, &format!("{add}; ip addr add 192.0.2.{n}/24 dev side0"));
     }
-    lab.ok("host2", &["weft", "connect", "192.0.2.1"]);
-    eventually("both addresses are known to lead to host 1", SOON, || {
-        let targets = lab.report("host2").router.target_status;
-        ensure(targets.iter().all(|target| target.connected), format!("{targets:?}"))
+    eventually("the second address is a candidate", SOON, || {
+        let paths = sh(lab, "host2", "weft host paths host1");
+        ensure(paths.contains("192.0.2.1:6783"), paths)
     });
+}
+
+fn wait_for_address(lab: &Lab, address: &str, patience: Duration) {
+    eventually(&format!("frames go to {address}"), patience, || {
+        let listed = sh(lab, "host2", "weft host list");
+        ensure(listed.lines().any(|line| line.starts_with("host1") && line.contains(address)), listed)
+    });
+}
+
+#[test]
+fn a_second_card_takes_over_without_a_new_connection_and_gives_way_again() {
+    let lab = Lab::up("second-link", 2, 1, &[PASSWORD]);
+    add_second_cards(&lab);
     let _pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
-    for (dead, other) in [("198.18.0.1", "192.0.2.1"), ("192.0.2.1", "198.18.0.1")] {
-        drop_at_host2(&lab, &format!("ip saddr {dead}"));
-        let begin = Instant::now();
-        lab.pings("c1", "c2", Duration::from_secs(15));
-        println!("back after {:?}", begin.elapsed());
-        let report = lab.report("host2");
-        let links = connections(&report, "host1");
-        assert!(links.iter().any(|link| link.address.starts_with(other)), "{links:?}");
-        mend(&lab);
+    drop_at_host2(&lab, "ip saddr 198.18.0.1");
+    wait_for_address(&lab, "192.0.2.1", SOON);
+    sh(&lab, "host1", "weft dns add --name later netns:c1");
+    lab.pings("c2", "later", SOON);
+    let checked = lab.exec("host2", &["weft", "check"]).stdout;
+    assert!(checked.contains("does not answer any more, so frames take another address"), "{checked}");
+    mend(&lab);
+    wait_for_address(&lab, "198.18.0.1", SOON * 4);
+    assert_eq!(HOSTS.map(|host| terminations(&lab, host)), [0; 2]);
+}
+
+fn control_connections(lab: &Lab) -> usize {
+    lab.ok("host1", &["ss", "-Htn", "state", "established", "dst", "198.18.0.2"]).lines().count()
+}
+
+/// Has a firewall answer the routers' TCP with resets, until both have given their control connection up.
+fn reset_control(lab: &Lab) {
+    for host in HOSTS {
+        let chain = "add chain inet cut in { type filter hook input priority 0; }";
+        let rule = "add rule inet cut in iifname eth0 tcp flags & rst == 0 reject with tcp reset";
+        lab.ok(host, &["nft", &format!("add table inet cut; {chain}; {rule}")]);
     }
+    eventually("the control connection is gone", SOON * 2, || ensure(control_connections(lab) == 0, "it is open"));
+}
+
+#[test]
+fn a_reset_of_the_control_connection_loses_no_ping_and_gossip_goes_on() {
+    let lab = Lab::up("reset", 2, 1, &[PASSWORD]);
+    let pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+    reset_control(&lab);
+    for host in HOSTS {
+        lab.ok(host, &["weft", "restart"]);
+    }
+    sh(&lab, "host2", "weft dns add --name later netns:c2");
+    lab.pings("c1", "later", SOON);
+    end_unharmed(vec![pings]);
+    assert_eq!(HOSTS.map(|host| terminations(&lab, host)), [0; 2]);
+}
+
+#[test]
+fn a_link_over_tcp_of_the_last_release_is_handed_over_without_loss_and_gains_the_list_of_paths() {
+    let released = predecessors().pop().unwrap();
+    let lab = Lab::bare("paths-upgrade", 2, 1);
+    drop_at_host2(&lab, "iifname eth0 meta l4proto udp");
+    for (host, container) in HOSTS.into_iter().zip(["c1", "c2"]) {
+        let attach = format!("{released} attach --name {container} netns:{container}");
+        sh(&lab, host, &format!("{released} launch {PASSWORD} host1; {attach}"));
+    }
+    lab.pings("c1", "c2", SOON);
+    let pings = steady(&lab, "c1", "ping", &address(&lab, "c2"));
+    for host in HOSTS {
+        lab.ok(host, &["weft", "restart"]);
+    }
+    mend(&lab);
+    wait_for_carrier(&lab, false);
+    eventually("the data stream is closed", SOON * 3, || ensure(control_connections(&lab) == 1, "it is open"));
+    reset_control(&lab);
+    sh(&lab, "host2", "weft dns add --name later netns:c2");
+    lab.pings("c1", "later", SOON);
+    end_unharmed(vec![pings]);
+}
+
+#[test]
+fn forced_tcp_is_no_fault_and_sends_no_datagram() {
+    let lab = Lab::bare("force-tcp", 2, 1);
+    drop_at_host2(&lab, "iifname eth0 udp dport 6783 counter");
+    sh(&lab, "host1", &format!("weft launch {PASSWORD}; weft attach --name c1 netns:c1"));
+    sh(&lab, "host2", &format!("weft launch {PASSWORD} --force-tcp host1; weft attach --name c2 netns:c2"));
+    lab.pings("c1", "c2", SOON);
+    assert!(sh(&lab, "host1", "weft host paths host2").contains("ruled out by --force-tcp"));
+    assert!(sh(&lab, "host2", "nft list table inet wall").contains("packets 0 "));
+    lab.ok("host1", &["weft", "check"]);
+}
+
+#[test]
+fn an_advertised_name_is_resolved_and_one_without_an_address_is_named() {
+    let lab = Lab::bare("advertised-name", 2, 1);
+    sh(&lab, "host1", &format!("weft launch {PASSWORD} --advertise-address host1:7000"));
+    sh(&lab, "host2", &format!("weft launch {PASSWORD} --advertise-address nowhere.invalid host1"));
+    eventually("the other host knows the address", SOON, || {
+        let paths = lab.exec("host2", &["weft", "host", "paths", "host1"]).stdout;
+        ensure(paths.contains("198.18.0.1:7000"), paths)
+    });
+    eventually("the status names the other name", SOON * 2, || {
+        let status = sh(&lab, "host2", "weft status");
+        ensure(status.contains("nowhere.invalid of --advertise-address has no address"), status)
+    });
+}
+
+#[test]
+fn no_connection_is_made_through_the_overlay_itself() {
+    let lab = Lab::up("own-bridge", 2, 1, &[PASSWORD]);
+    let exposed = HOSTS.map(|host| sh(&lab, host, "weft expose"));
+    sh(&lab, "host1", &format!("weft connect {}", exposed[1].trim()));
+    eventually("the target says why it fails", SOON, || {
+        let listed = sh(&lab, "host1", "weft debug connections");
+        ensure(listed.contains("leads into weft's own bridge"), listed)
+    });
+    assert!(!sh(&lab, "host1", "weft host paths host2").contains(exposed[1].trim()));
 }
 
 /// The source ports of the long datagrams that reach host 2 while 20 connections each send something.

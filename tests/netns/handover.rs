@@ -269,6 +269,7 @@ fn a_resolver_on_the_hosts_bridge_is_handed_over_too() {
 fn a_restart_takes_new_settings_and_keeps_the_others() {
     let lab = Lab::up("handover-flags", 2, 1, &[PASSWORD, "--dns-ttl=7"]);
     let queries = steady(&lab, "c2", "query", "c1.weft.local");
+    let tcp_connections = || sh(&lab, "host2", "ss -Hnt state established | awk '{ print $3, $4 }'");
     for (flag, is_reconnected) in [
         ("--nickname=first", false),
         ("--status-addr=0.0.0.0:6782", false),
@@ -277,10 +278,11 @@ fn a_restart_takes_new_settings_and_keeps_the_others() {
         ("--host=198.18.0.1", true),
         ("--mtu=1300", true),
     ] {
-        let before = terminations(&lab, "host2");
+        let (lost, before) = (terminations(&lab, "host2"), tcp_connections());
         lab.ok("host1", &["weft", "restart", flag]);
         lab.pings("c1", "c2", SOON);
-        assert_eq!(terminations(&lab, "host2") > before, is_reconnected, "{flag}");
+        assert_eq!(tcp_connections() != before, is_reconnected, "{flag}");
+        assert!(is_reconnected || terminations(&lab, "host2") == lost, "{flag}");
     }
     end_unharmed(vec![queries]);
     let settings = sh(&lab, "host1", "weft settings | tr -s ' '");

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use support::lab::{Lab, SOON, connections, metrics, reach};
+use support::lab::{Lab, SOON, metrics, reach};
 use support::{ensure, eventually};
-use weft_api::report::{Connection, Reach};
+use weft_api::report::Reach;
+
+use super::handover::{address, end_unharmed, steady};
 
 /// A dial that is not answered, an attempt over others, and what lies between.
 const FOUND: Duration = Duration::from_secs(60);
@@ -19,10 +21,6 @@ fn hosts_behind_two_nats_find_a_direct_way_and_fall_back_when_it_is_shut() {
     // At once, over the one that both reach.
     lab.pings("c4", "c5", SOON);
     goes(&lab, "directly", |reach| reach == Some(Reach::Direct));
-    for (here, there) in ENDS {
-        let found = connection(&lab, here, there);
-        assert!(found.info.contains("control over host1"), "{found:?}");
-    }
     let before = relayed(&lab);
     let ping = ["weft", "lab", "ping", "--count", "20", "c5"];
     assert!(lab.ok("c4", &ping).contains("20/20 answers"));
@@ -35,6 +33,22 @@ fn hosts_behind_two_nats_find_a_direct_way_and_fall_back_when_it_is_shut() {
     shut(&lab, false);
     goes(&lab, "directly again", |reach| reach == Some(Reach::Direct));
     lab.pings("c5", "c4", SOON);
+}
+
+#[test]
+fn a_punched_path_carries_frames_and_names_without_the_public_host() {
+    let lab = behind_nats("punch-alone", "masquerade");
+    goes(&lab, "directly", |reach| reach == Some(Reach::Direct));
+    let pings = steady(&lab, "c4", "ping", &address(&lab, "c5"));
+    lab.ok("host1", &["weft", "stop"]);
+    eventually("the public host is given up", FOUND, || {
+        let found = ENDS.map(|(host, _)| reach(&lab.report(host), "host1"));
+        ensure(found.iter().all(|reach| matches!(reach, None | Some(Reach::Unreachable))), format!("{found:?}"))
+    });
+    lab.ok("host5", &["weft", "restart"]);
+    lab.ok("host5", &["weft", "dns", "add", "--name", "later", "netns:c5"]);
+    lab.pings("c4", "later", SOON);
+    end_unharmed(vec![pings]);
 }
 
 #[test]
@@ -126,12 +140,6 @@ fn goes(lab: &Lab, how: &str, wanted: impl Fn(Option<Reach>) -> bool) {
             ensure(wanted(found), format!("{found:?}; {:?}", report.router.connections))
         });
     }
-}
-
-fn connection(lab: &Lab, here: &str, there: &str) -> Connection {
-    let report = lab.report(here);
-    let found = connections(&report, there);
-    (*found.first().unwrap()).clone()
 }
 
 /// Frames that the host in between has passed on.

@@ -8,6 +8,7 @@ use weft_api::roster::{HostRole, ListedHost};
 use weft_api::types::Connect;
 use weft_wire::PeerName;
 
+use super::host_paths::{self, PathsArgs};
 use super::revoke::{self, RevokeArgs};
 use crate::caller::{Caller, Done};
 use crate::commands::launch::greeting::{is_named, outcomes};
@@ -22,6 +23,7 @@ To take a host out of the network, run `weft reset` on it.
 
 Examples:
   weft host list            all hosts, and how each is reached
+  weft host paths host2     why frames to host2 take the way that they do
   weft host connect host3
   weft host remove host3    host3 is permanently gone")]
 pub enum HostCommand {
@@ -31,6 +33,10 @@ pub enum HostCommand {
     /// the invitation that it came by.
     #[command(visible_alias = "ls")]
     List,
+    /// Show all ways to a host, what each costs, and why frames take the one that they do
+    ///
+    /// A cost is a round trip in milliseconds, with a surcharge for loss and for TCP. A route pays 30 more for each hop.
+    Paths(PathsArgs),
     /// Connect to more hosts
     ///
     /// Waits up to 3 seconds and prints the outcome. The router keeps trying until they answer, also after a restart.
@@ -78,6 +84,7 @@ pub struct RemoveArgs {
 pub(super) async fn run(caller: &mut Caller, what: HostCommand) -> Done {
     match what {
         HostCommand::List => list(caller).await,
+        HostCommand::Paths(args) => host_paths::show(caller, &args).await,
         HostCommand::Connect(args) => connect(caller, args).await,
         HostCommand::Forget(args) => forget(caller, args).await,
         HostCommand::Remove(args) => remove(caller, &args).await,

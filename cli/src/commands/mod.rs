@@ -14,6 +14,7 @@ mod earlier;
 mod env;
 mod gateway;
 mod host;
+mod host_paths;
 mod invite;
 pub(crate) mod join;
 pub mod lab;

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use weft_linux::sockets::datagrams::{Sent, send_train};
+use weft_linux::sockets::datagrams::{Sent, UdpPath, send_train};
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::session::SendSession;
 use weft_wire::lane::Lane;
@@ -18,6 +18,8 @@ use super::{Shared, add};
 pub enum Carrier {
     /// From the socket of this lane to this address.
     Udp(Lane, SocketAddr),
+    /// From the main socket, with these addresses: the way back for a reply.
+    Back(UdpPath),
     /// In this stream.
     Tcp(Arc<DataStream>),
 }
@@ -36,10 +38,8 @@ impl Shared {
     pub(super) fn transmit(&self, carrier: &Carrier, train: &[u8], size: usize, is_urgent: bool) -> Sent {
         let count = train.len().div_ceil(size.max(1));
         let sent = match carrier {
-            Carrier::Udp(lane, to) => match self.lanes.get(usize::from(lane.number())) {
-                Some(socket) => send_train(socket, train, size, self.sources.path_to(*to)),
-                None => Sent::default(),
-            },
+            Carrier::Udp(lane, to) => self.send_on(*lane, train, size, self.sources.path_to(*to)),
+            Carrier::Back(path) => self.send_on(Lane::MAIN, train, size, *path),
             Carrier::Tcp(stream) => {
                 let written = stream.send(train, size, is_urgent);
                 if written == Written::InPart {
@@ -53,6 +53,11 @@ impl Shared {
         let failed = count.saturating_sub(sent.datagrams + sent.too_long);
         self.counters.drop(DropReason::SendFailed, failed);
         sent
+    }
+
+    fn send_on(&self, lane: Lane, train: &[u8], size: usize, path: UdpPath) -> Sent {
+        let socket = self.lanes.get(usize::from(lane.number()));
+        socket.map(|socket| send_train(socket, train, size, path)).unwrap_or_default()
     }
 
     /// Seals and sends a message that is no longer than a heartbeat.

@@ -85,9 +85,11 @@ impl<'a> Delivery<'a> {
             }
             Message::Flood(header, frame) => self.flood(header, frame, from, forwarding),
             // These messages are never split.
-            Message::Heartbeat(_) | Message::Fragment(..) | Message::Probe(_) | Message::Loss => {
-                Err(DropReason::MalformedPacket)
-            }
+            Message::Heartbeat(_)
+            | Message::Fragment(..)
+            | Message::Probe(_)
+            | Message::Loss
+            | Message::Segment(..) => Err(DropReason::MalformedPacket),
         }
     }
 

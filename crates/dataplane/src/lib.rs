@@ -67,8 +67,8 @@ use weft_router::frames::flood::{DuplicateFilter, FloodNumber};
 use weft_router::frames::macs::table::Location;
 use weft_router::frames::session::SendSession;
 use weft_wire::lane::Lane;
-use weft_wire::message::{Heartbeat, PROBE_LEN, Probe};
-use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex};
+use weft_wire::message::{Heartbeat, PROBE_LEN, Probe, SegmentHeader};
+use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
 use weft_wire::{MacAddr, Network};
 
 pub use activity::{Activity, Traffic};
@@ -103,8 +103,19 @@ pub enum Report {
         conn: ConnId,
         /// Where it came from.
         from: SocketAddr,
+        /// The local address that it arrived at by UDP, if that is known.
+        to: Option<IpAddr>,
         /// Its contents.
         heartbeat: Heartbeat,
+    },
+    /// An authentic segment of a control connection.
+    Segment {
+        /// The connection.
+        conn: ConnId,
+        /// Its header.
+        header: SegmentHeader,
+        /// Its bytes.
+        payload: Vec<u8>,
     },
     /// The authentic answer to a probe.
     Probed {
@@ -344,6 +355,12 @@ impl DataPlane {
         self.shared.send_short(session, to, &heartbeat.emit());
     }
 
+    /// Sends a segment of a control connection through a session.
+    pub fn send_segment(&self, session: &SendSession, to: &Carrier, header: SegmentHeader, payload: &[u8]) {
+        let mut datagram = [&[0; HEADER_LEN][..], &header.emit(), payload, &[0; TAG_LEN]].concat();
+        self.shared.seal_and_send(session, to, &mut datagram);
+    }
+
     /// Sends a probe, padded to its stated size, through a session. Returns whether it fits the MTU of this host's
     /// links.
     pub fn send_probe(&self, session: &SendSession, to: SocketAddr, probe: Probe) -> bool {
@@ -398,11 +415,21 @@ impl Shared {
         let _ = self.reports.try_send(report);
     }
 
-    /// Reports a MAC, unless it is already queued. Half of the queue is always reserved for heartbeats and other
-    /// reports.
+    /// Whether reports that come in bursts are taken. Half of the queue is reserved for heartbeats and the like.
+    fn has_room(&self) -> bool {
+        self.reports.capacity() > self.reports.max_capacity() / 2
+    }
+
+    /// Reports a segment if there is room. The neighbour sends it again otherwise.
+    fn report_segment(&self, segment: Report) {
+        if self.has_room() {
+            self.report(segment);
+        }
+    }
+
+    /// Reports a MAC, unless it is already queued.
     fn report_mac(&self, sighting: Sighting) {
-        let has_room = self.reports.capacity() > self.reports.max_capacity() / 2;
-        if has_room && self.news.insert(sighting) && self.reports.try_send(Report::Seen(sighting)).is_err() {
+        if self.has_room() && self.news.insert(sighting) && self.reports.try_send(Report::Seen(sighting)).is_err() {
             self.news.remove(&sighting);
         }
     }

@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_linux::sockets::datagrams::{Inbox, Received as Train};
+use weft_linux::sockets::datagrams::{Inbox, Received as Train, UdpPath};
 use weft_linux::sockets::wait::Wait;
 use weft_linux::system::priority;
 use weft_router::ConnId;
@@ -53,7 +53,7 @@ impl Arrival<'_> {
     /// The way back.
     fn back(self) -> Carrier {
         match self {
-            Self::Udp(from, _) => Carrier::Udp(Lane::MAIN, from),
+            Self::Udp(from, to) => Carrier::Back(UdpPath { to: from, from: to }),
             Self::Tcp(stream) => Carrier::Tcp(stream.clone()),
         }
     }
@@ -242,18 +242,22 @@ impl<'a> Loop<'a> {
                 Ok(())
             }
             Message::Heartbeat(heartbeat) => {
-                let (path, from) = match arrival {
-                    Arrival::Udp(from, to) => {
-                        self.shared.sources.note(from, to);
-                        (conn, from)
-                    }
-                    Arrival::Tcp(stream) if stream.conn == conn => (stream.id, stream.remote),
+                let (path, from, to) = match arrival {
+                    Arrival::Udp(from, to) => (conn, from, to),
+                    Arrival::Tcp(stream) if stream.conn == conn => (stream.id, stream.remote, None),
                     Arrival::Tcp(_) => return Err(DropReason::MalformedPacket),
                 };
+                if !heartbeat.trial {
+                    self.shared.sources.note(from, to);
+                }
                 if let Some(answer) = heartbeat.answer() {
                     self.answer(conn, Some(arrival), &answer.emit(), forwarding);
                 }
-                self.shared.report(Report::Heartbeat { conn: path, from, heartbeat });
+                self.shared.report(Report::Heartbeat { conn: path, from, to, heartbeat });
+                Ok(())
+            }
+            Message::Segment(header, payload) => {
+                self.shared.report_segment(Report::Segment { conn, header, payload: payload.to_vec() });
                 Ok(())
             }
             Message::Probe(probe) => {

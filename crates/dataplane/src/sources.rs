@@ -1,4 +1,4 @@
-//! The source address for datagrams to a neighbour: the one that its own datagrams arrive at, since a firewall or NAT
+//! The source address for datagrams to a neighbour: the one that its path in use leads to, since a firewall or NAT
 //! in between may drop any other.
 //!
 //! Invariant: only authentic datagrams count, and reads never block.

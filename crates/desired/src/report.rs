@@ -1,6 +1,7 @@
 //! What the driver tells the peer: how far the desired state is in force, and what it observes on the host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use thiserror::Error;
 use weft_api::Cidr;
@@ -17,6 +18,8 @@ pub enum Report {
     Network(NetworkKey, Result<LinkNames, String>),
     /// The host's addresses on all links.
     Addresses(Vec<Cidr>),
+    /// Which of them other hosts may use.
+    Cards(Cards),
     /// The host's ends of containers' interfaces.
     Ports(Ports),
     /// Containers' interfaces to networks that are not weft's, by the containers' ports.
@@ -29,6 +32,15 @@ pub enum Report {
     VxlanProbe(Vec<u8>),
     /// How full a table of tracked flows is, in percent.
     Tracking(Tracker, u8),
+}
+
+/// The host's addresses, by what their links lead to. Those of engines' private bridges are in neither list.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Cards {
+    /// Those at which other hosts may reach this one.
+    pub underlay: Vec<IpAddr>,
+    /// Those on weft's own bridges.
+    pub overlay: Vec<IpAddr>,
 }
 
 weft_wire::labelled! {

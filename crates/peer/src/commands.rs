@@ -494,6 +494,11 @@ impl Peer {
         self.mesh.router.shutdown(now.instant);
     }
 
+    /// The last step of every stop: tells the neighbours that their connections end with this router.
+    pub fn announce_exit(&mut self) {
+        self.mesh.router.announce_exit();
+    }
+
     /// Replies once all that has changed is on the disk, or with the reason why it is not.
     fn reply_when_saved<T>(&mut self, value: T) -> Pending<T> {
         self.reply(Save::Required, Enforce::No).with(value)

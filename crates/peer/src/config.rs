@@ -1,7 +1,7 @@
 //! What a peer is told when it starts.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 
 use weft_api::Cidr;
 use weft_dns::{Domain, Name};
@@ -9,7 +9,7 @@ use weft_gossip::{DefaultRange, PeerInfo};
 use weft_ipam::{Init, Rules, Subnet, Times};
 use weft_router::{Identity, NetworkSettings, Psk, Target};
 use weft_trust::{Subject, Verify};
-use weft_wire::control::Suite;
+use weft_wire::control::{PathOptions, Suite};
 use weft_wire::{Nickname, PeerName, PeerUid};
 
 use crate::Failure;
@@ -56,6 +56,14 @@ pub struct MeshConfig {
     pub port: u16,
     /// The addresses at which others reach us, as configured by the operator.
     pub advertised: Vec<SocketAddr>,
+    /// Those that are given as names, which the host resolves.
+    pub advertised_names: Vec<AdvertisedName>,
+    /// The one address that the router listens at; `None` for all.
+    pub listens_at: Option<IpAddr>,
+    /// What the operator has set for this host's paths.
+    pub path_options: PathOptions,
+    /// Whether routes between other hosts may lead through this one.
+    pub relays: bool,
     /// Whether peers learned by gossip are dialled.
     pub discovery: bool,
     /// The most connections; 0 for no limit.
@@ -80,6 +88,15 @@ pub struct MeshConfig {
     pub targets: Vec<Target>,
     /// Whether the peers of the last run are connected to, too.
     pub resume: bool,
+}
+
+/// A host name at which others reach us.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AdvertisedName {
+    /// The name.
+    pub name: String,
+    /// The port there.
+    pub port: u16,
 }
 
 /// Address allocation settings.
@@ -187,6 +204,7 @@ impl Config {
     pub fn fast_datapath(&self) -> Result<u16, &'static str> {
         match self.mesh.fast_port {
             None => Err("switched off (--no-fastdp)"),
+            Some(_) if self.mesh.path_options.is_tcp_only => Err("switched off (--force-tcp)"),
             Some(_) if !self.mesh.mac_gossip => Err("switched off (--no-mac-gossip)"),
             Some(_) if self.mesh.trusted.is_empty() => Err("no subnet is trusted"),
             Some(port) => Ok(port),
@@ -218,6 +236,7 @@ impl Config {
             uid: self.uid,
             port: self.mesh.port,
             addresses: self.mesh.advertised.clone(),
+            cards: Some(Vec::new()),
             mtu: self.mesh.mtu,
             version: self.version.to_owned(),
             started,
@@ -244,6 +263,8 @@ impl Config {
             discovery: self.mesh.discovery,
             trusted: self.mesh.trusted_subnets.clone(),
             ciphers: self.mesh.ciphers.clone(),
+            path_options: self.mesh.path_options,
+            relays: self.mesh.relays,
         }
     }
 }

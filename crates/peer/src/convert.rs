@@ -84,13 +84,16 @@ fn diagnosis(reason: &Reason) -> Diagnosis {
         Reason::AwaitingPeer => Code::AwaitingPeer,
         Reason::HeartbeatLost(_) => Code::HeartbeatLost,
         Reason::UdpBlocked(_) => Code::UdpBlocked,
-        Reason::Lossy => Code::Lossy,
+        Reason::Lossy | Reason::LongDatagramsDropped => Code::Lossy,
+        Reason::OnBackup(_) => Code::OnBackup,
+        Reason::TcpBlocked(_) => Code::TcpBlocked,
         Reason::Relayed(via) => return Diagnosis::about(Code::Relayed, via.as_str()),
         Reason::NoRelay => Code::NoRelay,
         Reason::NoFastDatapath(_) => Code::NoFastDatapath,
         Reason::HandshakeTimeout(_) | Reason::KeepaliveTimeout(_) => Code::Timeout,
         Reason::Closed(_)
         | Reason::RelayClosed
+        | Reason::NotAcknowledged
         | Reason::Superseded
         | Reason::Evicted
         | Reason::Abandoned

@@ -9,9 +9,8 @@ use weft_api::Cidr;
 use weft_api::codes::WithCodes;
 use weft_api::survey::Host;
 use weft_desired::Report;
-use weft_gossip::{Entry, Kind};
+use weft_gossip::{Entry, Kind, PeerInfo};
 use weft_ipam::{Answer as Allocation, Event as IpamEvent, RequestError};
-use weft_router::dialling::address_preference::subnet_of;
 use weft_router::frames::macs::local::Port;
 use weft_router::{ConnId, Event as RouterEvent, FastDatapathEvent};
 use weft_wire::control::RefusalReason;
@@ -49,6 +48,8 @@ impl Peer {
             Input::Bytes(conn, bytes) => router.handle_bytes(conn, &bytes, at),
             Input::Closed(conn, why) => router.handle_closed(conn, why, at),
             Input::Heartbeat(conn, from, heartbeat) => router.handle_heartbeat(conn, from, heartbeat, at),
+            Input::Segment(conn, header, payload) => self.mesh.router.handle_segment(conn, header, &payload, at),
+            Input::AdvertisedNames(resolved) => self.advertise(resolved, at),
             Input::Probed(conn, answer) => router.handle_probed(conn, answer, at),
             Input::TooLong(conn, size) => router.handle_too_long(conn, size, at),
             Input::RekeyDue(conn) => router.handle_rekey_due(conn, at),
@@ -189,6 +190,7 @@ impl Peer {
             Report::Tracking(tracker, percent) => {
                 self.kernel.tracking.insert(tracker, percent);
             }
+            Report::Cards(cards) => self.mesh.set_cards(cards, self.config.mesh.listens_at, at),
             Report::OtherLinks(links) => self.containers.set_other_links(links),
             Report::Gateways(status) => self.gateways.set_status(status),
             Report::Learned(network, mac, port) => {
@@ -201,17 +203,25 @@ impl Peer {
     }
 
     pub(crate) fn set_addresses(&mut self, addresses: Vec<Cidr>) {
-        self.mesh.set_subnets(addresses.iter().filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix())).collect());
+        self.mesh.set_own_addresses(&addresses);
         let own = addresses.iter().map(|cidr| cidr.addr()).filter(|addr| !addr.is_loopback());
         self.derived.host_addresses.update(own.collect());
+    }
+
+    /// Publishes the advertised addresses, with those that the advertised names have resolved to.
+    fn advertise(&mut self, resolved: Vec<SocketAddr>, now: Instant) {
+        let addresses = self.config.mesh.advertised.iter().copied().chain(resolved);
+        let addresses = addresses.take(PeerInfo::MAX_ADDRESSES).collect();
+        self.mesh.update_info(|info| info.addresses = addresses, now);
     }
 
     fn on_setting(&mut self, setting: Setting, new: MeshConfig, now: Now) {
         let (config, at) = (&mut self.config.mesh, now.instant);
         match setting {
             Setting::Advertised => {
-                config.advertised.clone_from(&new.advertised);
-                self.mesh.update_info(|info| info.addresses = new.advertised, at);
+                config.advertised = new.advertised;
+                config.advertised_names = new.advertised_names;
+                self.advertise(Vec::new(), at);
             }
             Setting::ConnLimit => {
                 config.conn_limit = new.conn_limit;
@@ -367,6 +377,11 @@ impl Peer {
                 }
             }
             RouterEvent::Established { peer } => info!(%peer, "established: frames flow"),
+            RouterEvent::Interrupted { peer } => warn!(%peer, "interrupted: frames no longer flow directly"),
+            RouterEvent::Remote { peer, addr, .. } => {
+                info!(%peer, %addr, "datagrams go to another address");
+                self.effects.push_back(Effect::Router(event));
+            }
             RouterEvent::Disconnected { peer, why, reason } => {
                 if reason.is_some_and(is_routine) {
                     debug!(%peer, why, "disconnected");
@@ -388,7 +403,7 @@ impl Peer {
             }
             RouterEvent::Carrier { peer, stream, .. } => {
                 match stream {
-                    Some(_) => warn!(%peer, "UDP does not pass: frames fall back to TCP"),
+                    Some(_) => info!(%peer, "frames take TCP"),
                     None => info!(%peer, "frames no longer take TCP"),
                 }
                 self.effects.push_back(Effect::Router(event));

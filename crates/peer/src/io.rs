@@ -12,7 +12,7 @@ use weft_desired::{Placement, Report};
 use weft_dns::Client;
 use weft_router::frames::macs::table::Location;
 use weft_router::{ConnId, Reason, Usage};
-use weft_wire::message::{Heartbeat, Probe};
+use weft_wire::message::{Heartbeat, Probe, SegmentHeader};
 use weft_wire::{MacAddr, Network, NetworkKey, Nickname, PeerName};
 
 use crate::kubernetes::ClusterView;
@@ -37,6 +37,8 @@ pub enum Input {
     Closed(ConnId, String),
     /// A heartbeat came from this address.
     Heartbeat(ConnId, SocketAddr, Heartbeat),
+    /// A segment of a control connection came, with its payload.
+    Segment(ConnId, SegmentHeader, Vec<u8>),
     /// A path MTU probe was answered.
     Probed(ConnId, Probe),
     /// The kernel refused to send a datagram of this size.
@@ -65,6 +67,8 @@ pub enum Input {
     Setting(Setting, Box<MeshConfig>),
     /// The host's name, which may change after the start, as by cloud-init or DHCP at the first boot.
     HostName(Nickname),
+    /// The addresses that [`MeshConfig::advertised_names`] stand for now.
+    AdvertisedNames(Vec<SocketAddr>),
     /// Randomness that no copy of this machine's memory has.
     Entropy([u8; 32]),
     /// A fault of the host that the status is to show from now on.

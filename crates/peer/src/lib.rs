@@ -63,7 +63,7 @@ use weft_ipam::{Pools, PoolsConfig};
 use weft_router::{Identity, Psk, Router, TargetState};
 use weft_wire::{PeerName, PeerUid};
 
-pub use self::config::{Config, DnsConfig, IpamConfig, MeshConfig, Rule};
+pub use self::config::{AdvertisedName, Config, DnsConfig, IpamConfig, MeshConfig, Rule};
 pub use self::datapaths::DatapathChanges;
 pub use self::endpoints::{EndpointCommands, check_labels};
 pub use self::failure::{Failure, FailureKind};

@@ -28,7 +28,7 @@ pub(crate) fn review(last: &mut Neighbours, mesh: &mut Mesh, now: Instant) -> bo
     for (peer, address) in last.iter().take(MAX_NEIGHBOURS) {
         // Gossip about a peer takes precedence over its saved address.
         if !mesh.links().info().contains_key(peer) {
-            let info = PeerInfo { addresses: vec![*address], datagrams: Vec::new() };
+            let info = PeerInfo { addresses: vec![*address], ..PeerInfo::default() };
             mesh.router.handle_peer_info(*peer, info, now);
         }
     }

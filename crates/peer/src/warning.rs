@@ -24,6 +24,12 @@ pub enum HostWarning {
     /// A line of the settings file is doubtful. The text names the line.
     #[error("{0}")]
     SettingsFile(String),
+    /// A name in `--advertise-address` has no address that other hosts could use.
+    #[error("{name} of --advertise-address has no address that other hosts could reach: check `getent hosts {name}`")]
+    AdvertisedName {
+        /// The name.
+        name: String,
+    },
 }
 
 /// Something that the operator should look at. A field `why` is the error of a lower layer.
@@ -43,6 +49,12 @@ pub(crate) enum Warning {
         hosts.join(", ")
     )]
     UdpBlocked { hosts: Vec<String>, port: u16 },
+    #[error("the link to {host} is impaired: {why}")]
+    Lossy { host: String, why: String },
+    #[error("the link to {host} is impaired: {why}")]
+    OnBackup { host: String, why: String },
+    #[error("the link to {host} is impaired: {why}")]
+    TcpBlocked { host: String, why: String },
     #[error(
         "TCP port {port} receives more connections than can be answered, so idle ones are closed early: let only your hosts reach that port"
     )]
@@ -253,6 +265,9 @@ impl Warning {
             Self::HostDown { host } => return Diagnosis::about(Code::HostDown, host),
             Self::MoreHostsDown { .. } => Code::MoreHostsDown,
             Self::UdpBlocked { .. } => Code::UdpBlocked,
+            Self::Lossy { .. } => Code::Lossy,
+            Self::OnBackup { .. } => Code::OnBackup,
+            Self::TcpBlocked { .. } => Code::TcpBlocked,
             Self::Crowded { .. } => Code::Crowded,
             Self::NameClash { .. } => Code::NameClash,
             Self::MtuDiffers { .. } => Code::MtuDiffers,
@@ -284,6 +299,7 @@ impl Warning {
             Self::Kernel { .. } => Code::Kernel,
             Self::Conntrack { .. } => Code::Conntrack,
             Self::Host(HostWarning::StateDirReplaced) => Code::StateDirReplaced,
+            Self::Host(HostWarning::AdvertisedName { .. }) => Code::Unresolved,
             Self::Host(HostWarning::Resolver(_)) => Code::Resolver,
             Self::Host(HostWarning::SettingsFile(_)) => Code::SettingsFile,
             Self::ChangeLost { .. } => Code::ChangeLost,

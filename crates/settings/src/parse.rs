@@ -166,10 +166,10 @@ pub(crate) fn docker_socket(text: &str) -> Result<PathBuf, String> {
 }
 
 /// An address at which others reach this peer, with a port if it differs from the listening port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advertised {
-    /// The address.
-    pub ip: IpAddr,
+    /// An IP address or a host name.
+    pub host: String,
     /// The port.
     pub port: Option<u16>,
 }
@@ -178,11 +178,29 @@ impl FromStr for Advertised {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        endpoint(text)
-            .filter(|(ip, port)| !ip.is_unspecified() && !ip.is_multicast() && *port != Some(0))
-            .map(|(ip, port)| Self { ip, port })
-            .ok_or_else(|| format!("{text:?} is not IP or IP:PORT, [IPv6]:PORT, of a host that others can reach"))
+        let parsed = match endpoint(text) {
+            Some((ip, _)) if ip.is_unspecified() || ip.is_multicast() => None,
+            Some((ip, port)) => Some(Self { host: ip.to_string(), port }),
+            None => named_endpoint(text),
+        };
+        parsed.filter(|parsed| parsed.port != Some(0)).ok_or_else(|| {
+            format!("{text:?} is not NAME, IP, NAME:PORT, IP:PORT or [IPv6]:PORT of a host that others can reach")
+        })
     }
+}
+
+/// Reads a host name with an optional port. A name that ends in a number is a mistyped address.
+fn named_endpoint(text: &str) -> Option<Advertised> {
+    let (name, port) = match text.split_once(':') {
+        Some((name, port)) => (name, Some(port.parse().ok()?)),
+        None => (text, None),
+    };
+    let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
+    let are_labels = name.split('.').all(|label| {
+        !label.is_empty() && !label.starts_with('-') && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    });
+    let ends_in_number = name.rsplit('.').next()?.chars().all(|c| c.is_ascii_digit());
+    (are_labels && !ends_in_number && name.len() <= 253).then_some(Advertised { host: name, port })
 }
 
 /// Reads an IP address, in brackets or not.

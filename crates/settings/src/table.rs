@@ -124,8 +124,22 @@ const CONNECTIONS: &[Definition] = &[
         .variable("WEFT_ADVERTISE_ADDRESS")
         .arity(Arity::List)
         .common()
-        .help("IP[:PORT] at which others reach this host, if behind a NAT")
-        .details("Repeatable. Its own addresses are tried after these."),
+        .help("NAME or IP, with :PORT if needed, at which others reach this host behind a NAT")
+        .details("Repeatable. A name is resolved here, once a minute. The host's own addresses are tried too."),
+    Definition::switch("no-relay")
+        .variable("WEFT_NO_RELAY")
+        .help("Pass on no traffic between the containers of other hosts")
+        .details("Hosts that have no other way to each other are cut off then. Broadcasts and gossip still pass."),
+    Definition::switch("metered")
+        .variable("WEFT_METERED")
+        .help("Send as little as possible on idle links, and relay only as a last resort")
+        .details(
+            "For hosts that pay by the byte. The failure of an idle link is noticed after 25 seconds instead of 5.",
+        ),
+    Definition::switch("force-tcp")
+        .variable("WEFT_FORCE_TCP")
+        .help("Send all traffic to and from this host over TCP")
+        .details("For lines that throttle UDP. Where UDP is blocked or lossy, TCP is chosen without this."),
     Definition::switch("no-discovery")
         .variable("WEFT_NO_DISCOVERY")
         .help("Connect only to the hosts given, not to those they know"),

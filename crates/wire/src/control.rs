@@ -290,6 +290,16 @@ pub struct Introduction {
     pub settings: Vec<(String, String)>,
 }
 
+/// What a host's operator has said about its paths. The message also tells that its sender keeps a list of paths, and
+/// reads trial heartbeats and [segments](crate::message::SegmentHeader).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct PathOptions {
+    /// Every byte costs the host money, so idle links send as few as they can.
+    pub is_metered: bool,
+    /// Frames take TCP, whatever UDP offers.
+    pub is_tcp_only: bool,
+}
+
 /// One message on a control connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
@@ -315,10 +325,12 @@ pub enum Control {
     Introduction(Introduction),
     /// An applicant's only message, and the only answer that it gets.
     Join(Vec<u8>),
-    /// The dialling side wants a [data stream](crate::data_stream).
+    /// The sender wants a [data stream](crate::data_stream) beside this connection.
     StreamRequest,
-    /// The accepting side wants one, or grants one.
+    /// Admits a data stream to the sender. Release 0.2.0 also asks for one by it.
     StreamTicket(Ticket),
+    /// The sender's settings for paths; only for a peer that is known to read them.
+    PathOptions(PathOptions),
 }
 
 const HELLO: u8 = 1;
@@ -334,6 +346,7 @@ const INTRODUCTION: u8 = 10;
 const JOIN: u8 = 11;
 const STREAM_REQUEST: u8 = 12;
 const STREAM_TICKET: u8 = 13;
+const PATH_OPTIONS: u8 = 14;
 
 impl Control {
     /// The message's bytes.
@@ -371,6 +384,9 @@ impl Control {
             Self::StreamTicket(ticket) => {
                 w.u8(STREAM_TICKET).u64(ticket.0);
             }
+            Self::PathOptions(options) => {
+                w.u8(PATH_OPTIONS).bool(options.is_metered).bool(options.is_tcp_only);
+            }
         }
         w.into_bytes()
     }
@@ -407,6 +423,9 @@ impl Control {
             JOIN => Self::Join(r.rest().to_vec()),
             STREAM_REQUEST => Self::StreamRequest,
             STREAM_TICKET => Self::StreamTicket(Ticket(r.u64("ticket")?)),
+            PATH_OPTIONS => {
+                Self::PathOptions(PathOptions { is_metered: r.bool("metered flag")?, is_tcp_only: r.bool("TCP flag")? })
+            }
             value => return Err(Malformed::unknown("control message kind", value)),
         };
         r.finish("control message")?;

@@ -1,4 +1,4 @@
-//! A data stream: a TCP connection that carries a neighbour's datagrams where UDP does not pass.
+//! A data stream: a TCP connection that carries a neighbour's datagrams where that is better than UDP.
 //!
 //! ```text
 //!  accepting side   preamble (16), as on any connection                 | record ...
@@ -12,8 +12,8 @@ const MAGIC: [u8; 8] = *b"weftdata";
 /// Bytes before a record's datagrams.
 pub const RECORD_HEADER_LEN: usize = 4;
 
-/// Admits one data stream. The accepting side chooses it, and sends it over the control connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Admits a data stream. The side that accepts the stream chooses it, and sends it over the control connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Ticket(pub u64);
 
 impl Ticket {

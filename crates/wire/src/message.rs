@@ -1,5 +1,5 @@
-//! The contents of an opened packet: a unicast frame, a flooded frame, a fragment of either, a heartbeat
-//! or a probe.
+//! The contents of an opened packet: a unicast frame, a flooded frame, a fragment of either, a heartbeat,
+//! a probe, or a segment of the control connection.
 //!
 //! ```text
 //!  unicast    | 1 | u hops | network (3) | source peer (6) | destination peer (6) | frame ... |
@@ -10,6 +10,7 @@
 //!  super-frame| 6 | hops   | network (3) | source peer (6) | destination peer (6) | size (2) | frame ... |
 //!  loss       | 7 |                                                                          |
 //!  tunnelled  | 8 | u hops | network (3) | source peer (6) | destination peer (6) | sealed frame ... |
+//!  segment    | 9 | flags  | received (8) | offset (8)                            | bytes ... |
 //! ```
 //!
 //! `hops` is how many more times the frame may be forwarded; the bit `u` above it says that the frame's
@@ -47,6 +48,8 @@ pub const HEARTBEAT_LEN: usize = 10;
 pub const FRAGMENT_LEN: usize = 9;
 /// Bytes of an answer to a probe, and before the padding of a probe.
 pub const PROBE_LEN: usize = 8;
+/// Bytes before the payload in a segment.
+pub const SEGMENT_LEN: usize = 18;
 
 const UNICAST: u8 = 1;
 const FLOOD: u8 = 2;
@@ -56,9 +59,13 @@ const PROBE: u8 = 5;
 const SUPER_FRAME: u8 = 6;
 const LOSS: u8 = 7;
 const TUNNELLED: u8 = 8;
+const SEGMENT: u8 = 9;
 /// A message that says [`Message::Loss`].
 pub const LOSS_MESSAGE: [u8; 1] = [LOSS];
 const FLAG_REPLY: u8 = 1;
+const FLAG_TRIAL: u8 = 2;
+const FLAG_DETACHED: u8 = 1;
+const FLAG_LAST: u8 = 2;
 /// The bit above the hops of a unicast header.
 const UNFINISHED: u8 = 0x80;
 /// The most hops a unicast header can encode.
@@ -83,6 +90,8 @@ pub enum Message<'a> {
     Probe(Probe),
     /// Some fragmented packets from the other side arrived incomplete.
     Loss,
+    /// Bytes of the control connection, or only their acknowledgement.
+    Segment(SegmentHeader, &'a [u8]),
 }
 
 /// The header of a unicast frame.
@@ -120,8 +129,24 @@ pub struct FloodHeader {
 pub struct Heartbeat {
     /// Whether this is a reply, which echoes the request's stamp.
     pub reply: bool,
+    /// Whether the requester only tries this path, while its frames take another. Release 0.2.0 cannot read the flag.
+    pub trial: bool,
     /// The requester's clock in microseconds; opaque to other peers.
     pub stamp: u64,
+}
+
+/// The header of a segment of the control connection. Positions count the bytes of one direction, from the end of its
+/// first [`PathOptions`](crate::control::PathOptions).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SegmentHeader {
+    /// Whether the sender has left TCP, or the relaying peers, and sends all control bytes in segments.
+    pub is_detached: bool,
+    /// Whether the sender's router is exiting, so that the connection ends with its transport.
+    pub is_last: bool,
+    /// How many bytes the sender has received in order.
+    pub received: u64,
+    /// The position of the segment's first byte.
+    pub offset: u64,
 }
 
 /// A path MTU probe, padded to the size under test, or its short reply.
@@ -219,8 +244,20 @@ impl Heartbeat {
     pub fn emit(self) -> [u8; HEARTBEAT_LEN] {
         let mut out = [0; HEARTBEAT_LEN];
         out[0] = HEARTBEAT;
-        out[1] = if self.reply { FLAG_REPLY } else { 0 };
+        out[1] = if self.reply { FLAG_REPLY } else { 0 } | if self.trial { FLAG_TRIAL } else { 0 };
         out[2..10].copy_from_slice(&self.stamp.to_be_bytes());
+        out
+    }
+}
+
+impl SegmentHeader {
+    /// The header's bytes; the payload follows.
+    pub fn emit(self) -> [u8; SEGMENT_LEN] {
+        let mut out = [0; SEGMENT_LEN];
+        out[0] = SEGMENT;
+        out[1] = if self.is_detached { FLAG_DETACHED } else { 0 } | if self.is_last { FLAG_LAST } else { 0 };
+        out[2..10].copy_from_slice(&self.received.to_be_bytes());
+        out[10..18].copy_from_slice(&self.offset.to_be_bytes());
         out
     }
 }
@@ -253,11 +290,8 @@ impl<'a> Message<'a> {
                 };
                 Ok(Self::Flood(header, r.rest()))
             }
-            HEARTBEAT => {
-                let heartbeat = Heartbeat { reply: r.bool("heartbeat flags")?, stamp: r.u64("heartbeat stamp")? };
-                r.finish("heartbeat")?;
-                Ok(Self::Heartbeat(heartbeat))
-            }
+            HEARTBEAT => heartbeat(r),
+            SEGMENT => segment(r),
             FRAGMENT => fragment(r),
             PROBE => probe(bytes.len(), r),
             value => Err(Malformed::unknown("message kind", value)),
@@ -275,6 +309,30 @@ fn unicast_header(r: &mut Reader<'_>) -> Result<UnicastHeader, Malformed> {
         source: r.peer("source peer")?,
         destination: r.peer("destination peer")?,
     })
+}
+
+fn heartbeat(mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
+    let flags = r.u8("heartbeat flags")?;
+    if flags & !(FLAG_REPLY | FLAG_TRIAL) != 0 {
+        return Err(Malformed::unknown("heartbeat flags", flags));
+    }
+    let stamp = r.u64("heartbeat stamp")?;
+    r.finish("heartbeat")?;
+    Ok(Message::Heartbeat(Heartbeat { reply: flags & FLAG_REPLY != 0, trial: flags & FLAG_TRIAL != 0, stamp }))
+}
+
+fn segment(mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
+    let flags = r.u8("segment flags")?;
+    if flags & !(FLAG_DETACHED | FLAG_LAST) != 0 {
+        return Err(Malformed::unknown("segment flags", flags));
+    }
+    let header = SegmentHeader {
+        is_detached: flags & FLAG_DETACHED != 0,
+        is_last: flags & FLAG_LAST != 0,
+        received: r.u64("received bytes")?,
+        offset: r.u64("segment offset")?,
+    };
+    Ok(Message::Segment(header, r.rest()))
 }
 
 fn fragment(mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
@@ -361,8 +419,15 @@ mod tests {
         }
 
         #[test]
-        fn heartbeat_is_read_back(reply: bool, stamp: u64) {
-            let heartbeat = Heartbeat { reply, stamp };
+        fn a_segment_is_read_back(is_detached: bool, is_last: bool, received: u64, offset: u64, payload: Vec<u8>) {
+            let header = SegmentHeader { is_detached, is_last, received, offset };
+            let bytes = [&header.emit()[..], &payload].concat();
+            prop_assert_eq!(Message::parse(&bytes), Ok(Message::Segment(header, &payload)));
+        }
+
+        #[test]
+        fn heartbeat_is_read_back(reply: bool, trial: bool, stamp: u64) {
+            let heartbeat = Heartbeat { reply, trial, stamp };
             let bytes = heartbeat.emit();
             prop_assert_eq!(Message::parse(&bytes), Ok(Message::Heartbeat(heartbeat)));
         }

@@ -133,6 +133,7 @@ pub(crate) fn info(uid: u64) -> PeerInfo {
         uid: PeerUid(uid),
         port: 6783,
         addresses: vec![([192, 0, 2, 1], 6783).into()],
+        cards: None,
         mtu: 1376,
         version: "0.1.0".into(),
         started: 1_700_000_000,
@@ -154,11 +155,12 @@ prop_compose! {
     fn peer_info()(
         nickname: String, uid: u64, port: u16, mtu: u16, started: u64,
         addresses in vec(address(), 0..5), version in "[^\\p{Cc}]{0,12}",
+        cards in proptest::option::of(vec(any::<IpAddr>(), 0..=PeerInfo::MAX_CARDS)),
         node in proptest::option::of("\\PC{0,40}"), ranges in vec(any::<(IpAddr, u8)>(), 0..=2),
     ) -> PeerInfo {
         let ranges = ranges.into_iter().map(|(first, prefix)| DefaultRange { first, prefix }).collect();
         let nickname = Nickname::new(&nickname);
-        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, mtu, version, started, node, ranges, subject: None }
+        PeerInfo { nickname, uid: PeerUid(uid), port, addresses, cards, mtu, version, started, node, ranges, subject: None }
     }
 }
 

@@ -32,6 +32,8 @@ use crate::sync::REPLY_TIMEOUT;
 const MIN_RENEW_INTERVAL: Duration = Duration::from_millis(100);
 /// With more owners than this, each renews less often, so that the load on an elector stays the same.
 const OWNERS_AT_FULL_PACE: u32 = 10;
+/// How many times less often an acknowledged lease is renewed over a metered link.
+const METERED_SLOWDOWN: u32 = 12;
 
 /// Our lease: what each elector has acknowledged.
 #[derive(Debug, Clone, Default)]
@@ -187,7 +189,7 @@ impl Lease {
         let id = ring.id();
         let digest = ring.digest_of_part(us);
         let needs_lease = !owned.is_empty() || electors.contains(&us);
-        let pace = pace(replica.config.times, ring);
+        let usual_pace = pace(replica.config.times, ring, false);
         let others: BTreeSet<_> = electors.into_iter().filter(|e| needs_lease && *e != us).collect();
         self.electors.retain(|peer, _| others.contains(peer));
         if others.is_empty() {
@@ -196,7 +198,7 @@ impl Lease {
         let urgent = !self.is_leased(replica, takeover, now);
         let mark = mark(&reported(returning.in_use(replica)));
         for elector in others {
-            let Some(nonce) = self.next_question(replica, elector, &owned, urgent, pace, now) else {
+            let Some(nonce) = self.next_question(replica, elector, &owned, urgent, usual_pace, now) else {
                 continue;
             };
             let renewal =
@@ -274,7 +276,8 @@ impl Lease {
             state.wait.reset();
             // It may have been asked early; now the usual pace is enough.
             if let Some(ring) = &replica.ring {
-                state.again = state.again.max(state.sent + pace(replica.config.times, ring));
+                let pace = pace(replica.config.times, ring, replica.metered.contains(&from));
+                state.again = state.again.max(state.sent + pace);
             }
         }
         if let Some(ring) = replica.ring.as_ref().filter(|_| wants_addresses).map(Ring::id) {
@@ -299,9 +302,10 @@ impl Lease {
 }
 
 /// How often an elector is asked while we have a lease.
-fn pace(times: Times, ring: &Ring) -> Duration {
+fn pace(times: Times, ring: &Ring, is_metered: bool) -> Duration {
     let owners = u32::try_from(ring.owners().len()).unwrap_or(u32::MAX);
-    let pace = times.ack.saturating_mul(owners) / OWNERS_AT_FULL_PACE;
+    let least = if is_metered { times.ack.saturating_mul(METERED_SLOWDOWN) } else { times.ack };
+    let pace = least.max(times.ack.saturating_mul(owners) / OWNERS_AT_FULL_PACE);
     pace.min(times.lease / 4).max(times.ack)
 }
 

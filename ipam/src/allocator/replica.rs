@@ -34,6 +34,8 @@ pub(crate) struct Replica {
     pub(crate) sync: Sync,
     pub(crate) clock: Clock,
     pub(crate) reachable: BTreeSet<PeerName>,
+    /// The neighbours to which bytes cost money.
+    pub(crate) metered: BTreeSet<PeerName>,
     out: Out,
 }
 
@@ -55,6 +57,7 @@ impl Replica {
             sync: Sync::default(),
             clock: Clock::new(config.uptime, now),
             reachable: BTreeSet::new(),
+            metered: BTreeSet::new(),
             out: Out::default(),
             config,
         }

@@ -272,6 +272,11 @@ impl Channel {
         self.opened
     }
 
+    /// How many of the bytes received follow the last message.
+    pub(crate) fn unread(&self) -> usize {
+        self.inbox.rest().len()
+    }
+
     /// The invitation that the other side has named, if it is an applicant.
     pub(crate) fn invitation(&self) -> Option<InvitationId> {
         self.invitation

@@ -4,7 +4,7 @@
 //! state kept is bounded, and an address that led to this router itself is not tried again for a while.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand_core::Rng;
@@ -13,6 +13,7 @@ use weft_wire::control::RefusalReason;
 
 use crate::dialling::backoff::spread;
 use crate::dialling::schedule::{Dial, Ended};
+use crate::paths::Addresses;
 use crate::{ConnId, PeerInfo, Reason};
 
 /// Known peers and their addresses.
@@ -31,6 +32,8 @@ struct Known {
     addresses: Vec<SocketAddr>,
     /// Where others see its datagrams come from.
     datagrams: Vec<SocketAddr>,
+    /// Addresses of its cards that are not worth a dial.
+    cards: Vec<SocketAddr>,
     /// Which of the addresses is dialled next.
     next: usize,
     /// None of the addresses answered: the next attempt is relayed by other peers.
@@ -80,6 +83,7 @@ impl Discovery {
         let known = self.known.entry(peer).or_insert_with(|| Known {
             addresses: Vec::new(),
             datagrams: Vec::new(),
+            cards: Vec::new(),
             next: 0,
             relayed: false,
             upgrades: false,
@@ -88,6 +92,7 @@ impl Discovery {
         });
         known.addresses = addresses;
         known.datagrams = datagrams;
+        known.cards = some(&info.cards, MAX_ADDRESSES);
         if let Some(conn) = connected.filter(|_| !known.upgrades) {
             known.dial.connected(conn);
         }
@@ -131,6 +136,15 @@ impl Discovery {
             }
         }
         seen
+    }
+
+    /// All addresses of a peer, as candidates for its paths.
+    pub(crate) fn addresses_of(&self, peer: PeerName) -> Addresses {
+        let Some(known) = self.known.get(&peer) else {
+            return Addresses::default();
+        };
+        let listening = known.addresses.iter().chain(&known.cards).filter(|address| !self.ours.contains(address));
+        Addresses { listening: listening.copied().collect(), datagrams: known.datagrams.clone() }
     }
 
     /// The peers to dial now, each at its next address, or relayed if no address answered and `has_way`.
@@ -179,18 +193,6 @@ impl Discovery {
             // One address being ours does not mean that the peer is.
             let ended = Ended { ourselves: false, why, ..ended.clone() };
             known.dial.failed(conn, &ended, rng, now);
-        }
-    }
-
-    /// A peer's connection is failing: it is dialled at another address, if it has one.
-    pub(crate) fn dial_other(&mut self, peer: PeerName, failing: IpAddr, now: Instant) {
-        let Some(known) = self.known.get_mut(&peer) else {
-            return;
-        };
-        let mut usable = known.addresses.iter().filter(|a| !self.ours.contains(a));
-        if let Some(other) = usable.position(|address| address.ip() != failing) {
-            known.next = other;
-            known.dial.again(now);
         }
     }
 
@@ -415,7 +417,7 @@ mod tests {
     }
 
     fn info(addresses: &[SocketAddr]) -> PeerInfo {
-        PeerInfo { addresses: addresses.to_vec(), datagrams: Vec::new() }
+        PeerInfo { addresses: addresses.to_vec(), ..PeerInfo::default() }
     }
 
     fn peer(n: u8) -> PeerName {

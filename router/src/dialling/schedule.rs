@@ -7,7 +7,7 @@
 //!      └────────────────┴──── it is ourselves ────▶ Suspended
 //! ```
 //!
-//! Invariant: at most one dial at a time, and none while the peer has a connection that works.
+//! Invariant: at most one dial at a time, and none while the peer has a connection.
 
 use std::time::{Duration, Instant};
 
@@ -83,13 +83,6 @@ impl Dial {
                 self.backoff = DialBackoff::new();
             }
             State::Dialling(_) | State::Connected => {}
-        }
-    }
-
-    /// Dial at once although the peer is connected, since that connection is failing.
-    pub(crate) fn again(&mut self, now: Instant) {
-        if self.state == State::Connected {
-            self.state = State::Waiting { at: now };
         }
     }
 

@@ -11,11 +11,11 @@
 //! that leads to ourselves is kept, but not dialled again.
 //!
 //! A host name is resolved afresh at every dial, because the target keeps the name, not an address.
-//! Invariant: at most one dial per target, and none while its peer has a connection that works.
+//! Invariant: at most one dial per target, and none while its peer has a connection.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::time::Instant;
 
@@ -183,15 +183,6 @@ impl Targets {
     pub(crate) fn addresses_of(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
         let entries = self.entries.values().filter(move |entry| entry.peer == Some(peer));
         entries.filter_map(|entry| entry.address)
-    }
-
-    /// A peer's connection is failing: its targets are dialled, except those known to lead to the same address.
-    pub(crate) fn dial_others(&mut self, peer: PeerName, failing: IpAddr, now: Instant) {
-        for entry in self.of(peer) {
-            if entry.address.is_none_or(|address| address.ip() != failing) {
-                entry.dial.again(now);
-            }
-        }
     }
 
     /// A peer has proved this key: a target that has refused us with it leads to that peer.

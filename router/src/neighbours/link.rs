@@ -15,20 +15,20 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use weft_trust::Certificate;
-use weft_wire::control::{Hello, Suite};
+use weft_wire::control::{Hello, PathOptions, Suite};
 use weft_wire::lane::Lanes;
 use weft_wire::{Nickname, PeerName};
 
 use crate::control::{Channel, ChannelError, Side};
 use crate::dialling::discovery::Candidate;
 use crate::key_rotation::Keys;
-use crate::neighbours::fallback::Fallback;
 use crate::neighbours::relayed::{Allowance, MESSAGES, RELAYED};
-use crate::probes::cost::{self, Cost};
+use crate::neighbours::segments::Segments;
+use crate::neighbours::tickets::Tickets;
+use crate::paths::cost::PublishedCost;
+use crate::paths::{Paths, Selection, Start};
 use crate::probes::lanes::LaneProbes;
-use crate::probes::liveness::Liveness;
-use crate::probes::path_mtu::{PathMtu, Reachability};
-use crate::{ConnId, Target};
+use crate::{ConnId, Event, Reason, Target};
 
 /// One control connection.
 #[derive(Debug)]
@@ -45,6 +45,8 @@ pub(crate) struct Link {
     pub(crate) joins: bool,
     /// Whether it knows lanes and data streams.
     pub(crate) knows_paths: bool,
+    /// Whether it is known to read path options.
+    pub(crate) reads_path_options: bool,
     /// Whether it reads introductions.
     pub(crate) reads_introductions: bool,
     /// The certificate in its own, not checked yet.
@@ -94,16 +96,23 @@ pub(crate) enum Stage {
 pub(crate) struct Up {
     pub(crate) since: Instant,
     pub(crate) keys: Keys,
-    /// Of UDP's main lane.
-    pub(crate) liveness: Liveness,
-    pub(crate) path: PathMtu,
-    /// Whether it may have further lanes and a data stream. A relayed one has a single hole in a NAT.
-    pub(crate) has_more_paths: bool,
+    pub(crate) paths: Paths,
+    /// What the data plane was last told to send frames by.
+    pub(crate) selection: Selection,
+    /// Whether it may have further lanes. A relayed one has a single hole in a NAT.
+    pub(crate) has_lanes: bool,
     pub(crate) lanes: LaneProbes,
-    pub(crate) fallback: Fallback,
-    pub(crate) cost: Cost,
-    /// What [`Self::is_failing`] said when it was last acted on.
-    pub(crate) was_failing: bool,
+    pub(crate) cost: PublishedCost,
+    pub(crate) tickets: Tickets,
+    /// What the neighbour's operator has set; `None` from a release that keeps no list of paths.
+    pub(crate) their_options: Option<PathOptions>,
+    pub(crate) segments: Segments,
+    /// TCP has ended for this reason. The connection ends at this time too, unless the neighbour goes on in segments.
+    pub(crate) in_doubt: Option<(Instant, Reason)>,
+    /// Whether the neighbour has said that its router exits.
+    pub(crate) is_exiting: bool,
+    /// Whether a predecessor made it, so that the neighbour may have been upgraded since the handshake.
+    pub(crate) is_resumed: bool,
     /// When the next control heartbeat is due.
     pub(crate) keepalive_at: Instant,
     /// The rings are equal, as far as we see.
@@ -136,6 +145,7 @@ impl Link {
             ciphers: Vec::new(),
             joins: false,
             knows_paths: false,
+            reads_path_options: false,
             reads_introductions: false,
             certificate: None,
             greeted: false,
@@ -152,6 +162,14 @@ impl Link {
     pub(crate) fn push(&mut self, bytes: &[u8]) -> Result<(), ChannelError> {
         self.mute = false;
         self.channel.push(bytes)
+    }
+
+    /// The same for bytes that did not come in segments.
+    pub(crate) fn push_attached(&mut self, bytes: &[u8]) -> Result<(), ChannelError> {
+        if let Some(up) = self.up_mut() {
+            up.segments.count_received(bytes.len());
+        }
+        self.push(bytes)
     }
 
     /// Whether sealed data has arrived since the last call.
@@ -173,6 +191,34 @@ impl Link {
     /// Whether nothing was received for too long.
     pub(crate) fn is_silent(&self, now: Instant) -> bool {
         now >= self.silent_at()
+    }
+
+    /// Gives the other side the whole timeout again.
+    pub(crate) fn restart_silence(&mut self, now: Instant) {
+        self.received = Some(now);
+    }
+
+    /// Whether its handshake went over other peers, since neither end could dial the other.
+    pub(crate) fn is_punched(&self) -> bool {
+        matches!(self.origin, Origin::Relayed { .. } | Origin::Discovered(Candidate { relayed: true, .. }))
+    }
+
+    /// Whether its bytes travel in segments.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.up().is_some_and(|up| up.segments.is_detached())
+    }
+
+    /// What its paths start with.
+    pub(crate) fn first_paths(&self, mtu: u16, epoch: Instant) -> Start {
+        let udp = self.datagrams_to();
+        Start {
+            udp,
+            tcp: if self.side == Side::Initiator { self.remote } else { udp },
+            mtu,
+            is_direct: !self.is_punched(),
+            has_streams: self.knows_paths && !self.is_punched(),
+            epoch,
+        }
     }
 
     /// Bytes must wait until it is decided what this connection is.
@@ -218,7 +264,7 @@ impl Link {
 
     /// The peer's presumed UDP address until a datagram arrives from it: at its announced port,
     /// unless an operator gave another.
-    pub(crate) fn datagrams_to(&self) -> SocketAddr {
+    fn datagrams_to(&self) -> SocketAddr {
         let mut to = self.remote;
         let explicit = match &self.origin {
             Origin::Inbound => false,
@@ -232,7 +278,8 @@ impl Link {
     }
 
     fn silent_at(&self) -> Instant {
-        self.up().map(|up| up.since).max(self.received).unwrap_or(self.began) + KEEPALIVE_TIMEOUT
+        let timeout = self.up().map_or(KEEPALIVE_TIMEOUT, Up::keepalive_timeout);
+        self.up().map(|up| up.since).max(self.received).unwrap_or(self.began) + timeout
     }
 
     /// Its next deadline, and the reason.
@@ -250,17 +297,21 @@ impl Link {
 }
 
 impl Up {
-    pub(crate) fn new(keys: Keys, liveness: Liveness, path: PathMtu, now: Instant) -> Self {
+    pub(crate) fn new(keys: Keys, paths: Paths, now: Instant) -> Self {
         Self {
             since: now,
             keys,
-            liveness,
-            path,
-            has_more_paths: false,
+            selection: paths.selection(),
+            paths,
+            has_lanes: false,
             lanes: LaneProbes::new(Lanes::NONE, now),
-            fallback: Fallback::default(),
-            cost: Cost::new(0, now),
-            was_failing: false,
+            cost: PublishedCost::new(),
+            tickets: Tickets::default(),
+            their_options: None,
+            segments: Segments::default(),
+            in_doubt: None,
+            is_exiting: false,
+            is_resumed: false,
             keepalive_at: now + KEEPALIVE_INTERVAL,
             synced: false,
             we_ready: false,
@@ -285,80 +336,46 @@ impl Up {
         is_due
     }
 
-    /// Whether a control heartbeat is due; if so, the next one is set.
-    pub(crate) fn takes_keepalive(&mut self, now: Instant) -> bool {
-        let due = now >= self.keepalive_at;
-        if due {
-            self.keepalive_at = now + KEEPALIVE_INTERVAL;
-        }
-        due
+    /// Something was sent on the control connection, which does the work of a keepalive.
+    pub(crate) fn put_off_keepalive(&mut self, now: Instant) {
+        let interval = if self.paths.is_metered() { METERED_KEEPALIVE_INTERVAL } else { KEEPALIVE_INTERVAL };
+        self.keepalive_at = now + interval;
     }
 
-    /// The heartbeats on the path that frames take.
-    pub(crate) fn carrier(&self) -> &Liveness {
-        match self.fallback.probed() {
-            Some((id, stream)) if self.fallback.in_use == Some(id) => stream,
-            Some(_) | None => &self.liveness,
-        }
-    }
-
-    /// The same, with the data stream if that is the path.
-    pub(crate) fn carrier_mut(&mut self) -> (Option<ConnId>, &mut Liveness) {
-        let in_use = self.fallback.in_use;
-        match self.fallback.probed_mut() {
-            Some((id, stream)) if in_use == Some(id) => (in_use, stream),
-            Some(_) | None => (None, &mut self.liveness),
-        }
-    }
-
-    /// Whether a path has worked, and all are failing now.
-    pub(crate) fn is_failing(&self) -> bool {
-        let has_worked = self.liveness.rtt().is_some() || self.fallback.dead_at.is_some();
-        let stream = self.fallback.probed();
-        let has_stream = stream.is_some_and(|(_, stream)| stream.is_alive() && !stream.is_failing());
-        has_worked && self.liveness.is_failing() && !has_stream
-    }
-
-    /// When the connection counts as dead if no heartbeat is answered any more.
-    pub(crate) fn dead_at(&self) -> Instant {
-        let by_udp = self.liveness.dead_at();
-        self.fallback.dead_at.map_or(by_udp, |at| at.max(by_udp))
+    /// How long the neighbour may be silent on the control connection.
+    pub(crate) fn keepalive_timeout(&self) -> Duration {
+        if self.paths.is_metered() { METERED_KEEPALIVE_TIMEOUT } else { KEEPALIVE_TIMEOUT }
     }
 
     /// Lets the cost follow the path that frames take, if there is one; returns whether it has changed.
     pub(crate) fn update_cost(&mut self, now: Instant) -> bool {
-        let measured = cost::measure(&self.carrier().quality, self.fallback.in_use.is_some());
-        self.carrier().is_alive() && self.cost.update(measured, now)
+        let liveness = self.paths.liveness();
+        liveness.is_alive() && self.cost.update(self.paths.cost(), liveness.quality.delay().is_some(), now)
     }
 
-    /// Whether the path's MTU is to be probed. A member may give a third party's address for its peer, which must not be
-    /// sent long datagrams before it has answered.
-    pub(crate) fn takes_probes(&self) -> bool {
-        self.announced && self.fallback.in_use.is_none()
-    }
-
-    /// What heartbeats show about the path.
-    pub(crate) fn reachability(&self) -> Reachability {
-        Reachability { rtt: self.liveness.rtt(), reliable: self.liveness.is_reliable() }
+    /// The events that send the segments that are due on this connection.
+    pub(crate) fn due_segments(&mut self, conn: ConnId, now: Instant) -> Vec<Event> {
+        if !self.keys.can_send() {
+            return Vec::new();
+        }
+        let rtt = self.paths.liveness().rtt().unwrap_or_default();
+        let segments = std::iter::from_fn(|| self.segments.poll_segment(rtt, now));
+        segments.map(|(header, payload)| Event::SendSegment { conn, header, payload }).collect()
     }
 
     fn timeouts(&self) -> impl Iterator<Item = (Instant, &'static str)> {
-        // Without the peer's key we cannot send heartbeats; a key that never comes is detected later.
-        let if_keyed = |at: Option<Instant>| at.filter(|_| self.keys.can_send());
-        let stream = self.fallback.probed().map(|(_, stream)| stream.poll_timeout());
-        let path = self.path.poll_timeout().filter(|_| self.takes_probes());
-        [
+        let always = [
             ((!self.is_public).then(|| self.since + PUBLISH_DELAY), "link is published"),
             (Some(self.keepalive_at), "control heartbeat"),
-            (if_keyed(Some(self.liveness.poll_timeout())), "UDP heartbeat"),
-            (if_keyed(stream), "stream heartbeat"),
-            (if_keyed(path), "path MTU"),
-            (if_keyed(self.lanes.poll_timeout()), "lanes"),
-            (Some(self.dead_at()), "no heartbeat"),
+            (self.in_doubt.as_ref().map(|(until, _)| *until), "control in doubt"),
+            (Some(self.paths.dead_at()), "no heartbeat"),
             (Some(self.keys.poll_timeout()), "rekey"),
-        ]
-        .into_iter()
-        .filter_map(|(at, why)| Some((at?, why)))
+        ];
+        let sealed = [(self.lanes.poll_timeout(), "lanes"), (self.segments.poll_timeout(), "control segments")];
+        let sealed = sealed.into_iter().filter_map(|(at, why)| Some((at?, why))).chain(self.paths.poll_timeout());
+        // Without the peer's key we cannot send datagrams; a key that never comes is detected later.
+        let sealed = self.keys.can_send().then_some(sealed).into_iter().flatten();
+        always.into_iter().filter_map(|(at, why)| Some((at?, why))).chain(sealed)
     }
 }
 
@@ -367,7 +384,9 @@ pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait before a connection that is not established is published. Most are established sooner, and then
 /// gossip carries one change instead of two.
 const PUBLISH_DELAY: Duration = Duration::from_secs(1);
-/// How often a keepalive is sent over TCP.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// A connection is given up after this long without a message over TCP: three keepalives are missing.
-pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long we may be silent on a control connection before a keepalive is sent. Gossip sends something a little sooner.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(5500);
+const METERED_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(35);
+/// How long the neighbour may be silent: about three keepalives are missing then.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+const METERED_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(90);

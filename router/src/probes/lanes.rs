@@ -81,6 +81,10 @@ impl LaneProbes {
             self.open = self.open.without(std::mem::take(&mut self.asked));
             self.retry_at = now + self.retry_interval.next_pause();
         } else {
+            if self.tries == TRIES - SUSPICIOUS {
+                // Lanes mostly fail together, and each would otherwise cost a flow its own wait.
+                self.asked = self.asked.with(self.open);
+            }
             self.tries -= 1;
             self.due = now + SPACING.max(main.rtt.unwrap_or_default() / 2);
         }
@@ -97,6 +101,8 @@ impl LaneProbes {
     }
 }
 
+/// Lost probes after which all open lanes are probed too.
+const SUSPICIOUS: u8 = 2;
 /// Lost probes after which a lane is closed, and the time between them. A lane that is full loses some.
 const TRIES: u8 = 10;
 const SPACING: Duration = Duration::from_millis(200);

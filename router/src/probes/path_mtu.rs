@@ -14,7 +14,8 @@
 //!
 //! Only replies of the peer count, because routers drop long datagrams silently or report it to somebody else.
 //! The search starts from a size that every path carries. The first probe is as long as is useful, so that on
-//! most paths one round trip is enough; if it is lost, a binary search follows.
+//! most paths one round trip is enough; if it is lost, a binary search follows. A path that does not even carry the base
+//! size is *blocked*.
 //!
 //! Invariants: only a reply raises the limit; it falls at once when the size in use does not get through while
 //! short datagrams do; and it is never above what is useful.
@@ -48,6 +49,8 @@ pub(crate) struct PathMtu {
     raise_at: Option<Instant>,
     /// The interval between such attempts.
     raise_interval: Backoff,
+    /// Whether probes of the base size were lost, and nothing has passed since.
+    is_blocked: bool,
 }
 
 /// A size being probed, the attempts left, and when the next is due.
@@ -68,30 +71,30 @@ pub(crate) struct Reachability {
 }
 
 impl PathMtu {
-    /// For frames of a network with this MTU. The first probe is due at once.
-    pub(crate) fn new(mtu: u16, now: Instant) -> Self {
+    /// For frames of a network with this MTU. The first probe is due at once. Probes are numbered upwards from
+    /// `first_number`, so that the replies on several paths can be told apart.
+    pub(crate) fn new(mtu: u16, first_number: u32, now: Instant) -> Self {
         let useful = mtu.saturating_add(OVERHEAD_PER_FRAME + VLAN_TAGS).clamp(BASE_SIZE, MAX_SIZE);
         let mut path = Self {
             useful,
             limit: BASE_SIZE,
             too_long: useful + 1,
-            number: 0,
-            since: 1,
+            number: first_number,
+            since: first_number,
             confirmed: None,
             probing: None,
             raise_at: None,
             raise_interval: Backoff::doubling(RAISE_INTERVAL, MAX_RAISE_INTERVAL),
+            is_blocked: false,
         };
         path.begin(now);
         path
     }
 
     /// Continues with the limit that a predecessor found.
-    pub(crate) fn resume(mtu: u16, limit: u16, now: Instant) -> Self {
-        let mut path = Self::new(mtu, now);
-        path.limit = limit.clamp(BASE_SIZE, path.useful);
-        path.raise(now);
-        path
+    pub(crate) fn resume(&mut self, limit: u16, now: Instant) {
+        self.limit = limit.clamp(BASE_SIZE, self.useful);
+        self.raise(now);
     }
 
     /// Starts over, because the peer's address has changed.
@@ -106,6 +109,16 @@ impl PathMtu {
     /// The longest datagram that may be sent.
     pub(crate) fn limit(&self) -> u16 {
         self.limit
+    }
+
+    /// Whether the path drops datagrams of the base size, so that long frames cannot take it, even in pieces.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_blocked
+    }
+
+    /// Whether a probe has passed, or the path is known to be blocked.
+    pub(crate) fn is_known(&self) -> bool {
+        self.limit > BASE_SIZE || self.probing.is_none() || self.confirmed.is_some()
     }
 
     /// The largest packet that fits one datagram: the known path MTU, capped at the network's MTU.
@@ -124,6 +137,14 @@ impl PathMtu {
         }
     }
 
+    /// Frames could use this path. If it is blocked, it is tried again at the shortest interval.
+    pub(crate) fn hurry_if_blocked(&mut self, now: Instant) {
+        if self.is_blocked {
+            self.raise_interval.reset();
+            self.raise_at = self.raise_at.map(|at| at.min(now + RAISE_INTERVAL));
+        }
+    }
+
     /// Handles a reply to one of our probes.
     pub(crate) fn handle_answer(&mut self, answer: Probe, now: Instant) {
         let asked = self.number.wrapping_sub(self.since);
@@ -132,11 +153,13 @@ impl PathMtu {
             return;
         }
         self.confirmed = Some(now);
+        self.is_blocked = false;
         let before = std::mem::replace(&mut self.limit, answer.size);
         if self.too_long <= self.limit {
             self.too_long = self.useful + 1;
         }
         match self.probing {
+            Some(probing) if probing.size == BASE_SIZE => self.search(now),
             Some(probing) if probing.size <= before => self.probing = None,
             Some(probing) if probing.size <= self.limit => self.search(now),
             Some(_) | None => {}
@@ -180,10 +203,18 @@ impl PathMtu {
         self.probing.map(|probing| probing.due).or(self.raise_at)
     }
 
+    /// Whether a size is being probed; if not, the next timeout is only an attempt to raise the limit.
+    pub(crate) fn is_probing(&self) -> bool {
+        self.probing.is_some()
+    }
+
     /// A probe has used up its attempts.
     fn is_lost(&mut self, size: u16, now: Instant) {
         if size > self.limit {
             self.too_long = size;
+            self.search(now);
+        } else if size == BASE_SIZE {
+            self.is_blocked = true;
             self.search(now);
         } else {
             self.begin(now);
@@ -204,10 +235,12 @@ impl PathMtu {
         (self.probing, self.raise_at) = (None, None);
         if self.limit == self.useful {
             self.raise_interval.reset();
-        } else if self.too_long - self.limit <= SEARCH_STEP {
-            self.raise_at = Some(now + self.raise_interval.next_pause());
-        } else {
+        } else if self.too_long - self.limit > SEARCH_STEP {
             self.probe(self.limit.midpoint(self.too_long), MAX_PROBES, now);
+        } else if self.limit == BASE_SIZE && self.confirmed.is_none() && !self.is_blocked {
+            self.probe(BASE_SIZE, MAX_CONFIRMATIONS, now);
+        } else {
+            self.raise_at = Some(now + self.raise_interval.next_pause());
         }
     }
 
@@ -218,7 +251,7 @@ impl PathMtu {
 
 /// What every path carries: IPv4 promises datagrams of 576 bytes with their headers (RFC 1122 §3.3.2),
 /// IPv6 more.
-const BASE_SIZE: u16 = 576 - 20 - 8;
+pub(crate) const BASE_SIZE: u16 = 576 - 20 - 8;
 /// The longest datagram over IPv4.
 const MAX_SIZE: u16 = u16::MAX - 20 - 8;
 /// The datagram overhead around the packet in an untagged frame.
@@ -278,7 +311,7 @@ mod tests {
         fn new(carries: u16) -> Self {
             let now = crate::clock::start();
             Self {
-                path: PathMtu::new(1376, now),
+                path: PathMtu::new(1376, 0, now),
                 now,
                 start: now,
                 carries,
@@ -474,7 +507,7 @@ mod tests {
 
     #[test]
     fn answers_that_were_not_asked_for_change_nothing() {
-        let mut path = PathMtu::new(1376, crate::clock::start());
+        let mut path = PathMtu::new(1376, 0, crate::clock::start());
         for number in [0, 1, 2, u32::MAX] {
             let answer = Probe { reply: true, lane: Lane::MAIN, size: 1000, number };
             path.handle_answer(answer, crate::clock::start());
@@ -486,7 +519,7 @@ mod tests {
     fn any_mtu_has_its_sizes() {
         let now = crate::clock::start();
         for mtu in [0, 68, 576, 1376, 9000, u16::MAX] {
-            let path = PathMtu::new(mtu, now);
+            let path = PathMtu::new(mtu, 0, now);
             assert!(path.mtu() <= mtu.max(BASE_SIZE));
             assert!(path.useful <= MAX_SIZE);
         }

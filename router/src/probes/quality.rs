@@ -1,14 +1,17 @@
-//! A path's delay and loss, from its heartbeats, as two verdicts that change only when the path does.
+//! A path's delay and loss, from its heartbeats, as verdicts that change only when the path does.
 //!
-//! A verdict stands until many samples contradict it. Heartbeats are rare while all samples agree with it, and frequent from
-//! the first one that does not, so a change is confirmed within seconds.
+//! A verdict stands until many samples contradict it. It is *in question* from the first one that does, and the caller
+//! then takes samples quickly, so a change is confirmed within seconds.
 
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::probes::loss::{LossVerdict, Threshold};
+
 /// The verdicts on one path, and the evidence against them.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Quality {
     /// The round trip; zero on a path that is faster than [`TOLERANCE`].
     delay: Duration,
@@ -16,15 +19,25 @@ pub(crate) struct Quality {
     is_measured: bool,
     /// The last round trips, as far as they all lie beyond the tolerance on the same side; before a verdict, all.
     outliers: Vec<Duration>,
-    is_lossy: bool,
-    /// Losses beyond the tolerated share, in samples: a cumulative sum (CUSUM).
-    excess: u16,
-    /// Samples since the last loss.
-    clean: u16,
+    lossy: LossVerdict,
+    heavy: LossVerdict,
     /// Samples that are still to be taken quickly, whatever they show.
     watched: u8,
+    /// Samples since the path began to work.
+    samples: u8,
     #[serde(skip)]
     busy_until: Option<Instant>,
+}
+
+/// How many heartbeats a path loses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    /// Up to about 5 %.
+    Tolerable,
+    /// Enough to slow a TCP stream down.
+    Lossy,
+    /// More than about a fifth: TCP streams hardly move.
+    Heavy,
 }
 
 impl Quality {
@@ -32,16 +45,15 @@ impl Quality {
     /// short outage does not make a path lossy.
     pub(crate) fn sample(&mut self, rtt: Duration, follows_loss: bool, now: Instant) {
         self.watched = self.watched.saturating_sub(1);
+        self.samples = self.samples.saturating_add(1);
         self.sample_delay(rtt, now);
-        if follows_loss {
-            self.excess = (self.excess + LOSS_WEIGHT).min(MAX_EXCESS);
-            self.clean = 0;
-            self.is_lossy |= self.excess == MAX_EXCESS;
-        } else {
-            self.excess = self.excess.saturating_sub(1);
-            self.clean = self.clean.saturating_add(1);
-            self.is_lossy &= self.clean < CLEAN_TO_RECOVER;
-        }
+        self.lossy.sample(follows_loss, Threshold::LOSSY);
+        self.heavy.sample(follows_loss, Threshold::HEAVY);
+    }
+
+    /// The path has stopped working. Its verdicts stay, but it has to prove them again.
+    pub(crate) fn interrupt(&mut self) {
+        self.samples = 0;
     }
 
     /// Frames were lost. That may be congestion of their own making, so heartbeats have to confirm it.
@@ -54,21 +66,30 @@ impl Quality {
         self.busy_until = Some(now + BUSY_FOR);
     }
 
-    /// The pause between samples while a verdict is in question.
-    pub(crate) fn interval(&self) -> Option<Duration> {
-        if self.is_lossy {
-            return Some(WHILE_LOSSY);
+    /// Whether more samples may change a verdict.
+    pub(crate) fn is_in_question(&self) -> bool {
+        let losses = self.lossy.is_in_question() || (self.heavy.holds() && self.heavy.is_in_question());
+        losses || self.watched > 0 || !self.outliers.is_empty()
+    }
+
+    /// Whether the path was watched for long enough that frames may leave a working one for it.
+    pub(crate) fn is_proven(&self) -> bool {
+        self.samples >= SAMPLES_TO_PROVE && self.is_measured && !self.lossy.is_suspect(Threshold::LOSSY)
+    }
+
+    /// The verdict on the round trip, once there is one.
+    pub(crate) fn delay(&self) -> Option<Duration> {
+        self.is_measured.then_some(self.delay)
+    }
+
+    pub(crate) fn loss(&self) -> Loss {
+        if self.heavy.holds() {
+            Loss::Heavy
+        } else if self.lossy.holds() {
+            Loss::Lossy
+        } else {
+            Loss::Tolerable
         }
-        let is_in_question = self.excess > 0 || self.watched > 0 || !self.outliers.is_empty();
-        is_in_question.then_some(WHILE_IN_QUESTION)
-    }
-
-    pub(crate) fn delay(&self) -> Duration {
-        self.delay
-    }
-
-    pub(crate) fn is_lossy(&self) -> bool {
-        self.is_lossy
     }
 
     fn sample_delay(&mut self, rtt: Duration, now: Instant) {
@@ -95,7 +116,7 @@ impl Quality {
 }
 
 /// How far a round trip may be from the verdict. The errors of four links stay below the price of a hop.
-const TOLERANCE: Duration = Duration::from_millis(7);
+pub(crate) const TOLERANCE: Duration = Duration::from_millis(7);
 /// How much longer it may be under load, and for how long after that was seen.
 const OWN_QUEUE: Duration = Duration::from_millis(100);
 const BUSY_FOR: Duration = Duration::from_secs(2);
@@ -103,16 +124,10 @@ const BUSY_FOR: Duration = Duration::from_secs(2);
 const OUTLIERS_TO_MOVE: usize = 32;
 /// Samples that suffice for a new path if they are all within the tolerance of zero.
 const FAST_SAMPLES: usize = 4;
-/// Clean samples that make up for one loss: a path may lose 4 % of the round trips.
-const LOSS_WEIGHT: u16 = 24;
-/// Five losses beyond that make a path lossy. At 20 % that takes some 35 samples, at 1 % about a million.
-const MAX_EXCESS: u16 = 5 * (LOSS_WEIGHT + 1);
-/// Clean samples in a row after which it is not: far stricter, so that no rate of loss makes the verdict flap.
-const CLEAN_TO_RECOVER: u16 = 500;
+/// Samples in which a loss of 10 % nearly always shows.
+const SAMPLES_TO_PROVE: u8 = 64;
 /// Quick samples that follow lost frames.
 const WATCHED: u8 = 20;
-const WHILE_IN_QUESTION: Duration = Duration::from_millis(50);
-const WHILE_LOSSY: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
@@ -123,31 +138,57 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// The verdicts after each reply on a path that loses so many round trips in a thousand.
-    fn verdicts(seed: u64, loss: u32, rtt: u32, jitter: u32) -> impl Iterator<Item = (Duration, bool)> {
-        let (mut rng, now) = (ChaCha8Rng::seed_from_u64(seed), crate::clock::start());
-        let mut quality = Quality::default();
-        std::iter::repeat_with(move || {
-            let rtt = MS * (rtt + rng.next_u32() % (jitter + 1));
-            quality.sample(rtt, rng.next_u32() % 1000 < loss, now);
-            (quality.delay(), quality.is_lossy())
-        })
+    /// A path that is sampled.
+    struct Sampled {
+        quality: Quality,
+        rng: ChaCha8Rng,
+    }
+
+    impl Sampled {
+        fn new(seed: u64) -> Self {
+            Self { quality: Quality::default(), rng: ChaCha8Rng::seed_from_u64(seed) }
+        }
+
+        /// The verdicts after each reply, while the path loses so many round trips in a thousand.
+        fn verdicts(&mut self, loss: u32, rtt: u32, jitter: u32) -> impl Iterator<Item = (Option<Duration>, Loss)> {
+            let now = crate::clock::start();
+            std::iter::repeat_with(move || {
+                let rtt = MS * (rtt + self.rng.next_u32() % (jitter + 1));
+                self.quality.sample(rtt, self.rng.next_u32() % 1000 < loss, now);
+                (self.quality.delay(), self.quality.loss())
+            })
+        }
+
+        /// How many replies it takes until the verdict on loss is this one.
+        fn replies_until(&mut self, wanted: Loss, loss: u32) -> Option<usize> {
+            self.verdicts(loss, 1, 0).take(10_000).position(|(_, verdict)| verdict == wanted)
+        }
     }
 
     #[test]
-    fn a_path_that_loses_a_fifth_is_known_within_seconds() {
+    fn a_path_that_loses_a_fifth_or_a_half_is_known_within_seconds() {
         for seed in 0..200 {
-            let samples = verdicts(seed, 200, 1, 0).position(|(_, is_lossy)| is_lossy);
-            assert!(samples.unwrap() < 120, "{samples:?}");
+            assert!(Sampled::new(seed).replies_until(Loss::Lossy, 200).unwrap() < 240);
+            assert!(Sampled::new(seed).replies_until(Loss::Heavy, 500).unwrap() < 120);
+        }
+    }
+
+    #[test]
+    fn a_tolerated_loss_earns_no_verdict_and_ends_one() {
+        for seed in 0..20 {
+            let mut path = Sampled::new(seed);
+            assert_eq!(path.replies_until(Loss::Lossy, 30), None);
+            path.replies_until(Loss::Heavy, 500).unwrap();
+            assert!(path.replies_until(Loss::Tolerable, 30).unwrap() < 2000);
         }
     }
 
     #[test]
     fn no_steady_path_makes_its_verdicts_flap() {
-        for loss in [0, 2, 5, 10, 15, 20, 30, 40, 60, 200, 500] {
+        for loss in [0, 2, 5, 10, 15, 20, 30, 40, 50, 60, 70, 170, 200, 230, 500] {
             for jitter in [0, 10, 100] {
                 // About an hour of constant watching.
-                let mut all: Vec<_> = verdicts(loss.into(), loss, 40, jitter).take(50_000).collect();
+                let mut all: Vec<_> = Sampled::new(loss.into()).verdicts(loss, 40, jitter).take(50_000).collect();
                 all.dedup();
                 assert!(all.len() <= 8, "{loss} ‰, {jitter} ms: {all:?}");
             }
@@ -159,8 +200,8 @@ mod tests {
         let (mut quality, now) = (Quality::default(), crate::clock::start());
         let after = |quality: &mut Quality, rtt: u32| {
             (0..OUTLIERS_TO_MOVE).for_each(|_| quality.sample(MS * rtt, false, now));
-            assert_eq!(quality.interval(), None);
-            quality.delay().as_millis()
+            assert!(!quality.is_in_question());
+            quality.delay().unwrap().as_millis()
         };
         assert_eq!([5, 80, 85, 40, 1].map(|rtt| after(&mut quality, rtt)), [0, 80, 80, 40, 0]);
         quality.note_busy(now);

@@ -16,10 +16,10 @@ use super::teardown::{End, InheritedState};
 use super::verdict::{Judge, Verdict};
 use super::{NetworkSettings, Router};
 use crate::control::Joining;
+use crate::frames::tunnels::{PeerKeys, Tunnels};
 use crate::key_rotation::Keys;
 use crate::neighbours::link::{Link, Origin, Stage, Up};
-use crate::probes::liveness::Liveness;
-use crate::probes::path_mtu::PathMtu;
+use crate::paths::Paths;
 use crate::{Application, ConnId, Event, Psk};
 
 impl Router {
@@ -57,8 +57,11 @@ impl Router {
         if let Origin::Target(target) = &link.origin {
             self.targets.leads_to(target, hello.name);
         }
+        let peer = hello.name;
         link.hello = Some(hello);
         self.admit(conn, now);
+        // Even a connection that is refused as a duplicate shows another address of its peer.
+        self.update_addresses(peer, now);
     }
 
     /// Decides whether to admit a connection; called again when the one it waited for is gone.
@@ -106,7 +109,7 @@ impl Router {
         let Some(up) = self.conns.links.up(held).filter(|up| up.challenged) else {
             return;
         };
-        let settles_duplicate = is_reply || up.carrier().rtt().is_none();
+        let settles_duplicate = is_reply || !up.paths.has_worked();
         if let Some(up) = self.conns.links.up_mut(held) {
             up.challenged = !settles_duplicate;
         }
@@ -155,19 +158,21 @@ impl Router {
         };
         up.challenged = true;
         // A peer that dials again may have lost the path of the old connection, and frames wait for the new one.
-        let patience = match up.carrier().rtt().filter(|_| is_same_run) {
-            Some(_) if !up.carrier().is_alive() => Duration::ZERO,
-            Some(rtt) => SHORT_CONTEST + rtt * 2,
-            None => CONTEST,
+        let liveness = up.paths.liveness();
+        let patience = match liveness.rtt() {
+            _ if up.in_doubt.is_some() && !is_same_run => Duration::ZERO,
+            Some(_) if is_same_run && !liveness.is_alive() => Duration::ZERO,
+            Some(rtt) if is_same_run => SHORT_CONTEST + rtt * 2,
+            // Nothing but that path could bring a sign of life.
+            Some(rtt) if up.segments.is_detached() => (SHORT_CONTEST + rtt) * 2,
+            Some(_) | None => CONTEST,
         };
-        if up.keys.can_send() {
-            let (stream, liveness) = up.carrier_mut();
-            liveness.handle_no_traffic(now);
-            let (conn, heartbeat) = (stream.unwrap_or(over), liveness.probe(now));
-            self.events.push_back(Event::SendHeartbeat { conn, heartbeat });
-        }
+        let can_send = up.keys.can_send();
         let deadline = now + patience;
         self.set_stage(conn, Stage::Contest { over, deadline });
+        if can_send {
+            self.update_paths(over, |paths| paths.challenge(now), now);
+        }
     }
 
     /// Makes a connection the active one for its peer.
@@ -184,14 +189,13 @@ impl Router {
             return;
         };
         let keys = Keys::new(suite, now);
-        let liveness = Liveness::new(self.epoch, link.datagrams_to(), now);
-        let path = PathMtu::new(self.config.mtu, now);
-        let mut up = Up::new(keys, liveness, path, now);
-        up.has_more_paths = link.knows_paths && !self.conns.relays.contains(conn);
+        let mut up = Up::new(keys, Paths::new(link.first_paths(self.config.mtu, self.epoch), now), now);
+        up.has_lanes = link.knows_paths && !link.is_punched();
         up.synced = before.synced;
         up.is_public = before.is_public;
         up.announced = before.announced || !self.conns.relays.contains(conn);
         let announced = up.announced;
+        let reads_path_options = link.reads_path_options;
         link.stage = Stage::Up(Box::new(up));
         let (peer, remote, origin) = (hello.name, link.remote, link.origin.clone());
         if let Some(key) = link.key {
@@ -211,7 +215,12 @@ impl Router {
         self.conns.released.push(conn);
         self.links_changed = true;
         self.peers_changed(now);
+        // Before the key, so that the neighbour knows them when it can first send a datagram.
+        if reads_path_options {
+            self.send_path_options(conn, now);
+        }
         self.offer_key(conn, now);
+        self.update_addresses(peer, now);
         self.update_datapath(conn, now);
     }
 
@@ -274,6 +283,16 @@ impl Router {
         };
     }
 
+    /// A peer publishes these keys for relayed frames, or none any more.
+    pub fn handle_relay_keys(&mut self, peer: PeerName, keys: Option<PeerKeys>) {
+        self.trust.tunnels.set_peer(peer, keys);
+    }
+
+    /// What relayed frames are sealed and opened with.
+    pub fn tunnels(&self) -> &Tunnels {
+        &self.trust.tunnels
+    }
+
     /// A message from an applicant, which may send just one.
     pub(super) fn take_application(&mut self, conn: ConnId, invitation: InvitationId, message: Control, now: Instant) {
         let link = self.conns.links.get_mut(&conn);
@@ -313,7 +332,7 @@ fn run_of(link: &Link) -> (Option<u64>, Option<PeerUid>) {
 /// How long the other side may take to decide; longer than a contest there.
 const STANDBY: Duration = Duration::from_secs(10);
 /// How long the peer of a contested connection has to show that it lives. Over UDP it is asked at
-/// once; if that is broken, a control heartbeat comes within 5 s.
+/// once; if that is broken, a control heartbeat comes within 5.5 s.
 const CONTEST: Duration = Duration::from_secs(6);
 /// The same for a second connection of the same run, where a mistake costs little.
 const SHORT_CONTEST: Duration = Duration::from_secs(1);

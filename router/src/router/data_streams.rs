@@ -1,133 +1,137 @@
-//! Opens and closes the data streams that frames take while UDP fails.
+//! Opens and closes the data streams of the paths by TCP.
 //!
-//! A stream is dialled by the side that dialled the control connection, at the same address, so it passes the same
-//! firewalls. It carries the same sealed datagrams as UDP; its ticket only says whose they are.
+//! A stream to the address of the connection is dialled by the side that dialled the connection, so it passes the same
+//! firewalls. Any other is dialled by the side that wants it. A stream carries the same sealed datagrams as UDP; its ticket
+//! only says whose they are.
+//!
+//! Each side holds a ticket of the other's in advance, so that it can open a stream while the control connection is down.
+//! Release 0.2.0 issues a ticket on demand, and expects a dial in return.
 //!
 //! Invariant: `Conns::streams` names exactly the streams of the connections that are up.
 
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use rand_core::Rng;
-use weft_wire::control::{Control, PREAMBLE_LEN};
+use weft_wire::control::Control;
 use weft_wire::data_stream::Ticket;
-use weft_wire::message::Heartbeat;
 
-use super::Conns;
-use super::event_queue::EventQueue;
+use super::Router;
 use crate::control::Side;
-use crate::neighbours::fallback::{DataStream, Stage};
-use crate::probes::liveness::Liveness;
-use crate::{ConnId, Event, Target};
+use crate::{ConnId, Event, Reason, Target};
 
-impl Conns {
-    /// The message that gets a stream under way: the accepting side issues a ticket, and the dialling side asks for one.
-    pub(super) fn stream_request(&mut self, conn: ConnId, rng: &mut impl Rng) -> Option<Control> {
-        let link = self.links.get_mut(&conn)?;
-        Some(match (link.side, link.up_mut()) {
-            (Side::Responder, Some(up)) => {
-                Control::StreamTicket(*up.fallback.ticket.get_or_insert_with(|| Ticket(rng.next_u64())))
-            }
-            (Side::Initiator, _) | (_, None) => Control::StreamRequest,
-        })
-    }
-
-    /// The accepting side has sent a ticket.
-    pub(super) fn dial_stream(&mut self, conn: ConnId, ticket: Ticket, events: &mut EventQueue, now: Instant) {
-        let link = self.links.get(&conn);
-        let link = link.filter(|link| link.up().is_some_and(|up| up.fallback.stream.is_none()));
-        let Some(target) = link.map(|link| Target::from(link.remote)) else {
+impl Router {
+    /// Gets a stream to an address under way.
+    pub(super) fn open_stream(&mut self, conn: ConnId, to: SocketAddr, is_first: bool, now: Instant) {
+        let Some(link) = self.conns.links.get(&conn) else {
             return;
         };
-        let (id, unread) = (self.next(), PREAMBLE_LEN);
-        self.set_stream(conn, Some(DataStream::new(id, Stage::Dialling { ticket, unread }, now)), events);
-        events.push_back(Event::Dial { conn: id, target });
+        let has_tickets_in_advance = link.up().is_some_and(|up| up.their_options.is_some());
+        match (link.side, has_tickets_in_advance) {
+            (Side::Responder, false) => self.issue_ticket(conn, now),
+            (Side::Initiator, false) => self.send_control(conn, &Control::StreamRequest, now),
+            (Side::Responder, true) if is_first => self.send_control(conn, &Control::StreamRequest, now),
+            (_, true) => self.dial_stream(conn, to, now),
+        }
+    }
+
+    /// The neighbour wants a stream beside this connection.
+    pub(super) fn take_stream_request(&mut self, conn: ConnId, now: Instant) {
+        match self.conns.links.get(&conn).map(|link| (link.side, link.remote)) {
+            Some((Side::Initiator, remote)) => self.dial_stream(conn, remote, now),
+            Some((Side::Responder, _)) => self.issue_ticket(conn, now),
+            None => {}
+        }
+    }
+
+    /// The neighbour has sent a ticket.
+    pub(super) fn take_ticket(&mut self, conn: ConnId, ticket: Ticket, now: Instant) {
+        let Some(link) = self.conns.links.get_mut(&conn) else {
+            return;
+        };
+        let we_dial = link.side == Side::Initiator;
+        let remote = link.remote;
+        let Some(up) = link.up_mut() else {
+            return;
+        };
+        up.tickets.theirs = Some(ticket);
+        if we_dial && up.their_options.is_none() {
+            self.dial_stream(conn, remote, now);
+        }
+    }
+
+    /// Sends the neighbour a new ticket.
+    pub(super) fn issue_ticket(&mut self, conn: ConnId, now: Instant) {
+        if let Some(up) = self.conns.links.up_mut(conn) {
+            let ticket = up.tickets.issue(&mut self.rng);
+            self.send_control(conn, &Control::StreamTicket(ticket), now);
+        }
     }
 
     /// Bytes of the accepting side's preamble came over a stream that we have dialled.
-    pub(super) fn take_stream_preamble(&mut self, conn: ConnId, len: usize, events: &mut EventQueue) {
-        let up = self.links.up_mut(conn);
-        let Some(stream) = up.and_then(|up| up.fallback.stream.as_mut()) else {
+    pub(super) fn take_stream_preamble(&mut self, conn: ConnId, stream: ConnId, len: usize) {
+        let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
-        if let Stage::Dialling { ticket, unread } = &mut stream.stage {
-            *unread = unread.saturating_sub(len);
-            if *unread == 0 {
-                let opening = ticket.opening();
-                stream.stage = Stage::Opened;
-                let stream = stream.id;
-                events.push_back(Event::InstallStream { conn, stream, opening });
-            }
+        if up.paths.handle_preamble(stream, len) {
+            // Without a ticket the stream stays silent, and is closed for that.
+            let install =
+                up.tickets.theirs.map(|ticket| Event::InstallStream { conn, stream, opening: ticket.opening() });
+            self.events.extend(install);
+        }
+    }
+
+    /// An inbound connection has turned out to be a data stream.
+    pub(super) fn accept_stream(&mut self, stream: ConnId, ticket: Ticket, now: Instant) {
+        let Some(conn) = self.issuer(stream, ticket) else {
+            return self.hang_up(stream, Reason::UnknownTicket, now);
+        };
+        let Some(link) = self.conns.links.remove(&stream) else {
+            return;
+        };
+        self.handshakes.finish(link.remote.ip());
+        self.conns.streams.insert(stream, conn);
+        self.events.push_back(Event::InstallStream { conn, stream, opening: Vec::new() });
+        match self.conns.links.up_mut(conn) {
+            Some(up) if up.their_options.is_none() => up.tickets.withdraw_all(),
+            Some(_) | None => self.issue_ticket(conn, now),
+        }
+        self.update_paths(conn, |paths| paths.handle_accepted(stream, link.remote, now), now);
+    }
+
+    /// Tells a stream's path that it has ended, if `stream` is one.
+    pub(super) fn stream_ended(&mut self, stream: ConnId, now: Instant) {
+        if let Some(&conn) = self.conns.streams.get(&stream) {
+            self.update_paths(conn, |paths| paths.handle_closed(stream, now), now);
+        }
+    }
+
+    pub(super) fn close_stream(&mut self, stream: ConnId) {
+        self.conns.streams.remove(&stream);
+        self.events.push_back(Event::Close { conn: stream });
+    }
+
+    /// Closes the streams of a connection that has ended.
+    pub(super) fn close_streams_of(&mut self, conn: ConnId) {
+        let streams = self.conns.streams.iter().filter(|(_, owner)| **owner == conn);
+        for stream in streams.map(|(stream, _)| *stream).collect::<Vec<_>>() {
+            self.close_stream(stream);
+        }
+    }
+
+    fn dial_stream(&mut self, conn: ConnId, to: SocketAddr, now: Instant) {
+        let stream = self.conns.next();
+        if self.conns.links.up_mut(conn).is_some_and(|up| up.paths.handle_dialling(to, stream, now)) {
+            self.conns.streams.insert(stream, conn);
+            self.events.push_back(Event::Dial { conn: stream, target: Target::from(to) });
         }
     }
 
     /// The connection that issued the ticket which an inbound connection shows. A relayed one cannot be a stream.
-    pub(super) fn issuer(&self, stream: ConnId, ticket: Ticket) -> Option<ConnId> {
-        if self.relays.contains(stream) {
+    fn issuer(&self, stream: ConnId, ticket: Ticket) -> Option<ConnId> {
+        if self.conns.relays.contains(stream) {
             return None;
         }
-        self.peers
-            .values()
-            .copied()
-            .find(|conn| self.links.up(*conn).is_some_and(|up| up.fallback.ticket == Some(ticket)))
-    }
-
-    /// Makes an inbound connection the data stream of the connection that issued its ticket.
-    pub(super) fn accept_stream(
-        &mut self,
-        conn: ConnId,
-        stream: ConnId,
-        liveness: Liveness,
-        events: &mut EventQueue,
-        now: Instant,
-    ) {
-        if let Some(up) = self.links.up_mut(conn) {
-            up.fallback.ticket = None;
-        }
-        self.set_stream(conn, Some(DataStream::new(stream, Stage::Probed(liveness.into()), now)), events);
-        events.push_back(Event::InstallStream { conn, stream, opening: Vec::new() });
-    }
-
-    /// Handles a heartbeat that came over a connection's stream; returns whether it has one. Heartbeat stamps count
-    /// from `epoch`.
-    pub(super) fn take_stream_heartbeat(
-        &mut self,
-        conn: ConnId,
-        from: SocketAddr,
-        heartbeat: Heartbeat,
-        epoch: Instant,
-        now: Instant,
-    ) -> bool {
-        let Some(fallback) = self.links.up_mut(conn).map(|up| &mut up.fallback) else {
-            return false;
-        };
-        let Some(stream) = &mut fallback.stream else {
-            return false;
-        };
-        if matches!(stream.stage, Stage::Opened) {
-            stream.stage = Stage::Probed(Liveness::new(epoch, from, now).into());
-        }
-        if let Stage::Probed(liveness) = &mut stream.stage {
-            liveness.handle(from, heartbeat, now);
-            if heartbeat.reply {
-                stream.heard_at = now;
-                fallback.dead_at = Some(liveness.dead_at());
-            }
-        }
-        true
-    }
-
-    /// Closes a connection's stream, if it has one, and puts another in its place.
-    pub(super) fn set_stream(&mut self, conn: ConnId, stream: Option<DataStream>, events: &mut EventQueue) {
-        self.streams.retain(|old, owner| {
-            if *owner == conn {
-                events.push_back(Event::Close { conn: *old });
-            }
-            *owner != conn
-        });
-        if let Some(up) = self.links.up_mut(conn) {
-            self.streams.extend(stream.as_ref().map(|stream| (stream.id, conn)));
-            up.fallback.stream = stream;
-        }
+        let mut connections = self.conns.peers.values().copied();
+        connections.find(|conn| self.conns.links.up(*conn).is_some_and(|up| up.tickets.admits(ticket)))
     }
 }

@@ -7,14 +7,75 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use rand_chacha::ChaCha20Rng;
-use weft_wire::PeerName;
+use weft_wire::control::Control;
 use weft_wire::fast_datapath::{FastDatapathMessage, VxlanProbe};
+use weft_wire::{PeerName, Subnet};
 
+use super::Router;
 use super::event_queue::EventQueue;
 use crate::fast_datapath::{Conditions, DatapathStatus, Effect, FastDatapath, HandedDatapath, Support};
 use crate::neighbours::link::Link;
 use crate::routing::routes::Routes;
-use crate::{Config, ConnId, Event, FastDatapathEvent};
+use crate::{Config, ConnId, Event, FastDatapathEvent, Reason};
+
+impl Router {
+    /// Sets our kernel's VXLAN port, or the reason why there is none. Until this is called there is
+    /// none.
+    pub fn set_fast_datapath(&mut self, support: Result<u16, String>, now: Instant) {
+        if self.datapaths.set_support(support) {
+            for conn in self.conns.peers.values().copied().collect::<Vec<_>>() {
+                self.update_datapath(conn, now);
+            }
+            self.finish(now);
+        }
+    }
+
+    /// Sets the subnets over which frames may go in clear. Trust is announced at the start of a connection, so any
+    /// connection whose trust changes is re-established.
+    pub fn set_trusted(&mut self, trusted: Vec<Subnet>, now: Instant) {
+        let before = std::mem::replace(&mut self.config.trusted, trusted);
+        let is_in = |subnets: &[Subnet], ip| subnets.iter().any(|subnet| subnet.contains(ip));
+        let links = self.conns.links.iter().filter(|(_, link)| {
+            let ip = link.remote.ip().into();
+            link.up().is_some() && is_in(&before, ip) != is_in(&self.config.trusted, ip)
+        });
+        for conn in links.map(|(conn, _)| *conn).collect::<Vec<_>>() {
+            self.hang_up(conn, Reason::TrustedSubnetsChanged, now);
+        }
+        self.finish(now);
+    }
+
+    /// Our bridge received a frame with the probe ethertype; only the frame itself identifies the sender.
+    pub fn handle_vxlan_probe(&mut self, frame: &[u8], now: Instant) {
+        if let Some(peer) = self.datapaths.handle_vxlan_probe(frame, self.config.mtu) {
+            self.carry_out_datapath(peer, now);
+        }
+        self.finish(now);
+    }
+
+    /// Who carries frames to this peer.
+    pub fn datapath_status(&self, peer: PeerName) -> DatapathStatus {
+        self.datapaths.status(peer)
+    }
+
+    /// The conditions of a peer's connection may have changed.
+    pub(super) fn update_datapath(&mut self, conn: ConnId, now: Instant) {
+        // The ends of a punched connection have told each other of no trust.
+        let Some(link) = self.conns.links.get(&conn).filter(|link| !link.is_punched()) else {
+            return;
+        };
+        if let Some(peer) = self.datapaths.update(conn, link, &self.config, self.mesh.routes(), &mut self.rng, now) {
+            self.carry_out_datapath(peer, now);
+        }
+    }
+
+    /// Sends the messages of a peer's fast datapath, and reports its other effects.
+    pub(super) fn carry_out_datapath(&mut self, peer: PeerName, now: Instant) {
+        while let Some((conn, message)) = self.datapaths.poll_message(peer, &mut self.events) {
+            self.send_control(conn, &Control::FastDatapath(message), now);
+        }
+    }
+}
 
 /// Which peers the kernel carries frames to.
 #[derive(Debug)]
@@ -54,17 +115,17 @@ impl Datapaths {
         let hello = link.hello.as_ref()?;
         let up = link.up()?;
         let peer = hello.name;
-        let remote = up.liveness.remote().ip().to_canonical();
+        let remote = up.selection.remote.ip().to_canonical();
         let conditions = Conditions {
             conn,
-            addr: up.liveness.rtt().map(|_| remote),
+            addr: up.paths.proven_udp_address().map(|_| remote),
             we_trust: config.trusts(remote),
             they_trust: hello.trusts,
             our_mtu: config.mtu,
             their_mtu: hello.mtu,
             established: link.is_established(),
             // The route over a link that has just come up follows in a moment.
-            is_avoided: up.cost.published() > 0 && routes.unicast.get(&peer).is_some_and(|via| *via != peer),
+            is_avoided: up.cost.value() > 0 && routes.unicast.get(&peer).is_some_and(|via| *via != peer),
         };
         let datapath = self.by_peer.entry(peer).or_insert_with(|| FastDatapath::new(peer));
         datapath.update(&conditions, &self.support, rng, now);

@@ -9,11 +9,9 @@
 
 use std::time::Instant;
 
-use weft_wire::PeerName;
 use weft_wire::control::{Control, RefusalReason, SessionKey};
 
-use crate::control::Side;
-use crate::neighbours::link::{HELLO_TIMEOUT, KEEPALIVE_TIMEOUT, Link, Stage};
+use crate::neighbours::link::{HELLO_TIMEOUT, Link, Stage};
 use crate::{ConnId, Event, Reason};
 
 use super::name_of;
@@ -28,26 +26,19 @@ impl Router {
         if let Some(over) = over {
             self.replace(over, conn, now);
         }
-        let side = self.conns.links.get(&conn).map(|link| link.side);
         let Some((peer, up)) = self.conns.links.peer_and_up(conn) else {
             return;
         };
-        let side = side.filter(|_| up.has_more_paths);
         match message {
-            Control::StreamRequest if side == Some(Side::Responder) => self.ask_for_stream(conn, now),
-            Control::StreamTicket(ticket) if side == Some(Side::Initiator) => {
-                self.conns.dial_stream(conn, ticket, &mut self.events, now);
-            }
+            Control::StreamRequest => self.take_stream_request(conn, now),
+            Control::StreamTicket(ticket) => self.take_ticket(conn, ticket, now),
+            Control::PathOptions(options) => self.take_path_options(conn, options, now),
             Control::Gossip(_) | Control::Routed(_) | Control::FastDatapath(_) | Control::Relayed(_)
                 if self.conns.relays.contains(conn) =>
             {
                 self.not_due(conn, name_of(&message), now);
             }
-            Control::Hello(_)
-            | Control::Introduction(_)
-            | Control::Join(_)
-            | Control::StreamRequest
-            | Control::StreamTicket(_) => {
+            Control::Hello(_) | Control::Introduction(_) | Control::Join(_) => {
                 self.not_due(conn, name_of(&message), now);
             }
             Control::Refusal(refusal) => self.end(conn, End::Refused(refusal), now),
@@ -76,7 +67,7 @@ impl Router {
         let others = &self.conns.links;
         let taken = |receiver| others.values().filter_map(Link::up).any(|up| up.keys.holds(receiver));
         let peer = link.name();
-        let has_lanes = link.up().is_some_and(|up| up.has_more_paths);
+        let has_lanes = link.up().is_some_and(|up| up.has_lanes);
         let key = link.up_mut().map(|up| up.keys.offer(taken, &mut self.rng, now));
         self.conns.links.insert(conn, link);
         if let (Some(peer), Some(key)) = (peer, key) {
@@ -86,22 +77,12 @@ impl Router {
         }
     }
 
-    /// Checks a neighbour's liveness now. Call it twice a second for one whose failure must be detected quickly.
-    pub fn watch_closely(&mut self, peer: PeerName, now: Instant) {
-        let is_it = |link: &Link| link.up().is_some() && link.name() == Some(peer);
-        let found = self.conns.links.iter().find(|(_, link)| is_it(link)).map(|(&conn, _)| conn);
-        if let Some(up) = found.and_then(|conn| self.conns.links.up_mut(conn)) {
-            up.carrier_mut().1.handle_no_traffic(now);
-        }
-        self.finish(now);
-    }
-
     /// Tells the other side when we become ready for frames, or cease to be.
     pub(super) fn update_ready(&mut self, conn: ConnId, now: Instant) {
         let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
-        let ready = up.synced && up.carrier().is_alive();
+        let ready = up.synced && up.paths.liveness().is_alive();
         if ready != up.we_ready {
             let before = up.is_established();
             up.we_ready = ready;
@@ -129,13 +110,15 @@ impl Router {
                 self.refuse(conn, RefusalReason::Duplicate, text, now);
             }
             Stage::Up(up) => {
-                if link.is_silent(now) {
-                    self.hang_up(conn, Reason::KeepaliveTimeout(KEEPALIVE_TIMEOUT), now);
+                if let Some((_, why)) = up.in_doubt.as_ref().filter(|(until, _)| now >= *until) {
+                    self.hang_up(conn, why.clone(), now);
+                } else if link.is_silent(now) {
+                    self.transport_silent(conn, now);
                 } else if Self::is_hopeless(up, now) {
-                    let refusal = relayed_control::in_vain(up.liveness.remote());
+                    let refusal = relayed_control::in_vain(up.selection.remote);
                     self.end(conn, End::Refuse(refusal), now);
-                } else if now >= up.dead_at() {
-                    let text = format!("is UDP port {} open?", up.liveness.remote().port());
+                } else if now >= up.paths.dead_at() {
+                    let text = format!("is UDP port {} open?", up.selection.remote.port());
                     self.refuse(conn, RefusalReason::NoHeartbeat, &text, now);
                 } else {
                     self.up_timeout(conn, now);
@@ -145,7 +128,7 @@ impl Router {
     }
 
     fn up_timeout(&mut self, conn: ConnId, now: Instant) {
-        self.ask(conn, now);
+        self.probe_paths(conn, now);
         let Some(up) = self.conns.links.up_mut(conn) else {
             return;
         };
@@ -154,14 +137,14 @@ impl Router {
         }
         let retired = up.keys.retire(now).into_iter();
         self.events.extend(retired.map(|receiver| Event::RetireReceive { receiver }));
-        let (keepalive, rekey) = (up.takes_keepalive(now), up.keys.is_due(now));
+        let (keepalive, rekey) = (now >= up.keepalive_at, up.keys.is_due(now));
         if keepalive {
             self.send_control(conn, &Control::Heartbeat, now);
         }
         if rekey {
             self.offer_key(conn, now);
         }
-        self.review_path(conn, now);
+        self.send_segments(conn, now);
     }
 
     fn take_key(&mut self, conn: ConnId, key: SessionKey, now: Instant) {
@@ -173,16 +156,8 @@ impl Router {
             return;
         };
         let renew = up.keys.handle_offer(now);
-        let (remote, limit) = (up.liveness.remote(), up.path.limit());
-        self.events.push_back(Event::InstallSend {
-            conn,
-            peer,
-            key,
-            remote,
-            limit,
-            joins,
-            has_lanes: up.has_more_paths,
-        });
+        let (remote, limit) = (up.selection.remote, up.selection.limit);
+        self.events.push_back(Event::InstallSend { conn, peer, key, remote, limit, joins, has_lanes: up.has_lanes });
         if renew {
             self.offer_key(conn, now);
         }
@@ -197,8 +172,13 @@ impl Router {
             up.is_public |= after;
         }
         self.links_changed |= before != after;
-        if let (false, true, Some(peer)) = (before, after, link.name()) {
-            self.events.push_back(Event::Established { peer });
+        match (before, after, link.name()) {
+            (false, true, Some(peer)) => self.events.push_back(Event::Established { peer }),
+            (true, false, Some(peer)) => self.events.push_back(Event::Interrupted { peer }),
+            _ => {}
+        }
+        if after && self.conns.relays.contains(conn) {
+            self.detach(conn, now);
         }
         self.update_datapath(conn, now);
     }

@@ -12,22 +12,23 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 use weft_trust::Certificate;
 use weft_wire::PeerName;
-use weft_wire::control::Control;
+use weft_wire::control::{Control, PathOptions};
 use weft_wire::handover::{Bytes, Moment};
 use weft_wire::lane::Lanes;
 
 use super::Router;
+use crate::ciphers::PATH_OPTIONS;
 use crate::control::{Channel, HandedChannel, Side};
 use crate::fast_datapath::HandedDatapath;
 use crate::frames::tunnels::HandedWindows;
 use crate::key_rotation::Keys;
-use crate::neighbours::fallback::{self, DataStream, Fallback};
 use crate::neighbours::link::{Link, Origin, Stage, Up};
 use crate::neighbours::relayed::Relay;
-use crate::probes::cost::Cost;
+use crate::neighbours::segments::{HandedSegments, Segments};
+use crate::neighbours::tickets::Tickets;
+use crate::paths::cost::PublishedCost;
+use crate::paths::{HandedLiveness, HandedPath, Paths};
 use crate::probes::lanes::LaneProbes;
-use crate::probes::liveness::{HandedLiveness, Liveness};
-use crate::probes::path_mtu::PathMtu;
 use crate::{ConnId, Event, Identity, Target};
 
 /// A [`Router`] in a handover. It holds keys.
@@ -84,11 +85,14 @@ struct Connection {
     certificate: Option<Certificate>,
     joins: bool,
     #[serde(default)]
-    paths: Paths,
+    paths: HandedPaths,
     is_trusted: bool,
     keys: Keys<Moment>,
+    /// The one path by UDP that release 0.2.0 has, and its longest datagram.
     liveness: HandedLiveness,
     limit: u16,
+    #[serde(default)]
+    segments: Option<HandedSegments>,
     synced: bool,
     we_ready: bool,
     they_ready: bool,
@@ -96,28 +100,45 @@ struct Connection {
     datapath: Option<HandedDatapath>,
 }
 
-/// What a connection has beside UDP's main lane.
+/// The paths of a connection.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-struct Paths {
+#[serde(default)]
+struct HandedPaths {
+    /// Whether the neighbour knows lanes and data streams.
     has_more: bool,
     lanes: Lanes,
-    stream: Option<(ConnId, HandedLiveness)>,
-    in_use: Option<ConnId>,
     cost: u16,
+    list: Vec<HandedPath>,
+    tickets: Tickets,
+    their_options: Option<PathOptions>,
+    /// Release 0.2.0 has these two in place of a list.
+    #[serde(skip_serializing)]
+    stream: Option<(ConnId, HandedLiveness)>,
+    #[serde(skip_serializing)]
+    in_use: Option<ConnId>,
 }
 
 impl HandedRouter {
     /// The control connections and data streams that need a TCP connection.
     pub fn streams(&self) -> impl Iterator<Item = ConnId> {
-        let direct = self.connections.iter().filter(|one| one.relay.is_none());
-        direct.flat_map(Connection::streams)
+        self.connections.iter().flat_map(Connection::streams)
     }
 }
 
 impl Connection {
-    fn streams(&self) -> impl Iterator<Item = ConnId> + use<> {
-        let data = self.paths.stream.as_ref().map(|(id, _)| *id);
-        [self.conn].into_iter().chain(data)
+    fn streams(&self) -> Vec<ConnId> {
+        let is_detached = self.segments.as_ref().is_some_and(|segments| segments.is_detached);
+        let control = (self.relay.is_none() && !is_detached).then_some(self.conn);
+        control.into_iter().chain(self.path_list().iter().filter_map(HandedPath::stream)).collect()
+    }
+
+    fn path_list(&self) -> Vec<HandedPath> {
+        if self.paths.list.is_empty() {
+            let is_stream_in_use = self.paths.in_use.is_some();
+            HandedPath::of_release(self.liveness.clone(), self.limit, self.paths.stream.clone(), is_stream_in_use)
+        } else {
+            self.paths.list.clone()
+        }
     }
 }
 
@@ -129,8 +150,13 @@ impl Router {
         let targets = self.targets().into_iter();
         let connections: Vec<_> = peers.filter_map(|(_, conn)| self.hand_over_connection(*conn, now)).collect();
         let all = self.conns.links.iter().map(|(conn, _)| *conn);
+        let mut terms = self.terms();
+        // Release 0.2.0 can go on with connections on which nobody has used what it lacks.
+        if !self.conns.links.values().filter_map(Link::up).any(|up| up.segments.is_sending()) {
+            terms.capabilities.remove(&PATH_OPTIONS);
+        }
         HandedRouter {
-            terms: self.terms(),
+            terms,
             membership: self.membership(),
             epoch: Moment::of(self.epoch, now),
             last_conn: self.conns.last,
@@ -146,7 +172,7 @@ impl Router {
     /// [`Event::Connected`], or ends with [`Event::Close`]; the caller has the keys of its frames from the predecessor.
     ///
     /// Returns whether both are in the same network. If not, nothing that the predecessor has learned may be used.
-    pub fn resume(&mut self, handed: HandedRouter, now: Instant) -> bool {
+    pub fn resume(&mut self, mut handed: HandedRouter, now: Instant) -> bool {
         (self.epoch, self.conns.last) = (handed.epoch.at(now), handed.last_conn);
         for (target, peer) in handed.targets {
             self.targets.add(std::slice::from_ref(&target), now);
@@ -160,6 +186,7 @@ impl Router {
             }
             self.trust.tunnels.resume(&handed.tunnel_windows);
         }
+        handed.terms.capabilities.insert(PATH_OPTIONS);
         let may_go_on = is_same_network && handed.terms == self.terms();
         self.events.extend(handed.ended.into_iter().map(|conn| Event::Uninstall { conn }));
         for connection in handed.connections {
@@ -167,7 +194,7 @@ impl Router {
             let is_same = may_go_on && connection.is_trusted == self.config.trusts(connection.remote.ip());
             if !is_same || self.resume_connection(connection, now).is_none() {
                 self.events.push_back(Event::Uninstall { conn });
-                self.events.extend(streams.map(|conn| Event::Close { conn }));
+                self.events.extend(streams.into_iter().map(|conn| Event::Close { conn }));
             }
         }
         self.links_changed = true;
@@ -181,7 +208,7 @@ impl Router {
         if self.mesh.compute() {
             self.events.push_back(Event::RoutesChanged);
         }
-        for peer in self.conns.peers.values().filter_map(|conn| self.conns.relays.peer(*conn)) {
+        for peer in self.conns.links.values().filter(|link| link.is_punched()).filter_map(Link::name) {
             self.discovery.relayed(peer, &mut self.rng, now);
         }
     }
@@ -204,7 +231,7 @@ impl Router {
 
     fn hand_over_connection(&self, conn: ConnId, now: Instant) -> Option<Connection> {
         let link = self.conns.links.get(&conn)?;
-        let (up, hello) = (link.up().filter(|up| up.announced)?, link.hello.clone()?);
+        let (up, hello) = (link.up().filter(|up| up.announced && up.in_doubt.is_none())?, link.hello.clone()?);
         Some(Connection {
             conn,
             remote: link.remote,
@@ -214,17 +241,20 @@ impl Router {
             key: link.key?.into(),
             certificate: link.certificate.as_deref().or(self.certificates().get(&hello.name)).cloned(),
             joins: link.joins,
-            paths: Paths {
-                has_more: up.has_more_paths,
+            paths: HandedPaths {
+                has_more: up.has_lanes,
                 lanes: up.lanes.open(),
-                stream: up.fallback.probed().map(|(id, stream)| (id, stream.hand_over(now))),
-                in_use: up.fallback.in_use,
-                cost: up.cost.published(),
+                cost: up.cost.value(),
+                list: up.paths.hand_over(now),
+                tickets: up.tickets.clone(),
+                their_options: up.their_options,
+                ..HandedPaths::default()
             },
+            segments: Some(up.segments.hand_over()),
             is_trusted: self.config.trusts(link.remote.ip()),
             keys: up.keys.by_clock(|at| Moment::of(at, now)),
-            liveness: up.liveness.hand_over(now),
-            limit: up.path.limit(),
+            liveness: up.paths.hand_over_udp(now),
+            limit: up.selection.limit,
             synced: up.synced,
             we_ready: up.we_ready,
             they_ready: up.they_ready,
@@ -244,33 +274,34 @@ impl Router {
             Origin::Inbound | Origin::Relayed { .. } => Side::Responder,
         };
         let keys = handed.keys.by_clock(|moment| moment.at(now));
-        let liveness = Liveness::resume(self.epoch, &handed.liveness, now);
-        let path = PathMtu::resume(self.config.mtu, handed.limit, now);
-        let mut fallback = Fallback::default();
-        if let Some((id, handed)) = &handed.paths.stream {
-            let stream = Liveness::resume(self.epoch, handed, now);
-            fallback.dead_at = Some(stream.dead_at());
-            fallback.stream = Some(DataStream::new(*id, fallback::Stage::Probed(stream.into()), now));
-            self.conns.streams.insert(*id, conn);
-        }
-        fallback.in_use = handed.paths.in_use;
-        let up = Up {
-            has_more_paths: handed.paths.has_more,
+        let list = handed.path_list();
+        let channel = Channel::resume(side, handed.channel)?;
+        let mut link = Link::new(side, handed.remote, handed.origin, channel, now);
+        link.key = Some(handed.key.key()?);
+        link.hello = Some(hello.clone());
+        link.joins = handed.joins;
+        link.knows_paths = handed.paths.has_more;
+        link.greeted = true;
+        let paths = Paths::resume(link.first_paths(self.config.mtu, self.epoch), list, now)?;
+        self.conns.streams.extend(paths.streams().map(|stream| (stream, conn)));
+        let segments = handed.segments.map(Segments::resume).unwrap_or_default();
+        let has_sent_options = segments.is_sending();
+        link.stage = Stage::Up(Box::new(Up {
+            has_lanes: handed.paths.has_more,
             lanes: LaneProbes::new(handed.paths.lanes, now),
-            fallback,
-            cost: Cost::new(handed.paths.cost, now),
+            cost: PublishedCost::resume(handed.paths.cost, now),
+            tickets: handed.paths.tickets,
+            their_options: handed.paths.their_options,
+            segments,
+            is_resumed: true,
             // The neighbour's patience began with the predecessor's last one.
             keepalive_at: now,
             synced: handed.synced,
             we_ready: handed.we_ready,
             they_ready: handed.they_ready,
             is_public: handed.is_public,
-            ..Up::new(keys, liveness, path, now)
-        };
-        let channel = Channel::resume(side, handed.channel)?;
-        let mut link = Link::new(side, handed.remote, handed.origin, channel, now);
-        (link.key, link.hello) = (Some(handed.key.key()?), Some(hello.clone()));
-        (link.joins, link.greeted, link.stage) = (handed.joins, true, Stage::Up(Box::new(up)));
+            ..Up::new(keys, paths, now)
+        }));
         link.reads_introductions = handed.certificate.is_some();
         link.certificate = handed.certificate.map(Box::new);
         self.conns.links.insert(conn, link);
@@ -285,6 +316,14 @@ impl Router {
         }
         self.targets.peer_connected(peer, conn);
         self.announce(conn, hello, now);
+        if let Some(theirs) = handed.paths.their_options {
+            let options = self.config.joint_options(theirs);
+            self.update_paths(conn, |paths| paths.set_options(options, now), now);
+        }
+        // The successor may have been started with other options.
+        if has_sent_options {
+            self.send_path_options(conn, now);
+        }
         Some(())
     }
 }

@@ -7,7 +7,8 @@
 //! * `outbound.rs`: connections that we dial.
 //! * `admission.rs`: from the handshake to the peer's connection; contests, certificates and applicants.
 //! * `establishment.rs`: a connection that is up: keys, heartbeats, readiness, time.
-//! * `paths.rs`: the path that its frames take.
+//! * `paths.rs`, `data_streams.rs`: the path that its frames take.
+//! * `detachment.rs`: how it goes on when its transport fails.
 //! * `relayed_control.rs`: control connections that go over peers in between.
 //! * `teardown.rs`: how a connection ends, and who is notified.
 //! * `handover.rs`: connections that go on in a successor.
@@ -17,7 +18,6 @@
 //! * `verdict.rs`: which connection to a peer is kept; refusals, clones, duplicates.
 //! * `connection_budget.rs`: who is worth a connection when there are too many for all.
 //! * `introduction.rs`, `trust.rs`, `revocation.rs`: the network's settings, certificates, and revoked peers.
-//! * `data_streams.rs`: TCP as the last resort for frames.
 //! * `datapaths.rs`: which peers the kernel carries frames to.
 //! * `report.rs`: status reports.
 //! * `event_queue.rs`: the order in which events reach the caller.
@@ -33,6 +33,7 @@ mod admission;
 mod connection_budget;
 mod data_streams;
 mod datapaths;
+mod detachment;
 mod establishment;
 mod event_queue;
 mod handover;
@@ -61,7 +62,7 @@ use weft_wire::control::{Control, MAX_CONTROL, Refusal, RefusalReason, Routed};
 use weft_wire::message::HOP_LIMIT;
 use zeroize::Zeroizing;
 
-use crate::ciphers::{emit, joins, knows_paths, parse, reads_introductions};
+use crate::ciphers::{emit, joins, knows_paths, parse, reads_introductions, reads_path_options};
 use crate::control::{Channel, Credentials, Joining, Side, Step};
 use crate::dialling::discovery::Discovery;
 use crate::dialling::failures::Failures;
@@ -246,13 +247,13 @@ impl Router {
     /// Bytes came over a control connection.
     pub fn handle_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
         if let Some(&owner) = self.conns.streams.get(&conn) {
-            return self.conns.take_stream_preamble(owner, bytes.len(), &mut self.events);
+            return self.take_stream_preamble(owner, conn, bytes.len());
         }
-        let Some(link) = self.conns.links.get_mut(&conn) else {
-            // The connection is lingering, or was closed while these bytes were in flight.
+        let Some(link) = self.conns.links.get_mut(&conn).filter(|link| !link.is_detached()) else {
+            // The connection is lingering, or its stream was closed while these bytes were in flight.
             return;
         };
-        match link.push(bytes) {
+        match link.push_attached(bytes) {
             Ok(()) => self.read(conn, now),
             Err(error) => self.end(conn, End::Broken(error), now),
         }
@@ -261,14 +262,11 @@ impl Router {
 
     /// A control connection or a data stream has ended, not by [`Event::Close`].
     pub fn handle_closed(&mut self, conn: ConnId, why: String, now: Instant) {
-        if let Some(&owner) = self.conns.streams.get(&conn) {
-            self.conns.set_stream(owner, None, &mut self.events);
-            self.review_path(owner, now);
-        }
+        self.stream_ended(conn, now);
         if let Some(lingering) = self.conns.lingering.remove(&conn) {
             self.close(conn, lingering.place, now);
         }
-        self.end(conn, End::Closed(Reason::Closed(why)), now);
+        self.transport_ended(conn, Reason::Closed(why), now);
         self.finish(now);
     }
 
@@ -404,7 +402,7 @@ impl Router {
 
     /// The connections to publish; relayed ones count only while frames may flow.
     pub fn own_links(&self) -> BTreeMap<PeerName, LinkState> {
-        self.conns.link_states()
+        self.conns.link_states(&self.config)
     }
 
     /// Every connection that is there or being made, every target and discovered peer that failed, and
@@ -502,6 +500,7 @@ impl Router {
                 link.ciphers = parse(&ciphers);
                 link.joins = joins(&ciphers);
                 link.knows_paths = knows_paths(&ciphers);
+                link.reads_path_options = reads_path_options(&ciphers);
                 link.reads_introductions = reads_introductions(&ciphers);
                 let side = link.side;
                 if link.reads_introductions && invitation.is_none() {
@@ -558,12 +557,24 @@ impl Router {
         }
     }
 
+    /// Sends what a connection's channel has sealed, and the acknowledgements that are due.
     fn transmit(&mut self, conn: ConnId, now: Instant) {
-        let link = self.conns.links.get_mut(&conn);
-        let bytes = link.map(|link| link.channel.take_output());
-        if let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) {
-            self.write(conn, bytes, now);
+        let Some(link) = self.conns.links.get_mut(&conn) else {
+            return;
+        };
+        let bytes = link.channel.take_output();
+        if !bytes.is_empty() {
+            if let Some(up) = link.up_mut() {
+                up.put_off_keepalive(now);
+                if up.segments.send(&bytes).is_err() {
+                    return self.hang_up(conn, Reason::NotAcknowledged, now);
+                }
+            }
+            if !link.is_detached() {
+                self.write(conn, bytes, now);
+            }
         }
+        self.send_segments(conn, now);
     }
 
     /// Sends a message to the same kind of state machine on another peer. Delivery is not guaranteed.
@@ -685,11 +696,11 @@ impl Conns {
     }
 
     /// The connections to publish; relayed ones count only while frames may flow.
-    fn link_states(&self) -> BTreeMap<PeerName, LinkState> {
+    fn link_states(&self, config: &Config) -> BTreeMap<PeerName, LinkState> {
         let state = |conn: &ConnId| LinkState {
             established: self.links.get(conn).is_some_and(Link::is_established),
             relayed: self.relays.contains(*conn),
-            cost: self.links.up(*conn).map(|up| up.cost.published()),
+            cost: self.links.up(*conn).map(|up| up.cost.value() + config.surcharge()),
         };
         let peers = self.peers.iter();
         peers
@@ -722,6 +733,7 @@ fn name_of(message: &Control) -> &'static str {
         Control::Join(_) => "application",
         Control::StreamRequest => "request for a data stream",
         Control::StreamTicket(_) => "ticket for a data stream",
+        Control::PathOptions(_) => "list of path options",
     }
 }
 

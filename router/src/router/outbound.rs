@@ -10,7 +10,7 @@ use weft_wire::control::RefusalReason;
 use crate::control::Side;
 use crate::dialling::backoff::spread;
 use crate::dialling::schedule::Ended;
-use crate::neighbours::link::{Link, Origin};
+use crate::neighbours::link::{Link, Origin, Up};
 use crate::{ConnId, Event, Reason, Target, TargetState, TargetStatus};
 
 use super::connection_budget::Slot;
@@ -23,6 +23,10 @@ pub struct PeerInfo {
     pub addresses: Vec<SocketAddr>,
     /// Addresses others see its datagrams come from; the first four count.
     pub datagrams: Vec<SocketAddr>,
+    /// Further addresses of its own network cards. They are tried as paths, but not dialled for a connection.
+    pub cards: Vec<SocketAddr>,
+    /// Whether its router reads path options.
+    pub reads_path_options: bool,
 }
 
 impl Router {
@@ -77,17 +81,24 @@ impl Router {
     pub fn handle_dial_failed(&mut self, conn: ConnId, why: Reason, now: Instant) {
         if let Some(origin) = self.conns.dials.remove(&conn) {
             self.dial_ended(&origin, conn, &Ended::because(why), now);
-        } else if let Some(&owner) = self.conns.streams.get(&conn) {
-            self.conns.set_stream(owner, None, &mut self.events);
         }
+        self.stream_ended(conn, now);
+        self.finish(now);
     }
 
     /// Handles a peer's addresses from gossip.
     pub fn handle_peer_info(&mut self, peer: PeerName, info: PeerInfo, now: Instant) {
+        let connected = self.conns.peers.get(&peer).copied();
         if self.config.discovery {
-            let connected = self.conns.peers.get(&peer).copied();
             self.discovery.heard(peer, &info, connected, &mut self.rng, now);
+            self.update_addresses(peer, now);
         }
+        // A connection outlasts the upgrades of both its ends, and its handshake knows nothing of them.
+        let is_upgraded = |up: &Up| up.is_resumed && info.reads_path_options && !up.segments.is_sending();
+        if let Some(conn) = connected.filter(|conn| self.conns.links.up(*conn).is_some_and(is_upgraded)) {
+            self.send_path_options(conn, now);
+        }
+        self.finish(now);
     }
 
     /// The peers that discovery has dialled in vain, each with the address that is dialled next.
@@ -108,6 +119,10 @@ impl Router {
 
     /// Frames captured on this host were sent to this peer a moment ago, directly or over others.
     pub fn handle_demand(&mut self, peer: PeerName, now: Instant) {
+        if let Some(&conn) = self.conns.peers.get(&peer) {
+            self.update_paths(conn, |paths| paths.handle_demand(now), now);
+            self.finish(now);
+        }
         // It may have been full when it was last dialled.
         if self.selection.handle_demand(peer, now) {
             if let Some(dial) = self.discovery.dial(peer) {
@@ -193,6 +208,12 @@ impl Router {
         // One that is relayed is tried by TCP now and then.
         let relayed = |peer| !self.conns.peers.contains_key(&peer) && self.connection_to(peer).is_some();
         for candidate in self.discovery.due(relayed, now) {
+            let up = self.conns.peers.get(&candidate.peer).and_then(|conn| self.conns.links.up(*conn));
+            if up.is_some_and(|up| up.selection.stream.is_some()) {
+                // A dialled connection gains nothing without UDP, and would lose frames until it has found that out.
+                self.discovery.relayed(candidate.peer, &mut self.rng, now);
+                continue;
+            }
             let busy = self.conns.discovering() >= MAX_DISCOVERING;
             let wanted = self.selection.wants(candidate.peer);
             let full = !matches!(self.budget().slot_for(candidate.peer), Slot::Free);

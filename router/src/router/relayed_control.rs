@@ -2,25 +2,25 @@
 //!
 //! A relayed connection is like any other, except that its bytes travel in pieces over the connections of neighbours,
 //! and that its first heartbeats go to every address the peer may have: outgoing datagrams open the NATs on both
-//! sides. It carries keys and heartbeats only; gossip and other messages take the usual routes.
+//! sides. While it is relayed it carries keys and heartbeats only. Once frames flow it [detaches](super::detachment) from
+//! the relaying peers, if both ends can, and is a connection like any other.
 //!
 //! Until datagrams get through it is an attempt that nobody else hears of, and it ends soon. Invariants: no relayed
 //! connection is relayed over another relayed one; the peer at the other end has the key that its name is made from,
 //! so nobody in between can impersonate it; what others make us send is bounded.
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use rand_core::Rng;
 use weft_wire::PeerName;
 use weft_wire::control::{Control, Hello, Refusal, RefusalReason};
-use weft_wire::message::{HOP_LIMIT, Heartbeat};
+use weft_wire::message::HOP_LIMIT;
 use weft_wire::relayed::{MAX_RELAYED, Part, Relayed};
 
 use crate::control::Side;
 use crate::dialling::discovery::Candidate;
-use crate::neighbours::link::{Origin, Up};
+use crate::neighbours::link::{Link, Origin, Up};
 use crate::neighbours::relayed::Relay;
 use crate::{ConnId, Event, Reason};
 
@@ -71,9 +71,9 @@ impl Router {
             }
             (Part::Bytes(bytes), Some(conn)) => self.take_relayed_bytes(conn, &bytes, now),
             (Part::End, Some(conn)) => {
-                self.conns.relays.remove(conn);
                 self.conns.lingering.remove(&conn);
-                self.end(conn, End::Closed(Reason::RelayClosed), now);
+                self.transport_ended(conn, Reason::RelayClosed, now);
+                self.conns.relays.remove(conn);
             }
             // The peer still holds a connection that has ended here, or that predates our restart.
             (Part::Bytes(_), None) => self.send_part(relay, Part::End, now),
@@ -82,7 +82,7 @@ impl Router {
     }
 
     fn take_relayed_bytes(&mut self, conn: ConnId, bytes: &[u8], now: Instant) {
-        match self.conns.links.get_mut(&conn).map(|link| link.push(bytes)) {
+        match self.conns.links.get_mut(&conn).map(|link| link.push_attached(bytes)) {
             // Read after the enclosing message has been handled.
             Some(Ok(())) => self.conns.released.push(conn),
             Some(Err(error)) => self.end(conn, End::Broken(error), now),
@@ -144,48 +144,25 @@ impl Router {
         }
     }
 
-    /// Sends a heartbeat to every other address that a peer may have: on a relayed connection, and on one that has just
-    /// fallen back to TCP.
-    pub(super) fn punch(&mut self, conn: ConnId, heartbeat: Heartbeat) {
-        let link = self.conns.links.get(&conn);
-        let Some((peer, up)) = link.and_then(|link| link.name().zip(link.up())) else {
-            return;
-        };
-        let most = match (self.conns.relays.contains(conn), up.fallback.in_use) {
-            (true, _) => PUNCHES,
-            (false, Some(_)) => 2 * PUNCHES,
-            (false, None) => return,
-        };
-        if up.liveness.is_alive() || up.liveness.unanswered() > most {
-            return;
-        }
-        let remote = up.liveness.remote();
-        let known = self.discovery.seen_at(peer).into_iter().chain(self.targets.addresses_of(peer));
-        let others = known.collect::<BTreeSet<_>>().into_iter().filter(|to| *to != remote);
-        let punches = others.map(|to| Event::PunchHole { conn, to, heartbeat });
-        self.events.extend(punches);
-    }
-
     /// Datagrams get through: the attempt has become a connection.
     pub(super) fn proven(&mut self, conn: ConnId, now: Instant) {
         let Some(link) = self.conns.links.get_mut(&conn) else {
             return;
         };
-        let Some(hello) = link.hello.clone() else {
+        let Some(up) = link.up_mut().filter(|up| !up.announced && up.paths.liveness().is_alive()) else {
             return;
         };
-        if let Some(up) = link.up_mut() {
-            if !up.announced && up.liveness.is_alive() {
-                up.announced = true;
-                self.announce(conn, hello, now);
-            }
+        up.announced = true;
+        if let Some(hello) = link.hello.clone() {
+            self.announce(conn, hello, now);
         }
     }
 
-    /// Reports the connection to the caller. If it is relayed, we keep trying for a direct one.
+    /// Reports the connection to the caller. If it is punched, we keep trying for a dialled one, which can have lanes
+    /// and the fast datapath.
     pub(super) fn announce(&mut self, conn: ConnId, hello: Hello, now: Instant) {
         let peer = hello.name;
-        if self.conns.relays.contains(conn) {
+        if self.conns.links.get(&conn).is_some_and(Link::is_punched) {
             self.discovery.relayed(peer, &mut self.rng, now);
         }
         self.events.push_back(Event::Connected { peer, conn, hello });
@@ -209,7 +186,5 @@ pub(super) fn in_vain(to: SocketAddr) -> Refusal {
 /// The most inbound relayed handshakes: in total, and through one neighbour.
 const MAX_UNFINISHED: usize = 32;
 const MAX_EACH: usize = 8;
-/// How many heartbeats go to all addresses of a peer: both ends must send at the same time.
-const PUNCHES: u32 = 10;
 /// How long an attempt may take.
 const ATTEMPT: Duration = Duration::from_secs(10);

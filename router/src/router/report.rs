@@ -45,27 +45,25 @@ impl Report<'_> {
 
     /// See [`super::Router::published_links`].
     pub(super) fn published_links(&self, listens: impl Fn(PeerName) -> Option<u16>) -> BTreeMap<PeerName, OwnLink> {
-        let mut states = self.conns.link_states();
+        let mut states = self.conns.link_states(self.config);
         states.retain(|peer, _| self.is_published(*peer));
         states
             .into_iter()
             .filter_map(|(peer, state)| {
                 let conn = *self.conns.peers.get(&peer)?;
-                let c = self.of_link(conn, self.conns.links.get(&conn)?);
-                let remote = c.remote?;
-                let address = if state.relayed {
-                    c.datagrams?
-                } else if c.outbound {
-                    remote
+                let link = self.conns.links.get(&conn)?;
+                let datagrams = link.up()?.paths.proven_udp_address();
+                let outbound = link.side == Side::Initiator;
+                let address = if link.is_punched() {
+                    datagrams?
+                } else if let Some(moved) = datagrams.filter(|to| link.is_detached() && to.ip() != link.remote.ip()) {
+                    SocketAddr::new(moved.ip(), listens(peer)?)
+                } else if outbound {
+                    link.remote
                 } else {
-                    SocketAddr::new(remote.ip(), listens(peer)?)
+                    SocketAddr::new(link.remote.ip(), listens(peer)?)
                 };
-                let link = OwnLink {
-                    state,
-                    outbound: c.outbound,
-                    address,
-                    datagrams: c.datagrams.filter(|datagrams| *datagrams != address),
-                };
+                let link = OwnLink { state, outbound, address, datagrams: datagrams.filter(|from| *from != address) };
                 Some((peer, link))
             })
             .collect()
@@ -79,9 +77,10 @@ impl Report<'_> {
     fn of_link(&self, conn: ConnId, link: &Link) -> ConnectionStatus {
         let state = if link.is_established() { ConnectionState::Established } else { ConnectionState::Pending };
         let up = link.up();
-        let is_over_tcp = up.is_some_and(|up| up.fallback.in_use.is_some());
+        // Frames may have moved to another address than the one at which the connection was made.
+        let moved_to = up.map(|up| up.paths.address()).filter(|address| address.ip() != link.remote.ip());
         ConnectionStatus {
-            remote: Some(link.remote),
+            remote: Some(moved_to.unwrap_or(link.remote)),
             target: match &link.origin {
                 Origin::Inbound | Origin::Relayed { .. } => None,
                 Origin::Target(target) => Some(target.clone()),
@@ -89,9 +88,9 @@ impl Report<'_> {
             },
             peer: link.peer(),
             suite: up.map(|up| up.keys.suite()),
-            rtt: up.and_then(|up| up.carrier().rtt()),
-            is_over_tcp,
-            mtu: up.map(|up| if is_over_tcp { self.config.mtu } else { up.path.mtu() }),
+            rtt: up.and_then(|up| up.paths.liveness().rtt()),
+            is_over_tcp: up.is_some_and(|up| up.selection.stream.is_some()),
+            mtu: up.map(|up| up.paths.mtu()),
             datapath_status: match up.and(link.name()) {
                 Some(peer) => self.datapaths.status(peer),
                 None => DatapathStatus::Sealed(None),
@@ -101,10 +100,10 @@ impl Report<'_> {
                 Stage::Contest { .. } => Some(Reason::Contest),
                 Stage::Standby { .. } => Some(Reason::Standby),
                 Stage::Up(up) => {
-                    waits_for(up).or_else(|| flaw(up)).into_iter().chain(self.relay(conn)).reduce(Reason::and)
+                    waits_for(up).or_else(|| up.paths.flaw()).into_iter().chain(self.relay(conn)).reduce(Reason::and)
                 }
             },
-            datagrams: up.and_then(|up| up.liveness.rtt().map(|_| up.liveness.remote())),
+            datagrams: up.and_then(|up| up.paths.proven_udp_address()),
             relayed: self.conns.relays.contains(conn),
             ..blank(link.side == Side::Initiator, state)
         }
@@ -149,10 +148,10 @@ impl Report<'_> {
 
 /// What keeps frames from flowing, if anything does.
 fn waits_for(up: &Up) -> Option<Reason> {
-    let port = up.liveness.remote().port();
+    let port = up.selection.remote.port();
     Some(if !up.keys.can_send() {
         Reason::AwaitingKey
-    } else if up.carrier().rtt().is_none() {
+    } else if !up.paths.has_worked() {
         Reason::AwaitingHeartbeat(port)
     } else if !up.synced {
         Reason::AwaitingSync
@@ -163,14 +162,6 @@ fn waits_for(up: &Up) -> Option<Reason> {
     } else {
         return None;
     })
-}
-
-/// What is wrong with a path that frames can take.
-fn flaw(up: &Up) -> Option<Reason> {
-    if up.fallback.in_use.is_some() {
-        return Some(Reason::UdpBlocked(up.liveness.remote().port()));
-    }
-    up.liveness.quality.is_lossy().then_some(Reason::Lossy)
 }
 
 /// Targets that are dialled or connected show as connections already.

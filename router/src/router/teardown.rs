@@ -35,6 +35,17 @@ pub(super) enum End {
     Closed(Reason),
 }
 
+impl End {
+    /// The refusal that we send, if any.
+    fn our_refusal(&self) -> Option<Refusal> {
+        match self {
+            Self::Refuse(refusal) => Some(refusal.clone()),
+            Self::Broken(error) => error.refusal(),
+            Self::Refused(_) | Self::Closed(_) => None,
+        }
+    }
+}
+
 /// What a connection inherits from the one that it replaces.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct InheritedState {
@@ -69,22 +80,37 @@ impl Router {
             ended.at_least = self.retry_when_full(&link.origin);
         }
         self.remember(&link, &end, &ended, now);
+        let ours = end.our_refusal();
+        let farewell = ours.as_ref().map(|refusal| self.seal_farewell(conn, &mut link, refusal, now));
         self.succeed(conn, &link, &end, &ended, now);
-        let place = takes_place(&link).then(|| link.remote.ip());
-        match end {
-            End::Refuse(refusal) => self.farewell(conn, &mut link, refusal, place, now),
-            End::Broken(error) => match error.refusal() {
-                Some(refusal) => self.farewell(conn, &mut link, refusal, place, now),
+        if !link.is_detached() {
+            let place = takes_place(&link).then(|| link.remote.ip());
+            match farewell {
+                Some(bytes) => self.linger(conn, bytes, place, now),
                 None => self.close(conn, place, now),
-            },
-            End::Refused(refusal) => {
-                if !is_attempt(&link) {
-                    self.note_refusal(link.remote, refusal, true);
-                }
-                self.close(conn, place, now);
             }
-            End::Closed(_) => self.close(conn, place, now),
         }
+        match (ours, end) {
+            _ if is_attempt(&link) => {}
+            (Some(refusal), _) => self.note_refusal(link.remote, refusal, false),
+            (None, End::Refused(refusal)) => self.note_refusal(link.remote, refusal, true),
+            (None, End::Refuse(_) | End::Broken(_) | End::Closed(_)) => {}
+        }
+    }
+
+    /// Seals a refusal for the connection's transport. If that is gone, the refusal leaves at once in segments, while the
+    /// data plane still has the keys.
+    fn seal_farewell(&mut self, conn: ConnId, link: &mut Link, refusal: &Refusal, now: Instant) -> Vec<u8> {
+        link.channel.refuse(refusal);
+        let bytes = link.channel.take_output();
+        // The refusal of a duplicate could overtake the connection that replaces it, which tells the neighbour enough.
+        let is_in_segments = link.is_detached() && refusal.reason != RefusalReason::Duplicate;
+        if let Some(up) = link.up_mut().filter(|_| is_in_segments) {
+            if up.segments.send(&bytes).is_ok() {
+                self.events.extend(up.due_segments(conn, now));
+            }
+        }
+        bytes
     }
 
     /// Ends a connection and tells the other end why.
@@ -183,13 +209,8 @@ impl Router {
 
     /// Sends the reason, and gives the other side time to read it: closing at once with unread data
     /// would make TCP discard our last message.
-    fn farewell(&mut self, conn: ConnId, link: &mut Link, refusal: Refusal, place: Option<IpAddr>, now: Instant) {
-        link.channel.refuse(&refusal);
-        let bytes = link.channel.take_output();
-        self.write(conn, bytes, now);
-        if !is_attempt(link) {
-            self.note_refusal(link.remote, refusal, false);
-        }
+    fn linger(&mut self, conn: ConnId, farewell: Vec<u8>, place: Option<IpAddr>, now: Instant) {
+        self.write(conn, farewell, now);
         let until = now + LINGER;
         self.conns.lingering.insert(conn, Lingering { until, place });
     }
@@ -210,8 +231,8 @@ impl Router {
     /// Another connection takes the place of the one that ended, or the peer is gone.
     fn succeed(&mut self, conn: ConnId, link: &Link, end: &End, ended: &Ended, now: Instant) {
         if let Stage::Up(up) = &link.stage {
-            self.conns.set_stream(conn, None, &mut self.events);
             self.events.push_back(Event::Uninstall { conn });
+            self.close_streams_of(conn);
             self.links_changed = true;
             if let Some(peer) = link.name() {
                 if self.conns.peers.get(&peer) == Some(&conn) {

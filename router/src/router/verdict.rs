@@ -23,7 +23,7 @@ use super::trust::Trust;
 use crate::ciphers::{agree, of_silent};
 use crate::control::Side;
 use crate::identity::name_of_key;
-use crate::neighbours::link::{Link, Up};
+use crate::neighbours::link::Link;
 use crate::{Config, ConnId};
 
 /// The decision about a connection after its `Hello`.
@@ -82,8 +82,7 @@ impl Judge<'_> {
         if holder.hello.as_ref().map(|holding| holding.uid) != Some(hello.uid) {
             return Some(Verdict::Contest(held));
         }
-        let relays = &self.conns.relays;
-        match (relays.contains(conn), relays.contains(held)) {
+        match (link.is_punched(), holder.is_punched()) {
             (true, false) => {
                 let text = "there is a connection that is not relayed";
                 let refusal = Refusal::new(RefusalReason::Duplicate, text);
@@ -104,7 +103,7 @@ impl Judge<'_> {
     fn choose(&self, link: &Link, peer: ([u8; 32], PeerName), held: ConnId, holder: &Link) -> Verdict {
         let we_decide = (*self.config.identity.public(), self.config.name) < peer;
         match (we_decide, link.side, holder.side) {
-            (true, _, _) if holder.is_established() || holder.up().is_some_and(Up::is_failing) => {
+            (true, _, _) if holder.is_established() || holder.up().is_some_and(|up| up.paths.is_failing()) => {
                 Verdict::Contest(held)
             }
             (true, Side::Initiator, Side::Responder) => Verdict::Replace(held),

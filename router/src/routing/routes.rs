@@ -104,6 +104,13 @@ impl Routes {
         })
     }
 
+    /// What the route of frames to a peer costs, with its hops; `None` if there is none.
+    pub fn cost_to(&self, peer: PeerName) -> Option<u32> {
+        let graph = &*self.graphs.frames;
+        let (least, _) = shortest_paths(graph, &self.costs, graph.position(self.us)?);
+        least.get(usize::from(graph.position(peer)?)).copied().filter(|cost| *cost != u32::MAX)
+    }
+
     /// Whether these routes still match `graphs` and `costs`: most changes in a large mesh do not affect them.
     pub(crate) fn follow_from(&self, graphs: &Graphs, costs: &Costs) -> bool {
         self.graphs == *graphs && *self.costs == *costs
@@ -119,11 +126,18 @@ impl PartialEq for Routes {
 
 impl Eq for Routes {}
 
-/// The next hop to each reachable peer, by Dijkstra's algorithm.
+/// The next hop to each reachable peer.
 fn next_hops(graph: &Graph, costs: &Costs, us: PeerName) -> BTreeMap<PeerName, PeerName> {
     let Some(us) = graph.position(us) else {
         return BTreeMap::new();
     };
+    let (_, hops) = shortest_paths(graph, costs, us);
+    let named = graph.names().iter().zip(hops);
+    named.filter_map(|(name, hop)| Some((*name, graph.name(hop?)?))).collect()
+}
+
+/// The least cost to each peer, and the first hop there, by Dijkstra's algorithm.
+fn shortest_paths(graph: &Graph, costs: &Costs, us: Position) -> (Vec<u32>, Vec<Option<Position>>) {
     // The least cost to each that is known so far, and the first hop to each whose cost is final.
     let mut least = vec![u32::MAX; graph.names().len()];
     let mut hops: Vec<Option<Position>> = vec![None; least.len()];
@@ -136,12 +150,16 @@ fn next_hops(graph: &Graph, costs: &Costs, us: PeerName) -> BTreeMap<PeerName, P
         if cost_of(peer) != Some(cost) {
             continue;
         }
-        let is_above = |above| cost_of(above) == cost.checked_sub(costs.of(above, peer));
+        let is_above =
+            |above| (above == us || costs.relays(above)) && cost_of(above) == cost.checked_sub(costs.of(above, peer));
         // The first hop to a peer is the first hop to its parent, or itself beside us.
         let hop = parent(graph, peer, peer, is_above)
             .map(|parent| hops.get(usize::from(parent)).copied().flatten().unwrap_or(peer));
         if let Some(own) = hops.get_mut(usize::from(peer)) {
             *own = hop;
+        }
+        if peer != us && !costs.relays(peer) {
+            continue;
         }
         for next in graph.of(peer) {
             let onward = cost + costs.of(peer, *next);
@@ -151,8 +169,7 @@ fn next_hops(graph: &Graph, costs: &Costs, us: PeerName) -> BTreeMap<PeerName, P
             }
         }
     }
-    let named = graph.names().iter().zip(hops);
-    named.filter_map(|(name, hop)| Some((*name, graph.name(hop?)?))).collect()
+    (least, hops)
 }
 
 /// Our children in the tree of each origin that reaches us.

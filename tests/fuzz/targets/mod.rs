@@ -20,9 +20,11 @@ use weft_router::frames::offload::{BigPacket, Coalesced, super_frame_header};
 use weft_router::frames::pieces;
 use weft_router::frames::session::RecvSession;
 use weft_router::{Config, Event, Identity, Router};
-use weft_wire::control::{Control, Hello, Introduction, Preamble, Refusal, RefusalReason, Routed, Suite};
+use weft_wire::control::{Control, Hello, Introduction, PathOptions, Preamble, Refusal, RefusalReason, Routed, Suite};
 use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader, Ticket};
-use weft_wire::message::{FloodHeader, FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe, UnicastHeader};
+use weft_wire::message::{
+    FloodHeader, FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe, SegmentHeader, UnicastHeader,
+};
 use weft_wire::packet::{Counter, Header, OVERHEAD, ParityHeader, PieceHeader, ReceiverIndex, TAG_LEN};
 use weft_wire::relayed::{Part, Relayed};
 use weft_wire::{Network, Nickname, PeerName, PeerUid};
@@ -102,6 +104,7 @@ pub fn message(data: &[u8]) {
         Ok(Message::Loss) => LOSS_MESSAGE.to_vec(),
         Ok(Message::Heartbeat(heartbeat)) => heartbeat.emit().to_vec(),
         Ok(Message::Fragment(header, piece)) => [&header.emit()[..], piece].concat(),
+        Ok(Message::Segment(header, payload)) => [&header.emit()[..], payload].concat(),
         Ok(Message::Probe(probe)) => {
             let mut bytes = probe.emit().to_vec();
             if !probe.reply {
@@ -148,7 +151,8 @@ fn message_corpus() -> Vec<Vec<u8>> {
             &[4; 40],
         ]
         .concat(),
-        Heartbeat { reply: true, stamp: 5 }.emit().to_vec(),
+        Heartbeat { reply: true, trial: true, stamp: 5 }.emit().to_vec(),
+        [&SegmentHeader { is_detached: true, is_last: false, received: 7, offset: 9 }.emit()[..], b"bytes"].concat(),
     ]
 }
 
@@ -219,6 +223,8 @@ pub fn router(data: &[u8]) {
         discovery: true,
         trusted: Vec::new(),
         ciphers: Suite::ALL.to_vec(),
+        path_options: PathOptions::default(),
+        relays: true,
     };
     let mut router = Router::new(config, [3; 32], now);
     let stranger = SocketAddr::from(([198, 18, 0, 9], 40_000));

@@ -1,5 +1,6 @@
 //! The checker is checked: a cluster with one rule switched off must be found out.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use weft_ipam::{Rule, Rules};
@@ -462,8 +463,15 @@ fn flapping(seed: u64, broken: Broken) -> World {
     world.run_secs(3);
     let containers: Vec<_> = (0..7).map(|n| world.launch(n)).collect();
     world.run_secs(5);
+    let mut broken_links = VecDeque::new();
     for _ in 0..40 {
-        world.break_a_pipe();
+        broken_links.extend(world.break_a_link());
+        // A link that has lost its TCP ends after a good second without datagrams.
+        if broken_links.len() > 7 {
+            for way in broken_links.pop_front().into_iter().flatten() {
+                world.net.udp_cut.remove(&way);
+            }
+        }
         for _ in 0..10 {
             world.run_ms(20);
             for c in &containers {

@@ -15,7 +15,7 @@ use weft_wire::hex::hex;
 use crate::commands::Request;
 use crate::peer::{Peer, Settings};
 use crate::scale::until;
-use crate::underlay::address;
+use crate::wires::{Card, address};
 use crate::world::World;
 
 /// Checks each good signature once for all peers of a thread.
@@ -134,7 +134,7 @@ impl World {
     ) -> Result<Verdict, String> {
         let (seed, now) = (self.seed_bytes(), self.now_at(at));
         let mut joining = Joining::new(&self.peers[n].identity, token, certificate, seed);
-        let conn = self.up(at).accept(address(n), now).unwrap();
+        let conn = self.up(at).accept(address(n, Card::Uplink), now).unwrap();
         let end = self.end(at, conn);
         self.net.to_applicants.insert(end, Vec::new());
         loop {

@@ -6,17 +6,20 @@ use std::sync::Arc;
 
 use weft_ipam::{Addr, Allocator};
 use weft_peer::Input;
-use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::flood::DuplicateFilter;
+use weft_router::frames::fragment::{Reassembly, Split};
 use weft_router::frames::macs::owners::Owners;
 use weft_router::frames::macs::table::{Location, MacView};
 use weft_router::frames::session::{RecvSession, SendSession};
 use weft_router::frames::sources::Arrival;
 use weft_router::frames::switch::{self, Captured, Flooded, Received, View};
 use weft_router::frames::tunnels::{TUNNEL_OVERHEAD, Tunnels};
+use weft_router::{ConnId, Via};
 use weft_wire::control::Suite;
-use weft_wire::message::{FloodHeader, HOP_LIMIT, Heartbeat, Message, PROBE_LEN, Probe, UNICAST_LEN, UnicastHeader};
+use weft_wire::message::{
+    FRAGMENT_LEN, FloodHeader, HOP_LIMIT, Message, Probe, SegmentHeader, UNICAST_LEN, UnicastHeader,
+};
 use weft_wire::packet::{HEADER_LEN, Header, OVERHEAD, TAG_LEN};
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
@@ -29,6 +32,7 @@ pub(crate) struct Receiver {
     pub(crate) conn: ConnId,
     pub(crate) peer: PeerName,
     pub(crate) session: RecvSession,
+    pub(crate) fragments: Option<Reassembly>,
     /// What the session was made from.
     pub(crate) suite: Suite,
     pub(crate) key: [u8; 32],
@@ -45,20 +49,14 @@ impl Receiver {
 pub(crate) struct Egress {
     pub(crate) peer: PeerName,
     session: Arc<SendSession>,
-    carrier: Carrier,
+    via: Via,
+    /// The longest datagram on that way.
+    limit: usize,
 }
 
-/// A path to a neighbour.
-#[derive(Clone, Copy)]
-enum Carrier {
-    Udp(SocketAddr),
-    Tcp(ConnId),
-}
-
-impl Carrier {
-    fn of(stream: Option<ConnId>, remote: SocketAddr) -> Self {
-        stream.map_or(Self::Udp(remote), Self::Tcp)
-    }
+/// A data stream if there is one, and else UDP.
+fn via(stream: Option<ConnId>, remote: SocketAddr) -> Via {
+    stream.map_or(Via::Udp(remote), Via::Stream)
 }
 
 /// What frames are forwarded by; replaced as a whole.
@@ -103,7 +101,8 @@ impl World {
         let sessions = up.sessions.values().filter(|s| established(&s.peer));
         let neighbours: BTreeMap<_, _> = sessions
             .map(|s| {
-                let egress = Egress { peer: s.peer, session: s.send.clone(), carrier: Carrier::of(s.stream, s.remote) };
+                let limit = if s.stream.is_some() { usize::MAX } else { s.limit.into() };
+                let egress = Egress { peer: s.peer, session: s.send.clone(), via: via(s.stream, s.remote), limit };
                 (s.peer, egress)
             })
             .collect();
@@ -172,7 +171,6 @@ impl World {
 
     fn open(&mut self, n: usize, from: SocketAddr, stream: Option<ConnId>, bytes: &mut [u8]) -> Result<(), DropReason> {
         let (now, broken) = (self.clock(n), self.broken);
-        let us = self.peers[n].name;
         let up = self.peers[n].up.as_mut().unwrap();
         let header = Header::parse(bytes).map_err(|_| DropReason::MalformedPacket)?;
         let receiver = up.receivers.get_mut(&header.receiver);
@@ -185,37 +183,61 @@ impl World {
         let message = session.open(bytes)?;
         let (conn, peer) = (receiver.conn, receiver.peer);
         let message = Message::parse(message).map_err(|_| DropReason::MalformedPacket)?;
-        let accepts = up.forwarding.neighbours.contains_key(&peer);
-        let accepts = accepts.then_some(()).ok_or(DropReason::NotReady);
         match message {
             Message::Heartbeat(heartbeat) => {
                 self.input(n, Input::Heartbeat(stream.unwrap_or(conn), from, heartbeat));
                 if let Some(answer) = heartbeat.answer() {
-                    self.send_short(n, conn, Carrier::of(stream, from), &answer.emit());
+                    self.send_short(n, conn, via(stream, from), &answer.emit());
                 }
                 Ok(())
             }
             Message::Probe(probe) => {
                 match probe.answer() {
-                    Some(answer) => self.send_short(n, conn, Carrier::of(stream, from), &answer.emit()),
+                    Some(answer) => self.send_short(n, conn, via(stream, from), &answer.emit()),
                     None => self.input(n, Input::Probed(conn, probe)),
                 }
                 Ok(())
             }
-            Message::Fragment(..) | Message::SuperFrame(..) | Message::Loss => {
-                panic!("frames are small here")
+            Message::Segment(header, payload) => {
+                self.sight("control in segments");
+                self.input(n, Input::Segment(conn, header, payload.to_vec()));
+                Ok(())
             }
+            Message::Fragment(header, piece) => {
+                let fragments = receiver.fragments.get_or_insert_with(|| Reassembly::new(now));
+                let whole = fragments.push(header, piece, now).map_err(|_| DropReason::MalformedPacket)?;
+                let Some(whole) = whole.map(|whole| whole.to_vec()) else {
+                    return Ok(());
+                };
+                self.sight("frames in pieces");
+                self.take_frame(n, peer, Message::parse(&whole).unwrap())
+            }
+            Message::Unicast(..) | Message::Tunnelled(..) | Message::Flood(..) => self.take_frame(n, peer, message),
+            Message::SuperFrame(..) | Message::Loss => panic!("no container speaks TCP here"),
+        }
+    }
+
+    /// A message with a frame came from a neighbour.
+    fn take_frame(&mut self, n: usize, peer: PeerName, message: Message<'_>) -> Result<(), DropReason> {
+        let (now, broken) = (self.clock(n), self.broken);
+        let us = self.peers[n].name;
+        let up = self.peers[n].up.as_mut().unwrap();
+        if !up.forwarding.neighbours.contains_key(&peer) {
+            return Err(DropReason::NotReady);
+        }
+        match message {
+            Message::Heartbeat(_)
+            | Message::Probe(_)
+            | Message::Segment(..)
+            | Message::Fragment(..)
+            | Message::SuperFrame(..)
+            | Message::Loss => panic!("{message:?} has no frame"),
             Message::Unicast(header, bytes) => {
-                accepts?;
                 up.forwarding.tunnels.check_bare(&header, peer)?;
                 self.unicast(n, header, bytes)
             }
-            Message::Tunnelled(header, sealed) => {
-                accepts?;
-                self.tunnelled(n, header, sealed)
-            }
+            Message::Tunnelled(header, sealed) => self.tunnelled(n, header, sealed),
             Message::Flood(header, bytes) => {
-                accepts?;
                 let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
                 let mut forgetful = DuplicateFilter::default();
                 let duplicates = match broken {
@@ -292,7 +314,7 @@ impl World {
     pub(crate) fn forward(&mut self, n: usize, to: PeerName, header: &[u8], rest: &[u8]) -> Result<(), DropReason> {
         let egress = self.peers[n].up().forwarding.next_hops.get(&to).cloned();
         let egress = egress.ok_or(DropReason::NoRoute)?;
-        self.seal(n, &egress.session, egress.carrier, header, rest);
+        self.send_message(n, &egress, header, rest);
         Ok(())
     }
 
@@ -307,41 +329,45 @@ impl World {
         let along = flood.get(&header.origin).cloned();
         let along = along.ok_or(DropReason::NoRoute)?;
         for egress in along.iter().filter(|egress| Some(egress.peer) != from) {
-            self.seal(n, &egress.session, egress.carrier, &header.emit(), frame);
+            self.send_message(n, egress, &header.emit(), frame);
         }
         Ok(())
     }
 
-    /// Over a data stream, or by UDP to the peer of a connection.
-    pub(crate) fn send_heartbeat(&mut self, n: usize, path: ConnId, heartbeat: Heartbeat) {
-        let up = self.peers[n].up();
-        if let Some(&conn) = up.streams.get(&path) {
-            self.send_short(n, conn, Carrier::Tcp(path), &heartbeat.emit());
-        } else if let Some(session) = up.sessions.get(&path) {
-            self.punch(n, path, session.remote, heartbeat);
+    /// Sends a message with a frame, in pieces if it is too long for the path.
+    fn send_message(&mut self, n: usize, egress: &Egress, header: &[u8], frame: &[u8]) {
+        if header.len() + frame.len() + OVERHEAD <= egress.limit {
+            return self.seal(n, &egress.session, egress.via, header, frame);
+        }
+        let message = [header, frame].concat();
+        let split = Split::new(message.len(), egress.limit - OVERHEAD - FRAGMENT_LEN).unwrap();
+        self.up(n).splits += 1;
+        for (header, range) in split.pieces(self.up(n).splits) {
+            self.seal(n, &egress.session, egress.via, &header.emit(), &message[range]);
         }
     }
 
-    pub(crate) fn punch(&mut self, n: usize, conn: ConnId, to: SocketAddr, heartbeat: Heartbeat) {
-        self.send_short(n, conn, Carrier::Udp(to), &heartbeat.emit());
-    }
-
-    pub(crate) fn send_probe(&mut self, n: usize, conn: ConnId, probe: Probe) {
+    pub(crate) fn send_segment(&mut self, n: usize, conn: ConnId, header: SegmentHeader, payload: &[u8]) {
         if let Some(session) = self.peers[n].up().sessions.get(&conn) {
-            let (send, remote) = (session.send.clone(), session.remote);
-            let padding = vec![0; usize::from(probe.size) - OVERHEAD - PROBE_LEN];
-            self.seal(n, &send, Carrier::Udp(remote), &probe.emit(), &padding);
+            self.send_short(n, conn, via(session.stream, session.remote), &[&header.emit(), payload].concat());
         }
     }
 
-    fn send_short(&mut self, n: usize, conn: ConnId, to: Carrier, message: &[u8]) {
+    pub(crate) fn send_probe(&mut self, n: usize, conn: ConnId, to: SocketAddr, probe: Probe) {
+        let mut message = probe.emit().to_vec();
+        message.resize(usize::from(probe.size) - OVERHEAD, 0);
+        self.send_short(n, conn, Via::Udp(to), &message);
+    }
+
+    /// Sends a message that needs no splitting.
+    pub(crate) fn send_short(&mut self, n: usize, conn: ConnId, to: Via, message: &[u8]) {
         if let Some(session) = self.peers[n].up().sessions.get(&conn) {
             let send = session.send.clone();
             self.seal(n, &send, to, message, &[]);
         }
     }
 
-    fn seal(&mut self, n: usize, session: &SendSession, to: Carrier, header: &[u8], rest: &[u8]) {
+    fn seal(&mut self, n: usize, session: &SendSession, to: Via, header: &[u8], rest: &[u8]) {
         let mut datagram = vec![0; HEADER_LEN];
         datagram.extend_from_slice(header);
         datagram.extend_from_slice(rest);
@@ -351,8 +377,8 @@ impl World {
         let last = self.model.counters.insert((n, receiver), counter.0);
         assert!(last < Some(counter.0), "n{n} has used a nonce twice");
         match to {
-            Carrier::Udp(to) => self.send_datagram(n, to, &datagram),
-            Carrier::Tcp(stream) => self.send_record(self.end(n, stream), datagram),
+            Via::Udp(to) => self.send_datagram(n, to, &datagram),
+            Via::Stream(stream) => self.send_record(self.end(n, stream), datagram),
         }
     }
 

@@ -159,16 +159,16 @@ impl World {
                     self.up(n).stale = true;
                 }
             }
-            Event::InstallSend { conn, peer, key, remote, .. } => {
+            Event::InstallSend { conn, peer, key, remote, limit, .. } => {
                 let send = SendSession::new(key.suite, &key.key, key.receiver).into();
                 let stream = self.up(n).sessions.get(&conn).and_then(|old| old.stream);
-                let session = Session { peer, send, remote, stream };
+                let session = Session { peer, send, remote, limit, stream };
                 self.up(n).sessions.insert(conn, session);
                 self.up(n).stale = true;
             }
             Event::InstallReceive { conn, peer, key, .. } => {
                 let session = RecvSession::new(key.suite, &key.key);
-                let receiver = Receiver { conn, peer, session, suite: key.suite, key: key.key };
+                let receiver = Receiver { conn, peer, session, fragments: None, suite: key.suite, key: key.key };
                 let before = self.up(n).receivers.insert(key.receiver, receiver);
                 assert!(before.is_none(), "a session number is used twice");
             }
@@ -181,17 +181,23 @@ impl World {
                     self.up(n).stale = true;
                 }
             }
-            Event::SendHeartbeat { conn, heartbeat } => self.send_heartbeat(n, conn, heartbeat),
-            Event::PunchHole { conn, to, heartbeat } => self.punch(n, conn, to, heartbeat),
-            Event::SendProbe { conn, probe } => self.send_probe(n, conn, probe),
+            Event::Limit { conn, limit, .. } => {
+                if let Some(session) = self.up(n).sessions.get_mut(&conn) {
+                    session.limit = limit;
+                    self.up(n).stale = true;
+                }
+            }
+            Event::SendHeartbeat { conn, via, heartbeat } => self.send_short(n, conn, via, &heartbeat.emit()),
+            Event::SendSegment { conn, header, payload } => self.send_segment(n, conn, header, &payload),
+            Event::SendProbe { conn, to, probe } => self.send_probe(n, conn, to, probe),
             Event::Uninstall { conn } => {
                 let up = self.up(n);
                 up.sessions.remove(&conn);
                 up.receivers.retain(|_, receiver| receiver.conn != conn);
                 up.stale = true;
             }
-            // Frames are small here, and neither TCP nor UDP, so all take the main lane.
-            Event::Limit { .. } | Event::Lanes { .. } => {}
+            // Frames are neither TCP nor UDP here, so all take the main lane.
+            Event::Lanes { .. } => {}
             event => panic!("{event:?} is the peer's own business"),
         }
     }

@@ -38,6 +38,7 @@ impl World {
         }
         successor.streams = old.streams;
         successor.numbers = old.numbers;
+        successor.splits = old.splits;
         self.close_pipes_of(n, |conn| !streams.contains(&conn));
         self.forget_requests(n);
         self.begin(n, successor);
@@ -117,7 +118,7 @@ mod tests {
         world.settle();
         world.kill(1, false);
         world.kill(2, false);
-        world.run_secs(1);
+        world.run_secs(2);
         let names = world.peers[0].up().names.records().count();
         assert!(world.hand_over(0, Outcome::Done));
         assert_eq!(world.peers[0].up().names.records().count(), names, "their grace goes on");

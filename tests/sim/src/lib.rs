@@ -65,6 +65,7 @@ mod settled;
 mod sparse;
 mod stolen;
 mod underlay;
+mod wires;
 mod world;
 mod year;
 

@@ -285,6 +285,11 @@ impl World {
     /// It is an ARP message from the address the container has, or had before it lost it; of IPv6 an
     /// advertisement of it.
     pub(crate) fn send_frame(&mut self, c: usize, to: Option<usize>) -> Option<usize> {
+        self.send_padded_frame(c, to, 0)
+    }
+
+    /// The same with a frame of at least this length.
+    pub(crate) fn send_padded_frame(&mut self, c: usize, to: Option<usize>, len: usize) -> Option<usize> {
         let who = self.model.who(c);
         let addr = self.model.holding.get(&who);
         let addr = *addr.or_else(|| self.model.silenced.get(&who))?;
@@ -309,6 +314,7 @@ impl World {
                 frame.extend(ip.octets());
             }
         }
+        frame.resize(frame.len().max(len.saturating_sub(8)), 0);
         frame.extend((id as u64).to_be_bytes());
         self.model.frames.push(frame.clone());
         // A frame that goes nowhere is for the checks to notice.

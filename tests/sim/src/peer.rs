@@ -26,8 +26,9 @@ use crate::dataplane::{Forwarding, Receiver};
 use crate::disk::{Disk, Drive, Writer};
 use crate::kernel::{Driver, Kernel};
 use crate::model::domain;
-use crate::underlay::PORT;
+use crate::wires::PORT;
 use crate::world::World;
+use weft_wire::control::PathOptions;
 
 /// What an operator would give on the command line.
 #[derive(Debug, Clone)]
@@ -41,6 +42,8 @@ pub(crate) struct Settings {
     pub(crate) init: Init,
     pub(crate) conn_limit: usize,
     pub(crate) discovery: bool,
+    pub(crate) path_options: PathOptions,
+    pub(crate) relays: bool,
     pub(crate) targets: Vec<usize>,
     /// How long the electors' business takes.
     pub(crate) times: Times,
@@ -84,6 +87,8 @@ pub(crate) struct Up {
     pub(crate) receivers: BTreeMap<ReceiverIndex, Receiver>,
     pub(crate) duplicates: DuplicateFilter,
     pub(crate) numbers: FloodNumber,
+    /// How many messages were split.
+    pub(crate) splits: u32,
 }
 
 impl Up {
@@ -114,6 +119,8 @@ pub(crate) struct Session {
     pub(crate) peer: PeerName,
     pub(crate) send: Arc<SendSession>,
     pub(crate) remote: SocketAddr,
+    /// The longest datagram that is sent by UDP.
+    pub(crate) limit: u16,
     /// The data stream that frames take.
     pub(crate) stream: Option<ConnId>,
 }
@@ -128,6 +135,8 @@ impl Settings {
             init: Init::Consensus(None),
             conn_limit: 0,
             discovery: true,
+            path_options: PathOptions::default(),
+            relays: true,
             targets: Vec::new(),
             times: Times::DEFAULT,
             rules: Rules::KEPT,
@@ -203,6 +212,10 @@ impl Peer {
                 password: settings.psk.is_some(),
                 port: PORT,
                 advertised: Vec::new(),
+                advertised_names: Vec::new(),
+                listens_at: None,
+                path_options: settings.path_options,
+                relays: settings.relays,
                 discovery: settings.discovery,
                 conn_limit: settings.conn_limit,
                 trusted: Vec::new(),
@@ -294,6 +307,7 @@ impl World {
             receivers: BTreeMap::new(),
             duplicates: DuplicateFilter::default(),
             numbers: FloodNumber::starting_at(flood_start),
+            splits: 0,
         }
     }
 

@@ -238,7 +238,10 @@ impl World {
         let pipes = self.net.pipes.keys().filter(|(n, r, _)| (*n, *r) == (a, run));
         let is_cut = |way| self.net.udp_cut.contains(&way);
         let without_udp = (0..self.peers.len()).filter(|&b| is_cut((a, b)) || is_cut((b, a)));
-        let (pipes, spare) = (pipes.count(), self.strangers(a) + without_udp.count());
+        // Loss and jitter make TCP worth using, or worth a trial.
+        let paths = connected.iter().flat_map(|peer| up.router().paths_to(*peer, self.clock(a)));
+        let measured = paths.filter(|path| path.is_tcp && path.measured.is_some());
+        let (pipes, spare) = (pipes.count(), self.strangers(a) + without_udp.count().max(measured.count()));
         (pipes > connected.len() + spare).then(|| format!("{pipes} streams for {} peers", connected.len()))
     }
 
@@ -322,7 +325,7 @@ impl World {
     }
 
     /// A container on that host that has an address.
-    fn speaker(&mut self, n: usize) -> usize {
+    pub(crate) fn speaker(&mut self, n: usize) -> usize {
         let has = |world: &Self, c: &usize| world.model.address(*c).is_some();
         if let Some(c) = self.model.on(n).into_iter().find(|c| has(self, c)) {
             return c;

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use weft_peer::Input;
 use weft_router::{ConnId, Reason, Target};
 
+use crate::wires::{Card, PORT, Wire, Wires, address, wire_to};
 use crate::world::{Delivery, World};
 
-pub(crate) const PORT: u16 = 6783;
 /// As the daemon waits for a dial, and the kernel for what it sent to be taken.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,14 +41,6 @@ pub(crate) struct Weather {
     pub(crate) delay_ms: u64,
 }
 
-/// What is wrong with one direction between two peers, beside the weather.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Flaw {
-    pub(crate) delay: Duration,
-    /// Datagrams lost, per mille.
-    pub(crate) loss: u64,
-}
-
 #[derive(Debug, Default)]
 pub(crate) struct Underlay {
     pub(crate) weather: Weather,
@@ -56,7 +48,7 @@ pub(crate) struct Underlay {
     pub(crate) cut: BTreeSet<(usize, usize)>,
     pub(crate) udp_cut: BTreeSet<(usize, usize)>,
     pub(crate) dial_cut: BTreeSet<(usize, usize)>,
-    pub(crate) flaws: BTreeMap<(usize, usize), Flaw>,
+    pub(crate) wires: Wires,
     /// By the end that writes.
     pub(crate) pipes: BTreeMap<End, Pipe>,
     dialling: BTreeSet<End>,
@@ -77,6 +69,7 @@ pub(crate) struct Carried {
 #[derive(Debug)]
 pub(crate) struct Pipe {
     pub(crate) to: End,
+    wire: Wire,
     items: VecDeque<(Instant, Item)>,
     closed: bool,
 }
@@ -95,10 +88,6 @@ impl Underlay {
         !self.cut.contains(&(from, to))
     }
 
-    pub(crate) fn flaw(&self, from: usize, to: usize) -> Flaw {
-        self.flaws.get(&(from, to)).copied().unwrap_or_default()
-    }
-
     /// Whether two peers can have a connection: TCP passes both ways, and one can dial the other.
     pub(crate) fn joins(&self, a: usize, b: usize) -> bool {
         let both = [(a, b), (b, a)];
@@ -112,25 +101,12 @@ impl Underlay {
     }
 }
 
-pub(crate) fn address(n: usize) -> SocketAddr {
-    let [high, low] = u16::try_from(n + 1).unwrap().to_be_bytes();
-    SocketAddr::from(([10, 0, high, low], PORT))
-}
-
-fn peer_at(addr: SocketAddr) -> Option<usize> {
-    let SocketAddr::V4(v4) = addr else {
-        return None;
-    };
-    let [10, 0, high, low] = v4.ip().octets() else {
-        return None;
-    };
-    usize::from(u16::from_be_bytes([high, low])).checked_sub(1)
-}
-
-fn resolve(target: &Target) -> Option<usize> {
-    let named = target.host.strip_prefix('n').and_then(|n| n.parse().ok());
-    let at = || peer_at(SocketAddr::new(target.host.parse().ok()?, PORT));
-    named.or_else(at)
+/// The wire that leads from a host to a target.
+fn resolve(from: usize, target: &Target) -> Option<Wire> {
+    match target.host.strip_prefix('n').and_then(|n| n.parse().ok()) {
+        Some(to) => Some(Wire { from, to, card: Card::Uplink }),
+        None => wire_to(from, SocketAddr::new(target.host.parse().ok()?, PORT)),
+    }
 }
 
 impl World {
@@ -141,20 +117,21 @@ impl World {
 
     pub(crate) fn dial(&mut self, end: End, target: &Target) {
         self.net.dialling.insert(end);
-        let Some(to) = resolve(target).filter(|to| *to < self.peers.len()) else {
+        let Some(wire) = resolve(end.0, target).filter(|wire| wire.to < self.peers.len()) else {
             let why = Reason::NoAddress(target.host.clone());
             return self.later(Duration::ZERO, Delivery::DialFailed(end, why));
         };
         let delay = self.delay();
-        self.later(delay, Delivery::Knock(end, to));
-        let why = Reason::NoAnswer(address(to), DIAL_TIMEOUT);
+        self.later(delay, Delivery::Knock(end, wire));
+        let why = Reason::NoAnswer(address(wire.to, wire.card), DIAL_TIMEOUT);
         self.later(DIAL_TIMEOUT, Delivery::DialFailed(end, why));
     }
 
     /// A dial has come to the one dialled.
-    pub(crate) fn knock(&mut self, end: End, to: usize) {
-        let from = end.0;
-        let open = self.net.passes(from, to)
+    pub(crate) fn knock(&mut self, end: End, wire: Wire) {
+        let Wire { from, to, card } = wire;
+        let open = self.net.wires.can_dial(wire)
+            && self.net.passes(from, to)
             && self.net.passes(to, from)
             && !self.net.dial_cut.contains(&(from, to))
             && !self.peers[to].is_dark;
@@ -168,19 +145,19 @@ impl World {
         }
         if self.peers[to].up.is_none() || fails {
             let delay = self.delay();
-            let why = Reason::PortClosed(address(to), "connection refused".to_owned());
+            let why = Reason::PortClosed(address(to, card), "connection refused".to_owned());
             return self.later(delay, Delivery::DialFailed(end, why));
         }
         let port = 40_000 + u16::try_from(end.2.0 % 20_000).unwrap();
-        let remote = SocketAddr::new(address(from).ip(), port);
+        let remote = SocketAddr::new(address(from, card).ip(), port);
         let (now, run) = (self.now_at(to), self.peers[to].run);
         let accepted = self.up(to).accept(remote, now);
         // A connection closed at once has an end there that nobody knows.
         let there = (to, run, accepted.unwrap_or(ConnId(u64::MAX - end.2.0)));
-        self.open_pipe(there, end);
-        self.write(there, Item::Dialed(address(to)));
+        self.open_pipe(there, end, wire.back());
+        self.write(there, Item::Dialed(address(to, card)));
         match accepted {
-            Some(_) => self.open_pipe(end, there),
+            Some(_) => self.open_pipe(end, there, wire),
             None => self.close(there),
         }
         self.work(to);
@@ -193,8 +170,8 @@ impl World {
         }
     }
 
-    fn open_pipe(&mut self, from: End, to: End) {
-        let pipe = Pipe { to, items: VecDeque::new(), closed: false };
+    fn open_pipe(&mut self, from: End, to: End, wire: Wire) {
+        let pipe = Pipe { to, wire, items: VecDeque::new(), closed: false };
         self.net.pipes.insert(from, pipe);
     }
 
@@ -224,8 +201,11 @@ impl World {
     }
 
     fn write(&mut self, end: End, item: Item) {
-        let to = self.net.pipes.get(&end).map_or(end.0, |pipe| pipe.to.0);
-        let at = self.now + self.delay() + self.net.flaw(end.0, to).delay;
+        let flaw = self.net.pipes.get(&end).map(|pipe| self.net.wires.flaw(pipe.wire)).unwrap_or_default();
+        let mut at = self.now + self.delay() + flaw.delay;
+        if flaw.tcp_loss > 0 && self.chance(flaw.tcp_loss) {
+            at += RETRANSMIT + flaw.delay * 2;
+        }
         let Some(pipe) = self.net.pipes.get_mut(&end).filter(|pipe| !pipe.closed) else {
             return;
         };
@@ -241,11 +221,11 @@ impl World {
             let Some((due, _)) = pipe.items.front() else {
                 return;
             };
-            let (due, to) = (*due, pipe.to);
+            let (due, to, wire) = (*due, pipe.to, pipe.wire);
             if due > self.now {
                 return;
             }
-            if self.peers[to.0].is_dark || self.net.cut.contains(&(end.0, to.0)) {
+            if self.peers[to.0].is_dark || self.net.cut.contains(&(end.0, to.0)) || !self.net.wires.is_up(wire) {
                 if self.now - due > USER_TIMEOUT {
                     self.net.pipes.remove(&end);
                     self.closed(end, "connection timed out");
@@ -255,11 +235,11 @@ impl World {
                 return;
             }
             let (_, item) = pipe.items.pop_front().unwrap();
-            self.read(end, to, item);
+            self.read(end, to, wire, item);
         }
     }
 
-    fn read(&mut self, from: End, to: End, item: Item) {
+    fn read(&mut self, from: End, to: End, wire: Wire, item: Item) {
         let is_end = matches!(item, Item::End(_));
         if is_end {
             self.net.pipes.remove(&from);
@@ -275,7 +255,7 @@ impl World {
             Item::Bytes(bytes) if open => {
                 self.tell_end(to, Input::Bytes(to.2, bytes));
             }
-            Item::Record(datagram) if open => self.receive_record(to, address(from.0), datagram),
+            Item::Record(datagram) if open => self.receive_record(to, address(wire.from, wire.card), datagram),
             Item::End(why) if open => self.closed(to, why),
             // Nobody has that connection there: the kernel says so.
             Item::Bytes(_) | Item::Record(_) if self.net.pipes.remove(&from).is_some_and(|pipe| !pipe.closed) => {
@@ -289,13 +269,30 @@ impl World {
         self.tell_end(end, Input::Closed(end.2, why.to_owned()));
     }
 
-    /// Ends both ends of a random connection, or only one of them for now.
+    /// Ends both ends of a random TCP connection, or only one of them for now.
     pub(crate) fn break_a_pipe(&mut self) {
-        let ends: Vec<_> = self.net.pipes.keys().copied().collect();
-        if ends.is_empty() {
-            return;
+        if let Some(end) = self.pick_a_pipe() {
+            self.break_pipe(end);
         }
-        let end = ends[self.pick(ends.len())];
+    }
+
+    /// Breaks a random TCP connection and drops the datagrams between its hosts, so that their link ends. Returns the two
+    /// ways that are now in `udp_cut`.
+    pub(crate) fn break_a_link(&mut self) -> Option<[(usize, usize); 2]> {
+        let end = self.pick_a_pipe()?;
+        let other = self.net.pipes[&end].to.0;
+        let ways = [(end.0, other), (other, end.0)];
+        self.net.udp_cut.extend(ways);
+        self.break_pipe(end);
+        Some(ways)
+    }
+
+    fn pick_a_pipe(&mut self) -> Option<End> {
+        let ends: Vec<_> = self.net.pipes.keys().copied().collect();
+        (!ends.is_empty()).then(|| ends[self.pick(ends.len())])
+    }
+
+    fn break_pipe(&mut self, end: End) {
         let pipe = self.net.pipes.remove(&end).unwrap();
         if self.chance(500) && self.net.pipes.remove(&pipe.to).is_some() {
             self.closed(pipe.to, "connection reset by peer");
@@ -323,11 +320,14 @@ impl World {
     pub(crate) fn send_datagram(&mut self, from: usize, to: SocketAddr, bytes: &[u8]) {
         self.net.carried.messages += 1;
         self.net.carried.bytes += bytes.len() as u64 + UDP_HEADERS;
-        let Some(to) = peer_at(to).filter(|to| *to < self.peers.len()) else {
+        let Some(wire) = wire_to(from, to).filter(|wire| wire.to < self.peers.len()) else {
             return;
         };
-        let (weather, flaw) = (self.net.weather, self.net.flaw(from, to));
-        let copies = match self.chance(weather.loss + flaw.loss) {
+        if !self.net.wires.send(wire, to.port(), bytes.len(), self.now) {
+            return;
+        }
+        let (weather, flaw) = (self.net.weather, self.net.wires.flaw(wire));
+        let copies = match self.chance(weather.loss + flaw.udp_loss) {
             true => 0,
             false => 1 + u64::from(self.chance(weather.repeat)),
         };
@@ -338,13 +338,14 @@ impl World {
         }
         for _ in 0..copies {
             let delay = self.delay() + flaw.delay;
-            self.later(delay, Delivery::Datagram(from, to, bytes.to_vec()));
+            self.later(delay, Delivery::Datagram(wire, bytes.to_vec()));
         }
     }
 
-    pub(crate) fn datagram(&mut self, from: usize, to: usize, bytes: Vec<u8>) {
+    pub(crate) fn datagram(&mut self, wire: Wire, bytes: Vec<u8>) {
+        let Wire { from, to, .. } = wire;
         if self.net.passes(from, to) && !self.net.udp_cut.contains(&(from, to)) {
-            self.receive(to, address(from), None, bytes);
+            self.receive(to, self.net.wires.source(wire), None, bytes);
             self.work(to);
         }
     }

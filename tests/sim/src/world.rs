@@ -21,6 +21,7 @@ use crate::kernel::Kernel;
 use crate::model::Model;
 use crate::peer::{Peer, Settings};
 use crate::underlay::{End, Underlay};
+use crate::wires::Wire;
 
 pub(crate) struct World {
     seed: u64,
@@ -81,10 +82,10 @@ pub(crate) struct Hosts {
 /// Something that will happen.
 #[derive(Debug)]
 pub(crate) enum Delivery {
-    Knock(End, usize),
+    Knock(End, Wire),
     DialFailed(End, Reason),
     Pipe(End),
-    Datagram(usize, usize, Vec<u8>),
+    Datagram(Wire, Vec<u8>),
     /// A write of this run of a peer ends.
     Written(usize, u64),
     /// The driver of this run of a peer is done with a part.
@@ -269,12 +270,12 @@ impl World {
 
     fn happen(&mut self, delivery: Delivery) {
         match delivery {
-            Delivery::Knock(end, to) => self.knock(end, to),
+            Delivery::Knock(end, wire) => self.knock(end, wire),
             Delivery::DialFailed(end, why) => self.dial_failed(end, why),
             Delivery::Pipe(end) => self.drain(end),
-            Delivery::Datagram(from, to, bytes) => {
+            Delivery::Datagram(wire, bytes) => {
                 bytes.hash(&mut self.trace);
-                self.datagram(from, to, bytes);
+                self.datagram(wire, bytes);
             }
             Delivery::Written(n, run) | Delivery::Reconciled(n, run, _) if self.peers[n].run != run => {}
             Delivery::Written(n, _) => self.end_write(n),

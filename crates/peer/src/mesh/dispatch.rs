@@ -48,7 +48,7 @@ impl Mesh {
                 self.ipam.handle_disconnected(*peer, now);
                 self.changes.forwarding += 1;
             }
-            RouterEvent::Established { .. } => self.changes.forwarding += 1,
+            RouterEvent::Established { .. } | RouterEvent::Interrupted { .. } => self.changes.forwarding += 1,
             RouterEvent::Remote { .. } => self.publish_links(now),
             RouterEvent::TargetsChanged => {
                 self.changes.targets += 1;
@@ -64,7 +64,7 @@ impl Mesh {
             | RouterEvent::InstallReceive { .. }
             | RouterEvent::RetireReceive { .. }
             | RouterEvent::SendHeartbeat { .. }
-            | RouterEvent::PunchHole { .. }
+            | RouterEvent::SendSegment { .. }
             | RouterEvent::SendProbe { .. }
             | RouterEvent::Limit { .. }
             | RouterEvent::Lanes { .. }

@@ -4,12 +4,14 @@
 //! Gossip delivers many entries of a peer at once; the router gets one update per peer for all of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
 use tracing::warn;
+use weft_api::Cidr;
 use weft_gossip::{Link, PeerInfo};
 use weft_ipam::MAX_CONFLICTING;
-use weft_router::dialling::address_preference;
+use weft_router::dialling::address_preference::{self, subnet_of};
 use weft_router::routing::topology::{LinkState, MAX_PEERS};
 use weft_router::{MAX_DISCOVERED, OwnLink, Router};
 use weft_wire::{Nickname, PeerName, Subnet};
@@ -33,6 +35,9 @@ pub struct Links {
     readdressed: BTreeSet<PeerName>,
     /// The subnets this host is in.
     subnets: Vec<Subnet>,
+    /// All addresses of this host, and those of them that are on weft's own bridges.
+    own_addresses: BTreeSet<IpAddr>,
+    overlay_addresses: Vec<IpAddr>,
     /// Limits that have already been logged as exceeded.
     warned: BTreeSet<&'static str>,
 }
@@ -131,9 +136,25 @@ impl Links {
         self.published.clear();
     }
 
-    /// Sets the subnets this host is in: peers there are dialled at these addresses first.
-    pub(super) fn set_subnets(&mut self, subnets: Vec<Subnet>) {
-        self.subnets = subnets;
+    /// Whether one of this host's addresses is on weft's own network, through which no path to a peer may lead.
+    pub fn is_on_overlay(&self, local: IpAddr) -> bool {
+        self.overlay_addresses.contains(&local.to_canonical())
+    }
+
+    /// This host's addresses on weft's own network.
+    pub fn overlay_addresses(&self) -> &[IpAddr] {
+        &self.overlay_addresses
+    }
+
+    pub(super) fn set_overlay_addresses(&mut self, addresses: Vec<IpAddr>) {
+        self.overlay_addresses = addresses;
+    }
+
+    /// Sets all addresses of this host, which decide which addresses of peers are worth trying, and in which order.
+    pub(super) fn set_own_addresses(&mut self, addresses: &[Cidr]) {
+        self.subnets = addresses.iter().filter_map(|cidr| subnet_of(cidr.addr(), cidr.prefix())).collect();
+        self.own_addresses = addresses.iter().map(|cidr| cidr.addr()).collect();
+        self.readdressed.extend(self.info.keys());
     }
 
     /// Takes our own connections from the router. Returns those to withdraw, and those to publish.
@@ -191,21 +212,38 @@ impl Links {
         router.handle_links(peer, links, now);
     }
 
-    /// Gives the router the addresses for discovery to dial: those a peer advertises, and those at which others have
-    /// reached it. A peer that is neither known nor mentioned any more is not dialled.
+    /// Gives the router a peer's addresses. It dials those that the peer advertises, those at which others have reached it,
+    /// and its cards in our own subnets. A peer that is neither known nor mentioned any more is not dialled.
     fn update_addresses(&self, peer: PeerName, router: &mut Router, now: Instant) {
-        let advertised = self.info.get(&peer).map(|info| &info.addresses);
-        let addresses = address_preference::in_order(
-            advertised.map_or(&[], Vec::as_slice),
-            self.remote.dialled(peer),
-            &self.subnets,
-        );
+        let info = self.info.get(&peer);
+        let advertised = info.map_or(&[][..], |info| &info.addresses);
+        let (near, far): (Vec<_>, Vec<_>) = self.cards_of(peer).partition(|card| self.is_near(card.ip()));
+        let seen = self.remote.dialled(peer).into_iter().chain(near);
+        let addresses = address_preference::in_order(advertised, seen, &self.subnets);
         let datagrams = self.remote.datagrams(peer);
-        if advertised.is_none() && addresses.is_empty() && datagrams.is_empty() {
+        if info.is_none() && addresses.is_empty() && datagrams.is_empty() {
             return router.handle_peer_gone(peer, now);
         }
-        let info = weft_router::PeerInfo { addresses, datagrams };
-        router.handle_peer_info(peer, info, now);
+        let reads_path_options = info.is_some_and(|info| info.cards.is_some());
+        router.handle_peer_info(
+            peer,
+            weft_router::PeerInfo { addresses, datagrams, cards: far, reads_path_options },
+            now,
+        );
+    }
+
+    /// The addresses of a peer's cards that could lead there from this host.
+    fn cards_of(&self, peer: PeerName) -> impl Iterator<Item = SocketAddr> {
+        let info = self.info.get(&peer).into_iter();
+        let cards = info.flat_map(|info| info.cards.iter().flatten().map(|card| SocketAddr::new(*card, info.port)));
+        cards.filter(|card| {
+            let has_family = self.subnets.iter().any(|subnet| subnet.is_ipv6() == card.is_ipv6());
+            has_family && !card.ip().is_loopback() && !self.own_addresses.contains(&card.ip())
+        })
+    }
+
+    fn is_near(&self, ip: IpAddr) -> bool {
+        self.subnets.iter().any(|subnet| subnet.contains(ip.into()))
     }
 }
 

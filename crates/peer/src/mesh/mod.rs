@@ -20,15 +20,18 @@ mod runs;
 mod targets;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use weft_api::Cidr;
+use weft_desired::Cards;
 use weft_dns::NameTable;
 use weft_gossip::{Entry, Gossip, HandedGossip, PeerInfo, StartError, Topic};
 use weft_ipam::Pools;
 use weft_router::{Psk, Router, Target};
 use weft_trust::Member;
-use weft_wire::{PeerName, Subnet};
+use weft_wire::PeerName;
 
 use crate::MeshConfig;
 use crate::scope::Scopes;
@@ -206,6 +209,9 @@ impl Mesh {
             self.renew(generation, now);
         }
         self.router.dismiss_muted(now);
+        let metered = self.router.metered_neighbours().collect();
+        self.gossip.set_metered(&metered);
+        self.ipam.set_metered(&metered);
         self.count_targets(now);
         let owners = self.address_owners();
         self.absent.review(&owners, &self.links, self.router.routes(), self.names.table(), now);
@@ -229,9 +235,17 @@ impl Mesh {
         }
     }
 
-    /// Sets the subnets this host is in: peers there are dialled at these addresses first.
-    pub(crate) fn set_subnets(&mut self, subnets: Vec<Subnet>) {
-        self.links.set_subnets(subnets);
+    /// Sets all addresses of this host. Peers in their subnets are dialled there first.
+    pub(crate) fn set_own_addresses(&mut self, addresses: &[Cidr]) {
+        self.links.set_own_addresses(addresses);
+    }
+
+    /// Publishes the addresses of this host's network cards, or the one that the router `listens_at`.
+    pub(crate) fn set_cards(&mut self, cards: Cards, listens_at: Option<IpAddr>, now: Instant) {
+        self.links.set_overlay_addresses(cards.overlay);
+        let usable = cards.underlay.into_iter().filter(|card| listens_at.is_none_or(|only| only == *card));
+        let usable = usable.take(PeerInfo::MAX_CARDS).collect();
+        self.update_info(|info| info.cards = Some(usable), now);
     }
 
     /// Sets the highest run number that any peer can have by now. Higher ones are rejected.

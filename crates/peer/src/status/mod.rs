@@ -3,6 +3,7 @@
 mod default_ranges;
 mod descriptions;
 mod directory;
+mod paths;
 mod published_ports;
 mod report;
 mod scopes;

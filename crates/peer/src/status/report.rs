@@ -31,7 +31,7 @@ impl Status<'_> {
         let connections = self.connections(now);
         let targets = self.targets(&connections);
         // Missing connections come first.
-        let warnings = [self.missing_hosts(now), Vec::from_iter(self.without_udp()), self.own_warnings(now)].concat();
+        let warnings = [self.missing_hosts(now), self.impaired_links(), self.own_warnings(now)].concat();
         let codes = codes(&warnings, connections.1, targets.1);
         let (ipam, nicknames) = (self.mesh.ipam(), self.mesh.nicknames());
         let default = ipam.default_allocator();

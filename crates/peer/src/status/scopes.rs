@@ -114,7 +114,7 @@ impl Status<'_> {
         host == self.mesh.name() || self.trust.is_admin()
     }
 
-    fn display_name(&self, host: PeerName) -> String {
+    pub(super) fn display_name(&self, host: PeerName) -> String {
         self.mesh.display_names([host].into_iter()).concat()
     }
 }

@@ -1,13 +1,13 @@
 //! Collects the warnings of this host from its parts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use weft_api::report::{ConnectionState, Reach};
 use weft_desired::service::overshadowed;
 use weft_desired::{Part, Subject, Trouble};
 use weft_ipam::Allocator;
-use weft_router::{Target, TargetState};
+use weft_router::{Reason, Target, TargetState};
 
 use super::{Status, default_ranges};
 use crate::containers::projects;
@@ -33,12 +33,32 @@ impl Status<'_> {
         is_alone.then(|| Warning::Alone.to_string())
     }
 
-    /// Neighbours that UDP does not reach.
-    pub(super) fn without_udp(&self) -> Option<Warning> {
-        let connections = self.mesh.router().connections().into_iter();
-        let peers = connections.filter(|one| one.is_over_tcp).filter_map(|one| Some(one.peer?.0));
-        let hosts = self.mesh.display_names(peers.take(MAX_NAMED));
-        (!hosts.is_empty()).then_some(Warning::UdpBlocked { hosts, port: self.config.mesh.port })
+    /// The neighbours whose paths are worse than they should be.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons are not about paths that frames take")]
+    pub(super) fn impaired_links(&self) -> Vec<Warning> {
+        let mut without_udp = Vec::new();
+        let mut warnings = Vec::new();
+        for connection in self.mesh.router().connections() {
+            let Some(((peer, _), reason)) = connection.peer.zip(connection.reason) else {
+                continue;
+            };
+            let why = reason.primary().to_string();
+            match reason.primary() {
+                Reason::UdpBlocked(_) => without_udp.push(peer),
+                Reason::Lossy | Reason::LongDatagramsDropped => {
+                    warnings.push(Warning::Lossy { host: self.display_name(peer), why });
+                }
+                Reason::OnBackup(_) => warnings.push(Warning::OnBackup { host: self.display_name(peer), why }),
+                Reason::TcpBlocked(_) => warnings.push(Warning::TcpBlocked { host: self.display_name(peer), why }),
+                _ => {}
+            }
+        }
+        warnings.truncate(MAX_NAMED);
+        if !without_udp.is_empty() {
+            let hosts = self.mesh.display_names(without_udp.into_iter().take(MAX_NAMED));
+            warnings.insert(0, Warning::UdpBlocked { hosts, port: self.config.mesh.port });
+        }
+        warnings
     }
 
     /// The lost peers, and then the other hosts that are down.
@@ -147,11 +167,13 @@ impl Status<'_> {
             return Vec::new();
         }
         let mut warnings = BTreeSet::new();
-        for connection in self.connections(now).0 {
-            let Ok(address) = connection.address.parse::<SocketAddr>() else {
-                continue;
-            };
-            let addr = address.ip().to_canonical();
+        let connections = self.connections(now).0;
+        let in_use = connections.iter().filter_map(|connection| connection.address.parse::<SocketAddr>().ok());
+        // Frames may have left a target's address, at which the next connection is made all the same.
+        let targets = self.mesh.router().targets();
+        let dialled = targets.iter().filter_map(|status| status.target.host.parse::<IpAddr>().ok());
+        for address in in_use.map(|address| address.ip()).chain(dialled) {
+            let addr = address.to_canonical();
             if let Some(own) = exposed.iter().find(|own| own.contains(addr)) {
                 warnings.insert(Warning::HostInExposedSubnet { address: addr, subnet: own.subnet().to_string() });
             }

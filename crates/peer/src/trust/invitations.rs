@@ -143,6 +143,7 @@ impl Trust {
     /// Where a new host is to ask: here, and for a reusable invitation at the other admins too.
     fn redeemers(&self, request: &api::Invite, mesh: &Mesh, config: &MeshConfig) -> Result<Vec<String>, Failure> {
         let mut addresses: Vec<String> = config.advertised.iter().map(ToString::to_string).collect();
+        addresses.extend(config.advertised_names.iter().map(|named| format!("{}:{}", named.name, named.port)));
         for text in &request.addresses {
             let target: Target = text.parse().map_err(Failure::bad)?;
             addresses.push(Target { port: target.port.or(Some(config.port)), ..target }.to_string());

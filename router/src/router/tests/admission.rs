@@ -371,7 +371,7 @@ fn discovery_connects_everybody_with_everybody_once() {
 fn an_address_that_leads_to_another_peer_is_no_dead_end() {
     let mut net = Net::of(3);
     let (one, two) = (net.nodes[1].addr, net.nodes[2].addr);
-    let info = PeerInfo { addresses: vec![one, two], datagrams: Vec::new() };
+    let info = PeerInfo { addresses: vec![one, two], ..PeerInfo::default() };
     for connected in [false, true] {
         // First the wrong address makes a connection, then it finds one that is there.
         let (peer, now) = (net.nodes[2].name, net.now);

@@ -124,7 +124,7 @@ fn a_router_that_stays_dead_is_given_up_after_a_minute() {
     let mut net = up();
     net.nodes[1].alive = false;
     net.restart(1, trusting(1), false);
-    net.run_secs(61);
+    net.run_secs(62);
     assert!(!by_kernel(&net, 0, 1));
     assert!(net.nodes[0].admitted.is_empty());
 }

@@ -410,7 +410,8 @@ proptest! {
         net.connect(1, "n2");
         net.run(Duration::from_millis(at));
         net.inject(pick, garbage);
-        net.run_secs(40);
+        // Garbage can stall a stream. Its reader waits out one silence on TCP, and another in segments.
+        net.run_secs(60);
         prop_assert!(net.established(0, 1), "{:?}", net.statuses(0));
         prop_assert!(net.established(1, 2), "{:?}", net.statuses(1));
     }
@@ -431,7 +432,9 @@ proptest! {
         for (a, b) in [(0, 1), (0, 2), (0, 3), (1, 2), (1, 3), (2, 3)] {
             prop_assert!(net.established(a, b), "{a} {b}: {:?} {:?}", net.statuses(a), net.statuses(b));
         }
-        prop_assert_eq!(net.pipes(), 12);
+        // A connection whose TCP was reset goes on without a pipe.
+        prop_assert!(net.pipes() <= 12);
+        prop_assert!(net.nodes.iter().all(|node| node.router.conns.links.iter().count() == 3));
         let disconnects: usize = (0..4).map(|n| net.disconnects(n)).sum();
         net.run_secs(200);
         prop_assert_eq!((0..4).map(|n| net.disconnects(n)).sum::<usize>(), disconnects);

@@ -33,8 +33,8 @@ impl Router {
         let due = self.conns.links.values().map(|link| link.poll_timeout().0);
         let first = self.conns.links.poll_timeout().map(|(at, _)| at);
         assert_eq!(due.min(), first, "the order is that of the connections");
-        let streams =
-            self.conns.links.iter().filter_map(|(conn, link)| Some((link.up()?.fallback.stream.as_ref()?.id, *conn)));
+        let ups = self.conns.links.iter().filter_map(|(conn, link)| Some((*conn, link.up()?)));
+        let streams = ups.flat_map(|(conn, up)| up.paths.streams().map(move |stream| (stream, conn)));
         assert_eq!(streams.collect::<BTreeMap<_, _>>(), self.conns.streams);
         assert!(self.conns.released.is_empty());
         assert!(!self.links_changed);

@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
-use weft_wire::control::{SessionKey, Suite};
+use weft_wire::control::{PathOptions, SessionKey, Suite};
 use weft_wire::lane::Lanes;
-use weft_wire::message::{Heartbeat, Probe};
+use weft_wire::message::{Heartbeat, Probe, SegmentHeader};
 use weft_wire::packet::ReceiverIndex;
 use weft_wire::{Nickname, PeerName, PeerUid};
 
 use crate::{
     Config, ConnId, ConnectionState, ConnectionStatus, Datapath, Event, FastDatapathEvent, Identity, Psk, Reason,
-    Router, Target,
+    Router, Target, Via,
 };
 
 pub(super) const LATENCY: Duration = Duration::from_millis(10);
@@ -82,10 +82,11 @@ enum Delivery {
 }
 
 /// What datagrams carry here.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) enum Asked {
     Heartbeat(Heartbeat),
     Probe(Probe),
+    Segment(SegmentHeader, Vec<u8>),
 }
 
 /// A node's configuration, by number; tests change what they are about.
@@ -107,6 +108,8 @@ pub(super) fn config(n: u8) -> Config {
         discovery: true,
         trusted: vec![],
         ciphers: vec![Suite::ChaCha20Poly1305],
+        path_options: PathOptions::default(),
+        relays: true,
     }
 }
 
@@ -268,7 +271,7 @@ impl Net {
         let all: Vec<_> = self.nodes.iter().map(|node| (node.name, node.addr)).collect();
         for n in 0..self.nodes.len() {
             for (name, addr) in &all {
-                let info = crate::PeerInfo { addresses: vec![*addr], datagrams: Vec::new() };
+                let info = crate::PeerInfo { addresses: vec![*addr], ..crate::PeerInfo::default() };
                 self.nodes[n].router.handle_peer_info(*name, info, self.now);
             }
             self.work(n);
@@ -322,7 +325,7 @@ impl Net {
             Delivery::Datagram(key, from, asked) => match receiving.get(&key.receiver) {
                 Some((conn, held)) if *held == key => {
                     let conn = *conn;
-                    self.answer(n, conn, asked, from);
+                    self.answer(n, conn, &asked, from);
                     self.take_datagram(n, conn, from, asked);
                 }
                 _ => self.lost_keys += 1,
@@ -334,10 +337,11 @@ impl Net {
     }
 
     /// What the data plane does by itself, once it has a key to do it with.
-    fn answer(&mut self, n: usize, conn: ConnId, asked: Asked, to: SocketAddr) {
+    fn answer(&mut self, n: usize, conn: ConnId, asked: &Asked, to: SocketAddr) {
         let answer = match asked {
             Asked::Heartbeat(heartbeat) => heartbeat.answer().map(Asked::Heartbeat),
             Asked::Probe(probe) => probe.answer().map(Asked::Probe),
+            Asked::Segment(..) => None,
         };
         if let (Some(answer), Some((key, _))) = (answer, self.nodes[n].sending.get(&conn)) {
             self.send_datagram(n, key.clone(), to, answer);
@@ -350,6 +354,7 @@ impl Net {
             Asked::Heartbeat(heartbeat) => router.handle_heartbeat(conn, from, heartbeat, now),
             Asked::Probe(probe) if probe.reply => router.handle_probed(conn, probe, now),
             Asked::Probe(_) => {}
+            Asked::Segment(header, payload) => router.handle_segment(conn, header, &payload, now),
         }
     }
 
@@ -392,11 +397,16 @@ impl Net {
                     *remote = addr;
                 }
             }
-            Event::SendHeartbeat { conn, heartbeat } => self.ask(n, conn, Asked::Heartbeat(heartbeat)),
-            Event::PunchHole { conn, to, heartbeat } => self.ask_at(n, conn, to, Asked::Heartbeat(heartbeat)),
-            Event::SendProbe { conn, probe } => self.ask(n, conn, Asked::Probe(probe)),
+            Event::SendHeartbeat { conn, via: Via::Udp(to), heartbeat } => {
+                self.ask_at(n, conn, to, Asked::Heartbeat(heartbeat));
+            }
+            Event::SendProbe { conn, to, probe } => self.ask_at(n, conn, to, Asked::Probe(probe)),
+            Event::SendSegment { conn, header, payload } => self.ask(n, conn, Asked::Segment(header, payload)),
             // No data stream gets through here; the simulation has them.
-            Event::Limit { .. } | Event::InstallStream { .. } | Event::Carrier { .. } => {}
+            Event::SendHeartbeat { via: Via::Stream(_), .. }
+            | Event::Limit { .. }
+            | Event::InstallStream { .. }
+            | Event::Carrier { .. } => {}
             Event::Lanes { open, .. } => self.nodes[n].lanes = open,
             Event::Uninstall { conn } => {
                 self.nodes[n].sending.remove(&conn);
@@ -411,6 +421,7 @@ impl Net {
             Event::FastDatapath { peer, event } => self.carry_out_datapath(n, peer, event),
             Event::Disconnected { .. }
             | Event::Established { .. }
+            | Event::Interrupted { .. }
             | Event::Message { .. }
             | Event::Gossip { .. }
             | Event::RoutesChanged
@@ -465,8 +476,8 @@ impl Net {
     fn send_datagram(&mut self, n: usize, key: SessionKey, remote: SocketAddr, asked: Asked) {
         let mut nodes = self.nodes.iter();
         let to = nodes.position(|to| to.addr == remote || to.udp_from == remote);
-        let fits = match asked {
-            Asked::Heartbeat(_) => true,
+        let fits = match &asked {
+            Asked::Heartbeat(_) | Asked::Segment(..) => true,
             Asked::Probe(probe) => probe.reply || (probe.size <= self.carries && !self.lanes_shut.contains(probe.lane)),
         };
         let open = |to: &usize| fits && !self.is_cut(n, *to) && !self.udp_shut.contains(to);

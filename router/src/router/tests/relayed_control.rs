@@ -11,7 +11,7 @@ use super::super::teardown::End;
 use super::net::{Net, config};
 use crate::dialling::discovery::Candidate;
 use crate::neighbours::link::Origin;
-use crate::{ConnectionState, Event, PeerInfo, Reason};
+use crate::{ConnectionState, Event, PeerInfo, Reason, Via};
 
 #[test]
 fn two_behind_nats_shake_hands_over_a_third_and_then_frames_go_directly() {
@@ -21,15 +21,14 @@ fn two_behind_nats_shake_hands_over_a_third_and_then_frames_go_directly() {
         let name = net.nodes[there].name;
         let router = &net.nodes[here].router;
         let link = router.own_links()[&name];
-        assert!(link.established && link.relayed, "{:?}", router.connections());
+        assert!(link.established && !link.relayed, "{:?}", router.connections());
         assert_eq!(router.routes().unicast[&name], name);
-        // Control messages go over the one in between, and nobody gossips over the other.
-        assert_eq!(router.routes().control[&name], net.nodes[0].name);
-        assert!(!router.connected().contains(&name));
+        // Control messages and gossip take the punched path too.
+        assert_eq!(router.routes().control[&name], name);
+        assert!(router.connected().contains(&name));
         let statuses = router.connections();
-        let statuses = statuses.iter().find(|c| c.relayed).unwrap();
-        assert_eq!(statuses.info(), "control over n0");
-        assert_eq!(statuses.datagrams, Some(net.nodes[there].udp_from));
+        let status = statuses.iter().find(|c| c.peer.as_ref().is_some_and(|(peer, _)| *peer == name)).unwrap();
+        assert_eq!(status.datagrams, Some(net.nodes[there].udp_from));
     }
     // The one in between has its own connections with both.
     let third = net.nodes[0].name;
@@ -56,8 +55,6 @@ fn an_attempt_that_comes_to_nothing_is_told_to_nobody_and_made_again_later() {
         let failed = statuses.unwrap_or_else(|| panic!("{:?}", node.router.connections()));
         assert_ne!(failed.state, ConnectionState::Established);
         // Few and short: a third party whose address somebody tells gets no flood from it.
-        let punches = node.log.iter().filter(|event| matches!(event, Event::PunchHole { .. }));
-        assert!(punches.count() < 400);
         let is_attempt = |conn| {
             let keys = |event: &Event| matches!(event, Event::InstallSend { conn: c, peer, .. } if *c == conn && *peer == name);
             node.log.iter().any(keys)
@@ -66,9 +63,9 @@ fn an_attempt_that_comes_to_nothing_is_told_to_nobody_and_made_again_later() {
         for event in &node.log {
             if let Event::SendProbe { conn, .. } = event {
                 assert!(!is_attempt(*conn));
-            } else if let Event::SendHeartbeat { conn, .. } = event {
+            } else if let Event::SendHeartbeat { conn, via: Via::Udp(to), .. } = event {
                 if is_attempt(*conn) {
-                    *heartbeats.entry(*conn).or_insert(0) += 1;
+                    *heartbeats.entry((*conn, *to)).or_insert(0) += 1;
                 }
             }
         }
@@ -77,16 +74,19 @@ fn an_attempt_that_comes_to_nothing_is_told_to_nobody_and_made_again_later() {
 }
 
 #[test]
-fn it_ends_when_those_in_between_are_gone_and_comes_back_with_them() {
+fn it_outlives_those_in_between_and_comes_back_with_them_once_its_path_has_failed() {
     let mut net = behind_nats();
     net.run(Duration::from_secs(30));
     let name = net.nodes[2].name;
     net.cut.insert((0, 1));
+    net.run(Duration::from_secs(600));
+    assert!(net.established(1, 2));
+    net.cut.insert((1, 2));
     net.run(Duration::from_secs(60));
     assert!(!net.nodes[1].router.own_links().contains_key(&name));
     net.cut.clear();
     net.run(Duration::from_secs(150));
-    assert!(net.nodes[1].router.own_links()[&name].established);
+    assert!(net.established(1, 2));
 }
 
 #[test]
@@ -101,8 +101,7 @@ fn a_connection_that_is_not_relayed_takes_the_place_of_an_attempt() {
     net.deaf.clear();
     net.run(Duration::from_secs(180));
     for (here, there) in [(1, 2), (2, 1)] {
-        let link = net.nodes[here].router.own_links()[&net.nodes[there].name];
-        assert!(link.established && !link.relayed);
+        assert!(net.established(here, there) && !is_punched(&net, here, there));
     }
 }
 
@@ -129,13 +128,12 @@ fn one_that_took_over_from_another_that_is_relayed_is_not_the_last_word() {
     net.run(Duration::from_secs(5));
     let lost = |event: &Event| matches!(event, Event::Disconnected { peer, .. } if *peer == dialler);
     assert_eq!(net.count(1, lost), 0);
-    assert!(net.nodes[1].router.own_links()[&dialler].relayed);
+    assert!(is_punched(&net, 1, 2));
     // Now the dialler can be dialled, and nobody but who took the new one over can do it.
     net.natted.remove(&2);
     net.run(Duration::from_secs(180));
     for (here, there) in [(1, 2), (2, 1)] {
-        let link = net.nodes[here].router.own_links()[&net.nodes[there].name];
-        assert!(link.established && !link.relayed);
+        assert!(net.established(here, there) && !is_punched(&net, here, there));
     }
 }
 
@@ -161,7 +159,7 @@ fn a_neighbour_that_floods_is_held_to_its_allowance() {
     net.connect(1, "n0");
     net.run_secs(5);
     let (source, destination) = (PeerName::from_bytes([2, 0, 0, 0, 0, 9]), net.nodes[0].name);
-    let info = PeerInfo { addresses: vec![([192, 0, 2, 9], 6783).into()], datagrams: Vec::new() };
+    let info = PeerInfo { addresses: vec![([192, 0, 2, 9], 6783).into()], ..PeerInfo::default() };
     let now = net.now;
     net.nodes[0].router.handle_peer_info(source, info, now);
     let router = &mut net.nodes[1].router;
@@ -181,6 +179,11 @@ fn a_neighbour_that_floods_is_held_to_its_allowance() {
     assert!(net.established(0, 1));
 }
 
+fn is_punched(net: &Net, here: usize, there: usize) -> bool {
+    let conns = &net.nodes[here].router.conns;
+    conns.links.get(&conns.peers[&net.nodes[there].name]).unwrap().is_punched()
+}
+
 /// Nodes 1 and 2 cannot be dialled, and datagrams reach them only from where they have sent some to.
 fn behind_nats() -> Net {
     shut_in(Net::of(3))
@@ -195,7 +198,10 @@ fn shut_in(mut net: Net) -> Net {
     net.run(Duration::from_secs(5));
     for (here, there) in [(1, 2), (2, 1)] {
         let other = &net.nodes[there];
-        let (name, info) = (other.name, PeerInfo { addresses: vec![other.addr], datagrams: vec![other.udp_from] });
+        let (name, info) = (
+            other.name,
+            PeerInfo { addresses: vec![other.addr], datagrams: vec![other.udp_from], ..PeerInfo::default() },
+        );
         let now = net.now;
         net.nodes[here].router.handle_peer_info(name, info, now);
         net.work(here);

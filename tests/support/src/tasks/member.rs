@@ -11,7 +11,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_gossip::{Entry, Event as GossipEvent, Gossip, Kind, PasswordEntry, PeerInfo, Revision, SecretKey};
 use weft_router::{Config, ConnId, Event, Identity, Psk, Router};
-use weft_wire::control::Suite;
+use weft_wire::control::{PathOptions, Suite};
 use weft_wire::{Nickname, PeerName, PeerUid};
 
 use super::{report, told_to_end};
@@ -91,6 +91,7 @@ fn says(to: &str, password: &str, who: PeerName, generation: u64, mut said: Vec<
         uid: PeerUid(7),
         port: PORT,
         addresses: Vec::new(),
+        cards: None,
         mtu: 1376,
         version: "0.1.0".to_owned(),
         started: 1_800_000_000,
@@ -157,6 +158,8 @@ impl Member {
             discovery: false,
             trusted: Vec::new(),
             ciphers: Suite::ALL.to_vec(),
+            path_options: PathOptions::default(),
+            relays: true,
         };
         let now = Instant::now();
         let mut router = Router::new(config, [9; 32], now);

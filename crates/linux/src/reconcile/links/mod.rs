@@ -4,6 +4,7 @@
 //! what other programs do to them. They carry a note that marks them as weft's, so that other links are left alone and
 //! `weft reset` finds ours.
 
+mod cards;
 mod faults;
 mod repair;
 
@@ -288,6 +289,7 @@ impl Reconcile for Links {
             Ok(addresses) => {
                 self.addresses = Some(addresses.clone());
                 self.reports.send(Report::Addresses(addresses)).await;
+                self.report_cards().await;
             }
             Err(error) => debug!(%error, "the host's addresses cannot be read"),
         }

@@ -1,0 +1,138 @@
+//! Paths in a handover. The successor goes on with the path in use, the preferred one and the open streams, and finds
+//! the others anew.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use weft_wire::handover::Moment;
+
+use super::path::{Path, Source, Transport};
+use super::stream::Stream;
+use super::{Paths, Start};
+use crate::ConnId;
+use crate::probes::liveness::{Liveness, State};
+use crate::probes::quality::Quality;
+
+/// One path in a handover.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct HandedPath {
+    source: Source,
+    transport: HandedTransport,
+    liveness: HandedLiveness,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+enum HandedTransport {
+    /// With the longest datagram that passes.
+    Udp(u16),
+    /// With its stream, if that is open.
+    Tcp(Option<ConnId>),
+}
+
+/// The address and the heartbeats of a path, as release 0.2.0 hands them over too.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct HandedLiveness {
+    remote: SocketAddr,
+    state: State,
+    replied_at: Option<Moment>,
+    rtt: Option<Duration>,
+    /// Release 0.2.0 calls it `quality`, and could not read our form of it under that name.
+    #[serde(default, alias = "quality")]
+    verdicts: Quality,
+    /// The stamp of the neighbour's newest request, on whichever path.
+    newest_request: Option<u64>,
+    /// Only release 0.2.0 reads this.
+    unanswered: u32,
+}
+
+impl HandedPath {
+    /// The paths of release 0.2.0, the one in use first: one by UDP, and perhaps a stream.
+    pub(crate) fn of_release(
+        udp: HandedLiveness,
+        limit: u16,
+        stream: Option<(ConnId, HandedLiveness)>,
+        is_stream_in_use: bool,
+    ) -> Vec<Self> {
+        let mut paths = vec![Self { source: Source::First, transport: HandedTransport::Udp(limit), liveness: udp }];
+        if let Some((id, liveness)) = stream {
+            let stream = Self { source: Source::Learned, transport: HandedTransport::Tcp(Some(id)), liveness };
+            paths.insert(usize::from(!is_stream_in_use), stream);
+        }
+        paths
+    }
+
+    /// Its data stream, if it has one.
+    pub(crate) fn stream(&self) -> Option<ConnId> {
+        match self.transport {
+            HandedTransport::Udp(_) => None,
+            HandedTransport::Tcp(id) => id,
+        }
+    }
+}
+
+impl Paths {
+    /// The paths that a successor goes on with, the one in use first.
+    pub(crate) fn hand_over(&self, now: Instant) -> Vec<HandedPath> {
+        let others = self.others.iter().filter(|path| path.is_preferred() || path.is_tcp() && path.via().is_some());
+        let paths = [&self.in_use].into_iter().chain(others).map(|path| HandedPath {
+            source: path.source,
+            transport: match &path.transport {
+                Transport::Udp(mtu) => HandedTransport::Udp(mtu.limit()),
+                Transport::Tcp(stream) => HandedTransport::Tcp(stream.probed()),
+            },
+            liveness: self.hand_over_liveness(path, now),
+        });
+        paths.collect()
+    }
+
+    /// The one path by UDP that release 0.2.0 expects in a handover.
+    pub(crate) fn hand_over_udp(&self, now: Instant) -> HandedLiveness {
+        self.hand_over_liveness(self.udp(), now)
+    }
+
+    /// Continues with the paths of a predecessor.
+    pub(crate) fn resume(start: Start, handed: Vec<HandedPath>, now: Instant) -> Option<Self> {
+        let mut paths = Self::new(start, now);
+        let mut resumed: Vec<Path> = handed.into_iter().map(|path| paths.resume_path(path, now)).collect();
+        if resumed.iter().any(|path| path.source == Source::First && path.is_tcp()) {
+            paths.others.clear();
+        }
+        paths.replied_at = resumed.iter().filter_map(|path| path.liveness.replied_at()).max().unwrap_or(now);
+        let mut resumed = resumed.drain(..);
+        paths.in_use = resumed.next()?;
+        paths.others.extend(resumed);
+        paths.plan(now);
+        Some(paths)
+    }
+
+    fn resume_path(&mut self, handed: HandedPath, now: Instant) -> Path {
+        let HandedLiveness { remote, state, replied_at, rtt, verdicts, newest_request, .. } = handed.liveness;
+        self.newest_request = self.newest_request.max(newest_request);
+        let mut path = match handed.transport {
+            HandedTransport::Udp(_) => self.udp_path(remote, handed.source, now),
+            HandedTransport::Tcp(id) => {
+                let stream = id.map_or_else(|| Stream::closed(now), |id| Stream::open(id, now));
+                Path::new(remote, handed.source, Transport::Tcp(stream), now)
+            }
+        };
+        if let (HandedTransport::Udp(limit), Some(mtu)) = (handed.transport, path.mtu_mut()) {
+            mtu.resume(limit, now);
+        }
+        let replied_at = replied_at.map(|moment| moment.at(now));
+        path.liveness = Liveness::resume(state, rtt, replied_at, verdicts);
+        path
+    }
+
+    fn hand_over_liveness(&self, path: &Path, now: Instant) -> HandedLiveness {
+        HandedLiveness {
+            remote: path.address,
+            state: path.liveness.state(),
+            replied_at: path.liveness.replied_at().map(|at| Moment::of(at, now)),
+            rtt: path.liveness.rtt(),
+            verdicts: path.liveness.quality.clone(),
+            newest_request: self.newest_request,
+            unanswered: 0,
+        }
+    }
+}

@@ -1,0 +1,501 @@
+//! The list of paths to one neighbour: each of its addresses, by UDP and by TCP. Frames take the one that costs least.
+//!
+//! [`Paths`] gathers the candidates, probes them with heartbeats, and chooses, much as ICE does (RFC 8445). Each end
+//! chooses for its own frames. The cost of the winner is published as the link's, and [routing](crate::routing) compares
+//! it with detours.
+//!
+//! * `path.rs`, `stream.rs`: one candidate.
+//! * `cost.rs`: what a path costs, and what is published.
+//! * `choice.rs`: which path wins, and why.
+//! * `pacing.rs`, `plan.rs`: how often each is probed.
+//! * `addresses.rs`: where candidates come from.
+//!
+//! Invariants: the number of paths is bounded; the preferred path is always among them; frames move to another address
+//! only after it has answered, or when the neighbour's own heartbeats have moved there.
+
+mod addresses;
+mod choice;
+pub(crate) mod cost;
+mod handover;
+mod hold_down;
+mod pacing;
+mod path;
+mod plan;
+mod stream;
+
+use std::collections::VecDeque;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use weft_wire::control::PathOptions;
+use weft_wire::message::{Heartbeat, Probe};
+
+pub(crate) use addresses::Addresses;
+pub use choice::{Measured, PathStatus, Rank};
+pub(crate) use handover::{HandedLiveness, HandedPath};
+use path::{Path, Source, Transport};
+use stream::Stream;
+
+use crate::probes::liveness::Liveness;
+use crate::probes::path_mtu::{BASE_SIZE, PathMtu};
+use crate::probes::quality::Loss;
+use crate::{ConnId, Reason, Usage};
+
+/// The paths to one neighbour.
+#[derive(Debug)]
+pub(crate) struct Paths {
+    /// The path that frames take, if it is alive.
+    in_use: Path,
+    others: Vec<Path>,
+    addresses: Addresses,
+    /// The MTU of the default network.
+    mtu: u16,
+    /// Whether the control connection has reached the first address, which shows that it is the neighbour's.
+    is_direct: bool,
+    /// Whether the neighbour knows data streams.
+    has_streams: bool,
+    /// What the operators of both ends have set; `None` unless the neighbour keeps a list of paths too.
+    options: Option<PathOptions>,
+    /// Whether TCP to the first address has fallen silent, and no stream has answered since.
+    is_tcp_in_doubt: bool,
+    /// How many neighbours this host has.
+    neighbours: u32,
+    /// Until when frames count as flowing to the neighbour, by this link or by a detour.
+    frames_until: Option<Instant>,
+    /// When a path last answered; at first, when the list was made.
+    replied_at: Instant,
+    /// Heartbeat stamps count microseconds from `epoch`, and never repeat.
+    epoch: Instant,
+    last_stamp: u64,
+    /// The stamp of the neighbour's newest request on its path in use.
+    newest_request: Option<u64>,
+    /// The first number for the size probes of the next path.
+    probe_numbers: u32,
+    actions: VecDeque<Action>,
+}
+
+/// What a connection starts its paths with.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Start {
+    /// Where the neighbour is presumed to take datagrams, and data streams.
+    pub(crate) udp: SocketAddr,
+    pub(crate) tcp: SocketAddr,
+    pub(crate) mtu: u16,
+    pub(crate) is_direct: bool,
+    pub(crate) has_streams: bool,
+    pub(crate) epoch: Instant,
+}
+
+/// The way that a datagram takes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Via {
+    /// UDP, to or from this address.
+    Udp(SocketAddr),
+    /// This data stream.
+    Stream(ConnId),
+}
+
+/// What the caller is to do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    SendHeartbeat(Via, Heartbeat),
+    SendProbe(SocketAddr, Probe),
+    /// Get a data stream to this address under way. `is_first` if the connection was made there.
+    OpenStream {
+        to: SocketAddr,
+        is_first: bool,
+    },
+    CloseStream(ConnId),
+    /// Frames have left this address because it no longer answers.
+    AddressFailed(IpAddr),
+}
+
+/// What the data plane sends frames by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Selection {
+    /// The address for UDP, and the longest datagram that passes.
+    pub(crate) remote: SocketAddr,
+    pub(crate) limit: u16,
+    /// The data stream that frames take instead.
+    pub(crate) stream: Option<ConnId>,
+    /// Whether frames take UDP, and it answers.
+    pub(crate) is_udp_alive: bool,
+}
+
+impl Paths {
+    /// A list with the two paths to the address of the connection. Frames begin with UDP.
+    pub(crate) fn new(start: Start, now: Instant) -> Self {
+        let mut paths = Self {
+            in_use: Path::new(start.udp, Source::First, Transport::Udp(PathMtu::new(start.mtu, 0, now)), now),
+            others: vec![Path::new(start.tcp, Source::First, Transport::Tcp(Stream::closed(now)), now)],
+            addresses: Addresses::default(),
+            mtu: start.mtu,
+            is_direct: start.is_direct,
+            has_streams: start.has_streams,
+            options: None,
+            is_tcp_in_doubt: false,
+            neighbours: 1,
+            frames_until: None,
+            replied_at: now,
+            epoch: start.epoch,
+            last_stamp: 0,
+            newest_request: None,
+            probe_numbers: 0,
+            actions: VecDeque::new(),
+        };
+        paths.update(now);
+        paths
+    }
+
+    /// The neighbour keeps a list of paths too, and the two operators have set these options.
+    pub(crate) fn set_options(&mut self, options: PathOptions, now: Instant) {
+        self.options = Some(options);
+        if self.is_forbidden(&self.in_use) && !self.in_use.liveness.is_tried() && !self.has_worked() {
+            self.begin_with_tcp(now);
+        }
+        self.update(now);
+    }
+
+    /// Sets how many neighbours this host has.
+    pub(crate) fn set_neighbours(&mut self, neighbours: usize) {
+        self.neighbours = u32::try_from(neighbours).unwrap_or(u32::MAX);
+    }
+
+    /// Handles an authentic heartbeat. A request has already been answered.
+    pub(crate) fn handle_heartbeat(&mut self, via: Via, heartbeat: Heartbeat, now: Instant) {
+        if heartbeat.reply {
+            let is_ours = self.all_mut().any(|path| {
+                let retransmits = path.is_tcp();
+                path.liveness.handle_reply(heartbeat.stamp, retransmits, now)
+            });
+            if is_ours {
+                self.replied_at = now;
+                self.is_tcp_in_doubt &= matches!(via, Via::Udp(_));
+            }
+        } else {
+            self.handle_request(via, heartbeat, now);
+        }
+        self.update(now);
+    }
+
+    /// Handles the reply to a probe of size.
+    pub(crate) fn handle_probed(&mut self, answer: Probe, now: Instant) {
+        for mtu in self.all_mut().filter_map(Path::mtu_mut) {
+            mtu.handle_answer(answer, now);
+        }
+        self.update(now);
+    }
+
+    /// The kernel has refused a datagram of this size on the path in use.
+    pub(crate) fn handle_too_long(&mut self, size: u16, now: Instant) {
+        if let Some(mtu) = self.in_use.mtu_mut() {
+            mtu.handle_too_long(size, now);
+        }
+        self.update(now);
+    }
+
+    /// Frames have taken the path in use lately.
+    pub(crate) fn handle_traffic(&mut self, usage: Usage, now: Instant) {
+        if let Some(mtu) = self.in_use.mtu_mut() {
+            mtu.handle_traffic(!usage.is_unanswered, now);
+        }
+        let liveness = &mut self.in_use.liveness;
+        if usage.is_unanswered {
+            liveness.doubt(now);
+        }
+        if usage.is_lossy {
+            liveness.quality.suspect();
+        }
+        if usage.is_busy {
+            liveness.quality.note_busy(now);
+        }
+        self.handle_demand(now);
+    }
+
+    /// Frames were sent to the neighbour lately, by whatever route.
+    pub(crate) fn handle_demand(&mut self, now: Instant) {
+        self.frames_until = Some(now + FRAMES_LINGER);
+        // The link's cost competes with the detour's, so it must not rest on a size that no longer passes.
+        if let Some(mtu) = self.in_use.mtu_mut() {
+            mtu.handle_traffic(true, now);
+        }
+        for mtu in self.all_mut().filter_map(Path::mtu_mut) {
+            mtu.hurry_if_blocked(now);
+        }
+        self.update(now);
+    }
+
+    /// Checks the path in use at once, as after a missed reply.
+    pub(crate) fn doubt(&mut self, now: Instant) {
+        self.in_use.liveness.doubt(now);
+        self.update(now);
+    }
+
+    /// The control connection has fallen silent. Data streams are tried until one shows that TCP still passes.
+    pub(crate) fn doubt_tcp(&mut self, now: Instant) {
+        self.is_tcp_in_doubt = self.has_streams;
+        self.update(now);
+    }
+
+    /// Sends a heartbeat on the path in use, whether one is due or not.
+    pub(crate) fn challenge(&mut self, now: Instant) {
+        self.in_use.liveness.doubt(now);
+        let stamp = self.next_stamp(now);
+        self.actions.extend(send_heartbeat(&mut self.in_use, stamp, false, now));
+        self.update(now);
+    }
+
+    /// We dial a data stream with this number. Returns false if there is no path to that address without one.
+    pub(crate) fn handle_dialling(&mut self, to: SocketAddr, id: ConnId, now: Instant) -> bool {
+        let streams = self.all_mut().filter(|path| path.address == to).filter_map(Path::stream_mut);
+        let is_dialled = streams.filter(|stream| stream.id().is_none()).map(|stream| stream.dial(id, now)).next();
+        self.update(now);
+        is_dialled.is_some()
+    }
+
+    /// Bytes of the preamble came over a stream that we have dialled. Returns whether they complete it.
+    pub(crate) fn handle_preamble(&mut self, id: ConnId, len: usize) -> bool {
+        self.with_stream(id).and_then(Path::stream_mut).is_some_and(|stream| stream.handle_preamble(len))
+    }
+
+    /// A data stream has ended, or could not be opened.
+    pub(crate) fn handle_closed(&mut self, id: ConnId, now: Instant) {
+        let action = self.with_stream(id).and_then(close_stream);
+        self.actions.extend(action);
+        self.update(now);
+    }
+
+    /// Sends what is due.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        self.update(now);
+        let has_trials = self.options.is_some();
+        let mut stamp = self.next_stamp(now);
+        let paths =
+            [(&mut self.in_use, false)].into_iter().chain(self.others.iter_mut().map(|path| (path, has_trials)));
+        for (path, is_trial) in paths {
+            if heartbeat_at(path, now).is_some_and(|at| at <= now) {
+                self.actions.extend(send_heartbeat(path, stamp, is_trial, now));
+                self.last_stamp = stamp;
+                stamp += 1;
+            }
+            self.actions.extend(probe_size(path, now));
+            self.actions.extend(open_stream(path, now));
+        }
+        self.update(now);
+    }
+
+    /// When [`Self::handle_timeout`] is due, and why.
+    pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
+        let timers = self.all().flat_map(|path| {
+            let size = path.mtu().and_then(PathMtu::poll_timeout).filter(|_| path.plan.probes_size);
+            [(heartbeat_at(path, self.replied_at), "heartbeat"), (size, "path MTU"), (path.plan.open_at, "data stream")]
+        });
+        timers.filter_map(|(at, why)| Some((at?, why))).min_by_key(|(at, _)| *at)
+    }
+
+    pub(crate) fn poll_action(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// The heartbeats on the path that frames take.
+    pub(crate) fn liveness(&self) -> &Liveness {
+        &self.in_use.liveness
+    }
+
+    /// The address that frames are sent to.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.in_use.address
+    }
+
+    /// What the data plane is to send frames by.
+    pub(crate) fn selection(&self) -> Selection {
+        let udp = self.udp();
+        Selection {
+            remote: udp.address,
+            limit: udp.mtu().map_or(BASE_SIZE, PathMtu::limit),
+            stream: self.in_use.stream().and_then(Stream::probed),
+            is_udp_alive: !self.in_use.is_tcp() && self.in_use.liveness.is_alive(),
+        }
+    }
+
+    /// The UDP address in use, or else the preferred one, once that has answered.
+    pub(crate) fn proven_udp_address(&self) -> Option<SocketAddr> {
+        let udp = self.udp();
+        udp.liveness.rtt().map(|_| udp.address)
+    }
+
+    /// The largest packet that frames can hold without being split.
+    pub(crate) fn mtu(&self) -> u16 {
+        self.in_use.mtu().map_or(self.mtu, PathMtu::mtu)
+    }
+
+    /// The cost of the path in use, as it is published.
+    pub(crate) fn cost(&self) -> u16 {
+        self.in_use.measured_cost()
+    }
+
+    /// Whether either end is metered.
+    pub(crate) fn is_metered(&self) -> bool {
+        self.options.is_some_and(|options| options.is_metered)
+    }
+
+    /// Whether any path has ever answered.
+    pub(crate) fn has_worked(&self) -> bool {
+        self.all().any(|path| path.liveness.rtt().is_some())
+    }
+
+    /// Whether a path has worked, and all are failing now.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.has_worked() && self.in_use.is_failing()
+    }
+
+    /// When the neighbour counts as dead if no path answers any more.
+    pub(crate) fn dead_at(&self) -> Instant {
+        self.replied_at + DEAD_TIMEOUT
+    }
+
+    /// The data streams, from their dials on.
+    pub(crate) fn streams(&self) -> impl Iterator<Item = ConnId> {
+        self.all().filter_map(|path| path.stream()?.id())
+    }
+
+    /// What an operator could mend about the path that frames take.
+    pub(crate) fn flaw(&self) -> Option<Reason> {
+        let udp = self.udp();
+        if self.is_forbidden(udp) {
+            None
+        } else if udp.liveness.is_alive() && udp.is_blocked() {
+            Some(Reason::LongDatagramsDropped)
+        } else if udp.liveness.is_alive() && udp.liveness.quality.loss() != Loss::Tolerable {
+            Some(Reason::Lossy)
+        } else if self.in_use.is_tcp() {
+            Some(Reason::UdpBlocked(udp.address.port()))
+        } else {
+            self.lost_address().map(Reason::OnBackup).or_else(|| self.blocked_tcp_port().map(Reason::TcpBlocked))
+        }
+    }
+
+    /// The first address, if it has stopped answering although the neighbour still has it.
+    fn lost_address(&self) -> Option<IpAddr> {
+        let preferred = self.others.iter().find(|path| path.is_preferred())?;
+        let is_lost = preferred.liveness.rtt().is_some() && !preferred.liveness.is_alive();
+        let is_still_named = self.addresses.listening.iter().any(|named| named.ip() == preferred.address.ip());
+        (is_lost && is_still_named).then_some(preferred.address.ip())
+    }
+
+    /// The neighbour's port, if TCP is in doubt at an address where UDP works.
+    fn blocked_tcp_port(&self) -> Option<u16> {
+        let first = self.others.iter().find(|path| self.is_tcp_to_prove(path))?;
+        (first.address.ip() == self.in_use.address.ip()).then_some(first.address.port())
+    }
+
+    /// Whether a path is probed only to find out whether TCP passes.
+    fn is_tcp_to_prove(&self, path: &Path) -> bool {
+        self.is_tcp_in_doubt && path.is_tcp() && path.source == Source::First
+    }
+
+    /// Draws all consequences of a change.
+    fn update(&mut self, now: Instant) {
+        self.close_streams(now);
+        self.forget_learned(now);
+        self.plan(now);
+        let before = self.in_use.via();
+        self.choose(now);
+        if self.in_use.via() != before {
+            self.plan(now);
+        }
+    }
+
+    /// Closes the streams that are silent, and those that neither end has a use for.
+    fn close_streams(&mut self, now: Instant) {
+        // The neighbour shows its use with each heartbeat.
+        let unneeded_after = self.steady_interval(true, now) + STREAM_PATIENCE;
+        let paths = [(&mut self.in_use, true)].into_iter().chain(self.others.iter_mut().map(|path| (path, false)));
+        for (path, is_in_use) in paths {
+            let Transport::Tcp(stream) = &mut path.transport else {
+                continue;
+            };
+            if is_in_use || path.plan.is_watching() {
+                stream.needed_at = now;
+            }
+            let progress = stream.tried_at.max(path.liveness.replied_at());
+            let is_silent = !path.liveness.is_alive() && progress.is_some_and(|at| now >= at + STREAM_PATIENCE);
+            if is_silent || now >= stream.needed_at + unneeded_after {
+                self.actions.extend(close_stream(path));
+            }
+        }
+    }
+
+    fn has_frames(&self, now: Instant) -> bool {
+        self.frames_until.is_some_and(|until| now < until)
+    }
+
+    /// The path in use if that is UDP, or else the preferred one.
+    fn udp(&self) -> &Path {
+        let preferred = self.others.iter().find(|path| path.is_preferred());
+        preferred.filter(|_| self.in_use.is_tcp()).unwrap_or(&self.in_use)
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Path> {
+        [&self.in_use].into_iter().chain(&self.others)
+    }
+
+    fn all_mut(&mut self) -> impl Iterator<Item = &mut Path> {
+        [&mut self.in_use].into_iter().chain(&mut self.others)
+    }
+
+    fn with_stream(&mut self, id: ConnId) -> Option<&mut Path> {
+        self.all_mut().find(|path| path.stream().and_then(Stream::id) == Some(id))
+    }
+
+    fn next_stamp(&mut self, now: Instant) -> u64 {
+        let micros = u64::try_from(now.saturating_duration_since(self.epoch).as_micros()).unwrap_or(u64::MAX / 2);
+        self.last_stamp = micros.max(self.last_stamp + 1);
+        self.last_stamp
+    }
+}
+
+/// When a path's next heartbeat is due. `past` stands for "at once".
+fn heartbeat_at(path: &Path, past: Instant) -> Option<Instant> {
+    path.via()?;
+    Some(path.liveness.next_probe(path.plan.pace?).unwrap_or(past))
+}
+
+fn send_heartbeat(path: &mut Path, stamp: u64, trial: bool, now: Instant) -> Option<Action> {
+    let via = path.via()?;
+    if path.plan.is_budgeted && path.liveness.is_alive() {
+        path.budget.spend(now);
+    }
+    path.liveness.probe(stamp, now);
+    Some(Action::SendHeartbeat(via, Heartbeat { reply: false, trial, stamp }))
+}
+
+fn probe_size(path: &mut Path, now: Instant) -> Option<Action> {
+    if !path.plan.probes_size {
+        return None;
+    }
+    let reachability = path.liveness.reachability();
+    let probe = path.mtu_mut()?.handle_timeout(reachability, now)?;
+    Some(Action::SendProbe(path.address, probe))
+}
+
+fn open_stream(path: &mut Path, now: Instant) -> Option<Action> {
+    path.plan.open_at.take_if(|at| *at <= now)?;
+    let stream = path.stream_mut()?;
+    stream.tried_at = Some(now);
+    stream.retry.grow();
+    Some(Action::OpenStream { to: path.address, is_first: path.source == Source::First })
+}
+
+fn close_stream(path: &mut Path) -> Option<Action> {
+    let id = path.stream_mut()?.close()?;
+    path.liveness.reset();
+    Some(Action::CloseStream(id))
+}
+
+/// For how long after a frame a link does not count as idle.
+const FRAMES_LINGER: Duration = Duration::from_secs(5);
+/// How long a stream is kept without a reply, or without a use.
+const STREAM_PATIENCE: Duration = Duration::from_secs(12);
+/// The connection ends after this long without a reply on any path.
+const DEAD_TIMEOUT: Duration = Duration::from_secs(30);

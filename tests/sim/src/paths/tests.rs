@@ -1,0 +1,245 @@
+//! Single cases of paths, each with the figure that the manual gives for it.
+
+use weft_router::Rank;
+use weft_wire::control::PathOptions;
+
+use super::*;
+use crate::handover::Outcome;
+use crate::peer::Settings;
+
+const UPLINK: Wire = Wire { from: 1, to: 0, card: Card::Uplink };
+const LAN: Wire = Wire { card: Card::Lan, ..UPLINK };
+
+/// Hosts on wires without jitter. `adapt` changes the settings of host 1.
+fn hosts(seed: u64, count: usize, adapt: impl Fn(&mut Settings)) -> World {
+    let mut world = World::new(seed);
+    world.net.weather.delay_ms = 1;
+    for n in 0..count {
+        let mut settings = Settings::new(n);
+        if n == 1 {
+            adapt(&mut settings);
+        }
+        world.add(settings);
+    }
+    world
+}
+
+fn set_both_ways(world: &mut World, wire: Wire, flaw: Flaw) {
+    world.net.wires.flaws.extend([(wire, flaw), (wire.back(), flaw)]);
+}
+
+fn delayed(ms: u64) -> Flaw {
+    Flaw { delay: Duration::from_millis(ms), ..Flaw::default() }
+}
+
+fn is_over_tcp(world: &World) -> [bool; 2] {
+    [(0, 1), (1, 0)].map(|(from, to)| world.paths_between(from, to)[0].is_tcp)
+}
+
+fn terminations(world: &World) -> u64 {
+    world.peers.iter().filter_map(|peer| peer.up.as_ref()).map(|up| up.status().counters().terminations).sum()
+}
+
+#[test]
+fn links_and_routes_follow_the_wires() {
+    for seed in [0, 3] {
+        paths(seed, Broken::Nothing);
+    }
+}
+
+#[test]
+fn a_better_path_is_taken_within_thirty_seconds() {
+    let flaws = [
+        Flaw { is_dead: true, ..Flaw::default() },
+        Flaw { udp_loss: 100, tcp_loss: 100, ..Flaw::default() },
+        Flaw { blocks_udp: true, ..Flaw::default() },
+        delayed(60),
+    ];
+    for (seed, flaw) in (0..).zip(flaws) {
+        let mut world = hosts(seed, 2, |_| {});
+        world.net.wires.lans.extend([(0, 0), (1, 0)]);
+        set_both_ways(&mut world, UPLINK, delayed(10));
+        let mut traffic = Traffic::begin(world);
+        for flaw in [Flaw::default(), flaw, Flaw::default()] {
+            set_both_ways(&mut traffic.world, LAN, flaw);
+            let took = traffic.wait_until_best();
+            println!("{flaw:?}: {took:?}");
+            assert!(took <= Duration::from_secs(30), "{flaw:?}: {took:?}");
+        }
+        assert_eq!(terminations(&traffic.world), 0);
+    }
+}
+
+#[test]
+fn hosts_fall_back_to_tcp_and_return_without_losing_their_link() {
+    for seed in 0..10 {
+        let mut world = World::of(seed, 2);
+        world.connect(1, 0);
+        world.settle();
+        let way = if seed % 2 == 0 { (0, 1) } else { (1, 0) };
+        for is_cut in [true, false, true] {
+            world.net.udp_cut = is_cut.then_some(way).into_iter().collect();
+            for _ in 0..600 {
+                world.run_ms(100);
+                assert!(world.frames_pass(0, 1), "{}", world.replay());
+            }
+            assert_eq!(is_over_tcp(&world), [is_cut; 2]);
+            assert_eq!(world.net.pipes.len(), if is_cut { 4 } else { 2 });
+            world.exchange_frames();
+        }
+    }
+}
+
+#[test]
+fn hosts_that_never_had_udp_keep_their_stream_over_handovers_and_get_another_when_it_breaks() {
+    let mut world = World::of(1, 2);
+    world.net.udp_cut.extend([(0, 1), (1, 0)]);
+    world.connect(1, 0);
+    assert!(world.settle() < Duration::from_secs(4));
+    let pipes: Vec<_> = world.net.pipes.keys().copied().collect();
+    for n in [0, 1, 0, 1] {
+        assert!(world.hand_over(n, Outcome::Done));
+        world.exchange_frames();
+        world.run_secs(40);
+        assert!(world.net.pipes.keys().eq(&pipes));
+    }
+    for _ in 0..10 {
+        world.break_a_pipe();
+        world.run_secs(1);
+        world.settle();
+        assert_eq!(is_over_tcp(&world), [true; 2]);
+    }
+}
+
+#[test]
+fn floods_avoid_a_lossy_link_too() {
+    let mut traffic = Traffic::begin(hosts(2, 3, |_| {}));
+    let lossy = Flaw { udp_loss: 130, tcp_loss: 130, ..Flaw::default() };
+    traffic.world.net.wires.flaws.insert(Wire { from: 1, to: 2, card: Card::Uplink }, lossy);
+    traffic.wait_until_best();
+    (0..20).for_each(|_| traffic.world.exchange_frames());
+}
+
+#[test]
+fn a_reset_of_the_control_connection_loses_no_frame_and_no_gossip() {
+    for seed in 0..10 {
+        let Traffic { mut world, containers } = Traffic::begin(hosts(seed, 2, |_| {}));
+        let mut sent = Vec::new();
+        for tick in 0..300 {
+            if tick == 20 {
+                world.launch(0);
+                world.run_ms(seed * 5);
+                world.break_a_pipe();
+            }
+            if tick == 150 {
+                assert!(world.hand_over(usize::from(seed % 2 == 0), Outcome::Done));
+            }
+            let (from, to) = (tick % 2, 1 - tick % 2);
+            sent.push((world.send_frame(containers[from], Some(containers[to])).unwrap(), to));
+            world.run_ms(10);
+        }
+        assert!(sent.iter().all(|(frame, to)| world.model.deliveries(*frame, *to, world.peers[*to].run) == 1));
+        world.launch(1);
+        world.run_secs(300);
+        world.settle();
+        assert_eq!((terminations(&world), world.net.pipes.len()), (0, 0));
+    }
+}
+
+#[test]
+fn a_router_that_dies_is_missed_within_a_second_and_a_half() {
+    let mut world = Traffic::begin(hosts(1, 2, |_| {})).world;
+    world.kill(1, false);
+    world.run_ms(1500);
+    assert!(world.peers[0].up().router().connected().is_empty());
+}
+
+#[test]
+fn hosts_behind_nats_go_on_without_the_public_host() {
+    let mut world = hosts(1, 3, |_| {});
+    world.net.wires.behind_nat.extend([1, 2]);
+    let mut traffic = Traffic::begin(world);
+    traffic.wait_until_best();
+    let world = &mut traffic.world;
+    world.kill(0, true);
+    // Longer than keys and names live without a control connection.
+    world.run_secs(600);
+    world.launch(1);
+    world.settle();
+    assert_eq!(world.route(1, 2), Ok(vec![1, 2]));
+}
+
+#[test]
+fn no_route_leads_through_a_host_that_does_not_relay_and_through_a_metered_one_only_as_a_last_resort() {
+    let dead = Flaw { is_dead: true, ..Flaw::default() };
+    let direct = Wire { from: 0, to: 2, card: Card::Uplink };
+    for relays in [false, true] {
+        let mut world = hosts(1, 3, |settings| {
+            settings.relays = relays;
+            settings.path_options.is_metered = relays;
+        });
+        set_both_ways(&mut world, direct, delayed(150));
+        let mut traffic = Traffic::begin(world);
+        (0..20).for_each(|_| drop(traffic.round()));
+        assert_eq!(traffic.world.route(0, 2), Ok(vec![0, 2]));
+        set_both_ways(&mut traffic.world, direct, dead);
+        (0..10).for_each(|_| drop(traffic.round()));
+        assert_eq!(traffic.world.route(0, 2).ok(), relays.then(|| vec![0, 1, 2]));
+        assert_eq!(traffic.world.route(2, 1), Ok(vec![2, 1]));
+    }
+}
+
+#[test]
+fn tcp_is_forced_by_either_end_also_by_a_restart() {
+    for forcing in [0, 1] {
+        let mut world = Traffic::begin(hosts(1, 2, |_| {})).world;
+        for is_tcp_only in [true, false] {
+            world.peers[forcing].settings.path_options.is_tcp_only = is_tcp_only;
+            assert!(world.hand_over(forcing, Outcome::Done));
+            world.run_secs(30);
+            assert_eq!(is_over_tcp(&world), [is_tcp_only; 2]);
+            assert_eq!(world.paths_between(0, 1).iter().any(|path| path.rank == Rank::Forbidden), is_tcp_only);
+            world.exchange_frames();
+        }
+        assert_eq!(terminations(&world), 0);
+    }
+    let mut world = hosts(1, 2, |settings| settings.path_options.is_tcp_only = true);
+    world.connect(1, 0);
+    assert!(world.settle() < Duration::from_secs(1));
+    assert_eq!(is_over_tcp(&world), [true; 2]);
+}
+
+/// Both directions of one link, with all headers, over an hour that begins ten minutes after the last frame.
+#[test]
+fn an_idle_link_costs_under_forty_megabytes_a_day_and_a_metered_one_under_ten() {
+    let far = delayed(25);
+    let cases = [
+        ("clean", Flaw::default(), 1),
+        ("far", far, 1),
+        ("jitter", far, 30),
+        ("3 % loss", Flaw { udp_loss: 15, tcp_loss: 15, ..far }, 1),
+        ("12 % loss", Flaw { udp_loss: 60, tcp_loss: 60, ..far }, 1),
+        ("40 % loss of UDP", Flaw { udp_loss: 225, ..far }, 1),
+        ("narrow", Flaw { limit: Some(1200), ..far }, 1),
+        ("UDP blocked", Flaw { blocks_udp: true, ..far }, 1),
+    ];
+    for (case, flaw, jitter) in cases {
+        for (is_metered, most) in [(false, 40), (true, 10)] {
+            let mut world =
+                hosts(1, 2, |settings| settings.path_options = PathOptions { is_metered, is_tcp_only: false });
+            world.net.weather.delay_ms = jitter;
+            // Each has a second address that the other cannot reach.
+            world.net.wires.lans.extend([(0, 0), (1, 1)]);
+            set_both_ways(&mut world, UPLINK, flaw);
+            let mut world = Traffic::begin(world).world;
+            world.unchecked = true;
+            world.run_secs(600);
+            let before = world.net.carried.bytes;
+            world.run_secs(3600);
+            let megabytes = (world.net.carried.bytes - before) as f64 * 24.0 / 1e6;
+            println!("{case}, metered {is_metered}: {megabytes:.1} MB a day");
+            assert!(megabytes < f64::from(most), "{case}, metered {is_metered}: {megabytes:.1} MB a day");
+            assert_eq!(terminations(&world), 0);
+        }
+    }
+}
