@@ -12,7 +12,11 @@ const OF_ENGINES: &str = "/(docker|containerd|containers/storage|nomad|cni/resul
 
 pub(super) fn check<E: Engine>(bed: &Bed) {
     let refused = bed.on(HOST, &["weft", "uninstall"]).any_failure();
-    assert!(refused.contains("containers depend on weft") && refused.contains("attached now"), "{refused}");
+    assert!(refused.contains("containers depend on weft"), "{refused}");
+    // A container is listed once: under its engine's network, if that can be asked.
+    let is_listed =
+        |line: &str| line.contains("attached now: ") || line.contains("'s network ") && line.contains("web");
+    assert!(refused.lines().any(is_listed), "{refused}");
     bed.ok(HOST, &["weft", "status"]);
 
     E::release(bed);
