@@ -146,8 +146,10 @@ fn a_second_card_takes_over_without_a_new_connection_and_gives_way_again() {
     wait_for_address(&lab, "192.0.2.1", SOON);
     sh(&lab, "host1", "weft dns add --name later netns:c1");
     lab.pings("c2", "later", SOON);
-    let checked = lab.exec("host2", &["weft", "check"]).stdout;
-    assert!(checked.contains("does not answer any more, so frames take another address"), "{checked}");
+    eventually("the lost address is named", SOON, || {
+        let checked = lab.exec("host2", &["weft", "check"]).stdout;
+        ensure(checked.contains("does not answer any more, so frames take another address"), checked)
+    });
     mend(&lab);
     wait_for_address(&lab, "198.18.0.1", SOON * 4);
     assert_eq!(HOSTS.map(|host| terminations(&lab, host)), [0; 2]);
