@@ -28,9 +28,10 @@ const BOUND: Duration = Duration::from_secs(400);
 /// For how long all must have been right and unchanged before the links count as settled, and for how long it must stay so.
 const SETTLED_SECS: u64 = 40;
 const STEADY_SECS: u64 = 60;
-/// The first of these where a wire loses a little. A verdict of loss takes that long to end there.
+/// The first of these where verdicts change slowly: that on loss where a wire loses a little, and those on delay where
+/// both transports are lossy.
 const SETTLED_WITH_LOSS_SECS: u64 = 180;
-/// The loss of such a wire, per mille.
+/// A loss that is tolerated, per mille.
 const LITTLE_LOSS: u64 = 30;
 /// The longest frame of a network with the default MTU.
 const FULL_FRAME: usize = 1390;
@@ -114,8 +115,8 @@ impl Traffic {
         let mut right_since = began;
         let mut moved_at = began;
         let mut ways = self.world.ways();
-        let loses_a_little = self.world.net.wires.flaws.values().any(|flaw| flaw.udp_loss == LITTLE_LOSS);
-        let settled = Duration::from_secs(if loses_a_little { SETTLED_WITH_LOSS_SECS } else { SETTLED_SECS });
+        let is_slow = self.world.net.wires.flaws.values().any(|flaw| flaw.udp_loss == LITTLE_LOSS || flaw.tcp_loss > 0);
+        let settled = Duration::from_secs(if is_slow { SETTLED_WITH_LOSS_SECS } else { SETTLED_SECS });
         while self.world.now < right_since + settled {
             self.round();
             let changed = self.world.change_since(&ways);
