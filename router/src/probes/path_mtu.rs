@@ -131,8 +131,8 @@ impl PathMtu {
     pub(crate) fn handle_traffic(&mut self, heard: bool, now: Instant) {
         let good_for = if heard { CONFIRMED_LIFETIME } else { CONFIRMED_LIFETIME_UNHEARD };
         let old = self.confirmed.is_none_or(|at| now >= at + good_for);
-        // There is nothing to fall back to below the base size.
-        if self.probing.is_none() && old && self.limit > BASE_SIZE {
+        // Even the base size may stop passing. A path that is blocked already is tried again by a timer.
+        if self.probing.is_none() && old && !self.is_blocked {
             self.probe(self.limit, MAX_CONFIRMATIONS, now);
         }
     }

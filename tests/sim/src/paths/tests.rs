@@ -48,6 +48,16 @@ fn links_and_routes_follow_the_wires() {
 }
 
 #[test]
+fn a_path_that_carried_only_the_base_size_is_left_when_it_drops_that_too() {
+    let mut traffic = Traffic::begin(hosts(1, 2, |_| {}));
+    for (limit, needs_tcp) in [(550, false), (300, true)] {
+        set_both_ways(&mut traffic.world, UPLINK, Flaw { limit: Some(limit), ..Flaw::default() });
+        traffic.wait_until_best();
+        assert_eq!(is_over_tcp(&traffic.world), [needs_tcp; 2]);
+    }
+}
+
+#[test]
 fn a_better_path_is_taken_within_thirty_seconds() {
     let flaws = [
         Flaw { is_dead: true, ..Flaw::default() },
