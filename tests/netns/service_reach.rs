@@ -164,6 +164,7 @@ fn labels_make_a_service_which_goes_with_its_last_container() {
     lab.crash("host1");
     sh(&lab, "host1", "weft launch");
     assert_eq!(lookup("host1"), address);
+    come_to(&lab, "the other hosts have dialled it again", "c3", &web, &[by(&one)]);
 
     let staying = lab.helper("c3", &["service-stay", &web]);
     attach(&lab, "host1", "c1", &["app=none"]);
