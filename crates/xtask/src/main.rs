@@ -154,6 +154,12 @@ fn program() -> Result<release::Program, String> {
     Platform::host()?.program()
 }
 
+/// Builds the optimised program, as a user does.
+fn optimised_program() -> Result<PathBuf, String> {
+    cargo("build", "build --release --locked").run()?;
+    built("release/weft")
+}
+
 /// Three hosts on this machine, with a program that `cargo xtask test` need not build again.
 fn lab() -> Result<(), String> {
     Step::new("lab", suite::program()?).args(["lab"]).run_untimed()

@@ -6,8 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::debian::finish;
-use crate::step::cargo;
-use crate::{built, in_parallel, install_packages, iperf, needs_namespaces};
+use crate::{built, in_parallel, install_packages, iperf, needs_namespaces, optimised_program};
 
 const THREADS: [&str; 4] = ["1", "2", "4", "8"];
 /// The other hosts' containers.
@@ -18,7 +17,7 @@ const ROUNDS: usize = 3;
 pub(crate) fn measure() -> Result<(), String> {
     needs_namespaces()?;
     install_packages(&[("iperf3", "iperf3")])?;
-    cargo("build", "build --release --locked").run()?;
+    optimised_program()?;
     let mut rows = THREADS.map(|threads| (threads, Vec::new(), Vec::new()));
     for _ in 0..ROUNDS {
         for (threads, sent, received) in &mut rows {

@@ -2,12 +2,13 @@
 
 use serde_json::Value;
 
+use super::everyday;
 use super::hosts::Hosts;
 
 /// One row of the table.
 pub(super) struct Case {
     pub(super) name: &'static str,
-    pub(super) load: Load,
+    load: Load,
     has_offloads: bool,
     /// Which incoming packets the hosts drop, in the words of nftables.
     drops: Option<&'static str>,
@@ -15,21 +16,35 @@ pub(super) struct Case {
 
 /// What the containers send.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Load {
+enum Load {
     /// So many TCP streams, in Gbit/s.
     Streams(u8),
     /// UDP datagrams of 64 bytes, in thousands that arrive each second.
     SmallPackets,
     /// Requests and replies of that size, in microseconds.
     RoundTrip,
+    /// So many clients of Redis, in thousands of requests each second.
+    Redis(u32),
+    /// Clients of nginx, in thousands of requests each second.
+    Nginx,
+    /// So many pings a second, in percent of a processor that the daemons use.
+    Pings(u32),
+    /// Nothing, in megabytes that a daemon has resident.
+    Rest,
 }
 
 const fn case(name: &'static str, load: Load, has_offloads: bool, drops: Option<&'static str>) -> Case {
     Case { name, load, has_offloads, drops }
 }
 
-/// The last one leaves the contenders without UDP.
-pub(super) const CASES: [Case; 10] = [
+/// Memory is measured before any load has filled buffers. The last case leaves the contenders without UDP.
+pub(super) const CASES: [Case; 16] = [
+    case("a daemon at rest, resident MB", Load::Rest, true, None),
+    case("1,000 pings a second, % of a processor", Load::Pings(1000), true, None),
+    case("6,000 pings a second, % of a processor", Load::Pings(6000), true, None),
+    case("Redis with 1 client, 1000 requests/s", Load::Redis(1), true, None),
+    case("Redis with 50 clients, 1000 requests/s", Load::Redis(50), true, None),
+    case("nginx with 10 kB, 1000 requests/s", Load::Nginx, true, None),
     case("1 stream, Gbit/s", Load::Streams(1), true, None),
     case("4 streams", Load::Streams(4), true, None),
     case("64-byte UDP, 1000/s", Load::SmallPackets, true, None),
@@ -50,6 +65,12 @@ pub(super) const CASES: [Case; 10] = [
 const SECONDS: u8 = 3;
 
 impl Case {
+    /// Whether the chart shows this case.
+    pub(super) fn is_charted(&self) -> bool {
+        let is_typical = matches!(self.load, Load::Pings(_) | Load::Redis(_) | Load::Nginx | Load::Streams(1));
+        is_typical && self.has_offloads && self.drops.is_none()
+    }
+
     /// `None` if the containers do not reach each other.
     pub(super) fn measure(&self, hosts: &mut Hosts) -> Result<Option<f64>, String> {
         let (on, off) = if self.has_offloads { ("on", "off") } else { ("off", "on") };
@@ -79,14 +100,17 @@ impl Load {
                 Ok(arrived / number(&sum["seconds"])? / 1e3)
             }
             Self::RoundTrip => {
-                // A second server finds the port taken, and ends.
-                hosts.spawn("c2", "sockperf server -p 11111")?;
-                hosts.wait("c2", "ss -Hlun | grep -q :11111")?;
-                let report = hosts.run("c1", "sockperf ping-pong -i 10.32.0.2 -p 11111 -t 1 -m 64 --full-rtt")?;
+                hosts.serve(11111, "sockperf server -p 11111")?;
+                let command = format!("sockperf ping-pong -i {} -p 11111 -t 1 -m 64 --full-rtt", hosts.server);
+                let report = hosts.run("c1", &command)?;
                 let median = report.lines().find(|line| line.contains("percentile 50.000"));
                 let median = median.and_then(|line| line.rsplit(' ').next()?.parse().ok());
                 median.ok_or_else(|| format!("sockperf says no median:\n{report}"))
             }
+            Self::Redis(clients) => everyday::redis(hosts, clients),
+            Self::Nginx => everyday::nginx(hosts),
+            Self::Pings(rate) => everyday::processor_use(hosts, rate),
+            Self::Rest => everyday::memory(hosts),
         }
     }
 }
@@ -94,9 +118,8 @@ impl Load {
 /// The end of the report of one run.
 fn iperf(hosts: &mut Hosts, options: &str) -> Result<Value, String> {
     hosts.wait("c2", "! ss -Hltn | grep -q :5201")?;
-    hosts.spawn("c2", "iperf3 -s -1")?;
-    hosts.wait("c2", "ss -Hltn | grep -q :5201")?;
-    let report = hosts.run("c1", &format!("timeout 60 iperf3 -J -t{SECONDS} -c 10.32.0.2 {options}"))?;
+    hosts.serve(5201, "iperf3 -s -1")?;
+    let report = hosts.run("c1", &format!("timeout 60 iperf3 -J -t{SECONDS} -c {} {options}", hosts.server))?;
     let mut report: Value = serde_json::from_str(&report).map_err(|error| format!("iperf3: {error}"))?;
     match report["error"].as_str() {
         Some(error) => Err(format!("iperf3: {error}")),

@@ -5,8 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use super::hosts::{Hosts, SIDES, namespace};
-use crate::step::cargo;
-use crate::{built, debian, failed_at, write_file};
+use crate::{debian, failed_at, optimised_program, write_file};
 
 /// One overlay.
 pub(super) struct Contender {
@@ -16,8 +15,9 @@ pub(super) struct Contender {
     pub(super) set_up: fn(&mut Hosts, &Programs) -> Result<(), String>,
 }
 
-pub(super) const CONTENDERS: [Contender; 6] = [
+pub(super) const CONTENDERS: [Contender; 7] = [
     Contender { name: "weft", is_there: |_| true, set_up: |hosts, programs| weft(hosts, &programs.weft, "") },
+    Contender { name: "policy and service", is_there: |_| true, set_up: weft_with_policy_and_service },
     Contender {
         name: "weft, last release",
         is_there: |programs| programs.released.exists(),
@@ -43,7 +43,7 @@ pub(super) struct Programs {
 impl Programs {
     /// Builds weft and fetches the others. Those of Debian 13 are taken everywhere, since older ones lack offloads.
     pub(super) fn get() -> Result<Self, String> {
-        cargo("build", "build --release --locked").run()?;
+        let weft = optimised_program()?;
         let root = debian::cache("overlays-trixie")?;
         if let Err(why) = debian::unpack("trixie", &["wireguard-go", "nebula"], &root) {
             println!("wireguard-go and nebula are left out: {why}");
@@ -52,11 +52,7 @@ impl Programs {
         if released.is_empty() {
             println!("The last release is left out: WEFT_RELEASED does not name its program");
         }
-        Ok(Self {
-            weft: built("release/weft")?,
-            released: released.rsplit(':').next().unwrap_or_default().into(),
-            peers: root.join("usr/bin"),
-        })
+        Ok(Self { weft, released: released.rsplit(':').next().unwrap_or_default().into(), peers: root.join("usr/bin") })
     }
 
     fn has_peers(&self) -> bool {
@@ -69,16 +65,37 @@ fn weft(hosts: &mut Hosts, program: &Path, flags: &str) -> Result<(), String> {
     for (n, _) in SIDES {
         let own = format!("--nickname host{n} --state-dir $PWD/state{n} --no-plugin --no-proxy {flags}");
         let launch = format!("{} launch --foreground --password a-benchmark-password {own} 192.168.99.1", weft(n));
-        hosts.spawn(&format!("host{n}"), &launch)?;
+        hosts.start_daemon(&format!("host{n}"), &launch)?;
     }
     let ready = if flags.is_empty() { "established" } else { "established.*fastdp" };
     for (n, _) in SIDES {
         let (host, container) = (format!("host{n}"), namespace(&format!("c{n}")));
         hosts.wait(&host, &format!("{} status connections | grep -v 'no fastdp' | grep -q '{ready}'", weft(n)))?;
-        hosts.run(&host, &format!("{} attach 10.32.0.{n}/24 netns:{container}", weft(n)))?;
+        hosts.run(&host, &format!("{} attach --label side={n} 10.32.0.{n}/24 netns:{container}", weft(n)))?;
     }
     Ok(())
 }
+
+/// The server admits only the client, which reaches it through a service.
+fn weft_with_policy_and_service(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
+    weft(hosts, &programs.weft, "")?;
+    write_file(&hosts.folder.join("policy.yaml"), POLICY)?;
+    hosts.server = "10.32.0.9";
+    let weft = format!("{} --socket $PWD/2.sock", programs.weft.display());
+    let ports = "--port 5201 --port 5201/udp --port 11111/udp --port 6379 --port 8080";
+    hosts.run("host2", &format!("{weft} policy apply policy.yaml"))?;
+    hosts.run("host2", &format!("{weft} service add server --label side=2 --address {}/24 {ports}", hosts.server))?;
+    hosts.wait("c1", "nft list ruleset | grep -q 10.32.0.2")
+}
+
+const POLICY: &str = r#"apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: server }
+spec:
+  podSelector: { matchLabels: { side: "2" } }
+  ingress:
+  - from: [ podSelector: { matchLabels: { side: "1" } } ]
+"#;
 
 fn vxlan(hosts: &Hosts) -> Result<(), String> {
     for (n, other) in SIDES {
@@ -112,7 +129,7 @@ fn wireguard(hosts: &mut Hosts, programs: &Programs) -> Result<(), String> {
         let socket = PathBuf::from(format!("/var/run/wireguard/{link}.sock"));
         // One that was killed in an earlier round has left its socket.
         let _ = std::fs::remove_file(&socket);
-        hosts.spawn(&host, &format!("{}/wireguard-go -f {link}", programs.peers.display()))?;
+        hosts.start_daemon(&host, &format!("{}/wireguard-go -f {link}", programs.peers.display()))?;
         hosts.wait(&host, &format!("test -S {}", socket.display()))?;
         let ([private, _], [_, public]) = (WIREGUARD_KEYS[usize::from(n - 1)], WIREGUARD_KEYS[usize::from(other - 1)]);
         let settings = format!(
@@ -146,7 +163,7 @@ firewall: {{outbound: {any}, inbound: {any}}}
 "
         );
         write_file(&hosts.folder.join(format!("{n}.yml")), settings)?;
-        hosts.spawn(&host, &format!("{programs}/nebula -config {n}.yml"))?;
+        hosts.start_daemon(&host, &format!("{programs}/nebula -config {n}.yml"))?;
         hosts.wait(&host, "ip route show dev neb0 | grep -q 10.32")?;
         give_to_container(hosts, n, "neb0")?;
     }

@@ -20,7 +20,11 @@ const SETTINGS: &str = "ip link set lo up; cd /proc/sys/net
 pub(super) struct Hosts {
     /// For the files of a contender, and the working directory of all commands.
     pub(super) folder: PathBuf,
-    daemons: Vec<Child>,
+    /// The address at which the client in `c1` reaches the servers in `c2`.
+    pub(super) server: &'static str,
+    /// The processes of the overlay itself, one on each host.
+    pub(super) daemon_pids: Vec<u32>,
+    children: Vec<Child>,
 }
 
 /// The full name of a place's namespace.
@@ -32,7 +36,7 @@ impl Hosts {
     pub(super) fn new() -> Result<Self, String> {
         let folder = std::env::temp_dir().join(namespace("files"));
         fs::create_dir_all(&folder).map_err(failed_at(&folder))?;
-        let hosts = Self { folder, daemons: Vec::new() };
+        let hosts = Self { folder, server: "10.32.0.2", daemon_pids: Vec::new(), children: Vec::new() };
         for place in PLACES {
             finish(Command::new("ip").args(["netns", "add", &namespace(place)]))?;
             hosts.run(place, SETTINGS)?;
@@ -54,12 +58,30 @@ impl Hosts {
         SIDES.iter().try_for_each(|(n, _)| self.run(&format!("host{n}"), script).map(drop))
     }
 
-    /// Starts a program that runs until the hosts go.
-    pub(super) fn spawn(&mut self, place: &str, program: &str) -> Result<(), String> {
-        let mut command = self.command(place, &format!("exec {program}"));
-        let daemon = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        self.daemons.push(daemon.map_err(|error| format!("{program}: {error}"))?);
+    /// Starts the overlay's daemon on a host.
+    pub(super) fn start_daemon(&mut self, host: &str, program: &str) -> Result<(), String> {
+        let pid = self.spawn(host, program)?;
+        self.daemon_pids.push(pid);
         Ok(())
+    }
+
+    /// Starts a server in `c2` unless one has this port already, and waits until it listens.
+    pub(super) fn serve(&mut self, port: u16, program: &str) -> Result<(), String> {
+        let listens = format!("ss -Hltun sport = :{port} | grep -q .");
+        if self.run("c2", &listens).is_err() {
+            self.spawn("c2", program)?;
+        }
+        self.wait("c2", &listens)
+    }
+
+    /// Starts a program that runs until the hosts go, and returns its process ID.
+    fn spawn(&mut self, place: &str, program: &str) -> Result<u32, String> {
+        let mut command = self.command(place, &format!("exec {program}"));
+        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let child = child.map_err(|error| format!("{program}: {error}"))?;
+        let pid = child.id();
+        self.children.push(child);
+        Ok(pid)
     }
 
     /// Waits up to half a minute for a script to succeed.
@@ -83,8 +105,8 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        for daemon in &mut self.daemons {
-            let _ = daemon.kill().and_then(|()| daemon.wait());
+        for child in &mut self.children {
+            let _ = child.kill().and_then(|()| child.wait());
         }
         for place in PLACES {
             let _ = finish(Command::new("ip").args(["netns", "delete", &namespace(place)]));

@@ -4,6 +4,7 @@
 
 mod cases;
 mod contenders;
+mod everyday;
 mod hosts;
 mod report;
 
@@ -23,6 +24,8 @@ pub(crate) fn measure(rounds: &str, filter: &str) -> Result<(), String> {
     install_packages(&[
         ("iperf3", "iperf3"),
         ("sockperf", "sockperf"),
+        ("redis-benchmark", "redis-tools"),
+        ("wrk", "wrk"),
         ("ethtool", "ethtool"),
         ("ping", "iputils-ping"),
     ])?;

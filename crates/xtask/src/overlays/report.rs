@@ -1,7 +1,7 @@
 //! The results as a Markdown table, and as an SVG chart.
 
 use super::Row;
-use super::cases::{CASES, Load};
+use super::cases::CASES;
 
 /// A value with about three digits.
 pub(super) fn figure(value: Option<f64>) -> String {
@@ -31,15 +31,14 @@ const LABEL_WIDTH: usize = 125;
 const LONGEST_BAR: f64 = 210.0;
 const LINE: usize = 20;
 
-/// A panel of bars for each case with streams, two abreast.
+/// A panel of bars for each of the cases that matter most, two abreast.
 pub(super) fn chart(rows: &[Row]) -> String {
-    let cases = CASES.iter().enumerate().filter(|(_, case)| matches!(case.load, Load::Streams(_)));
+    let cases = CASES.iter().enumerate().filter(|(_, case)| case.is_charted());
     let panel_height = (rows.len() + 2) * LINE;
     let (mut shapes, mut height) = (String::new(), 0);
     for (panel, (at, case)) in cases.enumerate() {
         let (left, top) = (10 + panel % 2 * PANEL_WIDTH, LINE + panel / 2 * panel_height);
-        let title = case.name.trim_end_matches(", Gbit/s");
-        shapes += &format!("<text x='{left}' y='{top}' font-weight='bold'>{title}, Gbit/s</text>\n");
+        shapes += &format!("<text x='{left}' y='{top}' font-weight='bold'>{}</text>\n", case.name);
         let most = rows.iter().filter_map(|(_, values)| values[at]).fold(f64::MIN_POSITIVE, f64::max);
         for ((name, values), line) in rows.iter().zip(1..) {
             let (x, y) = (left + LABEL_WIDTH, top + line * LINE);
