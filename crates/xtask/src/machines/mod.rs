@@ -27,7 +27,7 @@ use self::machine::{Clock, Lan, Machine};
 use self::manual::Manual;
 use self::stream::rate;
 use crate::debian::finish;
-use crate::{in_parallel, install_packages, is_root, project, suite};
+use crate::{in_parallel, install_packages, is_root, optimised_program, project, suite};
 
 /// Runs the steps on one machine for each of these releases, or on those that are usual.
 pub(crate) fn run(args: &[&str]) -> Result<(), String> {
@@ -54,7 +54,11 @@ pub(crate) fn run(args: &[&str]) -> Result<(), String> {
     if options.first_host {
         first_host::run(&program)?;
     }
-    let before_steps = options.alone.len() + usize::from(options.first_host);
+    if options.names {
+        // Its 200 containers take hours with an unoptimised program on an emulated processor.
+        run_alone(names::run, &optimised_program()?)?;
+    }
+    let before_steps = options.alone.len() + usize::from(options.first_host) + usize::from(options.names);
     if options.steps.is_empty() {
         println!("machines: {before_steps} passed, 0 failed");
         return Ok(());
@@ -96,6 +100,8 @@ struct Options<'a> {
     alone: Vec<Alone>,
     /// Whether the first host of a network with certificates is lost and replaced, also before the steps.
     first_host: bool,
+    /// Whether the first queries of containers are tried, also before the steps.
+    names: bool,
     /// After a failure the machines run on until somebody has looked at them.
     hold: bool,
     /// Only the images are made.
@@ -110,6 +116,7 @@ impl<'a> Options<'a> {
     fn parse(args: &[&'a str]) -> Result<Self, String> {
         let mut alone: Vec<Alone> = Vec::new();
         let mut first_host = false;
+        let mut names = false;
         let (mut short, mut hold, mut images) = (false, false, false);
         let (mut chosen, mut suites, mut upgrades) = (None, None, None);
         let mut args = args.iter();
@@ -118,7 +125,7 @@ impl<'a> Options<'a> {
                 "--short" => short = true,
                 "--defaults" => alone.push(defaults::run),
                 "--edge" => alone.push(edge::run),
-                "--names" => alone.push(names::run),
+                "--names" => names = true,
                 "--first-host" => first_host = true,
                 "--hold" => hold = true,
                 "--images" => images = true,
@@ -127,7 +134,7 @@ impl<'a> Options<'a> {
                     upgrades = Some(count.ok_or("--upgrades takes a number")?);
                 }
                 "--steps" => chosen = Some(args.next().unwrap_or(&"")),
-                names if !names.starts_with('-') && suites.is_none() => suites = Some(names),
+                list if !list.starts_with('-') && suites.is_none() => suites = Some(list),
                 _ => return Err(format!("what is {arg}? See cargo xtask")),
             }
         }
@@ -143,17 +150,18 @@ impl<'a> Options<'a> {
                 steps.push(at.and_then(|at| STEPS.get(at)).ok_or_else(unknown)?);
             }
         }
-        if !alone.is_empty() || first_host {
+        if !alone.is_empty() || first_host || names {
             steps.clear();
         } else if !short && chosen.is_none() {
-            alone = vec![defaults::run, edge::run, names::run];
+            alone = vec![defaults::run, edge::run];
             first_host = true;
+            names = true;
         }
         let suites: Vec<&str> = suites.unwrap_or(usual).split(',').collect();
         if suites.len() < 2 && !images {
             return Err(format!("a network takes at least two machines, such as {usual}"));
         }
-        Ok(Self { short, alone, first_host, hold, images, upgrades, steps, suites })
+        Ok(Self { short, alone, first_host, names, hold, images, upgrades, steps, suites })
     }
 }
 
