@@ -100,7 +100,7 @@ fn prerouting() -> Chain {
 }
 
 fn add_egress_hooks(table: &mut Table) {
-    let forward = Rules::default()
+    let forward = accept_established(Rules::default())
         .rule(Rule::new().jump("begin_egress"))
         .rule(Rule::new().starts_with(Oifname, RESOLVER_PREFIX).accept())
         .rule(Rule::new().goto("judge_egress"));
@@ -127,7 +127,7 @@ fn add_egress_hooks(table: &mut Table) {
 }
 
 fn add_ingress_hooks(table: &mut Table) {
-    let forward = Rules::default()
+    let forward = accept_established(Rules::default().rule(to_container().jump(spoofing::NOTE_ROUTED)))
         .rule(Rule::new().jump("begin_ingress"))
         .rule(Rule::new().starts_with(Iifname, RESOLVER_PREFIX).accept())
         .rule(tracked().jump("reply_in"));
@@ -135,6 +135,7 @@ fn add_ingress_hooks(table: &mut Table) {
     table.add_chain("forward_ingress", forward);
 
     let output = Rules::default()
+        .rule(to_container().jump(spoofing::NOTE_ROUTED))
         .rule(Rule::new().jump("begin_ingress"))
         // Only packets from a socket of this host have a user; forwarded ones may be masqueraded.
         .per_ip(|ip| Rule::new().in_set([Saddr(ip)], versioned(HOST, ip)).in_range(Skuid, 0..=u32::MAX).accept())
@@ -148,9 +149,7 @@ fn add_ingress_hooks(table: &mut Table) {
     let output = judge(output, Direction::Ingress).hooked(Hook::Output, -200);
     table.add_chain("output_ingress", output);
 
-    let to_container = || Rule::new().starts_with(Oifname, PORT_PREFIX);
     let begin = Rules::default()
-        .rule(to_container().jump(spoofing::NOTE_ROUTED))
         .rule(to_container().set(Priority, INGRESS_STAMP))
         .rule(Rule::new().not_in_set([Oifname], ISOLATED).accept());
     table.add_chain("begin_ingress", begin.chain());
@@ -162,6 +161,17 @@ fn add_ingress_hooks(table: &mut Table) {
         .rule(Rule::new().in_set([Oifname], ISOLATED_EGRESS).accept())
         .rule(Rule::new().goto(Way::new(Direction::Egress, true).pass()));
     table.add_chain("translated_reply", translated.chain());
+}
+
+fn to_container() -> Rule {
+    Rule::new().starts_with(Oifname, PORT_PREFIX)
+}
+
+/// Accepts the later segments of TCP connections, as [`known`] would, without the lookups that lead there. They are most
+/// of all frames. The type of the frame keeps those with a VLAN tag out.
+fn accept_established(rules: Rules) -> Rules {
+    let segment = Rule::new().tcp_not_opening();
+    rules.rule(segment.clone().eq(EtherType, IP[0]).accept()).rule(segment.eq(EtherType, IP[1]).accept())
 }
 
 /// Hands a packet to the chain of its port. While the kernel deletes the table, the rules still run but the maps are
@@ -223,7 +233,6 @@ fn pass_reply(direction: Direction) -> Chain {
 
 fn known() -> Chain {
     const ARP: u16 = 0x0806;
-    const IP: [u16; 2] = [0x0800, 0x86dd];
     /// Echo reply, destination unreachable, time exceeded and parameter problem.
     const ICMP_ANSWERS: [u8; 4] = [0, 3, 11, 12];
     // No later rule matches these datagrams, which are most of what comes here.
@@ -239,6 +248,8 @@ fn known() -> Chain {
         .chain()
 }
 
+/// The types of IPv4 and IPv6 frames.
+const IP: [u16; 2] = [0x0800, 0x86dd];
 const ICMP_ECHO_REQUEST: u8 = 8;
 const ICMPV6_ECHO_REQUEST: u8 = 128;
 
