@@ -86,6 +86,7 @@ impl Forwarder {
             remote: sending.remote,
             limit: sending.limit,
             joins: sending.joins,
+            reads_bundles: sending.reads_bundles,
             open: sending.open,
             stream: sending.stream,
         };
@@ -105,6 +106,7 @@ impl Forwarder {
                 source: self.data.source_for(outgoing.remote),
                 limit: outgoing.limit,
                 joins: outgoing.joins,
+                reads_bundles: outgoing.reads_bundles,
                 lanes: sessions.map(|(_, state)| state).collect(),
                 open: outgoing.open,
                 stream: outgoing.stream,
@@ -202,13 +204,14 @@ impl Forwarder {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other events concern the peer or TCP")]
     pub(super) fn execute(&mut self, event: Event) -> Option<Input> {
         match event {
-            Event::InstallSend { conn, peer, key, remote, limit, joins, has_lanes } => {
+            Event::InstallSend { conn, peer, key, remote, limit, joins, reads_bundles, has_lanes } => {
                 let keys = lanes::keys(key, has_lanes).into_iter();
                 let sessions = keys.map(|key| SendSession::new(key.suite, &key.key, key.receiver));
                 let before = self.change(conn).map(|old| (old.open, old.stream));
                 let (open, stream) = before.unwrap_or_default();
                 let (sessions, limit) = (sessions.map(Arc::new).collect(), limit.into());
-                self.outgoing.insert(conn, Outgoing { peer, sessions, remote, limit, joins, open, stream });
+                self.outgoing
+                    .insert(conn, Outgoing { peer, sessions, remote, limit, joins, reads_bundles, open, stream });
             }
             Event::InstallReceive { conn, peer, key, has_lanes } => {
                 for key in lanes::keys(key, has_lanes) {

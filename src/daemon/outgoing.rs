@@ -17,6 +17,7 @@ pub(super) struct Outgoing {
     pub(super) remote: SocketAddr,
     pub(super) limit: usize,
     pub(super) joins: bool,
+    pub(super) reads_bundles: bool,
     pub(super) open: Lanes,
     /// The data stream that frames take in place of UDP.
     pub(super) stream: Option<ConnId>,
@@ -37,6 +38,7 @@ impl Outgoing {
                 carrier: Carrier::Udp(lane, self.remote),
                 limit: self.limit,
                 joins: self.joins,
+                reads_bundles: self.reads_bundles,
                 activity: activity.clone(),
                 lanes: Vec::new(),
             })

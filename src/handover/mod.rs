@@ -108,6 +108,8 @@ pub(crate) struct Sending {
     pub(crate) source: Option<IpAddr>,
     pub(crate) limit: usize,
     pub(crate) joins: bool,
+    #[serde(default)]
+    pub(crate) reads_bundles: bool,
     /// The sessions of the further lanes, in order, and which of these are open.
     #[serde(default)]
     pub(crate) lanes: Vec<HandedSession>,

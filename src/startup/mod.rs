@@ -12,6 +12,7 @@ mod recovery;
 mod runtime_files;
 
 use std::io::{self, IsTerminal};
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,7 @@ use weft_peer::{Handover, HostWarning, Input, Peer, Start, run_number};
 use weft_router::Psk;
 use weft_settings::parse::LogFormat;
 use weft_settings::{Password, Settings};
+use weft_wire::NetworkKey;
 use weft_wire::PeerUid;
 
 use self::found::Found;
@@ -283,8 +285,13 @@ impl Starter<'_> {
         let disk_failure = found.begin_run(&config, handover.as_ref()).await?;
         let (events, mailbox) = mpsc::channel(MAX_EVENTS);
         let handle = Handle(events.clone());
+        let taps = inherited_taps(sockets);
+        if let (None, Some(tap)) = (settings.threads, taps.get(&NetworkKey::Default)) {
+            // The predecessor may have had another default, and a TAP with other queues would lose frames.
+            config.host.threads = NonZeroUsize::new(tap.queues().len()).unwrap_or(config.host.threads);
+        }
         let (listeners, udp) = Listeners::bind(settings, self.launch.frontend, &config, &handle, sockets).await?;
-        let started = Kernel::start(config.kernel(), inherited_taps(sockets)).await?;
+        let started = Kernel::start(config.kernel(), taps).await?;
         if let Some(dns) = &config.dns {
             let netlink = started.kernel.netlink();
             resolver::address::reserve(&netlink, &config.peer.bridge, dns.address(), &config.ranges()).await?;

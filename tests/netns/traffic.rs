@@ -97,9 +97,7 @@ fn several_threads_carry_all_flows_over_restarts_and_the_loss_of_the_tap() {
         // A thread that has waited for work may end between the listing and the read.
         let names = format!("cat /proc/{}/task/*/comm || true", lab.router("host1"));
         let names = lab.ok("host1", &["sh", "-c", &names]);
-        for name in ["weft-capture", "weft-receive"] {
-            assert_eq!(names.matches(name).count(), threads, "{names}");
-        }
+        assert_eq!(names.matches("weft-frames").count(), threads, "{names}");
         for other in ["c2", "c3"] {
             lab.pings("c1", other, SOON * 2);
             for _ in 0..3 {
@@ -130,9 +128,9 @@ fn datagrams_of_every_length_come_as_they_were_sent() {
     }
 }
 
-/// Receive threads take over capturing during the requests, and hand it back for the bursts.
+/// Single requests are sent by themselves, and the short ones of a burst in bundles.
 #[test]
-fn requests_and_bursts_in_turns_stay_in_order() {
+fn requests_and_bursts_in_turns_come_back_whole_and_in_order() {
     let lab = Lab::up("requests", 2, 1, &["--threads", "2"]);
     lab.pings("c1", "c2", SOON);
     let _echo = lab.helper("c2", &["udp-echo", "0.0.0.0:7002"]);
@@ -140,6 +138,11 @@ fn requests_and_bursts_in_turns_stay_in_order() {
         let came = lab.task("c1", &["udp-requests", "c2", "7002"]);
         assert_eq!(came, ["all came back"]);
     }
+    let counts = metrics(&lab, "host1");
+    assert!(
+        counts["weft_datagrams_sent_total"] < counts["weft_frames_captured_total"],
+        "nothing was bundled: {counts:?}"
+    );
 }
 
 /// The IPv6 address a container has by itself, with the link it is to be called over, once the

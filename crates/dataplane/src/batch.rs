@@ -1,8 +1,7 @@
-//! A batch of outgoing datagrams, sealed in the buffer they are sent from. Frames that are too long for the path are
-//! fragmented.
+//! Turns the frames of one burst into datagrams: short frames share [bundles](super::bundles), and frames that are too
+//! long for the path are fragmented.
 //!
-//! Invariant: all datagrams are for one lane of one neighbour, and all but the last have the same length. A datagram that does not
-//! fit the batch flushes it first, so datagrams leave in order, whatever their destination.
+//! Invariant: frames for one lane of one neighbour leave in the order in which they were pushed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,41 +14,27 @@ use weft_router::frames::offload::Segmenter;
 use weft_router::frames::pieces::Cut;
 use weft_router::frames::tunnels::{Sealer, TUNNEL_OVERHEAD};
 use weft_wire::message::{FRAGMENT_LEN, UNICAST_LEN, UnicastHeader};
-use weft_wire::packet::{HEADER_LEN, OVERHEAD};
+use weft_wire::packet::OVERHEAD;
 
 use super::activity::Sending;
-use super::{BUFFER, Egress, Report, Shared, add};
+use super::bundles::Bundles;
+use super::train::{Train, send};
+use super::{BUFFER, Egress, Shared, add};
 
-/// Datagrams waiting to be sent together.
+/// Frames waiting for the end of their burst.
 pub(super) struct Batch {
-    /// The datagrams; `len` bytes of it.
-    buffer: Box<[u8]>,
-    len: usize,
-    count: usize,
-    /// Length of the first one.
-    size: usize,
-    /// Whether the last one is shorter.
-    closed: bool,
-    to: Option<Arc<Egress>>,
+    bundles: Bundles,
+    train: Train,
     /// Buffer for a message that is sent in pieces.
     whole: Box<[u8]>,
 }
 
 impl Batch {
     pub(super) fn new() -> Self {
-        Self {
-            buffer: untouched_buffer(BUFFER),
-            len: 0,
-            count: 0,
-            size: 0,
-            closed: false,
-            to: None,
-            whole: untouched_buffer(BUFFER),
-        }
+        Self { bundles: Bundles::new(), train: Train::new(), whole: untouched_buffer(BUFFER) }
     }
 
-    /// Seals one frame of `len` bytes, which `write` writes, behind its message header; in pieces, if one
-    /// datagram would be too long for the path.
+    /// Adds one frame of `len` bytes, which `write` writes, behind its message header. A short one joins a bundle.
     pub(super) fn push(
         &mut self,
         shared: &Shared,
@@ -66,9 +51,10 @@ impl Batch {
             }
         };
         if len + OVERHEAD > egress.limit {
+            self.bundles.close(shared, &mut self.train, egress);
             self.push_pieces(shared, egress, len, write);
         } else {
-            self.put(shared, egress, len, write);
+            self.bundles.push(shared, &mut self.train, egress, len, write);
         }
     }
 
@@ -82,7 +68,7 @@ impl Batch {
                 let number = shared.splits.fetch_add(1, Ordering::Relaxed);
                 for (header, at) in split.pieces(number) {
                     let piece = whole.get(at).unwrap_or_default();
-                    self.put(shared, egress, FRAGMENT_LEN + piece.len(), |room| {
+                    self.train.put(shared, egress, FRAGMENT_LEN + piece.len(), |room| {
                         if let Some((head, rest)) = room.split_at_mut_checked(FRAGMENT_LEN) {
                             head.copy_from_slice(&header.emit());
                             rest.copy_from_slice(piece);
@@ -95,49 +81,10 @@ impl Batch {
         self.whole = buffer;
     }
 
-    /// Seals one message of `len` bytes, which `write` writes.
-    fn put(&mut self, shared: &Shared, egress: &Arc<Egress>, len: usize, write: impl FnOnce(&mut [u8])) {
-        self.put_datagram(shared, egress, len + OVERHEAD, |datagram| {
-            if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + len) {
-                write(message);
-            }
-            egress.session.seal(datagram)
-        });
-    }
-
-    /// Adds a datagram of `len` bytes, unless `write` fails.
-    fn put_datagram(
-        &mut self,
-        shared: &Shared,
-        egress: &Arc<Egress>,
-        len: usize,
-        write: impl FnOnce(&mut [u8]) -> Result<(), DropReason>,
-    ) {
-        if !self.takes(egress, len) {
-            self.flush(shared);
-        }
-        let end = self.len + len;
-        let datagram = self.buffer.get_mut(self.len..end);
-        if let Err(reason) = datagram.ok_or(DropReason::MalformedFrame).and_then(write) {
-            return shared.counters.drop(reason, 1);
-        }
-        if self.count == 0 {
-            self.size = len;
-            self.to = Some(egress.clone());
-        }
-        self.closed = len < self.size;
-        self.count += 1;
-        self.len = end;
-    }
-
-    /// Sends the batch.
+    /// Sends all that was pushed.
     pub(super) fn flush(&mut self, shared: &Shared) {
-        let Some(egress) = self.to.take() else {
-            return;
-        };
-        let train = self.buffer.get(..self.len).unwrap_or_default();
-        send(shared, &egress, train, self.size);
-        (self.len, self.count, self.size, self.closed) = (0, 0, 0, false);
+        self.bundles.close_all(shared, &mut self.train);
+        self.train.flush(shared);
     }
 
     /// Sends the frames of a super-frame, each sealed by itself.
@@ -176,7 +123,8 @@ impl Batch {
 
     /// Seals the packet at the start of `buffer` and sends it in pieces, adding parity on a lossy path.
     pub(super) fn push_packet(&mut self, shared: &Shared, egress: &Arc<Egress>, buffer: &mut [u8], cut: Cut) {
-        self.flush(shared);
+        self.bundles.close(shared, &mut self.train, egress);
+        self.train.flush(shared);
         let packet = buffer.get_mut(..cut.packet_len()).unwrap_or_default();
         if let Err(reason) = egress.session.seal(packet) {
             return shared.counters.drop(reason, 1);
@@ -190,51 +138,23 @@ impl Batch {
             send(shared, egress, train, size);
         }
         if egress.activity.sending() == Sending::WithParity {
-            self.put_datagram(shared, egress, size, |datagram| {
+            self.train.put_datagram(shared, egress, size, |datagram| {
                 pieces.write_parity(datagram);
                 Ok(())
             });
-            self.flush(shared);
+            self.train.flush(shared);
         }
-    }
-
-    fn takes(&self, egress: &Arc<Egress>, len: usize) -> bool {
-        match &self.to {
-            None => true,
-            Some(to) => {
-                Arc::ptr_eq(to, egress)
-                    && !self.closed
-                    && len <= self.size
-                    && self.count < MAX_TRAIN
-                    && self.len + len <= MAX_TRAIN_BYTES
-            }
-        }
-    }
-}
-
-/// Sends consecutive datagrams of `size` bytes without blocking; what the socket has no room for is dropped.
-fn send(shared: &Shared, egress: &Egress, train: &[u8], size: usize) {
-    let (counters, conn) = (&shared.counters, egress.conn);
-    let sent = shared.transmit(&egress.carrier, train, size, false);
-    if sent.singly {
-        add(&counters.gso_fallbacks, 1);
-    }
-    if sent.too_long > 0 {
-        counters.drop(DropReason::DatagramTooLong, sent.too_long);
-        shared.report(Report::TooLong { conn, size });
-    }
-    egress.activity.note_sent();
-    egress.activity.count_sent(train.len());
-    if egress.session.needs_rekey() {
-        shared.report(Report::RekeyDue { conn });
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::collections::VecDeque;
     use std::net::{Ipv4Addr, UdpSocket};
     use std::time::{Duration, Instant};
 
+    use rand_chacha::ChaCha20Rng;
+    use rand_core::{Rng, SeedableRng};
     use tokio::sync::mpsc;
     use weft_linux::Netlink;
     use weft_linux::net::netns::{NetNs, run_in};
@@ -242,15 +162,16 @@ pub(super) mod tests {
     use weft_linux::sockets::tap::Tap;
     use weft_linux::sockets::udp::bind_udp;
     use weft_router::ConnId;
+    use weft_router::frames::fragment::Reassembly;
     use weft_router::frames::macs::table::Location;
-    use weft_router::frames::session::SendSession;
+    use weft_router::frames::session::{RecvSession, SendSession};
     use weft_wire::control::Suite;
-    use weft_wire::message::SUPER_FRAME_LEN;
+    use weft_wire::message::{Message, SUPER_FRAME_LEN};
     use weft_wire::packet::ReceiverIndex;
     use weft_wire::{MacAddr, Network, PeerName};
 
     use super::*;
-    use crate::{Activity, Carrier, Forwarding, Sighting};
+    use crate::{Activity, Carrier, Forwarding, Report, Sighting};
     use weft_wire::lane::Lane;
 
     /// Nobody answers who has the neighbour's address, so what is sent there stays in the socket's buffer.
@@ -278,6 +199,87 @@ pub(super) mod tests {
             assert_eq!((sent, dropped), (20, 180));
         });
     }
+
+    /// Bursts of frames of any length, for more lanes than can have a bundle open, and with limits that force fragments.
+    #[test]
+    #[ignore = "needs root"]
+    fn every_frame_arrives_whole_and_in_the_order_of_its_lane() {
+        in_namespace(|| {
+            let (shared, _reports) = shared(bind_udp("10.9.0.1:0".parse().unwrap()).unwrap());
+            let mut lanes: Vec<FarEnd> = (0..20).map(FarEnd::new).collect();
+            let mut random = ChaCha20Rng::seed_from_u64(1);
+            let mut batch = Batch::new();
+            let header = UnicastHeader {
+                hops: 1,
+                unfinished: false,
+                network: Network::DEFAULT,
+                source: PEER,
+                destination: PEER,
+            };
+            for burst in 0..300 {
+                for _ in 0..random.next_u32() % 64 {
+                    let lane = &mut lanes[random.next_u32() as usize % (1 + burst % 20)];
+                    let longest = if random.next_u32() % 4 == 0 { 1400 } else { 200 };
+                    let mut frame = vec![0; random.next_u32() as usize % longest];
+                    random.fill_bytes(&mut frame);
+                    batch.push(&shared, &lane.egress, &header.emit(), frame.len(), |room| room.copy_from_slice(&frame));
+                    lane.expected.push_back(frame);
+                }
+                batch.flush(&shared);
+                lanes.iter_mut().for_each(FarEnd::receive_expected);
+            }
+            for lane in lanes {
+                assert_eq!(lane.bundles > 0, lane.egress.reads_bundles);
+            }
+        });
+    }
+
+    /// The receiving end of a lane.
+    struct FarEnd {
+        egress: Arc<Egress>,
+        socket: UdpSocket,
+        session: RecvSession,
+        fragments: Reassembly,
+        expected: VecDeque<Vec<u8>>,
+        bundles: usize,
+    }
+
+    impl FarEnd {
+        fn new(number: usize) -> Self {
+            let socket = UdpSocket::bind("10.9.0.1:0").unwrap();
+            socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+            let usual = egress(&socket.local_addr().unwrap().to_string());
+            let egress = Egress { limit: [1472, 548, 1232][number % 3], reads_bundles: number != 1, ..usual };
+            let session = RecvSession::new(Suite::Aes256Gcm, &[7; 32]);
+            let fragments = Reassembly::new(Instant::now());
+            Self { egress: egress.into(), socket, session, fragments, expected: VecDeque::new(), bundles: 0 }
+        }
+
+        fn receive_expected(&mut self) {
+            let mut datagram = [0; 2048];
+            while !self.expected.is_empty() {
+                let len = self.socket.recv(&mut datagram).unwrap();
+                assert!(len <= self.egress.limit);
+                let messages = match Message::parse(self.session.open(&mut datagram[..len]).unwrap()).unwrap() {
+                    Message::Bundle(bundle) => {
+                        self.bundles += 1;
+                        bundle.messages().collect()
+                    }
+                    Message::Fragment(header, piece) => {
+                        let whole = self.fragments.push(header, piece, Instant::now()).unwrap();
+                        Vec::from_iter(whole.map(|whole| Message::parse(whole).unwrap()))
+                    }
+                    single => vec![single],
+                };
+                for message in messages {
+                    let Message::Unicast(_, frame) = message else { panic!("{message:?} was not sent") };
+                    assert_eq!(Some(frame), self.expected.pop_front().as_deref());
+                }
+            }
+        }
+    }
+
+    const PEER: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
     #[test]
     fn a_full_super_frame_fits_one_batch() {
@@ -320,7 +322,7 @@ pub(super) mod tests {
                 let netlink = Netlink::new().unwrap();
                 netlink.add_veth("u0", "u1").await.unwrap();
                 netlink.add_address("u0", "10.9.0.1/24".parse().unwrap()).await.unwrap();
-                for link in ["u0", "u1"] {
+                for link in ["lo", "u0", "u1"] {
                     netlink.set_up(link).await.unwrap();
                 }
             });
@@ -341,12 +343,13 @@ pub(super) mod tests {
     fn egress(remote: &str) -> Egress {
         Egress {
             conn: ConnId(1),
-            peer: PeerName::from_bytes([2, 0, 0, 0, 0, 2]),
+            peer: PEER,
             session: Arc::new(SendSession::new(Suite::Aes256Gcm, &[7; 32], ReceiverIndex(1))),
             carrier: Carrier::Udp(Lane::MAIN, remote.parse().unwrap()),
             lanes: Vec::new(),
             limit: 1472,
             joins: true,
+            reads_bundles: true,
             activity: Arc::new(Activity::default()),
         }
     }

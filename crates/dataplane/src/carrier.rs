@@ -27,7 +27,7 @@ pub enum Carrier {
 /// The UDP sockets of a router.
 #[derive(Debug)]
 pub struct UdpSockets {
-    /// One for each receive thread, all at the router's port.
+    /// One for each worker, all at the router's port.
     pub receiving: Vec<UdpSocket>,
     /// One for each lane, the main one first, which is at that port too. All threads send on them.
     pub lanes: Vec<UdpSocket>,

@@ -85,7 +85,8 @@ impl<'a> Delivery<'a> {
             }
             Message::Flood(header, frame) => self.flood(header, frame, from, forwarding),
             // These messages are never split.
-            Message::Heartbeat(_)
+            Message::Bundle(_)
+            | Message::Heartbeat(_)
             | Message::Fragment(..)
             | Message::Probe(_)
             | Message::Loss

@@ -48,6 +48,8 @@ pub struct Egress {
     pub limit: usize,
     /// Whether the peer reassembles packets from pieces and accepts super-frames.
     pub joins: bool,
+    /// Whether the peer reads bundles of short frames.
+    pub reads_bundles: bool,
     /// Whether the connection is in use and alive.
     pub activity: Arc<Activity>,
     /// The same for each further lane that is open, by number; empty if the path has none.

@@ -1,24 +1,23 @@
-//! The two packet-processing loops, on plain OS threads.
+//! The loops that carry frames, on plain OS threads.
 //!
 //! ```text
-//!  bridge ─ TAP ─▶ capture ─ decide ─ segment ─ seal ─▶ UDP      (threads "weft-capture")
-//!  further TAPs ─▶ the same, one thread for all                  (thread "weft-networks")
-//!  bridge ◀─ TAP ─ inject ◀─ coalesce ◀─ decide ◀─ open ◀─ UDP   (threads "weft-receive", relay too)
-//!                                 the same, one thread for all ◀─ TCP   (thread "weft-streams")
+//!  bridge ─ TAP ─▶ capture ─ decide ─ segment ─ seal ─▶ UDP      ┐ threads "weft-frames",
+//!  bridge ◀─ TAP ─ inject ◀─ coalesce ◀─ decide ◀─ open ◀─ UDP   ┘ which relay too
+//!  further TAPs ─▶ the first line, one thread for all              thread "weft-networks"
+//!                  the second line, one thread for all ◀─ TCP      thread "weft-streams"
 //! ```
 //!
 //! The control side owns all state. The loops read an immutable [`Forwarding`] snapshot, which the control side
 //! replaces on every change. They report events (a new MAC, a heartbeat, a key due for rotation) through a bounded,
 //! non-blocking queue. So no frame allocates or waits for the control side, and a slow control side only loses reports.
 //!
-//! Each queue of the default network's TAP has a thread that blocks in the read, which is fastest; one more thread
-//! polls the TAPs of all other networks. There are as many sockets as queues, each with a thread. The kernel spreads
-//! flows over the queues, and the lanes of neighbours over the sockets, so each flow stays in order.
+//! Each `worker` serves one queue of the default network's TAP and one socket; one more thread polls the TAPs of all
+//! other networks. The kernel spreads flows over the queues, and the lanes of neighbours over the sockets, so each flow
+//! stays in order.
 //!
-//! Both loops batch: a super-frame gets one forwarding decision and is sent in one system call, and frames that arrive
-//! together are written to the TAP together. Short frames that arrive singly are forwarded before the next read. On the
-//! wire each frame is sealed separately, except for large TCP segments, which are sealed once. While short requests and
-//! replies alternate, a receive thread serves both directions.
+//! Both directions batch: a super-frame gets one forwarding decision and is sent in one system call, and frames that
+//! arrive together are written to the TAP together. No frame waits for others to arrive. On the wire a large TCP segment
+//! is sealed once, short frames of one burst are sealed together, and any other frame is sealed by itself.
 //!
 //! Every dropped frame and datagram is counted under its [`DropReason`].
 
@@ -26,19 +25,17 @@
 
 mod activity;
 mod batch;
+mod bundles;
 mod capture;
 mod carrier;
 mod data_stream;
 mod deliver;
-mod exchange;
 mod forwarding;
 mod frame_buffer;
 mod incoming;
 mod inject;
-mod loan;
 mod loss;
 mod polling;
-mod priority_boost;
 mod receive;
 mod receivers;
 mod send;
@@ -47,6 +44,8 @@ mod standing_queue;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod train;
+mod worker;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -54,7 +53,6 @@ use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use dashmap::DashSet;
@@ -76,7 +74,6 @@ pub use carrier::{Carrier, UdpSockets};
 pub use data_stream::{DataStream, Leftovers, STREAM_LIMIT};
 pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Streams, Taps};
 pub use incoming::Receiver;
-use loan::Loan;
 use receivers::Receivers;
 use sources::Sources;
 use threads::{Phase, Threads};
@@ -84,8 +81,6 @@ use threads::{Phase, Threads};
 /// Capacity of the report queue. Excess reports are dropped (a MAC is reported again with its next frame, and a
 /// heartbeat is resent by its sender).
 const MAX_REPORTS: usize = 1024;
-/// The longest a receive thread sleeps. It keeps retired keys until it wakes.
-const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A frame shorter than this that arrives alone, after another one that did, is probably a request or a reply. It is
 /// forwarded before checking for more frames, since that check is a system call.
 const SHORT: usize = 1024;
@@ -178,8 +173,6 @@ struct Shared {
     /// The default network's.
     tap: Arc<Tap>,
     phase: Arc<Phase>,
-    /// One for each receive thread.
-    loans: Box<[Loan]>,
     /// Wakes the thread that polls the other networks' TAPs when that set changes.
     waker: Waker,
     /// Wakes the thread that polls the data streams when that set changes, or one has bytes waiting.
@@ -255,16 +248,16 @@ fn add(counter: &AtomicU64, n: usize) {
     counter.fetch_add(n as u64, Ordering::Relaxed);
 }
 
-/// The default number of threads per direction: one per four processors, which leaves most to the containers, and at
-/// most four, which is how many packets a neighbour reassembles at a time.
+/// The default number of workers: one per two processors, which leaves the rest to the containers, and at most eight,
+/// which is how many lanes a neighbour sends on.
 pub fn default_threads() -> NonZeroUsize {
     let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    NonZeroUsize::new((processors / 4).min(4)).unwrap_or(NonZeroUsize::MIN)
+    NonZeroUsize::new((processors / 2).min(Lane::COUNT.into())).unwrap_or(NonZeroUsize::MIN)
 }
 
 impl DataPlane {
-    /// Prepares the loops for the default network's TAP: a capture thread for each of its queues, and a receive thread for
-    /// each of as many sockets, which share one address. None reads anything before [`Self::start`].
+    /// Prepares the loops for the default network's TAP: a worker for each of its queues, with one of as many sockets,
+    /// which share one address. None reads anything before [`Self::start`].
     ///
     /// # Errors
     /// A thread cannot be started, or there are no descriptors left.
@@ -273,10 +266,8 @@ impl DataPlane {
         let mut threads = Threads::default();
         let shared = Arc::new(Shared::new(tap, sockets.lanes, first, threads.phase(), reports)?);
         for (queue, socket) in sockets.receiving.into_iter().enumerate() {
-            socket.set_read_timeout(Some(RECEIVE_TIMEOUT))?;
-            let (capture, receive) = (shared.clone(), shared.clone());
-            threads.spawn("weft-capture", move || capture::run(&capture, queue))?;
-            threads.spawn("weft-receive", move || receive::run(&receive, &socket, queue))?;
+            let shared = shared.clone();
+            threads.spawn("weft-frames", move || worker::run(&shared, &socket, queue))?;
         }
         let networks = shared.clone();
         threads.spawn("weft-networks", move || capture::run_further(&networks))?;
@@ -389,7 +380,6 @@ impl Shared {
         Ok(Self {
             lanes,
             streams_waker: Waker::new()?,
-            loans: tap.queues().iter().map(|_| Loan::default()).collect(),
             tap,
             phase,
             waker: Waker::new()?,

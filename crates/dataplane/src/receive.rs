@@ -1,7 +1,7 @@
 //! Receive: opens each datagram, reassembles fragments, and hands frames to [`Delivery`]. Probes are answered here, so
 //! that a busy control side does not make a path look dead.
 //!
-//! While frames wait to be coalesced, the socket is read without blocking. They are delivered once it is empty or after
+//! While frames wait to be coalesced, the socket is read again at once. They are delivered once it is empty or after
 //! about 60 reads, so coalescing adds little delay. Short frames arriving singly are delivered before the next read.
 
 use std::io;
@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 
 use weft_linux::sockets::datagrams::{Inbox, Received as Train, UdpPath};
 use weft_linux::sockets::wait::Wait;
-use weft_linux::system::priority;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
 use weft_router::frames::pieces;
@@ -22,22 +21,18 @@ use weft_wire::message::{LOSS_MESSAGE, Message};
 use weft_wire::packet::Header;
 
 use super::deliver::Delivery;
-use super::exchange::Exchange;
 use super::forwarding::{Forwarding, Snapshot};
 use super::incoming::{Incoming, Piece};
 use super::inject::Held;
-use super::polling::Polling;
-use super::receivers::{Lookup, Table};
+use super::receivers::{Follower, Lookup};
 use super::{Carrier, DataStream, Report, SHORT, Shared, add};
 
 /// How often incomplete reassemblies are checked for expiry.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// State private to this loop.
-struct Loop<'a> {
+/// Opens datagrams, however they have arrived, and acts on their messages.
+struct Opener<'a> {
     shared: &'a Shared,
-    /// When the next expiry check is due.
-    expires: Instant,
     delivery: Delivery<'a>,
 }
 
@@ -59,59 +54,71 @@ impl Arrival<'_> {
     }
 }
 
-/// Serves the socket with this number.
-pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
-    let Some(loan) = shared.loans.get(number) else {
-        return;
-    };
-    // Not the capturing loop: what a sender gets written before it is stopped goes in one train.
-    if let Err(error) = priority::raise_highest() {
-        tracing::debug!(%error, "the receive thread runs at normal priority");
-    }
-    let mut inbox = Inbox::default();
-    let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
-    let mut receivers = shared.receivers.follow();
-    let mut this = Loop::new(shared);
-    let mut polling = Polling::new(Instant::now());
-    let mut exchange = Exchange::new(shared, loan);
-    // Whether the last read returned a single short datagram.
-    let mut alone = false;
-    while !shared.phase.is_halted() {
-        let waits = !this.delivery.is_waiting();
-        let mut receive = |block| {
-            if block {
-                exchange.end()
-            } else {
-                exchange.poll(&mut forwarding)
-            }
-            inbox.receive(socket, block)?;
-            Ok(inbox.trains().len() > 0)
-        };
-        let received = if waits { polling.wait(|| shared.counters.bytes(), receive) } else { receive(false) };
-        let receivers = receivers.load();
-        // The read timed out, the socket is empty, or we got an ICMP error for something we sent. The socket remains
-        // usable.
-        if !received.unwrap_or(false) {
-            this.delivery.flush(forwarding.load());
-            this.expire(receivers, forwarding.load());
-            continue;
+/// One thread's way from a UDP socket to the TAPs.
+pub(super) struct Reception<'a> {
+    socket: &'a UdpSocket,
+    inbox: Inbox,
+    receivers: Follower<'a>,
+    opener: Opener<'a>,
+    /// Whether the last read returned a single short datagram.
+    alone: bool,
+    /// When incomplete reassemblies are next checked for expiry.
+    next_expiry: Instant,
+}
+
+impl<'a> Reception<'a> {
+    pub(super) fn new(shared: &'a Shared, socket: &'a UdpSocket) -> Self {
+        Self {
+            socket,
+            inbox: Inbox::default(),
+            receivers: shared.receivers.follow(),
+            opener: Opener::new(shared),
+            alone: false,
+            next_expiry: Instant::now(),
         }
-        let comes_alone = waits && is_one_short(inbox.trains());
-        exchange.note_received(comes_alone);
-        // Read the clock once: it is a system call on some machines, and without GRO each datagram is its own batch.
-        let now = Instant::now();
+    }
+
+    /// Whether frames wait to be coalesced, so that the caller has to read again or flush.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.opener.delivery.is_waiting()
+    }
+
+    /// Reads the socket once, and returns whether anything came.
+    pub(super) fn read(&mut self, forwarding: &mut Snapshot<'_>, now: Instant) -> bool {
+        // An error tells of an ICMP message for something that we have sent. The socket remains usable.
+        if self.inbox.receive(self.socket, false).is_err() || self.inbox.trains().len() == 0 {
+            self.flush(forwarding.load());
+            return false;
+        }
+        let comes_alone = !self.is_waiting() && is_one_short(self.inbox.trains());
+        let receivers = self.receivers.load();
         let mut held = Held::default();
-        for (Train { size, from, to, .. }, datagrams) in inbox.trains() {
+        for (Train { size, from, to, .. }, datagrams) in self.inbox.trains() {
             let train = (Arrival::Udp(from, to), size, datagrams);
-            this.train(train, receivers.lookup(), &mut held, &mut forwarding, now);
+            self.opener.train(train, receivers.lookup(), &mut held, forwarding, now);
         }
-        this.delivery.release(&mut held, forwarding.load());
-        let at_once = alone && comes_alone;
-        this.delivery.end_receive(at_once, forwarding.load());
-        alone = comes_alone;
+        self.opener.delivery.release(&mut held, forwarding.load());
+        self.opener.delivery.end_receive(self.alone && comes_alone, forwarding.load());
+        self.alone = comes_alone;
+        true
     }
-    this.delivery.flush(forwarding.load());
-    exchange.end();
+
+    /// Delivers the frames that wait to be coalesced.
+    pub(super) fn flush(&mut self, forwarding: &Forwarding) {
+        self.opener.delivery.flush(forwarding);
+    }
+
+    /// Discards incomplete frames that have timed out, and lets go of retired keys.
+    pub(super) fn expire(&mut self, forwarding: &Forwarding, now: Instant) {
+        if now < self.next_expiry {
+            return;
+        }
+        self.next_expiry = now + EXPIRY_INTERVAL;
+        for mut incoming in self.receivers.load().idle() {
+            incoming.expire(now);
+            note_loss(self.opener.shared, &mut incoming, forwarding, now);
+        }
+    }
 }
 
 /// Serves all data streams, as they come and go.
@@ -122,12 +129,12 @@ pub(super) fn run_streams(shared: &Shared) {
     while !shared.phase.is_halted() {
         let streams = shared.forwarding.load().streams.clone();
         let open: Vec<_> = streams.values().filter(|stream| !stream.is_closed()).collect();
-        let mut wait = Wait::new(open.iter().map(|stream| stream.as_fd()), &shared.streams_waker);
+        let mut wait = Wait::new(open.iter().map(|stream| stream.as_fd())).or_woken(&shared.streams_waker);
         wait.or_writable(open.iter().map(|stream| stream.has_unsent()));
         wait.wait(None);
         for (_, stream) in wait.ready().zip(&open).filter(|(ready, _)| *ready) {
             stream.flush();
-            let this = this.get_or_insert_with(|| Loop::new(shared));
+            let this = this.get_or_insert_with(|| Opener::new(shared));
             if let Err(error) = this.stream(stream, &mut buffer, &mut forwarding) {
                 stream.close();
                 shared.report(Report::Closed { stream: stream.id, error });
@@ -142,9 +149,9 @@ fn is_one_short<'a>(mut trains: impl ExactSizeIterator<Item = (Train, &'a mut [u
     trains.len() == 1 && trains.next().is_some_and(is_short)
 }
 
-impl<'a> Loop<'a> {
+impl<'a> Opener<'a> {
     fn new(shared: &'a Shared) -> Self {
-        Self { shared, expires: Instant::now(), delivery: Delivery::new(shared) }
+        Self { shared, delivery: Delivery::new(shared) }
     }
 
     /// Reads a data stream once, and delivers what came.
@@ -226,6 +233,15 @@ impl<'a> Loop<'a> {
                 accepts(forwarding, peer)?;
                 self.delivery.message(message, peer, forwarding)
             }
+            Message::Bundle(bundle) => {
+                accepts(forwarding, peer)?;
+                for message in bundle.messages() {
+                    if let Err(reason) = self.delivery.message(message, peer, forwarding) {
+                        self.shared.counters.drop(reason, 1);
+                    }
+                }
+                Ok(())
+            }
             Message::Fragment(header, fragment) => {
                 accepts(forwarding, peer)?;
                 let pushed = incoming.push_fragment(header, fragment, now);
@@ -298,19 +314,6 @@ impl<'a> Loop<'a> {
         if let Some(egress) = forwarding.sessions.get(&conn) {
             let back = arrival.map(Arrival::back);
             self.shared.send_short(&egress.session, back.as_ref().unwrap_or(&egress.carrier), answer);
-        }
-    }
-
-    /// Discards incomplete frames that have timed out.
-    fn expire(&mut self, receivers: &Table, forwarding: &Forwarding) {
-        let now = Instant::now();
-        if now < self.expires {
-            return;
-        }
-        self.expires = now + EXPIRY_INTERVAL;
-        for mut incoming in receivers.idle() {
-            incoming.expire(now);
-            note_loss(self.shared, &mut incoming, forwarding, now);
         }
     }
 }

@@ -55,10 +55,13 @@ impl Receivers {
     }
 
     /// A thread's view, which follows changes at next to no cost.
-    pub(super) fn follow(&self) -> Cache<&ArcSwap<Table>, Arc<Table>> {
+    pub(super) fn follow(&self) -> Follower<'_> {
         Cache::new(&self.0)
     }
 }
+
+/// A thread's handle to the table.
+pub(super) type Follower<'a> = Cache<&'a ArcSwap<Table>, Arc<Table>>;
 
 impl Table {
     pub(super) fn lookup(&self) -> Lookup<'_> {

@@ -109,7 +109,7 @@ const TASK: &str = "WEFT_TEST_LOOP";
 fn a_loop_that_fails_ends_the_process() {
     if std::env::var_os(TASK).is_some() {
         let mut threads = super::Threads::default();
-        threads.spawn("weft-capture", || panic!("on purpose")).unwrap();
+        threads.spawn("weft-frames", || panic!("on purpose")).unwrap();
         threads.start();
         thread::sleep(Duration::from_secs(60));
         return;

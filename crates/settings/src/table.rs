@@ -264,7 +264,7 @@ const HOST: &[Definition] = &[
         .help("Name of the VXLAN interface used on trusted subnets"),
     Definition::value("threads", "N", Syntax::Plain)
         .variable("WEFT_THREADS")
-        .help("Threads that carry traffic, in each direction [default: one for every four processors, at most 4]")
+        .help("Threads that carry traffic [default: one for every two processors, at most 8]")
         .details("Outgoing traffic is spread over them by flow, incoming traffic by the host that sends it."),
     Definition::value("state-dir", "DIR", Syntax::Path)
         .variable("WEFT_STATE_DIR")

@@ -14,6 +14,7 @@
 
 mod addr;
 mod backoff;
+pub mod bundle;
 pub mod codec;
 pub mod container;
 pub mod control;

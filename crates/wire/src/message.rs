@@ -1,5 +1,5 @@
 //! The contents of an opened packet: a unicast frame, a flooded frame, a fragment of either, a heartbeat,
-//! a probe, or a segment of the control connection.
+//! a probe, a segment of the control connection, or a [bundle](crate::bundle) of frames.
 //!
 //! ```text
 //!  unicast    | 1 | u hops | network (3) | source peer (6) | destination peer (6) | frame ... |
@@ -11,6 +11,7 @@
 //!  loss       | 7 |                                                                          |
 //!  tunnelled  | 8 | u hops | network (3) | source peer (6) | destination peer (6) | sealed frame ... |
 //!  segment    | 9 | flags  | received (8) | offset (8)                            | bytes ... |
+//!  bundle     |10 | length (2) | message ... | length (2) | message ... | ...
 //! ```
 //!
 //! `hops` is how many more times the frame may be forwarded; the bit `u` above it says that the frame's
@@ -25,6 +26,7 @@
 //! Fragmentation is hop by hop: the fragments with one number, concatenated, form a unicast or flood
 //! message that was too long for the path between two neighbours.
 
+use crate::bundle::Bundle;
 use crate::codec::Reader;
 use crate::lane::Lane;
 use crate::packet::OVERHEAD;
@@ -60,6 +62,7 @@ const SUPER_FRAME: u8 = 6;
 const LOSS: u8 = 7;
 const TUNNELLED: u8 = 8;
 const SEGMENT: u8 = 9;
+pub(crate) const BUNDLE: u8 = 10;
 /// A message that says [`Message::Loss`].
 pub const LOSS_MESSAGE: [u8; 1] = [LOSS];
 const FLAG_REPLY: u8 = 1;
@@ -92,6 +95,8 @@ pub enum Message<'a> {
     Loss,
     /// Bytes of the control connection, or only their acknowledgement.
     Segment(SegmentHeader, &'a [u8]),
+    /// Several unicast, tunnelled or flooded frames.
+    Bundle(Bundle<'a>),
 }
 
 /// The header of a unicast frame.
@@ -271,16 +276,30 @@ impl<'a> Message<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         match r.u8("message kind")? {
-            UNICAST => Ok(Self::Unicast(unicast_header(&mut r)?, r.rest())),
-            TUNNELLED => Ok(Self::Tunnelled(unicast_header(&mut r)?, r.rest())),
             SUPER_FRAME => {
-                let (header, size) = (unicast_header(&mut r)?, r.u16("size")?);
+                let header = unicast_header(&mut r)?;
+                let size = r.u16("size")?;
                 Ok(Self::SuperFrame(header, size, r.rest()))
             }
             LOSS => {
                 r.finish("loss")?;
                 Ok(Self::Loss)
             }
+            HEARTBEAT => heartbeat(r),
+            SEGMENT => segment(r),
+            FRAGMENT => fragment(r),
+            PROBE => probe(bytes.len(), r),
+            BUNDLE => Bundle::new_checked(r.rest()).map(Self::Bundle),
+            _ => Self::parse_frame(bytes),
+        }
+    }
+
+    /// Reads a message of one of the kinds that carry a single frame.
+    pub(crate) fn parse_frame(bytes: &'a [u8]) -> Result<Self, Malformed> {
+        let mut r = Reader::new(bytes);
+        match r.u8("message kind")? {
+            UNICAST => Ok(Self::Unicast(unicast_header(&mut r)?, r.rest())),
+            TUNNELLED => Ok(Self::Tunnelled(unicast_header(&mut r)?, r.rest())),
             FLOOD => {
                 let header = FloodHeader {
                     hops: r.u8("hop limit")?,
@@ -290,10 +309,6 @@ impl<'a> Message<'a> {
                 };
                 Ok(Self::Flood(header, r.rest()))
             }
-            HEARTBEAT => heartbeat(r),
-            SEGMENT => segment(r),
-            FRAGMENT => fragment(r),
-            PROBE => probe(bytes.len(), r),
             value => Err(Malformed::unknown("message kind", value)),
         }
     }

@@ -157,7 +157,10 @@ impl Router {
         };
         let renew = up.keys.handle_offer(now);
         let (remote, limit) = (up.selection.remote, up.selection.limit);
-        self.events.push_back(Event::InstallSend { conn, peer, key, remote, limit, joins, has_lanes: up.has_lanes });
+        // Every router that sends path options reads bundles, and it sends them before its first key.
+        let reads_bundles = up.their_options.is_some();
+        let has_lanes = up.has_lanes;
+        self.events.push_back(Event::InstallSend { conn, peer, key, remote, limit, joins, reads_bundles, has_lanes });
         if renew {
             self.offer_key(conn, now);
         }

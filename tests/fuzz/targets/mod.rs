@@ -20,6 +20,7 @@ use weft_router::frames::offload::{BigPacket, Coalesced, super_frame_header};
 use weft_router::frames::pieces;
 use weft_router::frames::session::RecvSession;
 use weft_router::{Config, Event, Identity, Router};
+use weft_wire::bundle::BundleWriter;
 use weft_wire::control::{Control, Hello, Introduction, PathOptions, Preamble, Refusal, RefusalReason, Routed, Suite};
 use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader, Ticket};
 use weft_wire::message::{
@@ -93,28 +94,41 @@ fn packet_corpus() -> Vec<Vec<u8>> {
 
 /// An opened message: what parses is written back as it was.
 pub fn message(data: &[u8]) {
-    let again = match Message::parse(data) {
-        Ok(Message::Unicast(header, frame)) => [&header.emit()[..], frame].concat(),
-        Ok(Message::Tunnelled(header, sealed)) => [&header.emit_tunnelled()[..], sealed].concat(),
-        Ok(Message::Flood(header, frame)) => [&header.emit()[..], frame].concat(),
-        Ok(Message::SuperFrame(header, size, frame)) => {
+    if let Ok(message) = Message::parse(data) {
+        assert_eq!(emit_message(message), data);
+    }
+}
+
+fn emit_message(message: Message<'_>) -> Vec<u8> {
+    match message {
+        Message::Unicast(header, frame) => [&header.emit()[..], frame].concat(),
+        Message::Tunnelled(header, sealed) => [&header.emit_tunnelled()[..], sealed].concat(),
+        Message::Flood(header, frame) => [&header.emit()[..], frame].concat(),
+        Message::SuperFrame(header, size, frame) => {
             super_frame(frame, size);
             [&header.emit_super_frame(size)[..], frame].concat()
         }
-        Ok(Message::Loss) => LOSS_MESSAGE.to_vec(),
-        Ok(Message::Heartbeat(heartbeat)) => heartbeat.emit().to_vec(),
-        Ok(Message::Fragment(header, piece)) => [&header.emit()[..], piece].concat(),
-        Ok(Message::Segment(header, payload)) => [&header.emit()[..], payload].concat(),
-        Ok(Message::Probe(probe)) => {
+        Message::Loss => LOSS_MESSAGE.to_vec(),
+        Message::Heartbeat(heartbeat) => heartbeat.emit().to_vec(),
+        Message::Fragment(header, piece) => [&header.emit()[..], piece].concat(),
+        Message::Segment(header, payload) => [&header.emit()[..], payload].concat(),
+        Message::Probe(probe) => {
             let mut bytes = probe.emit().to_vec();
             if !probe.reply {
                 bytes.resize(usize::from(probe.size) - OVERHEAD, 0);
             }
             bytes
         }
-        Err(_) => return,
-    };
-    assert_eq!(again, data);
+        Message::Bundle(bundle) => emit_bundle(bundle.messages()),
+    }
+}
+
+fn emit_bundle<'a>(messages: impl IntoIterator<Item = Message<'a>>) -> Vec<u8> {
+    let mut writer = BundleWriter::with_capacity(0);
+    for message in messages.into_iter().map(emit_message) {
+        writer.push(message.len().try_into().unwrap(), |room| room.copy_from_slice(&message));
+    }
+    writer.message().unwrap().to_vec()
 }
 
 /// A super-frame that may begin a BIG TCP packet keeps its length there, and does not continue itself.
@@ -143,6 +157,11 @@ fn message_corpus() -> Vec<Vec<u8>> {
         [&unicast.emit()[..], &[1; 60]].concat(),
         [&flood.emit()[..], &[2; 60]].concat(),
         [&unicast.emit_tunnelled()[..], &[5; 60]].concat(),
+        emit_bundle([
+            Message::Unicast(unicast, &[1; 20]),
+            Message::Flood(flood, &[]),
+            Message::Tunnelled(unicast, &[5; 3]),
+        ]),
         [
             &unicast.emit_super_frame(20)[..],
             &[2, 0, 0, 0, 0, 8, 2, 0, 0, 0, 0, 9, 8, 0],

@@ -214,6 +214,7 @@ impl World {
             }
             Message::Unicast(..) | Message::Tunnelled(..) | Message::Flood(..) => self.take_frame(n, peer, message),
             Message::SuperFrame(..) | Message::Loss => panic!("no container speaks TCP here"),
+            Message::Bundle(_) => panic!("no frames come in bursts here"),
         }
     }
 
@@ -231,6 +232,7 @@ impl World {
             | Message::Segment(..)
             | Message::Fragment(..)
             | Message::SuperFrame(..)
+            | Message::Bundle(_)
             | Message::Loss => panic!("{message:?} has no frame"),
             Message::Unicast(header, bytes) => {
                 up.forwarding.tunnels.check_bare(&header, peer)?;

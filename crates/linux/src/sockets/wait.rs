@@ -1,7 +1,6 @@
 //! Waiting for whichever of several descriptors is ready first.
 //!
-//! One thread serves the TAPs of all networks except the default one, and another all data streams. A thread that changes
-//! such a set interrupts the wait with a [`Waker`].
+//! A thread that changes the set of descriptors that another one serves interrupts its wait with a [`Waker`].
 //!
 //! Invariant: a wake is never lost and never waits; several before the wait ends count as one.
 
@@ -43,22 +42,28 @@ impl Waker {
 /// Descriptors to wait for.
 #[derive(Debug)]
 pub struct Wait<'a> {
-    waker: &'a Waker,
-    /// The waker, then the descriptors.
+    /// The descriptors, and then the waker's if there is one.
     polled: Vec<PollFd<'a>>,
+    waker: Option<&'a Waker>,
 }
 
 impl<'a> Wait<'a> {
-    /// For these to be readable, until somebody wakes us.
-    pub fn new(readable: impl Iterator<Item = BorrowedFd<'a>>, waker: &'a Waker) -> Self {
-        let polled = [waker.far.as_fd()].into_iter().chain(readable);
-        let polled = polled.map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-        Self { waker, polled: polled.collect() }
+    /// Waits for these descriptors to be readable.
+    pub fn new(readable: impl Iterator<Item = BorrowedFd<'a>>) -> Self {
+        Self { polled: readable.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect(), waker: None }
+    }
+
+    /// Lets another thread end each wait with this waker.
+    #[must_use]
+    pub fn or_woken(mut self, waker: &'a Waker) -> Self {
+        self.polled.push(PollFd::new(waker.far.as_fd(), PollFlags::POLLIN));
+        self.waker = Some(waker);
+        self
     }
 
     /// Also waits for those to be writable that are marked here, in order.
     pub fn or_writable(&mut self, marks: impl Iterator<Item = bool>) {
-        for (polled, _) in self.polled.iter_mut().skip(1).zip(marks).filter(|(_, mark)| *mark) {
+        for (polled, _) in self.polled.iter_mut().zip(marks).filter(|(_, mark)| *mark) {
             polled.set_events(PollFlags::POLLIN | PollFlags::POLLOUT);
         }
     }
@@ -72,16 +77,29 @@ impl<'a> Wait<'a> {
         let at_most = left.map_or(PollTimeout::NONE, |left| left.unwrap_or(PollTimeout::MAX));
         // Treat an interruption as nothing being ready.
         let _ = poll(&mut self.polled, at_most);
-        let woken = self.polled.first().is_some_and(is_ready);
-        if woken {
-            self.waker.clear();
+        match self.waker {
+            Some(waker) if self.polled.last().is_some_and(is_ready) => {
+                waker.clear();
+                true
+            }
+            Some(_) | None => false,
         }
-        woken
+    }
+
+    /// Finds out which descriptors are ready without waiting, and returns whether any is.
+    pub fn check(&mut self) -> bool {
+        poll(&mut self.polled, PollTimeout::ZERO).is_ok_and(|count| count > 0)
     }
 
     /// Whether each descriptor, in order, is ready.
     pub fn ready(&self) -> impl Iterator<Item = bool> {
-        self.polled.iter().skip(1).map(is_ready)
+        let count = self.polled.len() - usize::from(self.waker.is_some());
+        self.polled.iter().take(count).map(is_ready)
+    }
+
+    /// Whether the descriptor at this position is ready.
+    pub fn is_ready(&self, position: usize) -> bool {
+        self.polled.get(position).is_some_and(is_ready)
     }
 }
 
@@ -103,7 +121,7 @@ mod tests {
         let waker = Waker::new().unwrap();
         waker.wake();
         waker.wake();
-        let mut taps = Wait::new([].into_iter(), &waker);
+        let mut taps = Wait::new([].into_iter()).or_woken(&waker);
         assert!(taps.wait(None));
         std::thread::scope(|scope| {
             let waiting = scope.spawn(move || taps.wait(None));
@@ -130,7 +148,7 @@ mod tests {
             let frame = [frame, vec![0x88, 0xb5], vec![0; 46]].concat();
             container.send(&[0; HEADER_LEN], &frame).unwrap();
             let waker = Waker::new().unwrap();
-            let mut taps = Wait::new([&quiet, &port].map(|tap| tap.queue().as_fd()).into_iter(), &waker);
+            let mut taps = Wait::new([&quiet, &port].map(|tap| tap.queue().as_fd()).into_iter()).or_woken(&waker);
             assert!(!taps.wait(None));
             assert_eq!(taps.ready().collect::<Vec<_>>(), [false, true]);
 

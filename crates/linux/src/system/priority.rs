@@ -1,11 +1,10 @@
 //! Thread priorities.
 //!
-//! A thread that forwards frames is woken for each frame or batch, and does little each time. At normal priority it
-//! often waits until another time slice ends, most likely the sender's.
+//! A thread that forwards bulk traffic should not wait until another time slice ends, most likely the sender's.
 //!
 //! The event loop runs above normal priority too, but below these threads: where containers use all processors, late
 //! heartbeats would cost the host its connections. It is raised after the other threads were started, which would have
-//! its priority: a capture thread that goes before the sender wakes for each frame.
+//! its priority: a thread that goes before the sender of short frames wakes for each one.
 //!
 //! Invariant: only the calling thread is changed, and what it starts later.
 #![allow(unsafe_code)]

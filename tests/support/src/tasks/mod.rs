@@ -377,16 +377,23 @@ fn udp_requests(to: &str, port: u16) {
     socket.connect((to, port)).unwrap();
     socket.set_read_timeout(Some(LOOK_UP * 100)).unwrap();
     report("ready");
-    let (mut next, mut buffer) = (0_u32, [0; 4]);
+    let mut rng = ChaCha20Rng::seed_from_u64(4);
+    let mut buffer = [0; 2048];
     for count in (2..32).flat_map(|burst| [1; 30].into_iter().chain([burst])) {
-        for number in next..next + count {
-            socket.send(&number.to_be_bytes()).unwrap();
+        let mut requests = vec![Vec::new(); count];
+        for request in &mut requests {
+            // Most are short enough to be bundled, and the others must not overtake those.
+            let longest = if rng.next_u32() % 8 == 0 { 1300 } else { 300 };
+            request.resize(1 + rng.next_u32() as usize % longest, 0);
+            rng.fill_bytes(request);
         }
-        for number in next..next + count {
-            socket.recv(&mut buffer).unwrap();
-            assert_eq!(u32::from_be_bytes(buffer), number);
+        for request in &requests {
+            socket.send(request).unwrap();
         }
-        next += count;
+        for request in &requests {
+            let len = socket.recv(&mut buffer).unwrap();
+            assert_eq!(buffer[..len], *request);
+        }
     }
     report("all came back");
 }
