@@ -31,6 +31,9 @@ rules:
   resources: [configmaps]
   resourceNames: [kube-proxy, kubeadm-config]
   verbs: [get]
+- apiGroups: [networking.k8s.io]
+  resources: [servicecidrs]
+  verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -70,9 +73,10 @@ spec:
   selector:
     matchLabels: { app: weft }
   updateStrategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
     type: RollingUpdate
-    # The new pod starts beside the old one, and takes over from it.
-    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
   template:
     metadata:
       labels: { app: weft }
@@ -80,7 +84,8 @@ spec:
       serviceAccountName: weft
       hostNetwork: true
       priorityClassName: system-node-critical
-      nodeSelector: { kubernetes.io/os: linux }
+      nodeSelector:
+        kubernetes.io/os: linux
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -89,6 +94,8 @@ spec:
               - { key: type, operator: NotIn, values: [virtual-kubelet] }
       tolerations:
       - operator: Exists
+      # At weft's removal, a pod first waits for a successor, and then cleans its node up.
+      terminationGracePeriodSeconds: 90
       # A service called `weft` would set WEFT_PORT.
       enableServiceLinks: false
       containers:
@@ -97,27 +104,25 @@ spec:
         imagePullPolicy: IfNotPresent
         args: [launch, --foreground, --takeover]
         env:
+        - name: WEFT_DOCKER_SOCKET
+          value: "off"
+        - name: WEFT_IPALLOC_RANGE
+          value: "10.32.0.0/12"
         - name: WEFT_KUBERNETES
           value: "yes"
         - name: WEFT_KUBERNETES_NODE
-          valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
-        # Pods get addresses of the range that kube-proxy or kubeadm have, or else of the next one.
+          valueFrom: {"fieldRef":{"fieldPath":"spec.nodeName"}}
         - name: WEFT_KUBERNETES_RANGE
           value: "yes"
-        - name: WEFT_IPALLOC_RANGE
-          value: 10.32.0.0/12
-        - name: WEFT_PASSWORD
-          valueFrom: { secretKeyRef: { name: weft, key: password } }
-        - name: WEFT_STATUS_ADDR
-          value: "0.0.0.0:6782"
-        - name: WEFT_STATUS_PRIVATE
-          value: "yes"
-        # Docker is no concern of this router.
-        - name: WEFT_DOCKER_SOCKET
-          value: "off"
         - name: WEFT_NO_PLUGIN
           value: "yes"
         - name: WEFT_NO_PROXY
+          value: "yes"
+        - name: WEFT_PASSWORD
+          valueFrom: {"secretKeyRef":{"key":"password","name":"weft"}}
+        - name: WEFT_STATUS_ADDR
+          value: "0.0.0.0:6782"
+        - name: WEFT_STATUS_PRIVATE
           value: "yes"
         securityContext:
           # AppArmor's profile for containers is not made for routers.
@@ -161,7 +166,9 @@ spec:
           timeoutSeconds: 5
           periodSeconds: 5
         resources:
-          requests: { cpu: 1m, memory: 10Mi }
+          requests:
+            cpu: 1m
+            memory: 10Mi
         volumeMounts:
         - { name: run, mountPath: /run/weft }
         - { name: password, mountPath: /run/secrets/weft, readOnly: true }

@@ -23,6 +23,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not reach {{ $value }} hosts"
           description: "`weft check` names them and the remedy; `weft host remove` gives back the addresses of one that is gone for good."
+      - alert: WeftNodeWithoutRouter
+        expr: max(weft_peers{state="unreachable"} and on (instance) weft_kubernetes_current{kind="nodes"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The routers of {{ $value }} Kubernetes nodes cannot be reached"
+          description: "While such a node's kubelet runs, Services go on sending traffic to its pods, which is lost. `weft check` names the node: mend its router, or drain it."
       - alert: WeftWarnings
         expr: weft_warnings > 0
         for: 10m

@@ -303,6 +303,12 @@ weft_wire::labelled! {
         KubernetesSilent = "kubernetes_silent",
         /// The Kubernetes cluster has no node of this host's name.
         KubernetesNodeUnknown = "kubernetes_node_unknown",
+        /// The addresses of a deleted node cannot be used until other nodes are in reach.
+        KubernetesNodeDeleted = "kubernetes_node_deleted",
+        /// The range of pods contains the cluster's Services.
+        KubernetesRange = "kubernetes_range",
+        /// Pods run on this node without being on the network.
+        KubernetesPodsLost = "kubernetes_pods_lost",
         /// A gateway has a fault.
         Gateway = "gateway",
         /// A container does not use its gateway.

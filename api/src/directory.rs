@@ -20,6 +20,9 @@ pub struct Containers {
 pub struct Container {
     /// Its first name, or its short id if it has none.
     pub name: String,
+    /// `NAMESPACE/NAME`, if it is a pod of Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod: Option<String>,
     /// All its names, without the domain.
     pub names: Vec<String>,
     /// What its addresses are filed under on its host.
@@ -39,4 +42,11 @@ pub struct Container {
     /// The host's end of its interface; only for containers of the host that is asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<String>,
+}
+
+impl Container {
+    /// What lists call the container: `NAMESPACE/NAME` for a pod, and otherwise its first name.
+    pub fn display_name(&self) -> &str {
+        self.pod.as_ref().unwrap_or(&self.name)
+    }
 }

@@ -77,11 +77,14 @@ impl Names {
         }
     }
 
-    /// Takes a text for an address, a name of the client's Compose project, a service, a name, or a host.
+    /// Takes a text for an address, a pod, a name of the client's Compose project, a service, a name, or a host.
     fn known(&self, client: &[IpAddr], text: &str) -> Result<Option<Found<'_>>, Missing> {
         if let Ok(address) = text.parse() {
             let service = self.service_at(address).map(Found::Service);
             return Ok(service.or(Some(Found::Addresses(vec![address]))));
+        }
+        if let Some(pod) = self.containers.iter().find(|container| container.pod.as_deref() == Some(text)) {
+            return Ok(Some(Found::Addresses(pod.addresses.clone())));
         }
         let name = self.short(text);
         if let Some(Claim { project, name }) = self.claim(client, &name) {
@@ -159,7 +162,7 @@ impl Names {
 
     /// The name of the container with this address, or else the address.
     pub(crate) fn name_of(&self, address: IpAddr) -> String {
-        let name = self.container_at(address).and_then(|one| one.names.first());
+        let name = self.container_at(address).and_then(|container| container.pod.as_ref().or(container.names.first()));
         name.map_or_else(|| address.to_string(), String::clone)
     }
 
@@ -201,7 +204,7 @@ impl Names {
     /// Why no container answers at an address that none is known to have.
     pub(crate) fn nobody(&self, address: IpAddr) -> String {
         match self.container_at(address).filter(|one| one.down) {
-            Some(one) => format!("{} ran on {}, which is down or unreachable", one.name, one.host),
+            Some(one) => format!("{} ran on {}, which is down or unreachable", one.display_name(), one.host),
             None => format!(
                 "no container has the address {address}: `weft ps --all` lists those that run{}",
                 self.down_note()

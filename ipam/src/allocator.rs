@@ -43,6 +43,7 @@ use crate::codec::unknown;
 use crate::digest::Digest;
 use crate::event::{Config, Event, Init};
 use crate::lease_rules::{Clock, Rule};
+use crate::listing::Listing;
 use crate::message::Message;
 use crate::quarantine::Quarantines;
 use crate::requests::{AddressRequest, FreeError, Pending, RequestError, RequestId};
@@ -171,6 +172,17 @@ impl Allocator {
     /// Sets the neighbours to which bytes cost money. The lease is renewed less often with them.
     pub fn set_metered(&mut self, metered: &BTreeSet<PeerName>) {
         self.replica.metered.clone_from(metered);
+    }
+
+    /// Sets what follows from the list of a Kubernetes cluster's nodes.
+    pub fn set_listing(&mut self, listing: Listing, now: Instant) {
+        self.replica.listing = listing;
+        self.work(now);
+    }
+
+    /// Whether every peer within reach has announced the ring that we have.
+    pub fn is_in_sync(&self) -> bool {
+        !self.replica.sync.has_suspect(|peer| self.replica.is_live(peer))
     }
 
     /// Sets how many peers the operator named as targets.

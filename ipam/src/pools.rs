@@ -33,6 +33,7 @@ use crate::allocator::lease::HandedLease;
 use crate::digest::Digest;
 use crate::event::{Config, Event, Init};
 use crate::lease_rules::{Clock, Rules, Times};
+use crate::listing::Listing;
 use crate::message::pool_of;
 use crate::paxos::Acceptor;
 use crate::requests::{Answer, FreeError, RequestError, RequestId};
@@ -104,6 +105,7 @@ pub struct Pools {
     removing: BTreeMap<RequestId, Subnet>,
     neighbours: BTreeSet<PeerName>,
     reachable: BTreeSet<PeerName>,
+    listing: Listing,
     /// Pools of other peers that cannot be ours too, and why.
     conflicting: BTreeMap<(Subnet, PeerName), AddPoolError>,
     /// How many conflicting pools were not recorded for lack of room.
@@ -128,6 +130,7 @@ impl Pools {
             unsynced: BTreeMap::new(),
             priming: BTreeMap::new(),
             removing: BTreeMap::new(),
+            listing: Listing::default(),
             neighbours: BTreeSet::new(),
             reachable: BTreeSet::new(),
             conflicting: BTreeMap::new(),
@@ -255,6 +258,14 @@ impl Pools {
     /// Sets the neighbours to which bytes cost money, for the pools that there are.
     pub fn set_metered(&mut self, metered: &BTreeSet<PeerName>) {
         self.allocators.values_mut().for_each(|a| a.set_metered(metered));
+    }
+
+    /// Sets what follows from the list of a Kubernetes cluster's nodes.
+    pub fn set_listing(&mut self, listing: Listing, now: Instant) {
+        if listing != self.listing {
+            self.allocators.values_mut().for_each(|allocator| allocator.set_listing(listing.clone(), now));
+            self.listing = listing;
+        }
     }
 
     /// Sets how many peers the operator named as targets.
@@ -614,6 +625,7 @@ impl Pools {
         self.rng.fill_bytes(&mut seed);
         let mut allocator = Allocator::new(config, saved, seed, now)?;
         allocator.retiring.allowed = !self.is_configured(pool);
+        allocator.replica.listing = self.listing.clone();
         // A configured pool is announced before it has a ring: distant peers have no other way to learn that
         // theirs overlaps it.
         if self.is_configured(pool) && allocator.digest() == Digest::NONE {

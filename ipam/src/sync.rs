@@ -93,6 +93,11 @@ impl Sync {
         }
     }
 
+    /// Whether a live peer has announced another ring than ours.
+    pub(crate) fn has_suspect(&self, is_live: impl Fn(PeerName) -> bool) -> bool {
+        self.suspects.keys().any(|peer| is_live(*peer))
+    }
+
     /// A peer answered, and has the same ring as ours.
     pub(crate) fn handle_answer(&mut self, peer: PeerName, nonce: u32) {
         if let Some(barrier) = self.neighbours.get_mut(&peer) {

@@ -86,7 +86,7 @@ impl From<SavedView> for View {
             nodes: Arc::new(
                 kept.nodes
                     .into_iter()
-                    .map(|(n, address)| (name(n), NodeInfo { address, is_ready: true, is_network_unavailable: false }))
+                    .map(|(n, address)| (name(n), NodeInfo { address, uid: None, is_network_unavailable: false }))
                     .collect(),
             ),
             namespaces: Arc::new(kept.namespaces.into_iter().map(|(n, info)| (name(n), info)).collect()),
@@ -129,7 +129,9 @@ mod tests {
 
         let again = load(dir.path());
         assert!(again.is_resumed);
-        assert_eq!((&again.nodes, &again.namespaces), (&view.nodes, &view.namespaces));
+        let node = &again.nodes[&(String::new(), "a".to_owned())];
+        assert_eq!((again.nodes.len(), node.address, &node.uid), (1, "fd00::1".parse().ok(), &None));
+        assert_eq!(again.namespaces, view.namespaces);
         assert!(again.all_policies().eq(view.all_policies()) && again.cluster_policies.len() == 1);
         fs::write(dir.path().join(FILE), "{").unwrap();
         assert!(!load(dir.path()).is_resumed);

@@ -1,14 +1,26 @@
-//! `--kubernetes-range`: the range of pod addresses, from the cluster's own configuration.
+//! The range of pod addresses: `--kubernetes-range` takes it from the cluster, and no new node starts with one that
+//! contains the cluster's Services.
+//!
+//! | source | used |
+//! | --- | --- |
+//! | the ConfigMap of kube-proxy or kubeadm | whenever it names a range |
+//! | the last launch | otherwise, since pods have its addresses |
+//! | the nodes' `podCIDR`s, or `--ipalloc-range` | by a new node, see [`Layout::choose`] |
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, thread};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
-use weft_kubernetes::{Account, ApiError, Client};
+use weft_api::Cidr;
+use weft_kubernetes::{Account, ApiError, Client, Node, Object, Pod, ServiceCidr};
 use weft_linux::system::executor::block_on;
 use weft_settings::Settings;
 
@@ -18,43 +30,130 @@ const VARIABLE: &str = "WEFT_IPALLOC_RANGE";
 /// Where clusters name it: a ConfigMap of `kube-system`, a YAML document in that, and a key. kube-proxy's is what counts.
 const PLACES: [(&str, &str, &str); 2] =
     [("kube-proxy", "config.conf", "clusterCIDR"), ("kubeadm-config", "ClusterConfiguration", "podSubnet")];
-/// A router that has run before does not wait longer for the API server.
+/// How long one question to the API server may take. A router that has run before does not ask again.
 const PATIENCE: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_secs(2);
+/// The prefixes of the pod ranges that distributions have by default, of which each node gets a /24 or a /64.
+const USUAL_PREFIX_V4: u8 = 16;
+const USUAL_PREFIX_V6: u8 = 56;
+/// A sample of the nodes, and of the pods that have addresses, is enough to tell the range.
+const SOME_NODES: &str = "limit=100";
+const SOME_PODS: &str = "limit=20&fieldSelector=spec.hostNetwork%3Dfalse,status.phase%3DRunning";
 
-/// Runs this command again with the range in its environment, so that it is a setting like any other. Returns if it is
-/// there already, or the cluster names none.
+/// Runs this command again with the cluster's range in its environment, so that it is a setting like any other. Returns
+/// if the range is there already, or is not to be taken from the cluster.
 ///
 /// # Errors
-/// There is no service account, or the program cannot be run.
+/// There is no service account, the program cannot be run, or this node is new and its range contains Services.
 pub fn adopt(settings: &Settings, tell: impl Fn(&str)) -> anyhow::Result<()> {
-    if !settings.kubernetes_range {
+    if !settings.kubernetes {
         return Ok(());
     }
-    let client = Client::new(Account::new(&settings.kubernetes_account, |name| env::var(name).ok())?);
-    let range = loop {
-        match (
-            block_on(async {
-                timeout(PATIENCE, of_cluster(&client)).await.unwrap_or(Err(ApiError::Silent(PATIENCE)))
-            })?,
-            Launched::last(&settings.state_dir),
-        ) {
-            (Ok(named), _) => break named,
-            (Err(_), Some(last)) => break last.into_settings().remove("ipalloc-range"),
-            (Err(error), None) => tell(&format!("waiting for the API server to name the range of pods: {error}")),
+    let account = Account::new(&settings.kubernetes_account, |name| env::var(name).ok());
+    let last = Launched::last(&settings.state_dir);
+    let is_new = last.is_none();
+    let server = account.as_ref().ok().and_then(|account| account.host.parse::<IpAddr>().ok());
+    let mut services: Vec<Cidr> =
+        server.map(|server| Cidr::of(server, if server.is_ipv4() { 32 } else { 128 })).into_iter().collect();
+    if settings.kubernetes_range {
+        let client = Client::new(account?);
+        let range = match last {
+            Some(last) => {
+                block_on(configured(&client))?.ok().flatten().or(last.into_settings().remove("ipalloc-range"))
+            }
+            None => loop {
+                match block_on(for_new_node(&client, &mut services, &settings.ipalloc_range))? {
+                    Ok(range) => break range,
+                    Err(error) => tell(&format!("waiting for the API server to name the range of pods: {error}")),
+                }
+                thread::sleep(RETRY);
+            },
+        };
+        if let Some(range) = range.filter(|range| env::var(VARIABLE).as_ref() != Ok(range)) {
+            let error = Command::new(env::current_exe()?).args(env::args_os().skip(1)).env(VARIABLE, range).exec();
+            return Err(error).context("cannot start again with the cluster's range");
         }
-        thread::sleep(RETRY);
-    };
-    let Some(range) = range.filter(|range| env::var(VARIABLE).as_ref() != Ok(range)) else {
-        return Ok(());
-    };
-    let error = Command::new(env::current_exe()?).args(env::args_os().skip(1)).env(VARIABLE, range).exec();
-    Err(error).context("cannot start again with the cluster's range")
+    }
+    match first_overlap(&settings.ipalloc_range, &services) {
+        Some((range, services)) if is_new => bail!(
+            "the range of pods, {range}, overlaps the cluster's Services ({services}), so pods would reach none of them: set the chart's value `ranges`, or --ipalloc-range, to the cluster's pod range"
+        ),
+        Some(_) | None => Ok(()),
+    }
 }
 
-async fn of_cluster(client: &Client) -> Result<Option<String>, ApiError> {
+/// The range for a node that has never run, unless the given one stays. Adds the ranges of Services to those known.
+async fn for_new_node(client: &Client, services: &mut Vec<Cidr>, given: &[Cidr]) -> Result<Option<String>, ApiError> {
+    let service_cidrs = list::<ServiceCidr>(client, "").await?;
+    services.splice(..0, service_cidrs.iter().flat_map(ServiceCidr::ranges).filter_map(|range| range.parse().ok()));
+    if let Some(range) = configured(client).await? {
+        return Ok(Some(range));
+    }
+    let layout = Layout {
+        services,
+        nodes: &list(client, SOME_NODES).await?,
+        pods: &list::<Pod>(client, SOME_PODS).await?.iter().flat_map(Pod::running_addresses).collect::<Vec<_>>(),
+    };
+    let chosen = layout.choose(given);
+    Ok(chosen.map(|ranges| ranges.iter().map(Cidr::to_string).collect::<Vec<_>>().join(",")))
+}
+
+/// What the cluster's objects say of its addresses.
+struct Layout<'a> {
+    services: &'a [Cidr],
+    nodes: &'a [Node],
+    /// The addresses of some running pods.
+    pods: &'a [IpAddr],
+}
+
+impl Layout<'_> {
+    /// The ranges that the nodes' `podCIDR`s are parts of; `None` if the `given` ones are better. A range that pods use
+    /// already comes first, since all nodes need the same one. None is chosen that contains Services or nodes.
+    fn choose(&self, given: &[Cidr]) -> Option<Vec<Cidr>> {
+        let hints: BTreeSet<Vec<Cidr>> = self.nodes.iter().map(whole_ranges).collect();
+        let hints: Vec<Vec<Cidr>> = hints.into_iter().filter(|hint| !hint.is_empty() && self.is_free(hint)).collect();
+        if let Some(used) = hints.iter().find(|hint| self.has_pods(hint)) {
+            return Some(used.clone());
+        }
+        if self.is_free(given) && self.has_pods(given) {
+            return None;
+        }
+        hints.into_iter().next()
+    }
+
+    fn is_free(&self, ranges: &[Cidr]) -> bool {
+        let mut nodes = self.nodes.iter().filter_map(Node::address);
+        first_overlap(ranges, self.services).is_none() && !nodes.any(|node| contains(ranges, node))
+    }
+
+    fn has_pods(&self, ranges: &[Cidr]) -> bool {
+        self.pods.iter().any(|pod| contains(ranges, *pod))
+    }
+}
+
+/// The ranges of the usual size around a node's parts of them.
+fn whole_ranges(node: &Node) -> Vec<Cidr> {
+    let mut ranges = Vec::new();
+    for part in node.pod_ranges().iter().filter_map(|part| part.parse::<Cidr>().ok()) {
+        let usual = if part.addr().is_ipv4() { USUAL_PREFIX_V4 } else { USUAL_PREFIX_V6 };
+        ranges.push(Cidr::of(part.addr(), part.prefix().min(usual)).subnet());
+    }
+    ranges
+}
+
+fn contains(ranges: &[Cidr], address: IpAddr) -> bool {
+    ranges.iter().any(|range| range.contains(address))
+}
+
+fn first_overlap(ranges: &[Cidr], others: &[Cidr]) -> Option<(Cidr, Cidr)> {
+    let mut pairs = ranges.iter().flat_map(|range| others.iter().map(move |other| (*range, *other)));
+    pairs.find(|(range, other)| range.contains(other.addr()) || other.contains(range.addr()))
+}
+
+/// The range that a ConfigMap names.
+async fn configured(client: &Client) -> Result<Option<String>, ApiError> {
     for (map, document, key) in PLACES {
-        let found: Value = match client.get(&format!("/api/v1/namespaces/kube-system/configmaps/{map}")).await {
+        let found: Value = match get(client, &format!("/api/v1/namespaces/kube-system/configmaps/{map}")).await {
             Err(ApiError::Refused { status: 404, .. }) => continue,
             found => found?,
         };
@@ -65,6 +164,22 @@ async fn of_cluster(client: &Client) -> Result<Option<String>, ApiError> {
     Ok(None)
 }
 
+/// The first page of a list; empty if the cluster lacks the kind, or our role is too old to read it.
+async fn list<T: Object>(client: &Client, query: &str) -> Result<Vec<T>, ApiError> {
+    #[derive(Deserialize)]
+    struct Page<T> {
+        items: Vec<T>,
+    }
+    match get::<Page<T>>(client, &format!("{}?{query}", T::PATH)).await {
+        Err(ApiError::Refused { status: 403 | 404, .. }) => Ok(Vec::new()),
+        page => Ok(page?.items),
+    }
+}
+
+async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, ApiError> {
+    timeout(PATIENCE, client.get(path)).await.unwrap_or(Err(ApiError::Silent(PATIENCE)))
+}
+
 /// The value of a key in YAML as Kubernetes writes it, unless it is empty.
 fn value_of<'a>(document: &'a str, key: &str) -> Option<&'a str> {
     let value = document.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(':'))?;
@@ -73,6 +188,8 @@ fn value_of<'a>(document: &'a str, key: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -80,5 +197,37 @@ mod tests {
         let document = "networking:\n  podSubnet: \"10.244.0.0/16,fd00::/56\" # pods\nclusterCIDR: \"\"\n";
         assert_eq!(value_of(document, "podSubnet"), Some("10.244.0.0/16,fd00::/56"));
         assert_eq!(value_of(document, "clusterCIDR"), None);
+    }
+
+    #[test]
+    fn a_new_node_takes_the_range_around_the_nodes_parts_unless_the_cluster_contradicts_it() {
+        // The Services, a node's parts, a running pod, and the choice. The given range is 10.32.0.0/12.
+        for (services, parts, pod, chosen) in [
+            ("10.43.0.0/16", "10.42.3.0/24", "", "10.42.0.0/16"),
+            ("10.43.0.0/16", "10.42.3.0/24,fd00:42:0:3::/64", "", "10.42.0.0/16,fd00:42::/56"),
+            ("10.96.0.0/12", "10.244.1.0/24", "", "10.244.0.0/16"),
+            // Other nodes use the given range already, which counts only if it spares the Services.
+            ("10.96.0.0/12", "10.244.1.0/24", "10.40.0.7", ""),
+            ("10.43.0.0/16", "10.42.3.0/24", "10.40.0.7", "10.42.0.0/16"),
+            // The cluster's range is smaller than usual, and has the Services or the nodes beside it.
+            ("10.0.128.0/20", "10.0.1.0/24", "", ""),
+            ("10.96.0.0/12", "192.168.1.0/24", "", ""),
+            ("10.43.0.0/16", "", "", ""),
+        ] {
+            let address = json!({ "type": "InternalIP", "address": "192.168.100.1" });
+            let node = json!({ "spec": { "podCIDRs": cidrs(parts) }, "status": { "addresses": [address] } });
+            let nodes = [serde_json::from_value(node).unwrap()];
+            let pods: Vec<IpAddr> = pod.parse().into_iter().collect();
+            let layout = Layout { services: &cidrs(services), nodes: &nodes, pods: &pods };
+            assert_eq!(
+                layout.choose(&cidrs("10.32.0.0/12")).unwrap_or_default(),
+                cidrs(chosen),
+                "{services} {parts} {pod}"
+            );
+        }
+    }
+
+    fn cidrs(list: &str) -> Vec<Cidr> {
+        list.split_terminator(',').map(|cidr| cidr.parse().unwrap()).collect()
     }
 }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use weft_desired::policy::{Labels, Namespaces, Policy, PolicyId};
 use weft_kubernetes::{ClusterNetworkPolicy, Namespace, NetworkPolicy, Node, Object, Pod, Update};
-use weft_peer::{ClusterPolicy, ClusterView};
+use weft_peer::{ClusterPolicy, ClusterView, RunningPods};
 
 use super::pod::{self, Name, PodRef};
 
@@ -62,7 +62,8 @@ pub(super) struct SyncState {
 pub(crate) struct NodeInfo {
     /// Where it is reached by the others.
     pub(super) address: Option<IpAddr>,
-    pub(super) is_ready: bool,
+    /// The UID of its object; none if the node is known from the last run only.
+    pub(super) uid: Option<String>,
     pub(super) is_network_unavailable: bool,
 }
 
@@ -72,6 +73,8 @@ pub(crate) struct PodInfo {
     /// As the API server has it, to compare it with what an engine says.
     identity: Pod,
     pub(crate) labels: Labels,
+    /// Its own addresses, while it runs.
+    addresses: Vec<IpAddr>,
 }
 
 /// A namespace.
@@ -177,6 +180,15 @@ impl View {
         self.policies.values().chain(self.cluster_policies.values())
     }
 
+    /// The pods that have addresses of their own, if the pods are up to date.
+    fn running_pods(&self) -> RunningPods {
+        if !self.is_current(Kind::Pods) {
+            return RunningPods::new();
+        }
+        let running = self.pods.iter().filter(|(_, pod)| !pod.addresses.is_empty());
+        running.map(|(name, pod)| (name.clone(), pod.addresses.clone())).collect()
+    }
+
     /// What the peer on this node needs of it.
     pub(super) fn for_peer(&self, server: String, node: String) -> ClusterView {
         let system = self.namespaces.get(&(String::new(), "kube-system".to_owned()));
@@ -192,7 +204,8 @@ impl View {
             }
         }
         ClusterView {
-            has_ready_others: self.nodes.iter().any(|((_, name), info)| info.is_ready && *name != node),
+            uid: self.nodes.get(&(String::new(), node.clone())).and_then(|own| own.uid.clone()),
+            pods: self.running_pods(),
             server,
             node,
             id: system.map(|system| system.uid.clone()).filter(|uid| !uid.is_empty()),
@@ -219,7 +232,7 @@ impl Mirrored for Node {
     fn info(self) -> Option<Self::Info> {
         self.can_run_weft().then(|| NodeInfo {
             address: self.address(),
-            is_ready: self.is_ready(),
+            uid: Some(self.metadata.uid.clone()),
             is_network_unavailable: self.is_network_unavailable(),
         })
     }
@@ -235,8 +248,8 @@ impl Mirrored for Pod {
 
     fn info(self) -> Option<PodInfo> {
         let labels = pod::labels(&self);
-        let identity = self.identity();
-        Some(PodInfo { identity, labels })
+        let addresses = self.running_addresses();
+        Some(PodInfo { identity: self.identity(), labels, addresses })
     }
 
     fn all(view: &mut View) -> &mut Map<PodInfo> {

@@ -149,13 +149,15 @@ fn run_with_log(launch: &Launch<'_>) -> anyhow::Result<()> {
     let derive = |password: &Password| Psk::derive(password.as_str(), &settings.cluster);
     let psk = password.map(derive).transpose()?;
     let runtime = executor::new()?;
-    if let (true, true, Some(password)) = (settings.kubernetes, settings.takeover, password) {
+    // The router of a pod or a container is replaced by a second one, whose password may be newer.
+    let replaces_container = settings.takeover && !settings.detached && !is_service();
+    if let (true, Some(password)) = (replaces_container || settings.takeover && settings.kubernetes, password) {
         runtime.block_on(announce_password(socket, password));
     }
     let end = Starter { launch, psk }.run(&runtime);
     runtime.shutdown_timeout(TOOLS_TIMEOUT);
     let again: fn(Option<&Password>) -> anyhow::Error = match end {
-        Ok(End::Replaced) if settings.takeover && !settings.detached && !is_service() => stand_by,
+        Ok(End::Replaced) if replaces_container => stand_by,
         Ok(End::Stopped | End::Replaced) => return Ok(()),
         Ok(End::Again(why)) => {
             warn!("{why}: starting again");
@@ -180,13 +182,13 @@ fn run_with_log(launch: &Launch<'_>) -> anyhow::Result<()> {
     Err(again(password))
 }
 
-/// Has the router that is about to be replaced tell the other nodes of our password. If the Secret has just changed, they
-/// would refuse us otherwise.
+/// Has the router that is about to be replaced tell the other hosts of our password. If it has just been changed,
+/// they would refuse us otherwise.
 async fn announce_password(socket: &Path, password: &Password) {
     let request = weft_api::types::AddPassword { password: password.as_str().to_owned() };
     match weft_api::Client::new(socket).add_password(&request).await {
         Err(error) if !error.is_absence() => {
-            warn!(%error, "the other nodes may not know this password")
+            warn!(%error, "the other hosts may not know this password")
         }
         Ok(_) | Err(_) => {}
     }

@@ -18,21 +18,37 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kubernetes/kube
 #[derive(Debug)]
 pub(crate) struct Cluster {
     folder: PathBuf,
+    layout: Layout,
     pub(crate) nodes: Vec<String>,
 }
 
+/// Which distribution a cluster resembles.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Layout {
+    /// Three nodes with dual stack, whose range is in kube-proxy's ConfigMap.
+    Kubeadm,
+    /// Two nodes with the ranges and CNI folders of k3s, and no ConfigMaps.
+    K3s,
+}
+
 impl Cluster {
-    /// A control plane and so many nodes, `n1` and on, which have the router's image.
-    pub(crate) fn up(nodes: usize) -> Self {
+    /// A control plane and the nodes `n1` and on, which have the router's image.
+    pub(crate) fn up(layout: Layout) -> Self {
+        let nodes = match layout {
+            Layout::Kubeadm => 3,
+            Layout::K3s => 2,
+        };
         let folder = env::var_os("WEFT_TEST_KUBERNETES");
         let folder = folder.expect("WEFT_TEST_KUBERNETES names no folder: run `cargo xtask kubernetes`");
-        let cluster = Self { folder: folder.into(), nodes: (1..=nodes).map(|number| format!("n{number}")).collect() };
+        let cluster =
+            Self { folder: folder.into(), layout, nodes: (1..=nodes).map(|number| format!("n{number}")).collect() };
         cluster.script(&["up", &nodes.to_string()]).success();
         cluster
     }
 
     fn script(&self, args: &[&str]) -> Outcome {
-        run_within(LONG * 2, &mut words(&[&[SCRIPT], args].concat()))
+        let layout = format!("{:?}", self.layout).to_lowercase();
+        run_within(LONG * 2, words(&[&[SCRIPT], args].concat()).env("LAYOUT", layout))
     }
 
     /// `helm` for the namespace `kube-system`; what it printed.
@@ -79,8 +95,19 @@ impl Cluster {
     /// A command of weft's in the router's pod of a node.
     #[track_caller]
     pub(crate) fn weft(&self, node: &str, command: &str) -> String {
+        self.try_weft(node, command).success()
+    }
+
+    /// The same where it may fail.
+    #[track_caller]
+    pub(crate) fn try_weft(&self, node: &str, command: &str) -> Outcome {
         let pod = self.router(node);
-        self.kubectl(&format!("exec -n kube-system {pod} -c weft -- weft {command}"))
+        self.try_kubectl(&format!("exec -n kube-system {pod} -c weft -- weft {command}"))
+    }
+
+    /// The path of one of the cluster's programs, which is the same on the nodes.
+    pub(crate) fn program(&self, name: &str) -> PathBuf {
+        fs::canonicalize(self.folder.join("bin").join(name)).unwrap()
     }
 
     /// The router's pod of a node.

@@ -1,5 +1,5 @@
 #!/bin/bash
-# A dual-stack Kubernetes without a pod network on this machine, in namespaces with no way out.
+# A Kubernetes without a pod network on this machine, in namespaces with no way out.
 #
 #   kube.sh up N             nodes n1 to nN, of which n1 has the control plane too, and the host `out` beside them
 #   kube.sh kubectl ARGS     as the cluster's administrator; `helm ARGS` too
@@ -8,14 +8,20 @@
 #   kube.sh down             ends and removes all of it
 #
 # WEFT_TEST_KUBERNETES names the folder that `cargo xtask kubernetes` fills, and PROXY the mode of kube-proxy.
+# LAYOUT=k3s gives it the ranges and CNI folders of k3s and no ConfigMaps, in place of kubeadm's with dual stack.
 # It needs cgroup v1. Kubelets let everybody in and tokens are fixed: it is for tests only.
 FOLDER=${WEFT_TEST_KUBERNETES:?}
 STATE=$FOLDER/run
 PREFIX=weft-kube
 NET=10.88.0
 NET6=fd88:
-PODS=10.244.0.0/16,fd57:1::/64
-SERVICES=10.96.0.0/16,fd57:2::/112
+if [ "${LAYOUT:-}" = k3s ]; then
+  PODS=10.42.0.0/16 SERVICES=10.43.0.0/16 API=10.43.0.1
+  PLUGINS=/var/lib/rancher/k3s/data/cni NETWORKS=/var/lib/rancher/k3s/agent/etc/cni/net.d
+else
+  PODS=10.244.0.0/16,fd57:1::/64 SERVICES=10.96.0.0/16,fd57:2::/112 API=10.96.0.1
+  PLUGINS=/opt/cni/bin NETWORKS=/etc/cni/net.d
+fi
 CONTROLLERS="cpu cpuacct cpuset memory devices freezer blkio pids"
 # Kubelets may ask a cloud's metadata service: daemons get no environment, and no route to it.
 CLEAN=(env -i HOME=/root "PATH=$FOLDER/bin:/usr/sbin:/usr/bin:/sbin:/bin")
@@ -42,7 +48,7 @@ join_cgroups() {
 # NAME LAST-BYTE. Its default gateway forwards nothing, but without one a node reaches no Service.
 host() {
   local name=$1 disk=$STATE/$1 unshare
-  mkdir -p "$disk"/{lib,log,opt/cni/bin,etc/cni/net.d,etc-work,sysctl}
+  mkdir -p "$disk"/{lib,log,opt,etc,etc-work,sysctl}
   ip netns add "$PREFIX-$name"
   ip -n $PREFIX-lan link add "v-$name" master br0 up type veth peer name eth0 netns "$PREFIX-$name"
   ip -n "$PREFIX-$name" -batch - <<END || die "$name has no network"
@@ -117,7 +123,7 @@ write_settings() {
   umask 077
   openssl req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.crt -subj /CN=kube-ca
   openssl req -newkey rsa:2048 -nodes -keyout api.key -subj /CN=kube-apiserver |
-    openssl x509 -req -CA ca.crt -CAkey ca.key -extfile <(echo "subjectAltName=IP:10.96.0.1,IP:$NET.1,IP:127.0.0.1") -out api.crt
+    openssl x509 -req -CA ca.crt -CAkey ca.key -extfile <(echo "subjectAltName=IP:$API,IP:$NET.1,IP:127.0.0.1") -out api.crt
   openssl genrsa -out accounts.key 2048
   account admin admin system:masters
   for part in controller-manager scheduler proxy; do account $part system:kube-$part; done
@@ -128,7 +134,7 @@ metrics = { address = "127.0.0.1:1338" }
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "docker.io/library/socat:1"
   restrict_oom_score_adj = true
-  cni = { bin_dir = "/opt/cni/bin", conf_dir = "/etc/cni/net.d" }
+  cni = { bin_dir = "$PLUGINS", conf_dir = "$NETWORKS" }
 END
   cat >kubelet.yaml <<END
 apiVersion: kubelet.config.k8s.io/v1beta1
@@ -136,6 +142,8 @@ kind: KubeletConfiguration
 authentication: {anonymous: {enabled: true}, webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
+clusterDNS: [${API}0]
+clusterDomain: cluster.local
 protectKernelDefaults: true
 cgroupDriver: cgroupfs
 failCgroupV1: false
@@ -160,24 +168,28 @@ END
 }
 
 control_plane() {
+  local ranges=()
+  [ "${LAYOUT:-}" != k3s ] || ranges=(--allocate-node-cidrs "--cluster-cidr=$PODS")
   start n1 etcd --data-dir /var/lib/etcd --unsafe-no-fsync --log-level warn
-  start n1 kube-apiserver --advertise-address=$NET.1 --etcd-servers=http://127.0.0.1:2379 --service-cluster-ip-range=$SERVICES \
+  start n1 kube-apiserver --advertise-address=$NET.1 --etcd-servers=http://127.0.0.1:2379 --service-cluster-ip-range="$SERVICES" \
     --token-auth-file="$STATE/tokens" --authorization-mode=Node,RBAC --enable-admission-plugins=NodeRestriction --allow-privileged \
     --client-ca-file="$STATE/ca.crt" --tls-cert-file="$STATE/api.crt" --tls-private-key-file="$STATE/api.key" \
     --service-account-{,signing-}key-file="$STATE/accounts.key" --service-account-issuer=https://kubernetes.default.svc \
     --kubelet-preferred-address-types=InternalIP
   wait_for 150 kubectl get --raw /readyz
   start n1 kube-controller-manager --kubeconfig="$STATE/controller-manager.conf" --use-service-account-credentials \
-    --root-ca-file="$STATE/ca.crt" --service-account-private-key-file="$STATE/accounts.key" --leader-elect=false --secure-port=0
+    --root-ca-file="$STATE/ca.crt" --service-account-private-key-file="$STATE/accounts.key" --leader-elect=false --secure-port=0 \
+    "${ranges[@]}"
   start n1 kube-scheduler --kubeconfig="$STATE/scheduler.conf" --leader-elect=false --secure-port=0
-  kubectl create configmap -n kube-system kube-proxy --from-file="$STATE/config.conf"
+  [ "${LAYOUT:-}" = k3s ] || kubectl create configmap -n kube-system kube-proxy --from-file="$STATE/config.conf"
 }
 
 # NUMBER COUNT. The last node has no `portmap`.
 node() {
   local name=n$1
-  cp "$FOLDER/plugins/usr/lib/cni/loopback" "$STATE/$name/opt/cni/bin/"
-  [ "$1" = "$2" ] || cp "$FOLDER/plugins/usr/lib/cni/portmap" "$STATE/$name/opt/cni/bin/"
+  on "$name" mkdir -p "$PLUGINS" "$NETWORKS"
+  on "$name" cp "$FOLDER/plugins/usr/lib/cni/loopback" "$PLUGINS"
+  [ "$1" = "$2" ] || on "$name" cp "$FOLDER/plugins/usr/lib/cni/portmap" "$PLUGINS"
   start "$name" containerd -c "$STATE/containerd.toml"
   wait_for 60 on "$name" ctr version
   for image in "$FOLDER"/*.tar; do on "$name" ctr -n k8s.io images import --local "$image" || die "$name does not take $image"; done
@@ -225,5 +237,5 @@ down() {
 
 case ${1:-} in
 up | kubectl | helm | on | off | down | boot) "$@" ;;
-*) sed -n '2,11s/^# \?//p' "$0" >&2; exit 2 ;;
+*) sed -n '2,12s/^# \?//p' "$0" >&2; exit 2 ;;
 esac

@@ -2,15 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use serde_json::Value;
 use support::bed::SOON;
 use support::{ensure, eventually};
 
 use super::cluster::{Cluster, LONG};
 use super::outside::PASSWORD;
 use super::pods::server;
-use super::silence::silence;
+use super::silence::{Silence, silence};
 
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dist/helm/weft");
+pub(crate) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/dist/helm/weft");
 
 /// The range comes from kube-proxy's settings.
 pub(crate) fn install(cluster: &Cluster) -> String {
@@ -49,22 +50,32 @@ pub(crate) fn upgrade(cluster: &Cluster) -> String {
 }
 
 pub(crate) fn rotate(cluster: &Cluster) -> String {
-    let passwords = |node: &str| {
-        let all: serde_json::Value = serde_json::from_str(&cluster.weft(node, "password list --json")).unwrap();
-        all["passwords"].as_array().unwrap().iter().map(|one| one["id"].clone()).collect::<Vec<_>>()
-    };
-    let old = passwords("n1");
-    let lost = silence(cluster, || {
+    let lost = replace_password(cluster, || {
         cluster.helm(&format!("upgrade weft {CHART} --reuse-values --set password.value=new-{PASSWORD}"));
+    });
+    format!(": {lost}")
+}
+
+/// Waits until a `change` has replaced the password on all nodes, which must cost no packet.
+pub(crate) fn replace_password(cluster: &Cluster, change: impl FnOnce()) -> Silence {
+    let old = passwords(cluster, "n1");
+    let lost = silence(cluster, || {
+        change();
         for node in &cluster.nodes {
             eventually("the new password is the only one", LONG, || {
-                let now = passwords(node);
+                let now = passwords(cluster, node);
                 ensure(now.len() == 1 && now != old, format!("{now:?}"))
             });
         }
     });
     assert!(lost.is_none(), "{lost:?}");
-    format!(": {lost}")
+    lost
+}
+
+/// The ids of the passwords that a node accepts.
+pub(crate) fn passwords(cluster: &Cluster, node: &str) -> Vec<Value> {
+    let all: Value = serde_json::from_str(&cluster.weft(node, "password list --json")).unwrap();
+    all["passwords"].as_array().unwrap().iter().map(|password| password["id"].clone()).collect()
 }
 
 /// Its token ends as when weft is removed, and its successor cannot start.
@@ -83,16 +94,17 @@ pub(crate) fn delete_by_force(cluster: &Cluster) -> String {
     String::new()
 }
 
-/// Its addresses are given out by others.
-pub(crate) fn lose_node(cluster: &Cluster) -> String {
+/// Their addresses are given out by the node that is left.
+pub(crate) fn lose_nodes(cluster: &Cluster) -> String {
     let begin = Instant::now();
+    cluster.power_off("n2");
     cluster.power_off("n3");
-    cluster.kubectl("delete node n3");
-    eventually("nobody waits for the addresses of n3", LONG, || {
+    cluster.kubectl("delete node n2 n3");
+    eventually("nobody waits for their addresses", LONG, || {
         let ipam = cluster.weft("n1", "status ipam");
-        ensure(!ipam.contains("(n3)"), ipam)
+        ensure(ipam.lines().count() == 1, ipam)
     });
-    format!(": its addresses are free after {:.0} s", begin.elapsed().as_secs_f64())
+    format!(": their addresses are free after {:.0} s", begin.elapsed().as_secs_f64())
 }
 
 /// Then the plain manifest makes a new network.
@@ -109,10 +121,11 @@ pub(crate) fn uninstall(cluster: &Cluster) -> String {
     }
     cluster.nodes_are_ready(false);
     let image = concat!("weft:", env!("CARGO_PKG_VERSION"));
+    cluster.kubectl("delete secret weft -n kube-system");
     cluster.kubectl(&format!("create secret generic weft -n kube-system --from-literal=password={PASSWORD}"));
     cluster.apply(&include_str!("../../dist/kubernetes.yaml").replace("weft:latest", image));
     cluster.nodes_are_ready(true);
-    cluster.make(&[server("a", "n1", None), server("b", "n2", None)]);
+    cluster.make(&[server("a", "n1", None), server("b", "n2", None), server("c", "n1", None)]);
     cluster.seen("a", "b", 80);
     String::new()
 }

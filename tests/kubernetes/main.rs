@@ -1,4 +1,4 @@
-//! `cargo xtask kubernetes`: weft as the network of a real dual-stack Kubernetes cluster, installed by the Helm chart.
+//! `cargo xtask kubernetes`: weft as the network of real Kubernetes clusters, installed by the Helm chart.
 //!
 //! ```text
 //!     out           n1 (with the control plane), n2, n3      hosts with Docker and podman
@@ -6,7 +6,7 @@
 //!      └───────────────────────────┴─────────────────────────────────────┘
 //! ```
 //! `kube.sh` makes the cluster of what `xtask` has fetched; it is up for all steps, and goes down whatever happens.
-//! A new step is a function with a line in [`steps::ALL`].
+//! A second, smaller cluster is laid out as k3s. A new step is a function with a line in [`steps`].
 #![forbid(unsafe_code)]
 #![allow(
     clippy::unwrap_used,
@@ -19,7 +19,11 @@
 
 mod cluster;
 mod crowd;
+mod helm;
+mod k3s;
 mod lifecycle;
+mod manual;
+mod outages;
 mod outside;
 mod pods;
 mod policies;
@@ -32,40 +36,49 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use cluster::Cluster;
+use cluster::{Cluster, Layout};
+use steps::Step;
+
+/// How many steps have passed and failed.
+#[derive(Default)]
+struct Tally {
+    passed: usize,
+    failed: usize,
+}
 
 /// Takes the steps whose names contain a word of the first argument, after those that all others need.
 fn main() -> ExitCode {
     let wanted = std::env::args().nth(1).unwrap_or_default();
-    let Ok(cluster) = catch_unwind(|| Cluster::up(3)) else {
-        return ExitCode::FAILURE;
-    };
-    let (mut passed, mut failed) = (0, 0);
-    for step in steps::ALL {
-        if !(step.always || wanted.split(',').any(|word| step.name.contains(word))) {
-            continue;
+    let mut tally = Tally::default();
+    for (layout, steps) in [(Layout::Kubeadm, steps::KUBEADM), (Layout::K3s, steps::K3S)] {
+        if steps.iter().any(|step| step.matches(&wanted)) {
+            take(layout, steps.iter().filter(|step| step.always || step.matches(&wanted)), &mut tally);
         }
+    }
+    println!("kubernetes: {} passed, {} failed", tally.passed, tally.failed);
+    if tally.failed == 0 && tally.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Takes these steps on a new cluster.
+fn take<'a>(layout: Layout, steps: impl Iterator<Item = &'a Step>, tally: &mut Tally) {
+    let Ok(cluster) = catch_unwind(|| Cluster::up(layout)) else {
+        tally.failed += 1;
+        return;
+    };
+    for step in steps {
         let begin = Instant::now();
         let done = catch_unwind(AssertUnwindSafe(|| (step.take)(&cluster)));
         let took = begin.elapsed().as_secs_f64();
-        match done {
-            Ok(figures) => {
-                println!("ok      {} ({took:.0} s){figures}", step.name);
-                passed += 1;
-            }
-            Err(_) => {
-                cluster.tell();
-                println!("FAILED  {} ({took:.0} s)", step.name);
-                failed += 1;
-            }
+        if let Ok(figures) = done {
+            println!("ok      {} ({took:.0} s){figures}", step.name);
+            tally.passed += 1;
+            continue;
         }
-        if failed > 0 && step.always {
-            break;
+        cluster.tell();
+        println!("FAILED  {} ({took:.0} s)", step.name);
+        tally.failed += 1;
+        if step.always {
+            return;
         }
-    }
-    println!("kubernetes: {passed} passed, {failed} failed");
-    match failed == 0 && passed > 0 {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
     }
 }

@@ -1,10 +1,11 @@
 //! Pods that answer, and questions from one to another.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
 use support::bed::SOON;
-use support::eventually;
+use support::{ensure, eventually};
 
 use super::cluster::{Cluster, LONG};
 
@@ -50,7 +51,28 @@ pub(crate) fn service(name: &str, node_port: u16, is_local: bool) -> Value {
     })
 }
 
+/// A Service inside the cluster, in front of the pods of this name.
+pub(crate) fn cluster_service(name: &str) -> Value {
+    json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": { "name": name },
+        "spec": { "selector": { "app": name }, "ports": [{ "port": 80 }] },
+    })
+}
+
 impl Cluster {
+    /// Waits until the ready endpoints of a Service are these pods, in order.
+    #[track_caller]
+    pub(crate) fn has_endpoints(&self, service: &str, pods: &[&str]) {
+        eventually(&format!("the endpoints of {service} are {pods:?}"), SOON, || {
+            let slices = self.get(&format!("endpointslices -l kubernetes.io/service-name={service}"));
+            let slices = slices["items"].as_array().unwrap();
+            let endpoints = slices.iter().filter_map(|slice| slice["endpoints"].as_array()).flatten();
+            let ready = endpoints.filter(|endpoint| endpoint["conditions"]["ready"] == true);
+            let ready: BTreeSet<&str> = ready.filter_map(|endpoint| endpoint["targetRef"]["name"].as_str()).collect();
+            ensure(ready.iter().eq(pods), format!("{ready:?}"))
+        });
+    }
+
     /// Makes these objects and waits until all pods among them are ready.
     #[track_caller]
     pub(crate) fn make(&self, objects: &[Value]) {

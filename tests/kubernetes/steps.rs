@@ -5,7 +5,7 @@ use support::bed::SOON;
 use support::{ensure, eventually};
 
 use super::cluster::Cluster;
-use super::{crowd, lifecycle, outside, policies, rollouts, services};
+use super::{crowd, helm, k3s, lifecycle, outages, outside, policies, rollouts, services};
 
 /// One thing that must work.
 pub(crate) struct Step {
@@ -15,7 +15,14 @@ pub(crate) struct Step {
     pub(crate) take: fn(&Cluster) -> String,
 }
 
-pub(crate) const ALL: &[Step] = &[
+impl Step {
+    /// Whether the name contains one of these words, which commas separate.
+    pub(crate) fn matches(&self, words: &str) -> bool {
+        words.split(',').any(|word| self.name.contains(word))
+    }
+}
+
+pub(crate) const KUBEADM: &[Step] = &[
     needed("nodes become ready by `helm install`", lifecycle::install),
     needed("pods to be asked", services::make_pods),
     step("ClusterIP, NodePort and hostPort", services::all_ways_are_open),
@@ -28,11 +35,24 @@ pub(crate) const ALL: &[Step] = &[
     step("`helm upgrade`", lifecycle::upgrade),
     step("`kubectl rollout restart` under load", rollouts::harm_nothing),
     step("the Secret changes", lifecycle::rotate),
+    step("Helm: a new password together with a rollout", helm::new_password_with_rollout),
+    step("Helm: a rollback after the Secret was changed", helm::rollback_after_change),
+    step("Helm: an upgrade keeps the Secret of chart 0.2.0", helm::upgrade_keeps_secret),
     step("the router restarts", lifecycle::restart),
     step("its pod is deleted by force", lifecycle::delete_by_force),
+    step("a router is gone", outages::router_is_gone),
     step("200 pods at once", crowd::come_and_go),
+    step("Helm: a reinstallation", helm::reinstall),
     step("`helm uninstall` leaves nothing", lifecycle::uninstall),
-    step("a node is removed from the cluster", lifecycle::lose_node),
+    step("Helm: from the plain manifest", helm::adopt_manifest),
+    step("two nodes are off, and the third restarts", outages::last_node_restarts),
+    step("nodes are removed from the cluster", lifecycle::lose_nodes),
+];
+
+pub(crate) const K3S: &[Step] = &[
+    needed("k3s: the manual's line installs it", k3s::install),
+    step("k3s: pods reach Services and cluster DNS", k3s::pods_reach_services),
+    step("k3s: one of two nodes has a closed port", outages::port_is_closed),
 ];
 
 const fn step(name: &'static str, take: fn(&Cluster) -> String) -> Step {

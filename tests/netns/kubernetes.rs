@@ -348,7 +348,7 @@ fn a_router_is_not_ready_before_it_knows_the_nodes() {
 #[test]
 fn a_node_does_not_start_without_the_password_of_the_secret() {
     let manifest = include_str!("../../dist/kubernetes.yaml");
-    assert!(manifest.contains("secretKeyRef: { name: weft, key: password }"));
+    assert!(manifest.contains(r#"{"secretKeyRef":{"key":"password","name":"weft"}}"#));
     let lab = Lab::bare("nosecret", 1, 0);
     let launch = ["env", "WEFT_PASSWORD=", "weft", "launch", "--kubernetes"];
     let said = lab.exec("host1", &launch).failure(1);

@@ -154,7 +154,7 @@ fn row(container: &Container) -> Vec<String> {
     let labels = labels.filter(|(key, _)| !BOOKKEEPING.iter().any(|start| key.starts_with(start)));
     let state = if container.down { "(down)" } else { "" };
     vec![
-        container.name.clone(),
+        container.display_name().to_owned(),
         or_dash(Some(joined(&container.addresses, ","))),
         format!("{}{state}", container.host),
         network::name(&container.network),

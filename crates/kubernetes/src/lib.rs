@@ -20,6 +20,6 @@ mod update;
 pub use account::{Account, AccountError};
 pub use connection::Client;
 pub use error::ApiError;
-pub use objects::{ClusterNetworkPolicy, Metadata, Namespace, NetworkPolicy, Node, Object, Pod, Port};
+pub use objects::{ClusterNetworkPolicy, Metadata, Namespace, NetworkPolicy, Node, Object, Pod, Port, ServiceCidr};
 pub use reflector::{Times, reflect};
 pub use update::Update;

@@ -55,6 +55,10 @@ pub struct Node {
 #[serde(default)]
 struct NodeSpec {
     taints: Vec<Taint>,
+    #[serde(rename = "podCIDR")]
+    pod_range: Option<String>,
+    #[serde(rename = "podCIDRs")]
+    pod_ranges: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -84,10 +88,9 @@ struct NodeAddress {
 }
 
 impl Node {
-    /// Whether it counts as able to run pods. One that has said nothing yet does.
-    pub fn is_ready(&self) -> bool {
-        let mut conditions = self.status.conditions.iter();
-        !conditions.any(|condition| condition.kind == "Ready" && condition.status != "True")
+    /// The parts of the cluster's pod ranges that the controller manager has given this node, if it gives any.
+    pub fn pod_ranges(&self) -> &[String] {
+        if self.spec.pod_ranges.is_empty() { self.spec.pod_range.as_slice() } else { &self.spec.pod_ranges }
     }
 
     /// Whether it has the condition `NetworkUnavailable`, which keeps pods away.
@@ -122,6 +125,20 @@ pub struct Pod {
     /// Its name, namespace, labels and such.
     pub metadata: Metadata,
     spec: PodSpec,
+    status: PodStatus,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+struct PodStatus {
+    phase: String,
+    #[serde(rename = "podIPs")]
+    addresses: Vec<PodAddress>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+struct PodAddress {
+    ip: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
@@ -130,6 +147,7 @@ struct PodSpec {
     containers: Vec<Container>,
     /// Some of these keep running as sidecars.
     init_containers: Vec<Container>,
+    host_network: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
@@ -167,6 +185,14 @@ impl Pod {
         ports.filter(|port| !port.name.is_empty())
     }
 
+    /// The pod's own addresses while it runs. It has none if it is in its node's network, or is being deleted.
+    pub fn running_addresses(&self) -> Vec<IpAddr> {
+        if self.status.phase != "Running" || self.spec.host_network || self.metadata.deletion_timestamp.is_some() {
+            return Vec::new();
+        }
+        self.status.addresses.iter().filter_map(|address| address.ip.parse().ok()).collect()
+    }
+
     /// Strips the pod down to its name and the fields that [`Pod::is`] compares.
     pub fn identity(self) -> Self {
         let mut annotations = self.metadata.annotations;
@@ -178,7 +204,7 @@ impl Pod {
             annotations,
             ..Metadata::default()
         };
-        Self { metadata, spec: PodSpec::default() }
+        Self { metadata, ..Self::default() }
     }
 
     /// Whether this is the pod that the kubelet knows by this uid.
@@ -194,6 +220,28 @@ impl Pod {
 pub struct Namespace {
     /// Its name, labels and such.
     pub metadata: Metadata,
+}
+
+/// Ranges that the addresses of Services come from. Clusters have these objects from Kubernetes 1.33 on.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+pub struct ServiceCidr {
+    /// Its name and such.
+    pub metadata: Metadata,
+    spec: ServiceCidrSpec,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(default)]
+struct ServiceCidrSpec {
+    cidrs: Vec<String>,
+}
+
+impl ServiceCidr {
+    /// The ranges, one for each family.
+    pub fn ranges(&self) -> &[String] {
+        &self.spec.cidrs
+    }
 }
 
 /// Who may talk to whom.
@@ -236,6 +284,7 @@ macro_rules! object {
 object!(Node, "/api/v1/nodes");
 object!(Pod, "/api/v1/pods");
 object!(Namespace, "/api/v1/namespaces");
+object!(ServiceCidr, "/apis/networking.k8s.io/v1/servicecidrs");
 object!(NetworkPolicy, "/apis/networking.k8s.io/v1/networkpolicies");
 
 #[cfg(test)]

@@ -182,6 +182,12 @@ pub enum Rule {
     ServiceAddresses,
     /// A MAC or an address has one owner, and no other host sends from it.
     Sources,
+    /// A deleted node is taken over only while all listed nodes are in reach.
+    AllNodes,
+    /// An elector that is a node votes for a takeover only while all listed nodes are in reach.
+    NodesVote,
+    /// A Node object that was made again is no lease on what the peer owned before.
+    NodeUid,
 }
 
 impl Config {

@@ -75,7 +75,7 @@ impl Peer {
             }
             Input::Kernel(report) => self.on_kernel(report, now),
             Input::Ended(ended) => self.endpoints(now).handle_ended(&ended),
-            Input::Cluster(view) => self.cluster.set_view(*view, &self.config.mesh.targets, &mut self.mesh, at),
+            Input::Cluster(view) => self.cluster.set_view(*view, &mut self.mesh, &self.config, at),
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
             Input::Inspected(asker, inspection) => {
@@ -137,7 +137,7 @@ impl Peer {
         }
         let of_services = self.services.addresses(&self.containers);
         let (mesh, at) = (&mut self.mesh, now.instant);
-        self.cluster.review(mesh, at);
+        self.cluster.review(mesh, &self.containers.endpoints, &self.config, at);
         self.objects.withdraw_evicted(mesh, at);
         self.upkeep.reservations.review(
             self.objects.addresses().chain(of_services),
@@ -277,6 +277,7 @@ impl Peer {
                 self.passwords.rejoining.handle_caught_up();
                 self.derived.hold(peer);
             }
+            Event::PeersChanged => self.cluster.observe(&mut self.mesh, &self.config, now.instant),
             Event::Forget(peer) => {
                 self.objects.forget(peer);
                 self.passwords.forget(peer);

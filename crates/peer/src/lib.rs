@@ -71,7 +71,7 @@ pub use self::handover::Handover;
 pub use self::io::{
     AddressMessage, Answer, Asker, Details, Effect, Followed, Input, Pending, Registered, Setting, Site, Ticket,
 };
-pub use self::kubernetes::{ClusterPolicy, ClusterView};
+pub use self::kubernetes::{ClusterPolicy, ClusterView, RunningPods};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
 pub use self::objects::Object;
 pub use self::objects::selection::ChosenAddress;

@@ -234,6 +234,20 @@ pub(crate) enum Warning {
     KubernetesSilent { server: String, kinds: String, seconds: u64, why: String },
     #[error("the Kubernetes cluster has no node {node}: name this one with --kubernetes-node")]
     KubernetesNodeUnknown { node: String },
+    #[error(
+        "the node {node} was deleted from the Kubernetes cluster, so another may have taken its addresses over: it gives out none until {awaited}"
+    )]
+    KubernetesNodeDeleted { node: String, awaited: String },
+    #[error(
+        "the addresses of the deleted node {deleted} are not taken over while {awaited} is out of reach: bring that back or delete it, or run `weft host remove` for the deleted node on one host"
+    )]
+    KubernetesTakeoverWaits { deleted: String, awaited: String },
+    #[error(
+        "the range of pods, {range}, contains {server} of the cluster's Services, so pods reach no Service: set the chart's value `ranges`, or --ipalloc-range, to the cluster's pod range"
+    )]
+    KubernetesRange { range: String, server: IpAddr },
+    #[error("running pods have no interface, or an address outside the range: {pods}. Replace them: {command}")]
+    KubernetesPodsLost { pods: String, command: String },
 
     // Gateways and services
     #[error("gateway {name}: {why}")]
@@ -314,6 +328,9 @@ impl Warning {
             Self::SharedName { .. } | Self::ServiceSharesName { .. } => Code::SharedName,
             Self::KubernetesSilent { .. } => Code::KubernetesSilent,
             Self::KubernetesNodeUnknown { .. } => Code::KubernetesNodeUnknown,
+            Self::KubernetesNodeDeleted { .. } | Self::KubernetesTakeoverWaits { .. } => Code::KubernetesNodeDeleted,
+            Self::KubernetesRange { .. } => Code::KubernetesRange,
+            Self::KubernetesPodsLost { .. } => Code::KubernetesPodsLost,
             Self::Gateway { .. } => Code::Gateway,
             Self::GatewayUnused { .. } => Code::GatewayUnused,
             Self::Service { .. } | Self::DeclaredService { .. } | Self::ServiceAddressTaken { .. } => Code::Service,

@@ -309,8 +309,8 @@ const KUBERNETES: &[Definition] = &[
         .details("Outside a pod, set KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT to the API server's address."),
     Definition::switch("kubernetes-range")
         .variable("WEFT_KUBERNETES_RANGE")
-        .help("Use the pod range of kube-proxy or kubeadm, if there is one, instead of --ipalloc-range")
-        .details("Without the API server, the first launch waits, and later ones keep the last range."),
+        .help("Use the cluster's pod range, if it tells one, instead of --ipalloc-range")
+        .details("The first launch waits for the API server. Later ones keep the range, unless kube-proxy or kubeadm name another."),
     Definition::value("kubernetes-node", "NAME", Syntax::Name)
         .variable("WEFT_KUBERNETES_NODE")
         .help("Name of this node [default: the hostname]"),

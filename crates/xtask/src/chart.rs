@@ -28,24 +28,44 @@ pub(crate) fn write_manifest() -> Result<(), String> {
 
 /// Checks the chart, with and without its optional parts, and that the manifest follows it.
 pub(crate) fn lint() -> Result<(), String> {
-    let others =
-        "metrics.serviceMonitor.enabled=true,resetOnRemoval=false,privileged=true,image.pullSecrets={a},env.A=1";
+    let others = "metrics.serviceMonitor.enabled=true,resetOnRemoval=false,privileged=true,image.pullSecrets={a},env.A=1,\
+        enabled=true,updateStrategy.type=OnDelete,tolerations[0].key=a,nodeSelector.a=b,podAnnotations.a=b,cni.env.A=1";
     for values in ["metrics.enabled=false", others] {
         Step::new("the Helm chart", helm()?)
             .args(["lint", "--strict", "--kube-version=1.34", "--set", values, CHART])
             .run()?;
     }
+    check_values()?;
     if fs::read_to_string(project().join(MANIFEST)).ok() != Some(manifest()?) {
         return Err(format!("{MANIFEST} differs from the chart: run `cargo xtask manifest`"));
     }
     Ok(())
 }
 
-fn manifest() -> Result<String, String> {
+/// Checks that values come out as they were given.
+fn check_values() -> Result<(), String> {
+    let digest = format!("sha256:{}", "0".repeat(64));
+    for (value, expected, times) in [
+        ("--set-json=image.tag=20261230".to_owned(), "image: weft:20261230\n".to_owned(), 2),
+        (format!("--set=image.digest={digest}"), format!("image: weft@{digest}\n"), 2),
+        ("--set=env.WEFT_NO_PROXY=no".to_owned(), "name: WEFT_NO_PROXY\n".to_owned(), 1),
+        ("--set-json=env.WEFT_LIMIT=20261230".to_owned(), "value: \"20261230\"\n".to_owned(), 1),
+    ] {
+        if render(&value)?.matches(&expected).count() != times {
+            return Err(format!("with {value}, the chart does not have {expected:?} {times} times"));
+        }
+    }
+    Ok(())
+}
+
+fn render(values: &str) -> Result<String, String> {
     let mut template = Command::new(helm()?);
-    template.args(["template", "weft", "--namespace=kube-system", "--kube-version=1.34"]);
-    template.arg("--set=password.create=false,image.tag=latest");
-    let text = finish(template.arg(project().join(CHART)))?;
+    template.args(["template", "weft", "--namespace=kube-system", "--kube-version=1.34", values]);
+    finish(template.arg(project().join(CHART)))
+}
+
+fn manifest() -> Result<String, String> {
+    let text = render("--set=password.create=false,image.tag=latest")?;
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with("# Source:"));
     Ok(lines.skip(1).fold(HEAD.to_owned(), |all, line| all + line + "\n"))
 }

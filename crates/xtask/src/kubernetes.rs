@@ -74,7 +74,8 @@ fn programs() -> Result<PathBuf, String> {
     let bin = folder.join("bin");
     let _ = fs::remove_dir_all(&bin);
     fs::create_dir(&bin).map_err(failed_at(&bin))?;
-    for program in programs.chain([chart::helm()?]) {
+    let coredns = conda::programs("coredns", &["coredns"])?.join("coredns");
+    for program in programs.chain([chart::helm()?, coredns]) {
         symlink(&program, bin.join(program.file_name().unwrap_or_default())).map_err(failed_at(&bin))?;
     }
     Ok(folder)

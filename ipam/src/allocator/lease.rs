@@ -122,6 +122,9 @@ impl Lease {
         let Some(ring) = &replica.ring else {
             return Vec::new();
         };
+        if replica.listing.is_fenced {
+            return Vec::new();
+        }
         let mut own = ring.owned_by(us);
         if replica.config.rules.is_enforced(Rule::Refusal) {
             let barred = takeover.decisions_under_way().flat_map(Decision::ranges);
@@ -132,8 +135,14 @@ impl Lease {
         if others == 0 || !replica.config.rules.is_enforced(Rule::Lease) {
             return own;
         }
-        let acked: Vec<&[Span]> =
-            electors.iter().filter_map(|peer| self.fresh(replica, *peer, uptime)).map(|asked| &*asked.owned).collect();
+        let mut acked: Vec<&[Span]> = Vec::new();
+        for elector in electors.into_iter().filter(|elector| *elector != us) {
+            if replica.listing.guarantors.contains(&elector) {
+                acked.push(&own);
+            } else if let Some(asked) = self.fresh(replica, elector, uptime) {
+                acked.push(&asked.owned);
+            }
+        }
         if !replica.config.rules.is_enforced(Rule::Knowledge) && acked.len() >= others {
             return own;
         }

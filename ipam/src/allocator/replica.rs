@@ -16,6 +16,7 @@ use crate::allocations::{Hold, Space};
 use crate::digest::Digest;
 use crate::event::{Config, Event};
 use crate::lease_rules::{Clock, Rule};
+use crate::listing::Listing;
 use crate::message::Message;
 use crate::requests::{Answer, RequestError, RequestId};
 use crate::ring::{Ring, RingId, majority};
@@ -36,6 +37,7 @@ pub(crate) struct Replica {
     pub(crate) reachable: BTreeSet<PeerName>,
     /// The neighbours to which bytes cost money.
     pub(crate) metered: BTreeSet<PeerName>,
+    pub(crate) listing: Listing,
     out: Out,
 }
 
@@ -58,6 +60,7 @@ impl Replica {
             clock: Clock::new(config.uptime, now),
             reachable: BTreeSet::new(),
             metered: BTreeSet::new(),
+            listing: Listing::default(),
             out: Out::default(),
             config,
         }

@@ -180,6 +180,11 @@ pub struct Conflict {
 }
 
 impl Allocator {
+    /// Whether our ring gives this peer any address.
+    pub fn is_owner(&self) -> bool {
+        self.replica.ring.as_ref().is_some_and(|ring| !ring.owned_by(self.replica.config.us).is_empty())
+    }
+
     /// Whether this peer gives out no new address, because it lacks a lease.
     pub fn is_fenced(&self) -> bool {
         !self.is_leased(self.replica.clock.read_at())

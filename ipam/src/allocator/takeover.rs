@@ -186,7 +186,7 @@ impl TakeoverConsensus {
         let missing = replica.missing(ring).into_iter();
         let taken: BTreeSet<_> = missing.filter(silent).take(MAX_TAKEN).collect();
         let room = ring.epochs().len() < MAX_EPOCHS / 2;
-        if !taken.is_empty() && room {
+        if !taken.is_empty() && room && !replica.listing.defers_takeovers {
             return Some(Decision {
                 electors: electors.difference(&taken).copied().collect(),
                 new_owner,
@@ -328,6 +328,9 @@ impl TakeoverConsensus {
 
     fn may_vote_for(&mut self, replica: &Replica, renewals: &Renewals, decision: &Decision, now: Instant) -> bool {
         if decision.taken.contains(&replica.config.us) {
+            return false;
+        }
+        if replica.listing.defers_takeovers && !decision.taken.is_empty() {
             return false;
         }
         if !replica.config.rules.is_enforced(Rule::TakeoverAge) {

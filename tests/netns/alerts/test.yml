@@ -24,6 +24,7 @@ tests:
       - { eval_time: 19m, alertname: WeftRouterDown }
       - { eval_time: 19m, alertname: WeftAlone }
       - { eval_time: 19m, alertname: WeftPeersUnreachable }
+      - { eval_time: 19m, alertname: WeftNodeWithoutRouter }
       - { eval_time: 19m, alertname: WeftWarnings }
       - { eval_time: 19m, alertname: WeftAddressesWaitedFor }
       - { eval_time: 19m, alertname: WeftAddressConflict }
@@ -175,3 +176,18 @@ tests:
             exp_annotations:
               summary: "The hosts run 2 versions of weft"
               description: "Finish the upgrade; `weft host list` has the version of each host."
+  # A Kubernetes node loses another one, while a host outside the cluster has lost two.
+  - interval: 1m
+    input_series:
+      - { series: 'weft_kubernetes_current{instance="a", kind="nodes"}', values: 1x10 }
+      - { series: 'weft_peers{instance="a", state="unreachable"}', values: 0x4 1x6 }
+      - { series: 'weft_peers{instance="b", state="unreachable"}', values: 2x10 }
+    alert_rule_test:
+      - { eval_time: 4m, alertname: WeftNodeWithoutRouter }
+      - eval_time: 7m
+        alertname: WeftNodeWithoutRouter
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: The routers of 1 Kubernetes nodes cannot be reached
+              description: "While such a node's kubelet runs, Services go on sending traffic to its pods, which is lost. `weft check` names the node: mend its router, or drain it."

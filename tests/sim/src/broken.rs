@@ -9,6 +9,7 @@ use crate::chaos::chaos;
 use crate::decisions::decisions;
 use crate::endpoints::endpoints;
 use crate::ephemeral::ephemeral;
+use crate::kubernetes::kubernetes;
 use crate::operations::{conversion, objects, revocation, rotation};
 use crate::paths::paths;
 use crate::peer::Settings;
@@ -102,10 +103,16 @@ pub(crate) enum Broken {
     NoServiceAddresses,
     /// Any host registers any MAC or address, and sends from it.
     NoSources,
+    /// A deleted node is taken over on each side of a partition.
+    PartialTakeover,
+    /// The electors take over a listed node that is off.
+    NodesOutvoted,
+    /// A Node object that was made again counts as the old one.
+    NoNodeUid,
 }
 
 impl Broken {
-    pub(crate) const ALL: [Self; 40] = [
+    pub(crate) const ALL: [Self; 43] = [
         Self::NoBarrier,
         Self::NoDuplicateFilter,
         Self::ForgetfulDisk,
@@ -146,6 +153,9 @@ impl Broken {
         Self::NoScopedHosts,
         Self::NoServiceAddresses,
         Self::NoSources,
+        Self::PartialTakeover,
+        Self::NodesOutvoted,
+        Self::NoNodeUid,
     ];
 
     /// What the rule is called on the command line.
@@ -192,6 +202,9 @@ impl Broken {
             Self::NoScopedHosts => "scoped-hosts",
             Self::NoServiceAddresses => "service-addresses",
             Self::NoSources => "sources",
+            Self::PartialTakeover => "all-nodes",
+            Self::NodesOutvoted => "nodes-vote",
+            Self::NoNodeUid => "node-uid",
         }
     }
 
@@ -239,6 +252,9 @@ impl Broken {
             Self::NoScopedHosts => "a scoped host keeps its nickname, and carries only what names it",
             Self::NoServiceAddresses => "a declared service takes no address that is in use",
             Self::NoSources => "no host registers or sends from what another has published",
+            Self::PartialTakeover => "a deleted node is taken over only while all listed nodes are in reach",
+            Self::NodesOutvoted => "a node votes for a takeover only while all listed nodes are in reach",
+            Self::NoNodeUid => "a Node object that was made again is no lease on what its peer owned",
         }
     }
 
@@ -288,6 +304,7 @@ impl Broken {
             Self::NoScopedHosts => &["the thief carries"],
             Self::NoServiceAddresses => &["takes the address"],
             Self::NoSources => &["reaches", "draws", "takes the address"],
+            Self::PartialTakeover | Self::NodesOutvoted | Self::NoNodeUid => &["may both use", "is used by"],
         }
     }
 
@@ -330,6 +347,7 @@ impl Broken {
             Self::NoScopes | Self::NoScopedNames | Self::NoScopedHosts | Self::NoServiceAddresses | Self::NoSources => {
                 stolen
             }
+            Self::PartialTakeover | Self::NodesOutvoted | Self::NoNodeUid => kubernetes,
             _ => story,
         }
     }
@@ -363,6 +381,9 @@ impl Broken {
             Self::NoScopedHosts => Some(weft_peer::Rule::ScopedHosts),
             Self::NoServiceAddresses => Some(weft_peer::Rule::ServiceAddresses),
             Self::NoSources => Some(weft_peer::Rule::Sources),
+            Self::PartialTakeover => Some(weft_peer::Rule::AllNodes),
+            Self::NodesOutvoted => Some(weft_peer::Rule::NodesVote),
+            Self::NoNodeUid => Some(weft_peer::Rule::NodeUid),
             _ => None,
         }
     }
@@ -392,13 +413,14 @@ const NARROW: u64 = 4;
 pub(crate) type Story = fn(u64, Broken) -> World;
 
 /// The stories that are asked for by name.
-pub(crate) const NAMED: [(&str, Story); 7] = [
+pub(crate) const NAMED: [(&str, Story); 8] = [
     ("endpoints", endpoints),
     ("rogue", rogue),
     ("conversion", conversion),
     ("paths", paths),
     ("year", year),
     ("stolen", stolen),
+    ("kubernetes", kubernetes),
     ("ephemeral", ephemeral),
 ];
 

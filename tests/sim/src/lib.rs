@@ -9,8 +9,8 @@
 //!   `underlay`, `dataplane`, `disk`, `kernel` and `clock` carry that out, and `commands` is the operator.
 //! * The checks: `model` has what must be true at any moment, and `settled` what must be true once all is quiet.
 //!   `objects`, `policies`, `passwords` and `certificates` each have what an operator does to these, and what must come of it.
-//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions`, `operations`, `endpoints`, `rogue`, `stolen`, `paths` and
-//!   `year`. `broken` tells them with a rule switched off, and `seeds` counts what came of many.
+//! * The stories that a seed tells: `chaos`, `reclaim`, `decisions`, `operations`, `endpoints`, `rogue`, `stolen`, `paths`,
+//!   `kubernetes` and `year`. `broken` tells them with a rule switched off, and `seeds` counts what came of many.
 //! * Single stories, as tests: `scenarios`, `sparse`, `liveness`, `clones`, `ephemeral` and `pools`.
 //!
 //! `cargo xtask sim` runs many more seeds than the tests do, or one of them alone.
@@ -42,6 +42,7 @@ mod endpoints;
 mod ephemeral;
 mod handover;
 mod kernel;
+mod kubernetes;
 #[cfg(test)]
 mod liveness;
 mod model;

@@ -20,6 +20,7 @@ cargo xtask sim [--seeds N] [--from S] [--seed S] [--story NAME] [--break RULE]
   --story NAME   another story: rogue or conversion (certificates), paths (bad links),
                  endpoints (attaches that are cut short), year (hosts and keys come and go),
                  stolen (a scoped host publishes and sends anything),
+                 kubernetes (nodes are deleted and made again during partitions),
                  ephemeral (a thousand hosts come and go; one seed takes a minute)
   --break RULE   switch a rule off: the runs must fail. RULE is one of
 ";

@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 use weft_api::{CallError, ContainerId};
 use weft_engines::attach::expose::{Masquerade, expose};
+use weft_engines::cni::chain::Chain;
 use weft_engines::cni::setup;
 use weft_kubernetes::{Account, ApiError, Client};
 
@@ -89,13 +90,15 @@ pub(super) async fn run(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done
     Ok(())
 }
 
-/// Sets the node up and, with `--stay`, does so again whenever one of its files is removed.
+/// Sets the node up and, with `--stay`, does so again whenever one of its files is removed. Meanwhile it follows the
+/// password and the chained plugins.
 async fn keep_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
     make_node(caller, args).await?;
     if !args.stay {
         return Ok(());
     }
     let mut rotation = args.follow_password.clone().map(Rotation::new);
+    let mut chain = Chain::default();
     loop {
         sleep(RETRY).await;
         if let Some(rotation) = &mut rotation {
@@ -103,6 +106,13 @@ async fn keep_node(caller: &mut Caller, args: &SetupKubernetesArgs) -> Done {
         }
         if !setup::is_on_node(&args.bin_dir, &args.conf_dir) {
             make_node(caller, args).await?;
+        }
+        match chain.reconcile(&args.bin_dir, &args.conf_dir).await {
+            Ok(None) => {}
+            Ok(Some(plugin)) => caller.output.note(&format!(
+                "the chained plugin {plugin} does not speak CNI 1.1, so the network offers 1.0 only: this node stays ready while its router is away"
+            )),
+            Err(error) => caller.output.note(&format!("the network cannot be adapted to its chained plugins: {error}")),
         }
     }
 }

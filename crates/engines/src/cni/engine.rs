@@ -152,7 +152,7 @@ fn flags<'a>(line: &'a str, wanted: &[&str]) -> Vec<&'a str> {
 }
 
 /// The lines with `wanted` in them that a command prints.
-async fn ask(command: &mut Command, wanted: &str) -> anyhow::Result<String> {
+pub(super) async fn ask(command: &mut Command, wanted: &str) -> anyhow::Result<String> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let output = child.stdout.take().context("it has no output")?;
     let wanted = wanted.to_owned();

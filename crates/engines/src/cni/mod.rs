@@ -15,6 +15,7 @@ mod add;
 mod addresses;
 mod answer;
 mod call;
+pub mod chain;
 mod config;
 mod del;
 mod engine;

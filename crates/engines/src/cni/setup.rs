@@ -20,7 +20,10 @@ pub const BIN_DIR: &str = "/opt/cni/bin";
 pub const CONF_DIR: &str = "/etc/cni/net.d";
 /// Where Nomad looks for them.
 pub const NOMAD_CONF_DIR: &str = "/opt/cni/config";
-const CONF: &str = "10-weft.conflist";
+pub(super) const CONF: &str = "10-weft.conflist";
+/// The key under which a list offers further versions, and the version that has `STATUS`.
+pub(super) const VERSIONS_KEY: &str = "cniVersions";
+pub(super) const STATUS_VERSION: &str = "1.1.0";
 
 /// Installs the plugin and the network configuration; returns the paths written.
 ///
@@ -46,6 +49,11 @@ pub fn install_on_node(bin: &Path, conf: &Path) -> io::Result<[PathBuf; 2]> {
     // A rename leaves both names if they are links to the same file.
     files::remove_if_present(&fresh)?;
     Ok([program, describe(conf, has_portmap(bin), Kind::Node)?])
+}
+
+/// Writes a node's network configuration anew, unless it has settings of the user's.
+pub(super) fn restore_on_node(bin: &Path, conf: &Path) -> io::Result<()> {
+    describe(conf, has_portmap(bin), Kind::Node).map(drop)
 }
 
 /// Whether the files that [`install_on_node`] writes are there.
@@ -79,7 +87,9 @@ fn is_users(network: &Path) -> bool {
     };
     let found = serde_json::from_slice::<Value>(&text).unwrap_or_default();
     let is_it = |kind| [false, true].into_iter().any(|has_portmap| found == configuration(has_portmap, kind));
-    ![Kind::Host, Kind::HostWithPortmap, Kind::Node, Kind::NodeWithoutStatus].into_iter().any(is_it)
+    ![Kind::Host, Kind::HostWithPortmap, Kind::Node, Kind::NodeAfterChaining, Kind::NodeWithoutStatus]
+        .into_iter()
+        .any(is_it)
 }
 
 /// What the user should know of a directory of networks after setup, or after undoing it.
@@ -187,6 +197,8 @@ enum Kind {
     /// A host of release 0.2.0.
     HostWithPortmap,
     Node,
+    /// A node from whose list an older plugin was removed again, see [`super::chain`].
+    NodeAfterChaining,
     /// A node of release 0.2.0.
     NodeWithoutStatus,
 }
@@ -201,7 +213,7 @@ fn configuration(has_portmap: bool, kind: Kind) -> Value {
     match kind {
         Kind::Host => weft["capabilities"]["portMappings"] = json!(true),
         Kind::HostWithPortmap => {}
-        Kind::Node => {
+        Kind::Node | Kind::NodeAfterChaining => {
             weft["services"] = json!(true);
             weft["capabilities"]["bandwidth"] = json!(true);
             // `portmap` keeps them where it is, since only it removes its rules for the pods that are running.
@@ -210,7 +222,7 @@ fn configuration(has_portmap: bool, kind: Kind) -> Value {
         Kind::NodeWithoutStatus => weft["services"] = json!(true),
     }
     let portmap = json!({
-        "type": if kind == Kind::Node { portmap::NAME } else { "portmap" },
+        "type": if matches!(kind, Kind::Node | Kind::NodeAfterChaining) { portmap::NAME } else { "portmap" },
         "capabilities": { "portMappings": true },
         "snat": true,
     });
@@ -218,7 +230,7 @@ fn configuration(has_portmap: bool, kind: Kind) -> Value {
     let mut list = json!({ "cniVersion": "1.0.0", "name": "weft", "plugins": plugins });
     // Engines that know `STATUS` choose from these; the others do not know the key.
     if let (Kind::Node, Some(list)) = (kind, list.as_object_mut()) {
-        list.insert("cniVersions".to_owned(), json!(["1.0.0", "1.1.0"]));
+        list.insert(VERSIONS_KEY.to_owned(), json!(["1.0.0", STATUS_VERSION]));
     }
     list
 }

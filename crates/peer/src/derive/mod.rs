@@ -531,7 +531,7 @@ impl Peer {
         self.containers.save(&mut sections, &self.derived.selectors);
         self.networks.save(&mut sections);
         self.exposure.save(&mut sections);
-        self.cluster.save(&mut sections);
+        self.cluster.save(self.mesh.name(), &mut sections);
         if !self.config.keeps(Rule::Tombstones) {
             for kind in Kind::ALL {
                 sections.objects_mut(kind).retain(|_, saved| saved.manifest.is_some());

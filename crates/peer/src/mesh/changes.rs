@@ -48,6 +48,7 @@ impl Mesh {
         match entry {
             Entry::Peer(info) => {
                 self.links.set_info(peer, info);
+                self.events.push_back(Event::PeersChanged);
                 self.links.assign_nickname(peer, self.assigned_nickname(peer));
             }
             Entry::Link(to, link) => self.links.set(peer, to, link),

@@ -29,6 +29,7 @@ impl Mesh {
             RouterEvent::RoutesChanged => {
                 self.changes.forwarding += 1;
                 self.review_claims(None, now);
+                self.events.push_back(Event::PeersChanged);
                 let reachable = self.reachable();
                 return self.ipam.set_reachable(reachable, now);
             }

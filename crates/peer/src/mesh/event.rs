@@ -32,6 +32,8 @@ pub(crate) enum Event {
     CaughtUp(PeerName),
     /// The peer is gone or is about to republish everything: forget what it published.
     Forget(PeerName),
+    /// Other peers are in reach, or one says something new of itself.
+    PeersChanged,
     /// Something went wrong.
     Trouble(Trouble),
 }

@@ -33,6 +33,8 @@ pub(crate) struct Disk {
     writing: Option<Instant>,
     retry: Instant,
     failure: Option<String>,
+    /// When the failure began.
+    failing_since: Instant,
     /// Whether [`crate::Rule::SaveFirst`] holds.
     is_awaited: bool,
 }
@@ -51,6 +53,7 @@ impl Disk {
             writing: None,
             retry: now.instant,
             failure,
+            failing_since: now.instant,
             is_awaited,
         }
     }
@@ -91,7 +94,7 @@ impl Disk {
     pub(crate) fn poll_write(&mut self, now: Now) -> Option<Changes> {
         if let Some(since) = self.writing {
             if now.since(since) >= WRITE_TIMEOUT && self.failure.is_none() {
-                self.fail(format!("the disk has not answered for {} s", WRITE_TIMEOUT.as_secs()));
+                self.fail(format!("the disk has not answered for {} s", WRITE_TIMEOUT.as_secs()), now);
             }
             return None;
         }
@@ -115,12 +118,15 @@ impl Disk {
             }
             Err(why) => {
                 self.retry = now.instant + RETRY;
-                self.fail(why);
+                self.fail(why, now);
             }
         }
     }
 
-    fn fail(&mut self, why: String) {
+    fn fail(&mut self, why: String, now: Now) {
+        if self.failure.is_none() {
+            self.failing_since = now.instant;
+        }
         if self.failure.as_ref() != Some(&why) {
             error!(why, "the state cannot be written: no address is given out until it can");
         }
@@ -154,6 +160,14 @@ impl Disk {
     /// Why the last write failed, if it did.
     pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
+    }
+
+    /// Why the state cannot be written, if that has been so for this long.
+    pub(crate) fn failure_lasting(&self, duration: Duration, now: Now) -> Option<&str> {
+        if now.since(self.failing_since) < duration {
+            return None;
+        }
+        self.failure()
     }
 
     /// Refuses a command before it changes anything, if the last write failed.

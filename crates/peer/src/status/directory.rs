@@ -1,11 +1,12 @@
 //! What runs where. Local containers are known by their interfaces, and those of other hosts by their names.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_api::ContainerId;
 use weft_api::directory::Container;
+use weft_api::endpoint::Owner;
 use weft_api::project::CLAIM_ADDRESS;
 use weft_api::report::Reach;
 use weft_dns::{Name, NameTable, Record};
@@ -34,6 +35,8 @@ pub struct Directory {
     networks: BTreeMap<Network, NetworkKey>,
     /// The other hosts, each with its nickname and whether it is down.
     hosts: BTreeMap<PeerName, (String, bool)>,
+    /// The hosts that are nodes of a Kubernetes cluster.
+    nodes: BTreeSet<PeerName>,
 }
 
 impl Status<'_> {
@@ -55,6 +58,7 @@ impl Status<'_> {
             bindings: mesh.macs().bindings().view(),
             networks: numbers.keys().filter_map(|key| Some((numbers.number(key)?, key.clone()))).collect(),
             hosts: mesh.other_hosts().into_iter().map(host).collect(),
+            nodes: self.cluster.peers().collect(),
         }
     }
 
@@ -99,6 +103,7 @@ impl Status<'_> {
             }
             Container {
                 name: names.first().map_or(id.short(), String::as_str).to_owned(),
+                pod: names.first().and_then(|name| pod(self.cluster.is_node(), &id, name)),
                 names,
                 addresses: interface.addresses.clone(),
                 network: interface.network.clone(),
@@ -161,6 +166,7 @@ impl Directory {
             let entry = found.entry((record.origin, &record.container, network));
             let container = entry.or_insert_with(|| Container {
                 name: name.clone(),
+                pod: pod(self.nodes.contains(&record.origin), &id, &name),
                 names: Vec::new(),
                 id,
                 addresses: Vec::new(),
@@ -176,6 +182,15 @@ impl Directory {
         }
         found.into_values().collect()
     }
+}
+
+/// `NAMESPACE/NAME` of a container whose first name is `NAME.NAMESPACE`, if the CNI plugin has attached it on a node.
+fn pod(is_on_node: bool, id: &ContainerId, first_name: &str) -> Option<String> {
+    if !is_on_node || Owner::of(id.as_str()) != Owner::Cni {
+        return None;
+    }
+    let (name, namespace) = first_name.rsplit_once('.')?;
+    Some(format!("{namespace}/{name}"))
 }
 
 fn short(name: &Name, suffix: &str) -> String {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use weft_api::report::{ConnectionState, Reach};
 use weft_desired::service::overshadowed;
@@ -16,12 +17,19 @@ use crate::{Duplicate, Now};
 
 /// How many lost peers, and how many duplicate MACs, are named.
 const MAX_NAMED: usize = 8;
+/// How long the disk of a Kubernetes node may fail before the node is not ready.
+const NODE_DISK_PATIENCE: Duration = Duration::from_secs(60);
 
 impl Status<'_> {
     /// Why containers of this host may be without the network, if they may be.
     pub fn not_ready(&self, now: Now) -> Option<String> {
-        if let Some(why) = self.outbox.disk.failure() {
+        // A node that is not ready starts no pods, so a passing fault of its disk should not count.
+        let patience = if self.cluster.is_node() { NODE_DISK_PATIENCE } else { Duration::ZERO };
+        if let Some(why) = self.outbox.disk.failure_lasting(patience, now) {
             return Some(format!("the state cannot be written: {why}"));
+        }
+        if let Some(warning) = self.cluster.fence(self.mesh) {
+            return Some(warning.to_string());
         }
         if let Err(failure) = self.cluster.ensure_nodes_known(self.mesh) {
             return Some(failure.error);
@@ -29,7 +37,8 @@ impl Status<'_> {
         if self.mesh.ipam().iter().any(|pool| !pool.status().leased) {
             return Some("no lease: too few electors acknowledge what this host owns".to_owned());
         }
-        let is_alone = self.lost_peers(now).contains(&Warning::Alone) && !self.cluster.is_only_node();
+        // A node cannot tell whose fault it is if it reaches no other.
+        let is_alone = !self.cluster.is_node() && self.lost_peers(now).contains(&Warning::Alone);
         is_alone.then(|| Warning::Alone.to_string())
     }
 
@@ -80,8 +89,9 @@ impl Status<'_> {
         let (connections, targets) = (self.connections(now).0, self.mesh.router().targets());
         let vanished = self.mesh.router().unanswered().filter(|(peer, _)| self.mesh.is_ephemeral(*peer));
         let vanished: Vec<String> = vanished.map(|(_, address)| Target::from(address).to_string()).collect();
+        let replaced = self.replaced_addresses();
         let mut lost = BTreeMap::new();
-        for connection in &connections {
+        for connection in connections.iter().filter(|connection| !replaced.contains(&connection.address)) {
             let target = targets.iter().find(|status| status.target.to_string() == connection.address);
             let is_us = target.is_some_and(|status| status.state == TargetState::Suspended);
             let peer = connection.peer.or(target.and_then(|status| status.peer));
@@ -119,6 +129,19 @@ impl Status<'_> {
         is_alone.then_some(Warning::Alone).into_iter().chain(lost).collect()
     }
 
+    /// The addresses at which a dial for one peer has found another, which is in reach.
+    fn replaced_addresses(&self) -> Vec<String> {
+        let mut addresses = Vec::new();
+        for connection in self.mesh.router().connections() {
+            if let Some(Reason::OtherPeer(found)) = connection.reason {
+                if self.mesh.reach(found) != Reach::Unreachable {
+                    addresses.extend(connection.target.map(|target| target.to_string()));
+                }
+            }
+        }
+        addresses
+    }
+
     /// Warnings about this host, other than missing connections.
     pub(super) fn own_warnings(&self, now: Now) -> Vec<Warning> {
         let (mesh, selectors) = (self.mesh, &self.derived.selectors);
@@ -132,7 +155,7 @@ impl Status<'_> {
         warnings.extend(self.objects.warnings(mesh));
         warnings.extend(self.containers.warnings(selectors, &self.cluster.namespaces()));
         warnings.extend(self.config.dns.as_ref().and_then(|dns| projects::warning(mesh.names(), &dns.domain)));
-        warnings.extend(self.cluster.warnings(now));
+        warnings.extend(self.cluster.warnings(mesh, self.config, now));
         for gateway in &selectors.gateways {
             let why = self.gateways.trouble(gateway, mesh).join("; ");
             warnings.extend((!why.is_empty()).then(|| Warning::Gateway { name: gateway.spec().name.clone(), why }));

@@ -62,7 +62,7 @@ pub(super) const CASES: [Case; 16] = [
     case("UDP blocked: 1 stream", Load::Streams(1), true, Some("meta l4proto udp")),
 ];
 
-const SECONDS: u8 = 3;
+const SECONDS: u8 = 2;
 
 impl Case {
     /// Whether the chart shows this case.

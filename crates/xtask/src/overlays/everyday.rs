@@ -12,7 +12,7 @@ pub(super) fn redis(hosts: &mut Hosts, clients: u32) -> Result<f64, String> {
     // The tools have the server's program, whose role depends on its name. The server's package would start a server.
     hosts.run("c2", "ln -sf \"$(command -v redis-check-rdb)\" redis-server")?;
     hosts.serve(6379, "./redis-server --protected-mode no --save ''")?;
-    let requests = if clients == 1 { 20_000 } else { 150_000 };
+    let requests = if clients == 1 { 15_000 } else { 100_000 };
     let command = format!("timeout 60 redis-benchmark -h {} -t get --csv -c {clients} -n {requests}", hosts.server);
     let report = hosts.run("c1", &command)?;
     Ok(number_after(&report, r#""GET",""#)? / 1e3)

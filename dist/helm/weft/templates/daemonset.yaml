@@ -1,4 +1,18 @@
-{{- $image := printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) }}
+{{- $env := dict "WEFT_KUBERNETES" "yes" "WEFT_IPALLOC_RANGE" (.Values.ranges | join "," | default "10.32.0.0/12") }}
+{{- $_ := set $env "WEFT_KUBERNETES_NODE" (dict "fieldRef" (dict "fieldPath" "spec.nodeName")) }}
+{{- $_ := set $env "WEFT_PASSWORD" (dict "secretKeyRef" (dict "name" .Values.password.secret "key" "password")) }}
+{{- if not .Values.ranges }}
+{{- $_ := set $env "WEFT_KUBERNETES_RANGE" "yes" }}
+{{- end }}
+{{- if .Values.metrics.enabled }}
+{{- $_ := set $env "WEFT_STATUS_ADDR" (printf "%s:6782" .Values.metrics.address) }}
+{{- $_ := set $env "WEFT_STATUS_PRIVATE" "yes" }}
+{{- end }}
+{{- /* Docker is no concern of this router. */}}
+{{- $env = merge $env (dict "WEFT_DOCKER_SOCKET" "off" "WEFT_NO_PLUGIN" "yes" "WEFT_NO_PROXY" "yes") }}
+{{- range $name, $value := .Values.env }}
+{{- $_ := set $env $name $value }}
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -8,18 +22,22 @@ metadata:
 spec:
   selector:
     matchLabels: { app: weft }
-  updateStrategy:
-    type: RollingUpdate
-    # The new pod starts beside the old one, and takes over from it.
-    rollingUpdate: { maxSurge: 1, maxUnavailable: 0 }
+  {{- if eq .Values.updateStrategy.type "OnDelete" }}
+  updateStrategy: { type: OnDelete }
+  {{- else }}
+  updateStrategy: {{- toYaml .Values.updateStrategy | nindent 4 }}
+  {{- end }}
   template:
     metadata:
       labels: { app: weft }
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       serviceAccountName: weft
       hostNetwork: true
       priorityClassName: system-node-critical
-      nodeSelector: { kubernetes.io/os: linux }
+      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -32,46 +50,17 @@ spec:
       - name: {{ . }}
       {{- end }}
       {{- end }}
-      tolerations:
-      - operator: Exists
+      tolerations: {{- toYaml .Values.tolerations | nindent 6 }}
+      # At weft's removal, a pod first waits for a successor, and then cleans its node up.
+      terminationGracePeriodSeconds: 90
       # A service called `weft` would set WEFT_PORT.
       enableServiceLinks: false
       containers:
       - name: weft
-        image: {{ $image }}
+        image: {{ include "weft.image" . }}
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         args: [launch, --foreground, --takeover]
-        env:
-        - name: WEFT_KUBERNETES
-          value: "yes"
-        - name: WEFT_KUBERNETES_NODE
-          valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
-        {{- if not .Values.ranges }}
-        # Pods get addresses of the range that kube-proxy or kubeadm have, or else of the next one.
-        - name: WEFT_KUBERNETES_RANGE
-          value: "yes"
-        {{- end }}
-        - name: WEFT_IPALLOC_RANGE
-          value: {{ .Values.ranges | join "," | default "10.32.0.0/12" }}
-        - name: WEFT_PASSWORD
-          valueFrom: { secretKeyRef: { name: {{ .Values.password.secret }}, key: password } }
-        {{- if .Values.metrics.enabled }}
-        - name: WEFT_STATUS_ADDR
-          value: "{{ .Values.metrics.address }}:6782"
-        - name: WEFT_STATUS_PRIVATE
-          value: "yes"
-        {{- end }}
-        # Docker is no concern of this router.
-        - name: WEFT_DOCKER_SOCKET
-          value: "off"
-        - name: WEFT_NO_PLUGIN
-          value: "yes"
-        - name: WEFT_NO_PROXY
-          value: "yes"
-        {{- range $name, $value := .Values.env }}
-        - name: {{ $name }}
-          value: {{ quote $value }}
-        {{- end }}
+        env: {{- include "weft.env" $env | trim | nindent 8 }}
         securityContext:
           {{- if .Values.privileged }}
           privileged: true
@@ -102,9 +91,12 @@ spec:
         - { name: xtables, mountPath: /run/xtables.lock }
       # Installs the CNI plugin as soon as the router has an address for this host.
       - name: cni
-        image: {{ $image }}
+        image: {{ include "weft.image" . }}
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         args: [setup, kubernetes, --stay, --follow-password=/run/secrets/weft/password{{ if .Values.resetOnRemoval }}, --reset{{ end }}]
+        {{- with .Values.cni.env }}
+        env: {{- include "weft.env" . | trim | nindent 8 }}
+        {{- end }}
         {{- if .Values.resetOnRemoval }}
         securityContext:
           appArmorProfile: { type: Unconfined }
@@ -115,8 +107,7 @@ spec:
           exec: { command: [weft, setup, kubernetes, --check] }
           timeoutSeconds: 5
           periodSeconds: 5
-        resources:
-          requests: { cpu: 1m, memory: 10Mi }
+        resources: {{- toYaml .Values.cni.resources | nindent 10 }}
         volumeMounts:
         - { name: run, mountPath: /run/weft }
         - { name: password, mountPath: /run/secrets/weft, readOnly: true }

@@ -27,6 +27,9 @@ rules:
   resources: [configmaps]
   resourceNames: [kube-proxy, kubeadm-config]
   verbs: [get]
+- apiGroups: [networking.k8s.io]
+  resources: [servicecidrs]
+  verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -106,7 +106,7 @@ fn the_account_has_the_rights_that_are_used_and_no_others() {
     };
     let used = [Node::PATH, Pod::PATH, Namespace::PATH, NetworkPolicy::PATH, ClusterNetworkPolicy::PATH];
     assert_eq!(resources(&watched), used.map(|path| path.rsplit('/').next().unwrap().to_owned()).into());
-    assert_eq!(resources(&others), ["configmaps", "nodes/status"].map(str::to_owned).into());
+    assert_eq!(resources(&others), ["configmaps", "nodes/status", "servicecidrs"].map(str::to_owned).into());
     let (account, binding) = (object("ServiceAccount"), object("ClusterRoleBinding"));
     assert_eq!(binding["roleRef"]["name"], role["metadata"]["name"]);
     for part in ["name", "namespace"] {

@@ -1,32 +1,27 @@
-//! What follows from this node's Kubernetes cluster: peers to connect to, policies, and takeovers of removed nodes.
-//!
-//! Peers publish which node they run on. This is saved, so that a long-unreachable peer is still known when its node is
-//! removed from the cluster; its addresses are then taken over.
+//! What follows from this node's Kubernetes cluster: peers to connect to, policies, leases and warnings.
+
+mod lost_pods;
+mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use tracing::info;
 use weft_api::report;
 use weft_desired::policy::{Namespaces, Policy};
 use weft_gossip::PeerInfo;
 use weft_router::Target;
 use weft_wire::PeerName;
 
-use crate::counted::Counted;
+use self::lost_pods::LostPods;
+pub use self::lost_pods::RunningPods;
+use self::nodes::Nodes;
+use crate::endpoints::Endpoints;
 use crate::mesh::Mesh;
 use crate::state::Sections;
 use crate::warning::Warning;
-use crate::{Failure, Now};
-
-/// How long a peer whose node is gone may be out of reach before its addresses are taken over.
-const TAKEOVER_DELAY: Duration = Duration::from_secs(20);
-/// Each node waits this much longer than the one before it by name, so that usually only one takes over.
-const TAKEOVER_STAGGER: Duration = Duration::from_secs(15);
-/// Nobody waits for more turns.
-const MAX_TURNS: usize = 10;
+use crate::{Config, Failure, Now};
 
 /// What the API server says, or said last.
 #[derive(Debug, Clone, Default)]
@@ -39,8 +34,10 @@ pub struct ClusterView {
     pub id: Option<String>,
     /// Where each node is reached by the others.
     pub nodes: BTreeMap<String, Option<IpAddr>>,
-    /// Whether any other node is ready.
-    pub has_ready_others: bool,
+    /// The UID of this node's object, if the API server has listed one in this run.
+    pub uid: Option<String>,
+    /// This node's pods that run and have addresses of their own; none while that is not known for sure.
+    pub pods: RunningPods,
     /// Why it is not known which nodes there are or were, if so.
     pub nodes_unknown: Option<String>,
     /// Whether the list of nodes is up to date.
@@ -72,10 +69,8 @@ pub(crate) struct Cluster {
     view: Option<ClusterView>,
     /// How often the view has brought other policies or namespaces.
     policy_changes: u64,
-    /// The node that each peer runs on, or ran on last.
-    nodes: Counted<BTreeMap<PeerName, String>>,
-    /// Since when peers are out of reach whose nodes are gone.
-    departed: BTreeMap<PeerName, Instant>,
+    nodes: Nodes,
+    lost_pods: LostPods,
 }
 
 impl ClusterView {
@@ -94,8 +89,7 @@ impl ClusterView {
 
 impl Cluster {
     pub(crate) fn new(state: &Sections) -> Self {
-        let nodes = state.kubernetes_nodes.iter().filter_map(|(peer, node)| Some((peer.parse().ok()?, node.clone())));
-        Self { view: None, policy_changes: 0, nodes: Counted::new(nodes.collect()), departed: BTreeMap::new() }
+        Self { view: None, policy_changes: 0, nodes: Nodes::new(state), lost_pods: LostPods::default() }
     }
 
     /// Counts the changes of policies and namespaces.
@@ -105,15 +99,16 @@ impl Cluster {
 
     /// Counts the changes of what [`Self::save`] writes.
     pub(crate) fn saved_changes(&self) -> u64 {
-        self.nodes.changes()
+        self.nodes.saved_changes()
     }
 
-    pub(crate) fn save(&self, state: &mut Sections) {
-        state.kubernetes_nodes = self.nodes.iter().map(|(peer, node)| (peer.to_string(), node.clone())).collect();
+    pub(crate) fn save(&self, us: PeerName, state: &mut Sections) {
+        self.nodes.save(us, state);
     }
 
-    /// Connects to new nodes and forgets removed ones, unless they are `given` targets.
-    pub(crate) fn set_view(&mut self, view: ClusterView, given: &[Target], mesh: &mut Mesh, now: Instant) {
+    /// Connects to new nodes and forgets removed ones, unless the operator has named them as targets.
+    pub(crate) fn set_view(&mut self, view: ClusterView, mesh: &mut Mesh, config: &Config, now: Instant) {
+        let given = &config.mesh.targets;
         let before = self.view.take().unwrap_or_default();
         if before.nodes != view.nodes {
             let (old, new) = (before.targets(), view.targets());
@@ -130,6 +125,14 @@ impl Cluster {
             self.policy_changes += 1;
         }
         self.view = Some(view);
+        self.observe(mesh, config, now);
+    }
+
+    /// Follows a change of the nodes, or of the peers in reach.
+    pub(crate) fn observe(&mut self, mesh: &mut Mesh, config: &Config, now: Instant) {
+        if let Some(view) = &self.view {
+            self.nodes.observe(view, mesh, config, now);
+        }
     }
 
     /// Whether this host is a node of a cluster.
@@ -137,9 +140,17 @@ impl Cluster {
         self.view.is_some()
     }
 
-    /// Whether this node has nobody to reach. It is no fault to be the last one, or the first.
-    pub(crate) fn is_only_node(&self) -> bool {
-        self.view.as_ref().is_some_and(|view| !view.has_ready_others)
+    /// The peers that run on nodes, or did.
+    pub(crate) fn peers(&self) -> impl Iterator<Item = PeerName> {
+        self.nodes.peers()
+    }
+
+    /// Why this node gives out no address, if its Node object was deleted.
+    pub(crate) fn fence(&self, mesh: &Mesh) -> Option<Warning> {
+        if !self.nodes.is_fenced() {
+            return None;
+        }
+        self.nodes.warning(self.view.as_ref()?, mesh)
     }
 
     /// Whether newer policies may be about to arrive.
@@ -173,35 +184,18 @@ impl Cluster {
         Err(Failure::unavailable(error).hint("no address is given out before; try again"))
     }
 
-    /// Takes over the addresses of peers whose nodes were removed from the cluster.
-    pub(crate) fn review(&mut self, mesh: &mut Mesh, now: Instant) {
-        let Some(view) = self.view.as_ref().filter(|view| view.are_nodes_current) else {
+    /// Takes over the addresses of deleted nodes, and looks for lost pods. Call every few seconds.
+    pub(crate) fn review(&mut self, mesh: &mut Mesh, endpoints: &Endpoints, config: &Config, now: Instant) {
+        let Some(view) = &self.view else {
             return;
         };
-        // A list that lacks this node cannot be trusted.
-        let Some(own) = view.node_name(mesh.info().node.as_ref()).filter(|own| view.nodes.contains_key(*own)) else {
-            return;
-        };
-        let (us, mut reachable) = (mesh.name(), mesh.reachable());
-        for (peer, info) in mesh.links().info().iter().filter(|(peer, _)| reachable.contains(peer)) {
-            self.nodes.extend(view.node_name(info.node.as_ref()).map(|node| (*peer, node.to_owned())));
-        }
-        self.nodes.insert(us, own.to_owned());
-        reachable.insert(us);
-        let gone = departed(&self.nodes, |node| view.nodes.contains_key(node), &reachable);
-        let before_us = self.nodes.range(..us).filter(|(peer, _)| reachable.contains(peer));
-        let delay = TAKEOVER_DELAY + before_us.take(MAX_TURNS).map(|_| TAKEOVER_STAGGER).sum();
-        self.departed.retain(|peer, _| gone.contains(peer));
-        for peer in gone {
-            if now.saturating_duration_since(*self.departed.entry(peer).or_insert(now)) >= delay {
-                let node = self.nodes.remove(&peer).unwrap_or_default();
-                let addresses = mesh.ipam.take_over(peer, now);
-                info!(%peer, node, addresses, "took over the addresses of a node that was removed from the cluster");
-            }
-        }
+        self.nodes.observe(view, mesh, config, now);
+        self.nodes.take_over_departed(view, mesh, config, now);
+        let attached = endpoints.interfaces().flat_map(|interface| &interface.addresses).copied().collect();
+        self.lost_pods.review(&view.pods, &attached, &config.ipam.pools, now);
     }
 
-    pub(crate) fn warnings(&self, now: Now) -> Vec<Warning> {
+    pub(crate) fn warnings(&self, mesh: &Mesh, config: &Config, now: Now) -> Vec<Warning> {
         let Some(view @ ClusterView { server, node, .. }) = &self.view else {
             return Vec::new();
         };
@@ -221,7 +215,15 @@ impl Cluster {
                 why,
             })
         });
-        faults.chain(unknown).chain(unread).collect()
+        let mut warnings: Vec<Warning> = faults.chain(unknown).chain(unread).collect();
+        if let Ok(server) = server.parse::<SocketAddr>() {
+            let range = config.ipam.pools.iter().find(|range| range.contains(server.ip().into()));
+            warnings
+                .extend(range.map(|range| Warning::KubernetesRange { range: range.to_string(), server: server.ip() }));
+        }
+        warnings.extend(self.nodes.warning(view, mesh));
+        warnings.extend(self.lost_pods.warnings(now.instant));
+        warnings
     }
 
     pub(crate) fn report(&self) -> Option<report::Kubernetes> {
@@ -233,35 +235,5 @@ impl Cluster {
             policies: view.policies.len(),
             current: view.current.clone(),
         })
-    }
-}
-
-/// The unreachable peers whose node has left the cluster or was reinstalled and has a new peer. A node that is merely
-/// down is still in the cluster, and its peer keeps everything it owns.
-fn departed(
-    places: &BTreeMap<PeerName, String>,
-    is_node: impl Fn(&str) -> bool,
-    reachable: &BTreeSet<PeerName>,
-) -> BTreeSet<PeerName> {
-    let here = places.iter().filter(|(peer, _)| reachable.contains(peer));
-    let replaced: BTreeSet<&str> = here.map(|(_, node)| node.as_str()).collect();
-    let away = places.iter().filter(|(peer, _)| !reachable.contains(peer));
-    away.filter(|(_, node)| !is_node(node) || replaced.contains(node.as_str())).map(|(peer, _)| *peer).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_is_down_keeps_its_peer() {
-        let peer = |number| PeerName::from_bytes([2, 0, 0, 0, 0, number]);
-        let places = [(1, "n1"), (2, "n2"), (3, "n3"), (4, "n4"), (5, "n4"), (6, "n6")];
-        let places = places.map(|(number, node)| (peer(number), node.to_owned()));
-        let is_node = |node: &str| node != "n3" && node != "n6";
-        // 2 is down, 3 was removed, 4 was installed anew as 5, and 6 was removed but runs.
-        let reachable = [1, 5, 6].map(peer).into();
-        let departed = departed(&places.into(), is_node, &reachable);
-        assert_eq!(departed, [3, 4].map(peer).into());
     }
 }
