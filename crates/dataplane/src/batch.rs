@@ -222,7 +222,9 @@ pub(super) mod tests {
                     let longest = if random.next_u32() % 4 == 0 { 1400 } else { 200 };
                     let mut frame = vec![0; random.next_u32() as usize % longest];
                     random.fill_bytes(&mut frame);
-                    batch.push(&shared, &lane.egress, &header.emit(), frame.len(), |room| room.copy_from_slice(&frame));
+                    // As if each frame met a new snapshot.
+                    let egress = Arc::new(Egress::clone(&lane.egress));
+                    batch.push(&shared, &egress, &header.emit(), frame.len(), |room| room.copy_from_slice(&frame));
                     lane.expected.push_back(frame);
                 }
                 batch.flush(&shared);
@@ -249,7 +251,8 @@ pub(super) mod tests {
             let socket = UdpSocket::bind("10.9.0.1:0").unwrap();
             socket.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
             let usual = egress(&socket.local_addr().unwrap().to_string());
-            let egress = Egress { limit: [1472, 548, 1232][number % 3], reads_bundles: number != 1, ..usual };
+            let conn = ConnId(number as u64);
+            let egress = Egress { conn, limit: [1472, 548, 1232][number % 3], reads_bundles: number != 1, ..usual };
             let session = RecvSession::new(Suite::Aes256Gcm, &[7; 32]);
             let fragments = Reassembly::new(Instant::now());
             Self { egress: egress.into(), socket, session, fragments, expected: VecDeque::new(), bundles: 0 }

@@ -47,9 +47,9 @@ impl Bundles {
             self.close(shared, train, egress);
             return train.put(shared, egress, len, write);
         };
-        if let Some((_, writer)) = self.open.iter_mut().find(|(to, _)| Arc::ptr_eq(to, egress)) {
-            if writer.len_with(short_len) + OVERHEAD > egress.limit.min(MAX_DATAGRAM) {
-                seal(shared, train, egress, writer);
+        if let Some((to, writer)) = self.open.iter_mut().find(|(to, _)| to.is_same_lane(egress)) {
+            if writer.len_with(short_len) + OVERHEAD > to.limit.min(MAX_DATAGRAM) {
+                seal(shared, train, to, writer);
             }
             return writer.push(short_len, write);
         }
@@ -67,7 +67,7 @@ impl Bundles {
 
     /// Moves the bundle of this lane into the train, so that a frame which follows cannot overtake it.
     pub(super) fn close(&mut self, shared: &Shared, train: &mut Train, egress: &Arc<Egress>) {
-        if let Some(position) = self.open.iter().position(|(to, _)| Arc::ptr_eq(to, egress)) {
+        if let Some(position) = self.open.iter().position(|(to, _)| to.is_same_lane(egress)) {
             let (to, mut writer) = self.open.remove(position);
             seal(shared, train, &to, &mut writer);
             self.spare.push(writer);

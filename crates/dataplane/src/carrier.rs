@@ -24,6 +24,16 @@ pub enum Carrier {
     Tcp(Arc<DataStream>),
 }
 
+impl Carrier {
+    /// The lane whose flows take this path.
+    pub(super) fn lane(&self) -> Lane {
+        match self {
+            Self::Udp(lane, _) => *lane,
+            Self::Back(_) | Self::Tcp(_) => Lane::MAIN,
+        }
+    }
+}
+
 /// The UDP sockets of a router.
 #[derive(Debug)]
 pub struct UdpSockets {

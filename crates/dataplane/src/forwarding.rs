@@ -57,6 +57,11 @@ pub struct Egress {
 }
 
 impl Egress {
+    /// Whether both are one lane of one connection. A new key or path replaces the value, but must not reorder its frames.
+    pub(super) fn is_same_lane(&self, other: &Self) -> bool {
+        self.conn == other.conn && self.carrier.lane() == other.carrier.lane()
+    }
+
     /// The lane of this frame's flow if that is open, or else this one.
     pub(super) fn for_frame<'a>(self: &'a Arc<Self>, frame: &[u8]) -> &'a Arc<Self> {
         if self.lanes.is_empty() {

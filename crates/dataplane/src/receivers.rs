@@ -1,4 +1,4 @@
-//! The receive sessions by receiver index, shared by all receive threads.
+//! The receive sessions by receiver index, shared by all threads that receive.
 //!
 //! The datagrams of a neighbour's lane arrive on one socket, so one thread uses its session. But after a change of path, or
 //! in a replay, they may arrive on another. So each session has a lock and a single replay window.
