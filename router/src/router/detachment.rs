@@ -19,19 +19,28 @@ impl Router {
     pub fn handle_segment(&mut self, conn: ConnId, header: SegmentHeader, payload: &[u8], now: Instant) {
         if header.is_last {
             self.neighbour_exits(conn, now);
-            return self.finish(now);
+        } else {
+            self.take_segment(conn, header, payload, now);
         }
+        self.finish(now);
+    }
+
+    fn take_segment(&mut self, conn: ConnId, header: SegmentHeader, payload: &[u8], now: Instant) {
         if header.is_detached {
             self.detach(conn, now);
         }
         let Some(link) = self.conns.links.get_mut(&conn) else {
-            return self.finish(now);
+            return;
         };
         let mut bytes = Vec::new();
         if let Some(up) = link.up_mut() {
             if up.segments.is_unsent(header.received) {
-                self.refuse(conn, RefusalReason::Protocol, "more control bytes have arrived than were sent", now);
-                return self.finish(now);
+                return self.refuse(
+                    conn,
+                    RefusalReason::Protocol,
+                    "more control bytes have arrived than were sent",
+                    now,
+                );
             }
             if header.is_detached {
                 up.in_doubt = None;
@@ -42,7 +51,6 @@ impl Router {
             Ok(()) => self.read(conn, now),
             Err(error) => self.end(conn, End::Broken(error), now),
         }
-        self.finish(now);
     }
 
     /// Tells the neighbours that this router exits without a successor, so that none waits for it in doubt.

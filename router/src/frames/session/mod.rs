@@ -5,7 +5,7 @@
 //!
 //! * [`SendSession`] counts and seals. Threads share it; the only thing they contend for is one
 //!   atomic addition per packet.
-//! * [`RecvSession`] checks, opens and marks. One receive thread uses it at a time.
+//! * [`RecvSession`] checks, opens and marks. One thread uses it at a time.
 //!
 //! Invariants: a counter is used once per key, and no key seals more than [`REJECT_AFTER`] packets;
 //! the replay window is checked before a packet is opened and marked only after it was found
