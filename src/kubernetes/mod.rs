@@ -146,10 +146,10 @@ async fn labels(client: &Client, mut view: watch::Receiver<View>, pod: &PodRef) 
         let error = format!("it is not known which network policies are about the pod {pod}: {why}");
         Failure::unavailable(error).hint("`weft status` says what is wrong; the pod is tried again")
     };
-    let known = timeout(POD_TIMEOUT, view.wait_for(View::has_policies));
+    let known = timeout(POD_TIMEOUT, view.wait_for(|view| view.has_policies() && !view.are_nodes_behind_pods()));
     let is_known = known.await.is_ok();
     if !is_known {
-        let why = view.borrow().why_unknown(&Kind::OF_POLICIES);
+        let why = view.borrow().why_unknown(&Kind::ALL);
         return Err(refused(why));
     }
     if let Some(labels) = view.borrow().labels(pod) {

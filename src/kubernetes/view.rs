@@ -157,6 +157,11 @@ impl View {
         Kind::OF_POLICIES.into_iter().all(is_known)
     }
 
+    /// Whether a pod may be known whose node is not: that may have been deleted and made again, which ends our lease.
+    pub(super) fn are_nodes_behind_pods(&self) -> bool {
+        self.is_current(Kind::Pods) && !self.is_current(Kind::Nodes)
+    }
+
     /// Whether every cached kind was received in this run or the last; the next would treat a missing one as empty.
     pub(super) fn is_whole(&self) -> bool {
         let kept = [Kind::Nodes, Kind::Namespaces, Kind::Policies, Kind::ClusterPolicies];
