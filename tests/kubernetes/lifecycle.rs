@@ -102,7 +102,7 @@ pub(crate) fn lose_nodes(cluster: &Cluster) -> String {
     cluster.kubectl("delete node n2 n3");
     eventually("nobody waits for their addresses", LONG, || {
         let ipam = cluster.weft("n1", "status ipam");
-        ensure(ipam.lines().count() == 1, ipam)
+        ensure(ipam.matches("100.0% of total").count() == 2, ipam)
     });
     format!(": their addresses are free after {:.0} s", begin.elapsed().as_secs_f64())
 }

@@ -69,7 +69,9 @@ impl Client {
     /// # Errors
     /// [`ApiError::Refused`] with status 404 if there is none.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
-        let answer = self.connect().await?.ask(path).await?;
+        // The body arrives only as long as the connection lives.
+        let mut connection = self.connect().await?;
+        let answer = connection.ask(path).await?;
         parse(&whole(answer, MAX_ANSWER).await?)
     }
 

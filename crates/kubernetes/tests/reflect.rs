@@ -100,6 +100,22 @@ async fn news_come_over_either_family_and_a_pod_can_be_asked_for() {
 }
 
 #[tokio::test]
+async fn an_object_that_takes_many_reads_arrives_whole() {
+    let bed = begin("127.0.0.1");
+    let annotations = json!({ "long": "x".repeat(200_000) });
+    api_objects::put(bed.folder.path(), "pods", "shop.large", &json!({ "metadata": { "annotations": annotations } }));
+    let asking = async {
+        loop {
+            match bed.client.get::<Value>("/api/v1/namespaces/shop/pods/large").await {
+                Err(ApiError::Refused { status: 404, .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
+                found => return found,
+            }
+        }
+    };
+    assert_eq!(timeout(SOON, asking).await.unwrap().unwrap()["metadata"]["annotations"], annotations);
+}
+
+#[tokio::test]
 async fn what_is_refused_is_a_fault_until_it_is_not_and_nothing_is_missed() {
     let mut bed = begin("127.0.0.1");
     bed.until("live").await;
