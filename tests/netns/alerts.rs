@@ -27,7 +27,8 @@ fn alerts_and_panels_are_about_metrics_that_there_are() {
     let words = queries.flat_map(|query| query.split(|c: char| !c.is_alphanumeric() && c != '_'));
     let asked: BTreeSet<&str> = words.filter(|word| word.starts_with("weft_")).collect();
     assert!(asked.len() > 5, "{asked:?}");
-    for name in asked {
+    // Only nodes have this one; the tests of Kubernetes read it.
+    for name in asked.into_iter().filter(|name| *name != "weft_kubernetes_current") {
         assert!(known.contains(name), "{name} is not among {known:?}");
     }
     let values = metrics(&lab, "host1");

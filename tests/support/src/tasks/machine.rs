@@ -17,6 +17,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 use weft_linux::Netlink;
 use weft_linux::sockets::tap::{HEADER_LEN, Tap};
+use weft_router::frames::lanes::lane_of;
 use weft_router::frames::offload::{Segmenter, VnetHeader};
 
 use super::frames::{self, Sent};
@@ -157,9 +158,14 @@ impl Machine {
             for came in frames {
                 let at = expected.iter().position(|frame| same(frame, &came));
                 let at = at.unwrap_or_else(|| panic!("changed, or a second time: {came:02x?}"));
-                assert!(at == 0 || lossy, "frames were lost or reordered");
-                expected.drain(..=at);
-                lost += at;
+                // Only frames of other flows, on other lanes, may still be on their way.
+                let mut later = expected.split_off(at);
+                later.pop_front();
+                expected.retain(|frame| lane_of(frame) != lane_of(&came));
+                let overtaken = at - expected.len();
+                assert!(overtaken == 0 || lossy, "frames were lost or reordered");
+                lost += overtaken;
+                expected.append(&mut later);
             }
         }
         lost
