@@ -156,11 +156,13 @@ impl Connection {
             .header(USER_AGENT, concat!("weft/", env!("CARGO_PKG_VERSION")))
             .body(Full::new(body))
             .map_err(|error| ApiError::Unreadable(error.to_string()))?;
-        let asking = async {
-            self.sender.ready().await?;
-            self.sender.send_request(request).await
-        };
-        let answer = timeout(ANSWER, asking).await;
+        let ready = timeout(ANSWER, self.sender.ready()).await.map_err(|_| ApiError::Silent(ANSWER))?;
+        if ready.is_err() {
+            // A server, or a proxy in front of it, may close the connection after each response.
+            *self = self.client.connect().await?;
+            self.sender.ready().await.map_err(broken)?;
+        }
+        let answer = timeout(ANSWER, self.sender.send_request(request)).await;
         let answer = answer.map_err(|_| ApiError::Silent(ANSWER))?.map_err(broken)?;
         let status = answer.status();
         if status == StatusCode::OK {
