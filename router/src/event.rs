@@ -67,7 +67,7 @@ pub enum Event {
         limit: u16,
         /// Whether the peer reassembles fragmented packets.
         joins: bool,
-        /// Whether the peer reads [bundles](weft_wire::bundle).
+        /// Whether the peer reads [bundles](weft_wire::message::bundle).
         reads_bundles: bool,
         /// Whether the key has a session for [each lane](crate::frames::lanes::keys).
         has_lanes: bool,

@@ -1,4 +1,4 @@
-//! Packs the short frames of a burst into one [bundle](weft_wire::bundle) for each lane of each neighbour.
+//! Packs the short frames of a burst into one [bundle](weft_wire::message::bundle) for each lane of each neighbour.
 //!
 //! A bundle costs one seal and one trip through the underlay's stack, however many frames it has. Only frames that were
 //! already waiting are packed together: the caller closes all bundles at the end of its burst.
@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use weft_wire::bundle::BundleWriter;
+use weft_wire::message::bundle::BundleWriter;
 use weft_wire::packet::OVERHEAD;
 
 use super::train::Train;

@@ -137,7 +137,8 @@ impl Peer {
         }
         let of_services = self.services.addresses(&self.containers);
         let (mesh, at) = (&mut self.mesh, now.instant);
-        self.cluster.review(mesh, &self.containers.endpoints, &self.config, at);
+        let attached = self.containers.endpoints.interfaces().flat_map(|interface| &interface.addresses);
+        self.cluster.review(mesh, attached.copied(), &self.config, at);
         self.objects.withdraw_evicted(mesh, at);
         self.upkeep.reservations.review(
             self.objects.addresses().chain(of_services),

@@ -14,7 +14,6 @@
 
 mod addr;
 mod backoff;
-pub mod bundle;
 pub mod codec;
 pub mod container;
 pub mod control;

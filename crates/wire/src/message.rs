@@ -1,5 +1,5 @@
 //! The contents of an opened packet: a unicast frame, a flooded frame, a fragment of either, a heartbeat,
-//! a probe, a segment of the control connection, or a [bundle](crate::bundle) of frames.
+//! a probe, a segment of the control connection, or a [bundle] of frames.
 //!
 //! ```text
 //!  unicast    | 1 | u hops | network (3) | source peer (6) | destination peer (6) | frame ... |
@@ -26,7 +26,9 @@
 //! Fragmentation is hop by hop: the fragments with one number, concatenated, form a unicast or flood
 //! message that was too long for the path between two neighbours.
 
-use crate::bundle::Bundle;
+pub mod bundle;
+
+use self::bundle::Bundle;
 use crate::codec::Reader;
 use crate::lane::Lane;
 use crate::packet::OVERHEAD;
@@ -62,7 +64,7 @@ const SUPER_FRAME: u8 = 6;
 const LOSS: u8 = 7;
 const TUNNELLED: u8 = 8;
 const SEGMENT: u8 = 9;
-pub(crate) const BUNDLE: u8 = 10;
+const BUNDLE: u8 = 10;
 /// A message that says [`Message::Loss`].
 pub const LOSS_MESSAGE: [u8; 1] = [LOSS];
 const FLAG_REPLY: u8 = 1;
@@ -295,7 +297,7 @@ impl<'a> Message<'a> {
     }
 
     /// Reads a message of one of the kinds that carry a single frame.
-    pub(crate) fn parse_frame(bytes: &'a [u8]) -> Result<Self, Malformed> {
+    fn parse_frame(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut r = Reader::new(bytes);
         match r.u8("message kind")? {
             UNICAST => Ok(Self::Unicast(unicast_header(&mut r)?, r.rest())),

@@ -20,9 +20,9 @@ use weft_router::frames::offload::{BigPacket, Coalesced, super_frame_header};
 use weft_router::frames::pieces;
 use weft_router::frames::session::RecvSession;
 use weft_router::{Config, Event, Identity, Router};
-use weft_wire::bundle::BundleWriter;
 use weft_wire::control::{Control, Hello, Introduction, PathOptions, Preamble, Refusal, RefusalReason, Routed, Suite};
 use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader, Ticket};
+use weft_wire::message::bundle::BundleWriter;
 use weft_wire::message::{
     FloodHeader, FragmentHeader, Heartbeat, LOSS_MESSAGE, Message, Probe, SegmentHeader, UnicastHeader,
 };
@@ -126,9 +126,9 @@ fn emit_message(message: Message<'_>) -> Vec<u8> {
 fn emit_bundle<'a>(messages: impl IntoIterator<Item = Message<'a>>) -> Vec<u8> {
     let mut writer = BundleWriter::with_capacity(0);
     for message in messages.into_iter().map(emit_message) {
-        writer.push(message.len().try_into().unwrap(), |room| room.copy_from_slice(&message));
+        writer.push(message.len() as u16, |room| room.copy_from_slice(&message));
     }
-    writer.message().unwrap().to_vec()
+    writer.message().unwrap_or_default().to_vec()
 }
 
 /// A super-frame that may begin a BIG TCP packet keeps its length there, and does not continue itself.

@@ -17,7 +17,6 @@ use weft_wire::PeerName;
 use self::lost_pods::LostPods;
 pub use self::lost_pods::RunningPods;
 use self::nodes::Nodes;
-use crate::endpoints::Endpoints;
 use crate::mesh::Mesh;
 use crate::state::Sections;
 use crate::warning::Warning;
@@ -184,15 +183,20 @@ impl Cluster {
         Err(Failure::unavailable(error).hint("no address is given out before; try again"))
     }
 
-    /// Takes over the addresses of deleted nodes, and looks for lost pods. Call every few seconds.
-    pub(crate) fn review(&mut self, mesh: &mut Mesh, endpoints: &Endpoints, config: &Config, now: Instant) {
+    /// Takes over the addresses of deleted nodes, and looks for pods whose addresses are not `attached`. Call every few seconds.
+    pub(crate) fn review(
+        &mut self,
+        mesh: &mut Mesh,
+        attached: impl Iterator<Item = IpAddr>,
+        config: &Config,
+        now: Instant,
+    ) {
         let Some(view) = &self.view else {
             return;
         };
         self.nodes.observe(view, mesh, config, now);
         self.nodes.take_over_departed(view, mesh, config, now);
-        let attached = endpoints.interfaces().flat_map(|interface| &interface.addresses).copied().collect();
-        self.lost_pods.review(&view.pods, &attached, &config.ipam.pools, now);
+        self.lost_pods.review(&view.pods, &attached.collect(), &config.ipam.pools, now);
     }
 
     pub(crate) fn warnings(&self, mesh: &Mesh, config: &Config, now: Now) -> Vec<Warning> {

@@ -6,9 +6,9 @@
 //!
 //! Invariant: a bundle has at least two messages. Each carries a frame, so bundles do not nest.
 
+use super::{BUNDLE, Message};
 use crate::Malformed;
 use crate::codec::Reader;
-use crate::message::{BUNDLE, Message};
 
 /// Bytes before each message in a bundle.
 const LENGTH_LEN: usize = 2;
@@ -21,7 +21,7 @@ pub struct Bundle<'a> {
 
 impl<'a> Bundle<'a> {
     /// Checks the bytes that follow the message kind.
-    pub(crate) fn new_checked(entries: &'a [u8]) -> Result<Self, Malformed> {
+    pub(super) fn new_checked(entries: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(entries);
         let mut count = 0_u32;
         while reader.remaining() > 0 {
