@@ -258,6 +258,7 @@ pub(super) mod tests {
             Self { egress: egress.into(), socket, session, fragments, expected: VecDeque::new(), bundles: 0 }
         }
 
+        #[expect(clippy::wildcard_enum_match_arm, reason = "any other message is judged as a frame")]
         fn receive_expected(&mut self) {
             let mut datagram = [0; 2048];
             while !self.expected.is_empty() {

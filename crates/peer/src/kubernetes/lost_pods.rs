@@ -64,6 +64,7 @@ mod tests {
         let pods = pods.map(|(name, address)| (("shop".to_owned(), name.to_owned()), vec![address.parse().unwrap()]));
         let attached = ["10.42.0.1", "10.32.0.3"].map(|address| address.parse().unwrap()).into();
         let ranges = ["10.42.0.0/16".parse().unwrap()];
+        #[expect(clippy::disallowed_methods, reason = "a test has to begin at some instant")]
         let start = Instant::now();
         let mut lost = LostPods::default();
 
