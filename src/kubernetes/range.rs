@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | the ConfigMap of kube-proxy or kubeadm | whenever it names a range |
 //! | the last launch | otherwise, since pods have its addresses |
-//! | the nodes' `podCIDR`s, or `--ipalloc-range` | by a new node, see [`Layout::choose`] |
+//! | the nodes' `podCIDR`s, or `--ipalloc-range` | by a new node, see `Layout::choose` |
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
