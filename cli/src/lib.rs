@@ -1,7 +1,7 @@
 //! The command line: arguments, the resulting API calls, and output.
 //!
 //! [`main`] is the whole program, and exits with one of the [`exit`] codes. [`commands`] has a module for each command,
-//! and [`weave`] and [`weave_name`] what scripts for Weave Net need. `values` reads the command line, `flags` defines
+//! and a folder `weave` for those of Weave Net. `values` reads the command line, `flags` defines
 //! those of the router's settings, and `env_file` reads the service's file of variables. The commands that run a router,
 //! its plugin or its proxy call `weft_daemon`.
 //!
@@ -26,8 +26,6 @@ mod table;
 mod testing;
 mod values;
 pub mod variables;
-pub mod weave;
-pub mod weave_name;
 
 pub use commands::launch::LaunchArgs;
 pub use commands::{ClientCommand, DebugCommand, GlobalArgs, run};

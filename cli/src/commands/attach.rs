@@ -22,9 +22,9 @@ use weft_settings::parse::{Ifname, duration};
 use weft_wire::NetworkKey;
 
 use crate::caller::{Caller, Done, call};
+use crate::commands::weave::AttachFlags;
 use crate::labels::{label, labels};
 use crate::output::{joined, lines};
-use crate::weave::AttachFlags;
 
 /// Put a container or this host on the network
 ///

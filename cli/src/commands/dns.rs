@@ -16,9 +16,9 @@ use weft_engines::{ParseTargetError, Target};
 
 use crate::caller::{Caller, Done};
 use crate::commands::attach::name_once;
+use crate::commands::weave;
 use crate::output::lines;
 use crate::table::Table;
-use crate::weave_name;
 
 /// List, look up, add and remove names
 #[derive(Debug, Clone, Args)]
@@ -174,7 +174,7 @@ pub(super) async fn docker_args(caller: &mut Caller) -> Done {
 pub(super) async fn lookup(caller: &mut Caller, LookupArgs { name }: &LookupArgs) -> Done {
     let addresses = match caller.client.lookup(name).await {
         // In Weave Net an unknown name is not an error.
-        Err(CallError::Refused { .. }) if weave_name::is_called() => Vec::new(),
+        Err(CallError::Refused { .. }) if weave::is_called() => Vec::new(),
         found => found?,
     };
     caller.show(&json!({ "addresses": addresses }), |_| lines(&addresses))
@@ -193,7 +193,7 @@ impl DnsOptions {
     /// The options for containers on a network.
     pub(crate) fn of(network: Network) -> Self {
         // Scripts for Weave Net expect a single domain.
-        if weave_name::is_called() { Self::with(network, |_| Vec::new()) } else { Self::with(network, domains_of_host) }
+        if weave::is_called() { Self::with(network, |_| Vec::new()) } else { Self::with(network, domains_of_host) }
     }
 
     fn with(network: Network, host_search: impl Fn(&str) -> Vec<String>) -> Self {

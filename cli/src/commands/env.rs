@@ -15,8 +15,8 @@ use weft_engines::docker_client::{DockerError, socket};
 
 use super::dns;
 use crate::caller::{Caller, Done};
-use crate::weave::proxy_listeners;
-use crate::weave_name;
+use crate::commands::weave;
+use crate::commands::weave::proxy_listeners;
 
 /// Make `docker run` in this shell use the network
 ///
@@ -63,7 +63,7 @@ pub(super) async fn config(caller: &mut Caller) -> Done {
 }
 
 pub(super) async fn docker_bridge_ip(caller: &mut Caller) -> Done {
-    let ip = weave_name::docker_bridge_address().await;
+    let ip = weave::docker_bridge_address().await;
     let ip = ip.context("there is no bridge docker0 with an IPv4 address on this host")?;
     caller.show(&ip, |ip| format!("{ip}\n"))
 }
@@ -84,7 +84,7 @@ pub(crate) async fn env(router: &Path, restore: bool) -> anyhow::Result<Env> {
     let (current, before) = (now(HOST), now(BEFORE));
     if restore {
         // The proxy's TCP port is closed without a router, so only what was saved shows that the shell leads there.
-        let ours = current.clone().filter(|_| weave_name::is_called() && before.is_some());
+        let ours = current.clone().filter(|_| weave::is_called() && before.is_some());
         return restored(&ours.unwrap_or_else(|| url(&proxy)), current.as_deref(), before);
     }
     // Only a router starts a proxy, so without one there is nothing to wait for.
@@ -131,10 +131,10 @@ fn url(socket: &Path) -> String {
 
 /// For `weave` in a shell that reaches Docker over TCP: the proxy's TCP address, if it has one.
 fn tcp_address(proxy: &Path, docker_host: &str) -> Option<String> {
-    let docker = docker_host.strip_prefix("tcp://").filter(|_| weave_name::is_called())?;
+    let docker = docker_host.strip_prefix("tcp://").filter(|_| weave::is_called())?;
     let address = proxy_listeners(proxy)?.into_iter().find(|at| at.starts_with("tcp://"))?;
     let host = docker.rsplit_once(':').map_or(docker, |(host, _)| host);
-    let host = weave_name::variable("PROXY_HOST").unwrap_or_else(|| host.to_owned());
+    let host = weave::variable("PROXY_HOST").unwrap_or_else(|| host.to_owned());
     Some(address.replace("//0.0.0.0:", &format!("//{host}:")))
 }
 

@@ -12,9 +12,10 @@ use super::host_paths::{self, PathsArgs};
 use super::revoke::{self, RevokeArgs};
 use crate::caller::{Caller, Done};
 use crate::commands::launch::greeting::{is_named, outcomes};
+use crate::commands::weave;
 use crate::output::{lines, ms};
+use crate::status;
 use crate::table::{Table, or_dash};
-use crate::{status, weave_name};
 
 /// List, connect and remove hosts
 #[derive(Debug, Clone, Subcommand)]
@@ -275,7 +276,7 @@ pub(super) async fn remove(caller: &mut Caller, RemoveArgs { peers }: &RemoveArg
     for peer in peers {
         match caller.client.take_over(peer).await {
             Ok(answer) => taken.push(TakenOver { peer, addresses: answer.addresses }),
-            Err(error) if weave_name::is_called() && error.is_not_found() => {
+            Err(error) if weave::is_called() && error.is_not_found() => {
                 taken.push(TakenOver { peer, addresses: 0 });
             }
             Err(error) if peers.len() == 1 => return Err(error.into()),

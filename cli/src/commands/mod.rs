@@ -19,7 +19,6 @@ mod invite;
 pub(crate) mod join;
 pub mod lab;
 pub mod launch;
-mod migrate;
 mod missed;
 mod network;
 mod network_key;
@@ -46,6 +45,7 @@ mod trace;
 mod uninstall;
 mod version;
 pub mod watch;
+pub(crate) mod weave;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -55,6 +55,7 @@ use weft_api::Client;
 
 use self::dns::DnsArgs;
 use self::status::StatusPart;
+use self::weave::migrate;
 use crate::Output;
 use crate::caller::{Caller, Done};
 use crate::flags::socket;

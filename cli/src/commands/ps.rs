@@ -14,10 +14,10 @@ use weft_wire::NetworkKey;
 
 use super::network;
 use crate::caller::{Caller, Done};
+use crate::commands::weave;
 use crate::lookup::{Found, Names};
 use crate::output::{joined, lines};
 use crate::table::{Table, or_dash};
-use crate::weave_name;
 
 const HEADINGS: &[&str] = &["NAME", "ADDRESS", "HOST", "NETWORK", "LABELS"];
 /// The beginnings of labels that engines and image builders add by the dozen. Only `--json` shows them.
@@ -102,7 +102,7 @@ struct Local<'a> {
 
 async fn here(caller: &mut Caller, targets: &[Which]) -> Done {
     let listed = list(&caller.client, targets).await?;
-    let is_table = caller.output.is_terminal() && !weave_name::is_called();
+    let is_table = caller.output.is_terminal() && !weave::is_called();
     let mut containers = Vec::new();
     if is_table || caller.output.is_json() {
         containers = caller.client.containers().await.unwrap_or_default().containers;
@@ -112,7 +112,7 @@ async fn here(caller: &mut Caller, targets: &[Which]) -> Done {
         let has = |one: &&Container| listed.addresses.iter().any(|cidr| one.addresses.contains(&cidr.addr()));
         let known = containers.iter().find(has);
         Local {
-            container: weave_name::container(&listed.container),
+            container: weave::displayed_id(&listed.container),
             mac: listed.mac.to_string(),
             addresses: listed.addresses,
             name: known.map(|one| one.name.as_str()),

@@ -4,7 +4,8 @@ use clap::{Args, ValueEnum};
 
 use super::{check, gateway, host, policy, service};
 use crate::caller::{Caller, Done, Missing};
-use crate::{status, weave, weave_name};
+use crate::commands::weave;
+use crate::status;
 
 /// Show this host's state and warnings
 #[derive(Debug, Clone, Args)]
@@ -44,12 +45,12 @@ pub(super) async fn show(caller: &mut Caller, part: Option<StatusPart>) -> Done 
     let report = caller.client.status_with_codes().await?;
     let (router, output) = (&report.router, &mut caller.output);
     let shown = match part {
-        None if weave_name::is_called() => output.show(&report, |report, _| weave::status::overview(report)),
+        None if weave::is_called() => output.show(&report, |report, _| weave::status::overview(report)),
         None => output.show(&report, |report, paint| status::overview(report, paint)),
-        Some(StatusPart::Connections) if weave_name::is_called() => {
+        Some(StatusPart::Connections) if weave::is_called() => {
             output.show(&*router.connections, |all, _| weave::status::connections(all))
         }
-        Some(StatusPart::Ipam) if weave_name::is_called() && report.ipam.is_some() => {
+        Some(StatusPart::Ipam) if weave::is_called() && report.ipam.is_some() => {
             output.show(&report.ipam, |_, _| weave::status::ipam(&report))
         }
         Some(StatusPart::Targets) => output.show(&router.targets, |t, _| status::targets(t)),

@@ -154,7 +154,7 @@ fn is_there(what: &SetupCommand, has_docker: bool) -> bool {
     match what {
         SetupCommand::Docker(args) => args.config.exists(),
         SetupCommand::DockerPlugin(_) => has_docker,
-        SetupCommand::Weave(args) => setup::weave::is_set_up(args),
+        SetupCommand::Weave(args) => super::weave::setup::is_set_up(args),
         SetupCommand::Cni(_) | SetupCommand::Kubernetes(_) | SetupCommand::Nomad(_) | SetupCommand::Podman(_) => true,
     }
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::caller::{Caller, Done};
-use crate::weave_name;
+use crate::commands::weave;
 
 /// Print the version, and the router's if it differs
 #[derive(Debug, Clone, Args)]
@@ -26,7 +26,7 @@ pub(super) async fn run(caller: &mut Caller, args: &VersionArgs) -> Done {
     }
     let router = caller.client.status().await.ok().map(|report| report.version);
     let weft = env!("CARGO_PKG_VERSION");
-    let weave = weave_name::VERSION;
+    let weave = weave::VERSION;
     let commit = args.commit;
     // Scripts take the version from the second column.
     let own = match commit {
@@ -34,7 +34,7 @@ pub(super) async fn run(caller: &mut Caller, args: &VersionArgs) -> Done {
         None => format!("weft {weft}"),
     };
     let text = match &router {
-        _ if weave_name::is_called() => {
+        _ if weave::is_called() => {
             caller.output.note(&format!("this is {own}"));
             format!("weave script {weave}\nweave {weave}\n")
         }

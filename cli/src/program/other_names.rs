@@ -8,19 +8,20 @@ use std::process::ExitCode;
 use weft_engines::cni::{self, netavark};
 use weft_engines::docker::runtime;
 
-use crate::{Output, exit, weave, weave_name, with_causes};
+use crate::commands::weave;
+use crate::{Output, exit, with_causes};
 
 /// Handles the commands that container engines run for each container. They must be very cheap, so they are recognized
 /// by name alone.
 pub(super) fn run(words: &[OsString]) -> Option<ExitCode> {
     let (called, rest) = words.split_first()?;
     let called = Path::new(called).file_name().unwrap_or_default();
-    if called == weave_name::NAME {
-        if let Some(why) = weave_name::removed(rest) {
+    if called == weave::NAME {
+        if let Some(why) = weave::invocation::removed(rest) {
             Output::new(false).error(&why, None);
             return Some(exit::ERROR.into());
         }
-        let around = match weave_name::Surroundings::of(rest, |name| std::env::var_os(name)) {
+        let around = match weave::invocation::Surroundings::of(rest, |name| std::env::var_os(name)) {
             Ok(around) => around,
             Err(why) => {
                 Output::new(false).error(&why, None);

@@ -18,7 +18,6 @@ use weft_wire::{NetworkKey, PeerName};
 
 pub(crate) use self::lines::Lines;
 use crate::output::{self, Paint, joined, lines};
-use crate::weave_name;
 
 /// The overview: a one-line summary, then each section.
 pub fn overview(report: &Report, paint: Paint) -> String {
@@ -110,7 +109,7 @@ pub fn names(dns: &Dns) -> String {
     lines(dns.entries.iter().map(|entry| {
         let name = entry.name.strip_suffix(&domain).unwrap_or(&entry.name);
         let address = entry.address.to_string();
-        let container = weave_name::container(entry.container.short());
+        let container = weft_settings::weave::displayed_id(entry.container.short());
         format!("{name:<12} {address:<15} {container:<12} {}", entry.origin)
     }))
 }

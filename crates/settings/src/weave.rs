@@ -8,6 +8,8 @@ pub const NAME: &str = "weave";
 pub const CALLED: &str = "WEFT_CALLED_AS_WEAVE";
 /// The variable that is set for a router that is launched because the last one has crashed.
 pub const AFTER_CRASH: &str = "WEFT_REVIVED";
+/// The holders that are not containers, with their names in weft and in Weave Net.
+const HOLDERS: [(&str, &str); 2] = [("weft:expose", "weave:expose"), ("weft:extern", "weave:extern")];
 
 /// Whether the program was invoked as `weave`.
 pub fn is_called() -> bool {
@@ -28,4 +30,20 @@ pub fn uses_weave_names(bridge: &str) -> bool {
 /// Whether one of Weave Net's switches was turned off, as in `--proxy=false`.
 pub fn is_off(switch: Option<&str>) -> bool {
     switch.is_some_and(|text| ["false", "f", "no", "off", "0"].contains(&text.to_lowercase().as_str()))
+}
+
+/// Returns a container's id as the caller knows it: scripts for Weave Net get its names for the special holders.
+pub fn displayed_id(id: &str) -> String {
+    if is_called() { their_holder(id) } else { id }.to_owned()
+}
+
+/// Translates a holder's name in weft to its name in Weave Net.
+pub fn their_holder(ours: &str) -> &str {
+    let found = HOLDERS.iter().find(|(known, _)| ours == *known);
+    found.map_or(ours, |(_, theirs)| theirs)
+}
+
+/// Translates a holder's name in Weave Net to its name in weft.
+pub fn holder(theirs: &str) -> &str {
+    HOLDERS.iter().find(|(_, known)| theirs == *known).map_or(theirs, |(ours, _)| ours)
 }

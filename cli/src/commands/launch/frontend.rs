@@ -6,7 +6,8 @@ use weft_api::{Cidr, Client, Report};
 use weft_daemon::{Frontend, Watch};
 
 use crate::commands::watch::{FlowRecord, WatchArgs, watch};
-use crate::{Paint, status, weave, weave_name, with_causes};
+use crate::commands::weave;
+use crate::{Paint, status, with_causes};
 
 /// The commands of this program, as the router's [`Frontend`].
 pub(super) struct Commands;
@@ -32,7 +33,7 @@ impl Frontend for Commands {
     fn weave_addresses(&self, report: &Report, holder: Option<&str>) -> Vec<(String, Vec<Cidr>)> {
         let mut owned = weave::owned(report);
         if let Some(holder) = holder {
-            owned.retain(|(id, _)| weave_name::holder(id) == weave_name::holder(holder));
+            owned.retain(|(id, _)| weave::holder(id) == weave::holder(holder));
         }
         owned
     }

@@ -7,7 +7,8 @@ use clap::Command;
 use weft_daemon::state::Launched;
 use weft_settings::{Password, Settings, Source};
 
-use crate::{variables, weave};
+use crate::commands::weave;
+use crate::variables;
 
 /// Notes on flags and variables that are ignored or possibly unintended. `definition` is that of the whole command line.
 pub(super) fn about_unused(settings: &Settings, definition: &Command) -> Vec<String> {

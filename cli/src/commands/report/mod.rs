@@ -10,8 +10,7 @@ use clap::Args;
 
 use self::template::fill;
 use crate::caller::{Caller, Done};
-use crate::weave;
-use crate::weave_name;
+use crate::commands::weave;
 
 /// Print the router's full state as JSON, or write a support bundle
 #[derive(Debug, Clone, Args)]
@@ -45,7 +44,7 @@ async fn show(caller: &mut Caller, format: Option<String>) -> Done {
     // Without a template the report is JSON, which has escapes of its own.
     let client = caller.client.escaping(format.is_some());
     let report = client.status_with_codes().await?;
-    let theirs = weave_name::is_called().then(|| weave::report::report(&report));
+    let theirs = weave::is_called().then(|| weave::report::report(&report));
     let Some(template) = format else {
         let done = match theirs {
             Some(theirs) => caller.output.json(&theirs),

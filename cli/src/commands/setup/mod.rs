@@ -3,7 +3,6 @@
 pub(super) mod docker;
 mod kubernetes;
 pub(super) mod record;
-pub(super) mod weave;
 
 use std::path::{Path, PathBuf};
 
@@ -14,9 +13,9 @@ use weft_engines::{podman, rootless};
 
 use self::docker::{SetupDockerArgs, SetupDockerPluginArgs};
 use self::kubernetes::SetupKubernetesArgs;
-use self::weave::SetupWeaveArgs;
+use super::weave::setup::SetupWeaveArgs;
 use crate::caller::{Caller, Done};
-use crate::weave_name;
+use crate::commands::weave;
 
 /// Set up Docker, podman, Nomad or Kubernetes to use weft
 #[derive(Debug, Clone, Args)]
@@ -135,7 +134,7 @@ pub(super) async fn carry_out(caller: &mut Caller, what: SetupCommand) -> Done {
         SetupCommand::Nomad(args) => setup_nomad(caller, &args),
         SetupCommand::Podman(args) => setup_podman(caller, &args),
         SetupCommand::DockerPlugin(args) => setup_docker_plugin(caller, &args).await,
-        SetupCommand::Weave(args) => weave::run(caller, &args).await,
+        SetupCommand::Weave(args) => weave::setup::run(caller, &args).await,
     }
 }
 
@@ -196,8 +195,8 @@ async fn setup_docker_plugin(caller: &mut Caller, args: &SetupDockerPluginArgs) 
 
 /// `setup-cni`, which under the name `weave` also installs that one's plugins.
 pub(super) async fn setup_cni_as_called(caller: &mut Caller, args: &SetupCniArgs) -> Done {
-    if weave_name::is_called() {
-        weave::install_plugins(&args.bin_dir, args.undo).await?;
+    if weave::is_called() {
+        weave::setup::install_plugins(&args.bin_dir, args.undo).await?;
     }
     setup_cni(caller, args)
 }

@@ -3,8 +3,6 @@
 //! One table maps the variables, another the names that differ. The behaviour is weft's own: the program runs itself
 //! again under its own name, with the mapped variables in its environment.
 
-mod docker_host;
-
 use std::ffi::{OsStr, OsString};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -12,10 +10,9 @@ use std::process::Command;
 
 use weft_linux::Netlink;
 use weft_linux::system::executor::block_on;
-use weft_settings::weave::CALLED;
-pub(crate) use weft_settings::weave::{NAME, is_called};
+use weft_settings::weave::{CALLED, NAME, holder};
 
-use docker_host::{DockerHost, listening_on_loopback};
+use super::docker_host::{DockerHost, listening_on_loopback};
 
 /// The Weave Net release whose commands and output are emulated.
 pub(crate) const VERSION: &str = "2.8.1";
@@ -54,11 +51,9 @@ const REMOVED: [&str; 9] = [
     "stop-proxy",
     "stop-plugin",
 ];
-/// Holders that are not containers, with their names in weft and in Weave Net.
-const HOLDERS: [(&str, &str); 2] = [("weft:expose", "weave:expose"), ("weft:extern", "weave:extern")];
 
 /// The error for `weave WORDS`, if that command has been removed.
-pub fn removed(words: &[OsString]) -> Option<String> {
+pub(crate) fn removed(words: &[OsString]) -> Option<String> {
     let command = first_command(words)?;
     REMOVED.contains(&command).then(|| {
         format!(
@@ -69,11 +64,11 @@ pub fn removed(words: &[OsString]) -> Option<String> {
 
 /// What `weave WORDS` needs besides its words and variables.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Surroundings {
+pub(crate) struct Surroundings {
     /// The proxy's address, for a launch that names none.
     listener: Option<String>,
     /// Why the proxy has no TCP port, though Weave Net would open one.
-    pub note: Option<&'static str>,
+    pub(crate) note: Option<&'static str>,
     /// Docker's socket, if it is not the usual one.
     docker_socket: Option<String>,
     /// Whether `DOCKER_HOST` must be left out, so that this host's Docker is reached at its socket.
@@ -87,7 +82,7 @@ impl Surroundings {
     ///
     /// # Errors
     /// The variable names a Docker that weft cannot use; the text says what to do.
-    pub fn of(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
+    pub(crate) fn of(words: &[OsString], variable: impl Fn(&str) -> Option<OsString>) -> Result<Self, String> {
         let mut found = Self::follow_docker_host(words, &variable)?;
         if first_command(words) != Some("launch") {
             return Ok(found);
@@ -143,7 +138,7 @@ impl Surroundings {
     }
 
     /// The invocation of `program` that is equivalent to `weave WORDS` here.
-    pub fn command(&self, program: &OsStr, words: &[OsString]) -> Command {
+    pub(crate) fn command(&self, program: &OsStr, words: &[OsString]) -> Command {
         // Only peers follow `--`.
         let end = words.iter().position(|word| word == "--");
         let (flags, peers) = words.split_at(end.unwrap_or(words.len()));
@@ -215,22 +210,6 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 /// The name of the container with Weave Net's router.
 pub(crate) fn container_name() -> String {
     variable("WEAVE_CONTAINER_NAME").unwrap_or_else(|| NAME.to_owned())
-}
-
-/// A container as scripts know it.
-pub(crate) fn container(id: &str) -> String {
-    if is_called() { their_holder(id) } else { id }.to_owned()
-}
-
-/// Translates a holder name of weft's to Weave Net's.
-pub(crate) fn their_holder(ours: &str) -> &str {
-    let found = HOLDERS.iter().find(|(known, _)| ours == *known);
-    found.map_or(ours, |(_, theirs)| theirs)
-}
-
-/// Translates a Weave Net holder name to weft's.
-pub fn holder(theirs: &str) -> &str {
-    HOLDERS.iter().find(|(_, known)| theirs == *known).map_or(theirs, |(ours, _)| ours)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use weft_linux::container::attach::inspect;
 use super::BRIDGE;
 use super::weave_net::{Report, WeaveNet};
 use crate::commands::env::DOCKER_SOCKET;
-use crate::weave_name;
+use crate::commands::weave;
 
 /// Weave Net's router on this host.
 pub(super) struct Found {
@@ -57,7 +57,7 @@ impl Member {
 
 impl Found {
     pub(super) async fn detect() -> anyhow::Result<Self> {
-        let container = weave_name::container_name();
+        let container = weave::invocation::container_name();
         let docker = Docker::open_at(DOCKER_SOCKET.as_ref()).await?;
         let service = docker.service(&container).await?;
         let service = service.filter(|service| service.running).with_context(|| {

@@ -11,15 +11,16 @@ use weft_api::report::{Connection, Dns, Encryption, Ipam, Overlay, Peer, Router}
 use weft_api::{Cidr, Report, routes};
 use weft_engines::docker::proxy::socket_beside;
 
+use super::invocation::VERSION;
 use super::{cni, proxy_listeners};
 use crate::status;
-use crate::weave_name::{self, NAME, VERSION};
+use weft_settings::weave::{self, NAME};
 
 /// Go's zero time.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// Where the proxy listens, the socket that `weft env` selects last; none if it does not run.
-pub fn proxy_addresses() -> Option<Vec<String>> {
+pub(crate) fn proxy_addresses() -> Option<Vec<String>> {
     let socket = socket_beside(Path::new(routes::DEFAULT_SOCKET));
     let mut addresses = proxy_listeners(&socket)?;
     addresses.push(format!("unix://{}", socket.display()));
@@ -32,7 +33,7 @@ pub(super) fn as_sleeve(text: &str) -> String {
 }
 
 /// Who holds which addresses on this host, as `GET /ip` has it.
-pub fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
+pub(crate) fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
     let mut owned = BTreeMap::<_, Vec<_>>::new();
     for held in report.holders() {
         owned.entry(holder(held.container.as_str())).or_default().push(held.cidr);
@@ -44,11 +45,11 @@ pub fn owned(report: &Report) -> Vec<(String, Vec<Cidr>)> {
 fn holder(id: &str) -> &str {
     let of_cni = || id.strip_prefix("cni:")?.rsplit(':').nth(1);
     let plain = id.strip_prefix(cni::HOLDER_PREFIX).or_else(of_cni);
-    plain.unwrap_or_else(|| weave_name::their_holder(id))
+    plain.unwrap_or_else(|| weave::their_holder(id))
 }
 
 /// The whole report.
-pub fn report(report: &Report) -> Value {
+pub(crate) fn report(report: &Report) -> Value {
     let mut whole = json!({
         "Ready": true,
         "Version": VERSION,

@@ -16,7 +16,7 @@ use weft_api::Cidr;
 use weft_engines::docker_client::Service;
 
 use crate::LaunchArgs;
-use crate::weave_name::variable;
+use crate::commands::weave::variable;
 
 /// Its API address, unless `WEAVE_HTTP_ADDR` overrides it.
 pub(super) const USUAL_ADDRESS: &str = "127.0.0.1:6784";

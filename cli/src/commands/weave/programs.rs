@@ -9,7 +9,7 @@ use anyhow::Context;
 use weft_engines::cni::setup;
 
 use super::cni;
-use crate::weave_name::{NAME, variable};
+use crate::commands::weave::{NAME, variable};
 
 /// What only Weave Net's script has near its beginning, and how near.
 const MARK: &str = "weaveexec";

@@ -15,7 +15,7 @@ use weft_api::{Cidr, Client, ContainerId};
 
 use super::found::Member;
 use super::weave_net::{Owned, Report};
-use crate::weave::cni;
+use crate::commands::weave::cni;
 
 /// How long the first host may take to part with addresses.
 const TIMEOUT: Duration = Duration::from_secs(15);

@@ -7,11 +7,11 @@ use clap::{Args, Command, FromArgMatches};
 use weft_api::Client;
 use weft_engines::docker_client::Docker;
 
-use super::docker::{self, SetupDockerArgs};
 use crate::caller::{Caller, Done};
 use crate::commands::env::DOCKER_SOCKET;
-use crate::weave::programs;
-use crate::weave_name::{self, NAME};
+use crate::commands::setup::docker::{self, SetupDockerArgs};
+use crate::commands::weave::NAME;
+use crate::commands::weave::programs;
 
 /// Arguments of `setup weave`.
 #[derive(Debug, Clone, Args)]
@@ -24,7 +24,7 @@ pub struct SetupWeaveArgs {
     pub bin_dir: PathBuf,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
+pub(crate) async fn run(caller: &mut Caller, args: &SetupWeaveArgs) -> Done {
     let link = args.bin_dir.join(NAME);
     if link.symlink_metadata().is_ok() && !programs::is_ours(&link) && !programs::is_script(&link) {
         bail!("{} is another program: move it out of the way, or choose another --bin-dir", link.display());
@@ -59,7 +59,7 @@ pub(crate) fn is_set_up(args: &SetupWeaveArgs) -> bool {
 }
 
 /// Installs Weave Net's CNI plugins, as `weave setup` does.
-pub(super) async fn install_plugins(folder: &Path, undo: bool) -> anyhow::Result<()> {
+pub(crate) async fn install_plugins(folder: &Path, undo: bool) -> anyhow::Result<()> {
     let mut plugins = programs::plugins(folder);
     if undo {
         return plugins.try_for_each(|path| programs::restore(&path));
@@ -75,7 +75,7 @@ async fn refuse_beside_weave_net() -> anyhow::Result<()> {
     let Ok(docker) = Docker::open_at(DOCKER_SOCKET.as_ref()).await else {
         return Ok(());
     };
-    let found = docker.service(&weave_name::container_name()).await?;
+    let found = docker.service(&super::invocation::container_name()).await?;
     ensure!(
         found.is_none_or(|router| !router.running),
         "Weave Net runs on this host: `weft migrate` moves it to weft, and replaces its programs too"

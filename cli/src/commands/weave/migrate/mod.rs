@@ -81,7 +81,7 @@ pub enum Step {
     Names,
 }
 
-pub(super) async fn run(caller: &mut Caller, args: MigrateArgs) -> Done {
+pub(crate) async fn run(caller: &mut Caller, args: MigrateArgs) -> Done {
     match args.step {
         Step::Start => start(caller, args.dry_run).await,
         Step::Move { first } => move_host(caller, &first, args.dry_run).await,

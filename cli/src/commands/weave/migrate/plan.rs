@@ -15,9 +15,9 @@ use super::record::Record;
 use super::settings::{Fate, Settings};
 use super::{BRIDGE, addresses, back, names, take_over};
 use crate::commands::env::DOCKER_SOCKET;
+use crate::commands::weave::programs;
 use crate::output::joined;
 use crate::table::Table;
-use crate::weave::programs;
 
 /// The consequences of one step on this host.
 #[derive(Debug, Default, Serialize)]

@@ -23,8 +23,8 @@ use super::record::Record;
 use super::settings::Settings;
 use super::{BRIDGE, OLD_BRIDGE, addresses, first_host, names, router};
 use crate::commands::launch::greeting::until;
-use crate::commands::setup::weave::set_up_docker;
-use crate::weave::programs;
+use crate::commands::weave::programs;
+use crate::commands::weave::setup::set_up_docker;
 use crate::with_causes;
 
 /// Name prefixes of the ports that stay on the old bridge: its router's, and those of joined bridges.

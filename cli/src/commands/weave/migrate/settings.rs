@@ -15,8 +15,8 @@ use weft_settings::{Flags, Layers, file, table};
 
 use super::BRIDGE;
 use super::weave_net::{Report, USUAL_ADDRESS, flags};
+use crate::commands::weave::invocation::PROXY_SOCKET;
 use crate::output::{joined, lines};
-use crate::weave_name::PROXY_SOCKET;
 
 /// The first line of a file that this module wrote.
 const HEADER: &str = "# Written by `weft migrate`, from the settings of Weave Net.";
@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     fn settings(arguments: &str) -> Settings {
-        let report = include_str!("../../../tests/weave-net-report.json");
+        let report = include_str!("../../../../tests/weave-net-report.json");
         let service = Service {
             restart: "always".to_owned(),
             variables: vec!["WEAVE_PASSWORD=a \"good\" one".to_owned()],

@@ -7,12 +7,12 @@ use weft_api::report::{Connection, Encryption};
 use weft_settings::paths::DEFAULT_PLUGIN_SOCKET;
 
 use super::report::{as_sleeve, proxy_addresses};
+use crate::commands::weave::{NAME, VERSION};
 use crate::output::{Paint, lines};
 use crate::status::{self, Lines, enabled, mesh_lines, pool_lines, resolver_lines};
-use crate::weave_name::{NAME, VERSION};
 
 /// The overview.
-pub fn overview(report: &Report) -> String {
+pub(crate) fn overview(report: &Report) -> String {
     let router = &report.router;
     let mut text = Lines::default();
     text.blank();
@@ -45,11 +45,11 @@ pub fn overview(report: &Report) -> String {
 }
 
 /// One connection a line.
-pub fn connections(connections: &[Connection]) -> String {
+pub(crate) fn connections(connections: &[Connection]) -> String {
     lines(status::connections(connections, Paint::Plain).lines().map(as_sleeve))
 }
 
 /// Each owner's share of the default range, and nothing else: scripts add these lines up.
-pub fn ipam(report: &Report) -> String {
+pub(crate) fn ipam(report: &Report) -> String {
     lines(report.ipam.iter().flat_map(|ipam| status::owners(ipam, Paint::Plain)))
 }

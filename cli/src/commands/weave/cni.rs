@@ -14,13 +14,13 @@ use tokio::time::timeout;
 use weft_api::{Cidr, Client, ContainerId, routes};
 use weft_linux::system::executor::block_on;
 
-use crate::weave_name::{NAME, variable};
+use crate::commands::weave::{NAME, variable};
 use crate::with_causes;
 
 /// The name of the plugin that attaches.
-pub const NET: &str = "weave-net";
+pub(crate) const NET: &str = "weave-net";
 /// The name of the plugin that allocates.
-pub const IPAM: &str = "weave-ipam";
+pub(crate) const IPAM: &str = "weave-ipam";
 
 /// The versions whose results have `ip4` in place of `ips`; the first is that of a configuration without one.
 const OLD_VERSIONS: [&str; 2] = ["0.1.0", "0.2.0"];
@@ -40,7 +40,7 @@ pub(crate) fn holder(container: &str) -> anyhow::Result<ContainerId> {
 pub(crate) const HOLDER_PREFIX: &str = "weave-ipam:";
 
 /// Runs the plugin of this name, [`NET`] or [`IPAM`], as the environment and standard input say.
-pub fn run(name: &str) -> ExitCode {
+pub(crate) fn run(name: &str) -> ExitCode {
     let mut text = String::new();
     let _ = std::io::stdin().take(MAX_CONFIG).read_to_string(&mut text);
     let config = serde_json::from_str::<Map<_, _>>(&text).map(Value::Object);

@@ -24,8 +24,9 @@ use super::weave_net::{Report, WeaveNet};
 use super::{BRIDGE, OLD_BRIDGE, SECOND_BRIDGE, settings};
 use crate::commands::env::DOCKER_SOCKET;
 use crate::commands::reset::{end_router, reset};
-use crate::weave::programs;
-use crate::{weave_name, with_causes};
+use crate::commands::weave;
+use crate::commands::weave::programs;
+use crate::with_causes;
 
 /// The name prefixes of Weave Net's ports: for attached containers, with the number of characters that follow, and for
 /// the plugin's.
@@ -80,7 +81,7 @@ pub(super) async fn run(
     for name in own_names(here) {
         let holder = match name.container.as_str() {
             id if id.starts_with(ENDPOINT_PREFIX) => containers.get(&name.address).unwrap_or(&id),
-            id => weave_name::their_holder(id),
+            id => weave::their_holder(id),
         };
         if let Err(error) = weave.name("PUT", holder, (&name.name, name.address)).await {
             notes.push(format!("the name {} is lost: {error}", name.name));

@@ -15,7 +15,7 @@ use weft_api::{Client, ContainerId};
 
 use super::SECOND_BRIDGE;
 use super::weave_net::{Report, WeaveNet};
-use crate::weave_name;
+use crate::commands::weave;
 
 /// The holders of Weave Net's names in weft, and of weft's names in Weave Net.
 const THEIRS: &str = "weave-net";
@@ -40,7 +40,7 @@ pub(super) fn own(report: &Report) -> Vec<AddName> {
     let records = own.filter_map(|name| {
         Some(AddName {
             name: name.hostname.clone(),
-            container: ContainerId::new(weave_name::holder(&name.container)).ok()?,
+            container: ContainerId::new(weave::holder(&name.container)).ok()?,
             addr: name.address.parse().ok()?,
         })
     });
