@@ -14,20 +14,20 @@ use weft_wire::lane::{Lane, Lanes};
 pub struct Activity {
     sent: AtomicBool,
     received: AtomicBool,
-    /// The lanes that frames belonged on.
+    /// The set of lanes that the sent frames' flows hash to, whether these lanes are open or not.
     lanes: AtomicU8,
     /// The totals at the last check, and whether frames were sent before it.
     checked: Mutex<(Traffic, bool)>,
-    /// Checks until the path counts as lossless again.
-    lossy: AtomicU8,
-    sent_bytes: OwnLine<AtomicU64>,
-    arrivals: OwnLine<Arrivals>,
+    /// The number of checks left until the path is treated as lossless again.
+    lossy_checks_left: AtomicU8,
+    sent_bytes: CacheAligned<AtomicU64>,
+    arrivals: CacheAligned<Arrivals>,
 }
 
-/// Keeps what senders write and what receivers write in different cache lines.
+/// Gives a value its own cache line, so that sending and receiving threads do not contend for one.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct OwnLine<T>(T);
+struct CacheAligned<T>(T);
 
 #[derive(Debug, Default)]
 struct Arrivals {
@@ -35,122 +35,129 @@ struct Arrivals {
     packets: AtomicU64,
     /// The packets that the neighbour has sent, judging by their counters.
     expected: AtomicU64,
-    /// The most that were ever missing. Late packets make up for others, and a counter must not go back.
+    /// The highest number of packets ever missing. Late packets fill gaps, but a metric counter must not decrease.
     lost: AtomicU64,
 }
 
-/// The totals of one connection. A packet is what is sealed at once, in one datagram or several.
+/// The traffic totals of one connection. A packet is one sealed unit, which travels in one datagram or several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Traffic {
     /// Bytes of the datagrams that were sent.
     pub sent_bytes: u64,
     /// Bytes of the authentic packets that arrived.
     pub received_bytes: u64,
-    /// How many of those there were.
+    /// The number of authentic packets that arrived.
     pub received_packets: u64,
-    /// How many of the neighbour's packets did not arrive.
+    /// The number of the neighbour's packets that did not arrive.
     pub lost_packets: u64,
 }
 
-/// How large TCP super-frames are sent over a path. Each loss the neighbour reports moves one step down this list, and
-/// every [`LOSSY_CHECKS`] without loss move one step up.
+/// The method of sending large TCP super-frames over a path. Each loss that the neighbour reports moves one step down
+/// this list, and every [`LOSSY_CHECKS`] without loss move one step up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Sending {
-    /// Sealed once, in pieces.
+pub(super) enum SendMode {
+    /// The super-frame is sealed once and cut into pieces.
     Whole,
-    /// The same, followed by a parity piece.
+    /// The super-frame is sealed once and cut into pieces, and a parity piece follows.
     WithParity,
-    /// Frame by frame, so that a lost datagram costs nothing else.
+    /// Each segment is sealed separately, so that a lost datagram loses only one segment.
     Segmented,
 }
 
-/// At two checks a second, half a minute.
+/// The number of checks without loss after which a path returns to the next cheaper [`SendMode`]: half a minute, at two
+/// checks a second.
 const LOSSY_CHECKS: u8 = 60;
-/// Bytes between two checks that can fill the queue of a slow path: 1 Mbit/s.
-const BUSY: u64 = 64 * 1024;
-/// TCP loses fewer than one in so many packets to congestion of its own making.
-const SUSPICIOUS: u64 = 50;
+/// A link is busy from this many bytes between two checks: 1 Mbit/s, which can fill the queue of a slow path.
+const BUSY_LINK_BYTES: u64 = 64 * 1024;
+/// A link is lossy if it loses more than one in this many packets. TCP loses fewer to the congestion that it causes.
+const LOSSY_LINK_RATIO: u64 = 50;
 
 impl Activity {
-    /// Frames were sent.
-    pub(super) fn note_sent(&self) {
-        note(&self.sent);
+    /// Records that frames were sent.
+    pub(super) fn record_sent(&self) {
+        set_flag(&self.sent);
     }
 
-    /// A frame belongs on this lane.
-    pub(super) fn note_lane(&self, lane: Lane) {
+    /// Records that a frame's flow hashes to this lane.
+    pub(super) fn record_lane(&self, lane: Lane) {
         if !Lanes(self.lanes.load(Ordering::Relaxed)).contains(lane) {
             self.lanes.fetch_or(Lanes::of(lane).0, Ordering::Relaxed);
         }
     }
 
-    /// Datagrams of so many bytes were sent.
+    /// Adds the length of sent datagrams to the total.
     pub(super) fn count_sent(&self, bytes: usize) {
         self.sent_bytes.0.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// An authentic packet was received, whose counter is `ahead` of the newest one before it.
-    pub(super) fn note_received(&self, bytes: usize, ahead: u64) {
-        note(&self.received);
-        let add = |total: &AtomicU64, more| total.fetch_add(more, Ordering::Relaxed);
-        add(&self.arrivals.0.bytes, bytes as u64);
-        add(&self.arrivals.0.packets, 1);
-        add(&self.arrivals.0.expected, ahead);
+    /// Records an authentic packet whose counter exceeds the highest earlier counter by `ahead`.
+    pub(super) fn record_received(&self, bytes: usize, ahead: u64) {
+        set_flag(&self.received);
+        let arrivals = &self.arrivals.0;
+        arrivals.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        arrivals.packets.fetch_add(1, Ordering::Relaxed);
+        arrivals.expected.fetch_add(ahead, Ordering::Relaxed);
     }
 
-    /// The totals so far.
+    /// Returns the connection's traffic totals.
     pub fn traffic(&self) -> Traffic {
-        let (arrivals, read) = (&self.arrivals.0, |total: &AtomicU64| total.load(Ordering::Relaxed));
-        let (expected, received_packets) = (read(&arrivals.expected), read(&arrivals.packets));
+        let arrivals = &self.arrivals.0;
+        let expected = arrivals.expected.load(Ordering::Relaxed);
+        let received_packets = arrivals.packets.load(Ordering::Relaxed);
         let missing = expected.saturating_sub(received_packets);
         Traffic {
-            sent_bytes: read(&self.sent_bytes.0),
-            received_bytes: read(&arrivals.bytes),
+            sent_bytes: self.sent_bytes.0.load(Ordering::Relaxed),
+            received_bytes: arrivals.bytes.load(Ordering::Relaxed),
             received_packets,
             lost_packets: arrivals.lost.fetch_max(missing, Ordering::Relaxed).max(missing),
         }
     }
 
-    /// The neighbour missed some pieces of a packet.
-    pub(super) fn note_loss(&self) {
-        let checks = match self.sending() {
-            Sending::Whole => LOSSY_CHECKS,
-            Sending::WithParity | Sending::Segmented => 2 * LOSSY_CHECKS,
+    /// Records that the neighbour reported lost pieces of a packet.
+    pub(super) fn record_loss(&self) {
+        let checks = match self.send_mode() {
+            SendMode::Whole => LOSSY_CHECKS,
+            SendMode::WithParity | SendMode::Segmented => 2 * LOSSY_CHECKS,
         };
-        self.lossy.store(checks, Ordering::Relaxed);
+        self.lossy_checks_left.store(checks, Ordering::Relaxed);
     }
 
-    /// The sending mode that suits recent loss.
-    pub(super) fn sending(&self) -> Sending {
-        match self.lossy.load(Ordering::Relaxed) {
-            0 => Sending::Whole,
-            1..=LOSSY_CHECKS => Sending::WithParity,
-            _ => Sending::Segmented,
+    /// Returns the sending mode that suits recent loss.
+    pub(super) fn send_mode(&self) -> SendMode {
+        match self.lossy_checks_left.load(Ordering::Relaxed) {
+            0 => SendMode::Whole,
+            1..=LOSSY_CHECKS => SendMode::WithParity,
+            _ => SendMode::Segmented,
         }
     }
 
-    /// The usage since the last call; `None` if there was none to speak of.
+    /// Returns the connection's usage since the last call, or `None` if no frames were sent and there is nothing else
+    /// to report. Each call is one check.
     pub fn take(&self) -> Option<Usage> {
-        let fewer = |left: u8| Some(left.saturating_sub(1));
-        let _ = self.lossy.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer);
+        let _ = self
+            .lossy_checks_left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| Some(left.saturating_sub(1)));
+
         let received = self.received.swap(false, Ordering::Relaxed);
-        let (now, sent) = (self.traffic(), self.sent.swap(false, Ordering::Relaxed));
+        let now = self.traffic();
+        let sent = self.sent.swap(false, Ordering::Relaxed);
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
         let (before, had_sent) = std::mem::replace(&mut *checked, (now, sent));
-        let bytes = |at: Traffic| at.sent_bytes + at.received_bytes;
+
+        let bytes = (now.sent_bytes + now.received_bytes) - (before.sent_bytes + before.received_bytes);
         let lost = now.lost_packets - before.lost_packets;
         let usage = Usage {
             // A host that only replies falls silent together with the path.
             is_unanswered: (sent || had_sent) && !received,
-            is_lossy: lost.saturating_mul(SUSPICIOUS) > now.received_packets - before.received_packets,
-            is_busy: bytes(now) - bytes(before) >= BUSY,
+            is_lossy: lost.saturating_mul(LOSSY_LINK_RATIO) > now.received_packets - before.received_packets,
+            is_busy: bytes >= BUSY_LINK_BYTES,
             lanes: Lanes(self.lanes.swap(0, Ordering::Relaxed)),
         };
-        (sent || usage != Usage::default()).then_some(usage)
+        if sent || usage != Usage::default() { Some(usage) } else { None }
     }
 }
 
-fn note(flag: &AtomicBool) {
+fn set_flag(flag: &AtomicBool) {
     if !flag.load(Ordering::Relaxed) {
         flag.store(true, Ordering::Relaxed);
     }
@@ -161,48 +168,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn losses_bring_parity_and_then_segments_each_for_a_while() {
+    fn losses_switch_to_parity_then_to_segmenting_and_each_mode_expires() {
         let activity = Activity::default();
-        assert_eq!(activity.sending(), Sending::Whole);
-        activity.note_loss();
-        assert_eq!(activity.sending(), Sending::WithParity);
-        activity.note_loss();
-        for expected in [Sending::Segmented, Sending::WithParity] {
+        assert_eq!(activity.send_mode(), SendMode::Whole);
+        activity.record_loss();
+        assert_eq!(activity.send_mode(), SendMode::WithParity);
+        activity.record_loss();
+        for expected in [SendMode::Segmented, SendMode::WithParity] {
             for _ in 0..LOSSY_CHECKS {
-                assert_eq!(activity.sending(), expected);
+                assert_eq!(activity.send_mode(), expected);
                 activity.take();
             }
         }
-        assert_eq!(activity.sending(), Sending::Whole);
+        assert_eq!(activity.send_mode(), SendMode::Whole);
     }
 
     #[test]
     fn gaps_in_the_counters_are_losses_unless_late_packets_fill_them() {
         let activity = Activity::default();
         for ahead in [1, 2, 0, 1] {
-            activity.note_received(100, ahead);
+            activity.record_received(100, ahead);
         }
         assert_eq!(activity.traffic().lost_packets, 0);
-        activity.note_received(100, 3);
+        activity.record_received(100, 3);
         assert_eq!(activity.traffic().lost_packets, 2);
-        activity.note_received(100, 0);
+        activity.record_received(100, 0);
         let traffic = activity.traffic();
         assert_eq!((traffic.lost_packets, traffic.received_bytes), (2, 600));
     }
 
     #[test]
-    fn a_look_tells_what_was_since_the_last_one() {
+    fn a_check_reports_the_usage_since_the_previous_check() {
         let activity = Activity::default();
         assert_eq!(activity.take(), None);
-        activity.note_received(100, 1);
+        activity.record_received(100, 1);
         assert_eq!(activity.take(), None, "nobody waits for an answer");
-        activity.note_sent();
+        activity.record_sent();
         let unanswered = Usage { is_unanswered: true, ..Usage::default() };
         assert_eq!([(); 3].map(|()| activity.take()), [Some(unanswered), Some(unanswered), None]);
-        activity.note_sent();
-        activity.note_lane(Lane::new(2));
-        activity.note_received(100_000, 2);
-        let (is_lossy, is_busy, lanes) = (true, true, Lanes(4));
-        assert_eq!(activity.take(), Some(Usage { is_unanswered: false, is_lossy, is_busy, lanes }));
+        activity.record_sent();
+        activity.record_lane(Lane::new(2));
+        activity.record_received(100_000, 2);
+        let expected = Usage { is_unanswered: false, is_lossy: true, is_busy: true, lanes: Lanes(4) };
+        assert_eq!(activity.take(), Some(expected));
     }
 }

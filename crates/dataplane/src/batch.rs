@@ -16,25 +16,26 @@ use weft_router::frames::tunnels::{Sealer, TUNNEL_OVERHEAD};
 use weft_wire::message::{FRAGMENT_LEN, UNICAST_LEN, UnicastHeader};
 use weft_wire::packet::OVERHEAD;
 
-use super::activity::Sending;
+use super::activity::SendMode;
 use super::bundles::Bundles;
 use super::train::{Train, send};
-use super::{BUFFER, Egress, Shared, add};
+use super::{BUFFER_LEN, Egress, Shared, add};
 
 /// Frames waiting for the end of their burst.
 pub(super) struct Batch {
     bundles: Bundles,
     train: Train,
-    /// Buffer for a message that is sent in pieces.
-    whole: Box<[u8]>,
+    /// The buffer that holds a message while it is being fragmented.
+    unfragmented: Box<[u8]>,
 }
 
 impl Batch {
     pub(super) fn new() -> Self {
-        Self { bundles: Bundles::new(), train: Train::new(), whole: untouched_buffer(BUFFER) }
+        Self { bundles: Bundles::new(), train: Train::new(), unfragmented: untouched_buffer(BUFFER_LEN) }
     }
 
-    /// Adds one frame of `len` bytes, which `write` writes, behind its message header. A short one joins a bundle.
+    /// Adds a message that consists of `header` and a frame of `len` bytes, which `write` fills in. A short message
+    /// joins a bundle, and one that is too long for the path is fragmented.
     pub(super) fn push(
         &mut self,
         shared: &Shared,
@@ -43,51 +44,49 @@ impl Batch {
         len: usize,
         write: impl FnOnce(&mut [u8]),
     ) {
-        let len = header.len() + len;
-        let write = |room: &mut [u8]| {
-            if let Some((head, frame)) = room.split_at_mut_checked(header.len()) {
+        let message_len = header.len() + len;
+        let write_message = |message: &mut [u8]| {
+            if let Some((head, frame)) = message.split_at_mut_checked(header.len()) {
                 head.copy_from_slice(header);
                 write(frame);
             }
         };
-        if len + OVERHEAD > egress.limit {
+        if message_len + OVERHEAD > egress.limit {
             self.bundles.close(shared, &mut self.train, egress);
-            self.push_pieces(shared, egress, len, write);
+            self.push_fragments(shared, egress, message_len, write_message);
         } else {
-            self.bundles.push(shared, &mut self.train, egress, len, write);
+            self.bundles.push(shared, &mut self.train, egress, message_len, write_message);
         }
     }
 
-    fn push_pieces(&mut self, shared: &Shared, egress: &Arc<Egress>, len: usize, write: impl FnOnce(&mut [u8])) {
-        let room = egress.limit.saturating_sub(OVERHEAD + FRAGMENT_LEN);
-        let mut buffer = std::mem::take(&mut self.whole);
-        match (Split::new(len, room), buffer.get_mut(..len)) {
-            (Some(split), Some(whole)) => {
-                write(whole);
-                add(&shared.counters.frames_fragmented, 1);
-                let number = shared.splits.fetch_add(1, Ordering::Relaxed);
-                for (header, at) in split.pieces(number) {
-                    let piece = whole.get(at).unwrap_or_default();
-                    self.train.put(shared, egress, FRAGMENT_LEN + piece.len(), |room| {
-                        if let Some((head, rest)) = room.split_at_mut_checked(FRAGMENT_LEN) {
-                            head.copy_from_slice(&header.emit());
-                            rest.copy_from_slice(piece);
-                        }
-                    });
+    fn push_fragments(&mut self, shared: &Shared, egress: &Arc<Egress>, len: usize, write: impl FnOnce(&mut [u8])) {
+        let max_fragment_len = egress.limit.saturating_sub(OVERHEAD + FRAGMENT_LEN);
+        let (Some(split), Some(message)) = (Split::new(len, max_fragment_len), self.unfragmented.get_mut(..len)) else {
+            shared.counters.drop(DropReason::MalformedFrame, 1);
+            return;
+        };
+        write(message);
+        add(&shared.counters.frames_fragmented, 1);
+
+        let number = shared.splits.fetch_add(1, Ordering::Relaxed);
+        for (header, range) in split.pieces(number) {
+            let fragment = message.get(range).unwrap_or_default();
+            self.train.put(shared, egress, FRAGMENT_LEN + fragment.len(), |buffer| {
+                if let Some((head, rest)) = buffer.split_at_mut_checked(FRAGMENT_LEN) {
+                    head.copy_from_slice(&header.emit());
+                    rest.copy_from_slice(fragment);
                 }
-            }
-            _ => shared.counters.drop(DropReason::MalformedFrame, 1),
+            });
         }
-        self.whole = buffer;
     }
 
-    /// Sends all that was pushed.
+    /// Sends all frames in the batch.
     pub(super) fn flush(&mut self, shared: &Shared) {
         self.bundles.close_all(shared, &mut self.train);
         self.train.flush(shared);
     }
 
-    /// Sends the frames of a super-frame, each sealed by itself.
+    /// Segments a super-frame, and adds each resulting frame as a message of its own.
     pub(super) fn push_frames(
         &mut self,
         shared: &Shared,
@@ -99,12 +98,11 @@ impl Batch {
         segmenter.fit(egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN));
         let header = header.emit();
         while let Some(len) = segmenter.next_len() {
-            let write = |room: &mut [u8]| segmenter.write_next(room);
-            self.push(shared, egress, &header, len, write);
+            self.push(shared, egress, &header, len, |buffer| segmenter.write_next(buffer));
         }
     }
 
-    /// The same through a tunnel, to a destination beyond the neighbour.
+    /// Segments a super-frame, and adds each resulting frame sealed for a tunnel to a peer beyond the neighbour.
     pub(super) fn push_tunnelled(
         &mut self,
         shared: &Shared,
@@ -116,8 +114,9 @@ impl Batch {
         header.unfinished = segmenter.leave_unfinished();
         segmenter.fit(egress.limit.saturating_sub(OVERHEAD + UNICAST_LEN + TUNNEL_OVERHEAD));
         while let Some(len) = segmenter.next_len() {
-            let write = |room: &mut [u8]| sealer.seal(&header, room, |frame| segmenter.write_next(frame));
-            self.push(shared, egress, &header.emit_tunnelled(), len + TUNNEL_OVERHEAD, write);
+            self.push(shared, egress, &header.emit_tunnelled(), len + TUNNEL_OVERHEAD, |buffer| {
+                sealer.seal(&header, buffer, |frame| segmenter.write_next(frame));
+            });
         }
     }
 
@@ -125,19 +124,23 @@ impl Batch {
     pub(super) fn push_packet(&mut self, shared: &Shared, egress: &Arc<Egress>, buffer: &mut [u8], cut: Cut) {
         self.bundles.close(shared, &mut self.train, egress);
         self.train.flush(shared);
+
         let packet = buffer.get_mut(..cut.packet_len()).unwrap_or_default();
         if let Err(reason) = egress.session.seal(packet) {
-            return shared.counters.drop(reason, 1);
+            shared.counters.drop(reason, 1);
+            return;
         }
         let Some(pieces) = cut.apply(buffer) else {
-            return shared.counters.drop(DropReason::MalformedFrame, 1);
+            shared.counters.drop(DropReason::MalformedFrame, 1);
+            return;
         };
+
         let size = pieces.size();
         let per_train = (MAX_TRAIN_BYTES / size).clamp(1, MAX_TRAIN);
         for train in pieces.datagrams().chunks(per_train * size) {
             send(shared, egress, train, size);
         }
-        if egress.activity.sending() == Sending::WithParity {
+        if egress.activity.send_mode() == SendMode::WithParity {
             self.train.put_datagram(shared, egress, size, |datagram| {
                 pieces.write_parity(datagram);
                 Ok(())
@@ -166,32 +169,32 @@ pub(super) mod tests {
     use weft_router::frames::macs::table::Location;
     use weft_router::frames::session::{RecvSession, SendSession};
     use weft_wire::control::Suite;
+    use weft_wire::lane::Lane;
     use weft_wire::message::{Message, SUPER_FRAME_LEN};
     use weft_wire::packet::ReceiverIndex;
     use weft_wire::{MacAddr, Network, PeerName};
 
     use super::*;
     use crate::{Activity, Carrier, Forwarding, Report, Sighting};
-    use weft_wire::lane::Lane;
 
-    /// Nobody answers who has the neighbour's address, so what is sent there stays in the socket's buffer.
+    /// No host answers ARP for the neighbour's address, so the datagrams stay in the socket's buffer.
     #[test]
     #[ignore = "needs root"]
-    fn what_a_full_socket_does_not_take_is_counted_and_waits_for_nobody() {
+    fn a_full_socket_drops_and_counts_datagrams_without_blocking() {
         in_namespace(|| {
             let socket = bind_udp("10.9.0.1:0".parse().unwrap()).unwrap();
             socket2::SockRef::from(&socket).set_send_buffer_size(0).unwrap();
             let (shared, _reports) = shared(socket);
             let egress = Arc::new(egress("10.9.0.2:6783"));
             let mut batch = Batch::new();
-            let begin = Instant::now();
+            let start = Instant::now();
             for _ in 0..10 {
                 for _ in 0..20 {
-                    batch.push(&shared, &egress, &[1; 17], 1000, |room| room.fill(7));
+                    batch.push(&shared, &egress, &[1; 17], 1000, |buffer| buffer.fill(7));
                 }
                 batch.flush(&shared);
             }
-            let took = begin.elapsed();
+            let took = start.elapsed();
             assert!(took < Duration::from_secs(1), "it took {took:?}");
             let sent = shared.counters.datagrams_sent.load(Ordering::Relaxed);
             let mut drops = shared.counters.drops();
@@ -200,7 +203,8 @@ pub(super) mod tests {
         });
     }
 
-    /// Bursts of frames of any length, for more lanes than can have a bundle open, and with limits that force fragments.
+    /// Bursts of frames of any length, for more lanes than can have a bundle open, and with limits that force
+    /// fragments.
     #[test]
     #[ignore = "needs root"]
     fn every_frame_arrives_whole_and_in_the_order_of_its_lane() {
@@ -222,13 +226,15 @@ pub(super) mod tests {
                     let longest = if random.next_u32() % 4 == 0 { 1400 } else { 200 };
                     let mut frame = vec![0; random.next_u32() as usize % longest];
                     random.fill_bytes(&mut frame);
-                    // As if each frame met a new snapshot.
+                    // Use a new `Egress`, as if the snapshot had been replaced before each frame.
                     let egress = Arc::new(Egress::clone(&lane.egress));
-                    batch.push(&shared, &egress, &header.emit(), frame.len(), |room| room.copy_from_slice(&frame));
+                    batch.push(&shared, &egress, &header.emit(), frame.len(), |buffer| buffer.copy_from_slice(&frame));
                     lane.expected.push_back(frame);
                 }
                 batch.flush(&shared);
-                lanes.iter_mut().for_each(FarEnd::receive_expected);
+                for lane in &mut lanes {
+                    lane.receive_expected();
+                }
             }
             for lane in lanes {
                 assert_eq!(lane.bundles > 0, lane.egress.reads_bundles);
@@ -286,12 +292,12 @@ pub(super) mod tests {
     const PEER: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
     #[test]
-    fn a_full_super_frame_fits_one_batch() {
+    fn a_full_super_frame_fits_one_train() {
         for (mtu, limit) in [(1280, 1232), (1376, 1232), (1376, 1472), (8900, 8972)] {
             // The headers of TCP over IPv4 without options leave the most payload.
             let frame = 54 + frames_per_train(14 + mtu) * (mtu - 40);
             let cut = Cut::new(SUPER_FRAME_LEN + frame + OVERHEAD, limit).unwrap();
-            let mut buffer = vec![0; 2 * BUFFER];
+            let mut buffer = vec![0; 2 * BUFFER_LEN];
             let packet = &mut buffer[..cut.packet_len()];
             egress("10.9.0.2:6783").session.seal(packet).unwrap();
             let len = cut.apply(&mut buffer).unwrap().datagrams().len();
@@ -301,7 +307,7 @@ pub(super) mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn however_many_macs_are_seen_a_heartbeat_is_reported() {
+    fn a_burst_of_new_macs_leaves_queue_capacity_for_other_reports() {
         in_namespace(|| {
             let (shared, mut reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());
             for last in 0..100 {
@@ -314,7 +320,7 @@ pub(super) mod tests {
             shared.report(Report::RekeyDue { conn: ConnId(1) });
             let reports: Vec<_> = std::iter::from_fn(|| reports.try_recv().ok()).collect();
             assert!(matches!(reports[..], [.., Report::RekeyDue { .. }]));
-            assert_eq!((reports.len(), shared.news.len()), (6, 5));
+            assert_eq!((reports.len(), shared.pending_sightings.len()), (6, 5));
         });
     }
 
@@ -337,11 +343,11 @@ pub(super) mod tests {
 
     pub(crate) fn shared(socket: UdpSocket) -> (Shared, mpsc::Receiver<Report>) {
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
-        let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
-        let (reports, reported) = mpsc::channel(10);
+        let forwarding = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
+        let (report_sender, report_receiver) = mpsc::channel(10);
         let tap = Tap::attach("weft-tap").unwrap();
-        let shared = Shared::new(tap.into(), vec![socket], first, Default::default(), reports).unwrap();
-        (shared, reported)
+        let shared = Shared::new(tap.into(), vec![socket], forwarding, Default::default(), report_sender).unwrap();
+        (shared, report_receiver)
     }
 
     fn egress(remote: &str) -> Egress {

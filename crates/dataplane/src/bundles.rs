@@ -13,12 +13,12 @@ use weft_wire::packet::OVERHEAD;
 use super::train::Train;
 use super::{Egress, Shared};
 
-/// The longest message that is bundled. Longer ones would seldom find company in a datagram.
-const MAX_MESSAGE: u16 = 512;
-/// The longest datagram with a bundle, also where the path takes more: all its frames are lost together.
-const MAX_DATAGRAM: usize = 1472;
-/// Bundles that can be open at once: all lanes of two neighbours.
-const SLOTS: usize = 16;
+/// The longest message that is bundled. A longer one would seldom share its datagram with another.
+const MAX_BUNDLED_MESSAGE_LEN: u16 = 512;
+/// The longest datagram with a bundle, even on a path with a larger MTU, because all its frames are lost together.
+const MAX_BUNDLE_DATAGRAM_LEN: usize = 1472;
+/// The number of bundles that can be open at once: all lanes of two neighbours.
+const MAX_OPEN_BUNDLES: usize = 16;
 
 /// The open bundles of one thread.
 pub(super) struct Bundles {
@@ -29,12 +29,12 @@ pub(super) struct Bundles {
 
 impl Bundles {
     pub(super) fn new() -> Self {
-        let spare = (0..SLOTS).map(|_| BundleWriter::with_capacity(MAX_DATAGRAM)).collect();
-        Self { open: Vec::with_capacity(SLOTS), spare }
+        let spare = (0..MAX_OPEN_BUNDLES).map(|_| BundleWriter::with_capacity(MAX_BUNDLE_DATAGRAM_LEN)).collect();
+        Self { open: Vec::with_capacity(MAX_OPEN_BUNDLES), spare }
     }
 
-    /// Adds a message of `len` bytes, which `write` writes and which fits a datagram. It joins the bundle of its lane if
-    /// that saves a datagram, and the train otherwise.
+    /// Adds a message of `len` bytes to its lane's bundle if that saves a datagram, and otherwise to the train. `write`
+    /// fills in the message, which must fit one datagram.
     pub(super) fn push(
         &mut self,
         shared: &Shared,
@@ -43,19 +43,28 @@ impl Bundles {
         len: usize,
         write: impl FnOnce(&mut [u8]),
     ) {
-        let Some(short_len) = u16::try_from(len).ok().filter(|len| egress.reads_bundles && *len <= MAX_MESSAGE) else {
-            self.close(shared, train, egress);
-            return train.put(shared, egress, len, write);
+        let short_len = match u16::try_from(len) {
+            Ok(short_len) if egress.reads_bundles && short_len <= MAX_BUNDLED_MESSAGE_LEN => short_len,
+            _ => {
+                self.close(shared, train, egress);
+                train.put(shared, egress, len, write);
+                return;
+            }
         };
+
         if let Some((to, writer)) = self.open.iter_mut().find(|(to, _)| to.is_same_lane(egress)) {
-            if writer.len_with(short_len) + OVERHEAD > to.limit.min(MAX_DATAGRAM) {
+            if writer.len_with(short_len) + OVERHEAD > to.limit.min(MAX_BUNDLE_DATAGRAM_LEN) {
                 seal(shared, train, to, writer);
             }
-            return writer.push(short_len, write);
+            writer.push(short_len, write);
+            return;
         }
+
         if train.can_end_with(egress, len) {
-            return train.put(shared, egress, len, write);
+            train.put(shared, egress, len, write);
+            return;
         }
+
         if self.spare.is_empty() {
             self.close_all(shared, train);
         }
@@ -83,10 +92,10 @@ impl Bundles {
     }
 }
 
-/// Empties a writer into the train.
+/// Seals the writer's bundle, adds it to the train, and clears the writer.
 fn seal(shared: &Shared, train: &mut Train, egress: &Arc<Egress>, writer: &mut BundleWriter) {
     if let Some(message) = writer.message() {
-        train.put(shared, egress, message.len(), |room| room.copy_from_slice(message));
+        train.put(shared, egress, message.len(), |buffer| buffer.copy_from_slice(message));
     }
     writer.clear();
 }

@@ -1,7 +1,7 @@
 //! A [data stream](weft_wire::data_stream): batches of sealed datagrams as records of a TCP connection.
 //!
-//! Any thread sends, and none waits. Little may queue, so that the flows inside see congestion as loss, as they do over
-//! UDP, and not as a delay that grows.
+//! Any thread may send, and sending never blocks. The queues are short, so that the flows inside see congestion as
+//! loss, as they do over UDP, and not as a growing delay.
 //!
 //! Invariant: a record is written whole or not at all.
 
@@ -16,25 +16,26 @@ use weft_linux::sockets::datagrams::MAX_TRAIN_BYTES;
 use weft_router::ConnId;
 use weft_wire::data_stream::{RECORD_HEADER_LEN, RecordHeader};
 
-/// The largest datagram in a stream: eight of them fill a batch.
+/// The size of the largest datagram in a data stream: eight of them fill a train.
 pub const STREAM_LIMIT: usize = MAX_TRAIN_BYTES / 8;
-/// What may wait in the kernel without having been sent (`TCP_NOTSENT_LOWAT`).
-const MAX_NOT_SENT: u32 = 256 * 1024;
-/// What may wait here. Frames are dropped if anything does; the rest of the room is for heartbeats.
+/// The most unsent bytes that a data stream may queue in the kernel (`TCP_NOTSENT_LOWAT`).
+const MAX_UNSENT_IN_KERNEL: u32 = 256 * 1024;
+/// The most unsent bytes that a data stream queues in user space: one train, and some heartbeats. Frames are dropped
+/// unless that queue is empty.
 const MAX_UNSENT: usize = MAX_TRAIN_BYTES + 4096;
 /// The most bytes that are read at once: several of the longest records.
-const READ: usize = 4 * 65_536;
+const READ_BUFFER_LEN: usize = 4 * 65_536;
 
 /// One end of a data stream.
 #[derive(Debug)]
 pub struct DataStream {
-    /// Its own number.
+    /// The id of the data stream itself.
     pub id: ConnId,
-    /// The connection whose datagrams it carries.
+    /// The connection whose datagrams the stream transports.
     pub conn: ConnId,
     pub(super) remote: SocketAddr,
     socket: TcpStream,
-    /// What the kernel had no room for.
+    /// The bytes that did not fit the kernel's send buffer.
     unsent: Mutex<Vec<u8>>,
     /// The start of a record whose rest is yet to come.
     unread: Mutex<Vec<u8>>,
@@ -44,49 +45,49 @@ pub struct DataStream {
 /// The bytes of a stream that are in no kernel buffer.
 #[derive(Debug, Default)]
 pub struct Leftovers {
-    /// To be written first.
+    /// The bytes that must be written to the socket before any new record.
     pub unsent: Vec<u8>,
-    /// Read already.
+    /// The start of an incomplete record, already read from the socket.
     pub unread: Vec<u8>,
 }
 
-/// What became of a record.
+/// The result of writing a record to a data stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Written {
+pub(super) enum WriteOutcome {
     Whole,
-    /// The rest waits for [`DataStream::flush`].
-    InPart,
+    /// The unwritten part of the record is queued for [`DataStream::flush`].
+    Partly,
     Dropped,
 }
 
 impl DataStream {
-    /// Takes over a connection.
+    /// Creates a data stream from a connected socket, and from the bytes that a predecessor left over.
     ///
     /// # Errors
-    /// It has ended.
-    pub fn new(id: ConnId, conn: ConnId, socket: TcpStream, left: Leftovers) -> io::Result<Self> {
+    /// The TCP connection is already closed.
+    pub fn new(id: ConnId, conn: ConnId, socket: TcpStream, leftovers: Leftovers) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
-        SockRef::from(&socket).set_tcp_notsent_lowat(MAX_NOT_SENT)?;
+        SockRef::from(&socket).set_tcp_notsent_lowat(MAX_UNSENT_IN_KERNEL)?;
         Ok(Self {
             id,
             conn,
             remote: weft_linux::sockets::udp::canonical(socket.peer_addr()?),
             socket,
-            unsent: Mutex::new(left.unsent),
-            unread: Mutex::new(left.unread),
+            unsent: Mutex::new(leftovers.unsent),
+            unread: Mutex::new(leftovers.unread),
             is_closed: AtomicBool::new(false),
         })
     }
 
-    /// What a successor needs beside the socket, once the loops have ended.
+    /// Takes the buffered bytes, which a successor needs along with the socket. Call this after halting the data plane.
     pub fn take_leftovers(&self) -> Leftovers {
         Leftovers { unsent: std::mem::take(&mut lock(&self.unsent)), unread: std::mem::take(&mut lock(&self.unread)) }
     }
 
-    /// Ends the connection, though snapshots may still refer to it.
+    /// Shuts the TCP connection down, even if forwarding snapshots still refer to the stream.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
-        // It may have ended already.
+        // The connection may be closed already.
         let _ = self.socket.shutdown(Shutdown::Both);
     }
 
@@ -98,57 +99,61 @@ impl DataStream {
         !lock(&self.unsent).is_empty()
     }
 
-    /// Writes consecutive datagrams of `size` bytes as one record. One that `is_urgent` may wait behind others.
-    pub(super) fn send(&self, train: &[u8], size: usize, is_urgent: bool) -> Written {
+    /// Writes consecutive datagrams of `size` bytes as one record. If earlier bytes are still queued, the record is
+    /// dropped, unless it `is_urgent` and the queue has capacity.
+    pub(super) fn send(&self, train: &[u8], size: usize, is_urgent: bool) -> WriteOutcome {
         let (Ok(size), Ok(len)) = (size.try_into(), train.len().try_into()) else {
-            return Written::Dropped;
+            return WriteOutcome::Dropped;
         };
         let header = RecordHeader { size, len }.emit();
-        let mut unsent = self.flushed();
+
+        let mut unsent = self.lock_and_flush();
         let written = if unsent.is_empty() {
             let parts = [IoSlice::new(&header), IoSlice::new(train)];
             (&self.socket).write_vectored(&parts).unwrap_or(0)
         } else if is_urgent && unsent.len() < MAX_UNSENT {
             0
         } else {
-            return Written::Dropped;
+            return WriteOutcome::Dropped;
         };
+
         unsent.extend_from_slice(header.get(written..).unwrap_or_default());
-        let written = written.saturating_sub(RECORD_HEADER_LEN);
-        unsent.extend_from_slice(train.get(written..).unwrap_or_default());
-        if unsent.is_empty() { Written::Whole } else { Written::InPart }
+        let written_of_train = written.saturating_sub(RECORD_HEADER_LEN);
+        unsent.extend_from_slice(train.get(written_of_train..).unwrap_or_default());
+        if unsent.is_empty() { WriteOutcome::Whole } else { WriteOutcome::Partly }
     }
 
-    /// Writes as much of what waits as the kernel takes.
+    /// Writes as many of the queued bytes as the kernel accepts.
     pub(super) fn flush(&self) {
-        drop(self.flushed());
+        drop(self.lock_and_flush());
     }
 
-    fn flushed(&self) -> MutexGuard<'_, Vec<u8>> {
+    fn lock_and_flush(&self) -> MutexGuard<'_, Vec<u8>> {
         let mut unsent = lock(&self.unsent);
         if !unsent.is_empty() {
-            // The reader learns of an error too.
+            // An error can be ignored here, because the next read fails too.
             let written = (&self.socket).write(&unsent).unwrap_or(0);
             unsent.drain(..written);
         }
         unsent
     }
 
-    /// Reads once, and returns the records that are complete: the size of their datagrams, and these.
+    /// Reads once, and returns each complete record as its datagram size and its datagrams.
     ///
     /// # Errors
-    /// The connection has ended.
+    /// The TCP connection was closed or has failed.
     pub(super) fn receive<'a>(&self, buffer: &'a mut Vec<u8>) -> io::Result<Vec<(usize, &'a mut [u8])>> {
         let mut unread = lock(&self.unread);
-        buffer.resize(READ, 0);
-        let (begun, room) = buffer.split_at_mut_checked(unread.len()).ok_or(io::ErrorKind::InvalidData)?;
-        let len = match (&self.socket).read(room) {
+        buffer.resize(READ_BUFFER_LEN, 0);
+        let (carried_over, free) = buffer.split_at_mut_checked(unread.len()).ok_or(io::ErrorKind::InvalidData)?;
+        let len = match (&self.socket).read(free) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(len) => len,
             Err(error) if is_transient(&error) => return Ok(Vec::new()),
             Err(error) => return Err(error),
         };
-        begun.copy_from_slice(&unread);
+        carried_over.copy_from_slice(&unread);
+
         let mut rest = buffer.get_mut(..unread.len() + len).unwrap_or_default();
         let mut records = Vec::new();
         while let Some(RecordHeader { size, len }) = RecordHeader::of_complete(rest) {
@@ -169,7 +174,7 @@ impl AsFd for DataStream {
 }
 
 fn is_transient(error: &io::Error) -> bool {
-    [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted].contains(&error.kind())
+    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
 fn lock(bytes: &Mutex<Vec<u8>>) -> MutexGuard<'_, Vec<u8>> {
@@ -184,31 +189,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_stream_drops_whole_records_but_no_heartbeat_also_across_a_handover() {
+    fn a_full_stream_drops_whole_records_keeps_heartbeats_and_survives_handovers() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let stream = |socket, left| DataStream::new(ConnId(2), ConnId(1), socket, left).unwrap();
-        let successor = |old: DataStream| stream(old.socket.try_clone().unwrap(), old.take_leftovers());
-        let [mut near, mut far] = [near, listener.accept().unwrap().0].map(|one| stream(one, Leftovers::default()));
+        let mut near = stream(TcpStream::connect(listener.local_addr().unwrap()).unwrap(), Leftovers::default());
+        let mut far = stream(listener.accept().unwrap().0, Leftovers::default());
+
         let mut sent = Vec::new();
-        for (number, len) in (1..).map(|n: usize| (n as u8, 60_000 - n)) {
-            if near.send(&vec![number; len], 1000, false) == Written::Dropped {
+        for index in 1_usize.. {
+            let number = index as u8;
+            let len = 60_000 - index;
+            if near.send(&vec![number; len], 1000, false) == WriteOutcome::Dropped {
                 break;
             }
             sent.push((1000, vec![number; len]));
         }
-        assert_ne!(near.send(&[0; 42], 42, true), Written::Dropped);
+        assert_ne!(near.send(&[0; 42], 42, true), WriteOutcome::Dropped);
         sent.push((42, vec![0; 42]));
 
-        let (mut received, mut buffer) = (Vec::new(), Vec::new());
+        let mut received = Vec::new();
+        let mut buffer = Vec::new();
         let deadline = Instant::now() + Duration::from_secs(30);
         while received.len() < sent.len() {
             assert!(Instant::now() < deadline, "{} of {}", received.len(), sent.len());
-            (near, far) = (successor(near), successor(far));
+            near = hand_over(near);
+            far = hand_over(far);
             near.flush();
             let records = far.receive(&mut buffer).unwrap().into_iter();
             received.extend(records.map(|(size, bytes)| (size, bytes.to_vec())));
         }
         assert!(received == sent);
+    }
+
+    fn stream(socket: TcpStream, leftovers: Leftovers) -> DataStream {
+        DataStream::new(ConnId(2), ConnId(1), socket, leftovers).unwrap()
+    }
+
+    fn hand_over(old: DataStream) -> DataStream {
+        let leftovers = old.take_leftovers();
+        stream(old.socket, leftovers)
     }
 }

@@ -15,25 +15,26 @@ use weft_wire::{Frame, Network, PeerName};
 
 use super::batch::Batch;
 use super::forwarding::{Egress, Forwarding};
-use super::inject::{Held, Injector};
-use super::{BUFFER, Shared, Sighting, add};
+use super::inject::{HeldSuperFrames, Injector};
+use super::{BUFFER_LEN, Shared, Sighting, add};
 
-/// Receives after which frames waiting to be coalesced are delivered, however much other traffic arrives.
-const MAX_RECEIVES: u32 = 64;
+/// The number of socket reads after which frames waiting to be coalesced are delivered, however much other traffic
+/// arrives.
+const MAX_COALESCING_READS: u32 = 64;
 
 /// Frames waiting to be relayed or delivered.
 pub(super) struct Delivery<'a> {
     shared: &'a Shared,
-    /// Frames for other peers.
+    /// Frames that are being relayed to other peers.
     relay: Batch,
     /// Frames for the TAP of `network`.
     coalescer: Coalescer,
     network: Network,
-    /// Receives through which some of them have waited.
-    receives: u32,
+    /// The number of consecutive socket reads after which the coalescer still held frames.
+    reads_waited: u32,
     injector: Injector<'a>,
-    /// Where frames from tunnels are opened.
-    opened: Box<[u8]>,
+    /// The buffer in which tunnelled frames are decrypted.
+    tunnel_buffer: Box<[u8]>,
 }
 
 impl<'a> Delivery<'a> {
@@ -43,27 +44,28 @@ impl<'a> Delivery<'a> {
             relay: Batch::new(),
             coalescer: Coalescer::new(shared.tap.segments_udp()),
             network: Network::DEFAULT,
-            receives: 0,
+            reads_waited: 0,
             injector: Injector::new(shared),
-            opened: untouched_buffer(BUFFER),
+            tunnel_buffer: untouched_buffer(BUFFER_LEN),
         }
     }
 
-    /// Whether frames wait to be coalesced with more.
+    /// Returns whether the coalescer holds frames that are not yet delivered.
     pub(super) fn is_waiting(&self) -> bool {
         self.coalescer.is_waiting()
     }
 
-    /// Ends a receive: sends relayed frames, and delivers those waiting to be coalesced if `at_once` is set or they
-    /// have waited too long.
+    /// Finishes one read of a socket: sends the relayed frames, and delivers the frames in the coalescer if `at_once`
+    /// is set or they have waited too long.
     pub(super) fn end_receive(&mut self, at_once: bool, forwarding: &Forwarding) {
         self.relay.flush(self.shared);
-        self.receives = if self.is_waiting() { self.receives + 1 } else { 0 };
-        if at_once || self.receives >= MAX_RECEIVES {
+        self.reads_waited = if self.is_waiting() { self.reads_waited + 1 } else { 0 };
+        if at_once || self.reads_waited >= MAX_COALESCING_READS {
             self.flush(forwarding);
         }
     }
 
+    /// Relays or delivers the frame in a message from the neighbour `from`. Any other kind of message is an error.
     pub(super) fn message(
         &mut self,
         message: Message<'_>,
@@ -84,7 +86,7 @@ impl<'a> Delivery<'a> {
                 Ok(())
             }
             Message::Flood(header, frame) => self.flood(header, frame, from, forwarding),
-            // These messages are never split.
+            // These messages never arrive in a bundle, in fragments or in pieces.
             Message::Bundle(_)
             | Message::Heartbeat(_)
             | Message::Fragment(..)
@@ -94,13 +96,13 @@ impl<'a> Delivery<'a> {
         }
     }
 
-    /// As [`Delivery::message`], but a super-frame may stay in `held`, to be joined with the next ones. The caller
-    /// releases it before any other message, and at the end of the receive.
+    /// Handles a message like [`Delivery::message`], but may keep a super-frame in `held` to join it with the next
+    /// ones. The caller must release `held` before any other message, and after the last message of a read.
     pub(super) fn message_or_hold<'m>(
         &mut self,
         message: Message<'m>,
         from: PeerName,
-        held: &mut Held<'m>,
+        held: &mut HeldSuperFrames<'m>,
         forwarding: &Forwarding,
     ) -> Result<(), DropReason> {
         let Message::SuperFrame(header, size, frame) = message else {
@@ -128,8 +130,8 @@ impl<'a> Delivery<'a> {
                 self.deliver(&frame, unfinished, network, source, forwarding)
             }
             Received::Relay => {
-                let (egress, header) = onward(header, forwarding)?;
-                self.pass(egress.for_frame(bytes), &header.emit(), bytes);
+                let (egress, header) = next_hop(header, forwarding)?;
+                self.relay_frame(egress.for_frame(bytes), &header.emit(), bytes);
                 Ok(())
             }
         }
@@ -139,19 +141,16 @@ impl<'a> Delivery<'a> {
         match switch::decide_route(&header, forwarding.us) {
             Received::Drop(reason) => Err(reason),
             Received::Relay => {
-                let (egress, header) = onward(header, forwarding)?;
-                self.pass(egress, &header.emit_tunnelled(), sealed);
+                let (egress, header) = next_hop(header, forwarding)?;
+                self.relay_frame(egress, &header.emit_tunnelled(), sealed);
                 Ok(())
             }
             Received::Deliver => {
-                let mut buffer = std::mem::take(&mut self.opened);
-                let room = buffer.get_mut(..sealed.len()).ok_or(DropReason::MalformedFrame);
-                let done = room.and_then(|room| {
-                    room.copy_from_slice(sealed);
-                    self.unicast(header, forwarding.tunnels.open(&header, room)?, forwarding)
-                });
-                self.opened = buffer;
-                done
+                let mut buffer = std::mem::take(&mut self.tunnel_buffer);
+                let result = open_tunnelled(&header, sealed, &mut buffer, forwarding)
+                    .and_then(|frame| self.unicast(header, frame, forwarding));
+                self.tunnel_buffer = buffer;
+                result
             }
         }
     }
@@ -164,20 +163,19 @@ impl<'a> Delivery<'a> {
         bytes: &'m [u8],
         forwarding: &Forwarding,
     ) -> Result<Option<Coalesced<'m>>, DropReason> {
-        let malformed = DropReason::MalformedFrame;
-        let frame = Frame::new_checked(bytes).map_err(|_| malformed)?;
-        let vnet = super_frame_header(bytes, size).ok_or(malformed)?;
-        let segmenter = Segmenter::new(vnet, bytes).map_err(|_| malformed)?;
+        let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
+        let vnet = super_frame_header(bytes, size).ok_or(DropReason::MalformedFrame)?;
+        let segmenter = Segmenter::new(vnet, bytes).map_err(|_| DropReason::MalformedFrame)?;
         match switch::decide_unicast(&header, &frame, &forwarding.view()) {
             Received::Drop(reason) => Err(reason),
             Received::Deliver => {
-                self.arrive(&frame, header.network, header.source, forwarding)?;
-                // Frames that came before it are delivered before it.
+                self.learn_source(&frame, header.network, header.source, forwarding)?;
+                // Earlier frames must be delivered before the super-frame.
                 self.flush(forwarding);
                 Ok(Some(Coalesced { header: vnet, frame: bytes, frames: segmenter.frames() }))
             }
             Received::Relay => {
-                let (egress, header) = onward(header, forwarding)?;
+                let (egress, header) = next_hop(header, forwarding)?;
                 add(&self.shared.counters.frames_relayed, segmenter.frames());
                 self.relay.push_frames(self.shared, egress.for_frame(bytes), header, segmenter);
                 Ok(None)
@@ -193,8 +191,11 @@ impl<'a> Delivery<'a> {
         forwarding: &Forwarding,
     ) -> Result<(), DropReason> {
         let frame = Frame::new_checked(bytes).map_err(|_| DropReason::MalformedFrame)?;
-        let (view, now) = (forwarding.view(), Instant::now());
-        let arrival = Arrival { from, way_back: forwarding.peer_routes.get(&header.origin).map(|way| way.egress.peer) };
+        let view = forwarding.view();
+        let now = Instant::now();
+        let route_to_origin = forwarding.peer_routes.get(&header.origin);
+        let arrival = Arrival { from, way_back: route_to_origin.map(|route| route.egress.peer) };
+
         let decision = {
             let mut duplicates = self.shared.duplicates.lock().unwrap_or_else(PoisonError::into_inner);
             switch::decide_flood(&header, &frame, arrival, &view, &mut duplicates, now)
@@ -202,22 +203,21 @@ impl<'a> Delivery<'a> {
         match decision {
             Flooded::Drop(reason) => return Err(reason),
             Flooded::Deliver => {}
-            Flooded::DeliverAndPassOn => self.pass_on(header, bytes, from, forwarding),
+            Flooded::DeliverAndPassOn => self.relay_flooded(header, bytes, from, forwarding),
         }
         self.deliver(&frame, None, header.network, header.origin, forwarding)
     }
 
-    fn pass_on(&mut self, header: FloodHeader, frame: &[u8], from: PeerName, forwarding: &Forwarding) {
+    fn relay_flooded(&mut self, header: FloodHeader, frame: &[u8], from: PeerName, forwarding: &Forwarding) {
         let onward = FloodHeader { hops: header.hops.saturating_sub(1), ..header };
-        for egress in forwarding.flood_to(header.origin).iter().filter(|e| e.peer != from) {
-            self.pass(egress, &onward.emit(), frame);
+        for egress in forwarding.flood_to(header.origin).iter().filter(|egress| egress.peer != from) {
+            self.relay_frame(egress, &onward.emit(), frame);
         }
     }
 
-    fn pass(&mut self, egress: &Arc<Egress>, header: &[u8], frame: &[u8]) {
+    fn relay_frame(&mut self, egress: &Arc<Egress>, header: &[u8], frame: &[u8]) {
         add(&self.shared.counters.frames_relayed, 1);
-        let write = |room: &mut [u8]| room.copy_from_slice(frame);
-        self.relay.push(self.shared, egress, header, frame.len(), write);
+        self.relay.push(self.shared, egress, header, frame.len(), |buffer| buffer.copy_from_slice(frame));
     }
 
     fn deliver(
@@ -228,7 +228,7 @@ impl<'a> Delivery<'a> {
         source: PeerName,
         forwarding: &Forwarding,
     ) -> Result<(), DropReason> {
-        self.arrive(frame, network, source, forwarding)?;
+        self.learn_source(frame, network, source, forwarding)?;
         // Frames of different networks must not be coalesced.
         if network != self.network {
             self.flush(forwarding);
@@ -239,17 +239,19 @@ impl<'a> Delivery<'a> {
         Ok(())
     }
 
-    /// Notes the source of a frame from another host, unless this host is not in its network.
-    fn arrive(
+    /// Reports the source MAC of a frame from another host if it is new. Fails if this host is not in the network.
+    fn learn_source(
         &self,
         frame: &Frame<'_>,
         network: Network,
         source: PeerName,
         forwarding: &Forwarding,
     ) -> Result<(), DropReason> {
-        let tap = self.shared.tap_of(network, forwarding);
-        tap.ok_or(DropReason::UnknownNetwork)?;
-        let (mac, at) = (frame.src(), Location::Peer(source));
+        if self.shared.tap_of(network, forwarding).is_none() {
+            return Err(DropReason::UnknownNetwork);
+        }
+        let mac = frame.src();
+        let at = Location::Peer(source);
         if forwarding.macs.is_news(network, mac, at) {
             self.shared.report_mac(Sighting { network, mac, at });
         }
@@ -262,16 +264,28 @@ impl<'a> Delivery<'a> {
     }
 
     /// Delivers the super-frames that are held.
-    pub(super) fn release(&mut self, held: &mut Held<'_>, forwarding: &Forwarding) {
+    pub(super) fn release(&mut self, held: &mut HeldSuperFrames<'_>, forwarding: &Forwarding) {
         self.injector.release(held, forwarding);
     }
 }
 
-/// The next hop of a message that is relayed, and its header from here on.
-fn onward(header: UnicastHeader, forwarding: &Forwarding) -> Result<(&Arc<Egress>, UnicastHeader), DropReason> {
-    let route = forwarding.peer_routes.get(&header.destination);
+/// Copies a tunnelled frame into `buffer`, and decrypts it there.
+fn open_tunnelled<'b>(
+    header: &UnicastHeader,
+    sealed: &[u8],
+    buffer: &'b mut [u8],
+    forwarding: &Forwarding,
+) -> Result<&'b [u8], DropReason> {
+    let copy = buffer.get_mut(..sealed.len()).ok_or(DropReason::MalformedFrame)?;
+    copy.copy_from_slice(sealed);
+    forwarding.tunnels.open(header, copy)
+}
+
+/// Returns the next hop of a relayed message, and the message's header with the hop limit decremented.
+fn next_hop(header: UnicastHeader, forwarding: &Forwarding) -> Result<(&Arc<Egress>, UnicastHeader), DropReason> {
+    let route = forwarding.peer_routes.get(&header.destination).ok_or(DropReason::NoRoute)?;
     let hops = header.hops.saturating_sub(1);
-    Ok((&route.ok_or(DropReason::NoRoute)?.egress, UnicastHeader { hops, ..header }))
+    Ok((&route.egress, UnicastHeader { hops, ..header }))
 }
 
 #[cfg(test)]
@@ -283,7 +297,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_frame_does_not_wait_as_long_as_others_keep_coming() {
+    fn the_coalescer_delivers_a_frame_after_a_bounded_number_of_reads() {
         in_namespace(|| {
             let (shared, _reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());
             let [source, destination] = [2, 1].map(|last| PeerName::from_bytes([2, 0, 0, 0, 0, last]));
@@ -297,7 +311,7 @@ mod tests {
             let mut delivery = Delivery::new(&shared);
             let message = Message::Unicast(header, &frame);
             delivery.message(message, source, &forwarding).unwrap();
-            for _ in 0..MAX_RECEIVES {
+            for _ in 0..MAX_COALESCING_READS {
                 assert!(delivery.is_waiting());
                 delivery.end_receive(false, &forwarding);
             }

@@ -21,13 +21,13 @@ use weft_wire::{Frame, MacAddr, Network, PeerName};
 use super::activity::Activity;
 use super::{Carrier, DataStream};
 
-/// A map that is read for every frame, hence the fast hash.
+/// A map keyed by peer name, with a fast hash because it is read for every frame.
 pub type ByPeer<T> = HashMap<PeerName, T, RandomState>;
 
 /// The TAPs of this host's non-default networks.
 pub type Taps = BTreeMap<Network, Arc<Tap>>;
 
-/// The data streams, by their numbers.
+/// The data streams, by their ids.
 pub type Streams = BTreeMap<ConnId, Arc<DataStream>>;
 
 /// Interfaces of local containers, each with one of its addresses.
@@ -36,41 +36,41 @@ pub type Destinations = HashSet<(Network, MacAddr, Ipv4Addr), RandomState>;
 /// Everything needed to send to one neighbour.
 #[derive(Clone)]
 pub struct Egress {
-    /// Its connection.
+    /// The connection to the neighbour.
     pub conn: ConnId,
-    /// Its name.
+    /// The neighbour's name.
     pub peer: PeerName,
     /// The session that seals the datagrams.
     pub session: Arc<SendSession>,
-    /// The path that they take.
+    /// The transport and address that the datagrams are sent by.
     pub carrier: Carrier,
     /// The largest datagram for this path, in bytes.
     pub limit: usize,
-    /// Whether the peer reassembles packets from pieces and accepts super-frames.
+    /// True if the neighbour reassembles packets from pieces and accepts super-frames.
     pub joins: bool,
-    /// Whether the peer reads bundles of short frames.
+    /// True if the neighbour accepts bundles of short frames.
     pub reads_bundles: bool,
-    /// Whether the connection is in use and alive.
+    /// The record of the connection's traffic, which shows whether it is in use and alive.
     pub activity: Arc<Activity>,
-    /// The same for each further lane that is open, by number; empty if the path has none.
+    /// The `Egress` of each additional lane that is open, indexed by lane number. Empty if the path has no lanes.
     pub lanes: Vec<Option<Arc<Egress>>>,
 }
 
 impl Egress {
-    /// Whether both are one lane of one connection. A new key or path replaces the value, but must not reorder its frames.
+    /// Returns whether both values describe the same lane of the same connection. A new key or path replaces the
+    /// `Egress`, but must not reorder the lane's frames.
     pub(super) fn is_same_lane(&self, other: &Self) -> bool {
         self.conn == other.conn && self.carrier.lane() == other.carrier.lane()
     }
 
-    /// The lane of this frame's flow if that is open, or else this one.
+    /// Returns the `Egress` of the lane that the frame's flow hashes to, or `self` if that lane is not open.
     pub(super) fn for_frame<'a>(self: &'a Arc<Self>, frame: &[u8]) -> &'a Arc<Self> {
         if self.lanes.is_empty() {
             return self;
         }
         let lane = lane_of(frame);
-        self.activity.note_lane(lane);
-        let open = self.lanes.get(usize::from(lane.number()));
-        open.and_then(Option::as_ref).unwrap_or(self)
+        self.activity.record_lane(lane);
+        self.lanes.get(usize::from(lane.number())).and_then(Option::as_ref).unwrap_or(self)
     }
 }
 
@@ -82,43 +82,44 @@ pub struct PeerRoute {
     pub demand: Option<Arc<Activity>>,
 }
 
-/// Where frames go.
+/// An immutable snapshot of the tables that decide where frames go.
 pub struct Forwarding {
-    /// This host.
+    /// This host's peer name.
     pub us: PeerName,
     /// The resolver's address; ARP packets about it never leave the host.
     pub dns: Ipv4Addr,
-    /// Addresses of local containers that others hold; sorted.
+    /// Addresses of local containers that containers on other hosts hold too; sorted.
     pub conflicts: Vec<IpAddr>,
-    /// Where each MAC is.
+    /// The location of each known MAC.
     pub macs: MacView,
-    /// Which host may use which address.
+    /// The table of the addresses that each host may use.
     pub owners: Owners,
     /// The addresses of remote containers; empty if proxy replies are off.
     pub bindings: BindingView,
     /// The route to each peer.
     pub peer_routes: ByPeer<PeerRoute>,
-    /// What frames are sealed with that others relay.
+    /// The end-to-end sessions for frames that other peers relay.
     pub tunnels: Tunnels,
     /// The next hops for a flooded frame, by origin.
     pub flood: ByPeer<Vec<Arc<Egress>>>,
-    /// Neighbours frames are accepted from: their connections are established.
+    /// The neighbours with an established connection. Frames are accepted only from these.
     pub neighbours: ByPeer<Arc<Egress>>,
     /// Every connection with a send key; only requests on these are answered.
     pub sessions: HashMap<ConnId, Arc<Egress>>,
     /// The TAPs of this host's non-default networks; the map is replaced only when they change.
     pub taps: Arc<Taps>,
-    /// The data streams; this map too is replaced only when they change.
+    /// The data streams; the map is replaced only when they change.
     pub streams: Arc<Streams>,
-    /// Who gets TCP packets of more than 64 KiB. On the way to anybody else the kernel would segment them again.
+    /// The local destinations that accept TCP packets of more than 64 KiB. For any other destination the kernel would
+    /// segment such packets again.
     pub big_tcp: Destinations,
 }
 
-/// A loop's handle to the snapshot. Each use checks for a newer one, which is nearly free.
+/// A thread's handle to the forwarding snapshot. Each use checks for a newer one, which is nearly free.
 pub(super) type Snapshot<'a> = Cache<&'a ArcSwap<Forwarding>, Arc<Forwarding>>;
 
 impl Forwarding {
-    /// A snapshot with no routes.
+    /// Creates a snapshot with no routes.
     pub fn empty(us: PeerName, dns: Ipv4Addr) -> Self {
         Self {
             us,
@@ -138,18 +139,17 @@ impl Forwarding {
         }
     }
 
-    /// The data needed to decide where a frame goes.
+    /// Returns the tables that the switch needs to decide where a frame goes.
     pub fn view(&self) -> View<'_> {
         View { us: self.us, macs: &self.macs, owners: &self.owners, dns: self.dns, conflicts: &self.conflicts }
     }
 
-    /// The proxy reply, if any, to a request that would otherwise be flooded.
+    /// Returns the proxy reply, if any, to an ARP request or neighbour solicitation that would otherwise be flooded.
     pub fn answer(&self, frame: &Frame<'_>, network: Network) -> Option<Answer> {
-        let is_reachable = |peer| self.peer_routes.contains_key(&peer);
-        answer(frame, network, &self.bindings, &self.view(), is_reachable)
+        answer(frame, network, &self.bindings, &self.view(), |peer| self.peer_routes.contains_key(&peer))
     }
 
-    /// The neighbours that get a flooded frame of this origin.
+    /// Returns the neighbours to which a flooded frame from `origin` is sent.
     pub fn flood_to(&self, origin: PeerName) -> &[Arc<Egress>] {
         self.flood.get(&origin).map_or(&[], Vec::as_slice)
     }

@@ -15,30 +15,31 @@ use weft_wire::packet::{ParityHeader, PieceHeader};
 use super::activity::Activity;
 use super::loss::LossReports;
 
-/// One session we receive on.
+/// A receive session, with the connection and the peer that it belongs to.
 pub struct Receiver {
-    /// Its connection.
+    /// The connection that the session belongs to.
     pub conn: ConnId,
     /// The sending peer.
     pub peer: PeerName,
     /// The session that opens the datagrams.
     pub session: RecvSession,
-    /// Whether the connection is in use and alive.
+    /// The record of the connection's traffic, which shows whether it is in use and alive.
     pub activity: Arc<Activity>,
 }
 
 impl Receiver {
-    /// Joins and opens all datagrams of a packet, one of which has this header.
+    /// Joins all datagrams of a packet and opens the packet. `header` is the header of any of its pieces.
     fn open<'m>(&mut self, header: PieceHeader, datagrams: &'m mut [u8]) -> Result<&'m [u8], DropReason> {
         let sealed = pieces::join(datagrams, header.piece.size.into()).ok_or(DropReason::MalformedPacket)?;
-        let (len, before) = (sealed.len(), self.session.expected());
+        let len = sealed.len();
+        let expected_before = self.session.expected();
         let message = self.session.open_sealed(header.packet(), sealed)?;
-        self.activity.note_received(len, self.session.expected() - before);
+        self.activity.record_received(len, self.session.expected() - expected_before);
         Ok(message)
     }
 }
 
-/// A session with its reassembly buffers, allocated when the first piece arrives.
+/// A receive session with its reassembly buffers, allocated when the first piece arrives.
 pub(super) struct Incoming {
     pub(super) receiver: Receiver,
     /// Pieces of packets that were sealed whole.
@@ -58,12 +59,12 @@ pub(super) enum Piece {
 }
 
 impl Piece {
-    /// What a datagram is; `None` if it is no piece.
+    /// Parses the header of a data or parity piece. Returns `None` for any other datagram.
     pub(super) fn parse(datagram: &[u8]) -> Option<Self> {
         PieceHeader::parse(datagram).map(Self::Data).or_else(|| ParityHeader::parse(datagram).map(Self::Parity))
     }
 
-    /// The header of one of the packet's pieces.
+    /// Returns the header of one of the packet's pieces.
     pub(super) fn header(self) -> PieceHeader {
         match self {
             Self::Data(header) => header,
@@ -72,10 +73,10 @@ impl Piece {
     }
 }
 
-/// Packets and messages that arrived incomplete.
-pub(super) struct Lost {
+/// A count of the packets and messages that could not be reassembled.
+pub(super) struct Losses {
     pub(super) count: usize,
-    /// Whether to report the loss to the neighbour.
+    /// True if the loss should be reported to the neighbour.
     pub(super) report_loss: bool,
 }
 
@@ -84,20 +85,19 @@ impl Incoming {
         Self { receiver, packets: None, messages: None, forged: 0, reports: LossReports::default() }
     }
 
-    /// Opens a packet in place whose pieces have all come together and in order, as they do unless the path takes them
-    /// apart. `first` is the header of the first.
+    /// Opens a packet in place whose pieces all arrived in order in one train, which is the usual case. `first` is the
+    /// header of the first piece.
     pub(super) fn open<'m>(&mut self, first: PieceHeader, datagrams: &'m mut [u8]) -> Result<&'m [u8], DropReason> {
         self.receiver.session.check(first.packet())?;
         if let Some(packets) = &mut self.packets {
             packets.give_up_overtaken();
             packets.note_later();
         }
-        self.reports.note_packet();
-        let opened = self.receiver.open(first, datagrams);
-        opened.inspect_err(|_| self.forged += 1)
+        self.reports.record_packet();
+        self.receiver.open(first, datagrams).inspect_err(|_| self.forged += 1)
     }
 
-    /// Takes one datagram of a packet; returns the packet's message once it is whole.
+    /// Adds one piece of a packet, and returns the packet's message once all pieces have arrived.
     pub(super) fn push(&mut self, piece: Piece, bytes: &[u8], now: Instant) -> Result<Option<&[u8]>, DropReason> {
         let packets = self.packets.get_or_insert_with(|| Reassembly::new(now).into());
         packets.give_up_overtaken();
@@ -106,20 +106,20 @@ impl Incoming {
                 self.receiver.session.check(header.packet())?;
                 packets.push(header.piece, bytes, now).map_err(|_| DropReason::MalformedPacket)?
             }
-            // Most come after their packet was complete, which is no replay.
+            // No replay check here: most parity pieces arrive after their packet was already opened.
             Piece::Parity(ParityHeader { first, last_len }) => {
-                self.reports.note_parity();
+                self.reports.record_parity();
                 packets.repair(first.piece, last_len, bytes)
             }
         };
         let Some(datagrams) = whole else {
             return Ok(None);
         };
-        self.reports.note_packet();
+        self.reports.record_packet();
         self.receiver.open(piece.header(), datagrams).map(Some).inspect_err(|_| self.forged += 1)
     }
 
-    /// Takes an opened fragment; returns its message once it is whole.
+    /// Adds an opened fragment, and returns its message once all fragments have arrived.
     pub(super) fn push_fragment(
         &mut self,
         header: FragmentHeader,
@@ -132,22 +132,24 @@ impl Incoming {
 
     /// Discards incomplete packets and messages that have timed out, and buffers that are not in use.
     pub(super) fn expire(&mut self, now: Instant) {
-        for pieces in self.packets.iter_mut().chain(&mut self.messages) {
-            pieces.expire(now);
-        }
-        for pieces in [&mut self.packets, &mut self.messages] {
-            pieces.take_if(|pieces| pieces.is_unused(now));
+        for slot in [&mut self.packets, &mut self.messages] {
+            if let Some(reassembly) = slot {
+                reassembly.expire(now);
+                if reassembly.is_unused(now) {
+                    *slot = None;
+                }
+            }
         }
     }
 
-    /// Losses since the last call.
-    pub(super) fn take_lost(&mut self, now: Instant) -> Option<Lost> {
-        let [packets, messages] = [&mut self.packets, &mut self.messages]
-            .map(|pieces| pieces.as_mut().map_or(0, |pieces| pieces.take_lost()));
+    /// Returns the losses since the last call, or `None` if there is nothing to count or report.
+    pub(super) fn take_lost(&mut self, now: Instant) -> Option<Losses> {
+        let packets = self.packets.as_mut().map_or(0, |reassembly| reassembly.take_lost());
+        let messages = self.messages.as_mut().map_or(0, |reassembly| reassembly.take_lost());
         let failed = packets + std::mem::take(&mut self.forged);
-        let report_loss = self.reports.note_lost(failed, now);
+        let report_loss = self.reports.record_lost(failed, now);
         let count = packets + messages;
-        (count > 0 || report_loss).then_some(Lost { count, report_loss })
+        if count > 0 || report_loss { Some(Losses { count, report_loss }) } else { None }
     }
 }
 
@@ -162,8 +164,9 @@ mod tests {
 
     const MESSAGE: [u8; 2968] = [7; 2968];
 
-    fn pair() -> (SendSession, Incoming) {
-        let (suite, key) = (Suite::Aes256Gcm, &[1; 32]);
+    fn session_pair() -> (SendSession, Incoming) {
+        let suite = Suite::Aes256Gcm;
+        let key = &[1; 32];
         let incoming = Incoming::new(Receiver {
             conn: ConnId(1),
             peer: PeerName::from_bytes([2, 0, 0, 0, 0, 2]),
@@ -173,7 +176,7 @@ mod tests {
         (SendSession::new(suite, key, ReceiverIndex(1)), incoming)
     }
 
-    /// The datagrams of the next packet, and the header of the first.
+    /// Returns the datagrams of the session's next packet, and the header of the first one.
     fn packet(session: &SendSession) -> (Vec<u8>, PieceHeader) {
         let len = MESSAGE.len() + OVERHEAD;
         let mut buffer = vec![7; len + MAX_GROWTH];
@@ -185,32 +188,34 @@ mod tests {
 
     #[test]
     fn a_packet_opens_once_whether_its_pieces_come_together_or_singly() {
-        let ((session, mut incoming), now) = (pair(), Instant::now());
-        let (mut all, first) = packet(&session);
+        let (session, mut incoming) = session_pair();
+        let now = Instant::now();
+        let (mut datagrams, first) = packet(&session);
         let mut opened = Vec::new();
-        for datagram in all.clone().chunks_mut(first.piece.size.into()).rev() {
+        for datagram in datagrams.clone().chunks_mut(first.piece.size.into()).rev() {
             let piece = Piece::parse(datagram).unwrap();
             opened.extend(incoming.push(piece, datagram, now).unwrap().map(Vec::from));
         }
         assert_eq!(opened, [MESSAGE]);
-        let again = incoming.open(first, &mut all);
+        let again = incoming.open(first, &mut datagrams);
         assert_eq!(again, Err(DropReason::Replayed));
-        let (all, first) = packet(&session);
+        let (datagrams, first) = packet(&session);
         for expected in [Ok(&MESSAGE[..]), Err(DropReason::Replayed)] {
-            assert_eq!(incoming.open(first, &mut all.clone()), expected);
+            assert_eq!(incoming.open(first, &mut datagrams.clone()), expected);
         }
     }
 
     #[test]
-    fn packets_that_come_together_reveal_an_earlier_loss() {
-        let ((session, mut incoming), now) = (pair(), Instant::now());
-        let (mut all, first) = packet(&session);
-        let only = &mut all[..first.piece.size.into()];
-        assert_eq!(incoming.push(Piece::Data(first), only, now), Ok(None));
+    fn later_complete_packets_reveal_that_an_earlier_one_lost_pieces() {
+        let (session, mut incoming) = session_pair();
+        let now = Instant::now();
+        let (mut datagrams, first) = packet(&session);
+        let first_piece = &mut datagrams[..first.piece.size.into()];
+        assert_eq!(incoming.push(Piece::Data(first), first_piece, now), Ok(None));
         for _ in 0..5 {
             assert!(incoming.take_lost(now).is_none());
-            let (mut all, first) = packet(&session);
-            incoming.open(first, &mut all).unwrap();
+            let (mut datagrams, first) = packet(&session);
+            incoming.open(first, &mut datagrams).unwrap();
         }
         assert!(incoming.take_lost(now).is_some_and(|lost| lost.count == 1 && lost.report_loss));
     }

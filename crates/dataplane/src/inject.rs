@@ -12,27 +12,28 @@ use super::{Shared, add};
 const _: () = assert!(BigPacket::MAX_LEN < LIMIT as usize);
 
 /// The most flows whose super-frames are joined at once.
-const FLOWS: usize = 4;
-/// Packets that are written part by part after the kernel has refused one. It counts each refusal as a drop.
-const PAUSE: u32 = 1024;
+const MAX_BIG_TCP_FLOWS: usize = 4;
+/// The number of BIG TCP packets that are written as separate super-frames after the kernel has refused one. Retrying
+/// is rare because the kernel counts each refusal as a drop.
+const BIG_TCP_PAUSE_PACKETS: u32 = 1024;
 
-/// Super-frames that wait for the rest of a receive call, in the buffer that they were received into.
+/// Super-frames that are held until the end of a socket read, to be joined. They stay in the receive buffer.
 #[derive(Default)]
-pub(super) struct Held<'m>([Option<(Network, BigPacket<'m>)>; FLOWS]);
+pub(super) struct HeldSuperFrames<'m>([Option<(Network, BigPacket<'m>)>; MAX_BIG_TCP_FLOWS]);
 
-/// One thread's way to the TAPs.
+/// One thread's state for writing frames to the TAPs.
 pub(super) struct Injector<'a> {
     shared: &'a Shared,
-    /// How many more packets are written part by part.
-    paused: u32,
+    /// The number of BIG TCP packets still to be written as separate super-frames, after a refusal.
+    pause_left: u32,
 }
 
 impl<'a> Injector<'a> {
     pub(super) fn new(shared: &'a Shared) -> Self {
-        Self { shared, paused: 0 }
+        Self { shared, pause_left: 0 }
     }
 
-    /// Writes a frame or super-frame.
+    /// Writes a frame or super-frame to its network's TAP.
     pub(super) fn inject(&self, network: Network, frame: Coalesced<'_>, forwarding: &Forwarding) {
         let sent = match self.shared.tap_of(network, forwarding) {
             Some(tap) => tap.send(&frame.header.emit(), frame.frame).map_err(|_| DropReason::TapFull),
@@ -48,25 +49,30 @@ impl<'a> Injector<'a> {
     /// Holds a super-frame if its destination takes BIG TCP, and writes it otherwise. Each flow stays in order.
     pub(super) fn hold<'m>(
         &mut self,
-        held: &mut Held<'m>,
+        held: &mut HeldSuperFrames<'m>,
         network: Network,
         frame: Coalesced<'m>,
         forwarding: &Forwarding,
     ) {
-        let is_taken = |(mac, addr)| forwarding.big_tcp.contains(&(network, mac, addr));
-        let next = BigPacket::new(frame).filter(|next| next.destination().is_some_and(is_taken));
+        let next = BigPacket::new(frame).filter(|packet| {
+            packet.destination().is_some_and(|(mac, addr)| forwarding.big_tcp.contains(&(network, mac, addr)))
+        });
         let Some(next) = next else {
             self.release(held, forwarding);
-            return self.inject(network, frame, forwarding);
+            self.inject(network, frame, forwarding);
+            return;
         };
-        // Slots fill from the front, so a flow's own comes before any free one.
-        let is_for_it = |slot: &&mut Option<(Network, BigPacket<'m>)>| match slot {
-            Some((of, packet)) => *of == network && packet.is_same_flow(&next),
+
+        // Slots fill from the front, so the flow's own slot comes before any free one.
+        let slot = held.0.iter_mut().find(|slot| match slot {
+            Some((held_network, packet)) => *held_network == network && packet.is_same_flow(&next),
             None => true,
+        });
+        let Some(slot) = slot else {
+            self.inject(network, frame, forwarding);
+            return;
         };
-        let Some(slot) = held.0.iter_mut().find(is_for_it) else {
-            return self.inject(network, frame, forwarding);
-        };
+
         if slot.as_mut().is_some_and(|(_, packet)| packet.append(&next)) {
             return;
         }
@@ -75,8 +81,8 @@ impl<'a> Injector<'a> {
         }
     }
 
-    /// Writes what is held.
-    pub(super) fn release(&mut self, held: &mut Held<'_>, forwarding: &Forwarding) {
+    /// Writes all held super-frames to their TAPs.
+    pub(super) fn release(&mut self, held: &mut HeldSuperFrames<'_>, forwarding: &Forwarding) {
         for (network, packet) in held.0.iter_mut().map_while(Option::take) {
             self.write(network, &packet, forwarding);
         }
@@ -86,23 +92,27 @@ impl<'a> Injector<'a> {
         let tap = self.shared.tap_of(network, forwarding);
         let is_written = tap.is_some_and(|tap| self.write_joined(tap, packet));
         for part in packet.parts() {
-            if is_written { self.count(*part) } else { self.inject(network, *part, forwarding) }
+            if is_written {
+                self.count(*part);
+            } else {
+                self.inject(network, *part, forwarding);
+            }
         }
     }
 
-    /// Writes several super-frames as one packet; returns whether that happened.
+    /// Writes several super-frames as one BIG TCP packet. Returns false if the caller must write them separately.
     fn write_joined(&mut self, tap: &Tap, packet: &BigPacket<'_>) -> bool {
         if packet.parts().len() == 1 {
             return false;
         }
-        if self.paused > 0 {
-            self.paused -= 1;
+        if self.pause_left > 0 {
+            self.pause_left -= 1;
             return false;
         }
         let written = packet.write_with(|slices| tap.send_vectored(slices));
         match written {
             Ok(()) => add(&self.shared.counters.big_tcp_packets, 1),
-            Err(_) => self.paused = PAUSE,
+            Err(_) => self.pause_left = BIG_TCP_PAUSE_PACKETS,
         }
         written.is_ok()
     }
@@ -128,17 +138,17 @@ pub(super) mod tests {
 
     const MAC: [u8; 6] = [2, 0, 0, 0, 0, 8];
     const HEADERS: usize = 14 + 20 + 20;
-    /// The payload of each super-frame, which has two segments.
+    /// The payload length of each super-frame, which has two segments.
     const PAYLOAD: u16 = 2000;
 
-    /// The super-frame with this number in a flow, for the address 10.32.0.`host`.
+    /// Builds the super-frame with this number in a flow, for the address 10.32.0.`host`.
     fn super_frame((host, flow, number): (u8, u8, u8)) -> Vec<u8> {
         let mut frame = [&MAC[..], &[2, 0, 0, 0, 0, 9, 8, 0, 0x45, 0]].concat();
         frame.extend((40 + PAYLOAD).to_be_bytes());
         frame.extend([0, 2 * number, 0x40, 0, 64, 6, 0, 0]);
         frame.extend([10, 32, 0, 9, 10, 32, 0, host]);
-        let word = |pair: &[u8]| u32::from(pair[0]) << 8 | u32::from(pair[1]);
-        let sum = frame[14..].chunks(2).map(word).sum::<u32>() % 0xffff;
+        let words = frame[14..].chunks(2).map(|pair| u32::from(u16::from_be_bytes([pair[0], pair[1]])));
+        let sum = words.sum::<u32>() % 0xffff;
         frame[24..26].copy_from_slice(&(!(sum as u16)).to_be_bytes());
         frame.extend([0, flow, 0, 80]);
         frame.extend((u32::from(number) * u32::from(PAYLOAD)).to_be_bytes());
@@ -147,14 +157,14 @@ pub(super) mod tests {
         frame
     }
 
-    /// Injects super-frames as one receive does. Only host 1 takes BIG TCP.
+    /// Injects super-frames as if they had arrived in one socket read. Only host 1 accepts BIG TCP.
     fn receive(injector: &mut Injector<'_>, frames: &[(u8, u8, u8)]) {
         let mut forwarding = Forwarding::empty(PeerName::from_bytes(MAC), Ipv4Addr::LOCALHOST);
         let host = Ipv4Addr::new(10, 32, 0, 1);
         let destination = (Network::DEFAULT, MacAddr::from_bytes(MAC), host);
         forwarding.big_tcp.insert(destination);
         let frames: Vec<_> = frames.iter().copied().map(super_frame).collect();
-        let mut held = Held::default();
+        let mut held = HeldSuperFrames::default();
         for frame in &frames {
             let frame = Coalesced { header: super_frame_header(frame, PAYLOAD / 2).unwrap(), frame, frames: 2 };
             injector.hold(&mut held, Network::DEFAULT, frame, &forwarding);
@@ -162,7 +172,7 @@ pub(super) mod tests {
         injector.release(&mut held, &forwarding);
     }
 
-    /// Bridges the router's TAP to a new one, and returns that.
+    /// Bridges the router's TAP to a new TAP, and returns the new one.
     pub(crate) fn far_end() -> Tap {
         let far = Tap::attach("far").unwrap();
         let script = "ip link add weft up type bridge nf_call_iptables 0 mcast_snooping 0
@@ -173,9 +183,10 @@ pub(super) mod tests {
         far
     }
 
-    /// The TCP packets that have arrived, each as its flow and the numbers of its super-frames: `1:01`.
+    /// Lists the TCP packets that have arrived, each as its flow and the numbers of its super-frames: `1:01`.
     fn arrived(far: &Tap) -> String {
-        let (mut buffer, mut packets) = (vec![0; 1 << 16], Vec::new());
+        let mut buffer = vec![0; 1 << 16];
+        let mut packets = Vec::new();
         while let Some(len) = far.queue().recv_now(&mut buffer).unwrap() {
             let frame = &buffer[HEADER_LEN..len];
             if frame.starts_with(&MAC) {
@@ -191,14 +202,15 @@ pub(super) mod tests {
     fn super_frames_are_joined_by_flow_and_stay_in_order() {
         in_namespace(|| {
             let (shared, _reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());
-            let (far, mut injector) = (far_end(), Injector::new(&shared));
+            let far = far_end();
+            let mut injector = Injector::new(&shared);
             let one_flow: Vec<_> = (0..6).map(|number| (1, 1, number)).collect();
             let two_rounds = [0, 1].map(|number| (1..=5).map(move |flow| (1, flow, number)));
             let five_flows: Vec<_> = two_rounds.into_iter().flatten().collect();
             for (frames, expected) in [
                 (&one_flow[..], "1:0123 1:45"),
                 (&five_flows, "5:0 5:1 1:01 2:01 3:01 4:01"),
-                // One is missing.
+                // Super-frame 1 is missing.
                 (&[(1, 1, 0), (1, 1, 2), (1, 1, 3)], "1:0 1:23"),
                 // Host 2 takes no BIG TCP.
                 (&[(1, 1, 0), (2, 2, 0), (2, 2, 1)], "1:0 2:0 2:1"),
@@ -212,16 +224,17 @@ pub(super) mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn after_a_refusal_super_frames_are_written_singly_for_a_while() {
+    fn big_tcp_pauses_after_the_kernel_refuses_a_packet() {
         in_namespace(|| {
             let (shared, _reports) = shared(UdpSocket::bind("10.9.0.1:0").unwrap());
-            let (mut injector, frames) = (Injector::new(&shared), [(1, 1, 0), (1, 1, 1)]);
+            let mut injector = Injector::new(&shared);
+            let frames = [(1, 1, 0), (1, 1, 1)];
             // The TAP is down, so it refuses the packet and then each part.
             receive(&mut injector, &frames);
             let mut drops = shared.counters.drops();
             assert!(drops.any(|drops| drops == (DropReason::TapFull, 4)));
             let far = far_end();
-            for _ in 0..PAUSE {
+            for _ in 0..BIG_TCP_PAUSE_PACKETS {
                 receive(&mut injector, &frames);
                 assert_eq!(arrived(&far), "1:0 1:1");
             }

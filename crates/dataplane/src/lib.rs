@@ -3,8 +3,8 @@
 //! ```text
 //!  bridge ─ TAP ─▶ capture ─ decide ─ segment ─ seal ─▶ UDP      ┐ threads "weft-frames",
 //!  bridge ◀─ TAP ─ inject ◀─ coalesce ◀─ decide ◀─ open ◀─ UDP   ┘ which relay too
-//!  further TAPs ─▶ the first line, one thread for all              thread "weft-networks"
-//!                  the second line, one thread for all ◀─ TCP      thread "weft-streams"
+//!  TAPs of other networks ─▶ capture, as in the first line         thread "weft-networks"
+//!  open and inject, as in the second line ◀─ TCP data streams      thread "weft-streams"
 //! ```
 //!
 //! The control side owns all state. The loops read an immutable [`Forwarding`] snapshot, which the control side
@@ -16,8 +16,8 @@
 //! stays in order.
 //!
 //! Both directions batch: a super-frame gets one forwarding decision and is sent in one system call, and frames that
-//! arrive together are written to the TAP together. No frame waits for others to arrive. On the wire a large TCP segment
-//! is sealed once, short frames of one burst are sealed together, and any other frame is sealed by itself.
+//! arrive together are written to the TAP together. No frame waits for others to arrive. On the wire a large TCP
+//! segment is sealed once, short frames of one burst are sealed together, and any other frame is sealed by itself.
 //!
 //! Every dropped frame and datagram is counted under its [`DropReason`].
 
@@ -27,7 +27,6 @@ mod activity;
 mod batch;
 mod bundles;
 mod capture;
-mod carrier;
 mod data_stream;
 mod deliver;
 mod forwarding;
@@ -45,6 +44,7 @@ mod standing_queue;
 mod tests;
 mod threads;
 mod train;
+mod transport;
 mod worker;
 
 use std::io;
@@ -70,126 +70,127 @@ use weft_wire::packet::{HEADER_LEN, OVERHEAD, ReceiverIndex, TAG_LEN};
 use weft_wire::{MacAddr, Network};
 
 pub use activity::{Activity, Traffic};
-pub use carrier::{Carrier, UdpSockets};
 pub use data_stream::{DataStream, Leftovers, STREAM_LIMIT};
 pub use forwarding::{ByPeer, Destinations, Egress, Forwarding, PeerRoute, Streams, Taps};
 pub use incoming::Receiver;
 use receivers::Receivers;
 use sources::Sources;
 use threads::{Phase, Threads};
+pub use transport::{Carrier, UdpSockets};
 
 /// Capacity of the report queue. Excess reports are dropped (a MAC is reported again with its next frame, and a
 /// heartbeat is resent by its sender).
 const MAX_REPORTS: usize = 1024;
 /// A frame shorter than this that arrives alone, after another one that did, is probably a request or a reply. It is
 /// forwarded before checking for more frames, since that check is a system call.
-const SHORT: usize = 1024;
-/// The largest datagram and the largest frame, with room for every header.
-const BUFFER: usize = 65_536 + 256;
+const SHORT_FRAME_LEN: usize = 1024;
+/// The size of a buffer that holds the largest datagram or frame (64 KiB) with all its headers.
+const BUFFER_LEN: usize = 65_536 + 256;
 
 /// An event that the loops report to the control side.
 #[derive(Debug)]
 pub enum Report {
-    /// A source MAC was seen where the table does not have it.
+    /// A frame's source MAC is missing from the MAC table, or is listed at another location.
     Seen(Sighting),
-    /// An authentic heartbeat.
+    /// An authenticated heartbeat arrived.
     Heartbeat {
-        /// The data stream that it came over, or else the connection.
+        /// The id of the data stream that the heartbeat arrived on or, for UDP, of the connection.
         conn: ConnId,
-        /// Where it came from.
+        /// The sender's address.
         from: SocketAddr,
-        /// The local address that it arrived at by UDP, if that is known.
+        /// The local address at which the heartbeat arrived by UDP, if known.
         to: Option<IpAddr>,
-        /// Its contents.
+        /// The parsed heartbeat.
         heartbeat: Heartbeat,
     },
-    /// An authentic segment of a control connection.
+    /// An authenticated segment of a detached control connection arrived.
     Segment {
-        /// The connection.
+        /// The control connection that the segment belongs to.
         conn: ConnId,
-        /// Its header.
+        /// The parsed header of the segment.
         header: SegmentHeader,
-        /// Its bytes.
+        /// The bytes of the control connection that the segment contains.
         payload: Vec<u8>,
     },
-    /// The authentic answer to a probe.
+    /// An authenticated reply to a probe arrived.
     Probed {
-        /// The connection.
+        /// The connection whose path was probed.
         conn: ConnId,
-        /// Its contents.
+        /// The parsed reply.
         answer: Probe,
     },
     /// The kernel refuses to send datagrams of this size to the connection's peer.
     TooLong {
-        /// The connection.
+        /// The connection on which sending failed.
         conn: ConnId,
-        /// The size in bytes.
+        /// The size of the refused datagrams, in bytes.
         size: usize,
     },
-    /// A data stream has ended.
+    /// A data stream was closed by the neighbour, or has failed.
     Closed {
-        /// The stream.
+        /// The id of the data stream.
         stream: ConnId,
-        /// Why.
+        /// The error from reading the stream.
         error: io::Error,
     },
     /// A session has reached its key's usage limit.
     RekeyDue {
-        /// The connection.
+        /// The connection that needs a new send key.
         conn: ConnId,
     },
 }
 
-/// A MAC, and where it was seen.
+/// The source MAC of a frame, and the host that the frame came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Sighting {
     /// The network that the frame is in.
     pub network: Network,
-    /// The frame's source.
+    /// The frame's source MAC.
     pub mac: MacAddr,
-    /// This host or a peer.
+    /// The origin of the frame: this host or a peer.
     pub at: Location,
 }
 
-/// Where the numbering of frames stands. Neighbours drop a frame whose number they have seen lately.
+/// The next sequence numbers for frames. A handover passes them on, because neighbours drop a frame whose number they
+/// have seen recently.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Numbers {
-    /// Of the next frame that is flooded.
+    /// The number of the next flooded frame.
     pub flood: u32,
-    /// Of the next frame that is fragmented.
+    /// The number of the next fragmented frame.
     pub split: u32,
 }
 
-/// A handle to the loops.
+/// The control side's handle to the threads that forward frames.
 pub struct DataPlane {
     shared: Arc<Shared>,
     threads: Threads,
 }
 
-/// State shared by both loops and the control side.
+/// State shared by all data-plane threads and the control side.
 struct Shared {
     /// The socket of each lane.
     lanes: Vec<UdpSocket>,
-    /// The default network's.
+    /// The TAP of the default network.
     tap: Arc<Tap>,
     phase: Arc<Phase>,
     /// Wakes the thread that polls the other networks' TAPs when that set changes.
-    waker: Waker,
+    networks_waker: Waker,
     /// Wakes the thread that polls the data streams when that set changes, or one has bytes waiting.
     streams_waker: Waker,
     forwarding: ArcSwap<Forwarding>,
     receivers: Receivers,
     sources: Sources,
     counters: Counters,
-    /// Numbers the frames we flood, in whatever network.
+    /// The sequence number for the frames that this host floods, shared by all networks.
     floods: FloodNumber,
     /// Flooded frames already received from any neighbour.
     duplicates: Mutex<DuplicateFilter>,
-    /// Numbers fragmented frames; no neighbour sees a number twice while it matters.
+    /// The sequence number for fragmented frames. No number repeats while a neighbour may still be reassembling.
     splits: AtomicU32,
     reports: mpsc::Sender<Report>,
     /// MACs reported but not yet handled, so that a burst from one MAC causes one report.
-    news: DashSet<Sighting>,
+    pending_sightings: DashSet<Sighting>,
 }
 
 /// Frames and datagrams, counted since the start.
@@ -211,15 +212,15 @@ pub struct Counters {
     pub pieces_repaired: AtomicU64,
     /// Packets that were delivered in place of several super-frames.
     pub big_tcp_packets: AtomicU64,
-    /// Bytes of `frames_captured`.
+    /// The total length of the captured frames, in bytes.
     pub bytes_captured: AtomicU64,
-    /// Bytes of `frames_injected`.
+    /// The total length of the injected frames, in bytes.
     pub bytes_injected: AtomicU64,
-    /// Datagrams sent.
+    /// Datagrams sent to neighbours, by UDP or in a data stream.
     pub datagrams_sent: AtomicU64,
-    /// Datagrams received.
+    /// Datagrams received by UDP or in a data stream, including those that fail authentication.
     pub datagrams_received: AtomicU64,
-    /// Datagrams meant to be sent in one call, which had to be sent one by one.
+    /// Trains whose datagrams had to be sent one by one, instead of in one system call.
     pub gso_fallbacks: AtomicU64,
     drops: [AtomicU64; DropReason::ALL.len()],
 }
@@ -231,90 +232,98 @@ impl Counters {
         }
     }
 
-    /// Bytes captured and injected.
+    /// Returns the sum of the bytes captured and injected.
     fn bytes(&self) -> u64 {
         let captured = self.bytes_captured.load(Ordering::Relaxed);
         captured.wrapping_add(self.bytes_injected.load(Ordering::Relaxed))
     }
 
-    /// The drop count for each reason.
+    /// Returns the drop count for each reason.
     pub fn drops(&self) -> impl Iterator<Item = (DropReason, u64)> + '_ {
-        let counts = self.drops.iter().map(|c| c.load(Ordering::Relaxed));
+        let counts = self.drops.iter().map(|counter| counter.load(Ordering::Relaxed));
         DropReason::ALL.into_iter().zip(counts)
     }
 }
 
-fn add(counter: &AtomicU64, n: usize) {
-    counter.fetch_add(n as u64, Ordering::Relaxed);
+fn add(counter: &AtomicU64, amount: usize) {
+    counter.fetch_add(amount as u64, Ordering::Relaxed);
 }
 
-/// The default number of workers: one per two processors, which leaves the rest to the containers, and at most eight,
-/// which is how many lanes a neighbour sends on.
+/// Returns the default number of workers: one per two processors, which leaves the rest to the containers, and at most
+/// eight, which is how many lanes a neighbour sends on.
 pub fn default_threads() -> NonZeroUsize {
     let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
     NonZeroUsize::new((processors / 2).min(Lane::COUNT.into())).unwrap_or(NonZeroUsize::MIN)
 }
 
 impl DataPlane {
-    /// Prepares the loops for the default network's TAP: a worker for each of its queues, with one of as many sockets,
-    /// which share one address. None reads anything before [`Self::start`].
+    /// Spawns the data-plane threads, including one worker for each pair of a TAP queue and a receiving socket. No
+    /// thread reads anything before [`Self::start`].
     ///
     /// # Errors
     /// A thread cannot be started, or there are no descriptors left.
-    pub fn new(tap: Arc<Tap>, sockets: UdpSockets, first: Forwarding) -> io::Result<(Self, mpsc::Receiver<Report>)> {
-        let (reports, reported) = mpsc::channel(MAX_REPORTS);
+    pub fn new(
+        tap: Arc<Tap>,
+        sockets: UdpSockets,
+        forwarding: Forwarding,
+    ) -> io::Result<(Self, mpsc::Receiver<Report>)> {
+        let (report_sender, report_receiver) = mpsc::channel(MAX_REPORTS);
         let mut threads = Threads::default();
-        let shared = Arc::new(Shared::new(tap, sockets.lanes, first, threads.phase(), reports)?);
+        let shared = Arc::new(Shared::new(tap, sockets.lanes, forwarding, threads.phase(), report_sender)?);
+
         for (queue, socket) in sockets.receiving.into_iter().enumerate() {
             let shared = shared.clone();
             threads.spawn("weft-frames", move || worker::run(&shared, &socket, queue))?;
         }
-        let networks = shared.clone();
-        threads.spawn("weft-networks", move || capture::run_further(&networks))?;
-        let streams = shared.clone();
-        threads.spawn("weft-streams", move || receive::run_streams(&streams))?;
-        Ok((Self { shared, threads }, reported))
+        let for_networks = shared.clone();
+        threads.spawn("weft-networks", move || capture::run_other_networks(&for_networks))?;
+        let for_streams = shared.clone();
+        threads.spawn("weft-streams", move || receive::run_streams(&for_streams))?;
+
+        Ok((Self { shared, threads }, report_receiver))
     }
 
-    /// Lets the loops run.
+    /// Starts forwarding, and numbers frames from `numbers` on.
     pub fn start(&self, numbers: Numbers) {
         self.shared.floods.set(numbers.flood);
         self.shared.splits.store(numbers.split, Ordering::Relaxed);
         self.threads.start();
     }
 
-    /// Ends the loops, once each has forwarded what it has read. Further frames wait in the kernel for a successor.
+    /// Stops the threads, once each has forwarded the frames that it has read. Later frames wait in the kernel for a
+    /// successor.
     pub fn halt(&mut self) -> Numbers {
         self.threads.halt();
         Numbers { flood: self.shared.floods.next(), split: self.shared.splits.load(Ordering::Relaxed) }
     }
 
-    /// The default network's TAP.
+    /// Returns the default network's TAP.
     pub fn tap(&self) -> &Arc<Tap> {
         &self.shared.tap
     }
 
-    /// Maps the receive sessions, all of them if the loops have ended.
+    /// Calls `map` for each receive session that no thread is using. After [`Self::halt`] that is every session.
     pub fn map_receivers<T>(&self, map: impl Fn(ReceiverIndex, &Receiver) -> T) -> Vec<T> {
         self.shared.receivers.map(map)
     }
 
-    /// The address of this host that a neighbour sends to, if that is known.
+    /// Returns the local address that a neighbour sends to, if known.
     pub fn source_for(&self, remote: SocketAddr) -> Option<IpAddr> {
         self.shared.sources.path_to(remote).from
     }
 
-    /// Sets what [`Self::source_for`] returns, until the neighbour's datagrams say otherwise.
+    /// Sets the source address for datagrams to a neighbour, until its heartbeats arrive at another local address.
     pub fn set_source_for(&self, remote: SocketAddr, source: Option<IpAddr>) {
-        self.shared.sources.note(remote, source);
+        self.shared.sources.record(remote, source);
     }
 
     /// Replaces the forwarding snapshot.
     pub fn set_forwarding(&self, forwarding: Forwarding) {
-        let (taps, streams) = (forwarding.taps.clone(), forwarding.streams.clone());
+        let taps = forwarding.taps.clone();
+        let streams = forwarding.streams.clone();
         let before = self.shared.forwarding.swap(Arc::new(forwarding));
         if !Arc::ptr_eq(&before.taps, &taps) {
-            self.shared.waker.wake();
+            self.shared.networks_waker.wake();
         }
         if !Arc::ptr_eq(&before.streams, &streams) {
             self.shared.streams_waker.wake();
@@ -326,7 +335,7 @@ impl DataPlane {
         self.shared.receivers.insert(index, receiver);
     }
 
-    /// Stops accepting datagrams with this receiver index, or that of another lane of its key.
+    /// Stops accepting datagrams with this receiver index, and with the indexes of the same key's other lanes.
     pub fn retire(&self, index: ReceiverIndex) {
         self.shared.receivers.remove(|other, _| other.on(Lane::MAIN) == index.on(Lane::MAIN));
     }
@@ -338,7 +347,7 @@ impl DataPlane {
 
     /// Marks a sighting as handled, so that it can be reported again.
     pub fn heard(&self, sighting: &Sighting) {
-        self.shared.news.remove(sighting);
+        self.shared.pending_sightings.remove(sighting);
     }
 
     /// Sends a heartbeat through a session.
@@ -352,18 +361,18 @@ impl DataPlane {
         self.shared.seal_and_send(session, to, &mut datagram);
     }
 
-    /// Sends a probe, padded to its stated size, through a session. Returns whether it fits the MTU of this host's
-    /// links.
+    /// Sends a probe, padded to its stated size, through a session. Returns whether the probe fits the MTU of this
+    /// host's network interfaces.
     pub fn send_probe(&self, session: &SendSession, to: SocketAddr, probe: Probe) -> bool {
         let mut datagram = vec![0; usize::from(probe.size).max(PROBE_LEN + OVERHEAD)];
         if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + PROBE_LEN) {
             message.copy_from_slice(&probe.emit());
         }
-        let carrier = Carrier::Udp(probe.lane, to);
-        self.shared.seal_and_send(session, &carrier, &mut datagram).too_long == 0
+        let transport = Carrier::Udp(probe.lane, to);
+        self.shared.seal_and_send(session, &transport, &mut datagram).too_long == 0
     }
 
-    /// The traffic counters.
+    /// Returns the traffic counters.
     pub fn counters(&self) -> &Counters {
         &self.shared.counters
     }
@@ -373,7 +382,7 @@ impl Shared {
     fn new(
         tap: Arc<Tap>,
         lanes: Vec<UdpSocket>,
-        first: Forwarding,
+        forwarding: Forwarding,
         phase: Arc<Phase>,
         reports: mpsc::Sender<Report>,
     ) -> io::Result<Self> {
@@ -382,8 +391,8 @@ impl Shared {
             streams_waker: Waker::new()?,
             tap,
             phase,
-            waker: Waker::new()?,
-            forwarding: ArcSwap::from_pointee(first),
+            networks_waker: Waker::new()?,
+            forwarding: ArcSwap::from_pointee(forwarding),
             receivers: Receivers::default(),
             sources: Sources::default(),
             counters: Counters::default(),
@@ -391,11 +400,11 @@ impl Shared {
             duplicates: Mutex::default(),
             splits: AtomicU32::new(0),
             reports,
-            news: DashSet::new(),
+            pending_sightings: DashSet::new(),
         })
     }
 
-    /// The TAP of a network, if this host is in it.
+    /// Returns the TAP of a network, or `None` if this host is not in that network.
     fn tap_of<'a>(&'a self, network: Network, forwarding: &'a Forwarding) -> Option<&'a Tap> {
         if network == Network::DEFAULT { Some(&self.tap) } else { forwarding.taps.get(&network).map(|tap| &**tap) }
     }
@@ -405,22 +414,27 @@ impl Shared {
         let _ = self.reports.try_send(report);
     }
 
-    /// Whether reports that come in bursts are taken. Half of the queue is reserved for heartbeats and the like.
-    fn has_room(&self) -> bool {
+    /// Returns whether the report queue has capacity for MACs and segments, which come in bursts. Half of the queue is
+    /// reserved for the other reports, such as heartbeats.
+    fn has_capacity_for_bursts(&self) -> bool {
         self.reports.capacity() > self.reports.max_capacity() / 2
     }
 
-    /// Reports a segment if there is room. The neighbour sends it again otherwise.
+    /// Reports a segment if the queue has capacity. Otherwise the neighbour retransmits the segment.
     fn report_segment(&self, segment: Report) {
-        if self.has_room() {
+        if self.has_capacity_for_bursts() {
             self.report(segment);
         }
     }
 
     /// Reports a MAC, unless it is already queued.
     fn report_mac(&self, sighting: Sighting) {
-        if self.has_room() && self.news.insert(sighting) && self.reports.try_send(Report::Seen(sighting)).is_err() {
-            self.news.remove(&sighting);
+        if !self.has_capacity_for_bursts() {
+            return;
+        }
+        let is_new = self.pending_sightings.insert(sighting);
+        if is_new && self.reports.try_send(Report::Seen(sighting)).is_err() {
+            self.pending_sightings.remove(&sighting);
         }
     }
 }

@@ -1,38 +1,40 @@
 //! Decides when a worker polls for a moment before it sleeps.
 //!
-//! Waking a thread on an idle processor takes from a few to a hundred microseconds, depending on the hypervisor. Polling
-//! saves that, but costs processor time, so a worker polls in two cases only:
+//! Waking a thread on an idle processor takes from a few to a hundred microseconds, depending on the hypervisor.
+//! Polling saves that, but costs processor time, so a worker polls in two cases only:
 //!
 //! * **Bulk traffic.** The next batch is close, and between polls the processor goes to the flows' own applications.
-//! * **After it has delivered a frame,** for about as long as a sleep would cost, since a container often answers at once.
-//!   This pauses while containers do not answer that soon, and while other work fills the processors: there a thread
-//!   that yields is scheduled late, while one that is woken runs first.
+//! * **After it has delivered a frame,** for about as long as a sleep would cost, since a container often answers at
+//!   once. This pauses while containers do not answer that soon, and while other work fills the processors: there a
+//!   thread that yields is scheduled late, while one that is woken runs first.
 //!
-//! Invariant: outside bulk traffic a worker never polls for the network, so its processor time follows its frames.
+//! Invariant: outside bulk traffic a worker never polls for the network, so its processor time is proportional to its
+//! frames.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The longest time to poll in bulk traffic, and for a container's answer.
-const BULK_WINDOW: Duration = Duration::from_micros(200);
-const ANSWER_WINDOW: Duration = Duration::from_micros(50);
+/// The longest time to poll during bulk traffic.
+const BULK_POLL_WINDOW: Duration = Duration::from_micros(200);
+/// The longest time to poll for a container's answer: about the cost of sleeping and being woken.
+const ANSWER_POLL_WINDOW: Duration = Duration::from_micros(50);
 /// Polling for answers pauses once this many more polls have missed than hit.
 const MAX_MISSES: u8 = 4;
-/// How long it pauses then. Polls that all miss thus cost half a percent of a processor.
+/// The pause in polling after [`MAX_MISSES`] misses. Polls that all miss thus cost half a percent of a processor.
 const PAUSE_AFTER_MISSES: Duration = Duration::from_millis(40);
 /// A yield that takes longer has given another thread a whole time slice.
 const SLOW_YIELD: Duration = Duration::from_micros(500);
-/// How long polling pauses after such a yield: about a hundred time slices.
+/// The pause in polling after a yield that took longer than [`SLOW_YIELD`]: about a hundred time slices.
 const PAUSE_AFTER_SLOW_YIELD: Duration = Duration::from_millis(300);
 /// The time over which traffic is averaged.
-const PERIOD: Duration = Duration::from_millis(20);
-/// From this many bytes a microsecond on, traffic is bulk: 1 Gbit/s.
+const TRAFFIC_RATE_PERIOD: Duration = Duration::from_millis(20);
+/// The lowest rate of bulk traffic, in bytes per microsecond: 1 Gbit/s.
 const BULK_RATE: u128 = 125;
 
-/// Whether to poll, based on the traffic and on earlier polls.
+/// The state that decides whether a worker polls, based on the traffic and on earlier polls.
 pub(super) struct Polling {
-    /// Whether this process may use more than one processor, also by its quota. On a single one, polling would keep
-    /// senders from sending.
+    /// True if this process may use more than one processor, considering its CPU quota too. On a single processor,
+    /// polling would keep senders from sending.
     is_possible: bool,
     misses: u8,
     paused_until: Instant,
@@ -54,7 +56,7 @@ impl Polling {
         }
     }
 
-    /// Calls `is_ready` for as long as that pays, and returns whether it said yes.
+    /// Calls `is_ready` until it returns true or the polling window ends. Returns whether it returned true.
     pub(super) fn poll(&mut self, expects_answer: bool, mut is_ready: impl FnMut() -> bool) -> bool {
         let mut now = Instant::now();
         let Some(window) = self.window(expects_answer, now) else {
@@ -63,23 +65,23 @@ impl Polling {
         let end = now + window;
         while !is_ready() {
             if now >= end {
-                self.note_miss(now);
+                self.record_miss(now);
                 return false;
             }
             // The receiver of the last frame may be waiting for this processor.
             thread::yield_now();
             let before = std::mem::replace(&mut now, Instant::now());
-            self.note_yield(now - before, now);
+            self.record_yield(now - before, now);
         }
         self.misses = self.misses.saturating_sub(1);
         true
     }
 
-    /// Measures the traffic by the bytes that this host has `forwarded` so far. Returns whether it is bulk, if that has
-    /// changed.
-    pub(super) fn note_traffic(&mut self, forwarded: impl FnOnce() -> u64, now: Instant) -> Option<bool> {
+    /// Measures the traffic by the bytes that this host has `forwarded` so far. Returns `Some(true)` when bulk
+    /// traffic starts, and `Some(false)` when it stops.
+    pub(super) fn record_traffic(&mut self, forwarded: impl FnOnce() -> u64, now: Instant) -> Option<bool> {
         let elapsed = now - self.period_start;
-        if elapsed < PERIOD {
+        if elapsed < TRAFFIC_RATE_PERIOD {
             return None;
         }
         let total = forwarded();
@@ -87,21 +89,23 @@ impl Polling {
         self.period_start = now;
         self.bytes_before = total;
         let was_bulk = std::mem::replace(&mut self.is_bulk, is_bulk);
-        (is_bulk != was_bulk).then_some(is_bulk)
+        if is_bulk == was_bulk { None } else { Some(is_bulk) }
     }
 
-    /// How long to poll now, if at all.
+    /// Returns how long to poll, or `None` if the worker should sleep at once.
     fn window(&self, expects_answer: bool, now: Instant) -> Option<Duration> {
         if !self.is_possible {
             None
         } else if self.is_bulk {
-            Some(BULK_WINDOW)
+            Some(BULK_POLL_WINDOW)
+        } else if expects_answer && now >= self.paused_until {
+            Some(ANSWER_POLL_WINDOW)
         } else {
-            (expects_answer && now >= self.paused_until).then_some(ANSWER_WINDOW)
+            None
         }
     }
 
-    fn note_miss(&mut self, now: Instant) {
+    fn record_miss(&mut self, now: Instant) {
         self.misses += 1;
         if self.misses == MAX_MISSES {
             self.misses = 0;
@@ -109,7 +113,7 @@ impl Polling {
         }
     }
 
-    fn note_yield(&mut self, took: Duration, now: Instant) {
+    fn record_yield(&mut self, took: Duration, now: Instant) {
         if took > SLOW_YIELD {
             self.paused_until = now + PAUSE_AFTER_SLOW_YIELD;
         }
@@ -124,7 +128,7 @@ mod tests {
     fn light_traffic_is_polled_only_for_an_answer_and_never_on_one_processor() {
         let (mut polling, now) = on_several_processors();
         assert_eq!(polling.window(false, now), None);
-        assert_eq!(polling.window(true, now), Some(ANSWER_WINDOW));
+        assert_eq!(polling.window(true, now), Some(ANSWER_POLL_WINDOW));
         polling.is_possible = false;
         assert_eq!(polling.window(true, now), None);
     }
@@ -137,17 +141,17 @@ mod tests {
             let now = start + frame * Duration::from_micros(100);
             if let Some(window) = polling.window(true, now) {
                 polled += window;
-                polling.note_miss(now + window);
+                polling.record_miss(now + window);
             }
         }
         assert_eq!(polled, Duration::from_secs(1) / 200);
     }
 
     #[test]
-    fn hits_make_up_for_misses() {
+    fn successful_polls_offset_misses_so_that_polling_continues() {
         let (mut polling, now) = on_several_processors();
         for _ in 0..100 {
-            polling.note_miss(now);
+            polling.record_miss(now);
             assert!(polling.poll(true, || true));
         }
     }
@@ -162,22 +166,22 @@ mod tests {
     #[test]
     fn a_slow_yield_pauses_polling() {
         let (mut polling, now) = on_several_processors();
-        polling.note_yield(SLOW_YIELD, now);
+        polling.record_yield(SLOW_YIELD, now);
         assert!(polling.window(true, now).is_some());
-        polling.note_yield(2 * SLOW_YIELD, now);
+        polling.record_yield(2 * SLOW_YIELD, now);
         assert!(polling.window(true, now).is_none());
         assert!(polling.window(true, now + PAUSE_AFTER_SLOW_YIELD).is_some());
     }
 
     #[test]
-    fn there_is_no_pause_while_traffic_is_bulk() {
+    fn polling_does_not_pause_during_bulk_traffic() {
         let (mut polling, start) = on_several_processors();
         // The bytes of one period at 1 Gbit/s, and then one less.
         for (period, total, is_bulk) in [(1, 2_500_000, true), (2, 4_999_999, false)] {
-            let now = start + period * PERIOD;
-            polling.note_yield(2 * SLOW_YIELD, now);
-            assert_eq!(polling.note_traffic(|| total, now), Some(is_bulk));
-            assert_eq!(polling.window(false, now), is_bulk.then_some(BULK_WINDOW));
+            let now = start + period * TRAFFIC_RATE_PERIOD;
+            polling.record_yield(2 * SLOW_YIELD, now);
+            assert_eq!(polling.record_traffic(|| total, now), Some(is_bulk));
+            assert_eq!(polling.window(false, now), is_bulk.then_some(BULK_POLL_WINDOW));
         }
     }
 

@@ -10,7 +10,7 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use weft_linux::sockets::datagrams::{Inbox, Received as Train, UdpPath};
+use weft_linux::sockets::datagrams::{Inbox, Received, UdpPath};
 use weft_linux::sockets::wait::Wait;
 use weft_router::ConnId;
 use weft_router::frames::drop_reason::DropReason;
@@ -23,30 +23,38 @@ use weft_wire::packet::Header;
 use super::deliver::Delivery;
 use super::forwarding::{Forwarding, Snapshot};
 use super::incoming::{Incoming, Piece};
-use super::inject::Held;
-use super::receivers::{Follower, Lookup};
-use super::{Carrier, DataStream, Report, SHORT, Shared, add};
+use super::inject::HeldSuperFrames;
+use super::receivers::{CachedTable, Lookup};
+use super::{Carrier, DataStream, Report, SHORT_FRAME_LEN, Shared, add};
 
-/// How often incomplete reassemblies are checked for expiry.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which incomplete reassemblies are checked for expiry.
+const REASSEMBLY_EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Opens datagrams, however they have arrived, and acts on their messages.
+/// Opens datagrams from UDP or a data stream, and acts on their messages.
 struct Opener<'a> {
     shared: &'a Shared,
     delivery: Delivery<'a>,
 }
 
-/// How datagrams have arrived.
+/// The transport by which datagrams arrived.
 #[derive(Clone, Copy)]
 enum Arrival<'a> {
-    /// From this address, at this one of ours.
+    /// UDP, with the sender's address and, if known, the local address that it sent to.
     Udp(SocketAddr, Option<IpAddr>),
     Tcp(&'a Arc<DataStream>),
 }
 
+/// Consecutive datagrams that arrived together.
+struct ArrivedTrain<'a, 'm> {
+    arrival: Arrival<'a>,
+    /// The length of each datagram. The last one may be shorter.
+    size: usize,
+    datagrams: &'m mut [u8],
+}
+
 impl Arrival<'_> {
-    /// The way back.
-    fn back(self) -> Carrier {
+    /// Returns the transport for a reply on the same path.
+    fn reply_transport(self) -> Carrier {
         match self {
             Self::Udp(from, to) => Carrier::Back(UdpPath { to: from, from: to }),
             Self::Tcp(stream) => Carrier::Tcp(stream.clone()),
@@ -54,15 +62,15 @@ impl Arrival<'_> {
     }
 }
 
-/// One thread's way from a UDP socket to the TAPs.
+/// One thread's state for receiving datagrams from a UDP socket and delivering their frames.
 pub(super) struct Reception<'a> {
     socket: &'a UdpSocket,
     inbox: Inbox,
-    receivers: Follower<'a>,
+    receivers: CachedTable<'a>,
     opener: Opener<'a>,
-    /// Whether the last read returned a single short datagram.
-    alone: bool,
-    /// When incomplete reassemblies are next checked for expiry.
+    /// True if the last read returned a single short datagram.
+    last_was_alone: bool,
+    /// The time of the next check for expired reassemblies.
     next_expiry: Instant,
 }
 
@@ -71,35 +79,37 @@ impl<'a> Reception<'a> {
         Self {
             socket,
             inbox: Inbox::default(),
-            receivers: shared.receivers.follow(),
+            receivers: shared.receivers.cache(),
             opener: Opener::new(shared),
-            alone: false,
+            last_was_alone: false,
             next_expiry: Instant::now(),
         }
     }
 
-    /// Whether frames wait to be coalesced, so that the caller has to read again or flush.
+    /// Returns whether frames wait to be coalesced, so that the caller has to read again or flush.
     pub(super) fn is_waiting(&self) -> bool {
         self.opener.delivery.is_waiting()
     }
 
-    /// Reads the socket once, and returns whether anything came.
+    /// Reads the socket once, and returns whether any datagram arrived.
     pub(super) fn read(&mut self, forwarding: &mut Snapshot<'_>, now: Instant) -> bool {
-        // An error tells of an ICMP message for something that we have sent. The socket remains usable.
+        // An error only reports an ICMP message about a datagram that we sent. The socket remains usable.
         if self.inbox.receive(self.socket, false).is_err() || self.inbox.trains().len() == 0 {
             self.flush(forwarding.load());
             return false;
         }
-        let comes_alone = !self.is_waiting() && is_one_short(self.inbox.trains());
+
+        let is_alone = !self.is_waiting() && is_single_short_datagram(self.inbox.trains());
         let receivers = self.receivers.load();
-        let mut held = Held::default();
-        for (Train { size, from, to, .. }, datagrams) in self.inbox.trains() {
-            let train = (Arrival::Udp(from, to), size, datagrams);
-            self.opener.train(train, receivers.lookup(), &mut held, forwarding, now);
+        let mut held = HeldSuperFrames::default();
+        for (Received { size, from, to, .. }, datagrams) in self.inbox.trains() {
+            let train = ArrivedTrain { arrival: Arrival::Udp(from, to), size, datagrams };
+            self.opener.handle_train(train, receivers.lookup(), &mut held, forwarding, now);
         }
+
         self.opener.delivery.release(&mut held, forwarding.load());
-        self.opener.delivery.end_receive(self.alone && comes_alone, forwarding.load());
-        self.alone = comes_alone;
+        self.opener.delivery.end_receive(self.last_was_alone && is_alone, forwarding.load());
+        self.last_was_alone = is_alone;
         true
     }
 
@@ -108,34 +118,40 @@ impl<'a> Reception<'a> {
         self.opener.delivery.flush(forwarding);
     }
 
-    /// Discards incomplete frames that have timed out, and lets go of retired keys.
+    /// Discards incomplete frames that have timed out, and drops this thread's references to retired keys.
     pub(super) fn expire(&mut self, forwarding: &Forwarding, now: Instant) {
         if now < self.next_expiry {
             return;
         }
-        self.next_expiry = now + EXPIRY_INTERVAL;
+        self.next_expiry = now + REASSEMBLY_EXPIRY_INTERVAL;
         for mut incoming in self.receivers.load().idle() {
             incoming.expire(now);
-            note_loss(self.opener.shared, &mut incoming, forwarding, now);
+            handle_losses(self.opener.shared, &mut incoming, forwarding, now);
         }
     }
 }
 
-/// Serves all data streams, as they come and go.
+/// Reads and flushes all data streams, until the data plane is halted.
 pub(super) fn run_streams(shared: &Shared) {
     let mut forwarding = arc_swap::Cache::new(&shared.forwarding);
     // Most routers never have a stream, and so need no buffers.
-    let (mut this, mut buffer) = (None, Vec::new());
+    let mut opener = None;
+    let mut buffer = Vec::new();
+
     while !shared.phase.is_halted() {
         let streams = shared.forwarding.load().streams.clone();
         let open: Vec<_> = streams.values().filter(|stream| !stream.is_closed()).collect();
         let mut wait = Wait::new(open.iter().map(|stream| stream.as_fd())).or_woken(&shared.streams_waker);
         wait.or_writable(open.iter().map(|stream| stream.has_unsent()));
         wait.wait(None);
-        for (_, stream) in wait.ready().zip(&open).filter(|(ready, _)| *ready) {
+
+        for (is_ready, stream) in wait.ready().zip(&open) {
+            if !is_ready {
+                continue;
+            }
             stream.flush();
-            let this = this.get_or_insert_with(|| Opener::new(shared));
-            if let Err(error) = this.stream(stream, &mut buffer, &mut forwarding) {
+            let opener = opener.get_or_insert_with(|| Opener::new(shared));
+            if let Err(error) = opener.read_stream(stream, &mut buffer, &mut forwarding) {
                 stream.close();
                 shared.report(Report::Closed { stream: stream.id, error });
             }
@@ -143,10 +159,9 @@ pub(super) fn run_streams(shared: &Shared) {
     }
 }
 
-/// Whether this is a single datagram, and a short one.
-fn is_one_short<'a>(mut trains: impl ExactSizeIterator<Item = (Train, &'a mut [u8])>) -> bool {
-    let is_short = |(train, _): (Train, _)| train.len < SHORT && train.size == train.len;
-    trains.len() == 1 && trains.next().is_some_and(is_short)
+/// Returns whether the trains consist of exactly one datagram, which is shorter than [`SHORT_FRAME_LEN`].
+fn is_single_short_datagram<'a>(mut trains: impl ExactSizeIterator<Item = (Received, &'a mut [u8])>) -> bool {
+    trains.len() == 1 && trains.next().is_some_and(|(train, _)| train.len < SHORT_FRAME_LEN && train.size == train.len)
 }
 
 impl<'a> Opener<'a> {
@@ -154,64 +169,76 @@ impl<'a> Opener<'a> {
         Self { shared, delivery: Delivery::new(shared) }
     }
 
-    /// Reads a data stream once, and delivers what came.
-    fn stream(
+    /// Reads a data stream once, and delivers the frames that arrived.
+    fn read_stream(
         &mut self,
         stream: &Arc<DataStream>,
         buffer: &mut Vec<u8>,
         forwarding: &mut Snapshot<'_>,
     ) -> io::Result<()> {
-        let (mut receivers, mut held, now) = (self.shared.receivers.follow(), Held::default(), Instant::now());
+        let mut receivers = self.shared.receivers.cache();
+        let mut held = HeldSuperFrames::default();
+        let now = Instant::now();
         for (size, datagrams) in stream.receive(buffer)? {
-            let train = (Arrival::Tcp(stream), size, datagrams);
-            self.train(train, receivers.load().lookup(), &mut held, forwarding, now);
+            let train = ArrivedTrain { arrival: Arrival::Tcp(stream), size, datagrams };
+            self.handle_train(train, receivers.load().lookup(), &mut held, forwarding, now);
         }
         self.delivery.release(&mut held, forwarding.load());
         self.delivery.end_receive(true, forwarding.load());
         Ok(())
     }
 
-    /// Handles consecutive datagrams of `size` bytes.
-    fn train<'m>(
+    /// Opens the datagrams of a train, acts on their messages, and counts the drops.
+    fn handle_train<'m>(
         &mut self,
-        (arrival, size, datagrams): (Arrival<'_>, usize, &'m mut [u8]),
+        train: ArrivedTrain<'_, 'm>,
         mut receivers: Lookup<'_>,
-        held: &mut Held<'m>,
+        held: &mut HeldSuperFrames<'m>,
         forwarding: &mut Snapshot<'_>,
         now: Instant,
     ) {
+        let ArrivedTrain { arrival, size, datagrams } = train;
         // Peers never send empty datagrams.
         let size = size.max(1);
         let counters = &self.shared.counters;
         add(&counters.datagrams_received, datagrams.len().div_ceil(size));
-        let count_drop = |reason| counters.drop(reason, 1);
+
+        // A train that holds all pieces of one packet is opened in place.
         if let Some(first) = pieces::complete(datagrams, size) {
             let forwarding = forwarding.load();
-            let done = receivers.get(first.receiver).and_then(|incoming| {
+            let result = receivers.get(first.receiver).and_then(|incoming| {
                 let opened = incoming.open(first, datagrams);
-                note_loss(self.shared, incoming, forwarding, now);
-                let (message, peer) = (parse(opened?)?, incoming.receiver.peer);
-                accepts(forwarding, peer)?;
+                handle_losses(self.shared, incoming, forwarding, now);
+                let message = parse(opened?)?;
+                let peer = incoming.receiver.peer;
+                check_established(forwarding, peer)?;
                 self.delivery.message_or_hold(message, peer, held, forwarding)
             });
-            return done.unwrap_or_else(count_drop);
+            if let Err(reason) = result {
+                counters.drop(reason, 1);
+            }
+            return;
         }
+
         self.delivery.release(held, forwarding.load());
         for bytes in datagrams.chunks_mut(size) {
             let forwarding = forwarding.load();
-            let done = match Piece::parse(bytes) {
+            let result = match Piece::parse(bytes) {
                 Some(piece) => receivers.get(piece.header().receiver).and_then(|incoming| {
-                    let done = self.piece(incoming, piece, bytes, forwarding, now);
-                    note_loss(self.shared, incoming, forwarding, now);
-                    done
+                    let result = self.handle_piece(incoming, piece, bytes, forwarding, now);
+                    handle_losses(self.shared, incoming, forwarding, now);
+                    result
                 }),
-                None => self.datagram(bytes, arrival, &mut receivers, forwarding, now),
+                None => self.handle_datagram(bytes, arrival, &mut receivers, forwarding, now),
             };
-            done.unwrap_or_else(count_drop);
+            if let Err(reason) = result {
+                counters.drop(reason, 1);
+            }
         }
     }
 
-    fn datagram(
+    /// Opens a datagram that holds a whole packet, and acts on its message.
+    fn handle_datagram(
         &mut self,
         bytes: &mut [u8],
         arrival: Arrival<'_>,
@@ -222,19 +249,22 @@ impl<'a> Opener<'a> {
         let header = Header::parse(bytes).map_err(|_| DropReason::MalformedPacket)?;
         let incoming = receivers.get(header.receiver)?;
         let receiver = &mut incoming.receiver;
-        let (len, before) = (bytes.len(), receiver.session.expected());
+        let len = bytes.len();
+        let expected_before = receiver.session.expected();
         let message = receiver.session.open(bytes)?;
-        let ahead = receiver.session.expected() - before;
-        receiver.activity.note_received(len, ahead);
-        let (conn, peer) = (receiver.conn, receiver.peer);
+        let ahead = receiver.session.expected() - expected_before;
+        receiver.activity.record_received(len, ahead);
+
+        let conn = receiver.conn;
+        let peer = receiver.peer;
         match parse(message)? {
             message
             @ (Message::Unicast(..) | Message::Tunnelled(..) | Message::Flood(..) | Message::SuperFrame(..)) => {
-                accepts(forwarding, peer)?;
+                check_established(forwarding, peer)?;
                 self.delivery.message(message, peer, forwarding)
             }
             Message::Bundle(bundle) => {
-                accepts(forwarding, peer)?;
+                check_established(forwarding, peer)?;
                 for message in bundle.messages() {
                     if let Err(reason) = self.delivery.message(message, peer, forwarding) {
                         self.shared.counters.drop(reason, 1);
@@ -243,18 +273,17 @@ impl<'a> Opener<'a> {
                 Ok(())
             }
             Message::Fragment(header, fragment) => {
-                accepts(forwarding, peer)?;
-                let pushed = incoming.push_fragment(header, fragment, now);
-                let done = pushed.and_then(|whole| {
+                check_established(forwarding, peer)?;
+                let result = incoming.push_fragment(header, fragment, now).and_then(|whole| {
                     let Some(message) = whole else { return Ok(()) };
                     add(&self.shared.counters.frames_reassembled, 1);
                     self.delivery.message(parse(message)?, peer, forwarding)
                 });
-                note_loss(self.shared, incoming, forwarding, now);
-                done
+                handle_losses(self.shared, incoming, forwarding, now);
+                result
             }
             Message::Loss => {
-                receiver.activity.note_loss();
+                receiver.activity.record_loss();
                 Ok(())
             }
             Message::Heartbeat(heartbeat) => {
@@ -264,7 +293,7 @@ impl<'a> Opener<'a> {
                     Arrival::Tcp(_) => return Err(DropReason::MalformedPacket),
                 };
                 if !heartbeat.trial {
-                    self.shared.sources.note(from, to);
+                    self.shared.sources.record(from, to);
                 }
                 if let Some(answer) = heartbeat.answer() {
                     self.answer(conn, Some(arrival), &answer.emit(), forwarding);
@@ -277,8 +306,8 @@ impl<'a> Opener<'a> {
                 Ok(())
             }
             Message::Probe(probe) => {
-                // Nobody reads the port that a further lane leaves from.
-                let back = Some(arrival).filter(|_| probe.lane == Lane::MAIN);
+                // The neighbour does not read the source port of any lane but the main one.
+                let back = if probe.lane == Lane::MAIN { Some(arrival) } else { None };
                 match probe.answer() {
                     Some(answer) => self.answer(conn, back, &answer.emit(), forwarding),
                     None => self.shared.report(Report::Probed { conn, answer: probe }),
@@ -289,7 +318,7 @@ impl<'a> Opener<'a> {
     }
 
     /// Handles a piece of a packet, and the packet's contents once it is complete.
-    fn piece(
+    fn handle_piece(
         &mut self,
         incoming: &mut Incoming,
         piece: Piece,
@@ -304,15 +333,15 @@ impl<'a> Opener<'a> {
         if let Piece::Parity(_) = piece {
             add(&self.shared.counters.pieces_repaired, 1);
         }
-        accepts(forwarding, peer)?;
+        check_established(forwarding, peer)?;
         self.delivery.message(parse(message)?, peer, forwarding)
     }
 
-    /// Replies the way that the request came, or else the way that frames take. The peer may have our key before we have its
-    /// key; it then retries.
+    /// Sends a reply on the path of `arrival` or, if that is `None`, on the path that frames take. Sends nothing if the
+    /// connection has no send key yet, in which case the peer retries.
     fn answer(&self, conn: ConnId, arrival: Option<Arrival<'_>>, answer: &[u8], forwarding: &Forwarding) {
         if let Some(egress) = forwarding.sessions.get(&conn) {
-            let back = arrival.map(Arrival::back);
+            let back = arrival.map(Arrival::reply_transport);
             self.shared.send_short(&egress.session, back.as_ref().unwrap_or(&egress.carrier), answer);
         }
     }
@@ -323,18 +352,21 @@ fn parse(message: &[u8]) -> Result<Message<'_>, DropReason> {
 }
 
 /// Counts and reports a session's incomplete packets; the neighbour then adds parity or sends frames one by one.
-fn note_loss(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, now: Instant) {
+fn handle_losses(shared: &Shared, incoming: &mut Incoming, forwarding: &Forwarding, now: Instant) {
     let Some(lost) = incoming.take_lost(now) else {
         return;
     };
     shared.counters.drop(DropReason::FragmentLost, lost.count);
-    let egress = forwarding.sessions.get(&incoming.receiver.conn);
-    if let Some(egress) = egress.filter(|_| lost.report_loss) {
+    if !lost.report_loss {
+        return;
+    }
+    if let Some(egress) = forwarding.sessions.get(&incoming.receiver.conn) {
         shared.send_short(&egress.session, &egress.carrier, &LOSS_MESSAGE);
     }
 }
 
-/// Frames are accepted only on established connections: until then the rings may differ.
-fn accepts(forwarding: &Forwarding, peer: PeerName) -> Result<(), DropReason> {
+/// Fails unless the connection to `peer` is established. Until then the two address rings may differ, so the peer's
+/// frames are not accepted.
+fn check_established(forwarding: &Forwarding, peer: PeerName) -> Result<(), DropReason> {
     if forwarding.neighbours.contains_key(&peer) { Ok(()) } else { Err(DropReason::NotReady) }
 }

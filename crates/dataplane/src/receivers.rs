@@ -1,7 +1,7 @@
 //! The receive sessions by receiver index, shared by all threads that receive.
 //!
-//! The datagrams of a neighbour's lane arrive on one socket, so one thread uses its session. But after a change of path, or
-//! in a replay, they may arrive on another. So each session has a lock and a single replay window.
+//! The datagrams of a neighbour's lane arrive on one socket, so one thread uses its session. But after a change of
+//! path, or in a replay, they may arrive on another. So each session has a lock and a single replay window.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,11 +14,11 @@ use weft_wire::packet::ReceiverIndex;
 
 use super::incoming::{Incoming, Receiver};
 
-/// The sessions at one moment.
+/// A snapshot of the receive sessions, by receiver index.
 #[derive(Default, Clone)]
 pub(super) struct Table(HashMap<ReceiverIndex, (ConnId, Arc<Mutex<Incoming>>), RandomState>);
 
-/// The current [`Table`]. Updates never block on a thread.
+/// The current [`Table`] of receive sessions. An update never waits for a data-plane thread.
 #[derive(Default)]
 pub(super) struct Receivers(ArcSwap<Table>);
 
@@ -31,19 +31,25 @@ pub(super) struct Lookup<'a> {
 impl Receivers {
     pub(super) fn insert(&self, index: ReceiverIndex, receiver: Receiver) {
         let entry = (receiver.conn, Arc::new(Mutex::new(Incoming::new(receiver))));
-        self.change(|table| drop(table.0.insert(index, entry.clone())));
+        self.change(|table| {
+            table.0.insert(index, entry.clone());
+        });
     }
 
-    pub(super) fn remove(&self, is_over: impl Fn(ReceiverIndex, ConnId) -> bool) {
-        self.change(|table| table.0.retain(|index, (conn, _)| !is_over(*index, *conn)));
+    pub(super) fn remove(&self, should_remove: impl Fn(ReceiverIndex, ConnId) -> bool) {
+        self.change(|table| table.0.retain(|index, (conn, _)| !should_remove(*index, *conn)));
     }
 
-    /// Maps the sessions that no thread is using.
+    /// Calls `map` for each session that no thread is using, and returns the results.
     pub(super) fn map<T>(&self, map: impl Fn(ReceiverIndex, &Receiver) -> T) -> Vec<T> {
         let table = self.0.load();
-        let idle =
-            table.0.iter().filter_map(|(index, (_, incoming))| Some(map(*index, &incoming.try_lock().ok()?.receiver)));
-        idle.collect()
+        let mut results = Vec::new();
+        for (index, (_, incoming)) in &table.0 {
+            if let Ok(incoming) = incoming.try_lock() {
+                results.push(map(*index, &incoming.receiver));
+            }
+        }
+        results
     }
 
     fn change(&self, change: impl Fn(&mut Table)) {
@@ -54,21 +60,21 @@ impl Receivers {
         });
     }
 
-    /// A thread's view, which follows changes at next to no cost.
-    pub(super) fn follow(&self) -> Follower<'_> {
+    /// Returns a handle for one thread, which picks up changes to the table at almost no cost.
+    pub(super) fn cache(&self) -> CachedTable<'_> {
         Cache::new(&self.0)
     }
 }
 
-/// A thread's handle to the table.
-pub(super) type Follower<'a> = Cache<&'a ArcSwap<Table>, Arc<Table>>;
+/// A thread's handle to the table of receive sessions.
+pub(super) type CachedTable<'a> = Cache<&'a ArcSwap<Table>, Arc<Table>>;
 
 impl Table {
     pub(super) fn lookup(&self) -> Lookup<'_> {
         Lookup { table: self, last: None }
     }
 
-    /// The sessions that no other thread is using.
+    /// Locks and yields each session that no other thread is using.
     pub(super) fn idle(&self) -> impl Iterator<Item = MutexGuard<'_, Incoming>> {
         self.0.values().filter_map(|(_, incoming)| incoming.try_lock().ok())
     }
@@ -80,11 +86,10 @@ impl Lookup<'_> {
         self.last.take_if(|(last, _)| *last != index);
         let (_, incoming) = match &mut self.last {
             Some(last) => last,
-            none => {
-                let found = self.table.0.get(&index);
-                let (_, incoming) = found.ok_or(DropReason::UnknownReceiver)?;
+            empty => {
+                let (_, incoming) = self.table.0.get(&index).ok_or(DropReason::UnknownReceiver)?;
                 let locked = incoming.lock().unwrap_or_else(PoisonError::into_inner);
-                none.insert((index, locked))
+                empty.insert((index, locked))
             }
         };
         Ok(incoming)

@@ -12,27 +12,27 @@ use weft_wire::packet::{self, TAG_LEN};
 use weft_wire::resolution::Answer;
 use weft_wire::{Frame, Network};
 
-use super::activity::Sending;
+use super::activity::SendMode;
 use super::batch::Batch;
 use super::forwarding::Forwarding;
-use super::{BUFFER, Egress, Shared, Sighting, add};
+use super::{BUFFER_LEN, Egress, Shared, Sighting, add};
 
 /// Shorter super-frames are sent frame by frame, so that several share a system call.
-const MIN_WHOLE: usize = 16 * 1024;
-/// The header of a frame that is complete as it is.
+const MIN_WHOLE_SUPER_FRAME_LEN: usize = 16 * 1024;
+/// The virtio-net header of a frame that needs neither segmentation nor a checksum.
 const NO_OFFLOAD: [u8; HEADER_LEN] = [0; HEADER_LEN];
 
 /// Captured frames waiting to be sent.
 pub(super) struct Sender<'a> {
     shared: &'a Shared,
     batch: Batch,
-    /// A flooded frame, of which each neighbour gets a copy.
+    /// The buffer for a flooded frame, of which each neighbour gets a copy.
     flooded: Box<[u8]>,
 }
 
 impl<'a> Sender<'a> {
     pub(super) fn new(shared: &'a Shared) -> Self {
-        Self { shared, batch: Batch::new(), flooded: untouched_buffer(BUFFER) }
+        Self { shared, batch: Batch::new(), flooded: untouched_buffer(BUFFER_LEN) }
     }
 
     /// Forwards a padded frame from a network's TAP.
@@ -46,40 +46,52 @@ impl<'a> Sender<'a> {
         let counters = &self.shared.counters;
         let bytes = unpadded(padded);
         let (Ok(frame), Ok(segmenter)) = (Frame::new_checked(bytes), Segmenter::new(vnet, bytes)) else {
-            return counters.drop(DropReason::MalformedFrame, 1);
+            counters.drop(DropReason::MalformedFrame, 1);
+            return;
         };
         add(&counters.frames_captured, segmenter.frames());
         add(&counters.bytes_captured, bytes.len());
-        let (mac, at) = (frame.src(), Location::Local);
+
+        let mac = frame.src();
+        let at = Location::Local;
         if forwarding.macs.is_news(network, mac, at) {
             self.shared.report_mac(Sighting { network, mac, at });
         }
+
         match switch::decide_captured(&frame, network, &forwarding.view()) {
             Captured::Drop(reason) => counters.drop(reason, segmenter.frames()),
             Captured::Forward(destination) => {
                 let header =
                     UnicastHeader { hops: HOP_LIMIT, unfinished: false, network, source: forwarding.us, destination };
-                let Some(path_to) = forwarding.peer_routes.get(&destination) else {
-                    return counters.drop(DropReason::NoRoute, segmenter.frames());
+                let Some(route) = forwarding.peer_routes.get(&destination) else {
+                    counters.drop(DropReason::NoRoute, segmenter.frames());
+                    return;
                 };
-                if let Some(demand) = &path_to.demand {
-                    demand.note_sent();
+                if let Some(demand) = &route.demand {
+                    demand.record_sent();
                 }
-                if path_to.egress.peer != destination {
+
+                let is_relayed = route.egress.peer != destination;
+                if is_relayed {
                     match forwarding.tunnels.sealer(destination) {
                         Ok(None) => {}
                         Ok(Some(sealer)) => {
-                            return self.batch.push_tunnelled(self.shared, &path_to.egress, &sealer, header, segmenter);
+                            self.batch.push_tunnelled(self.shared, &route.egress, &sealer, header, segmenter);
+                            return;
                         }
-                        Err(reason) => return counters.drop(reason, segmenter.frames()),
+                        Err(reason) => {
+                            counters.drop(reason, segmenter.frames());
+                            return;
+                        }
                     }
                 }
-                let egress = path_to.egress.for_frame(bytes);
-                match whole(egress, vnet, bytes) {
+
+                let egress = route.egress.for_frame(bytes);
+                match cut_if_sent_whole(egress, vnet, bytes) {
                     Some((cut, size)) => {
                         let head = header.emit_super_frame(size);
-                        if let Some(room) = padded.get_mut(packet::HEADER_LEN..HEADROOM) {
-                            room.copy_from_slice(&head);
+                        if let Some(headroom) = padded.get_mut(packet::HEADER_LEN..HEADROOM) {
+                            headroom.copy_from_slice(&head);
                             self.batch.push_packet(self.shared, egress, padded, cut);
                         }
                     }
@@ -93,7 +105,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Sends what is waiting for more.
+    /// Sends the frames that are waiting in the batch.
     pub(super) fn flush(&mut self) {
         self.batch.flush(self.shared);
     }
@@ -110,15 +122,14 @@ impl<'a> Sender<'a> {
     fn flood(&mut self, forwarding: &Forwarding, network: Network, mut segmenter: Segmenter<'_>) {
         while let Some(len) = segmenter.next_len() {
             let Some(frame) = self.flooded.get_mut(..len) else {
-                return self.shared.counters.drop(DropReason::MalformedFrame, 1);
+                self.shared.counters.drop(DropReason::MalformedFrame, 1);
+                return;
             };
             segmenter.write_next(frame);
-            let header =
-                FloodHeader { hops: HOP_LIMIT, network, origin: forwarding.us, number: self.shared.floods.next() };
-            let header = header.emit();
+            let number = self.shared.floods.next();
+            let header = FloodHeader { hops: HOP_LIMIT, network, origin: forwarding.us, number }.emit();
             for egress in forwarding.flood_to(forwarding.us) {
-                let write = |room: &mut [u8]| room.copy_from_slice(frame);
-                self.batch.push(self.shared, egress, &header, len, write);
+                self.batch.push(self.shared, egress, &header, len, |buffer| buffer.copy_from_slice(frame));
             }
         }
     }
@@ -126,8 +137,8 @@ impl<'a> Sender<'a> {
 
 /// If a super-frame should be sent to a neighbour whole, returns how to cut it and the payload size of each frame
 /// that it represents.
-fn whole(egress: &Egress, header: VnetHeader, frame: &[u8]) -> Option<(Cut, u16)> {
-    if frame.len() < MIN_WHOLE || !egress.joins || egress.activity.sending() == Sending::Segmented {
+fn cut_if_sent_whole(egress: &Egress, header: VnetHeader, frame: &[u8]) -> Option<(Cut, u16)> {
+    if frame.len() < MIN_WHOLE_SUPER_FRAME_LEN || !egress.joins || egress.activity.send_mode() == SendMode::Segmented {
         return None;
     }
     let cut = Cut::new(HEADROOM + frame.len() + TAG_LEN, egress.limit)?;

@@ -5,51 +5,54 @@
 //! bursts of small frames.
 //!
 //! The queue's length cannot be read, but a queue that does not run empty is a standing one. So one super-frame is
-//! dropped for every [`LIMIT`] bytes of them that are read without a break, and its sender slows down.
+//! dropped for every [`BYTES_BETWEEN_DROPS`] bytes of them that are read without a break, and its sender slows down.
 //!
 //! Invariant: only TCP super-frames are dropped, and never those of a flow that is alone. Its socket buffer bounds its
 //! queue, and no other flow would use the capacity that it gives up.
 
 use weft_router::frames::offload::{Kind, VnetHeader};
 
-/// Bytes between drops: more than twice the largest window that Linux gives a flow by default.
-const LIMIT: usize = 10 << 20;
+/// The bytes read from a standing queue between two drops: more than twice the largest window that Linux gives a flow
+/// by default.
+const BYTES_BETWEEN_DROPS: usize = 10 << 20;
 
 /// The TCP super-frames that were read since the queue was last empty, or since the last drop.
 #[derive(Debug, Default)]
 pub(super) struct StandingQueue {
     bytes: usize,
-    /// The ports of the first one.
-    first: Option<[u8; 4]>,
-    /// Whether another one had other ports.
+    /// The ports of the first super-frame.
+    first_ports: Option<[u8; 4]>,
+    /// True if a later super-frame had other ports, so that several flows share the queue.
     is_shared: bool,
 }
 
 impl StandingQueue {
     /// Counts a frame that was read, and returns whether to drop it.
-    pub(super) fn drops(&mut self, header: VnetHeader, frame: &[u8]) -> bool {
+    pub(super) fn should_drop(&mut self, header: VnetHeader, frame: &[u8]) -> bool {
         let Some(ports) = tcp_ports(header, frame) else {
             return false;
         };
-        self.is_shared |= *self.first.get_or_insert(ports) != ports;
+        self.is_shared |= *self.first_ports.get_or_insert(ports) != ports;
         self.bytes += frame.len();
-        if self.bytes < LIMIT {
+        if self.bytes < BYTES_BETWEEN_DROPS {
             return false;
         }
         std::mem::take(self).is_shared
     }
 
-    /// Notes that the queue is empty.
-    pub(super) fn note_empty(&mut self) {
+    /// Records that the queue is empty.
+    pub(super) fn record_empty(&mut self) {
         *self = Self::default();
     }
 }
 
-/// Both ports of a TCP super-frame. They tell flows apart well enough: a mistake only spares a frame.
+/// Returns both ports of a TCP super-frame. Ports distinguish flows well enough: a collision only spares a frame.
 fn tcp_ports(header: VnetHeader, frame: &[u8]) -> Option<[u8; 4]> {
-    let is_tcp = matches!(header.segments?.kind, Kind::Tcp4 | Kind::Tcp6);
+    if !matches!(header.segments?.kind, Kind::Tcp4 | Kind::Tcp6) {
+        return None;
+    }
     let transport = frame.get(header.checksum?.start.into()..)?;
-    transport.first_chunk().copied().filter(|_| is_tcp)
+    transport.first_chunk().copied()
 }
 
 #[cfg(test)]
@@ -59,7 +62,7 @@ mod tests {
     use super::*;
 
     /// A hundred frames of this length reach the limit.
-    const LEN: usize = LIMIT.div_ceil(100);
+    const LEN: usize = BYTES_BETWEEN_DROPS.div_ceil(100);
 
     /// Reads 250 frames of flows that take turns, and returns the numbers of those that are dropped.
     fn dropped(kind: Option<Kind>, flows: usize, empty_after: usize) -> Vec<usize> {
@@ -67,16 +70,19 @@ mod tests {
             checksum: Some(Partial { start: 34, offset: 16 }),
             segments: kind.map(|kind| Segments { kind, headers: 54, size: 1000 }),
         };
-        let (mut queue, mut frame) = (StandingQueue::default(), vec![0; LEN]);
-        let read = |number: &usize| {
+        let mut queue = StandingQueue::default();
+        let mut frame = vec![0; LEN];
+        let mut dropped = Vec::new();
+        for number in 1..=250 {
             frame[35] = (number % flows) as u8;
-            let drops = queue.drops(header, &frame);
-            if number % empty_after == 0 {
-                queue.note_empty();
+            if queue.should_drop(header, &frame) {
+                dropped.push(number);
             }
-            drops
-        };
-        (1..=250).filter(read).collect()
+            if number % empty_after == 0 {
+                queue.record_empty();
+            }
+        }
+        dropped
     }
 
     #[test]

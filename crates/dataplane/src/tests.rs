@@ -1,4 +1,4 @@
-//! The loops with real TAPs, in a network namespace of their own.
+//! Tests of the data-plane threads with real TAPs, each in a network namespace of its own.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::process::Command;
@@ -22,10 +22,11 @@ fn sockets(socket: UdpSocket) -> UdpSockets {
     UdpSockets { lanes: vec![socket.try_clone().unwrap()], receiving: vec![socket] }
 }
 
-/// As on kernels that cannot read a TAP without waiting: there the loops once rested after each frame.
+/// Uses the fallback for kernels that cannot read a blocking TAP without waiting. The threads must not pause after each
+/// frame there.
 #[test]
 #[ignore = "needs root"]
-fn frames_are_captured_at_once_the_older_way_too() {
+fn frames_are_captured_without_delay_on_older_kernels() {
     in_namespace(async |netlink| {
         let taps = ["weft-tap", "blue-tap"].map(|name| Tap::attach(name).unwrap());
         let [tap, blue] = taps.map(|tap| tap.older_way().unwrap());
@@ -33,23 +34,22 @@ fn frames_are_captured_at_once_the_older_way_too() {
         bridge(&netlink, "weft", ["weft-tap", "one"]).await;
         bridge(&netlink, "blue", ["blue-tap", "two"]).await;
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
-        let mut first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
+        let mut forwarding = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let number = Network::from_bytes([0, 0, 7]);
-        first.taps = Taps::from([(number, blue.into())]).into();
+        forwarding.taps = Taps::from([(number, blue.into())]).into();
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (data, _reports) = DataPlane::new(tap.into(), sockets(socket), first).unwrap();
+        let (data, _reports) = DataPlane::new(tap.into(), sockets(socket), forwarding).unwrap();
         data.start(Numbers::default());
 
-        let captured = || data.counters().frames_captured.load(Ordering::Relaxed);
         for sender in senders {
-            let before = captured();
+            let before = frames_captured(&data);
             let deadline = Instant::now() + Duration::from_secs(10);
             let mut frame = vec![0xff; 60];
             frame[6..14].copy_from_slice(&[2, 0, 0, 0, 0, 5, 0x88, 0xb5]);
-            while captured() < before + FRAMES {
-                assert!(Instant::now() < deadline, "{} of {FRAMES}", captured() - before);
+            while frames_captured(&data) < before + FRAMES {
+                assert!(Instant::now() < deadline, "{} of {FRAMES}", frames_captured(&data) - before);
                 sender.send(&[0; HEADER_LEN], &frame).unwrap();
-                // One by one: what comes together was taken together always.
+                // Send the frames one by one, since a burst would hide a pause after each read.
                 thread::sleep(Duration::from_micros(100));
             }
         }
@@ -77,20 +77,23 @@ fn two_flows_that_fill_the_queue_lose_one_super_frame() {
             sender.send(&header, &frame).unwrap();
         }
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
-        let first = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
+        let forwarding = Forwarding::empty(us, Ipv4Addr::LOCALHOST);
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let (data, _reports) = DataPlane::new(tap.into(), sockets(socket), first).unwrap();
+        let (data, _reports) = DataPlane::new(tap.into(), sockets(socket), forwarding).unwrap();
         data.start(Numbers::default());
 
-        let captured = || data.counters().frames_captured.load(Ordering::Relaxed);
         let deadline = Instant::now() + Duration::from_secs(30);
-        while captured() < (SUPER_FRAMES - 1) * SEGMENTS {
-            assert!(Instant::now() < deadline, "{} captured", captured());
+        while frames_captured(&data) < (SUPER_FRAMES - 1) * SEGMENTS {
+            assert!(Instant::now() < deadline, "{} captured", frames_captured(&data));
             thread::sleep(Duration::from_millis(1));
         }
         let drops: Vec<_> = data.counters().drops().collect();
         assert!(drops.contains(&(DropReason::Congestion, SEGMENTS)), "{drops:?}");
     });
+}
+
+fn frames_captured(data: &DataPlane) -> u64 {
+    data.counters().frames_captured.load(Ordering::Relaxed)
 }
 
 /// Creates a bridge with the router's TAP and one to send from.
@@ -102,12 +105,12 @@ async fn bridge(netlink: &Netlink, name: &str, [tap, sender]: [&str; 2]) {
     netlink.set_up(sender).await.unwrap();
 }
 
-/// What this very program does when it is run for the test below.
-const TASK: &str = "WEFT_TEST_LOOP";
+/// The environment variable that is set when the test binary runs itself as the child process whose thread panics.
+const CHILD_PROCESS_VARIABLE: &str = "WEFT_TEST_LOOP";
 
 #[test]
-fn a_loop_that_fails_ends_the_process() {
-    if std::env::var_os(TASK).is_some() {
+fn a_panic_in_a_data_plane_thread_exits_the_process() {
+    if std::env::var_os(CHILD_PROCESS_VARIABLE).is_some() {
         let mut threads = super::Threads::default();
         threads.spawn("weft-frames", || panic!("on purpose")).unwrap();
         threads.start();
@@ -115,10 +118,9 @@ fn a_loop_that_fails_ends_the_process() {
         return;
     }
     let program = std::env::current_exe().unwrap();
-    let name = "tests::a_loop_that_fails_ends_the_process";
-    let mut command = Command::new(program);
-    let ended = command.args(["--exact", name]).env(TASK, "1").output();
-    assert_eq!(ended.unwrap().status.code(), Some(super::threads::FAILED));
+    let name = "tests::a_panic_in_a_data_plane_thread_exits_the_process";
+    let output = Command::new(program).args(["--exact", name]).env(CHILD_PROCESS_VARIABLE, "1").output().unwrap();
+    assert_eq!(output.status.code(), Some(super::threads::THREAD_FAILURE_EXIT_CODE));
 }
 
 fn in_namespace(test: impl AsyncFnOnce(Netlink) + Send) {

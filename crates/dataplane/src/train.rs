@@ -1,7 +1,7 @@
 //! A train: outgoing datagrams that leave in one system call, sealed in the buffer that they are sent from.
 //!
-//! Invariant: all datagrams are for one lane of one neighbour, and all but the last have the same length. A datagram that
-//! does not fit the train sends it off first, so datagrams leave in order, whatever their destination.
+//! Invariant: all datagrams are for one lane of one neighbour, and all but the last have the same length. A datagram
+//! that does not fit the train sends it off first, so datagrams leave in order, whatever their destination.
 
 use std::sync::Arc;
 
@@ -10,27 +10,27 @@ use weft_linux::system::allocator::untouched_buffer;
 use weft_router::frames::drop_reason::DropReason;
 use weft_wire::packet::{HEADER_LEN, OVERHEAD};
 
-use super::{BUFFER, Egress, Report, SHORT, Shared, add};
+use super::{BUFFER_LEN, Egress, Report, SHORT_FRAME_LEN, Shared, add};
 
 /// Datagrams waiting to be sent together.
 pub(super) struct Train {
-    /// The datagrams; `len` bytes of it.
+    /// The buffer whose first `len` bytes are the sealed datagrams.
     buffer: Box<[u8]>,
     len: usize,
     count: usize,
     /// Length of the first datagram.
     size: usize,
-    /// Whether the last datagram is shorter.
+    /// True if the last datagram is shorter than the first, so that no more can be added.
     closed: bool,
     to: Option<Arc<Egress>>,
 }
 
 impl Train {
     pub(super) fn new() -> Self {
-        Self { buffer: untouched_buffer(BUFFER), len: 0, count: 0, size: 0, closed: false, to: None }
+        Self { buffer: untouched_buffer(BUFFER_LEN), len: 0, count: 0, size: 0, closed: false, to: None }
     }
 
-    /// Seals one message of `len` bytes, which `write` writes.
+    /// Adds a datagram with one sealed message of `len` bytes, which `write` fills in.
     pub(super) fn put(&mut self, shared: &Shared, egress: &Arc<Egress>, len: usize, write: impl FnOnce(&mut [u8])) {
         self.put_datagram(shared, egress, len + OVERHEAD, |datagram| {
             if let Some(message) = datagram.get_mut(HEADER_LEN..HEADER_LEN + len) {
@@ -48,14 +48,16 @@ impl Train {
         len: usize,
         write: impl FnOnce(&mut [u8]) -> Result<(), DropReason>,
     ) {
-        if !self.takes(egress, len) {
+        if !self.can_append(egress, len) {
             self.flush(shared);
         }
         let end = self.len + len;
         let datagram = self.buffer.get_mut(self.len..end);
         if let Err(reason) = datagram.ok_or(DropReason::MalformedFrame).and_then(write) {
-            return shared.counters.drop(reason, 1);
+            shared.counters.drop(reason, 1);
+            return;
         }
+
         if self.count == 0 {
             self.size = len;
             self.to = Some(egress.clone());
@@ -72,15 +74,18 @@ impl Train {
         };
         let train = self.buffer.get(..self.len).unwrap_or_default();
         send(shared, &egress, train, self.size);
-        (self.len, self.count, self.size, self.closed) = (0, 0, 0, false);
+        self.len = 0;
+        self.count = 0;
+        self.size = 0;
+        self.closed = false;
     }
 
-    /// Whether a message of `len` bytes can leave as the short last one of a train of full datagrams.
+    /// Returns whether a message of `len` bytes can leave as the short last one of a train of full datagrams.
     pub(super) fn can_end_with(&self, egress: &Arc<Egress>, len: usize) -> bool {
-        self.size >= SHORT && self.takes(egress, len + OVERHEAD)
+        self.size >= SHORT_FRAME_LEN && self.can_append(egress, len + OVERHEAD)
     }
 
-    fn takes(&self, egress: &Arc<Egress>, len: usize) -> bool {
+    fn can_append(&self, egress: &Arc<Egress>, len: usize) -> bool {
         match &self.to {
             None => true,
             Some(to) => {
@@ -94,9 +99,10 @@ impl Train {
     }
 }
 
-/// Sends consecutive datagrams of `size` bytes without blocking; what the socket has no room for is dropped.
+/// Sends consecutive datagrams of `size` bytes without blocking; those that do not fit the send buffer are dropped.
 pub(super) fn send(shared: &Shared, egress: &Egress, train: &[u8], size: usize) {
-    let (counters, conn) = (&shared.counters, egress.conn);
+    let counters = &shared.counters;
+    let conn = egress.conn;
     let sent = shared.transmit(&egress.carrier, train, size, false);
     if sent.singly {
         add(&counters.gso_fallbacks, 1);
@@ -105,7 +111,7 @@ pub(super) fn send(shared: &Shared, egress: &Egress, train: &[u8], size: usize) 
         counters.drop(DropReason::DatagramTooLong, sent.too_long);
         shared.report(Report::TooLong { conn, size });
     }
-    egress.activity.note_sent();
+    egress.activity.record_sent();
     egress.activity.count_sent(train.len());
     if egress.session.needs_rekey() {
         shared.report(Report::RekeyDue { conn });

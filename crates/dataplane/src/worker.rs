@@ -21,11 +21,11 @@ use super::forwarding::Snapshot;
 use super::polling::Polling;
 use super::receive::Reception;
 
-/// The longest that a worker sleeps. It keeps retired keys until it wakes.
-const MAX_SLEEP: Duration = Duration::from_secs(1);
-/// How long the TAP is left alone after an error other than its removal.
-const ERROR_PAUSE: Duration = Duration::from_millis(100);
-/// Reads of the socket that move as many bytes as a full burst from the TAP.
+/// The longest time that a worker sleeps. This bounds how long it keeps retired keys in memory.
+const MAX_WORKER_SLEEP: Duration = Duration::from_secs(1);
+/// The pause in reading the TAP after an error other than its removal.
+const TAP_ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// The number of socket reads that move as many bytes as a full burst from the TAP.
 const READS_PER_FULL_BURST: usize = 16;
 
 struct Worker<'a> {
@@ -52,7 +52,7 @@ pub(super) fn run(shared: &Shared, socket: &UdpSocket, number: usize) {
     };
     while let Err(error) = worker.serve_both(queue) {
         tracing::debug!(%error, "reading the TAP failed");
-        worker.serve_socket(if is_gone(&error) { REATTACH_DELAY } else { ERROR_PAUSE });
+        worker.serve_socket(if is_gone(&error) { REATTACH_DELAY } else { TAP_ERROR_PAUSE });
         // One thread reattaches on behalf of all.
         if is_gone(&error) && number == 0 && !shared.phase.is_halted() {
             worker.capture.attach_again(default_tap(shared));
@@ -68,22 +68,30 @@ impl Worker<'_> {
         const QUEUE: usize = 0;
         const SOCKET: usize = 1;
         let mut wait = Wait::new([queue.as_fd(), self.socket.as_fd()].into_iter());
+        // True while the TAP may have more frames than the last burst read.
         let mut is_behind = false;
         let mut expects_answer = false;
         while !self.shared.phase.is_halted() {
             if is_behind || self.reception.is_waiting() {
                 wait.check();
             } else if !self.polling.poll(expects_answer, || wait.check()) {
-                wait.wait(Some(Instant::now() + MAX_SLEEP));
+                wait.wait(Some(Instant::now() + MAX_WORKER_SLEEP));
             }
+
             let now = Instant::now();
-            if let Some(is_bulk) = self.polling.note_traffic(|| self.shared.counters.bytes(), now) {
+            if let Some(is_bulk) = self.polling.record_traffic(|| self.shared.counters.bytes(), now) {
                 set_priority(is_bulk);
             }
+
             expects_answer = false;
             if wait.is_ready(SOCKET) || self.reception.is_waiting() {
                 let reads = if is_behind { READS_PER_FULL_BURST } else { 1 };
-                expects_answer = (0..reads).take_while(|_| self.reception.read(&mut self.forwarding, now)).count() > 0;
+                for _ in 0..reads {
+                    if !self.reception.read(&mut self.forwarding, now) {
+                        break;
+                    }
+                    expects_answer = true;
+                }
             }
             if wait.is_ready(QUEUE) || is_behind {
                 is_behind = self.capture.burst(default_tap(self.shared), queue, &mut self.forwarding)?;
@@ -115,6 +123,6 @@ fn default_tap(shared: &Shared) -> (Network, &Tap) {
 fn set_priority(is_bulk: bool) {
     let changed = if is_bulk { priority::raise_highest() } else { priority::restore() };
     if let Err(error) = changed {
-        tracing::debug!(%error, "the thread that carries frames runs at normal priority");
+        tracing::debug!(%error, "the thread that forwards frames runs at normal priority");
     }
 }

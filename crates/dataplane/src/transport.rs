@@ -1,4 +1,4 @@
-//! How sealed datagrams leave this host: on a lane of UDP, or in a data stream.
+//! The transports by which sealed datagrams leave this host: a UDP lane or a TCP data stream.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -10,22 +10,22 @@ use weft_wire::lane::Lane;
 use weft_wire::message::HEARTBEAT_LEN;
 use weft_wire::packet::{HEADER_LEN, OVERHEAD, TAG_LEN};
 
-use super::data_stream::{DataStream, Written};
+use super::data_stream::{DataStream, WriteOutcome};
 use super::{Shared, add};
 
-/// A path to a neighbour.
+/// The transport and the address by which datagrams reach a neighbour.
 #[derive(Debug, Clone)]
 pub enum Carrier {
-    /// From the socket of this lane to this address.
+    /// UDP from this lane's socket to this address.
     Udp(Lane, SocketAddr),
-    /// From the main socket, with these addresses: the way back for a reply.
+    /// UDP from the main socket with a given source and destination, to reply on the path that a request took.
     Back(UdpPath),
-    /// In this stream.
+    /// A TCP data stream.
     Tcp(Arc<DataStream>),
 }
 
 impl Carrier {
-    /// The lane whose flows take this path.
+    /// Returns the lane whose flows use this transport.
     pub(super) fn lane(&self) -> Lane {
         match self {
             Self::Udp(lane, _) => *lane,
@@ -37,25 +37,26 @@ impl Carrier {
 /// The UDP sockets of a router.
 #[derive(Debug)]
 pub struct UdpSockets {
-    /// One for each worker, all at the router's port.
+    /// One socket for each worker, all bound to the router's port.
     pub receiving: Vec<UdpSocket>,
-    /// One for each lane, the main one first, which is at that port too. All threads send on them.
+    /// One socket for each lane, on which all threads send. The first is the main lane's, bound to the router's port.
     pub lanes: Vec<UdpSocket>,
 }
 
 impl Shared {
-    /// Sends consecutive datagrams of `size` bytes without waiting, and counts them. What finds no room is dropped.
-    pub(super) fn transmit(&self, carrier: &Carrier, train: &[u8], size: usize, is_urgent: bool) -> Sent {
+    /// Sends consecutive datagrams of `size` bytes without blocking, and counts them. Datagrams that do not fit the
+    /// send buffer are dropped.
+    pub(super) fn transmit(&self, transport: &Carrier, train: &[u8], size: usize, is_urgent: bool) -> Sent {
         let count = train.len().div_ceil(size.max(1));
-        let sent = match carrier {
+        let sent = match transport {
             Carrier::Udp(lane, to) => self.send_on(*lane, train, size, self.sources.path_to(*to)),
             Carrier::Back(path) => self.send_on(Lane::MAIN, train, size, *path),
             Carrier::Tcp(stream) => {
                 let written = stream.send(train, size, is_urgent);
-                if written == Written::InPart {
+                if written == WriteOutcome::Partly {
                     self.streams_waker.wake();
                 }
-                let datagrams = if written == Written::Dropped { 0 } else { count };
+                let datagrams = if written == WriteOutcome::Dropped { 0 } else { count };
                 Sent { datagrams, ..Sent::default() }
             }
         };
@@ -71,21 +72,21 @@ impl Shared {
     }
 
     /// Seals and sends a message that is no longer than a heartbeat.
-    pub(super) fn send_short(&self, session: &SendSession, carrier: &Carrier, message: &[u8]) {
-        let mut room = [0; HEARTBEAT_LEN + OVERHEAD];
+    pub(super) fn send_short(&self, session: &SendSession, transport: &Carrier, message: &[u8]) {
+        let mut buffer = [0; HEARTBEAT_LEN + OVERHEAD];
         let end = HEADER_LEN + message.len();
-        if let Some(place) = room.get_mut(HEADER_LEN..end) {
-            place.copy_from_slice(message);
+        if let Some(body) = buffer.get_mut(HEADER_LEN..end) {
+            body.copy_from_slice(message);
         }
-        if let Some(datagram) = room.get_mut(..end + TAG_LEN) {
-            self.seal_and_send(session, carrier, datagram);
+        if let Some(datagram) = buffer.get_mut(..end + TAG_LEN) {
+            self.seal_and_send(session, transport, datagram);
         }
     }
 
     /// Seals a datagram laid out as header, message, tag, and sends it.
-    pub(super) fn seal_and_send(&self, session: &SendSession, carrier: &Carrier, datagram: &mut [u8]) -> Sent {
+    pub(super) fn seal_and_send(&self, session: &SendSession, transport: &Carrier, datagram: &mut [u8]) -> Sent {
         match session.seal(datagram) {
-            Ok(()) => self.transmit(carrier, datagram, datagram.len(), true),
+            Ok(()) => self.transmit(transport, datagram, datagram.len(), true),
             Err(reason) => {
                 self.counters.drop(reason, 1);
                 Sent::default()
