@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-/// An arbitrary instant.
+/// Returns an arbitrary instant, at which a test's virtual time starts.
 #[expect(clippy::disallowed_methods, reason = "an Instant cannot be made any other way")]
 pub(crate) fn start() -> Instant {
     Instant::now()

@@ -2,9 +2,9 @@
 //!
 //! * A change, our own or a neighbour's, is sent [`DEBOUNCE`] later to each neighbour that may not have it yet.
 //!   Neighbours with a working link to its author, to the peer it came from, or to one of three forwarders that all
-//!   agree on get it there. So a change crosses one hop per debounce.
-//! * Each neighbour gets one checksum of everything we know every [`ROUND`] ticks. If it keeps differing, `exchange.rs`
-//!   finds out what is missing.
+//!   agree on receive it from that peer instead. So a change crosses one hop per debounce.
+//! * Each neighbour gets one checksum of everything we know every [`CHECKSUM_ROUND_TICKS`] ticks. If it keeps
+//!   differing, `exchange.rs` finds out what is missing.
 //! * With a new neighbour the comparison begins at once; `catch_up.rs` reports its end.
 //!
 //! A newer run with our own name hides us from all peers. It is kept beside ours and reported, so that the caller can
@@ -24,31 +24,32 @@ use crate::catch_up::CatchUp;
 use crate::counters::Counters;
 use crate::key::{CERTIFICATE, Entry, PEER, Topic};
 use crate::message::{self, Delta};
-use crate::partial::Partial;
-use crate::run::{Known, Run};
+use crate::partial::PartialRun;
+use crate::run::{Progress, Run};
 use crate::store::Store;
 use crate::view::{UNREACHABLE_TIMEOUT, View};
 use crate::{Change, MAX_ENTRIES, PublishError, StartError};
 
-/// How long changes are gathered before they are passed on.
+/// The time for which gossip gathers changes before it reports and forwards them.
 pub const DEBOUNCE: Duration = Duration::from_millis(25);
-/// The same while more than [`MANY`] runs are new at once, as when a large cluster starts or two clusters join: sending
-/// each by itself would be most of the work.
-const DEBOUNCE_MANY: Duration = Duration::from_millis(200);
-const MANY: usize = 16;
-/// How often some neighbours are sent our checksum.
+/// The debounce time while more than [`BUSY_DEBOUNCE_THRESHOLD`] runs change at once, as when a large cluster starts or
+/// two clusters join. Sending each change separately would then be most of the work.
+const BUSY_DEBOUNCE: Duration = Duration::from_millis(200);
+/// The number of changed runs in one pass above which [`BUSY_DEBOUNCE`] applies.
+const BUSY_DEBOUNCE_THRESHOLD: usize = 16;
+/// The interval of gossip's periodic work, which includes sending our checksum to some of the neighbours.
 pub const TICK: Duration = Duration::from_secs(1);
-/// Ticks between two checksums to the same neighbour.
-const ROUND: usize = 5;
-/// A metered neighbour gets a checksum in one of so many rounds.
-const METERED_ROUNDS: usize = 6;
+/// The number of ticks between two checksums to the same neighbour.
+const CHECKSUM_ROUND_TICKS: usize = 5;
+/// A metered neighbour gets a checksum only once in this many rounds: every 30 seconds.
+const METERED_CHECKSUM_ROUNDS: usize = 6;
 
 /// An action or notification for the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// Send this to a neighbour; gossip recovers from lost messages.
+    /// A message that the caller should send to a neighbour. Gossip recovers from lost messages.
     Send {
-        /// The neighbour.
+        /// The neighbour to send the message to.
         to: PeerName,
         /// The input for the neighbour's [`Gossip::handle_message`], at most 65,507 bytes.
         bytes: Vec<u8>,
@@ -57,12 +58,12 @@ pub enum Event {
     Change(Change),
     /// Everything that this new neighbour had when it connected has been reported.
     CaughtUp {
-        /// The neighbour.
+        /// The neighbour that gossip has caught up with.
         peer: PeerName,
     },
 }
 
-/// The entries published by this peer and all others.
+/// The gossip state machine of one peer. It holds the entries published by this peer and all others.
 #[derive(Debug)]
 pub struct Gossip {
     pub(crate) us: Run,
@@ -70,52 +71,54 @@ pub struct Gossip {
     pub(crate) view: View,
     pub(crate) neighbours: BTreeMap<PeerName, Neighbour>,
     /// Runs that have advanced since the last pass.
-    fresh: BTreeMap<Run, ChangedRun>,
+    changed_runs: BTreeMap<Run, ChangedRun>,
     pub(crate) events: VecDeque<Event>,
     pub(crate) counters: Counters,
     /// The highest generation that a run can have by now.
-    pub(crate) latest: u64,
+    pub(crate) max_generation: u64,
     /// A complete newer run with our name, and when it was reported.
     pub(crate) duplicate: Option<(Run, Instant)>,
-    look_at: Option<Instant>,
-    /// How long to gather changes now.
+    /// The time of the next pass, which reports and forwards changes; `None` if no pass is scheduled.
+    pass_at: Option<Instant>,
+    /// The current debounce time.
     debounce: Duration,
     tick_at: Instant,
     ticks: usize,
-    /// When the store last changed.
+    /// The time of the last change to the store.
     pub(crate) changed_at: Instant,
     /// The cached checksum of all advertised runs; valid until something changes.
     pub(crate) sum: Option<u128>,
-    /// In a network with certificates.
+    /// Our signing key, certificate and trusted keys; `None` in a network without certificates.
     pub(crate) member: Option<Arc<Member>>,
-    pub(crate) warned: bool,
+    /// True once we have warned that the store is full.
+    pub(crate) has_warned_full: bool,
 }
 
 /// Our state for a neighbour, apart from its published entries.
 #[derive(Debug, Default)]
 pub(crate) struct Neighbour {
-    /// The versions that it is known to have.
+    /// The version of each run that the neighbour is known to have.
     pub(crate) has: BTreeMap<Run, u64>,
-    /// The last comparison showed a difference.
+    /// True if the neighbour's last checksum differed from ours.
     pub(crate) differs: bool,
-    /// Runs it was asked for since the last tick, and from which version on.
-    pub(crate) asked: BTreeMap<Run, u64>,
-    /// Answers it got since the last tick.
-    pub(crate) answers: u32,
-    /// We have warned that its messages cannot be decoded.
-    pub(crate) warned: bool,
-    /// None once we have what it had when it connected.
+    /// The runs requested from the neighbour since the last tick, each with the version that we had then.
+    pub(crate) requested: BTreeMap<Run, u64>,
+    /// The number of replies sent to the neighbour since the last tick.
+    pub(crate) replies: u32,
+    /// True once we have warned that the neighbour's messages cannot be decoded.
+    pub(crate) has_warned_undecodable: bool,
+    /// The progress of catching up; `None` once we have everything that the neighbour had when it connected.
     pub(crate) catch_up: Option<CatchUp>,
-    /// The run of which it is sending pieces.
-    pub(crate) partial: Option<Partial>,
-    /// It has sent the run of a peer that does not belong to the network, as far as we knew then.
-    pub(crate) has_sent_stranger: bool,
-    /// Bytes to it cost money.
+    /// The run that the neighbour is sending in several messages.
+    pub(crate) partial: Option<PartialRun>,
+    /// True if the neighbour has sent a run that we rejected because its peer had no valid certificate.
+    pub(crate) has_sent_non_member: bool,
+    /// True if traffic to the neighbour costs money.
     is_metered: bool,
 }
 
 impl Neighbour {
-    fn note_has(&mut self, run: Run, version: u64) {
+    fn record_version(&mut self, run: Run, version: u64) {
         let has = self.has.entry(run).or_default();
         *has = version.max(*has);
     }
@@ -126,14 +129,14 @@ impl Neighbour {
 struct ChangedRun {
     /// The version known before the change.
     since: u64,
-    /// The neighbours that sent it, and up to which version; they also send it to their other neighbours.
-    told_by: BTreeMap<PeerName, u64>,
-    /// It is reachable again: it is advertised even to neighbours that have all of it.
-    is_back: bool,
+    /// The neighbours that sent the change, and up to which version; they also send it to their other neighbours.
+    senders: BTreeMap<PeerName, u64>,
+    /// True if the run's peer is reachable again. The run is then advertised even to neighbours that have all of it.
+    is_reachable_again: bool,
 }
 
 impl Gossip {
-    /// Begins to gossip.
+    /// Creates the gossip state for a new run of the peer `name`.
     ///
     /// `generation` must be greater than at any earlier start. `initial` holds the entries to publish
     /// from the start. It should include an [`Entry::Peer`], without which others do not show us, and
@@ -160,26 +163,26 @@ impl Gossip {
             store,
             view: View::new(name),
             neighbours: BTreeMap::new(),
-            fresh: BTreeMap::new(),
+            changed_runs: BTreeMap::new(),
             events: VecDeque::new(),
             counters: Counters::default(),
-            latest: u64::MAX,
+            max_generation: u64::MAX,
             duplicate: None,
-            look_at: None,
+            pass_at: None,
             debounce: DEBOUNCE,
             tick_at: now + TICK,
             ticks: 0,
             changed_at: now,
             sum: None,
             member: None,
-            warned: false,
+            has_warned_full: false,
         })
     }
 
     /// Sets the highest generation that a run can have by now. Runs beyond it are rejected, since no later
     /// run of their peer could supersede them.
     pub fn set_latest(&mut self, generation: u64) {
-        self.latest = generation;
+        self.max_generation = generation;
     }
 
     /// Publishes `entry`, replacing our previous entry on its topic.
@@ -196,24 +199,24 @@ impl Gossip {
         Ok(())
     }
 
-    /// Writes a key of our own, unless it has that value.
+    /// Writes a key of our own run, unless the key already has that value.
     pub(crate) fn write(&mut self, key: &str, value: &str, now: Instant) {
         let own = self.store.own(self.us);
         if own.get(key).flatten() != Some(value) {
-            let since = own.known().version;
+            let since = own.progress().version;
             own.set(key, value);
-            self.note_change(self.us, since, self.us.name, now);
+            self.record_change(self.us, since, self.us.name, now);
         }
     }
 
-    /// Has others switch from our last run to this one only when they have all that is published by now. Call it before
-    /// the first message is handled.
+    /// Rewrites our `peer` entry, so that others switch from our last run to this one only when they have every entry
+    /// published so far. Call this before the first message is handled.
     pub fn complete_start(&mut self, now: Instant) {
         let own = self.store.own(self.us);
-        let since = own.known().version;
+        let since = own.progress().version;
         if let Some(info) = own.get(PEER).flatten().map(str::to_owned) {
             own.set(PEER, &info);
-            self.note_change(self.us, since, self.us.name, now);
+            self.record_change(self.us, since, self.us.name, now);
         }
     }
 
@@ -222,32 +225,34 @@ impl Gossip {
     /// Without [`Topic::Peer`] others consider us gone, whatever else we publish.
     pub fn withdraw(&mut self, topic: &Topic, now: Instant) {
         let own = self.store.own(self.us);
-        let since = own.known().version;
+        let since = own.progress().version;
         own.delete(&topic.key(), now);
-        self.note_change(self.us, since, self.us.name, now);
+        self.record_change(self.us, since, self.us.name, now);
     }
 
     /// Withdraws all our entries: others consider us gone as soon as they learn of it.
     ///
-    /// The farewell is one message to each neighbour; it needs no answer, so the connections may be
-    /// closed once it is on its way.
+    /// This sends one message to each neighbour. No reply is needed, so the connections may be closed once the
+    /// messages are sent.
     pub fn withdraw_all(&mut self, now: Instant) {
         let own = self.store.own(self.us);
-        let since = own.known().version;
-        // The one that makes us known goes first: it alone must fit into the message.
+        let since = own.progress().version;
+
+        // The `peer` entry is deleted first: it is the only deletion that must fit into the message.
         let mut keys: Vec<_> = own.entries().map(|(key, _)| key.clone()).collect();
         keys.sort_by_key(|key| **key != *PEER);
         keys.retain(|key| **key != *CERTIFICATE);
         for key in keys {
             own.delete(&key, now);
         }
-        self.note_change(self.us, since, self.us.name, now);
+
+        self.record_change(self.us, since, self.us.name, now);
         self.seal(now);
-        self.pass_on();
+        self.forward_changes();
     }
 
-    /// A control connection with a peer came up. It may replace one to an earlier run of the peer, so
-    /// we do not rely on what was sent before.
+    /// Handles a new control connection to a peer by forgetting what was sent to it before. The connection may replace
+    /// one to an earlier run of that peer.
     pub fn handle_connected(&mut self, peer: PeerName) {
         self.neighbours.remove(&peer);
     }
@@ -259,7 +264,7 @@ impl Gossip {
             if !self.neighbours.contains_key(peer) {
                 let neighbour = Neighbour { catch_up: Some(CatchUp::default()), ..Neighbour::default() };
                 self.neighbours.insert(*peer, neighbour);
-                // One of the two begins: both learn what they lack.
+                // Only one side starts the comparison, since both sides learn from it what they lack.
                 if *peer < self.us.name {
                     self.compare(*peer);
                 }
@@ -267,7 +272,7 @@ impl Gossip {
             }
         }
         self.view.set_neighbours(neighbours);
-        self.look_soon(now);
+        self.schedule_pass(now);
     }
 
     /// Sets the neighbours to which bytes cost money. Changes reach them as quickly as others, but checksums rarely.
@@ -277,122 +282,134 @@ impl Gossip {
         }
     }
 
-    /// Does what is due.
+    /// Runs the periodic tick and the debounced pass, if they are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.tick_at <= now {
             self.tick_at = now + TICK;
             self.tick(now);
         }
-        if self.look_at.is_some_and(|at| at <= now) {
-            self.look(now);
+        if self.pass_at.is_some_and(|at| at <= now) {
+            self.run_pass(now);
         }
     }
 
-    /// Reports and forwards now what would wait for the debounce.
+    /// Reports and forwards pending changes at once, without waiting for the debounce.
     pub fn flush(&mut self, now: Instant) {
-        if self.look_at.is_some() {
-            self.look(now);
+        if self.pass_at.is_some() {
+            self.run_pass(now);
         }
     }
 
-    /// When [`Gossip::handle_timeout`] is due, and why.
+    /// Returns the time at which [`Gossip::handle_timeout`] is next due, and the reason.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        let look = self.look_at.map(|at| (at, "gossip sends changes"));
-        [look, Some((self.tick_at, "gossip compares"))].into_iter().flatten().min()
+        let pass = self.pass_at.map(|at| (at, "gossip sends changes"));
+        [pass, Some((self.tick_at, "gossip compares"))].into_iter().flatten().min()
     }
 
-    /// The next event, if any.
+    /// Returns the next pending event, if any.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// Whether events are pending.
+    /// Returns whether [`Gossip::poll_event`] has an event to return.
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
-    /// What was dropped, and how much was carried.
+    /// Returns the counts of messages sent, received and dropped.
     pub fn counters(&self) -> Counters {
         self.counters
     }
 
-    pub(crate) fn note_change(&mut self, run: Run, since: u64, from: PeerName, now: Instant) {
-        if self.store.known(run).version == since {
+    /// Schedules a pass for a run if the peer `from` has advanced it beyond version `since`.
+    pub(crate) fn record_change(&mut self, run: Run, since: u64, from: PeerName, now: Instant) {
+        if self.store.progress(run).version == since {
             return;
         }
-        let fresh = self.fresh.entry(run).or_insert_with(|| ChangedRun { since, ..ChangedRun::default() });
+        let change = self.changed_runs.entry(run).or_insert_with(|| ChangedRun { since, ..ChangedRun::default() });
         if from != self.us.name {
-            fresh.told_by.insert(from, self.store.known(run).version);
+            change.senders.insert(from, self.store.progress(run).version);
         }
         self.changed_at = now;
         self.sum = None;
-        self.look_soon(now);
+        self.schedule_pass(now);
     }
 
-    pub(crate) fn note_has(&mut self, peer: PeerName, run: Run, version: u64) {
+    /// Records that a neighbour has a run up to `version`.
+    pub(crate) fn record_version(&mut self, peer: PeerName, run: Run, version: u64) {
         // We only forward what we hold.
-        let ours = self.store.known(run).version;
+        let ours = self.store.progress(run).version;
         if ours == 0 {
             return;
         }
         if let Some(neighbour) = self.neighbours.get_mut(&peer) {
             // Cap the version that the neighbour claims at the one we know.
-            neighbour.note_has(run, version.min(ours));
+            neighbour.record_version(run, version.min(ours));
         }
     }
 
-    /// A neighbour advertises a run at a version that we already have.
-    pub(crate) fn note_told(&mut self, run: Run, now: Instant) {
-        if self.view.note_told(run) {
-            self.look_soon(now);
+    /// Records that a neighbour advertises a run at a version that we already have.
+    pub(crate) fn record_advertised(&mut self, run: Run, now: Instant) {
+        if self.view.record_advertised(run) {
+            self.schedule_pass(now);
         }
     }
 
-    pub(crate) fn look_soon(&mut self, now: Instant) {
-        self.look_at.get_or_insert(now + self.debounce);
+    pub(crate) fn schedule_pass(&mut self, now: Instant) {
+        self.pass_at.get_or_insert(now + self.debounce);
     }
 
-    /// A second has passed.
+    /// Does the periodic work: resets rate limits, sends checksums, retries catching up and collects tombstones.
     fn tick(&mut self, now: Instant) {
         self.ticks = self.ticks.wrapping_add(1);
         for neighbour in self.neighbours.values_mut() {
-            neighbour.asked.clear();
-            neighbour.answers = 0;
-            neighbour.partial.take_if(Partial::is_stalled);
+            neighbour.requested.clear();
+            neighbour.replies = 0;
+            neighbour.partial.take_if(PartialRun::is_stalled);
         }
-        let turn = self.ticks % ROUND;
-        let is_for_all = self.ticks / ROUND % METERED_ROUNDS == 0;
-        let in_turn = self.neighbours.iter().skip(turn).step_by(ROUND);
-        let now_due = in_turn.filter(|(_, neighbour)| is_for_all || !neighbour.is_metered || neighbour.differs);
-        let due: Vec<_> = now_due.map(|(peer, _)| *peer).collect();
+
+        let turn = self.ticks % CHECKSUM_ROUND_TICKS;
+        let includes_metered = self.ticks / CHECKSUM_ROUND_TICKS % METERED_CHECKSUM_ROUNDS == 0;
+        let due: Vec<PeerName> = self
+            .neighbours
+            .iter()
+            .skip(turn)
+            .step_by(CHECKSUM_ROUND_TICKS)
+            .filter(|(_, neighbour)| includes_metered || !neighbour.is_metered || neighbour.differs)
+            .map(|(peer, _)| *peer)
+            .collect();
         if !due.is_empty() {
             let summary = message::summary(self.sum());
             for peer in due {
                 self.send(peer, summary.clone());
             }
         }
+
         self.retry_catching_up();
         self.store.collect(now);
-        self.look(now);
+        self.run_pass(now);
     }
 
-    /// Forwards new changes, and works out what to report.
-    fn look(&mut self, now: Instant) {
+    /// Runs one pass: reports the changes since the last pass to the caller, and forwards them to neighbours.
+    fn run_pass(&mut self, now: Instant) {
         self.seal(now);
-        self.look_at = None;
-        let changed: BTreeSet<PeerName> = self.fresh.keys().map(|run| run.name).collect();
-        let told = self.view.look(&self.store, &changed, now);
-        self.counters.ignored += told.ignored;
-        let changes = told.changes.into_iter().chain(self.find_duplicate(now));
+        self.pass_at = None;
+
+        let changed: BTreeSet<PeerName> = self.changed_runs.keys().map(|run| run.name).collect();
+        let update = self.view.update(&self.store, &changed, now);
+        self.counters.ignored += update.ignored;
+        let changes = update.changes.into_iter().chain(self.find_duplicate(now));
         self.events.extend(changes.map(Event::Change));
         self.report_caught_up();
-        for run in told.back {
-            let since = self.store.known(run).version;
-            let fresh = self.fresh.entry(run).or_insert_with(|| ChangedRun { since, ..ChangedRun::default() });
-            fresh.is_back = true;
+
+        for run in update.reachable_again {
+            let since = self.store.progress(run).version;
+            let change = self.changed_runs.entry(run).or_insert_with(|| ChangedRun { since, ..ChangedRun::default() });
+            change.is_reachable_again = true;
         }
-        self.pass_on();
-        for run in told.forgotten {
+        self.forward_changes();
+
+        for run in update.forgotten {
             self.forget(run);
         }
         self.sum = None;
@@ -417,14 +434,17 @@ impl Gossip {
         if newest <= self.us {
             return None;
         }
+
         let state = self.store.get(newest)?;
-        let told = self.duplicate.filter(|(run, _)| *run == newest);
+        let reported = self.duplicate.filter(|(run, _)| *run == newest);
         let generation = newest.generation;
         let Some(entry) = state.get(PEER)? else {
+            // The newer run has deleted its `peer` entry, so it has left.
             self.duplicate = Some((newest, now));
-            return told.is_none().then_some(Change::Outrun { generation });
+            return if reported.is_none() { Some(Change::Outrun { generation }) } else { None };
         };
-        let is_due = told.is_none_or(|(_, at)| {
+
+        let is_due = reported.is_none_or(|(_, at)| {
             now.saturating_duration_since(at) >= UNREACHABLE_TIMEOUT && self.view.is_alive(newest, state)
         });
         let Ok(Some(Entry::Peer(info))) = Entry::parse(PEER, entry) else {
@@ -438,61 +458,69 @@ impl Gossip {
     }
 
     /// Sends each neighbour the changes that it is not known to have.
-    fn pass_on(&mut self) {
-        let fresh = std::mem::take(&mut self.fresh);
-        self.debounce = match fresh.len() > MANY {
-            true => DEBOUNCE_MANY,
-            false => DEBOUNCE,
-        };
-        if fresh.is_empty() {
+    fn forward_changes(&mut self) {
+        let changed_runs = std::mem::take(&mut self.changed_runs);
+        self.debounce = if changed_runs.len() > BUSY_DEBOUNCE_THRESHOLD { BUSY_DEBOUNCE } else { DEBOUNCE };
+        if changed_runs.is_empty() {
             return;
         }
-        let mut deltas: Vec<_> = self.neighbours.keys().map(|_| Delta::default()).collect();
-        for (run, fresh) in &fresh {
-            self.add_fresh(&mut deltas, *run, fresh);
+
+        let neighbours: Vec<PeerName> = self.neighbours.keys().copied().collect();
+        let mut deltas: Vec<Delta> = neighbours.iter().map(|_| Delta::default()).collect();
+        for (run, change) in &changed_runs {
+            self.add_to_deltas(&mut deltas, *run, change);
         }
-        let told = self.neighbours.keys().copied().zip(deltas);
-        let told: Vec<_> = told.filter(|(_, delta)| !delta.is_empty()).collect();
-        for (to, delta) in told {
-            self.send(to, delta.into_bytes());
+        for (to, delta) in neighbours.into_iter().zip(deltas) {
+            if !delta.is_empty() {
+                self.send(to, delta.into_bytes());
+            }
         }
     }
 
-    /// Adds what is new of one run to the delta for each neighbour.
-    fn add_fresh(&mut self, deltas: &mut [Delta], run: Run, fresh: &ChangedRun) {
+    /// Adds the new writes of one run to the delta of each neighbour that needs them from us. `deltas` has one element
+    /// for each neighbour, in order.
+    fn add_to_deltas(&mut self, deltas: &mut [Delta], run: Run, change: &ChangedRun) {
         let Some(state) = self.store.get(run) else {
             return;
         };
-        let (ours, view) = (state.known(), &self.view);
-        let near = view.linked_peers_of(run.name);
+        let ours = state.progress();
+        let linked_to_author = self.view.linked_peers_of(run.name);
+
         for ((to, neighbour), delta) in self.neighbours.iter_mut().zip(deltas) {
             // Each peer sends its own changes to its neighbours itself.
-            if run.name == *to || near.binary_search(to).is_ok() {
+            if run.name == *to || linked_to_author.binary_search(to).is_ok() {
                 continue;
             }
-            let has = neighbour.has.get(&run).copied();
-            let is_told = |by| by == *to || view.are_linked(by, *to);
-            // They also send it to their other neighbours.
-            let told = fresh.told_by.iter().filter(|(by, _)| is_told(**by));
-            let has = told.map(|(_, version)| *version).chain(has).max();
-            let has_it = has >= Some(ours.version) && !fresh.is_back;
-            if has_it || view.is_forwarded_by_others(run.name, &near, *to) {
+
+            // A peer that sent us the change also sends it to its other neighbours.
+            let from_senders = change
+                .senders
+                .iter()
+                .filter(|(sender, _)| *sender == to || self.view.are_linked(**sender, *to))
+                .map(|(_, version)| *version)
+                .max();
+            let their_version = from_senders.max(neighbour.has.get(&run).copied());
+            let is_up_to_date = their_version >= Some(ours.version) && !change.is_reachable_again;
+            if is_up_to_date || self.view.is_forwarded_by_others(run.name, &linked_to_author, *to) {
                 continue;
             }
-            let known = Known { version: has.map_or(fresh.since, |has| has.max(fresh.since)), collected: 0 };
-            let (since, sets) = state.writes_since(known);
-            if delta.add(run, ours, since, sets).is_some() {
-                neighbour.note_has(run, ours.version);
+
+            let theirs = Progress { version: their_version.unwrap_or(0).max(change.since), collected: 0 };
+            let (since, writes) = state.writes_since(theirs);
+            if delta.add(run, ours, since, writes).is_some() {
+                neighbour.record_version(run, ours.version);
             }
         }
     }
 
-    /// Our published entries.
+    /// Returns the entries that we publish.
     #[cfg(test)]
-    pub(crate) fn says(&self) -> BTreeMap<Topic, Entry> {
+    pub(crate) fn published_entries(&self) -> BTreeMap<Topic, Entry> {
         let entries = self.store.get(self.us).unwrap().entries();
-        let read = entries.map(|(key, value)| Entry::parse(key, value).unwrap().unwrap());
-        read.map(|entry| (entry.topic(), entry)).collect()
+        entries
+            .map(|(key, value)| Entry::parse(key, value).unwrap().unwrap())
+            .map(|entry| (entry.topic(), entry))
+            .collect()
     }
 
     pub(crate) fn send(&mut self, to: PeerName, bytes: Vec<u8>) {

@@ -10,12 +10,12 @@ use weft_wire::PeerName;
 use weft_wire::handover::Bytes;
 
 use crate::message::{self, Delta, Message};
-use crate::run::{Known, Run};
-use crate::store::State;
+use crate::run::{Progress, Run};
+use crate::store::RunState;
 use crate::view::HandedPeer;
 use crate::{Event, Gossip};
 
-/// A [`Gossip`] in a handover.
+/// The state of a [`Gossip`] that is passed to a successor in a handover.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HandedGossip {
     deltas: Vec<Bytes>,
@@ -23,7 +23,7 @@ pub struct HandedGossip {
 }
 
 impl Gossip {
-    /// What a successor needs.
+    /// Returns the entries and reachability of all other peers, for a successor.
     pub fn hand_over(&self, now: Instant) -> HandedGossip {
         let others = self.store.iter().filter(|(run, _)| run.name != self.us.name);
         HandedGossip {
@@ -32,7 +32,8 @@ impl Gossip {
         }
     }
 
-    /// Takes over from a predecessor, before anything else is done, and reports all that it had reported.
+    /// Restores a predecessor's state, and reports all entries that the predecessor had reported. Call this before
+    /// anything else.
     pub fn resume(&mut self, handed: &HandedGossip, neighbours: &BTreeSet<PeerName>, now: Instant) {
         for bytes in &handed.deltas {
             if let Ok(Message::Delta { blocks, .. }) = message::parse(&bytes.0) {
@@ -47,18 +48,19 @@ impl Gossip {
     }
 }
 
-/// The messages that bring a whole run to somebody who knows nothing of it.
-fn deltas(run: Run, state: &State) -> Vec<Bytes> {
-    let (ours, mut all) = (state.known(), Vec::new());
-    let mut theirs = Known { version: 0, ..ours };
+/// Encodes a whole run as delta messages, for a receiver that has none of it.
+fn deltas(run: Run, state: &RunState) -> Vec<Bytes> {
+    let ours = state.progress();
+    let mut messages = Vec::new();
+    let mut theirs = Progress { version: 0, ..ours };
     while theirs.version < ours.version {
-        let (since, sets) = state.writes_since(theirs);
+        let (since, writes) = state.writes_since(theirs);
         let mut delta = Delta::default();
-        let Some(until) = delta.add(run, ours, since, sets) else {
+        let Some(until) = delta.add(run, ours, since, writes) else {
             break;
         };
         theirs.version = until;
-        all.push(delta.into_bytes().into());
+        messages.push(delta.into_bytes().into());
     }
-    all
+    messages
 }

@@ -5,18 +5,18 @@
 //!  peer                             nickname=.. uid=.. port=.. mtu=.. version=.. started=.. addresses=a,b cards=a,b
 //!  link/<peer>                      established=0|1 outbound=0|1 address=..
 //!  ring/<pool>                      digest=<hex>
-//!  name/<fqdn>/<container>/<addr>   (empty: the key says it all)
+//!  name/<fqdn>/<container>/<addr>   primary=1, or empty
 //!  mac/<network>/<mac>              registered=0|1 addresses=a,b
-//!  net/<network>                    (empty: the key says it all)
+//!  net/<network>                    (empty)
 //!  password/<id>                    since=.. key=<hex>, without a key once it is removed
 //!  policy/<namespace/name>          since=.. manifest=<json> after=a,b, without a manifest once it is removed
 //!  gateway/<name>                   the same
 //!  service/<name>                   the same
 //!  container/<id>                   labels=a%3d1,b%3d2 addresses=a,b
 //!  labels                           keys=a,b
-//!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last if it cannot carry it
+//!  carrier/<gateway>                ready=0|1 carries=0|1 since=.. trouble=.., the last only if it cannot be active
 //!  declared/<service>               record=<json>
-//!  ingress/<addr>                   (empty: the key says it all)
+//!  ingress/<addr>                   (empty)
 //!  certificate                      certificate=..
 //!  seal                             a signature, see `seal.rs`
 //!  relay                            keys=<hex>,<hex> messages=0|1
@@ -55,13 +55,13 @@ pub const MAX_VALUE: usize = 16 * 1024;
 /// An entry that a peer publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Entry {
-    /// Who the peer is. A peer without it is not shown to others: see [`crate::Gossip::new`].
+    /// The peer's description of itself. A peer without this entry is not shown to others: see [`crate::Gossip::new`].
     Peer(PeerInfo),
-    /// One of its connections: the neighbour, and how it is connected.
+    /// One of the peer's links: the neighbour, and the state of the connection.
     Link(PeerName, Link),
-    /// The digest of its ring for an address pool: the pool in CIDR form, 1 to 32 hex digits.
+    /// The digest of the peer's ring for an address pool: the pool in CIDR form, and 1 to 32 hex digits.
     Ring(String, String),
-    /// An address by which one of its containers answers to a name.
+    /// A DNS record that maps a name to an address of one of the peer's containers.
     Name {
         /// The full name, such as `db.weft.local.`
         fqdn: String,
@@ -69,34 +69,34 @@ pub enum Entry {
         container: String,
         /// The container's address.
         addr: IpAddr,
-        /// Whether a reverse lookup of that address gives this name first.
+        /// True if a reverse lookup of the address gives this name first.
         primary: bool,
     },
-    /// A MAC that is on its host, in this network, and how that is known.
+    /// A MAC on the peer's host: its network, the MAC, and its registration and IP addresses.
     Mac(Network, MacAddr, Binding),
-    /// A network its containers are in, beside the default one.
+    /// A non-default network that the peer's containers are in.
     Network(NetworkKey),
-    /// A password of the cluster that it knows, by its id: eight hex digits.
+    /// A cluster password that the peer knows, with its id of eight hex digits.
     Password(String, PasswordEntry),
-    /// An object that the cluster agrees on, by its name.
+    /// The peer's revision of a cluster-wide object, with the object's kind and name.
     Shared(Kind, String, Revision),
-    /// One of its containers, by id.
+    /// The labels and addresses of one of the peer's containers, with the container's id.
     Container(String, ContainerEntry),
-    /// A gateway that it may carry, by name.
+    /// The peer's status for a gateway for which it may be the active host, with the gateway's name.
     Carrier(String, CarrierEntry),
-    /// What it remembers of a service that labels declare, by name, as JSON.
+    /// The peer's record of a service that container labels declare: the service's name, and the record as JSON.
     Declared(String, String),
-    /// An address from which it passes the connections to its published ports on.
+    /// An address from which the peer forwards connections to its published ports.
     Ingress(IpAddr),
-    /// The labels that all peers are to publish for their containers, though no object selects by them.
+    /// The labels that all peers are asked to publish for their containers, even if no object selects by them.
     WantedLabels(WantedLabels),
-    /// Its certificate.
+    /// The peer's own certificate.
     Certificate(Box<Certificate>),
-    /// The keys of the frames that others relay to and from it.
+    /// The peer's public keys for the frames that others relay to and from it.
     RelayKeys(RelayKeys),
-    /// The certificate that it has made for a host, while it converts a network with a password.
+    /// A certificate that the peer has issued for another host, while it converts a network from a password.
     Grant(Box<Certificate>),
-    /// The network keys that it trusts. Releases without a roster publish none.
+    /// The network keys that the peer trusts. Releases without a roster do not publish this entry.
     Trust(TrustEntry),
 }
 
@@ -104,72 +104,72 @@ weft_wire::labelled! {
     /// The kinds of objects shared by the cluster.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Kind {
-        /// Who may talk to whom.
+        /// A network policy, which limits the traffic between containers.
         Policy = "policy",
         /// An exit from the network to other networks.
         Gateway = "gateway",
         /// A name and an address that stand for several containers.
         Service = "service",
-        /// What a network key says of the network or of a host.
+        /// A statement about the network or a host that only a network key can sign.
         Decree = "decree",
-        /// A member that an admin host has shut out.
+        /// An admin's revocation of a member.
         Revocation = "revocation",
-        /// The right to join.
+        /// An invitation, which lets new hosts join the network.
         Invitation = "invitation",
-        /// A host of the roster.
+        /// The roster's record of one host.
         Host = "host",
-        /// Some of the roster's ephemeral hosts.
+        /// One page of the roster's ephemeral hosts.
         Ephemeral = "ephemeral",
     }
 }
 
-/// What an entry is about: its key. A peer has one entry for a topic.
+/// The key of an entry, in parsed form. A peer has at most one entry for each topic.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
-    /// Who the peer is.
+    /// The peer's description of itself.
     Peer,
-    /// Its connection to this neighbour.
+    /// The peer's link to this neighbour.
     Link(PeerName),
-    /// Its ring for this address pool.
+    /// The peer's ring for this address pool.
     Ring(String),
-    /// A name of one of its containers.
+    /// A DNS record of one of the peer's containers.
     Name {
-        /// The full name.
+        /// The fully qualified domain name.
         fqdn: String,
         /// The container's id.
         container: String,
         /// The container's address.
         addr: IpAddr,
     },
-    /// A MAC in this network.
+    /// A MAC on the peer's host, with its network.
     Mac(Network, MacAddr),
-    /// A network its containers are in.
+    /// A non-default network that the peer's containers are in.
     Network(NetworkKey),
-    /// A password of the cluster.
+    /// The cluster password with this id.
     Password(String),
-    /// An object that the cluster agrees on.
+    /// The cluster-wide object of this kind and name.
     Shared(Kind, String),
-    /// A container.
+    /// The peer's container with this id.
     Container(String),
-    /// A gateway.
+    /// The peer's status for the gateway with this name.
     Carrier(String),
-    /// A declared service.
+    /// The peer's record of the label-declared service with this name.
     Declared(String),
-    /// An ingress address.
+    /// One of the peer's ingress addresses.
     Ingress(IpAddr),
-    /// The labels that it asks for.
+    /// The labels that the peer asks all others to publish.
     WantedLabels,
-    /// Its certificate.
+    /// The peer's own certificate.
     Certificate,
-    /// Its keys for relayed frames.
+    /// The peer's public keys for relayed frames.
     RelayKeys,
-    /// The certificate that it has made for this host.
+    /// The certificate that the peer has issued for this host.
     Grant(PeerName),
-    /// The network keys that it trusts.
+    /// The network keys that the peer trusts.
     Trust,
 }
 
-/// An entry others could not read, so that it is not published.
+/// The reason why an entry cannot be encoded in a form that other peers can read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum EncodeEntryError {
     /// The key would be too long.
@@ -179,15 +179,15 @@ pub enum EncodeEntryError {
     #[error("the value would be {0} bytes, more than {MAX_VALUE}: publish less at once")]
     ValueTooLong(usize),
     /// A field is out of the bounds its type states.
-    #[error("others could not read it back: {0}")]
+    #[error("other peers could not parse the entry: {0}")]
     Unreadable(#[source] ParseEntryError),
     /// A field would be read back changed.
-    #[error("others would read something else: a field holds what its format cannot carry")]
+    #[error("other peers would read a different entry: a field has a value that its format cannot represent")]
     Lossy,
 }
 
 impl Entry {
-    /// The key of this entry.
+    /// Returns the topic that identifies this entry among its peer's entries.
     pub fn topic(&self) -> Topic {
         match self {
             Self::Peer(_) => Topic::Peer,
@@ -212,12 +212,13 @@ impl Entry {
         }
     }
 
-    /// The encoded key and value.
+    /// Encodes the entry as a key and a value.
     ///
     /// # Errors
     /// The entry is too long, or holds something that other peers would not read back.
     pub fn encode(&self) -> Result<(String, String), EncodeEntryError> {
-        let (key, value) = (self.topic().key(), self.value());
+        let key = self.topic().key();
+        let value = self.value();
         if key.len() > MAX_KEY {
             return Err(EncodeEntryError::KeyTooLong(key.len()));
         }
@@ -263,10 +264,13 @@ impl Entry {
             Topic::Certificate => Self::Certificate(parse_certificate(&fields)?),
             Topic::RelayKeys => Self::RelayKeys(RelayKeys::parse(&fields)?),
             Topic::Trust => Self::Trust(TrustEntry::parse(&fields)?),
-            Topic::Grant(host) => Some(parse_certificate(&fields)?)
-                .filter(|certificate| certificate.subject.name == host)
-                .map(Self::Grant)
-                .ok_or(ParseEntryError::Key)?,
+            Topic::Grant(host) => {
+                let certificate = parse_certificate(&fields)?;
+                if certificate.subject.name != host {
+                    return Err(ParseEntryError::Key);
+                }
+                Self::Grant(certificate)
+            }
         };
         Ok(Some(entry))
     }
@@ -283,9 +287,9 @@ impl Entry {
             Self::Password(_, password) => password.to_string(),
             Self::Shared(_, _, revision) => revision.to_string(),
             Self::Container(_, container) => container.to_string(),
-            Self::Carrier(_, carrier) => carrier.to_string(),
+            Self::Carrier(_, status) => status.to_string(),
             Self::WantedLabels(wanted) => wanted.to_string(),
-            Self::Certificate(it) | Self::Grant(it) => format!("certificate={it}"),
+            Self::Certificate(certificate) | Self::Grant(certificate) => format!("certificate={certificate}"),
             Self::RelayKeys(keys) => keys.to_string(),
             Self::Trust(trust) => trust.to_string(),
         }
@@ -293,7 +297,7 @@ impl Entry {
 }
 
 impl Topic {
-    /// The encoded key.
+    /// Encodes the topic as the key under which its entry is stored and sent.
     pub fn key(&self) -> String {
         match self {
             Self::Peer => PEER.to_owned(),
@@ -318,7 +322,7 @@ impl Topic {
         }
     }
 
-    /// Whether a key is that of an object.
+    /// Returns whether a key belongs to a cluster-wide object.
     pub(crate) fn is_shared(key: &str) -> bool {
         let kind = key.split('/').next();
         Kind::ALL.iter().any(|known| Some(known.label()) == kind)
@@ -348,18 +352,23 @@ impl Topic {
                 None => return Ok(None),
             },
         };
-        topic.filter(|topic| topic.key() == key).map(Some).ok_or(ParseEntryError::Key)
+
+        // Only the canonical spelling is accepted, so that one topic never has two keys.
+        match topic {
+            Some(topic) if topic.key() == key => Ok(Some(topic)),
+            _ => Err(ParseEntryError::Key),
+        }
     }
 
-    /// Every peer has the default network, so it is never published.
+    /// Parses the rest of a `net/` key. The default network is rejected: every peer has it, so it is never published.
     fn parse_network(rest: &str) -> Option<Self> {
         let network = unescape(rest)?.parse().ok()?;
-        (network != NetworkKey::Default).then_some(Self::Network(network))
+        if network == NetworkKey::Default { None } else { Some(Self::Network(network)) }
     }
 
     fn parse_password(rest: &str) -> Option<Self> {
         let id = unescape(rest)?;
-        (id.len() == 8 && is_hex(&id)).then_some(Self::Password(id))
+        if id.len() == 8 && is_hex(&id) { Some(Self::Password(id)) } else { None }
     }
 
     fn parse_name(rest: &str) -> Option<Self> {
@@ -368,25 +377,28 @@ impl Topic {
         Some(Self::Name { fqdn: unescape(fqdn)?, container: unescape(container)?, addr: addr.parse().ok()? })
     }
 
-    /// Group addresses are nobody's.
+    /// Parses the rest of a `mac/` key. Multicast MACs are rejected, because they belong to no host.
     fn parse_mac(rest: &str) -> Option<Self> {
         let (network, mac) = rest.split_once('/')?;
         let [0, a, b, c] = network.parse::<u32>().ok()?.to_be_bytes() else {
             return None;
         };
         let mac: MacAddr = mac.parse().ok()?;
-        let topic = Self::Mac(Network::from_bytes([a, b, c]), mac);
-        (!mac.is_multicast()).then_some(topic)
+        if mac.is_multicast() {
+            return None;
+        }
+        Some(Self::Mac(Network::from_bytes([a, b, c]), mac))
     }
 }
 
 /// The key of the entry that makes a peer known.
 pub(crate) const PEER: &str = "peer";
-/// The keys of a peer's certificate, and of its signature of all other entries.
+/// The key of a peer's certificate.
 pub(crate) const CERTIFICATE: &str = "certificate";
+/// The key of a peer's signature over all its other entries.
 pub(crate) const SEAL: &str = "seal";
-/// What keys of links begin with.
-pub(crate) const LINKS: &str = "link/";
+/// The prefix of all link keys.
+pub(crate) const LINK_PREFIX: &str = "link/";
 
 #[cfg(test)]
 pub(crate) mod tests;

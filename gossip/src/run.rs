@@ -5,7 +5,7 @@
 
 use weft_wire::PeerName;
 
-/// One run of a peer. Ordered by name, then by generation.
+/// The identifier of one lifetime of a peer's router. Ordered by name, then by generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Run {
     pub(crate) name: PeerName,
@@ -13,16 +13,17 @@ pub(crate) struct Run {
 }
 
 impl Run {
-    /// Which of the [`BUCKETS`] it is compared in.
+    /// Returns the index of the bucket in which the run is compared, below [`BUCKETS`].
     pub(crate) fn bucket(self) -> u32 {
         // Below BUCKETS, so the cast keeps the value.
         (mix(name_bits(self.name)) % u64::from(BUCKETS)) as u32
     }
 
-    /// A number for this run at this version, such that sums of them differ when the runs do.
-    pub(crate) fn print(self, version: u64) -> u128 {
+    /// Returns a hash of this run at this version. A checksum is the sum of such hashes.
+    pub(crate) fn fingerprint(self, version: u64) -> u128 {
         let seed = mix(name_bits(self.name) ^ mix(self.generation));
-        let (high, low) = (mix(seed ^ version), mix(seed.rotate_left(32) ^ mix(version)));
+        let high = mix(seed ^ version);
+        let low = mix(seed.rotate_left(32) ^ mix(version));
         (u128::from(high) << 64) | u128::from(low)
     }
 }
@@ -30,7 +31,8 @@ impl Run {
 /// The number of buckets in which runs are compared.
 pub(crate) const BUCKETS: u32 = 64;
 
-/// The rank of `forwarder` among those that could pass changes of `of` on to `to`; the lowest ones do.
+/// Returns the rank of `forwarder` among the peers that could forward the changes of `of` to `to`. The peers with the
+/// lowest ranks forward them.
 pub(crate) fn forwarder_rank(of: PeerName, to: PeerName, forwarder: PeerName) -> u64 {
     let pair = mix(name_bits(of) ^ name_bits(to).rotate_left(16));
     mix(pair ^ name_bits(forwarder))
@@ -41,7 +43,7 @@ fn name_bits(name: PeerName) -> u64 {
     u64::from_be_bytes([0, 0, a, b, c, d, e, f])
 }
 
-/// Spreads every bit over all: the finisher of SplitMix64.
+/// Mixes the bits so that each input bit affects all output bits: the finaliser of SplitMix64.
 fn mix(bits: u64) -> u64 {
     let bits = bits.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -49,12 +51,12 @@ fn mix(bits: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
-/// How much of a run is known; a peer sends this to request the rest.
+/// The versions up to which a peer has a run. A peer sends this to request the rest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Known {
-    /// All writes up to here are known.
+pub(crate) struct Progress {
+    /// The version up to which all writes have arrived.
     pub(crate) version: u64,
-    /// Tombstones up to here are collected.
+    /// The version up to which tombstones have been collected.
     pub(crate) collected: u64,
 }
 
@@ -65,8 +67,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_and_versions_are_told_apart_and_spread_over_all_buckets() {
-        let mut prints = BTreeSet::new();
+    fn fingerprints_are_distinct_and_runs_spread_over_all_buckets() {
+        let mut fingerprints = BTreeSet::new();
         let mut buckets = BTreeSet::new();
         for n in 0..500_u16 {
             let [high, low] = n.to_be_bytes();
@@ -74,10 +76,10 @@ mod tests {
                 let name = PeerName::from_bytes([2, 0, 0, 0, high, low]);
                 let run = Run { name, generation };
                 buckets.insert(run.bucket());
-                prints.extend((0..5).map(|version| run.print(version)));
+                fingerprints.extend((0..5).map(|version| run.fingerprint(version)));
             }
         }
-        assert_eq!(prints.len(), 500 * 3 * 5);
+        assert_eq!(fingerprints.len(), 500 * 3 * 5);
         assert_eq!(buckets.len(), BUCKETS as usize);
     }
 }

@@ -4,10 +4,10 @@
 //! receiver stores a block only if the run then matches its seal. So whoever passes a run on can hold it back, but not
 //! add, change or leave out an entry, nor claim a version that would make later ones look old.
 //!
-//! Tombstones are not covered, since peers collect them at different times. A peer that was cheated of one cannot bring
-//! others up to date by differences; they notice, and ask it for the whole run.
+//! Tombstones are not covered, since peers collect them at different times. A peer from which one was withheld cannot
+//! update others by differences; they notice, and ask it for the whole run.
 //!
-//! Invariant: where certificates are enforced, each stored run of another peer is one that its peer has had.
+//! Invariant: where certificates are enforced, each stored run of another peer is a state that its author really had.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use weft_trust::{Certificate, Digest, Distrust, Hasher, Member, Purpose, Verify,
 use weft_wire::PeerName;
 
 use crate::key::{CERTIFICATE, Entry, SEAL};
-use crate::message::{Block, Set};
-use crate::partial::Partial;
+use crate::message::{Block, KeyWrite};
+use crate::partial::PartialRun;
 use crate::run::Run;
 use crate::store::Applied;
 use crate::{Event, Gossip};
 
-/// Why a block is not stored.
+/// The reason why a block is not stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rejected {
-    /// Its peer does not belong to the network, which the neighbour may not know yet.
-    Stranger,
-    /// It is not what its peer has written.
+    /// The block's author does not belong to the network, which the neighbour may not know yet.
+    NotMember,
+    /// The block does not match its author's seal, or its certificate is forged.
     Altered,
 }
 
@@ -40,20 +40,29 @@ impl Gossip {
         if let Ok((key, value)) = Entry::Certificate(member.certificate.clone().into()).encode() {
             self.write(&key, &value, now);
         }
+
         if member.is_enforced {
-            let is_stranger =
-                |run: Run, certificate| check_certificate(&member, run, certificate, member.verify).is_err();
-            let strangers: Vec<Run> = (self.store.iter())
-                .filter(|(run, state)| *run != self.us && is_stranger(*run, state.get(CERTIFICATE).flatten()))
-                .map(|(run, _)| run)
-                .collect();
-            strangers.into_iter().for_each(|run| self.expel(run, now));
+            let mut non_members = Vec::new();
+            for (run, state) in self.store.iter() {
+                let certificate = state.get(CERTIFICATE).flatten();
+                if run != self.us && check_certificate(&member, run, certificate, member.verify).is_err() {
+                    non_members.push(run);
+                }
+            }
+            for run in non_members {
+                self.expel(run, now);
+            }
         }
         self.member = Some(member);
-        // A host's run may arrive before the roster that lists it.
-        let neighbours = self.neighbours.iter_mut();
-        let senders: Vec<PeerName> =
-            neighbours.filter_map(|(peer, it)| std::mem::take(&mut it.has_sent_stranger).then_some(*peer)).collect();
+
+        // A host's run may arrive before the roster that lists it, so fetch the rejected runs again.
+        let mut senders = Vec::new();
+        for (peer, neighbour) in &mut self.neighbours {
+            if neighbour.has_sent_non_member {
+                neighbour.has_sent_non_member = false;
+                senders.push(*peer);
+            }
+        }
         for sender in senders {
             self.compare(sender);
         }
@@ -63,21 +72,21 @@ impl Gossip {
         self.forget(run);
         self.events.extend(self.view.expel(run).into_iter().map(Event::Change));
         self.sum = None;
-        self.look_soon(now);
+        self.schedule_pass(now);
     }
 
-    /// Reports the objects that others publish once more, for a caller that judges them otherwise now.
+    /// Reports the objects that others publish again, for a caller whose rules for accepting them have changed.
     pub fn repeat_objects(&mut self) {
         self.events.extend(self.view.objects().map(Event::Change));
     }
 
-    /// Ends our run with a seal, unless it does. Call it before any of its entries are sent.
+    /// Appends a seal to our run, unless the last write is already one. Call this before sending any of our entries.
     pub(crate) fn seal(&mut self, now: Instant) {
         let Some(member) = &self.member else {
             return;
         };
         let own = self.store.own(self.us);
-        let version = own.known().version;
+        let version = own.progress().version;
         if own.version_of(SEAL) != Some(version) {
             let signature = member.key.sign(&digest(self.us, version + 1, own.live()));
             self.write(SEAL, &signature.to_string(), now);
@@ -88,11 +97,12 @@ impl Gossip {
     pub(crate) fn apply_sealed(
         &mut self,
         member: &Member,
-        (from, is_first): (PeerName, bool),
+        from: PeerName,
+        is_first: bool,
         block: &Block<'_>,
         now: Instant,
     ) -> Result<Applied, Rejected> {
-        let ours = self.store.known(block.run).version;
+        let ours = self.store.progress(block.run).version;
         let Some(waiting) = self.neighbours.get_mut(&from).map(|neighbour| &mut neighbour.partial) else {
             return Ok(Applied::Nothing);
         };
@@ -103,16 +113,21 @@ impl Gossip {
         if partial.is_none() && block.since > ours {
             return Ok(Applied::Behind);
         }
+
+        // The seal is in a later block.
         if block.until < block.target {
             if waiting.is_none() && (is_first || partial.is_some()) {
-                *waiting = partial.unwrap_or_else(|| Partial::before(block)).with(block);
+                *waiting = partial.unwrap_or_else(|| PartialRun::starting_at(block)).append(block);
             }
             return Ok(Applied::Behind);
         }
-        match partial.map(|partial| partial.with(block)) {
-            None => self.apply_whole(member, block.clone(), now),
-            Some(Some(partial)) => self.apply_whole(member, partial.whole(), now),
-            Some(None) => Ok(Applied::Full),
+
+        let Some(partial) = partial else {
+            return self.apply_whole(member, block.clone(), now);
+        };
+        match partial.append(block) {
+            Some(complete) => self.apply_whole(member, complete.as_block(), now),
+            None => Ok(Applied::Full),
         }
     }
 
@@ -124,21 +139,27 @@ impl Gossip {
             block.collected = block.until;
             checked = self.check(member, &block);
         }
-        checked.map(|()| self.store.apply(&block, now))
+        checked?;
+        Ok(self.store.apply(&block, now))
     }
 
-    /// Checks the run as it would be with this block.
+    /// Checks the certificate and the seal of the run as it would be after applying this block.
     fn check(&self, member: &Member, block: &Block<'_>) -> Result<(), Rejected> {
-        let live: BTreeMap<&str, Set<'_>> = self.store.preview(block);
-        let shown = live.get(CERTIFICATE).and_then(|set| set.value);
+        let live: BTreeMap<&str, KeyWrite<'_>> = self.store.preview(block);
+        let presented = live.get(CERTIFICATE).and_then(|write| write.value);
         let stored = self.store.get(block.run).and_then(|state| state.get(CERTIFICATE)?);
-        let verify = if shown == stored { assume } else { member.verify };
-        let certificate = check_certificate(member, block.run, shown, verify)?;
-        let seal = live.get(SEAL).filter(|seal| seal.version == block.until);
-        let seal = seal.and_then(|seal| seal.value?.parse().ok()).ok_or(Rejected::Altered)?;
+        // The signatures of a certificate that is already stored need not be verified again.
+        let verify = if presented == stored { assume } else { member.verify };
+        let certificate = check_certificate(member, block.run, presented, verify)?;
+
+        let seal = live
+            .get(SEAL)
+            .filter(|seal| seal.version == block.until)
+            .and_then(|seal| seal.value?.parse().ok())
+            .ok_or(Rejected::Altered)?;
         let digest = digest(block.run, block.until, live.into_values());
         let is_sealed = (member.verify)(&certificate.subject.signing_key, &digest, &seal);
-        is_sealed.then_some(()).ok_or(Rejected::Altered)
+        if is_sealed { Ok(()) } else { Err(Rejected::Altered) }
     }
 }
 
@@ -149,23 +170,23 @@ fn check_certificate(
     verify: Verify,
 ) -> Result<Box<Certificate>, Rejected> {
     let Some(Ok(Some(Entry::Certificate(certificate)))) = value.map(|value| Entry::parse(CERTIFICATE, value)) else {
-        return Err(Rejected::Stranger);
+        return Err(Rejected::NotMember);
     };
     match member.authority.check(&certificate, verify) {
         Ok(()) if certificate.subject.name == run.name => Ok(certificate),
         Ok(()) | Err(Distrust::Forged) => Err(Rejected::Altered),
-        Err(why) => {
-            debug!(peer = %run.name, "a peer's certificate does not count: {why}");
-            Err(Rejected::Stranger)
+        Err(reason) => {
+            debug!(peer = %run.name, "a peer's certificate is not accepted: {reason}");
+            Err(Rejected::NotMember)
         }
     }
 }
 
-/// What the seal with this version signs. The entries are in the order of their keys.
-fn digest<'a>(run: Run, version: u64, live: impl Iterator<Item = Set<'a>>) -> Digest {
-    let hasher = Hasher::new(Purpose::Run).bytes(run.name.to_bytes());
-    let hasher = hasher.number(run.generation).number(version);
-    let add =
-        |hasher: Hasher, set: Set<'_>| hasher.number(set.version).bytes(set.key).bytes(set.value.unwrap_or_default());
-    live.filter(|set| set.key != SEAL).fold(hasher, add).finish()
+/// Returns the digest that the seal with this version signs. The entries must be in the order of their keys.
+fn digest<'a>(run: Run, version: u64, live: impl Iterator<Item = KeyWrite<'a>>) -> Digest {
+    let mut hasher = Hasher::new(Purpose::Run).bytes(run.name.to_bytes()).number(run.generation).number(version);
+    for write in live.filter(|write| write.key != SEAL) {
+        hasher = hasher.number(write.version).bytes(write.key).bytes(write.value.unwrap_or_default());
+    }
+    hasher.finish()
 }

@@ -1,4 +1,4 @@
-//! Several peers in one process, joined by a switch in memory, in virtual time.
+//! Tests of several peers in one process, joined by a simulated switch, in virtual time.
 
 mod forwarders;
 mod hostile;
@@ -15,23 +15,23 @@ use crate::key::tests::info;
 use crate::{Change, Entry, Gossip, Link, MAX_ENTRIES, PublishError, StartError, UNREACHABLE_TIMEOUT};
 
 #[test]
-fn two_peers_know_each_other_at_once() {
+fn two_peers_exchange_their_entries_right_after_connecting() {
     let mut switch = Switch::line(2);
     assert!(switch.until(1, 2, &record("c2", 2), true) < Duration::from_millis(200));
     assert!(switch.until(2, 1, &record("c1", 1), true) < Duration::from_millis(200));
-    let who = Change::Published { peer: name(2), entry: Entry::Peer(info(1)) };
+    let peer_entry = Change::Published { peer: name(2), entry: Entry::Peer(info(1)) };
     let changes = switch.take_changes(1);
-    assert_eq!(changes[..2], [Change::Live { peer: name(2) }, who]);
+    assert_eq!(changes[..2], [Change::Live { peer: name(2) }, peer_entry]);
 }
 
 #[test]
-fn all_of_a_line_know_all_soon_after_it_is_joined() {
+fn all_peers_in_a_line_learn_of_each_other_within_a_second() {
     let mut switch = Switch::line(5);
     switch.run_secs(1);
     for n in 1..=5 {
-        assert_eq!(switch.known(n).len(), 4, "{n}");
+        assert_eq!(switch.live_peers(n).len(), 4, "{n}");
     }
-    switch.assert_rest();
+    switch.assert_quiet();
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_change_crosses_a_line_of_five_in_a_quarter_of_a_second() {
 }
 
 #[test]
-fn a_value_replaces_the_one_before_and_the_same_is_not_told_again() {
+fn a_new_value_is_reported_once_even_if_published_twice() {
     let mut switch = Switch::line(2);
     switch.run_secs(1);
     let after = link(name(2), false);
@@ -58,12 +58,11 @@ fn a_value_replaces_the_one_before_and_the_same_is_not_told_again() {
     switch.publish(1, &after);
     switch.publish(1, &after);
     switch.until(2, 1, &after, true);
-    let told = Change::Published { peer: name(1), entry: after };
-    assert_eq!(switch.take_changes(2), [told]);
+    assert_eq!(switch.take_changes(2), [Change::Published { peer: name(1), entry: after }]);
 }
 
 #[test]
-fn what_a_restarted_peer_still_has_is_never_withdrawn() {
+fn entries_that_a_restarted_peer_keeps_are_never_withdrawn() {
     let mut switch = Switch::line(3);
     switch.run_secs(10);
     switch.kill(1);
@@ -90,7 +89,7 @@ fn what_a_restarted_peer_still_has_is_never_withdrawn() {
 }
 
 #[test]
-fn what_a_restarted_peer_has_no_more_is_withdrawn() {
+fn entries_that_a_restarted_peer_dropped_are_withdrawn() {
     let mut switch = Switch::line(2);
     switch.run_secs(5);
     switch.kill(1);
@@ -98,23 +97,27 @@ fn what_a_restarted_peer_has_no_more_is_withdrawn() {
     switch.connect(1, 2);
     let took = switch.until(2, 1, &record("c1", 1), false);
     assert!(took < Duration::from_millis(200), "{took:?}");
-    assert_eq!(switch.known(2), [name(1)]);
+    assert_eq!(switch.live_peers(2), [name(1)]);
 }
 
-#[test]
-fn a_restart_with_more_than_fits_a_message_withdraws_nothing() {
-    let many = |n: u32| Entry::Name {
+/// Returns a DNS record whose name and container id look random, and are distinct for each `n`.
+fn scattered_record(n: u32) -> Entry {
+    Entry::Name {
         fqdn: format!("{:016x}", u64::from(n).wrapping_mul(0x9e37_79b9_7f4a_7c15)),
         container: format!("{:016x}", u64::from(n).wrapping_mul(0xd6e8_feb8_6659_fd93)),
         addr: (n + 0x0a20_0000).to_be_bytes().into(),
         primary: false,
-    };
-    let names: Vec<Entry> = (0..6000).map(many).collect();
+    }
+}
+
+#[test]
+fn a_restart_with_more_entries_than_fit_one_message_withdraws_nothing() {
+    let names: Vec<Entry> = (0..6000).map(scattered_record).collect();
     let mut switch = Switch::new();
     switch.start(1, 1, names.clone());
     switch.start(2, 1, vec![]);
     switch.connect(1, 2);
-    let took = switch.until(2, 1, &many(5999), true);
+    let took = switch.until(2, 1, &scattered_record(5999), true);
     assert!(took < Duration::from_secs(1), "{took:?}");
     switch.run_secs(1);
     let (_, bytes) = switch.take_traffic();
@@ -125,13 +128,12 @@ fn a_restart_with_more_than_fits_a_message_withdraws_nothing() {
     switch.start(1, 2, names);
     switch.connect(1, 2);
     switch.until(2, 1, &Entry::Peer(info(2)), true);
-    switch.assert_rest();
-    let withdrawn = |change: &Change| matches!(change, Change::Withdrawn { .. });
-    assert!(!switch.take_changes(2).iter().any(withdrawn));
+    switch.assert_quiet();
+    assert!(!switch.take_changes(2).iter().any(|change| matches!(change, Change::Withdrawn { .. })));
 }
 
 #[test]
-fn a_peer_out_of_reach_is_dead_after_fifteen_seconds() {
+fn an_unreachable_peer_is_dead_after_fifteen_seconds() {
     let mut switch = Switch::line(3);
     switch.run_secs(30);
     switch.kill(1);
@@ -148,19 +150,19 @@ fn a_peer_out_of_reach_is_dead_after_fifteen_seconds() {
     for n in [2, 3] {
         assert_eq!(switch.take_changes(n), []);
     }
-    switch.assert_rest();
+    switch.assert_quiet();
 }
 
 #[test]
 fn a_peer_that_leaves_is_gone_at_once_and_needs_no_answer() {
     let mut switch = Switch::line(3);
     switch.run_secs(10);
-    // From here on it hears nothing.
+    // From here on peer 1 receives nothing.
     switch.cut_one_way(2, 1);
     switch.withdraw_all(1);
     let took = switch.until(3, 1, &record("c1", 1), false);
     assert!(took < Duration::from_millis(150), "{took:?}");
-    assert_eq!(switch.known(3), [name(2)]);
+    assert_eq!(switch.live_peers(3), [name(2)]);
     switch.kill(1);
     switch.run_secs(1);
     switch.take_changes(3);
@@ -182,7 +184,7 @@ fn a_peer_that_left_may_come_back() {
 }
 
 #[test]
-fn halves_parted_for_long_know_all_of_each_other_again() {
+fn both_sides_converge_after_a_long_partition() {
     for parted in [30, 400] {
         let mut switch = Switch::line(4);
         switch.run_secs(10);
@@ -190,19 +192,19 @@ fn halves_parted_for_long_know_all_of_each_other_again() {
         switch.run_secs(parted);
         switch.withdraw(1, &record("c1", 1));
         switch.publish(1, &record("late", 12));
-        assert_eq!(switch.known(4), [name(3)]);
+        assert_eq!(switch.live_peers(4), [name(3)]);
         switch.run_secs(parted);
         switch.connect(2, 3);
         let took = switch.until(4, 1, &record("late", 12), true);
         assert!(took < Duration::from_secs(1), "{took:?}");
         assert!(!switch.knows(4, 1, &record("c1", 1)));
         switch.until(1, 4, &record("c4", 4), true);
-        switch.assert_rest();
+        switch.assert_quiet();
     }
 }
 
 #[test]
-fn a_joiner_does_not_hear_of_the_dead() {
+fn a_new_peer_does_not_learn_of_dead_peers() {
     let mut switch = Switch::line(3);
     switch.run_secs(10);
     switch.kill(1);
@@ -210,11 +212,11 @@ fn a_joiner_does_not_hear_of_the_dead() {
     switch.start(9, 1, vec![]);
     switch.connect(9, 3);
     switch.run_secs(30);
-    assert_eq!(switch.known(9), [name(2), name(3)]);
+    assert_eq!(switch.live_peers(9), [name(2), name(3)]);
 }
 
 #[test]
-fn what_one_that_was_away_remembers_brings_nobody_back() {
+fn stale_entries_of_a_reconnecting_peer_do_not_revive_a_dead_peer() {
     let mut switch = Switch::mesh(4);
     switch.run_secs(5);
     for n in 1..=3 {
@@ -223,30 +225,29 @@ fn what_one_that_was_away_remembers_brings_nobody_back() {
     switch.run_secs(1);
     switch.kill(1);
     switch.run_secs(60);
-    assert_eq!(switch.known(4), []);
+    assert_eq!(switch.live_peers(4), []);
     for n in 2..=4 {
         switch.take_changes(n);
     }
     switch.connect(2, 4);
-    // The third has nothing new to say, nor has anybody told it anything.
+    // Peer 3 has no new entries, so only an advertisement can make it reachable again.
     for (here, there) in [(4, 3), (3, 4)] {
         let took = switch.until(here, there, &Entry::Peer(info(1)), true);
         assert!(took < Duration::from_millis(500), "{took:?}");
     }
     switch.run_secs(30);
     for n in 2..=4 {
-        let is_back = |c: &Change| matches!(c, Change::Live { peer } if *peer == name(1));
-        assert!(!switch.take_changes(n).iter().any(is_back), "at {n}");
+        assert!(!switch.take_changes(n).contains(&Change::Live { peer: name(1) }), "at {n}");
     }
-    switch.assert_rest();
+    switch.assert_quiet();
 }
 
 #[test]
-fn a_restarted_peer_whose_old_connection_was_not_missed_hears_all_at_once() {
+fn a_peer_that_restarts_unnoticed_receives_all_entries_at_once() {
     for n in [1, 3] {
         let mut switch = Switch::line(3);
         switch.run_secs(10);
-        switch.comes_anew(n, 2, 2);
+        switch.restart_unnoticed(n, 2, 2);
         let other = 4 - n;
         let entry = record(&format!("c{other}"), other as u8);
         let took = switch.until(n, other, &entry, true);
@@ -257,7 +258,7 @@ fn a_restarted_peer_whose_old_connection_was_not_missed_hears_all_at_once() {
 }
 
 #[test]
-fn what_is_lost_on_the_way_is_repaired() {
+fn anti_entropy_repairs_lost_messages() {
     let mut switch = Switch::line(4);
     switch.loss = 3;
     for n in 0..40 {
@@ -270,32 +271,31 @@ fn what_is_lost_on_the_way_is_repaired() {
     let took = switch.until(4, 1, &last, true);
     assert!(took < Duration::from_secs(40), "{took:?}");
     switch.loss = 0;
-    switch.assert_rest();
+    switch.assert_quiet();
     assert_eq!(switch.peers[&name(4)].table.peers[&name(1)].len(), 4);
 }
 
-/// Two that reach each other by frames alone, over a third, hear of each other from the third.
+/// Peers 1 and 3 have only a relayed link, so peer 2 must forward their changes.
 #[test]
-fn what_is_relayed_carries_no_gossip() {
+fn a_relayed_link_is_not_used_for_gossip_or_reachability() {
     let mut switch = Switch::line(3);
-    for (one, other) in [(1, 3), (3, 1)] {
-        let Entry::Link(to, link) = link(name(other), true) else { unreachable!("a link is one") };
-        let relayed = true;
-        switch.publish(one, &Entry::Link(to, Link { relayed, ..link }));
+    for (here, there) in [(1, 3), (3, 1)] {
+        let Entry::Link(to, link) = link(name(there), true) else { unreachable!("`link` returns a link entry") };
+        switch.publish(here, &Entry::Link(to, Link { relayed: true, ..link }));
     }
     switch.run_secs(20);
     let entry = record("web", 9);
     switch.publish(1, &entry);
     let took = switch.until(3, 1, &entry, true);
     assert!(took < Duration::from_millis(250), "{took:?}");
-    // Nor is anybody within reach by it.
+    // A relayed link does not make a peer reachable either.
     switch.cut(1, 2);
     switch.run(UNREACHABLE_TIMEOUT + Duration::from_secs(3));
-    assert_eq!(switch.known(3), [name(2)]);
+    assert_eq!(switch.live_peers(3), [name(2)]);
 }
 
 #[test]
-fn many_peers_in_a_sparse_mesh_find_the_part_that_differs() {
+fn a_large_sparse_mesh_finds_one_missed_change_with_little_traffic() {
     let mut switch = Switch::apart(120);
     for n in 1..=120_u16 {
         for step in [1, 17, 53] {
@@ -304,10 +304,11 @@ fn many_peers_in_a_sparse_mesh_find_the_part_that_differs() {
     }
     switch.run_secs(5);
     for n in 1..=120 {
-        assert_eq!(switch.known(n).len(), 119, "{n}");
+        assert_eq!(switch.live_peers(n).len(), 119, "{n}");
     }
-    switch.assert_rest();
-    // One that all is lost for hears of a change by comparison alone.
+    switch.assert_quiet();
+
+    // Peer 120 loses all messages, so it learns of the change only by comparing checksums.
     let entry = record("x", 1);
     for other in 1..=120 {
         switch.cut_one_way(other, 120);
@@ -326,7 +327,7 @@ fn many_peers_in_a_sparse_mesh_find_the_part_that_differs() {
 }
 
 #[test]
-fn what_others_could_not_take_is_not_published() {
+fn an_oversized_entry_is_not_published() {
     let mut switch = Switch::line(2);
     let now = switch.now;
     let mut big = info(1);
@@ -341,7 +342,7 @@ fn what_others_could_not_take_is_not_published() {
 }
 
 #[test]
-fn a_peer_publishes_no_more_than_others_show() {
+fn a_peer_cannot_publish_more_than_the_entry_limit() {
     let now = crate::clock::start();
     let mut entries: Vec<_> = (0..MAX_ENTRIES).map(|n| record(&n.to_string(), 1)).collect();
     let mut gossip = Gossip::new(name(1), 1, entries.clone(), now).unwrap();
@@ -359,23 +360,23 @@ fn a_peer_publishes_no_more_than_others_show() {
 }
 
 #[test]
-fn a_peer_that_only_one_end_tells_of_is_not_shown() {
+fn a_link_published_by_only_one_end_does_not_make_a_peer_reachable() {
     let mut switch = Switch::line(3);
     switch.run_secs(1);
-    // Nobody else tells of a connection with the fourth, and what it says came over the second.
+    // Peer 4 claims a link to peer 2, which peer 2 does not publish. Its only real link is to peer 3.
     switch.start(4, 1, vec![link(name(2), true)]);
     switch.publish(2, &link(name(5), true));
     switch.connect(4, 3);
     switch.run_secs(1);
-    assert_eq!(switch.known(1), [name(2), name(3), name(4)]);
+    assert_eq!(switch.live_peers(1), [name(2), name(3), name(4)]);
     switch.withdraw(3, &link(name(4), true));
     switch.run_secs(20);
-    assert_eq!(switch.known(1), [name(2), name(3)]);
-    assert_eq!(switch.known(3), [name(1), name(2), name(4)], "its neighbour sees it");
+    assert_eq!(switch.live_peers(1), [name(2), name(3)]);
+    assert_eq!(switch.live_peers(3), [name(1), name(2), name(4)], "its neighbour sees it");
 }
 
 #[test]
-fn who_asks_many_for_much_is_told_different_runs() {
+fn a_new_peer_receives_different_runs_from_each_neighbour() {
     let mut switch = Switch::new();
     let text = "x".repeat(200);
     for n in 1..=80 {
@@ -392,16 +393,16 @@ fn who_asks_many_for_much_is_told_different_runs() {
         switch.connect(900, n);
     }
     switch.run_secs(1);
-    assert_eq!(switch.known(900).len(), 80);
+    assert_eq!(switch.live_peers(900).len(), 80);
     let (_, bytes) = switch.take_traffic();
     let all = 80 * 30 * 250;
     assert!(bytes < 3 * all, "{bytes} bytes for {all}");
-    switch.assert_rest();
+    switch.assert_quiet();
 }
 
-/// Halves of every kind come together: what was changed, withdrawn, started again and left meanwhile.
+/// Peers publish, withdraw, disconnect, die and restart at random, with message loss, and are then all connected.
 #[test]
-fn a_cluster_in_turmoil_agrees_once_it_is_over() {
+fn a_cluster_converges_after_random_changes_partitions_and_restarts() {
     for seed in 1..=10_u64 {
         let mut random = seed;
         let mut pick = move |below: u64| {
@@ -426,13 +427,13 @@ fn a_cluster_in_turmoil_agrees_once_it_is_over() {
                 3 => {
                     let generation = &mut generations[usize::from(n)];
                     *generation += 1;
-                    let (generation, entries) = (*generation, vec![record("again", 1)]);
-                    switch.start(n, generation, entries);
+                    switch.start(n, *generation, vec![record("again", 1)]);
                 }
                 _ => switch.loss = pick(4) * 2,
             }
             switch.run(Duration::from_millis(pick(9_000)));
         }
+
         switch.loss = 0;
         for n in 1..=8 {
             if !switch.peers.contains_key(&name(n)) {
@@ -446,11 +447,11 @@ fn a_cluster_in_turmoil_agrees_once_it_is_over() {
         switch.run_secs(20);
         for n in 1..=8 {
             for other in (1..=8).filter(|other| *other != n) {
-                let said = switch.peer(other).gossip.says();
+                let published = switch.peer(other).gossip.published_entries();
                 let shown = switch.peers[&name(n)].table.peers.get(&name(other)).cloned();
-                assert_eq!(shown, Some(said), "seed {seed}: {other} at {n}");
+                assert_eq!(shown, Some(published), "seed {seed}: {other} at {n}");
             }
         }
-        switch.assert_rest();
+        switch.assert_quiet();
     }
 }

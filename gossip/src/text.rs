@@ -4,12 +4,12 @@
 //! hex digits; what separates parts (`/`, space, `=`, `,`) is never in that set, so splitting needs no
 //! care. Invariant: `unescape(escape(s)) == s`.
 
-/// Bytes that stand for themselves.
+/// Returns whether a byte is written without escaping.
 fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b':')
 }
 
-/// Writes `text` so that it has no separator and nothing outside ASCII.
+/// Escapes `text` so that it has no separator and nothing outside ASCII.
 pub(crate) fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for byte in text.bytes() {
@@ -24,7 +24,7 @@ pub(crate) fn escape(text: &str) -> String {
     out
 }
 
-/// Reads what [`escape`] wrote; `None` if it cannot have written this.
+/// Reverses [`escape`]. Returns `None` for a bad escape sequence, an unescaped special byte, or invalid UTF-8.
 pub(crate) fn unescape(text: &str) -> Option<String> {
     let mut bytes = text.bytes();
     let mut out = Vec::with_capacity(text.len());
@@ -47,7 +47,7 @@ fn hex_value(digit: u8) -> Option<u8> {
     }
 }
 
-/// Whether it is all lowercase hex digits.
+/// Returns whether the text consists only of lowercase hex digits.
 pub(crate) fn is_hex(text: &str) -> bool {
     text.bytes().all(|digit| hex_value(digit).is_some())
 }
@@ -62,12 +62,13 @@ impl<'a> Fields<'a> {
         Self(value)
     }
 
-    /// The first field called `name`.
+    /// Returns the value of the first field called `name`.
     pub(crate) fn find(&self, name: &str) -> Option<&'a str> {
         self.0
             .split(' ')
             .filter_map(|pair| pair.split_once('='))
-            .find_map(|(field, value)| (field == name).then_some(value))
+            .find(|(field, _)| *field == name)
+            .map(|(_, value)| value)
     }
 }
 
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_was_not_escaped_by_us_is_refused() {
+    fn wrongly_escaped_text_is_rejected() {
         for text in ["a/b", "a b", "%", "%2", "%zz", "%2F", "é", "%ff"] {
             assert_eq!(unescape(text), None, "{text}");
         }

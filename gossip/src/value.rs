@@ -16,135 +16,138 @@ use weft_wire::{Nickname, PeerUid};
 
 use crate::text::{Fields, escape, is_hex, unescape};
 
-/// Who a peer is and where it can be reached.
+/// A peer's description of itself: its identity, its settings and the addresses at which it can be dialled.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Its human-readable name.
+    /// The peer's human-readable name.
     pub nickname: Nickname,
-    /// The number of this run of it.
+    /// The identifier of the peer's current run.
     pub uid: PeerUid,
-    /// The port it listens on, TCP and UDP.
+    /// The TCP and UDP port that the peer listens on.
     pub port: u16,
-    /// Underlay addresses it may be dialled at, at most [`PeerInfo::MAX_ADDRESSES`].
+    /// The underlay addresses at which the peer may be dialled, at most [`PeerInfo::MAX_ADDRESSES`].
     pub addresses: Vec<SocketAddr>,
-    /// The addresses of its network cards, at most [`PeerInfo::MAX_CARDS`]. Release 0.2.0 does not say, and keeps no list
-    /// of paths.
+    /// The addresses of the peer's network interfaces, at most [`PeerInfo::MAX_CARDS`]. `None` for release 0.2.0, which
+    /// keeps no list of paths.
     pub cards: Option<Vec<IpAddr>>,
-    /// MTU of its default network, in bytes.
+    /// The MTU of the peer's default network, in bytes.
     pub mtu: u16,
-    /// The program's version, for people; at most [`PeerInfo::MAX_VERSION`] bytes.
+    /// The peer's version of weft, for display; at most [`PeerInfo::MAX_VERSION`] bytes.
     pub version: String,
-    /// When this run started, Unix seconds.
+    /// The start time of the peer's current run, in Unix seconds.
     pub started: u64,
-    /// Which node of which Kubernetes cluster it runs on, as `CLUSTER/NODE`; at most [`PeerInfo::MAX_NODE`] bytes.
+    /// The Kubernetes cluster and node that the peer runs on, as `CLUSTER/NODE`; at most [`PeerInfo::MAX_NODE`] bytes.
     pub node: Option<String>,
-    /// Its default range of each family; none if it has no range or does not publish it.
+    /// The peer's default range of each address family; empty if it has no range or does not publish it.
     pub ranges: Vec<DefaultRange>,
-    /// What a certificate for it would name, while it has none. Release 0.2.0 does not say.
+    /// The name and keys that a certificate for the peer would contain, while it has none. `None` for release 0.2.0.
     pub subject: Option<Box<Subject>>,
 }
 
 /// The range from which a peer's containers get addresses by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DefaultRange {
-    /// Its first address.
+    /// The first address of the range.
     pub first: IpAddr,
-    /// Its prefix length, which the reader has to check.
+    /// The prefix length of the range. Parsing does not validate it, so the caller must.
     pub prefix: u8,
 }
 
-/// One connection as one of its ends sees it.
+/// The state of a link, as one of its two ends publishes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
-    /// Whether frames may flow as far as this end is concerned.
+    /// True if this end lets frames flow over the link.
     pub established: bool,
-    /// Whether this end dialled.
+    /// True if this end dialled the connection.
     pub outbound: bool,
     /// The other end's address.
     pub address: SocketAddr,
-    /// Where the other end's datagrams come from, if that is another address.
+    /// The source address of the other end's datagrams, if it differs from `address`.
     pub datagrams: Option<SocketAddr>,
-    /// Whether its control messages go over other peers.
+    /// True if the link's control connection is tunnelled through other peers.
     pub relayed: bool,
-    /// How much worse than a perfect link it is, in milliseconds. Release 0.2.0 does not say.
+    /// The link's routing cost: how much worse it is than a perfect link, in milliseconds. `None` for release 0.2.0.
     pub cost: Option<u16>,
 }
 
-/// What a peer publishes about a MAC on its host.
+/// The registration and IP addresses that a peer publishes for a MAC on its host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binding {
-    /// Whether it belongs to a container that was attached there, rather than being merely seen.
+    /// True if the MAC belongs to a container that weft attached on that host, and false if it was only learned.
     pub registered: bool,
-    /// The IP addresses it has as far as is known, at most [`Binding::MAX_ADDRESSES`].
+    /// The known IP addresses of the MAC, at most [`Binding::MAX_ADDRESSES`].
     pub addresses: Vec<IpAddr>,
 }
 
-/// What a peer publishes about a password. Every peer has one already, or it would not receive another.
+/// A cluster password as a peer publishes it. Only peers that already have a password receive this entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PasswordEntry {
-    /// The key made from it; none once it is removed.
+    /// The key derived from the password; `None` once the password is removed.
     pub key: Option<SecretKey>,
-    /// When it was added or removed, Unix seconds.
+    /// The time at which the password was added or removed, in Unix seconds.
     pub since: u64,
 }
 
 /// A revision of an object, as stored and published.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Revision {
-    /// When it was applied or removed, Unix seconds; later than the revision before.
+    /// The time at which the object was applied or removed, in Unix seconds; later than the previous revision's.
     pub since: u64,
-    /// The object; none once it is removed.
+    /// The object as JSON; `None` once the object is removed.
     pub manifest: Option<Arc<str>>,
-    /// The times of the revisions that it follows, the latest first, and 0 for the time before the object existed. At most
-    /// [`Revision::MAX_AFTER`]; none if they are not known.
+    /// The times of the preceding revisions, the latest first, and 0 for the time before the object existed. At most
+    /// [`Revision::MAX_AFTER`]; empty if they are not known.
     pub after: Vec<u64>,
     /// An admin's signature, in a network with certificates.
     pub signature: Option<Arc<AdminSignature>>,
 }
 
 impl Revision {
-    /// How many earlier revisions one names.
+    /// The most earlier revisions that [`Revision::after`] lists.
     pub const MAX_AFTER: usize = 8;
 
-    /// What revisions of one object are ordered by. Release 0.2.0 and the state file drop [`Revision::after`], so it has no
-    /// part in that. Of one time, a network key's comes last: so the key signs a revision anew without a new time, by
-    /// which it could overrule a change that it has not heard of.
+    /// Returns the key by which the revisions of one object are ordered; the greatest wins.
+    ///
+    /// Release 0.2.0 and the state file drop [`Revision::after`], so that field is not part of the key. Among revisions
+    /// with the same time, one signed by a network key wins. A network key can therefore sign a revision again without
+    /// giving it a new time, which could overrule a change that its host has not yet received.
     pub fn version(&self) -> (u64, Option<Reverse<PublicKey>>, Option<&str>) {
-        let key = self.signature.as_ref().and_then(|it| it.signer.network_key());
+        let key = self.signature.as_ref().and_then(|signature| signature.signer.network_key());
         (self.since, key.map(Reverse), self.manifest.as_deref())
     }
 
-    /// Whether it is certain that this revision was made without knowing the one of that time.
+    /// Returns whether this revision was certainly created without knowledge of the revision with the time `since`.
     pub fn overlooks(&self, since: u64) -> bool {
-        !self.after.contains(&since) && self.after.last().is_some_and(|first| *first < since)
+        !self.after.contains(&since) && self.after.last().is_some_and(|oldest| *oldest < since)
     }
 }
 
-/// What a peer publishes for the frames and messages that others relay.
+/// The keys that a peer publishes for the frames and messages that others relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RelayKeys {
-    /// Its public X25519 keys: the one that it sends with, and the next one.
+    /// The peer's public X25519 keys: the one that it sends with, and the next one.
     pub keys: [[u8; 32]; 2],
-    /// Whether it seals its messages with them too. Release 0.2.0 signs those.
+    /// True if the peer also seals its relayed messages with these keys. Release 0.2.0 signs its messages instead.
     pub seals_messages: bool,
 }
 
-/// What a peer of a network with certificates says of its trust.
+/// The trust state that a peer publishes in a network with certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrustEntry {
-    /// The network keys that it trusts, at most [`TrustEntry::MAX_KEYS`].
+    /// The network keys that the peer trusts, at most [`TrustEntry::MAX_KEYS`].
     pub keys: BTreeSet<PublicKey>,
-    /// The rotations that have led to them, the oldest first, while another peer has other keys.
+    /// The key rotations that led to `keys`, the oldest first. They are published only while another peer has other
+    /// keys.
     pub successions: Vec<Succession>,
-    /// Whether it is being reset, and asks admins to end its certificate.
+    /// True if the peer is being reset, and asks the admins to revoke its certificate.
     pub is_leaving: bool,
 }
 
-/// The keys of labels that a peer asks for.
+/// The keys of the container labels that a peer asks all others to publish.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WantedLabels(pub BTreeSet<String>);
 
-/// What a peer publishes about one of its containers, if policies need it.
+/// The labels and addresses that a peer publishes for one of its containers, if policies need them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerEntry {
     /// The labels that policies ask for. No key holds a `=`.
@@ -153,16 +156,16 @@ pub struct ContainerEntry {
     pub addresses: Vec<IpAddr>,
 }
 
-/// What a peer publishes about a gateway that it may carry.
+/// The status that a peer publishes for a gateway for which it may be the active host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CarrierEntry {
-    /// Whether it could take over now; without trouble it will soon.
+    /// True if the peer could take over the gateway now. A peer that is not ready and has no error will be ready soon.
     pub ready: bool,
-    /// Whether it carries it.
+    /// True if the peer is the gateway's active host.
     pub carries: bool,
-    /// When it last began or ceased to, Unix seconds.
+    /// The time at which the peer last became, or ceased to be, the active host, in Unix seconds.
     pub since: u64,
-    /// Why it cannot carry it, if so.
+    /// The error that keeps the peer from being the active host, if any.
     pub trouble: Option<String>,
 }
 
@@ -171,12 +174,12 @@ pub struct CarrierEntry {
 pub struct SecretKey(String);
 
 impl SecretKey {
-    /// Reads one.
+    /// Parses a key of 64 lowercase hex digits.
     pub fn parse(text: &str) -> Option<Self> {
-        (text.len() == 64 && is_hex(text)).then(|| Self(text.to_owned()))
+        if text.len() == 64 && is_hex(text) { Some(Self(text.to_owned())) } else { None }
     }
 
-    /// Its digits.
+    /// Returns the key as hex digits.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -188,16 +191,16 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// Why a text is not a valid entry. Such entries are skipped and counted.
+/// The reason why a key and value are not a valid entry. Such entries are skipped and counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ParseEntryError {
-    /// The key starts like one of ours, but its parts are wrong or spelt another way.
+    /// The key is of a known kind, but is malformed or not in its canonical spelling.
     #[error("the key is not one this version writes")]
     Key,
-    /// A field is not there.
+    /// A required field is missing.
     #[error("the field {0} is missing")]
     Missing(&'static str),
-    /// A field does not hold what it should.
+    /// A field has an invalid value.
     #[error("the field {0} cannot be read")]
     Field(&'static str),
     /// The key or value is longer than `MAX_KEY` or `MAX_VALUE`.
@@ -218,9 +221,9 @@ impl fmt::Display for PeerInfo {
             self.started,
         )?;
         write_list(f, &self.addresses)?;
-        if let Some(cards) = &self.cards {
+        if let Some(interface_addresses) = &self.cards {
             f.write_str(" cards=")?;
-            write_list(f, cards)?;
+            write_list(f, interface_addresses)?;
         }
         if !self.ranges.is_empty() {
             f.write_str(" ranges=")?;
@@ -239,7 +242,7 @@ impl fmt::Display for PeerInfo {
 impl PeerInfo {
     /// The most addresses that a peer publishes for itself.
     pub const MAX_ADDRESSES: usize = 64;
-    /// The most addresses of cards.
+    /// The most network interface addresses that a peer publishes.
     pub const MAX_CARDS: usize = 8;
     /// The longest version text, in bytes.
     pub const MAX_VERSION: usize = 64;
@@ -289,17 +292,18 @@ impl FromStr for DefaultRange {
     type Err = ParseEntryError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let range = text.split_once('/').and_then(|(first, prefix)| {
-            let (first, prefix) = (first.parse().ok()?, prefix.parse().ok()?);
-            Some(Self { first, prefix })
-        });
-        range.ok_or(ParseEntryError::Field("ranges"))
+        let (first, prefix) = text.split_once('/').ok_or(ParseEntryError::Field("ranges"))?;
+        match (first.parse(), prefix.parse()) {
+            (Ok(first), Ok(prefix)) => Ok(Self { first, prefix }),
+            _ => Err(ParseEntryError::Field("ranges")),
+        }
     }
 }
 
 impl fmt::Display for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (established, outbound) = (u8::from(self.established), u8::from(self.outbound));
+        let established = u8::from(self.established);
+        let outbound = u8::from(self.outbound);
         let address = self.address;
         write!(f, "established={established} outbound={outbound} address={address}")?;
         if let Some(cost) = self.cost {
@@ -360,8 +364,11 @@ impl fmt::Display for PasswordEntry {
 
 impl PasswordEntry {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        let secret = |key| SecretKey::parse(key).ok_or(ParseEntryError::Field("key"));
-        Ok(Self { key: fields.find("key").map(secret).transpose()?, since: parsed(fields, "since")? })
+        let key = match fields.find("key") {
+            Some(digits) => Some(SecretKey::parse(digits).ok_or(ParseEntryError::Field("key"))?),
+            None => None,
+        };
+        Ok(Self { key, since: parsed(fields, "since")? })
     }
 }
 
@@ -401,16 +408,15 @@ impl fmt::Display for WantedLabels {
 
 impl WantedLabels {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        let keys = required(fields, "keys")?.split(',').filter(|key| !key.is_empty());
-        let keys: Option<_> = keys.map(unescape).collect();
+        let keys: Option<_> =
+            required(fields, "keys")?.split(',').filter(|key| !key.is_empty()).map(unescape).collect();
         keys.map(Self).ok_or(ParseEntryError::Field("keys"))
     }
 }
 
 impl fmt::Display for ContainerEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let labels = self.labels.iter();
-        let labels: Vec<_> = labels.map(|(k, v)| escape(&format!("{k}={v}"))).collect();
+        let labels: Vec<_> = self.labels.iter().map(|(key, value)| escape(&format!("{key}={value}"))).collect();
         f.write_str("labels=")?;
         write_list(f, &labels)?;
         f.write_str(" addresses=")?;
@@ -420,26 +426,21 @@ impl fmt::Display for ContainerEntry {
 
 impl ContainerEntry {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        let labels = required(fields, "labels")?.split(',');
-        let labels = labels.filter(|label| !label.is_empty()).map(|label| {
-            let label = unescape(label)?;
-            let (key, value) = label.split_once('=')?;
-            Some((key.to_owned(), value.to_owned()))
-        });
-        let labels: Option<_> = labels.collect();
-        Ok(Self {
-            labels: labels.ok_or(ParseEntryError::Field("labels"))?,
-            addresses: parse_list(fields, "addresses", Binding::MAX_ADDRESSES)?,
-        })
+        let mut labels = BTreeMap::new();
+        for escaped in required(fields, "labels")?.split(',').filter(|label| !label.is_empty()) {
+            let label = unescape(escaped).ok_or(ParseEntryError::Field("labels"))?;
+            let (key, value) = label.split_once('=').ok_or(ParseEntryError::Field("labels"))?;
+            labels.insert(key.to_owned(), value.to_owned());
+        }
+        Ok(Self { labels, addresses: parse_list(fields, "addresses", Binding::MAX_ADDRESSES)? })
     }
 }
 
 impl fmt::Display for CarrierEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (ready, carries) = (u8::from(self.ready), u8::from(self.carries));
-        write!(f, "ready={ready} carries={carries} since={}", self.since)?;
+        write!(f, "ready={} carries={} since={}", u8::from(self.ready), u8::from(self.carries), self.since)?;
         match &self.trouble {
-            Some(trouble) => write!(f, " trouble={}", escape(trouble)),
+            Some(error) => write!(f, " trouble={}", escape(error)),
             None => Ok(()),
         }
     }
@@ -466,14 +467,15 @@ impl fmt::Display for RelayKeys {
 
 impl RelayKeys {
     pub(crate) fn parse(fields: &Fields<'_>) -> Result<Self, ParseEntryError> {
-        let key = |text| unhex(text)?.try_into().ok();
-        let both = required(fields, "keys")?.split_once(',');
         Ok(Self {
-            keys: both
-                .and_then(|(first, next)| Some([key(first)?, key(next)?]))
-                .ok_or(ParseEntryError::Field("keys"))?,
+            keys: Self::parse_key_pair(required(fields, "keys")?).ok_or(ParseEntryError::Field("keys"))?,
             seals_messages: optional(fields, "messages", flag)?.unwrap_or(false),
         })
+    }
+
+    fn parse_key_pair(text: &str) -> Option<[[u8; 32]; 2]> {
+        let (current, next) = text.split_once(',')?;
+        Some([unhex(current)?.try_into().ok()?, unhex(next)?.try_into().ok()?])
     }
 }
 
@@ -539,21 +541,31 @@ fn parsed<T: FromStr>(fields: &Fields<'_>, name: &'static str) -> Result<T, Pars
     value.parse().map_err(|_| ParseEntryError::Field(name))
 }
 
-/// Items with commas between.
+/// Writes the items, separated by commas.
 fn write_list<T: fmt::Display>(f: &mut fmt::Formatter<'_>, items: &[T]) -> fmt::Result {
-    for (at, item) in items.iter().enumerate() {
-        write!(f, "{}{item}", if at == 0 { "" } else { "," })?;
+    for (index, item) in items.iter().enumerate() {
+        if index > 0 {
+            f.write_str(",")?;
+        }
+        write!(f, "{item}")?;
     }
     Ok(())
 }
 
-/// At most `most` items with commas between.
-fn parse_list<T: FromStr>(fields: &Fields<'_>, name: &'static str, most: usize) -> Result<Vec<T>, ParseEntryError> {
-    let items = required(fields, name)?.split(',');
-    let items = items.filter(|item| !item.is_empty()).take(most + 1);
-    let items: Option<Vec<T>> = items.map(|item| item.parse().ok()).collect();
-    let items = items.filter(|items| items.len() <= most);
-    items.ok_or(ParseEntryError::Field(name))
+/// Parses a field that holds at most `max_items` items, separated by commas.
+fn parse_list<T: FromStr>(
+    fields: &Fields<'_>,
+    name: &'static str,
+    max_items: usize,
+) -> Result<Vec<T>, ParseEntryError> {
+    let mut items = Vec::new();
+    for item in required(fields, name)?.split(',').filter(|item| !item.is_empty()) {
+        if items.len() == max_items {
+            return Err(ParseEntryError::Field(name));
+        }
+        items.push(item.parse().map_err(|_| ParseEntryError::Field(name))?);
+    }
+    Ok(items)
 }
 
 fn flag(fields: &Fields<'_>, name: &'static str) -> Result<bool, ParseEntryError> {
@@ -564,5 +576,5 @@ fn flag(fields: &Fields<'_>, name: &'static str) -> Result<bool, ParseEntryError
     }
 }
 
-/// 128 bits in hex.
+/// The longest ring digest: 128 bits as hex digits.
 const MAX_DIGEST: usize = 32;

@@ -1,15 +1,15 @@
 //! The reported view of other peers: one run each, compared with what was reported before.
 //!
 //! * A peer is shown by its newest run that holds its `peer` entry. A run writes that entry last of
-//!   all it starts with, so a restarted peer takes over from its old self complete, and what it still
-//!   has is never withdrawn in between. A run that deleted its `peer` entry has left.
-//! * A peer is *within reach* while it is our neighbour, or connected to us through unrelayed links that both
+//!   all it starts with, so a restarted peer replaces its previous run only when complete, and entries
+//!   that both runs have are never withdrawn in between. A run that deleted its `peer` entry has left.
+//! * A peer is *reachable* while it is our neighbour, or connected to us through unrelayed links that both
 //!   ends publish, so that its updates would arrive. An unreachable peer stays for [`UNREACHABLE_TIMEOUT`], in
 //!   case it is only restarting. Its run is remembered for [`TOMBSTONE_LIFETIME`].
 //!
 //! No peer is kept alive by hearsay: when it dies, its neighbours withdraw their links to it, and no path leads there
-//! any more. But the last entries of an unreachable peer may be outdated. They count again only when a neighbour
-//! *advertises* that peer, as it does for peers within its own reach, and we know as much of it as the neighbour does.
+//! any more. But the last entries of an unreachable peer may be outdated. They are used again only when a neighbour
+//! *advertises* that peer, as it does for peers that it can reach, and we know as much of it as the neighbour does.
 //! Every peer advertises itself, so advertisements only originate from live peers.
 //!
 //! Invariants: per peer, `Live` comes before all else and `Dead` after all is withdrawn; every
@@ -25,77 +25,77 @@ use std::time::{Duration, Instant};
 use tracing::debug;
 use weft_wire::PeerName;
 
-use crate::key::{Entry, LINKS, PEER, SEAL, Topic};
-use crate::run::{Known, Run};
-use crate::store::{State, Store, TOMBSTONE_LIFETIME};
+use crate::key::{Entry, LINK_PREFIX, PEER, SEAL, Topic};
+use crate::run::{Progress, Run};
+use crate::store::{RunState, Store, TOMBSTONE_LIFETIME};
 use crate::{Change, MAX_ENTRIES};
 
 pub(crate) use handover::HandedPeer;
 
-/// How long an unreachable peer is still shown. A router that restarts within this time keeps its
+/// The time for which an unreachable peer is still shown. A router that restarts within this time keeps its
 /// names.
 pub const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The shortest time between two searches for unreachable peers.
 const REACHABILITY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// All that is known of other peers.
+/// The reachability of other peers, and the entries that were last reported for each.
 #[derive(Debug)]
 pub(crate) struct View {
     us: PeerName,
     neighbours: BTreeSet<PeerName>,
     peers: BTreeMap<PeerName, Peer>,
-    /// When reachability was last computed from scratch.
-    searched: Option<Instant>,
-    /// A peer may have become unreachable.
-    stale: bool,
+    /// The time at which reachability was last computed from scratch.
+    searched_at: Option<Instant>,
+    /// True if a peer may have become unreachable since reachability was last computed.
+    needs_search: bool,
     /// Unreachable peers that were advertised since the last pass.
-    told: BTreeSet<PeerName>,
+    newly_advertised: BTreeSet<PeerName>,
 }
 
 /// The result of one pass: changes to report and runs to forget.
 #[derive(Debug, Default)]
 pub(crate) struct ViewChanges {
     pub(crate) changes: Vec<Change>,
-    /// Entries passed over: malformed, too many, or of a kind we do not know.
+    /// The number of entries that were skipped: malformed, too many, or of a kind we do not know.
     pub(crate) ignored: u64,
-    /// Runs that nobody needs any more.
+    /// The superseded or expired runs, which the store can delete.
     pub(crate) forgotten: Vec<Run>,
-    /// The latest runs of peers that were out of reach for a while and are not any more.
-    pub(crate) back: Vec<Run>,
+    /// The latest runs of peers that have become reachable again.
+    pub(crate) reachable_again: Vec<Run>,
 }
 
 #[derive(Debug)]
 struct Peer {
-    /// The newest run that we have heard of.
+    /// The newest run of the peer in the store, complete or not.
     latest: Run,
     /// The newest run that has arrived in full, or has left.
     newest: Option<(Run, Membership)>,
-    /// Whom it has a connection with, and whether frames flow over it.
+    /// The other end of each of the peer's unrelayed links, and whether the link is established.
     links: BTreeMap<PeerName, bool>,
     /// The run and version that `links` was read from.
     links_at: Option<(Run, u64)>,
-    /// Since when it is out of reach, if it is.
-    lost: Option<Instant>,
-    /// A neighbour has advertised it since then.
-    is_told: bool,
-    /// It was within reach once.
-    was_reached: bool,
-    shown: Option<ReportedPeer>,
+    /// The time at which the peer became unreachable; `None` while it is reachable.
+    unreachable_since: Option<Instant>,
+    /// True if a neighbour has advertised the peer since it became unreachable.
+    is_advertised: bool,
+    /// True if the peer has ever been reachable.
+    was_reachable: bool,
+    reported: Option<ReportedPeer>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Membership {
-    Here,
-    /// It deleted its `peer` entry.
+    Present,
+    /// The run has deleted its `peer` entry.
     Left,
 }
 
-/// What was last reported of one peer.
+/// The run and the entries that were last reported for one peer.
 #[derive(Debug)]
 struct ReportedPeer {
     run: Run,
-    known: Known,
+    progress: Progress,
     entries: BTreeMap<Arc<str>, Arc<str>>,
 }
 
@@ -105,120 +105,127 @@ impl View {
             us,
             neighbours: BTreeSet::new(),
             peers: BTreeMap::new(),
-            searched: None,
-            stale: false,
-            told: BTreeSet::new(),
+            searched_at: None,
+            needs_search: false,
+            newly_advertised: BTreeSet::new(),
         }
     }
 
     pub(crate) fn set_neighbours(&mut self, neighbours: &BTreeSet<PeerName>) {
         if self.neighbours != *neighbours {
             self.neighbours.clone_from(neighbours);
-            self.searched = None;
-            self.stale = true;
+            self.searched_at = None;
+            self.needs_search = true;
         }
     }
 
-    /// The newest run of a peer that has arrived in full, or has left.
+    /// Returns the newest run of a peer that has arrived in full, or has left.
     pub(crate) fn newest(&self, peer: PeerName) -> Option<Run> {
         let (run, _) = self.peers.get(&peer)?.newest?;
         Some(run)
     }
 
-    /// Forgets a peer at once if this is its run; returns the changes that say so.
+    /// Forgets a peer at once if `run` is its latest run. Returns the changes that withdraw the peer.
     pub(crate) fn expel(&mut self, run: Run) -> Vec<Change> {
         let mut changes = Vec::new();
         if let Some(peer) = self.peers.get_mut(&run.name).filter(|peer| peer.latest == run) {
-            peer.bury(&mut changes);
+            peer.report_dead(&mut changes);
             self.peers.remove(&run.name);
-            self.stale = true;
+            self.needs_search = true;
         }
         changes
     }
 
-    /// The objects that have been reported, as changes.
+    /// Returns a [`Change::Published`] for each cluster-wide object that is currently reported.
     pub(crate) fn objects(&self) -> impl Iterator<Item = Change> {
-        let shown = self.peers.values().filter_map(|peer| peer.shown.as_ref());
-        shown.flat_map(|shown| {
-            let entries = shown.entries.iter().filter(|(key, _)| Topic::is_shared(key));
-            let peer = shown.run.name;
-            entries.filter_map(move |(key, value)| Some(Change::Published { peer, entry: read(key, value)? }))
+        let reported = self.peers.values().filter_map(|peer| peer.reported.as_ref());
+        reported.flat_map(|reported| {
+            let entries = reported.entries.iter().filter(|(key, _)| Topic::is_shared(key));
+            let peer = reported.run.name;
+            entries.filter_map(move |(key, value)| Some(Change::Published { peer, entry: parse_entry(key, value)? }))
         })
     }
 
-    /// The latest run of each peer within reach.
-    pub(crate) fn within_reach(&self) -> impl Iterator<Item = Run> {
-        let peers = self.peers.values();
-        peers.filter(|peer| peer.lost.is_none()).map(|peer| peer.latest)
+    /// Returns the latest run of each reachable peer.
+    pub(crate) fn reachable_runs(&self) -> impl Iterator<Item = Run> {
+        self.peers.values().filter(|peer| peer.unreachable_since.is_none()).map(|peer| peer.latest)
     }
 
-    /// A neighbour advertises a run at a version that we already have; returns whether that is new.
-    pub(crate) fn note_told(&mut self, run: Run) -> bool {
-        let peer = self.peers.get_mut(&run.name);
-        let Some(peer) = peer.filter(|peer| peer.lost.is_some() && peer.latest <= run) else {
+    /// Records that a neighbour advertises a run at a version that we already have. Returns true for the first
+    /// advertisement of an unreachable peer.
+    pub(crate) fn record_advertised(&mut self, run: Run) -> bool {
+        let Some(peer) = self.peers.get_mut(&run.name) else {
             return false;
         };
-        let is_new = !std::mem::replace(&mut peer.is_told, true);
-        if is_new {
-            self.told.insert(run.name);
+        if peer.unreachable_since.is_none() || peer.latest > run || peer.is_advertised {
+            return false;
         }
-        is_new
+        peer.is_advertised = true;
+        self.newly_advertised.insert(run.name);
+        true
     }
 
-    /// Whether `peer` publishes a link to `other`, provided that its entries still count.
+    /// Returns whether `peer` publishes a link to `other`, and its links are still current.
     fn is_linked(&self, peer: PeerName, other: PeerName) -> bool {
         self.link(peer, other).is_some()
     }
 
-    /// The link from `peer` to `other` as `peer` publishes it: whether frames flow.
+    /// Returns whether the link that `peer` publishes to `other` is established, or `None` if there is no current link.
     fn link(&self, peer: PeerName, other: PeerName) -> Option<bool> {
-        let peer = self.peers.get(&peer).filter(|peer| peer.counts());
-        peer?.links.get(&other).copied()
+        self.peers.get(&peer).filter(|peer| peer.has_current_links())?.links.get(&other).copied()
     }
 
-    /// Whether a run with our name is alive: it and another peer publish a link that cannot be ours.
-    pub(crate) fn is_alive(&self, run: Run, state: &State) -> bool {
-        let theirs = links_of(state).into_keys();
-        let mut theirs = theirs.filter(|other| !self.neighbours.contains(other));
-        theirs.any(|other| self.is_reached(other) && self.is_linked(other, run.name))
+    /// Returns whether a run with our name is alive: it and another peer publish a link that cannot be ours.
+    pub(crate) fn is_alive(&self, run: Run, state: &RunState) -> bool {
+        links_of(state)
+            .into_keys()
+            .filter(|other| !self.neighbours.contains(other))
+            .any(|other| self.is_reachable(other) && self.is_linked(other, run.name))
     }
 
-    /// Reviews the peers whose runs changed, and applies timeouts to the others.
-    pub(crate) fn look(&mut self, store: &Store, changed: &BTreeSet<PeerName>, now: Instant) -> ViewChanges {
-        let mut told = ViewChanges::default();
-        let mut open: BTreeSet<PeerName> = changed.clone();
+    /// Updates the peers whose runs changed, applies timeouts to the others, and returns what to report.
+    pub(crate) fn update(&mut self, store: &Store, changed: &BTreeSet<PeerName>, now: Instant) -> ViewChanges {
+        let mut update = ViewChanges::default();
+        let mut to_report: BTreeSet<PeerName> = changed.clone();
         // We report nothing about ourselves.
-        open.remove(&self.us);
-        for name in &open {
-            self.read(*name, store, now, &mut told.forgotten);
+        to_report.remove(&self.us);
+        for name in &to_report {
+            self.refresh_peer(*name, store, now, &mut update.forgotten);
         }
-        let mut ends = std::mem::take(&mut self.told);
-        ends.extend(changed);
-        self.extend_reach(ends, &mut open, &mut told.back);
-        let recently = |at: Instant| now.saturating_duration_since(at) < REACHABILITY_INTERVAL;
-        if self.stale && !self.searched.is_some_and(recently) {
-            (self.stale, self.searched) = (false, Some(now));
-            self.find_reach(now, &mut open, &mut told.back);
+
+        let mut candidates = std::mem::take(&mut self.newly_advertised);
+        candidates.extend(changed);
+        self.extend_reachability(candidates, &mut to_report, &mut update.reachable_again);
+        let may_search = self.searched_at.is_none_or(|at| now.saturating_duration_since(at) >= REACHABILITY_INTERVAL);
+        if self.needs_search && may_search {
+            self.needs_search = false;
+            self.searched_at = Some(now);
+            self.recompute_reachability(now, &mut to_report, &mut update.reachable_again);
         }
-        let late = |peer: &Peer| peer.shown.is_some() && peer.is_lost_for(UNREACHABLE_TIMEOUT, now);
-        let late = self.peers.iter().filter(|(_, peer)| late(peer));
-        open.extend(late.map(|(name, _)| *name));
-        for name in open {
-            if let Some(peer) = self.peers.get_mut(&name) {
-                peer.tell(store, now, &mut told);
+
+        for (name, peer) in &self.peers {
+            if peer.reported.is_some() && peer.is_unreachable_for(UNREACHABLE_TIMEOUT, now) {
+                to_report.insert(*name);
             }
         }
+        for name in to_report {
+            if let Some(peer) = self.peers.get_mut(&name) {
+                peer.report(store, now, &mut update);
+            }
+        }
+
         self.peers.retain(|name, peer| {
-            let keep = !peer.is_lost_for(TOMBSTONE_LIFETIME, now);
+            let keep = !peer.is_unreachable_for(TOMBSTONE_LIFETIME, now);
             if !keep {
-                told.forgotten.extend(store.runs_of(*name).map(|(run, _)| run));
+                update.forgotten.extend(store.runs_of(*name).map(|(run, _)| run));
             }
             keep
         });
-        told
+        update
     }
 
-    fn read(&mut self, name: PeerName, store: &Store, now: Instant, forgotten: &mut Vec<Run>) {
+    /// Reads a peer's newest run and its links from the store, and adds the superseded runs to `forgotten`.
+    fn refresh_peer(&mut self, name: PeerName, store: &Store, now: Instant, forgotten: &mut Vec<Run>) {
         let Some((latest, _)) = store.runs_of(name).next_back() else {
             return;
         };
@@ -227,170 +234,209 @@ impl View {
             newest: None,
             links: BTreeMap::new(),
             links_at: None,
-            lost: Some(now),
-            is_told: true,
-            was_reached: false,
-            shown: None,
+            unreachable_since: Some(now),
+            is_advertised: true,
+            was_reachable: false,
+            reported: None,
         });
         peer.latest = latest;
-        let mut whole = store.runs_of(name).rev();
-        let Some((run, state, membership)) = whole.find_map(|(run, state)| Some((run, state, membership(state)?)))
-        else {
+
+        let mut newest_first = store.runs_of(name).rev();
+        let complete = newest_first.find_map(|(run, state)| Some((run, state, membership(state)?)));
+        let Some((run, state, membership)) = complete else {
             return;
         };
-        forgotten.extend(whole.map(|(run, _)| run));
-        self.stale |= peer.read_links(run, state, membership);
+        // The runs that remain in the iterator are older than the complete one.
+        forgotten.extend(newest_first.map(|(run, _)| run));
+        self.needs_search |= peer.read_links(run, state, membership);
         peer.newest = Some((run, membership));
     }
 
-    fn is_reached(&self, name: PeerName) -> bool {
-        let is_there = |peer: &Peer| peer.lost.is_none();
-        self.neighbours.contains(&name) || self.peers.get(&name).is_some_and(is_there)
+    fn is_reachable(&self, name: PeerName) -> bool {
+        self.neighbours.contains(&name) || self.peers.get(&name).is_some_and(|peer| peer.unreachable_since.is_none())
     }
 
     /// Adds the peers that the changes make reachable, and marks them for reporting.
-    fn extend_reach(&mut self, ends: BTreeSet<PeerName>, open: &mut BTreeSet<PeerName>, back: &mut Vec<Run>) {
-        let lost = self.peers.iter().filter(|(_, peer)| peer.lost.is_some());
-        let mut lost: BTreeSet<PeerName> = lost.map(|(name, _)| *name).collect();
-        let mut ends: Vec<PeerName> = ends.into_iter().collect();
-        while !lost.is_empty() {
-            let Some(name) = ends.pop() else { break };
-            let Some(peer) = self.peers.get(&name).filter(|peer| peer.counts()) else {
+    fn extend_reachability(
+        &mut self,
+        candidates: BTreeSet<PeerName>,
+        to_report: &mut BTreeSet<PeerName>,
+        reachable_again: &mut Vec<Run>,
+    ) {
+        let mut unreachable: BTreeSet<PeerName> =
+            self.peers.iter().filter(|(_, peer)| peer.unreachable_since.is_some()).map(|(name, _)| *name).collect();
+        let mut to_visit: Vec<PeerName> = candidates.into_iter().collect();
+
+        while !unreachable.is_empty() {
+            let Some(name) = to_visit.pop() else { break };
+            let Some(peer) = self.peers.get(&name).filter(|peer| peer.has_current_links()) else {
                 continue;
             };
-            let mut links = peer.links.keys();
-            let is_near = |other| self.is_reached(other) && self.is_linked(other, name);
-            if !self.is_reached(name) && !links.any(|other| is_near(*other)) {
+            let is_connected = self.is_reachable(name)
+                || peer.links.keys().any(|other| self.is_reachable(*other) && self.is_linked(*other, name));
+            if !is_connected {
                 continue;
             }
-            let is_beyond = |other| !self.is_reached(other) && self.is_linked(other, name);
-            let beyond = peer.links.keys().copied();
-            let beyond = beyond.filter(|other| lost.contains(other) && is_beyond(*other));
-            ends.extend(beyond);
+
+            for &other in peer.links.keys() {
+                if unreachable.contains(&other) && !self.is_reachable(other) && self.is_linked(other, name) {
+                    to_visit.push(other);
+                }
+            }
             if let Some(peer) = self.peers.get_mut(&name) {
-                if lost.remove(&name) {
-                    open.insert(name);
-                    back.extend(peer.reach());
+                if unreachable.remove(&name) {
+                    to_report.insert(name);
+                    reachable_again.extend(peer.mark_reachable());
                 }
             }
         }
     }
 
-    /// Finds the reachable peers, and marks those whose reachability changed for reporting.
-    fn find_reach(&mut self, now: Instant, open: &mut BTreeSet<PeerName>, back: &mut Vec<Run>) {
+    /// Finds the reachable peers from scratch, and marks those whose reachability changed for reporting.
+    fn recompute_reachability(
+        &mut self,
+        now: Instant,
+        to_report: &mut BTreeSet<PeerName>,
+        reachable_again: &mut Vec<Run>,
+    ) {
         let mut reached = self.neighbours.clone();
-        let mut ends: Vec<_> = reached.iter().copied().collect();
-        while let Some(peer) = ends.pop() {
-            let peers = self.peers.get(&peer).filter(|peer| peer.counts());
-            let links = peers.map(|peer| &peer.links);
-            for other in links.into_iter().flat_map(BTreeMap::keys) {
-                if !reached.contains(other) && self.is_linked(*other, peer) {
+        let mut to_visit: Vec<_> = reached.iter().copied().collect();
+        while let Some(name) = to_visit.pop() {
+            let Some(peer) = self.peers.get(&name).filter(|peer| peer.has_current_links()) else {
+                continue;
+            };
+            for other in peer.links.keys() {
+                if !reached.contains(other) && self.is_linked(*other, name) {
                     reached.insert(*other);
-                    ends.push(*other);
+                    to_visit.push(*other);
                 }
             }
         }
+
         for (name, peer) in &mut self.peers {
-            match (reached.contains(name) && peer.counts(), peer.lost) {
-                (true, Some(_)) => back.extend(peer.reach()),
-                (false, None) => (peer.lost, peer.is_told) = (Some(now), false),
+            match (reached.contains(name) && peer.has_current_links(), peer.unreachable_since) {
+                (true, Some(_)) => reachable_again.extend(peer.mark_reachable()),
+                (false, None) => {
+                    peer.unreachable_since = Some(now);
+                    peer.is_advertised = false;
+                }
                 (true, None) | (false, Some(_)) => continue,
             }
-            open.insert(*name);
+            to_report.insert(*name);
         }
     }
 }
 
 impl Peer {
-    /// Whether its last published links can still be trusted.
-    fn counts(&self) -> bool {
-        self.lost.is_none() || self.is_told
+    /// Returns whether the peer's last published links can still be trusted: it is reachable, or was advertised.
+    fn has_current_links(&self) -> bool {
+        self.unreachable_since.is_none() || self.is_advertised
     }
 
     /// Updates the links from a run's entries; returns whether any was removed.
-    fn read_links(&mut self, run: Run, state: &State, membership: Membership) -> bool {
-        let known = state.known();
-        let before = self.links_at.replace((run, known.version));
-        let since = before.filter(|(at, since)| *at == run && (known.collected..=known.version).contains(since));
-        let since = since.filter(|_| membership == Membership::Here);
-        let Some((_, since)) = since else {
-            let links = match membership {
-                Membership::Here => links_of(state),
-                Membership::Left => BTreeMap::new(),
-            };
-            let is_less = self.links.keys().any(|peer| !links.contains_key(peer));
-            self.links = links;
-            return is_less;
-        };
-        let mut is_less = false;
+    fn read_links(&mut self, run: Run, state: &RunState, membership: Membership) -> bool {
+        let progress = state.progress();
+        let previous = self.links_at.replace((run, progress.version));
+        if membership == Membership::Left {
+            return self.replace_links(BTreeMap::new());
+        }
+        match previous {
+            // All writes since the last reading are still in the store, tombstones included.
+            Some((previous_run, since))
+                if previous_run == run && (progress.collected..=progress.version).contains(&since) =>
+            {
+                self.apply_link_changes(state, since)
+            }
+            _ => self.replace_links(links_of(state)),
+        }
+    }
+
+    /// Replaces all links, and returns whether any was removed.
+    fn replace_links(&mut self, links: BTreeMap<PeerName, bool>) -> bool {
+        let any_removed = self.links.keys().any(|peer| !links.contains_key(peer));
+        self.links = links;
+        any_removed
+    }
+
+    /// Applies the writes to link keys after version `since`, and returns whether any link was removed.
+    fn apply_link_changes(&mut self, state: &RunState, since: u64) -> bool {
+        let mut any_removed = false;
         for (key, value) in state.changed_since(since) {
-            if let Some(peer) = link_of(key) {
-                if let Some((_, flows)) = value.and_then(|value| gossip_link(key, value)) {
-                    self.links.insert(peer, flows);
-                } else {
-                    is_less |= self.links.remove(&peer).is_some();
-                }
+            let Some(peer) = link_of(key) else {
+                continue;
+            };
+            if let Some((_, is_established)) = value.and_then(|value| gossip_link(key, value)) {
+                self.links.insert(peer, is_established);
+            } else {
+                any_removed |= self.links.remove(&peer).is_some();
             }
         }
-        is_less
+        any_removed
     }
 
-    /// Marks it reachable; returns its run if others may have considered it gone.
-    fn reach(&mut self) -> Option<Run> {
-        self.lost = None;
-        std::mem::replace(&mut self.was_reached, true).then_some(self.latest)
+    /// Marks the peer as reachable. Returns its latest run if it was reachable before, since others may then have
+    /// considered it gone.
+    fn mark_reachable(&mut self) -> Option<Run> {
+        self.unreachable_since = None;
+        let was_reachable = std::mem::replace(&mut self.was_reachable, true);
+        if was_reachable { Some(self.latest) } else { None }
     }
 
-    fn is_lost_for(&self, time: Duration, now: Instant) -> bool {
-        let lost = self.lost.map(|at| now.saturating_duration_since(at));
-        lost.is_some_and(|lost| lost >= time)
+    fn is_unreachable_for(&self, time: Duration, now: Instant) -> bool {
+        self.unreachable_since.is_some_and(|since| now.saturating_duration_since(since) >= time)
     }
 
-    fn tell(&mut self, store: &Store, now: Instant, told: &mut ViewChanges) {
-        let live = match self.shown {
-            Some(_) => !self.is_lost_for(UNREACHABLE_TIMEOUT, now),
-            None => self.lost.is_none(),
+    /// Reports the changes to the peer's entries, or that the peer is dead.
+    fn report(&mut self, store: &Store, now: Instant, update: &mut ViewChanges) {
+        let live = match self.reported {
+            Some(_) => !self.is_unreachable_for(UNREACHABLE_TIMEOUT, now),
+            None => self.unreachable_since.is_none(),
         };
         match self.newest {
-            Some((run, Membership::Here)) if live => self.show(run, store, told),
-            // Its keys are being resent because we missed too much: keep what was reported.
+            Some((run, Membership::Present)) if live => self.report_run(run, store, update),
+            // The peer's keys are being resent because we missed too much: keep what was reported.
             None if live => {}
-            Some(_) | None => self.bury(&mut told.changes),
+            Some(_) | None => self.report_dead(&mut update.changes),
         }
     }
 
     /// Reports how `run` differs from what was last reported for its peer.
-    fn show(&mut self, run: Run, store: &Store, told: &mut ViewChanges) {
+    fn report_run(&mut self, run: Run, store: &Store, update: &mut ViewChanges) {
         let Some(state) = store.get(run) else {
             return;
         };
-        let (peer, known) = (run.name, state.known());
-        let shown = self.shown.get_or_insert_with(|| {
-            told.changes.push(Change::Live { peer });
-            ReportedPeer { run, known: Known::default(), entries: BTreeMap::new() }
+        let peer = run.name;
+        let progress = state.progress();
+        let reported = self.reported.get_or_insert_with(|| {
+            update.changes.push(Change::Live { peer });
+            ReportedPeer { run, progress: Progress::default(), entries: BTreeMap::new() }
         });
+
         // Never go back to an older run. A lower version means that the run is being resent because
         // we missed too much: it is complete once it reaches the previous version.
-        let older = run < shown.run || (run == shown.run && known.version < shown.known.version);
-        if older || (run == shown.run && known == shown.known) {
+        let is_older = run < reported.run || (run == reported.run && progress.version < reported.progress.version);
+        if is_older || (run == reported.run && progress == reported.progress) {
             return;
         }
-        let since = shown.known.version;
-        let follows = run == shown.run && since > 0 && known.collected <= since;
-        (shown.run, shown.known) = (run, known);
-        if follows {
-            shown.follow(peer, since, state, told);
+
+        let since = reported.progress.version;
+        let is_incremental = run == reported.run && since > 0 && progress.collected <= since;
+        reported.run = run;
+        reported.progress = progress;
+        if is_incremental {
+            reported.report_writes_since(peer, since, state, update);
         } else {
-            shown.differ(peer, state, told);
+            reported.report_differences(peer, state, update);
         }
     }
 
-    fn bury(&mut self, changes: &mut Vec<Change>) {
-        let Some(shown) = self.shown.take() else {
+    /// Withdraws all reported entries of the peer, and reports it as dead.
+    fn report_dead(&mut self, changes: &mut Vec<Change>) {
+        let Some(reported) = self.reported.take() else {
             return;
         };
-        let peer = shown.run.name;
-        let entries = shown.entries.iter().filter_map(|(key, value)| read(key, value));
+        let peer = reported.run.name;
+        let entries = reported.entries.iter().filter_map(|(key, value)| parse_entry(key, value));
         changes.extend(entries.map(|entry| Change::Withdrawn { peer, entry }));
         changes.push(Change::Dead { peer });
     }
@@ -398,90 +444,97 @@ impl Peer {
 
 impl ReportedPeer {
     /// Reports the writes after `since`.
-    fn follow(&mut self, peer: PeerName, since: u64, state: &State, told: &mut ViewChanges) {
+    fn report_writes_since(&mut self, peer: PeerName, since: u64, state: &RunState, update: &mut ViewChanges) {
         for (key, value) in state.changed_since(since) {
             let Some(value) = value else {
                 let before = self.entries.remove(key);
-                if let Some(entry) = before.and_then(|value| read(key, &value)) {
-                    told.changes.push(Change::Withdrawn { peer, entry });
+                if let Some(entry) = before.and_then(|value| parse_entry(key, &value)) {
+                    update.changes.push(Change::Withdrawn { peer, entry });
                 }
                 continue;
             };
             if self.entries.len() >= MAX_ENTRIES && !self.entries.contains_key(key) {
-                told.ignored += 1;
+                update.ignored += 1;
             } else {
-                self.put(peer, key, value, told);
+                self.report_value(peer, key, value, update);
             }
         }
     }
 
     /// Reports the differences found by comparing the whole run.
-    fn differ(&mut self, peer: PeerName, state: &State, told: &mut ViewChanges) {
-        let fresh: BTreeMap<_, _> = state.entries().take(MAX_ENTRIES).collect();
-        told.ignored += (state.len() - fresh.len()) as u64;
+    fn report_differences(&mut self, peer: PeerName, state: &RunState, update: &mut ViewChanges) {
+        let current: BTreeMap<_, _> = state.entries().take(MAX_ENTRIES).collect();
+        update.ignored += (state.len() - current.len()) as u64;
         self.entries.retain(|key, value| {
-            let keep = fresh.contains_key(key);
-            if let Some(entry) = read(key, value).filter(|_| !keep) {
-                told.changes.push(Change::Withdrawn { peer, entry });
+            let keep = current.contains_key(key);
+            if !keep {
+                if let Some(entry) = parse_entry(key, value) {
+                    update.changes.push(Change::Withdrawn { peer, entry });
+                }
             }
             keep
         });
+
         // The `peer` entry comes before the others.
-        let first = fresh.get_key_value(&Arc::from(PEER));
-        let rest = fresh.iter().filter(|(key, _)| &****key != PEER);
+        let first = current.get_key_value(&Arc::from(PEER));
+        let rest = current.iter().filter(|(key, _)| key.as_ref() != PEER);
         for (key, value) in first.into_iter().chain(rest) {
-            self.put(peer, key, value, told);
+            self.report_value(peer, key, value, update);
         }
     }
 
-    fn put(&mut self, peer: PeerName, key: &Arc<str>, value: &Arc<str>, told: &mut ViewChanges) {
+    /// Reports a key's value if it has changed. An unreadable value withdraws the key's previous entry.
+    fn report_value(&mut self, peer: PeerName, key: &Arc<str>, value: &Arc<str>, update: &mut ViewChanges) {
+        if **key == *SEAL {
+            return;
+        }
         let before = match self.entries.get(key) {
-            _ if **key == *SEAL => return,
             Some(before) if before == value => return,
-            Some(before) => read(key, before),
+            Some(before) => parse_entry(key, before),
             None => None,
         };
-        let entry = read(key, value);
-        told.ignored += u64::from(entry.is_none());
+        let entry = parse_entry(key, value);
+        if entry.is_none() {
+            update.ignored += 1;
+        }
         self.entries.insert(Arc::clone(key), Arc::clone(value));
         match (entry, before) {
-            (Some(entry), _) => told.changes.push(Change::Published { peer, entry }),
-            (None, Some(entry)) => told.changes.push(Change::Withdrawn { peer, entry }),
+            (Some(entry), _) => update.changes.push(Change::Published { peer, entry }),
+            (None, Some(entry)) => update.changes.push(Change::Withdrawn { peer, entry }),
             (None, None) => {}
         }
     }
 }
 
-/// `None` for a run whose `peer` entry has not arrived yet.
-fn membership(state: &State) -> Option<Membership> {
+/// Returns whether a run is present or has left, or `None` for a run whose `peer` entry has not arrived yet.
+fn membership(state: &RunState) -> Option<Membership> {
     match state.get(PEER)? {
-        Some(_) => Some(Membership::Here),
+        Some(_) => Some(Membership::Present),
         None => Some(Membership::Left),
     }
 }
 
-/// The peers to which a run publishes a link that carries gossip.
-fn links_of(state: &State) -> BTreeMap<PeerName, bool> {
-    let entries = state.prefixed(LINKS);
-    entries.filter_map(|(key, value)| gossip_link(key, value)).collect()
+/// Returns the peers to which a run publishes an unrelayed link, each with whether the link is established.
+fn links_of(state: &RunState) -> BTreeMap<PeerName, bool> {
+    state.prefixed(LINK_PREFIX).filter_map(|(key, value)| gossip_link(key, value)).collect()
 }
 
-/// The remote peer of a link entry, and whether frames flow; gossip may flow either way. `None` for a
-/// relayed link, which carries frames only.
+/// Returns the remote peer of a link entry, and whether the link is established; gossip may flow in both cases.
+/// Returns `None` for a relayed link, which transports no gossip.
 fn gossip_link(key: &str, value: &str) -> Option<(PeerName, bool)> {
-    let Entry::Link(peer, link) = read(key, value)? else {
+    let Entry::Link(peer, link) = parse_entry(key, value)? else {
         return None;
     };
-    (!link.relayed).then_some((peer, link.established))
+    if link.relayed { None } else { Some((peer, link.established)) }
 }
 
-/// The remote peer that a link key names.
+/// Returns the remote peer that a link key names, if the key has its canonical spelling.
 fn link_of(key: &str) -> Option<PeerName> {
-    let peer = key.strip_prefix(LINKS)?.parse().ok()?;
-    (Topic::Link(peer).key() == key).then_some(peer)
+    let peer = key.strip_prefix(LINK_PREFIX)?.parse().ok()?;
+    if Topic::Link(peer).key() == key { Some(peer) } else { None }
 }
 
-fn read(key: &str, value: &str) -> Option<Entry> {
+fn parse_entry(key: &str, value: &str) -> Option<Entry> {
     Entry::parse(key, value).unwrap_or_else(|error| {
         debug!(key, %error, "an entry cannot be read");
         None

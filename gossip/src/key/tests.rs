@@ -1,10 +1,9 @@
-//! What is written is read back, and nothing else is read.
-
-use proptest::collection::{btree_map, vec};
-use proptest::prelude::*;
+//! Tests that encoded entries are parsed back unchanged, and that malformed ones are rejected.
 
 use std::net::SocketAddr;
 
+use proptest::collection::{btree_map, vec};
+use proptest::prelude::*;
 use weft_wire::{Nickname, PeerUid};
 
 use super::*;
@@ -12,7 +11,7 @@ use crate::{DefaultRange, SecretKey};
 
 proptest! {
     #[test]
-    fn what_is_encoded_is_read_back(entry in entry()) {
+    fn an_encoded_entry_is_parsed_back_unchanged(entry in entry()) {
         let (key, value) = entry.encode().unwrap();
         prop_assert!(key.is_ascii() && value.is_ascii());
         prop_assert_eq!(Entry::parse(&key, &value), Ok(Some(entry)));
@@ -49,7 +48,7 @@ fn fields_of_newer_versions_are_skipped() {
 }
 
 #[test]
-fn another_spelling_of_a_key_is_refused() {
+fn a_malformed_or_non_canonical_key_is_rejected() {
     for key in [
         "peer/",
         "peer/x",
@@ -77,37 +76,39 @@ fn another_spelling_of_a_key_is_refused() {
 }
 
 #[test]
-fn missing_and_wrong_fields_are_named() {
+fn a_parse_error_names_the_missing_or_invalid_field() {
     let key = "link/00:00:00:00:00:01";
-    let parse = |value| Entry::parse(key, value);
-    assert_eq!(parse(""), Err(ParseEntryError::Missing("established")));
-    assert_eq!(parse("established=2"), Err(ParseEntryError::Field("established")));
+    assert_eq!(Entry::parse(key, ""), Err(ParseEntryError::Missing("established")));
+    assert_eq!(Entry::parse(key, "established=2"), Err(ParseEntryError::Field("established")));
     let value = "established=1 outbound=0 address=nowhere";
-    assert_eq!(parse(value), Err(ParseEntryError::Field("address")));
+    assert_eq!(Entry::parse(key, value), Err(ParseEntryError::Field("address")));
 }
 
 #[test]
-fn a_peer_need_not_tell_its_default_ranges() {
+fn default_ranges_are_optional_in_a_peer_entry() {
     let (key, without) = Entry::Peer(info(7)).encode().unwrap();
     assert!(!without.contains("ranges"), "{without}");
     assert_eq!(Entry::parse(&key, &without), Ok(Some(Entry::Peer(info(7)))));
-    let with = |ranges: &str| Entry::parse(&key, &format!("{without} ranges={ranges}"));
-    let mut told = info(7);
-    told.ranges = vec!["10.32.0.0/12".parse().unwrap()];
-    assert_eq!(with("10.32.0.0/12"), Ok(Some(Entry::Peer(told))));
+
+    let mut with_range = info(7);
+    with_range.ranges = vec!["10.32.0.0/12".parse().unwrap()];
+    assert_eq!(Entry::parse(&key, &format!("{without} ranges=10.32.0.0/12")), Ok(Some(Entry::Peer(with_range))));
+
     for wrong in ["10.32.0.0", "10.0.0.0/8,11.0.0.0/8,12.0.0.0/8"] {
-        assert_eq!(with(wrong), Err(ParseEntryError::Field("ranges")));
+        assert_eq!(Entry::parse(&key, &format!("{without} ranges={wrong}")), Err(ParseEntryError::Field("ranges")));
     }
 }
 
 #[test]
 fn entries_others_could_not_read_are_not_encoded() {
-    let name = |fqdn: String| Entry::Name { fqdn, container: "c".into(), addr: [10, 32, 0, 1].into(), primary: false };
-    let long = name("x".repeat(MAX_KEY)).encode();
+    let fqdn = "x".repeat(MAX_KEY);
+    let long = Entry::Name { fqdn, container: "c".into(), addr: [10, 32, 0, 1].into(), primary: false }.encode();
     assert!(matches!(long, Err(EncodeEntryError::KeyTooLong(_))));
+
     let ring = Entry::Ring("10.32.0.0/12".into(), "ABC".into()).encode();
     let wrong = ParseEntryError::Field("digest");
     assert_eq!(ring, Err(EncodeEntryError::Unreadable(wrong)));
+
     let mut info = info(7);
     info.version = "v".repeat(MAX_VALUE);
     let long = Entry::Peer(info.clone()).encode();
@@ -117,6 +118,7 @@ fn entries_others_could_not_read_are_not_encoded() {
     info.version = String::new();
     info.addresses = vec![([10, 0, 0, 1], 6783).into(); PeerInfo::MAX_ADDRESSES + 1];
     assert!(Entry::Peer(info).encode().is_err());
+
     let binding = Binding { registered: true, addresses: vec![[10, 32, 0, 1].into(); Binding::MAX_ADDRESSES + 1] };
     let mac = MacAddr::from_bytes([2, 0, 0, 0, 0, 1]);
     let many = Entry::Mac(Network::DEFAULT, mac, binding.clone());
@@ -126,7 +128,7 @@ fn entries_others_could_not_read_are_not_encoded() {
     assert!(group.encode().is_err());
 }
 
-/// What a peer with this uid says of itself, for tests.
+/// Returns the description of a test peer with this uid.
 pub(crate) fn info(uid: u64) -> PeerInfo {
     PeerInfo {
         nickname: Nickname::new("host a"),
@@ -219,8 +221,7 @@ fn entry() -> impl Strategy<Value = Entry> {
             .prop_map(|(id, labels, addresses)| { Entry::Container(id, ContainerEntry { labels, addresses }) }),
         ("\\PC{1,40}", any::<[bool; 2]>(), any::<u64>(), proptest::option::of("\\PC{0,40}")).prop_map(
             |(gateway, [ready, carries], since, trouble)| {
-                let carrier = CarrierEntry { ready, carries, since, trouble };
-                Entry::Carrier(gateway, carrier)
+                Entry::Carrier(gateway, CarrierEntry { ready, carries, since, trouble })
             }
         ),
     ]

@@ -1,4 +1,4 @@
-//! Who tells whom what is new, and how often it is told.
+//! Tests of which peers forward a change, and how many messages that takes.
 
 use std::time::Duration;
 
@@ -7,56 +7,55 @@ use crate::key::tests::info;
 use crate::{Entry, Gossip};
 
 #[test]
-fn in_a_full_mesh_a_change_is_told_once_to_each() {
+fn in_a_full_mesh_a_change_is_sent_once_to_each_peer() {
     let mut switch = Switch::mesh(8);
     switch.run_secs(10);
     for n in 1..=8 {
-        assert_eq!(switch.known(n).len(), 7);
+        assert_eq!(switch.live_peers(n).len(), 7);
     }
-    switch.assert_rest();
+    switch.assert_quiet();
     switch.publish(1, &record("x", 1));
     for n in 2..=8 {
         switch.until(n, 1, &record("x", 1), true);
     }
     switch.run(Duration::from_millis(100));
     let (messages, _) = switch.take_traffic();
-    // At one moment in five each tells two others what all it knows comes to.
+    // A tick may fall into this time, at which each of the eight peers sends its checksum to up to two others.
     assert!(messages <= 7 + 16, "{messages} messages for one change");
 }
 
 #[test]
-fn what_two_neighbours_told_parts_of_is_not_told_their_neighbours_again() {
+fn a_run_received_in_parts_is_not_forwarded_to_the_neighbours_of_its_senders() {
     let mut switch = Switch::mesh(4);
-    switch.rest_behind_a_tick();
+    switch.settle_until_after_a_tick();
     let now = crate::clock::start();
     let mut far = Gossip::new(name(5), 1, vec![Entry::Peer(info(5))], now).unwrap();
-    let one = far.everything();
+    let first_part = far.full_delta();
     far.publish(&record("x", 1), now).unwrap();
-    let both = far.everything();
+    let both = far.full_delta();
     switch.take_traffic();
-    switch.forge(2, 1, &one);
+    switch.forge(2, 1, &first_part);
     switch.forge(3, 1, &both);
     switch.run(Duration::from_millis(200));
-    let (run, held) = (far.us, &switch.peer(1).gossip.store);
-    assert_eq!(held.known(run), far.store.known(run));
+    assert_eq!(switch.peer(1).gossip.store.progress(far.us), far.store.progress(far.us));
     let (messages, _) = switch.take_traffic();
-    assert_eq!(messages, 0, "the second and the third tell the fourth");
+    assert_eq!(messages, 0, "peer 1 should leave forwarding to peers 2 and 3");
 }
 
 #[test]
-fn three_of_those_between_two_tell_what_is_new_whoever_of_them_goes() {
+fn three_common_neighbours_forward_a_change_and_others_replace_lost_ones() {
     let mut switch = eight_between();
-    let messages = tell_once(&mut switch);
+    let messages = count_messages_for_one_change(&mut switch);
     assert_eq!(messages, 8 + 3);
     for between in 2..=8 {
         switch.cut(between, 10);
         switch.run_secs(1);
-        assert_told_soon(&mut switch, 1, 10, &record("y", between as u8));
+        assert_forwarded_quickly(&mut switch, 1, 10, &record("y", between as u8));
     }
 }
 
 #[test]
-fn three_tell_what_is_new_of_somebody_farther_away_too() {
+fn only_some_neighbours_forward_the_change_of_a_distant_peer() {
     let mut switch = Switch::apart(10);
     switch.connect(1, 2);
     for between in 3..=9 {
@@ -64,13 +63,13 @@ fn three_tell_what_is_new_of_somebody_farther_away_too() {
             switch.connect(between, other);
         }
     }
-    let messages = tell_once(&mut switch);
-    assert!(messages < 1 + 7 + 7, "{messages}: not all tell the last one");
+    let messages = count_messages_for_one_change(&mut switch);
+    assert!(messages < 1 + 7 + 7, "{messages} messages: only some peers should forward to peer 10");
 }
 
-/// Who has a connection with somebody tells it first, so that it need not wait for a hop more.
+/// Peers with a link to the author take precedence as forwarders, which saves the change one hop.
 #[test]
-fn those_that_hear_of_it_first_tell_it() {
+fn the_neighbours_of_the_author_forward_its_change_first() {
     let mut switch = Switch::apart(20);
     switch.connect(1, 2);
     switch.connect(2, 20);
@@ -83,14 +82,14 @@ fn those_that_hear_of_it_first_tell_it() {
     switch.publish(1, &entry);
     switch.until(3, 1, &entry, true);
     switch.run(Duration::from_millis(5));
-    assert!(switch.knows(20, 1, &entry), "the second tells both at once");
+    assert!(switch.knows(20, 1, &entry), "peer 2 should forward to peers 3 and 20 at once");
 }
 
-/// One of the two may not know yet that the other does not hear it, and gossip may be as dead as the datagrams.
+/// One end may not know yet that the link is broken, and the control connection may be as dead as the datagram path.
 #[test]
-fn those_whose_connection_carries_no_datagrams_are_told_of_each_other() {
+fn a_change_is_forwarded_around_a_link_that_is_not_established() {
     let mut switch = Switch::mesh(3);
-    switch.rest_behind_a_tick();
+    switch.settle_until_after_a_tick();
     switch.cut_silently(1, 2);
     let entry = link(name(2), false);
     switch.publish(1, &entry);
@@ -99,29 +98,29 @@ fn those_whose_connection_carries_no_datagrams_are_told_of_each_other() {
 }
 
 #[test]
-fn who_has_a_connection_without_datagrams_does_not_count_among_those_that_tell() {
+fn a_peer_whose_link_is_not_established_is_not_relied_on_to_forward() {
     let mut switch = eight_between();
     for between in 2..=8 {
         switch.cut_silently(between, 10);
         switch.publish(between, &link(name(10), false));
-        switch.rest_behind_a_tick();
-        assert_told_soon(&mut switch, 1, 10, &record("x", between as u8));
+        switch.settle_until_after_a_tick();
+        assert_forwarded_quickly(&mut switch, 1, 10, &record("x", between as u8));
     }
 }
 
 #[test]
-fn who_was_told_over_such_a_connection_is_told_again() {
+fn a_change_is_forwarded_to_a_peer_whose_link_to_the_sender_is_not_established() {
     let mut switch = Switch::mesh(3);
     switch.start(4, 1, vec![]);
     switch.connect(1, 4);
     switch.run_secs(1);
     switch.cut_silently(1, 2);
     switch.publish(1, &link(name(2), false));
-    switch.rest_behind_a_tick();
-    assert_told_soon(&mut switch, 4, 2, &record("x", 1));
+    switch.settle_until_after_a_tick();
+    assert_forwarded_quickly(&mut switch, 4, 2, &record("x", 1));
 }
 
-/// The first and the tenth of ten peers, with the other eight between them.
+/// Creates ten peers, of which peers 2 to 9 are each connected to peers 1 and 10.
 fn eight_between() -> Switch {
     let mut switch = Switch::apart(10);
     for between in 2..=9 {
@@ -131,16 +130,16 @@ fn eight_between() -> Switch {
     switch
 }
 
-/// Has a peer say something that another one hears of as fast as a delta travels, long before anybody compares.
-fn assert_told_soon(switch: &mut Switch, from: u16, to: u16, entry: &Entry) {
+/// Publishes an entry at `from`, and asserts that it reaches `to` by forwarding, long before checksums are compared.
+fn assert_forwarded_quickly(switch: &mut Switch, from: u16, to: u16, entry: &Entry) {
     switch.publish(from, entry);
     let took = switch.until(to, from, entry, true);
     assert!(took < Duration::from_millis(200), "{took:?}");
 }
 
-/// Has the first peer say something, and counts how many messages it takes until the tenth knows it.
-fn tell_once(switch: &mut Switch) -> usize {
-    switch.rest_behind_a_tick();
+/// Publishes an entry at peer 1, asserts that it reaches peer 10, and returns the number of messages sent.
+fn count_messages_for_one_change(switch: &mut Switch) -> usize {
+    switch.settle_until_after_a_tick();
     switch.take_traffic();
     switch.publish(1, &record("x", 1));
     switch.run(Duration::from_millis(200));

@@ -1,13 +1,13 @@
-//! With certificates, whoever passes a run on can only hold it back.
+//! Tests that, with certificates, a forwarding peer can withhold a run but cannot alter it.
 
 use std::sync::Arc;
 
 use weft_trust::{Admin, Authority, Member, Role, SigningKey, Subject, verify};
 
-use super::hostile::{known, run};
+use super::hostile::{progress, run};
 use super::switch::{Switch, name, record};
 use crate::Entry;
-use crate::message::{Delta, Set};
+use crate::message::{Delta, KeyWrite};
 
 fn member(n: u8, revoked: &[u16]) -> Arc<Member> {
     let [root, key] = [0, n].map(|n| SigningKey::derive(&[n; 32]));
@@ -26,27 +26,33 @@ fn certify(switch: &mut Switch, n: u8, revoked: &[u16]) {
     switch.peer(n.into()).gossip.set_member(member(n, revoked), now);
 }
 
-/// Peers 1 to `count` in a line.
+/// Creates peers 1 to `count` in a line, each with a certificate.
 fn line(count: u8) -> Switch {
     let mut switch = Switch::apart(count.into());
-    (1..=count).for_each(|n| certify(&mut switch, n, &[]));
-    (1..count.into()).for_each(|n| switch.connect(n, n + 1));
+    for n in 1..=count {
+        certify(&mut switch, n, &[]);
+    }
+    for n in 1..u16::from(count) {
+        switch.connect(n, n + 1);
+    }
     switch.run_secs(1);
     switch
 }
 
-/// What peer 2 has of peer 1 beyond a version, as it would pass that on, after a change.
-fn tampered(switch: &mut Switch, since: u64, change: impl FnOnce(&mut Vec<Set<'_>>, &mut u64)) -> Vec<u8> {
+/// Returns the delta in which peer 2 would forward peer 1's writes after `since`, altered by `change`.
+fn tampered(switch: &mut Switch, since: u64, change: impl FnOnce(&mut Vec<KeyWrite<'_>>, &mut u64)) -> Vec<u8> {
     let state = switch.peer(2).gossip.store.get(run(1, 1)).unwrap();
-    let (mut sets, mut version) = (Vec::from_iter(state.writes_since(known(since)).1), state.known().version);
-    change(&mut sets, &mut version);
+    let mut writes: Vec<_> = state.writes_since(progress(since)).1.collect();
+    let mut version = state.progress().version;
+    change(&mut writes, &mut version);
     let mut delta = Delta::default();
-    delta.add(run(1, 1), known(version), since, sets.into_iter()).unwrap();
+    delta.add(run(1, 1), progress(version), since, writes.into_iter()).unwrap();
     delta.into_bytes()
 }
 
-/// Peer 3 has missed that 1 has replaced the name `old` by `new`; returns the version that it knows.
-fn behind() -> (Switch, u64) {
+/// Creates a line in which peer 3 has missed that peer 1 replaced the record `old` by `new`. Also returns the version
+/// of peer 1's run that peer 3 has.
+fn line_with_missed_change() -> (Switch, u64) {
     let mut switch = line(3);
     switch.publish(1, &record("old", 1));
     switch.until(3, 1, &record("old", 1), true);
@@ -54,52 +60,57 @@ fn behind() -> (Switch, u64) {
     switch.withdraw(1, &record("old", 1));
     switch.publish(1, &record("new", 2));
     switch.until(2, 1, &record("new", 2), true);
-    let version = switch.peer(3).gossip.store.known(run(1, 1)).version;
+    let version = switch.peer(3).gossip.store.progress(run(1, 1)).version;
     (switch, version)
 }
 
 #[test]
-fn no_entry_can_be_changed_or_left_out_and_no_version_made_up() {
-    let changes: [fn(&mut Vec<Set<'_>>, &mut u64); 6] = [
+fn a_delta_with_an_altered_or_omitted_entry_or_a_forged_version_is_rejected() {
+    let changes: [fn(&mut Vec<KeyWrite<'_>>, &mut u64); 6] = [
         |_, _| (),
-        |sets, _| sets.retain(|set| set.value.is_some()),
-        |sets, _| sets.retain(|set| !set.key.contains("new")),
-        |sets, _| sets[1].value = Some("x"),
+        |writes, _| writes.retain(|write| write.value.is_some()),
+        |writes, _| writes.retain(|write| !write.key.contains("new")),
+        |writes, _| writes[1].value = Some("x"),
         |_, version| *version += 100,
-        |sets, version| {
+        |writes, version| {
             *version += 100;
-            sets.last_mut().unwrap().version = *version;
+            writes.last_mut().unwrap().version = *version;
         },
     ];
-    for (place, change) in changes.into_iter().enumerate() {
-        let (mut switch, version) = behind();
+    for (index, change) in changes.into_iter().enumerate() {
+        let (mut switch, version) = line_with_missed_change();
         let message = tampered(&mut switch, version, change);
         switch.forge(2, 3, &message);
-        let is_taken = switch.peer(3).gossip.store.known(run(1, 1)).version != version;
-        assert_eq!(is_taken, place == 0, "{place}");
+        let is_accepted = switch.peer(3).gossip.store.progress(run(1, 1)).version != version;
+        assert_eq!(is_accepted, index == 0, "{index}");
         switch.connect(2, 3);
         switch.until(3, 1, &record("new", 2), true);
         assert!(!switch.knows(3, 1, &record("old", 1)));
     }
 }
 
-#[test]
-fn a_run_of_many_messages_counts_when_its_seal_has_come() {
-    let many = |n: u32| Entry::Name {
+fn numbered_record(n: u32) -> Entry {
+    Entry::Name {
         fqdn: format!("{n:040x}"),
         container: format!("{n:016x}"),
         addr: (n + 0x0a20_0000).to_be_bytes().into(),
         primary: false,
-    };
+    }
+}
+
+#[test]
+fn a_run_that_spans_many_messages_is_accepted_once_its_seal_arrives() {
     let mut switch = line(3);
-    (0..3000).for_each(|n| switch.publish(1, &many(n)));
-    switch.until(3, 1, &many(2999), true);
+    for n in 0..3000 {
+        switch.publish(1, &numbered_record(n));
+    }
+    switch.until(3, 1, &numbered_record(2999), true);
     switch.start(4, 1, vec![]);
     certify(&mut switch, 4, &[]);
     switch.connect(3, 4);
-    assert!(switch.until(4, 1, &many(0), true).as_secs() < 1);
-    assert!(switch.knows(4, 1, &many(2999)));
-    switch.assert_rest();
+    assert!(switch.until(4, 1, &numbered_record(0), true).as_secs() < 1);
+    assert!(switch.knows(4, 1, &numbered_record(2999)));
+    switch.assert_quiet();
 }
 
 #[test]
@@ -109,5 +120,5 @@ fn a_peer_without_a_certificate_or_with_a_revoked_one_is_not_shown() {
     switch.connect(3, 4);
     certify(&mut switch, 3, &[1]);
     switch.run_secs(30);
-    assert_eq!(switch.known(3), [name(2)]);
+    assert_eq!(switch.live_peers(3), [name(2)]);
 }

@@ -1,4 +1,5 @@
-//! A network in memory in virtual time: peers, the cables between them, and a check on all that is told.
+//! A simulated network in virtual time: peers, the cables between them, and a consistency check of all reported
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -8,37 +9,38 @@ use weft_wire::PeerName;
 use crate::key::tests::info;
 use crate::{Change, Entry, Event, Gossip, Link, Topic};
 
-/// What one message takes from peer to peer.
+/// The time that a message takes from one peer to the next.
 const LATENCY: Duration = Duration::from_millis(2);
 
 pub(super) struct Switch {
     pub(super) now: Instant,
     pub(super) peers: BTreeMap<PeerName, Peer>,
     cables: BTreeSet<(PeerName, PeerName)>,
-    /// Cables there are or were.
-    laid: BTreeSet<(PeerName, PeerName)>,
-    /// Of so many messages one is lost, by chance; 0 for none.
+    /// All cables that exist or have existed.
+    ever_connected: BTreeSet<(PeerName, PeerName)>,
+    /// One in this many messages is lost at random; 0 for no loss.
     pub(super) loss: u64,
-    dice: u64,
-    wire: BTreeMap<(Instant, usize), (PeerName, PeerName, Vec<u8>)>,
-    made: usize,
-    carried: usize,
+    random_state: u64,
+    in_flight: BTreeMap<(Instant, usize), (PeerName, PeerName, Vec<u8>)>,
+    next_sequence: usize,
+    messages: usize,
     bytes: usize,
+    /// The sender and recipient of each message between peers that were never connected.
     strays: Vec<(PeerName, PeerName)>,
 }
 
-/// One peer and what it was told.
+/// One simulated peer, with the changes that its gossip has reported.
 pub(super) struct Peer {
     pub(super) gossip: Gossip,
     pub(super) table: Table,
 }
 
-/// Keeps what is told, and that it is told in order.
+/// The entries that gossip has reported to one peer. Applying a change asserts that it fits the earlier ones.
 #[derive(Default)]
 pub(super) struct Table {
     pub(super) peers: BTreeMap<PeerName, BTreeMap<Topic, Entry>>,
     pub(super) log: Vec<Change>,
-    /// The neighbours that it has caught up with, and how many entries it had been told by then.
+    /// The neighbours that the peer has caught up with, each with the number of entries reported by then.
     pub(super) caught_up: Vec<(PeerName, usize)>,
 }
 
@@ -68,18 +70,18 @@ impl Switch {
             now: crate::clock::start(),
             peers: BTreeMap::new(),
             cables: BTreeSet::new(),
-            laid: BTreeSet::new(),
+            ever_connected: BTreeSet::new(),
             loss: 0,
-            dice: 1,
-            wire: BTreeMap::new(),
-            made: 0,
-            carried: 0,
+            random_state: 1,
+            in_flight: BTreeMap::new(),
+            next_sequence: 0,
+            messages: 0,
             bytes: 0,
             strays: Vec::new(),
         }
     }
 
-    /// Starts a peer that says who it is, and `entries`.
+    /// Starts peer `n`, which publishes its `peer` entry and `entries`.
     pub(super) fn start(&mut self, n: u16, generation: u64, mut entries: Vec<Entry>) {
         entries.insert(0, Entry::Peer(info(generation)));
         let gossip = Gossip::new(name(n), generation, entries, self.now).unwrap();
@@ -87,7 +89,7 @@ impl Switch {
         self.peers.insert(name(n), Peer { gossip, table });
     }
 
-    /// Peers 1 to `n`, each connected with the next, with a name each.
+    /// Creates peers 1 to `n`, each connected to the next and each publishing one DNS record.
     pub(super) fn line(n: u16) -> Self {
         let mut switch = Self::new();
         for n in 1..=n {
@@ -99,7 +101,7 @@ impl Switch {
         switch
     }
 
-    /// Peers 1 to `n`, not connected.
+    /// Creates peers 1 to `n`, without connections.
     pub(super) fn apart(n: u16) -> Self {
         let mut switch = Self::new();
         for n in 1..=n {
@@ -108,7 +110,7 @@ impl Switch {
         switch
     }
 
-    /// Peers 1 to `n`, each connected with all.
+    /// Creates peers 1 to `n` in a full mesh.
     pub(super) fn mesh(n: u16) -> Self {
         let mut switch = Self::apart(n);
         for a in 1..=n {
@@ -119,12 +121,12 @@ impl Switch {
         switch
     }
 
-    /// Connects two, which both tell of.
+    /// Connects two peers, and makes both publish the link.
     pub(super) fn connect(&mut self, a: u16, b: u16) {
         for (a, b) in [(a, b), (b, a)] {
             self.cables.insert((name(a), name(b)));
-            self.laid.insert((name(a), name(b)));
-            self.tell_neighbours(name(a));
+            self.ever_connected.insert((name(a), name(b)));
+            self.update_neighbours(name(a));
             self.publish(a, &link(name(b), true));
         }
     }
@@ -132,45 +134,43 @@ impl Switch {
     pub(super) fn cut(&mut self, a: u16, b: u16) {
         for (a, b) in [(a, b), (b, a)] {
             self.cut_one_way(a, b);
-            self.tell_neighbours(name(a));
+            self.update_neighbours(name(a));
             self.withdraw(a, &link(name(b), true));
         }
     }
 
-    /// What `a` sends to `b` is lost from here on; neither knows.
+    /// Drops all further messages from `a` to `b`, without notifying either peer.
     pub(super) fn cut_one_way(&mut self, a: u16, b: u16) {
         self.cables.remove(&(name(a), name(b)));
     }
 
-    /// What the two send each other is lost from here on; neither knows.
+    /// Drops all further messages between `a` and `b`, without notifying either peer.
     pub(super) fn cut_silently(&mut self, a: u16, b: u16) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
     }
 
-    /// The peer is no more, as after `kill -9`; those it was connected with notice.
+    /// Removes a peer, as `kill -9` would. Its neighbours notice and withdraw their links.
     pub(super) fn kill(&mut self, n: u16) {
         self.peers.remove(&name(n));
-        let to = self.cables.iter().filter(|(_, to)| *to == name(n));
-        let others: Vec<_> = to.map(|(from, _)| *from).collect();
+        let others: Vec<_> = self.cables.iter().filter(|(_, to)| *to == name(n)).map(|(from, _)| *from).collect();
         self.cables.retain(|(a, b)| *a != name(n) && *b != name(n));
         for other in others {
-            self.tell_neighbours(other);
+            self.update_neighbours(other);
             let now = self.now;
             if let Some(peer) = self.peers.get_mut(&other) {
                 peer.gossip.withdraw(&Topic::Link(name(n)), now);
             }
-            self.work(other);
+            self.drain_events(other);
         }
     }
 
-    /// The peer is started anew, and its connection with `to` comes in place of the old one, which `to`
-    /// did not miss.
-    pub(super) fn comes_anew(&mut self, n: u16, to: u16, generation: u64) {
+    /// Restarts peer `n`. Its new connection to `to` replaces the old one before `to` has noticed the loss.
+    pub(super) fn restart_unnoticed(&mut self, n: u16, to: u16, generation: u64) {
         self.start(n, generation, vec![]);
         for (here, there) in [(n, to), (to, n)] {
             self.peer(here).gossip.handle_connected(name(there));
-            self.tell_neighbours(name(here));
+            self.update_neighbours(name(here));
         }
         self.publish(n, &link(name(to), true));
     }
@@ -178,26 +178,26 @@ impl Switch {
     pub(super) fn publish(&mut self, n: u16, entry: &Entry) {
         let now = self.now;
         self.peer(n).gossip.publish(entry, now).unwrap();
-        self.work(name(n));
+        self.drain_events(name(n));
     }
 
     pub(super) fn withdraw(&mut self, n: u16, entry: &Entry) {
         let now = self.now;
         self.peer(n).gossip.withdraw(&entry.topic(), now);
-        self.work(name(n));
+        self.drain_events(name(n));
     }
 
     pub(super) fn withdraw_all(&mut self, n: u16) {
         let now = self.now;
         self.peer(n).gossip.withdraw_all(now);
-        self.work(name(n));
+        self.drain_events(name(n));
     }
 
-    /// A message as if a neighbour had sent it.
+    /// Delivers `bytes` to peer `to` as if its neighbour `from` had sent them.
     pub(super) fn forge(&mut self, from: u16, to: u16, bytes: &[u8]) {
         let now = self.now;
         self.peer(to).gossip.handle_message(name(from), bytes, now);
-        self.work(name(to));
+        self.drain_events(name(to));
     }
 
     pub(super) fn peer(&mut self, n: u16) -> &mut Peer {
@@ -213,40 +213,41 @@ impl Switch {
         while self.step(end) {}
     }
 
-    /// Waits until all is known, and then until just behind a tick, so that nobody compares for a while.
-    pub(super) fn rest_behind_a_tick(&mut self) {
+    /// Runs until gossip has converged and a tick has just passed, so that no checksums are compared for a while.
+    pub(super) fn settle_until_after_a_tick(&mut self) {
         self.run_secs(10);
         self.run(Duration::from_millis(300));
     }
 
-    /// Runs until `entry` of peer `of` is known to `n`, or is not; gives how long that took.
-    pub(super) fn until(&mut self, n: u16, of: u16, entry: &Entry, known: bool) -> Duration {
+    /// Runs until peer `n` has `entry` of peer `of` or, if `is_present` is false, no longer has it. Returns the time
+    /// taken.
+    pub(super) fn until(&mut self, n: u16, of: u16, entry: &Entry, is_present: bool) -> Duration {
         let start = self.now;
         let end = start + Duration::from_secs(120);
-        while self.knows(n, of, entry) != known {
-            assert!(self.step(end), "it is told in two minutes");
+        while self.knows(n, of, entry) != is_present {
+            assert!(self.step(end), "the change did not arrive within two minutes");
         }
         self.now - start
     }
 
     pub(super) fn knows(&self, n: u16, of: u16, entry: &Entry) -> bool {
         let entries = self.peers[&name(n)].table.peers.get(&name(of));
-        entries.and_then(|e| e.get(&entry.topic())) == Some(entry)
+        entries.and_then(|entries| entries.get(&entry.topic())) == Some(entry)
     }
 
-    /// Whom a peer shows.
-    pub(super) fn known(&self, n: u16) -> Vec<PeerName> {
+    /// Returns the peers that are reported as live at peer `n`.
+    pub(super) fn live_peers(&self, n: u16) -> Vec<PeerName> {
         self.peers[&name(n)].table.peers.keys().copied().collect()
     }
 
-    /// What was told since this was last asked.
+    /// Returns the changes reported at peer `n` since the last call.
     pub(super) fn take_changes(&mut self, n: u16) -> Vec<Change> {
         std::mem::take(&mut self.peer(n).table.log)
     }
 
-    /// Waits until nothing is new any more, then checks that little is said: no two peers may go on
-    /// asking each other for what neither takes.
-    pub(super) fn assert_rest(&mut self) {
+    /// Runs until gossip has converged, then asserts that only checksums are sent. No two peers may keep requesting
+    /// runs that they then reject.
+    pub(super) fn assert_quiet(&mut self) {
         self.run_secs(20);
         self.take_traffic();
         let ends = self.cables.len();
@@ -257,66 +258,64 @@ impl Switch {
         assert_eq!(self.strays, []);
     }
 
-    /// Messages and bytes carried since this was last asked.
+    /// Returns the number of messages and bytes that crossed a cable since the last call.
     pub(super) fn take_traffic(&mut self) -> (usize, usize) {
-        (std::mem::take(&mut self.carried), std::mem::take(&mut self.bytes))
+        (std::mem::take(&mut self.messages), std::mem::take(&mut self.bytes))
     }
 
-    fn tell_neighbours(&mut self, of: PeerName) {
+    fn update_neighbours(&mut self, of: PeerName) {
         let from_here = self.cables.iter().filter(|(a, _)| *a == of);
         let neighbours = from_here.map(|(_, b)| *b).collect();
         let now = self.now;
         if let Some(peer) = self.peers.get_mut(&of) {
             peer.gossip.set_neighbours(&neighbours, now);
         }
-        self.work(of);
+        self.drain_events(of);
     }
 
-    /// Goes on to the next thing that happens; false if there is none before `end`.
+    /// Advances to the next timer or message arrival, and handles it. Returns false if there is none before `end`.
     fn step(&mut self, end: Instant) -> bool {
-        let due = |peer: &Peer| peer.gossip.poll_timeout().map(|(at, _)| at);
-        let timers = self.peers.iter();
-        let timer = timers.filter_map(|(name, peer)| Some((due(peer)?, *name))).min();
-        let arrival = self.wire.keys().next().copied();
+        let timer = self.peers.iter().filter_map(|(name, peer)| Some((peer.gossip.poll_timeout()?.0, *name))).min();
+        let arrival = self.in_flight.keys().next().copied();
         let next = timer.map(|(at, _)| at).into_iter().chain(arrival.map(|(at, _)| at)).min();
         let Some(next) = next.filter(|next| *next <= end) else {
             self.now = end;
             return false;
         };
+
         self.now = self.now.max(next);
         let now = self.now;
         if let Some(key) = arrival.filter(|(at, _)| *at == next) {
-            let (from, to, bytes) = self.wire.remove(&key).unwrap();
+            let (from, to, bytes) = self.in_flight.remove(&key).unwrap();
             self.arrive(from, to, &bytes);
         } else if let Some((_, name)) = timer {
             self.peers.get_mut(&name).unwrap().gossip.handle_timeout(now);
-            self.work(name);
+            self.drain_events(name);
         }
         true
     }
 
     fn arrive(&mut self, from: PeerName, to: PeerName, bytes: &[u8]) {
-        if !self.laid.contains(&(from, to)) {
+        if !self.ever_connected.contains(&(from, to)) {
             self.strays.push((from, to));
         }
         if !self.cables.contains(&(from, to)) {
             return;
         }
-        self.carried += 1;
+        self.messages += 1;
         self.bytes += bytes.len();
-        self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        let is_lost = |loss| (self.dice >> 33) % loss == 0;
-        if self.loss > 0 && is_lost(self.loss) {
+        self.random_state = self.random_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        if self.loss > 0 && (self.random_state >> 33) % self.loss == 0 {
             return;
         }
         let now = self.now;
         if let Some(peer) = self.peers.get_mut(&to) {
             peer.gossip.handle_message(from, bytes, now);
         }
-        self.work(to);
+        self.drain_events(to);
     }
 
-    fn work(&mut self, of: PeerName) {
+    fn drain_events(&mut self, of: PeerName) {
         let Some(peer) = self.peers.get_mut(&of) else {
             return;
         };
@@ -324,10 +323,10 @@ impl Switch {
             match event {
                 Event::Send { to, bytes } => {
                     assert!(bytes.len() <= crate::message::MAX_MESSAGE);
-                    self.made += 1;
-                    self.wire.insert((self.now + LATENCY, self.made), (of, to, bytes));
+                    self.next_sequence += 1;
+                    self.in_flight.insert((self.now + LATENCY, self.next_sequence), (of, to, bytes));
                 }
-                Event::Change(change) => peer.table.take(change),
+                Event::Change(change) => peer.table.apply(change),
                 Event::CaughtUp { peer: with } => {
                     let entries = peer.table.peers.values().map(BTreeMap::len).sum();
                     peer.table.caught_up.push((with, entries));
@@ -338,25 +337,25 @@ impl Switch {
 }
 
 impl Table {
-    pub(super) fn take(&mut self, change: Change) {
+    pub(super) fn apply(&mut self, change: Change) {
         self.log.push(change.clone());
         match change {
             Change::Live { peer } => {
                 let before = self.peers.insert(peer, BTreeMap::new());
-                assert_eq!(before, None, "{peer} came twice");
+                assert_eq!(before, None, "{peer} was reported live twice");
             }
             Change::Published { peer, entry } => {
-                let entries = self.peers.get_mut(&peer).expect("it is live");
+                let entries = self.peers.get_mut(&peer).expect("the peer should be live");
                 let before = entries.insert(entry.topic(), entry.clone());
-                assert_ne!(before, Some(entry), "told twice");
+                assert_ne!(before, Some(entry), "an entry was reported twice");
             }
             Change::Withdrawn { peer, entry } => {
-                let entries = self.peers.get_mut(&peer).expect("it is live");
+                let entries = self.peers.get_mut(&peer).expect("the peer should be live");
                 assert_eq!(entries.remove(&entry.topic()), Some(entry));
             }
             Change::Duplicate { .. } | Change::Outrun { .. } => {}
             Change::Dead { peer } => {
-                let left = self.peers.remove(&peer).expect("it was live");
+                let left = self.peers.remove(&peer).expect("the peer should have been live");
                 assert!(left.is_empty(), "not withdrawn: {left:?}");
             }
         }

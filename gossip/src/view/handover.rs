@@ -1,4 +1,4 @@
-//! The view in a handover. A peer that is out of reach keeps what is left of its grace.
+//! The view in a handover. An unreachable peer keeps the remainder of its timeout.
 
 use std::time::Instant;
 
@@ -10,12 +10,14 @@ use super::{Membership, View, ViewChanges};
 use crate::Change;
 use crate::store::Store;
 
-/// What the store does not tell of a peer.
+/// The view's state for one peer that cannot be derived from the store.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HandedPeer {
     name: PeerName,
-    lost: Option<Moment>,
-    is_told: bool,
+    #[serde(rename = "lost")]
+    unreachable_since: Option<Moment>,
+    #[serde(rename = "is_told")]
+    is_advertised: bool,
     is_shown: bool,
 }
 
@@ -23,27 +25,31 @@ impl View {
     pub(crate) fn hand_over(&self, now: Instant) -> Vec<HandedPeer> {
         let handed = self.peers.iter().map(|(name, peer)| HandedPeer {
             name: *name,
-            lost: peer.lost.map(|at| Moment::of(at, now)),
-            is_told: peer.is_told,
-            is_shown: peer.shown.is_some(),
+            unreachable_since: peer.unreachable_since.map(|at| Moment::of(at, now)),
+            is_advertised: peer.is_advertised,
+            is_shown: peer.reported.is_some(),
         });
         handed.collect()
     }
 
-    /// Returns the changes that show what the predecessor showed.
+    /// Restores the peers of a predecessor's view, and returns the changes that report them and their entries.
     pub(crate) fn resume(&mut self, peers: &[HandedPeer], store: &Store, now: Instant) -> Vec<Change> {
-        let mut told = ViewChanges::default();
+        let mut update = ViewChanges::default();
         for handed in peers {
-            self.read(handed.name, store, now, &mut told.forgotten);
+            self.refresh_peer(handed.name, store, now, &mut update.forgotten);
             let Some(peer) = self.peers.get_mut(&handed.name) else {
                 continue;
             };
-            peer.lost = handed.lost.map(|moment| moment.at(now));
-            (peer.is_told, peer.was_reached) = (handed.is_told, true);
-            if let (true, Some((run, Membership::Here))) = (handed.is_shown, peer.newest) {
-                peer.show(run, store, &mut told);
+            peer.unreachable_since = handed.unreachable_since.map(|moment| moment.at(now));
+            peer.is_advertised = handed.is_advertised;
+            peer.was_reachable = true;
+            if !handed.is_shown {
+                continue;
+            }
+            if let Some((run, Membership::Present)) = peer.newest {
+                peer.report_run(run, store, &mut update);
             }
         }
-        told.changes
+        update.changes
     }
 }
