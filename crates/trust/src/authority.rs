@@ -1,10 +1,11 @@
-//! Which certificates and signatures a host accepts.
+//! Decides which certificates and signatures a host accepts.
 //!
-//! Power flows one way: a network key makes and revokes admin hosts, and those admit and revoke members. So no two
+//! Power flows one way: a network key appoints and revokes admin hosts, and those admit and revoke members. So no two
 //! revocations can cancel each other, and hosts that know the same ones judge alike, in whatever order they came.
 //!
-//! A host belongs to the network if the roster lists it, or if an admin has signed its certificate. The roster keeps hosts
-//! in when their signer's right or key ends. The signature lets a new host in before all have heard of it.
+//! A host belongs to the network if the roster lists it, or if an admin has signed its certificate. The roster keeps
+//! hosts in when their signer's right or key ends. The signature lets a new host in before every host has its roster
+//! entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,43 +15,43 @@ use weft_wire::PeerName;
 use crate::certificate::{self, AdminSignature, Certificate, Role, Signer, Subject};
 use crate::key::{Digest, Fingerprint, PublicKey, SigningKey, Verify};
 
-/// What a host knows of its network's admins and revocations.
+/// The trusted keys, revocations and roster against which a host checks certificates and signatures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Authority {
-    /// The keys that all trust begins with. There are several only after one was lost.
+    /// The network keys, which are the roots of all trust. There are several only after one was lost.
     pub network_keys: BTreeSet<PublicKey>,
     /// The hosts that a network key has revoked.
     pub revoked: BTreeSet<PeerName>,
-    /// Those that an admin host has revoked, which counts unless they are admins too.
+    /// The hosts that an admin host has revoked. Such a revocation has no effect on a host that is an admin.
     pub revoked_members: BTreeSet<PeerName>,
-    /// Certificates by a network key that take the place of those that hosts show.
+    /// Certificates signed by a network key, which override the ones that these hosts present.
     pub reissued: BTreeMap<PeerName, Certificate>,
     /// The hosts that the roster lists, revoked ones included.
     pub listed: BTreeMap<PeerName, Subject>,
 }
 
-/// How much a signature counts.
+/// The level of authority behind an admin signature. A network key outranks an admin host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
-    /// It is an admin host's.
+    /// The signer is an admin host.
     Host,
-    /// It is a network key's.
+    /// The signer is a network key.
     NetworkKey,
 }
 
-/// Why a certificate or signature does not count.
+/// The reason why a certificate or signature is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Distrust {
-    /// It leads to an unknown network key.
+    /// The chain of signatures leads to an unknown network key.
     #[error("it is of another network, or one of the two hosts has missed the replacement of the network key")]
     OtherNetwork,
-    /// It is not what was signed.
+    /// The signature does not match the signed content.
     #[error("its signature is wrong")]
     Forged,
-    /// Its signer has no right to sign that.
+    /// The signer is not an admin, or has signed something that only a network key may sign.
     #[error("its signer {0} may not sign it")]
     NoRight(PeerName),
-    /// Its signer has lost that right.
+    /// The signer was revoked by a network key.
     #[error("its signer {0} was revoked")]
     SignerRevoked(PeerName),
     /// The certificate's host was revoked.
@@ -62,7 +63,7 @@ pub enum Distrust {
 }
 
 impl Authority {
-    /// The network's name.
+    /// Returns the fingerprint of the network keys, which identifies the network.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of(&self.network_keys)
     }
@@ -70,7 +71,7 @@ impl Authority {
     /// Checks that an admin has signed a digest.
     ///
     /// # Errors
-    /// [`Distrust`].
+    /// The signer is not a current admin of this network, or the signature is wrong.
     pub fn check_signature(&self, signed: &AdminSignature, digest: &Digest, verify: Verify) -> Result<Rank, Distrust> {
         let (key, rank) = match &signed.signer {
             Signer::NetworkKey(key) if self.network_keys.contains(key) => (key, Rank::NetworkKey),
@@ -90,73 +91,76 @@ impl Authority {
     /// Checks that a certificate's host belongs to the network.
     ///
     /// # Errors
-    /// [`Distrust`].
-    pub fn check(&self, shown: &Certificate, verify: Verify) -> Result<(), Distrust> {
-        let name = shown.subject.name;
+    /// The host is revoked, or is neither listed in the roster nor certified by an admin.
+    pub fn check(&self, presented: &Certificate, verify: Verify) -> Result<(), Distrust> {
+        let name = presented.subject.name;
         if self.is_revoked(name) {
             return Err(Distrust::Revoked);
         }
-        if self.listed.get(&name) == Some(&shown.subject) {
+        if self.listed.get(&name) == Some(&presented.subject) {
             return Ok(());
         }
-        self.check_chain(self.current(shown), verify)
+        self.check_chain(self.current(presented), verify)
     }
 
-    /// Checks that a certificate counts without the roster. Only then can its role and signer be believed.
+    /// Checks that a certificate is valid without the roster. Only then can its role and signer be believed.
     ///
     /// # Errors
-    /// [`Distrust`].
+    /// The certificate is ephemeral, its signer may not issue it, or its signature is wrong.
     pub fn check_chain(&self, certificate: &Certificate, verify: Verify) -> Result<(), Distrust> {
         let Certificate { subject, role, signature } = certificate;
         match (role, signature.signer.host()) {
             (Role::Ephemeral, _) => Err(Distrust::Unlisted),
             (Role::Admin, Some(host)) => Err(Distrust::NoRight(host)),
             (Role::Admin | Role::Member, _) => {
-                self.check_signature(signature, &certificate::digest(subject, *role), verify).map(drop)
+                self.check_signature(signature, &certificate::digest(subject, *role), verify)?;
+                Ok(())
             }
         }
     }
 
-    /// The certificate that counts for a host that shows this one.
-    pub fn current<'a>(&'a self, shown: &'a Certificate) -> &'a Certificate {
-        let reissued = self.reissued.get(&shown.subject.name);
-        reissued.filter(|it| it.subject == shown.subject).unwrap_or(shown)
+    /// Returns the certificate in force for a host: a reissued one with the same subject, or else the presented one.
+    pub fn current<'a>(&'a self, presented: &'a Certificate) -> &'a Certificate {
+        match self.reissued.get(&presented.subject.name) {
+            Some(reissued) if reissued.subject == presented.subject => reissued,
+            _ => presented,
+        }
     }
 
-    /// The hosts whose certificates make them admins.
+    /// Returns the hosts that a network key has made admins, and has not revoked.
     pub fn admins(&self) -> impl Iterator<Item = PeerName> {
         self.reissued.keys().copied().filter(|name| self.is_admin(*name))
     }
 
-    /// Whether a network key has made this host an admin, and has not revoked it.
+    /// Returns whether a network key has made this host an admin, and has not revoked it.
     pub fn is_admin(&self, host: PeerName) -> bool {
         self.reissued.get(&host).is_some_and(|certificate| certificate.role == Role::Admin)
             && !self.revoked.contains(&host)
     }
 
-    /// Whether a revocation of this host counts.
+    /// Returns whether a host is revoked: by a network key or, unless it is an admin, by an admin host.
     pub fn is_revoked(&self, host: PeerName) -> bool {
-        self.revoked.contains(&host) || self.revoked_members.contains(&host) && !self.is_admin(host)
+        self.revoked.contains(&host) || (self.revoked_members.contains(&host) && !self.is_admin(host))
     }
 
-    /// All hosts that are revoked.
+    /// Returns all hosts for which [`Self::is_revoked`] is true.
     pub fn all_revoked(&self) -> BTreeSet<PeerName> {
         self.revoked.union(&self.revoked_members).copied().filter(|host| self.is_revoked(*host)).collect()
     }
 }
 
-/// A host of a network with certificates: what it signs with, and what it judges others by.
+/// A host's credentials in a network with certificates, and the means to check those of others.
 #[derive(Debug, Clone)]
 pub struct Member {
-    /// Its own key.
+    /// The host's own signing key.
     pub key: SigningKey,
-    /// Its certificate.
+    /// The host's own certificate.
     pub certificate: Certificate,
-    /// What it knows of the network.
+    /// The trusted keys, revocations and roster that the host knows.
     pub authority: Authority,
-    /// Whether it refuses what is not signed. It does not while a network with a password is being converted.
+    /// True if the host rejects unsigned data. False while a network with a password is being converted.
     pub is_enforced: bool,
-    /// How it checks signatures.
+    /// The function that verifies signatures.
     pub verify: Verify,
 }
 
@@ -175,7 +179,7 @@ mod tests {
         Subject { name: PeerName::from_bytes([n; 6]), static_key: [n; 32], signing_key: key(n).public() }
     }
 
-    /// The network key is number 0, and host 1 is an admin.
+    /// Creates a network whose network key is key 0, and whose only admin is host 1.
     fn network() -> (Authority, Admin, Admin) {
         let root = Admin::network_key(key(0));
         let admin = Admin::host(key(1), root.certify(subject(1), Role::Admin));
@@ -184,30 +188,32 @@ mod tests {
     }
 
     #[test]
-    fn only_a_network_key_makes_admins_and_only_admins_admit() {
+    fn only_a_network_key_certifies_admins_and_only_admins_certify_members() {
         let (authority, root, admin) = network();
         let member = Admin::host(key(2), root.certify(subject(2), Role::Member));
-        let upstart = Admin::host(key(3), admin.certify(subject(3), Role::Admin));
-        let stranger = Admin::network_key(key(4));
+        let promoted_by_host = Admin::host(key(3), admin.certify(subject(3), Role::Admin));
+        let other_network_key = Admin::network_key(key(4));
         let check = |by: &Admin, role| authority.check(&by.certify(subject(9), role), verify);
-        let no_right = |n| Err(Distrust::NoRight(subject(n).name));
         assert_eq!(check(&root, Role::Admin), Ok(()));
         assert_eq!(check(&admin, Role::Member), Ok(()));
-        assert_eq!(check(&admin, Role::Admin), no_right(1));
-        assert_eq!(check(&member, Role::Member), no_right(2));
-        assert_eq!(check(&upstart, Role::Member), no_right(1));
-        assert_eq!(check(&stranger, Role::Member), Err(Distrust::OtherNetwork));
+        assert_eq!(check(&admin, Role::Admin), Err(Distrust::NoRight(subject(1).name)));
+        assert_eq!(check(&member, Role::Member), Err(Distrust::NoRight(subject(2).name)));
+        assert_eq!(check(&promoted_by_host, Role::Member), Err(Distrust::NoRight(subject(1).name)));
+        assert_eq!(check(&other_network_key, Role::Member), Err(Distrust::OtherNetwork));
     }
 
     #[test]
-    fn what_a_revoked_admin_signed_counts_only_where_it_is_reissued() {
+    fn certificates_from_a_revoked_admin_are_valid_only_if_reissued() {
         let (mut authority, root, admin) = network();
         let [kept, dropped] = [2, 3].map(|n| admin.certify(subject(n), Role::Member));
         let impostor = admin.certify(Subject { name: subject(2).name, ..subject(4) }, Role::Member);
         authority.revoked.insert(subject(1).name);
         authority.reissued.insert(subject(2).name, root.certify(subject(2), Role::Member));
-        let void = Err(Distrust::SignerRevoked(subject(1).name));
-        assert_eq!([kept, dropped, impostor].map(|it| authority.check(&it, verify)), [Ok(()), void, void]);
+        let rejected = Err(Distrust::SignerRevoked(subject(1).name));
+        assert_eq!(
+            [kept, dropped, impostor].map(|certificate| authority.check(&certificate, verify)),
+            [Ok(()), rejected, rejected]
+        );
     }
 
     #[test]
@@ -222,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_host_outlasts_its_signer_and_an_ephemeral_one_counts_only_while_it_is_listed() {
+    fn a_listed_host_outlasts_its_signer_and_an_ephemeral_one_is_valid_only_while_listed() {
         let (mut authority, _, admin) = network();
         let member = admin.certify(subject(2), Role::Member);
         let ephemeral = admin.certify(subject(3), Role::Ephemeral);
@@ -244,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn an_admin_that_is_a_member_again_signs_nothing() {
+    fn a_demoted_admin_cannot_certify_members() {
         let (mut authority, root, admin) = network();
         authority.reissued.insert(subject(1).name, root.certify(subject(1), Role::Member));
         let admitted = admin.certify(subject(2), Role::Member);
@@ -253,13 +259,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bit_of_a_certificate_can_be_changed(at: prop::sample::Index, bit in 0..8) {
+        fn a_certificate_with_one_flipped_bit_is_rejected(at: prop::sample::Index, bit in 0..8) {
             let (authority, _, admin) = network();
             let certificate = admin.certify(subject(2), Role::Member);
             prop_assert_eq!(certificate.to_string().parse(), Ok(certificate.clone()));
             let mut bytes = certificate.emit();
             *at.get_mut(&mut bytes) ^= 1_u8 << bit;
-            prop_assert!(!Certificate::parse(&bytes).is_ok_and(|it| authority.check(&it, verify).is_ok()));
+            prop_assert!(!Certificate::parse(&bytes).is_ok_and(|altered| authority.check(&altered, verify).is_ok()));
         }
     }
 }

@@ -18,45 +18,46 @@ use crate::text::{Binary, as_text};
 /// A host, with both of its public keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subject {
-    /// Its name in the mesh.
+    /// The host's peer name.
     pub name: PeerName,
-    /// The key of its handshakes.
+    /// The public key of the host's Noise handshakes.
     pub static_key: [u8; 32],
-    /// The key that it signs with.
+    /// The public key that verifies the host's signatures.
     pub signing_key: PublicKey,
 }
 
-/// What a host may do.
+/// The rights that a certificate grants to its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// Speak for itself.
+    /// The host may connect and publish its own entries.
     Member,
-    /// Also admit and revoke members, and change objects.
+    /// The host has a member's rights, and may also admit and revoke members, and change objects.
     Admin,
-    /// Speak for itself, for as long as the roster lists it. The certificate alone admits nobody.
+    /// The host has a member's rights for as long as the roster lists it. The certificate alone admits nobody.
     Ephemeral,
 }
 
-/// An admin's word that a host belongs to the network. It does not expire, so no clock and no lost key stops traffic.
+/// An admin's signed statement that a host belongs to the network. It does not expire, so neither a wrong clock nor a
+/// lost key stops traffic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Certificate {
-    /// The host.
+    /// The certified host and its keys.
     pub subject: Subject,
-    /// What it may do.
+    /// The rights granted to the host.
     pub role: Role,
-    /// Who says so.
+    /// The signature of the admin that issued the certificate.
     pub signature: AdminSignature,
 }
 
-/// A signature, and by what right it was made.
+/// An admin's signature, with the key or certificate that entitles the admin to sign.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminSignature {
-    /// Whose it is.
+    /// The network key or admin host that signed.
     pub signer: Signer,
     pub(crate) signature: Signature,
 }
 
-/// Who signs as an admin.
+/// The identity behind an admin signature: a network key or an admin host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Signer {
     /// The holder of this network key.
@@ -73,19 +74,19 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// The holder of a network key.
+    /// Creates an admin that signs with a network key.
     pub fn network_key(key: SigningKey) -> Self {
         let signer = Signer::NetworkKey(key.public());
         Self { key, signer }
     }
 
-    /// A host, with its own key.
+    /// Creates an admin that signs with a host's own key, and attaches that host's certificate.
     pub fn host(key: SigningKey, certificate: Certificate) -> Self {
         let signer = Signer::Host(Box::new(certificate));
         Self { key, signer }
     }
 
-    /// Who it is.
+    /// Returns the identity that this admin's signatures name.
     pub fn signer(&self) -> &Signer {
         &self.signer
     }
@@ -95,14 +96,14 @@ impl Admin {
         AdminSignature { signer: self.signer.clone(), signature: self.key.sign(digest) }
     }
 
-    /// Makes a certificate.
+    /// Issues a certificate that gives a host this role.
     pub fn certify(&self, subject: Subject, role: Role) -> Certificate {
         Certificate { subject, role, signature: self.sign(&digest(&subject, role)) }
     }
 }
 
 impl Signer {
-    /// The network key, unless it is a host.
+    /// Returns the signer's network key, or `None` if the signer is a host.
     pub fn network_key(&self) -> Option<PublicKey> {
         match self {
             Self::NetworkKey(key) => Some(*key),
@@ -110,7 +111,7 @@ impl Signer {
         }
     }
 
-    /// The host, unless it is a network key.
+    /// Returns the signing host's name, or `None` if the signer is a network key.
     pub fn host(&self) -> Option<PeerName> {
         match self {
             Self::NetworkKey(_) => None,
@@ -119,72 +120,77 @@ impl Signer {
     }
 }
 
-/// What the signature of a certificate is of.
+/// Returns the digest that a certificate's signature covers.
 pub(crate) fn digest(subject: &Subject, role: Role) -> Digest {
-    let hasher = Hasher::new(Purpose::Certificate).bytes(subject.emit());
-    hasher.number(role as u64).finish()
+    Hasher::new(Purpose::Certificate).bytes(subject.emit()).number(role as u64).finish()
 }
 
 impl Binary for Subject {
-    fn write(&self, w: &mut Writer) {
-        self.signing_key.write(w.peer(self.name).raw(&self.static_key));
+    fn write(&self, writer: &mut Writer) {
+        writer.peer(self.name).raw(&self.static_key);
+        self.signing_key.write(writer);
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self { name: r.peer("name")?, static_key: r.array("static key")?, signing_key: PublicKey::read(r)? })
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Self {
+            name: reader.peer("name")?,
+            static_key: reader.array("static key")?,
+            signing_key: PublicKey::read(reader)?,
+        })
     }
 }
 
 impl Certificate {
-    /// The depth of the chain is bounded, and with it that of this recursion.
-    fn read_below(r: &mut Reader<'_>, may_be_of_host: bool) -> Result<Self, Malformed> {
+    /// Reads a certificate. Only the outermost one may have a host as its signer, which bounds the recursion.
+    fn read_chain(reader: &mut Reader<'_>, allow_host_signer: bool) -> Result<Self, Malformed> {
         Ok(Self {
-            subject: Subject::read(r)?,
-            role: match r.u8("role")? {
+            subject: Subject::read(reader)?,
+            role: match reader.u8("role")? {
                 0 => Role::Member,
                 1 => Role::Admin,
                 2 => Role::Ephemeral,
                 value => return Err(Malformed::unknown("role", value)),
             },
-            signature: AdminSignature::read_below(r, may_be_of_host)?,
+            signature: AdminSignature::read_chain(reader, allow_host_signer)?,
         })
     }
 }
 
 impl AdminSignature {
-    fn read_below(r: &mut Reader<'_>, may_be_of_host: bool) -> Result<Self, Malformed> {
-        let signer = match r.u8("signer")? {
-            0 => Signer::NetworkKey(PublicKey::read(r)?),
-            1 if may_be_of_host => Signer::Host(Box::new(Certificate::read_below(r, false)?)),
+    fn read_chain(reader: &mut Reader<'_>, allow_host_signer: bool) -> Result<Self, Malformed> {
+        let signer = match reader.u8("signer")? {
+            0 => Signer::NetworkKey(PublicKey::read(reader)?),
+            1 if allow_host_signer => Signer::Host(Box::new(Certificate::read_chain(reader, false)?)),
             value => return Err(Malformed::unknown("signer", value)),
         };
-        let signature = Signature::read(r)?;
+        let signature = Signature::read(reader)?;
         Ok(Self { signer, signature })
     }
 }
 
 impl Binary for Certificate {
-    fn write(&self, w: &mut Writer) {
-        self.subject.write(w);
-        self.signature.write(w.u8(self.role as u8));
+    fn write(&self, writer: &mut Writer) {
+        self.subject.write(writer);
+        writer.u8(self.role as u8);
+        self.signature.write(writer);
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Self::read_below(r, true)
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Self::read_chain(reader, true)
     }
 }
 
 impl Binary for AdminSignature {
-    fn write(&self, w: &mut Writer) {
+    fn write(&self, writer: &mut Writer) {
         match &self.signer {
-            Signer::NetworkKey(key) => key.write(w.u8(0)),
-            Signer::Host(certificate) => certificate.write(w.u8(1)),
+            Signer::NetworkKey(key) => key.write(writer.u8(0)),
+            Signer::Host(certificate) => certificate.write(writer.u8(1)),
         }
-        self.signature.write(w);
+        self.signature.write(writer);
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Self::read_below(r, true)
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Self::read_chain(reader, true)
     }
 }
 

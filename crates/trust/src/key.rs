@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use crate::text::{Binary, as_text};
 
 weft_wire::labelled! {
-    /// What a digest is for. No signature or derived key serves two purposes.
+    /// The domain separator of a digest. No signature or derived key serves two purposes.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum Purpose {
         /// An admin admits a host.
@@ -23,21 +23,21 @@ weft_wire::labelled! {
         Object = "weft object 1",
         /// A host's entries in gossip.
         Run = "weft run 1",
-        /// A message that other hosts pass on.
+        /// A message that other hosts relay.
         Message = "weft message 1",
         /// A new host shows that it has an invitation.
         Application = "weft application 1",
-        /// An admin answers it.
+        /// An admin replies to a new host's application.
         Welcome = "weft welcome 1",
         /// A network key names the key that replaces it.
         Succession = "weft succession 1",
-        /// The name of a network.
+        /// The fingerprint that identifies a network by its keys.
         Network = "weft network keys 1",
-        /// The signing key that goes with a secret.
+        /// The derivation of a signing key from a secret.
         SigningKey = "weft signing key 1",
-        /// The pre-shared key that goes with an invitation.
+        /// The derivation of a handshake's pre-shared key from an invitation.
         Invitation = "weft invitation 1",
-        /// Tells an altered token from another network's.
+        /// A token's checksum, which distinguishes a damaged token from one of another network.
         Checksum = "weft token 1",
     }
 }
@@ -45,16 +45,17 @@ weft_wire::labelled! {
 /// SHA-256 of a [`Purpose`] and some fields.
 pub type Digest = [u8; 32];
 
-/// Makes a [`Digest`]. Each field is hashed with its length, so that different fields never give the same input.
+/// A builder for a [`Digest`]. Each field is hashed with its length, so that different fields never give the same
+/// input.
 pub struct Hasher(Context);
 
 impl Hasher {
-    /// Begins a digest.
+    /// Starts a digest for this purpose.
     pub fn new(purpose: Purpose) -> Self {
         Self(Context::new(&SHA256)).bytes(purpose.label())
     }
 
-    /// Adds a field.
+    /// Hashes a field, preceded by its length.
     #[must_use]
     pub fn bytes(self, field: impl AsRef<[u8]>) -> Self {
         let mut hasher = self.number(field.as_ref().len() as u64);
@@ -62,20 +63,20 @@ impl Hasher {
         hasher
     }
 
-    /// Adds a number.
+    /// Hashes a number as eight big-endian bytes.
     #[must_use]
     pub fn number(mut self, number: u64) -> Self {
         self.0.update(&number.to_be_bytes());
         self
     }
 
-    /// The digest, or its first bytes.
+    /// Returns the first `N` bytes of the digest. `N` must be at most 32.
     pub fn finish<const N: usize>(self) -> [u8; N] {
         first(self.0.finish().as_ref())
     }
 }
 
-/// The first bytes of a slice that is known to have so many.
+/// Returns the first `N` bytes of a slice that is known to be at least that long.
 pub(crate) fn first<const N: usize>(bytes: &[u8]) -> [u8; N] {
     bytes.first_chunk().copied().unwrap_or([0; N])
 }
@@ -88,16 +89,17 @@ pub struct PublicKey(pub(crate) [u8; 32]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Signature([u8; 64]);
 
-/// Checks a signature. It is an argument, so that a thousand simulated hosts need not each check the same ones.
+/// A function that verifies a signature. It is passed in, so that a thousand simulated hosts need not each check the
+/// same ones.
 pub type Verify = fn(&PublicKey, &Digest, &Signature) -> bool;
 
-/// Whether the owner of the key has signed the digest.
+/// Returns whether the owner of the key has signed the digest.
 pub fn verify(key: &PublicKey, digest: &Digest, signature: &Signature) -> bool {
-    let key = UnparsedPublicKey::new(&ED25519, key.0);
-    key.verify(digest, &signature.0).is_ok()
+    UnparsedPublicKey::new(&ED25519, key.0).verify(digest, &signature.0).is_ok()
 }
 
-/// In place of [`verify`], for signatures that were checked before: only their signers are judged again.
+/// Accepts any signature. Pass this in place of [`verify`] for signatures that were verified before, so that only their
+/// signers' rights are checked again.
 pub fn assume(_: &PublicKey, _: &Digest, _: &Signature) -> bool {
     true
 }
@@ -107,7 +109,7 @@ pub fn assume(_: &PublicKey, _: &Digest, _: &Signature) -> bool {
 pub struct SigningKey(Arc<Ed25519KeyPair>);
 
 impl SigningKey {
-    /// The key that goes with a secret. The secret may also serve another purpose.
+    /// Derives a signing key from a secret. The secret may also serve another purpose.
     pub fn derive(secret: &[u8; 32]) -> Self {
         let seed: Zeroizing<Digest> = Hasher::new(Purpose::SigningKey).bytes(secret).finish().into();
         #[expect(clippy::expect_used, reason = "any 32 bytes are a seed")]
@@ -115,7 +117,7 @@ impl SigningKey {
         Self(Arc::new(pair))
     }
 
-    /// The public half.
+    /// Returns the public key of the pair.
     pub fn public(&self) -> PublicKey {
         PublicKey(first(self.0.public_key().as_ref()))
     }
@@ -132,18 +134,22 @@ impl fmt::Debug for SigningKey {
     }
 }
 
-/// Names a network by its keys.
+/// A hash of a network's keys, which identifies the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fingerprint(pub(crate) [u8; 16]);
 
 impl Fingerprint {
-    /// That of the network with these keys.
+    /// Computes the fingerprint of the network with these keys.
     pub fn of(keys: &BTreeSet<PublicKey>) -> Self {
-        let hasher = Hasher::new(Purpose::Network);
-        Self(keys.iter().fold(hasher, |hasher, key| hasher.bytes(key.0)).finish())
+        let mut hasher = Hasher::new(Purpose::Network);
+        for key in keys {
+            hasher = hasher.bytes(key.0);
+        }
+        Self(hasher.finish())
     }
 
-    /// Enough of it to tell networks apart by accident.
+    /// Returns the fingerprint's first four bytes: enough to detect an accidental mix-up of networks, but not a
+    /// forgery.
     pub fn short(self) -> [u8; 4] {
         first(&self.0)
     }
@@ -156,22 +162,22 @@ impl fmt::Display for Fingerprint {
 }
 
 impl Binary for PublicKey {
-    fn write(&self, w: &mut Writer) {
-        w.raw(&self.0);
+    fn write(&self, writer: &mut Writer) {
+        writer.raw(&self.0);
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        r.array("public key").map(Self)
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        reader.array("public key").map(Self)
     }
 }
 
 impl Binary for Signature {
-    fn write(&self, w: &mut Writer) {
-        w.raw(&self.0);
+    fn write(&self, writer: &mut Writer) {
+        writer.raw(&self.0);
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        r.array("signature").map(Self)
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        reader.array("signature").map(Self)
     }
 }
 

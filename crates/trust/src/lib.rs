@@ -1,14 +1,14 @@
-//! Who belongs to a network, and who may change it: keys, certificates and invitations.
+//! Keys, certificates and invitations, which decide who belongs to a network and who may change it.
 //!
 //! ```text
 //!   network key ──▶ certificate of an admin host ──▶ certificate of a member; policies, services, gateways
 //!        └────────▶ anything, and the key that replaces it
-//!   a host's own key ──▶ what it says of itself
+//!   a host's own key ──▶ that host's gossip entries and messages
 //! ```
 //!
 //! All signatures are Ed25519, of a SHA-256 [`Digest`] that names its [`Purpose`]. Nothing here has state: an
-//! [`Authority`] is what a host knows at one moment, and judges by. `docs/internals/decisions/0034-certificates.md` has
-//! the threat model.
+//! [`Authority`] is a snapshot of the keys and revocations that a host checks signatures against.
+//! `docs/internals/decisions/0034-certificates.md` has the threat model.
 #![forbid(unsafe_code)]
 
 mod authority;

@@ -1,10 +1,10 @@
-//! A network key's word that another key replaces it.
+//! A network key's signed statement that another key replaces it.
 //!
 //! ```text
 //!  succession   old key (32) | new key (32) | signature by the old key (64)
 //! ```
 //!
-//! It needs no other proof, so any host can pass it on to one that was down during the rotation.
+//! A succession needs no other proof, so any host can pass it on to one that was down during the rotation.
 
 use std::collections::BTreeSet;
 
@@ -26,15 +26,15 @@ impl Succession {
     /// The most successions that a host keeps and passes on.
     pub const MAX: usize = 32;
 
-    /// Has the `old` key name its successor.
+    /// Creates a succession from `old` to `new`, signed by the old key.
     pub fn new(old: &SigningKey, new: PublicKey) -> Self {
         Self { old: old.public(), new, signature: old.sign(&digest(new)) }
     }
 
-    /// The key that replaces all `trusted` ones, if one of them has signed this succession.
+    /// Returns the key that replaces all `trusted` ones, if one of them has signed this succession.
     pub fn successor_of(&self, trusted: &BTreeSet<PublicKey>, verify: Verify) -> Option<PublicKey> {
         let is_signed = trusted.contains(&self.old) && verify(&self.old, &digest(self.new), &self.signature);
-        is_signed.then_some(self.new)
+        if is_signed { Some(self.new) } else { None }
     }
 }
 
@@ -43,14 +43,14 @@ fn digest(new: PublicKey) -> Digest {
 }
 
 impl Binary for Succession {
-    fn write(&self, w: &mut Writer) {
-        self.old.write(w);
-        self.new.write(w);
-        self.signature.write(w);
+    fn write(&self, writer: &mut Writer) {
+        self.old.write(writer);
+        self.new.write(writer);
+        self.signature.write(writer);
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self { old: PublicKey::read(r)?, new: PublicKey::read(r)?, signature: Signature::read(r)? })
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Self { old: PublicKey::read(reader)?, new: PublicKey::read(reader)?, signature: Signature::read(reader)? })
     }
 }
 
@@ -63,12 +63,12 @@ mod tests {
 
     #[test]
     fn only_a_trusted_key_names_a_successor() {
-        let [trusted, new, stranger] = [1, 2, 3].map(|n| SigningKey::derive(&[n; 32]));
+        let [trusted, new, untrusted] = [1, 2, 3].map(|n| SigningKey::derive(&[n; 32]));
         let keys = [trusted.public()].into();
         let succession = Succession::new(&trusted, new.public());
         assert_eq!(succession.to_string().parse(), Ok(succession));
         assert_eq!(succession.successor_of(&keys, verify), Some(new.public()));
-        assert_eq!(Succession::new(&stranger, new.public()).successor_of(&keys, verify), None);
-        assert_eq!(Succession { new: stranger.public(), ..succession }.successor_of(&keys, verify), None);
+        assert_eq!(Succession::new(&untrusted, new.public()).successor_of(&keys, verify), None);
+        assert_eq!(Succession { new: untrusted.public(), ..succession }.successor_of(&keys, verify), None);
     }
 }

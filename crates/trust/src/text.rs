@@ -6,30 +6,30 @@ use weft_wire::codec::{Reader, Writer};
 
 /// A value with exactly one encoding.
 pub trait Binary: Sized {
-    /// Appends the fields.
-    fn write(&self, w: &mut Writer);
+    /// Appends the value's encoding to a writer.
+    fn write(&self, writer: &mut Writer);
 
-    /// Reads the fields.
+    /// Reads one value from a reader.
     ///
     /// # Errors
-    /// One is cut short or unknown.
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed>;
+    /// A field is truncated or has an unknown value.
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
 
-    /// Its bytes.
+    /// Encodes the value as bytes.
     fn emit(&self) -> Vec<u8> {
-        let mut w = Writer::new();
-        self.write(&mut w);
-        w.into_bytes()
+        let mut writer = Writer::new();
+        self.write(&mut writer);
+        writer.into_bytes()
     }
 
-    /// Reads what [`Binary::emit`] wrote.
+    /// Parses a value from the bytes that [`Binary::emit`] produces.
     ///
     /// # Errors
-    /// The bytes are anything else.
+    /// The bytes are not exactly one valid encoding.
     fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
-        let mut r = Reader::new(bytes);
-        let value = Self::read(&mut r)?;
-        r.finish("key or certificate")?;
+        let mut reader = Reader::new(bytes);
+        let value = Self::read(&mut reader)?;
+        reader.finish("key or certificate")?;
         Ok(value)
     }
 }

@@ -21,77 +21,84 @@ use crate::key::{Fingerprint, Hasher, Purpose, SigningKey, first};
 use crate::text::{decode, encode};
 
 const PREFIX: &str = "weft1_";
-/// More characters than a token with eight host names of the greatest length has.
-const MAX_LEN: usize = 4096;
+/// The most characters that are searched for a token's end: more than a token with eight host names of the greatest
+/// length has.
+const MAX_TOKEN_LEN: usize = 4096;
 
-/// All that a new host needs.
+/// An invitation token, which holds everything that a new host needs to join a network.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
-    /// The network, by which the new host knows its admins.
+    /// The network's fingerprint, by which the new host authenticates the admins.
     pub network: Fingerprint,
-    /// Random.
+    /// The random secret from which the invitation's keys are derived.
     pub secret: Zeroizing<[u8; 32]>,
-    /// When it expires, in Unix seconds. Only the admin's copy of this counts.
+    /// The invitation's expiry time, in Unix seconds. Only the admin's copy of this time is enforced.
     pub expires: u64,
-    /// Where to ask, as HOST:PORT.
+    /// The addresses at which the new host can apply to join, as HOST:PORT.
     pub addresses: Vec<String>,
 }
 
-/// Names an invitation, without giving it away.
+/// The public identifier of an invitation, which does not reveal its secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct InvitationId(pub [u8; 4]);
 
-/// Why a text is no token. It says nothing of the text, which may be most of a secret.
+/// An error from parsing a token. The error does not quote the text, which may be most of a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum TokenError {
-    /// It does not begin like one.
-    #[error("this is no invitation, which begins with {PREFIX}: run `weft invite` on an admin host")]
+    /// The text does not contain the token prefix.
+    #[error("this is not an invitation, which begins with {PREFIX}: run `weft invite` on an admin host")]
     NoToken,
-    /// Its checksum is wrong.
+    /// The token's checksum is wrong.
     #[error("the invitation was altered or cut short: copy the whole line that `weft invite` printed")]
     Altered,
 }
 
 impl Token {
-    /// Whether a word begins like a token.
+    /// Returns whether a word starts with the token prefix.
     pub fn is_begun_by(word: &str) -> bool {
         word.starts_with(PREFIX)
     }
 
-    /// The key that signs the new host's application.
+    /// Derives the key that signs the new host's application.
     pub fn key(&self) -> SigningKey {
         SigningKey::derive(&self.secret)
     }
 
-    /// The pre-shared key of the handshake.
+    /// Derives the pre-shared key of the new host's handshake.
     pub fn psk(&self) -> Zeroizing<[u8; 32]> {
         Hasher::new(Purpose::Invitation).bytes(self.secret.as_slice()).finish().into()
     }
 
-    /// The invitation's name.
+    /// Returns the invitation's public identifier.
     pub fn id(&self) -> InvitationId {
         InvitationId(first(&self.key().public().0))
     }
 
-    /// The text to paste. There is no `Display`, so that it does not end up in a log.
+    /// Returns the token as text, including its secret. There is no `Display`, so that a token does not end up in a
+    /// log.
     pub fn reveal(&self) -> String {
-        let mut w = Writer::new();
-        w.raw(&self.network.0).raw(self.secret.as_slice()).u64(self.expires);
-        w.raw(self.addresses.join(",").as_bytes());
-        let fields = Zeroizing::new(w.into_bytes());
+        let mut writer = Writer::new();
+        writer.raw(&self.network.0).raw(self.secret.as_slice()).u64(self.expires);
+        writer.raw(self.addresses.join(",").as_bytes());
+        let fields = Zeroizing::new(writer.into_bytes());
         let bytes = Zeroizing::new([fields.as_slice(), &checksum(&fields)].concat());
         format!("{PREFIX}{}", encode(&bytes))
     }
 
     fn read(text: &str) -> Result<Self, Malformed> {
-        let (bytes, what) = (Zeroizing::new(decode(text)?), "token");
-        let whole = bytes.split_last_chunk().filter(|(fields, sum)| checksum(fields) == **sum);
-        let mut r = Reader::new(whole.ok_or(Malformed::Truncated { what })?.0);
+        let what = "token";
+        let bytes = Zeroizing::new(decode(text)?);
+        let (fields, sum) = bytes.split_last_chunk().ok_or(Malformed::Truncated { what })?;
+        if checksum(fields) != *sum {
+            return Err(Malformed::Truncated { what });
+        }
+
+        let mut reader = Reader::new(fields);
         Ok(Self {
-            network: Fingerprint(r.array(what)?),
-            secret: r.array(what)?.into(),
-            expires: r.u64(what)?,
-            addresses: std::str::from_utf8(r.rest())
+            network: Fingerprint(reader.array(what)?),
+            secret: reader.array(what)?.into(),
+            expires: reader.u64(what)?,
+            addresses: std::str::from_utf8(reader.rest())
                 .map_err(|_| Malformed::NotText { what })?
                 .split(',')
                 .map(str::to_owned)
@@ -104,16 +111,20 @@ fn checksum(fields: &[u8]) -> [u8; 4] {
     Hasher::new(Purpose::Checksum).bytes(fields).finish()
 }
 
+/// Returns whether a character may have been added to a token in transit: white space, a quote or a byte order mark.
+fn is_paste_noise(c: char) -> bool {
+    c.is_whitespace() || "\"'`\u{feff}".contains(c)
+}
+
 impl FromStr for Token {
     type Err = TokenError;
 
-    /// Takes a token as it arrives by mail or chat: wrapped over lines, between quotation marks, or amid other text.
+    /// Parses a token as it arrives by mail or chat: wrapped over lines, between quotation marks, or amid other text.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let is_noise = |c: char| c.is_whitespace() || "\"'`\u{feff}".contains(c);
-        let text = Zeroizing::new(text.replace(is_noise, ""));
+        let text = Zeroizing::new(text.replace(is_paste_noise, ""));
         let (_, text) = text.split_once(PREFIX).ok_or(TokenError::NoToken)?;
         // Words that follow cannot be told from a wrapped line, so the checksum finds the end.
-        let mut candidates = (1..=text.len().min(MAX_LEN)).filter_map(|end| text.get(..end));
+        let mut candidates = (1..=text.len().min(MAX_TOKEN_LEN)).filter_map(|end| text.get(..end));
         candidates.find_map(|candidate| Self::read(candidate).ok()).ok_or(TokenError::Altered)
     }
 }
@@ -164,7 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn one_that_is_cut_or_changed_is_called_altered(at: prop::sample::Index, other in "[a-zA-Z0-9_-]") {
+        fn a_truncated_or_changed_token_is_rejected_as_altered(at: prop::sample::Index, other in "[a-zA-Z0-9_-]") {
             let mut text = token().reveal();
             let at = PREFIX.len() + at.index(text.len() - PREFIX.len());
             prop_assert_eq!(text[..at].parse::<Token>(), Err(TokenError::Altered));

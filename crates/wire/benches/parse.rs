@@ -1,5 +1,5 @@
-//! What reading costs that is done for every datagram: the clear header, the message inside, the frame in
-//! that. `cargo xtask bench` runs it.
+//! Measures the parsing that is done for every datagram: the clear header, the message inside, and the frame in
+//! that message. `cargo xtask bench` runs it.
 #![allow(clippy::unwrap_used, reason = "a bench that cannot set itself up has nothing to measure")]
 
 use divan::{Bencher, black_box};
@@ -43,7 +43,7 @@ fn frame_header(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// IPv4, of which nothing is read.
+/// Returns a full-size IPv4 frame. Only its Ethernet header is parsed.
 fn frame() -> Vec<u8> {
     let mut frame = vec![2, 0, 0, 0, 0, 2, 2, 0, 0, 0, 0, 1, 8, 0, 0x45];
     frame.resize(1390, 0);

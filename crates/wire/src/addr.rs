@@ -12,27 +12,27 @@ use std::str::FromStr;
 pub struct Addr(u128);
 
 impl Addr {
-    /// From its bits in network byte order; IPv4 addresses are at ::ffff:0:0/96.
+    /// Creates an address from its 128 bits; IPv4 addresses are at ::ffff:0:0/96.
     pub const fn from_bits(bits: u128) -> Self {
         Self(bits)
     }
 
-    /// Its bits as a number.
+    /// Returns the address as a 128-bit number.
     pub const fn to_bits(self) -> u128 {
         self.0
     }
 
-    /// The IPv4 address, if this is one.
+    /// Returns the address as an IPv4 address, or `None` if it is IPv6.
     pub const fn to_v4(self) -> Option<Ipv4Addr> {
         Ipv6Addr::from_bits(self.0).to_ipv4_mapped()
     }
 
-    /// Whether it is an IPv6 address.
+    /// Returns whether this is an IPv6 address.
     pub const fn is_ipv6(self) -> bool {
         self.to_v4().is_none()
     }
 
-    /// How many bits an address of its family has.
+    /// Returns the number of bits in an address of this family: 32 or 128.
     pub(crate) const fn width(self) -> u8 {
         if self.is_ipv6() { 128 } else { 32 }
     }

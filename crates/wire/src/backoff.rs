@@ -4,28 +4,28 @@
 
 use std::time::Duration;
 
-/// A pause that grows from a first length to a longest one.
+/// An exponential back-off: a pause between attempts that grows from an initial length up to a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     first: Duration,
     longest: Duration,
-    /// Each step multiplies the pause by this many halves.
+    /// The growth factor of each step, in halves: 4 doubles the pause.
     halves: u32,
     pause: Duration,
 }
 
 impl Backoff {
-    /// A back-off whose pause doubles with each step.
+    /// Creates a back-off whose pause doubles with each step.
     pub const fn doubling(first: Duration, longest: Duration) -> Self {
         Self { first, longest, halves: 4, pause: first }
     }
 
-    /// A back-off whose pause grows by half with each step.
+    /// Creates a back-off whose pause grows by half with each step.
     pub const fn growing_by_half(first: Duration, longest: Duration) -> Self {
         Self { first, longest, halves: 3, pause: first }
     }
 
-    /// The current pause.
+    /// Returns the current pause.
     pub fn pause(&self) -> Duration {
         self.pause.min(self.longest)
     }
@@ -42,12 +42,12 @@ impl Backoff {
         pause
     }
 
-    /// Returns to the first pause.
+    /// Resets the pause to its initial length.
     pub fn reset(&mut self) {
         self.pause = self.first;
     }
 
-    /// The pause after `steps` more steps, for callers that count their failures anyway.
+    /// Returns the pause after `steps` more steps, for callers that count their failures anyway.
     pub fn pause_after(mut self, steps: u32) -> Duration {
         for _ in 0..steps.min(MAX_STEPS) {
             self.grow();
@@ -56,7 +56,7 @@ impl Backoff {
     }
 }
 
-/// Enough steps to get from a microsecond to more than a day.
+/// The most steps that [`Backoff::pause_after`] takes: enough to get from a microsecond to more than a day.
 const MAX_STEPS: u32 = 64;
 
 #[cfg(test)]

@@ -13,31 +13,31 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads from the start of `bytes`.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// Takes exactly `n` bytes.
+    /// Reads exactly `n` bytes.
     pub fn take(&mut self, n: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
         let (head, rest) = self.rest.split_at_checked(n).ok_or(Malformed::Truncated { what })?;
         self.rest = rest;
         Ok(head)
     }
 
-    /// Takes a fixed-size array.
+    /// Reads a fixed-size array.
     pub fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], Malformed> {
         let (head, rest) = self.rest.split_first_chunk::<N>().ok_or(Malformed::Truncated { what })?;
         self.rest = rest;
         Ok(*head)
     }
 
-    /// Takes one byte.
+    /// Reads one byte.
     pub fn u8(&mut self, what: &'static str) -> Result<u8, Malformed> {
         Ok(u8::from_be_bytes(self.array(what)?))
     }
 
-    /// Takes one byte that must be 0 or 1.
+    /// Reads one byte that must be 0 or 1.
     pub fn bool(&mut self, what: &'static str) -> Result<bool, Malformed> {
         match self.u8(what)? {
             0 => Ok(false),
@@ -46,50 +46,50 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes two bytes.
+    /// Reads a big-endian `u16`.
     pub fn u16(&mut self, what: &'static str) -> Result<u16, Malformed> {
         Ok(u16::from_be_bytes(self.array(what)?))
     }
 
-    /// Takes four bytes.
+    /// Reads a big-endian `u32`.
     pub fn u32(&mut self, what: &'static str) -> Result<u32, Malformed> {
         Ok(u32::from_be_bytes(self.array(what)?))
     }
 
-    /// Takes eight bytes.
+    /// Reads a big-endian `u64`.
     pub fn u64(&mut self, what: &'static str) -> Result<u64, Malformed> {
         Ok(u64::from_be_bytes(self.array(what)?))
     }
 
-    /// Takes sixteen bytes.
+    /// Reads a big-endian `u128`.
     pub fn u128(&mut self, what: &'static str) -> Result<u128, Malformed> {
         Ok(u128::from_be_bytes(self.array(what)?))
     }
 
-    /// Takes a peer's name, six bytes.
+    /// Reads a peer's name, six bytes.
     pub fn peer(&mut self, what: &'static str) -> Result<PeerName, Malformed> {
         Ok(PeerName::from_bytes(self.array(what)?))
     }
 
-    /// Takes bytes preceded by their 16-bit length, at most `limit`.
+    /// Reads bytes preceded by their 16-bit length, at most `limit`.
     pub fn bytes16(&mut self, limit: usize, what: &'static str) -> Result<&'a [u8], Malformed> {
-        let value = usize::from(self.u16(what)?);
-        Malformed::check_len(what, value, limit)?;
-        self.take(value, what)
+        let len = usize::from(self.u16(what)?);
+        Malformed::check_len(what, len, limit)?;
+        self.take(len, what)
     }
 
-    /// Takes UTF-8 text preceded by its 16-bit length, at most `limit` bytes.
+    /// Reads UTF-8 text preceded by its 16-bit length, at most `limit` bytes.
     pub fn text(&mut self, limit: usize, what: &'static str) -> Result<&'a str, Malformed> {
         let bytes = self.bytes16(limit, what)?;
         std::str::from_utf8(bytes).map_err(|_| Malformed::NotText { what })
     }
 
-    /// Takes all that is left.
+    /// Reads all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
 
-    /// How many bytes are left.
+    /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
@@ -113,7 +113,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// An empty writer.
+    /// Creates an empty writer.
     pub fn new() -> Self {
         Self::default()
     }
@@ -134,22 +134,22 @@ impl Writer {
         self.u8(value.into())
     }
 
-    /// Appends two bytes.
+    /// Appends a big-endian `u16`.
     pub fn u16(&mut self, value: u16) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    /// Appends four bytes.
+    /// Appends a big-endian `u32`.
     pub fn u32(&mut self, value: u32) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    /// Appends eight bytes.
+    /// Appends a big-endian `u64`.
     pub fn u64(&mut self, value: u64) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
 
-    /// Appends sixteen bytes.
+    /// Appends a big-endian `u128`.
     pub fn u128(&mut self, value: u128) -> &mut Self {
         self.raw(&value.to_be_bytes())
     }
@@ -170,13 +170,13 @@ impl Writer {
         self.bytes16(cut(text, u16::MAX.into()).as_bytes())
     }
 
-    /// The bytes written.
+    /// Returns the bytes that were written.
     pub fn into_bytes(self) -> Vec<u8> {
         self.out
     }
 }
 
-/// The beginning of a text: at most `max` bytes, and whole characters.
+/// Truncates a text to at most `max` bytes, at a character boundary.
 pub fn cut(text: &str, max: usize) -> &str {
     let mut end = text.len().min(max);
     while !text.is_char_boundary(end) {
@@ -190,27 +190,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_back() {
-        let mut w = Writer::new();
-        w.u8(7).bool(true).u16(300).u32(70_000).u64(1 << 40).u128(9);
-        w.text("name").bytes16(b"").raw(b"tail");
-        let bytes = w.into_bytes();
-        let mut r = Reader::new(&bytes);
-        assert_eq!(r.u8("a"), Ok(7));
-        assert_eq!(r.bool("b"), Ok(true));
-        assert_eq!(r.u16("c"), Ok(300));
-        assert_eq!(r.u32("d"), Ok(70_000));
-        assert_eq!(r.u64("e"), Ok(1 << 40));
-        assert_eq!(r.u128("f"), Ok(9));
-        assert_eq!(r.text(10, "g"), Ok("name"));
-        assert_eq!(r.bytes16(10, "i"), Ok(&b""[..]));
-        assert_eq!(r.remaining(), 4);
-        assert_eq!(r.rest(), b"tail");
-        assert_eq!(r.finish("all"), Ok(()));
+    fn written_fields_are_read_back_unchanged() {
+        let mut writer = Writer::new();
+        writer.u8(7).bool(true).u16(300).u32(70_000).u64(1 << 40).u128(9);
+        writer.text("name").bytes16(b"").raw(b"tail");
+        let bytes = writer.into_bytes();
+        let mut reader = Reader::new(&bytes);
+        assert_eq!(reader.u8("a"), Ok(7));
+        assert_eq!(reader.bool("b"), Ok(true));
+        assert_eq!(reader.u16("c"), Ok(300));
+        assert_eq!(reader.u32("d"), Ok(70_000));
+        assert_eq!(reader.u64("e"), Ok(1 << 40));
+        assert_eq!(reader.u128("f"), Ok(9));
+        assert_eq!(reader.text(10, "g"), Ok("name"));
+        assert_eq!(reader.bytes16(10, "i"), Ok(&b""[..]));
+        assert_eq!(reader.remaining(), 4);
+        assert_eq!(reader.rest(), b"tail");
+        assert_eq!(reader.finish("all"), Ok(()));
     }
 
     #[test]
-    fn a_length_above_the_bytes_or_the_limit_is_refused() {
+    fn a_length_prefix_beyond_the_input_or_the_limit_is_rejected() {
         let mut short = Reader::new(&[0, 9, 1]);
         assert_eq!(short.bytes16(100, "x"), Err(Malformed::Truncated { what: "x" }));
         let mut long = Reader::new(&[0, 3, 1, 2, 3]);
@@ -220,9 +220,9 @@ mod tests {
     #[test]
     fn overlong_text_is_cut_between_characters() {
         let text = "é".repeat(40_000);
-        let mut w = Writer::new();
-        w.text(&text);
-        let bytes = w.into_bytes();
+        let mut writer = Writer::new();
+        writer.text(&text);
+        let bytes = writer.into_bytes();
         let read = Reader::new(&bytes).text(usize::MAX, "t").unwrap().len();
         assert_eq!(read, 65_534);
     }

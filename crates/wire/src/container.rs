@@ -13,19 +13,19 @@ use thiserror::Error;
 pub struct ContainerId(String);
 
 impl ContainerId {
-    /// The host itself, when it is exposed on the network (`weft expose`).
+    /// The id of the host itself, when it is exposed on the network (`weft expose`).
     pub const EXPOSE: &str = "weft:expose";
-    /// Something outside the network that has a name in it (`weft dns-add IP`).
+    /// The id for an address outside the network that has a DNS name in it (`weft dns-add IP`).
     pub const EXTERN: &str = "weft:extern";
-    /// What the id of an attachment by CNI begins with.
+    /// The prefix of the id of a container that was attached by CNI.
     pub const CNI_PREFIX: &str = "cni:";
     /// Maximum length of an id in bytes; also the limit of the address table's format.
     pub const MAX: usize = 255;
 
-    /// Validates an id.
+    /// Creates a container id from text, after validating it.
     ///
     /// # Errors
-    /// It is empty, too long, or holds blanks or control characters.
+    /// The id is empty, too long, or holds blanks or control characters.
     pub fn new(id: impl Into<String>) -> Result<Self, ContainerIdError> {
         let id = id.into();
         if id.is_empty() {
@@ -40,36 +40,36 @@ impl ContainerId {
         Ok(Self(id))
     }
 
-    /// The host itself.
+    /// Returns the id of the host itself, [`Self::EXPOSE`].
     pub fn expose() -> Self {
         Self(Self::EXPOSE.to_owned())
     }
 
-    /// The id for anything outside the network.
+    /// Returns the id for addresses outside the network, [`Self::EXTERN`].
     pub fn external() -> Self {
         Self(Self::EXTERN.to_owned())
     }
 
-    /// As text.
+    /// Returns the full id as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether this is the id of an attachment by CNI or by podman's driver.
+    /// Returns whether this is the id of an attachment by CNI or by podman's driver.
     pub fn is_cni(&self) -> bool {
         self.0.starts_with(Self::CNI_PREFIX)
     }
 
-    /// The display form: a container engine's id is shortened to its first 12 digits.
+    /// Returns the id for display: a container engine's id is shortened to its first 12 digits.
     pub fn short(&self) -> &str {
         // `cni:NETWORK:CONTAINER:INTERFACE`
         let by_cni = self.0.strip_prefix(Self::CNI_PREFIX).and_then(|id| id.split(':').nth(1));
         let id = by_cni.unwrap_or(&self.0);
-        id.get(..12).filter(|_| is_engine_id(id)).unwrap_or(id)
+        if is_engine_id(id) { id.get(..12).unwrap_or(id) } else { id }
     }
 }
 
-/// Whether an id has the format used by Docker and other engines.
+/// Returns whether an id has the format used by Docker and other engines: 64 hex digits.
 pub fn is_engine_id(id: &str) -> bool {
     id.len() == 64 && id.bytes().all(|c| c.is_ascii_hexdigit())
 }
@@ -80,13 +80,13 @@ pub enum ContainerIdError {
     /// The id is empty.
     #[error("a container id is empty")]
     Empty,
-    /// Longer than [`ContainerId::MAX`].
+    /// The id is longer than [`ContainerId::MAX`].
     #[error("a container id of {len} bytes is longer than the {} allowed", ContainerId::MAX)]
     TooLong {
-        /// Its length in bytes.
+        /// The length of the id, in bytes.
         len: usize,
     },
-    /// A blank or a control character inside.
+    /// The id contains a blank or a control character.
     #[error("the container id {0:?} has a blank or a control character in it")]
     Blank(String),
 }

@@ -30,37 +30,42 @@ pub const PROTOCOL: u8 = 2;
 ///
 /// A gossip envelope is at most 65,507 bytes and a ring of a thousand peers about 100 KiB.
 pub const MAX_CONTROL: usize = 1 << 20;
-/// Bytes of a preamble.
+/// The length of a preamble, in bytes.
 pub const PREAMBLE_LEN: usize = 16;
 
 const MAGIC: [u8; 4] = *b"weft";
+/// The longest refusal text or version string, in bytes.
 const MAX_TEXT: usize = 512;
+/// The most address pools in a [`Hello`].
 const MAX_POOLS: u16 = 64;
+/// The most settings in an [`Introduction`].
 const MAX_SETTINGS: usize = 32;
-const MAX_FIELD: usize = 4096;
+/// The longest certificate, setting name or setting value in an [`Introduction`], in bytes.
+const MAX_INTRODUCTION_FIELD: usize = 4096;
 
-/// The first bytes each side sends, in clear.
+/// The first bytes that each side of a control connection sends, in clear.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Preamble {
-    /// Oldest protocol the sender speaks.
+    /// The oldest protocol version that the sender supports.
     pub oldest: u8,
-    /// Newest protocol the sender speaks.
+    /// The newest protocol version that the sender supports.
     pub newest: u8,
-    /// Whether the sender was given a password.
+    /// True if the sender was given a password.
     pub password: bool,
-    /// Whether the sender is a new host that wants to redeem an invitation, and nothing else.
+    /// True if the sender is a new host that wants to redeem an invitation, and nothing else.
     pub is_applicant: bool,
-    /// First 8 bytes of a hash of the cluster's name; from an applicant, 4 bytes each that name network and invitation.
+    /// The first 8 bytes of a hash of the cluster's name. An applicant instead sends 4 bytes that identify the network
+    /// and 4 that identify its invitation.
     pub cluster: [u8; 8],
 }
 
 impl Preamble {
-    /// The preamble's bytes.
+    /// Encodes the preamble.
     pub fn emit(self) -> Vec<u8> {
-        let mut w = Writer::new();
-        w.raw(&MAGIC).u8(self.oldest).u8(self.newest);
-        w.bool(self.password).bool(self.is_applicant).raw(&self.cluster);
-        w.into_bytes()
+        let mut writer = Writer::new();
+        writer.raw(&MAGIC).u8(self.oldest).u8(self.newest);
+        writer.bool(self.password).bool(self.is_applicant).raw(&self.cluster);
+        writer.into_bytes()
     }
 
     /// Reads a preamble.
@@ -68,23 +73,24 @@ impl Preamble {
     /// # Errors
     /// The other side does not speak weft at all.
     pub fn parse(bytes: &[u8; PREAMBLE_LEN]) -> Result<Self, Malformed> {
-        let mut r = Reader::new(bytes);
-        let magic: [u8; 4] = r.array("magic")?;
+        let mut reader = Reader::new(bytes);
+        let magic: [u8; 4] = reader.array("magic")?;
         if magic != MAGIC {
             let value = u32::from_be_bytes(magic);
             return Err(Malformed::unknown("magic", value));
         }
-        let oldest = r.u8("oldest protocol")?;
-        let newest = r.u8("newest protocol")?;
-        let password = r.bool("password flag")?;
-        let is_applicant = r.u8("flags")? & 1 == 1;
-        let cluster = r.array("cluster tag")?;
+        let oldest = reader.u8("oldest protocol")?;
+        let newest = reader.u8("newest protocol")?;
+        let password = reader.bool("password flag")?;
+        let is_applicant = reader.u8("flags")? & 1 == 1;
+        let cluster = reader.array("cluster tag")?;
         Ok(Self { oldest, newest, password, is_applicant, cluster })
     }
 }
 
 crate::labelled! {
-    /// Why a peer does not want a connection; shown to people on both ends. In wire order.
+    /// The reason why a peer refuses or closes a connection, which is shown to users on both ends. The order of the
+    /// variants determines their codes on the wire.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum RefusalReason {
         /// The passwords differ.
@@ -93,7 +99,7 @@ crate::labelled! {
         PasswordOnOneSide = "password_on_one_side",
         /// The cluster names differ.
         OtherCluster = "other_cluster",
-        /// No protocol version in common.
+        /// The peers have no protocol version in common.
         Version = "version",
         /// Another live peer has this name with another key.
         NameClash = "name_clash",
@@ -105,7 +111,7 @@ crate::labelled! {
         Limit = "limit",
         /// Address pools overlap and are not the same.
         Range = "range",
-        /// Both dialled; the other connection was kept. Not a fault.
+        /// Both peers dialled; the other connection was kept. Not a fault.
         Duplicate = "duplicate",
         /// Too many handshakes with a wrong password came from this address.
         Throttled = "throttled",
@@ -113,11 +119,11 @@ crate::labelled! {
         NoHeartbeat = "no_heartbeat",
         /// The sender is being stopped. Not a fault.
         Stopping = "stopping",
-        /// What the other side sent makes no sense here.
+        /// The other side sent a message that violates the protocol.
         Protocol = "protocol",
         /// There are too many peers to be connected with all, and this connection carries nothing. Not a fault.
         Unneeded = "unneeded",
-        /// The network has certificates, and one side has none that counts.
+        /// The network has certificates, and one side has no valid one.
         Certificate = "certificate",
         /// An invitation cannot be redeemed.
         Invitation = "invitation",
@@ -125,7 +131,7 @@ crate::labelled! {
 }
 
 impl RefusalReason {
-    /// The reason in a few words for people.
+    /// Returns a short description of the refusal reason, for users.
     pub const fn words(self) -> &'static str {
         match self {
             Self::WrongPassword => "wrong password",
@@ -177,18 +183,17 @@ impl Refusal {
     }
 
     /// Appends the refusal's fields.
-    pub fn write(&self, w: &mut Writer) {
-        w.u8(self.reason.code()).text(&self.text);
+    pub fn write(&self, writer: &mut Writer) {
+        writer.u8(self.reason.code()).text(&self.text);
     }
 
-    /// Reads the refusal's fields; control characters in the text are left out.
+    /// Reads the refusal's fields; control characters in the text are removed.
     ///
     /// # Errors
     /// A field is cut short, too long or unknown.
-    pub fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let reason = RefusalReason::parse(r.u8("refusal reason")?)?;
-        let text = r.text(MAX_TEXT, "refusal text")?;
-        let text = text.chars().filter(|c| !c.is_control()).collect();
+    pub fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let reason = RefusalReason::parse(reader.u8("refusal reason")?)?;
+        let text = reader.text(MAX_TEXT, "refusal text")?.chars().filter(|c| !c.is_control()).collect();
         Ok(Self { reason, text })
     }
 }
@@ -196,30 +201,30 @@ impl Refusal {
 /// A peer's identity and capabilities; the first message in each direction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// Its persistent name.
+    /// The sender's persistent peer name.
     pub name: PeerName,
-    /// Its human-readable name.
+    /// The sender's human-readable name.
     pub nickname: Nickname,
-    /// The ID of its current run.
+    /// The ID of the sender's current run.
     pub uid: PeerUid,
-    /// When this run started, Unix seconds; decides between two live clones, nothing else.
+    /// The start time of the sender's run, in Unix seconds. It is used only to decide between two live clones.
     pub started: u64,
-    /// The port it listens on, TCP and UDP.
+    /// The TCP and UDP port that the sender listens on.
     pub port: u16,
-    /// Whether it supports AES-256-GCM. Newer releases list all their ciphers in the handshake.
+    /// True if the sender supports AES-256-GCM. Newer releases list all their ciphers in the handshake.
     pub aes: bool,
-    /// Whether it trusts the subnet the connection runs over.
+    /// True if the sender trusts the subnet that the connection runs over.
     pub trusts: bool,
-    /// MTU of its default network, in bytes.
+    /// The MTU of the sender's default network, in bytes.
     pub mtu: u16,
-    /// Its configured address pools in CIDR form; another peer's pools must be identical where they overlap.
+    /// The sender's address pools in CIDR form. Another peer's pools must be identical where they overlap.
     pub pools: Vec<String>,
-    /// The program's version, for people.
+    /// The sender's version of weft, for display.
     pub version: String,
 }
 
 crate::labelled! {
-    /// Which cipher seals a session. In wire order.
+    /// The cipher that seals a session. The order of the variants determines their codes on the wire.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
     pub enum Suite {
         /// AES-256-GCM (NIST SP 800-38D).
@@ -234,28 +239,28 @@ crate::labelled! {
 }
 
 impl Suite {
-    /// Its number on the wire.
+    /// Returns the cipher's code on the wire.
     pub const fn code(self) -> u8 {
         self as u8 + 1
     }
 
-    /// The cipher with this number, if there is one.
+    /// Returns the cipher with this code, if there is one.
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|suite| suite.code() == code)
     }
 }
 
-/// A key for sealing towards the sender of this message, chosen by it.
+/// A session key that a peer has chosen for the datagrams that its neighbour sends to it.
 ///
-/// It goes over the control connection, whose own key is replaced right after it (Noise `REKEY`),
+/// The key is sent over the control connection, whose own key is replaced right after it (Noise `REKEY`),
 /// so a key read out later does not open what was sent before.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SessionKey {
-    /// The number the sender knows the session by.
+    /// The index that identifies the session in each datagram's header.
     pub receiver: ReceiverIndex,
-    /// The cipher to use.
+    /// The cipher that the key is used with.
     pub suite: Suite,
-    /// The key.
+    /// The secret 256-bit key.
     pub key: [u8; 32],
 }
 
@@ -271,63 +276,65 @@ impl fmt::Debug for SessionKey {
 /// A message from a state machine to its counterpart on another peer, forwarded by intermediate peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routed {
-    /// Who sent it.
+    /// The peer that sent the message.
     pub source: PeerName,
-    /// Whom it is for.
+    /// The peer that the message is for.
     pub destination: PeerName,
     /// The remaining hop count.
     pub hops: u8,
-    /// The machine's own message.
+    /// The encoded message, which forwarding peers do not interpret.
     pub body: Vec<u8>,
 }
 
-/// What a peer says before its [`Hello`], to one that has announced in the handshake that it reads this.
+/// A peer's certificate and settings. They are sent before its [`Hello`], and only to a peer that has announced support
+/// in the handshake.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Introduction {
-    /// Its certificate; empty in a network without any.
+    /// The sender's encoded certificate; empty in a network without certificates.
     pub certificate: Vec<u8>,
-    /// The settings that all hosts of its network share, by the names of their flags.
+    /// The settings that all hosts of the sender's network share, by the names of their flags.
     pub settings: Vec<(String, String)>,
 }
 
-/// What a host's operator has said about its paths. The message also tells that its sender keeps a list of paths, and
-/// reads trial heartbeats and [segments](crate::message::SegmentHeader).
+/// The operator's settings for a host's paths. Sending them also announces that the sender keeps a list of paths, and
+/// understands trial heartbeats and [segments](crate::message::SegmentHeader).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PathOptions {
-    /// Every byte costs the host money, so idle links send as few as they can.
+    /// True if traffic costs the host money, so that idle links send as little as they can.
     pub is_metered: bool,
-    /// Frames take TCP, whatever UDP offers.
+    /// True if frames must be sent over TCP, even where UDP works.
     pub is_tcp_only: bool,
 }
 
 /// One message on a control connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
-    /// Who the sender is; first and only once.
+    /// The sender's identity and capabilities, sent once at the start of the connection.
     Hello(Hello),
-    /// The sender ends the connection, and why.
+    /// The reason why the sender is closing the connection.
     Refusal(Refusal),
-    /// A keepalive.
+    /// A keepalive, which shows that the sender is still running.
     Heartbeat,
     /// The key that the receiver must use from now on when sealing for the sender.
     Key(SessionKey),
-    /// Frames may flow as far as the sender is concerned (`true`), or must not any more.
+    /// The sender lets frames flow over the link (`true`), or no longer does (`false`).
     Ready(bool),
     /// A gossip envelope for the receiver.
     Gossip(Vec<u8>),
-    /// A message for some peer.
+    /// A message for the receiver or another peer, which is forwarded hop by hop.
     Routed(Routed),
-    /// About the fast datapath.
+    /// A message that sets up or checks the fast datapath.
     FastDatapath(FastDatapathMessage),
     /// A piece of a control connection between two other peers, or between one and the receiver.
     Relayed(Relayed),
-    /// The sender's certificate and settings; before its hello.
+    /// The sender's certificate and settings, sent before its hello.
     Introduction(Introduction),
-    /// An applicant's only message, and the only answer that it gets.
+    /// A new host's application to join, or the reply to it. No other message is exchanged with an applicant.
     Join(Vec<u8>),
     /// The sender wants a [data stream](crate::data_stream) beside this connection.
     StreamRequest,
-    /// Admits a data stream to the sender. Release 0.2.0 also asks for one by it.
+    /// A ticket with which the receiver may open a data stream to the sender. Release 0.2.0 also uses this message to
+    /// request a stream.
     StreamTicket(Ticket),
     /// The sender's settings for paths; only for a peer that is known to read them.
     PathOptions(PathOptions),
@@ -340,7 +347,7 @@ const KEY: u8 = 4;
 const READY: u8 = 5;
 const GOSSIP: u8 = 6;
 const ROUTED: u8 = 7;
-const FAST: u8 = 8;
+const FAST_DATAPATH: u8 = 8;
 const RELAYED: u8 = 9;
 const INTRODUCTION: u8 = 10;
 const JOIN: u8 = 11;
@@ -349,104 +356,109 @@ const STREAM_TICKET: u8 = 13;
 const PATH_OPTIONS: u8 = 14;
 
 impl Control {
-    /// The message's bytes.
+    /// Encodes the control message.
     pub fn emit(&self) -> Vec<u8> {
-        let mut w = Writer::new();
+        let mut writer = Writer::new();
         match self {
-            Self::Hello(hello) => hello.write(w.u8(HELLO)),
-            Self::Refusal(refusal) => refusal.write(w.u8(REFUSAL)),
+            Self::Hello(hello) => hello.write(writer.u8(HELLO)),
+            Self::Refusal(refusal) => refusal.write(writer.u8(REFUSAL)),
             Self::Heartbeat => {
-                w.u8(HEARTBEAT);
+                writer.u8(HEARTBEAT);
             }
             Self::Key(key) => {
-                w.u8(KEY).u32(key.receiver.0).u8(key.suite.code()).raw(&key.key);
+                writer.u8(KEY).u32(key.receiver.0).u8(key.suite.code()).raw(&key.key);
             }
             Self::Ready(ready) => {
-                w.u8(READY).bool(*ready);
+                writer.u8(READY).bool(*ready);
             }
             Self::Gossip(bytes) => {
-                w.u8(GOSSIP).raw(bytes);
+                writer.u8(GOSSIP).raw(bytes);
             }
             Self::Routed(routed) => {
-                w.u8(ROUTED).u8(routed.hops);
-                w.peer(routed.source).peer(routed.destination);
-                w.raw(&routed.body);
+                writer.u8(ROUTED).u8(routed.hops);
+                writer.peer(routed.source).peer(routed.destination);
+                writer.raw(&routed.body);
             }
-            Self::FastDatapath(message) => message.write(w.u8(FAST)),
-            Self::Relayed(relayed) => relayed.write(w.u8(RELAYED)),
-            Self::Introduction(introduction) => introduction.write(w.u8(INTRODUCTION)),
+            Self::FastDatapath(message) => message.write(writer.u8(FAST_DATAPATH)),
+            Self::Relayed(relayed) => relayed.write(writer.u8(RELAYED)),
+            Self::Introduction(introduction) => introduction.write(writer.u8(INTRODUCTION)),
             Self::Join(bytes) => {
-                w.u8(JOIN).raw(bytes);
+                writer.u8(JOIN).raw(bytes);
             }
             Self::StreamRequest => {
-                w.u8(STREAM_REQUEST);
+                writer.u8(STREAM_REQUEST);
             }
             Self::StreamTicket(ticket) => {
-                w.u8(STREAM_TICKET).u64(ticket.0);
+                writer.u8(STREAM_TICKET).u64(ticket.0);
             }
             Self::PathOptions(options) => {
-                w.u8(PATH_OPTIONS).bool(options.is_metered).bool(options.is_tcp_only);
+                writer.u8(PATH_OPTIONS).bool(options.is_metered).bool(options.is_tcp_only);
             }
         }
-        w.into_bytes()
+        writer.into_bytes()
     }
 
-    /// Reads a message.
+    /// Parses a control message.
     ///
     /// # Errors
     /// A field is truncated, too long, not valid text, or unknown.
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
-        let mut r = Reader::new(bytes);
-        let message = match r.u8("control message kind")? {
-            HELLO => Self::Hello(Hello::read(&mut r)?),
-            REFUSAL => Self::Refusal(Refusal::read(&mut r)?),
+        let mut reader = Reader::new(bytes);
+        let message = match reader.u8("control message kind")? {
+            HELLO => Self::Hello(Hello::read(&mut reader)?),
+            REFUSAL => Self::Refusal(Refusal::read(&mut reader)?),
             HEARTBEAT => Self::Heartbeat,
-            KEY => Self::Key(SessionKey {
-                receiver: ReceiverIndex(r.u32("receiver index")?),
-                suite: {
-                    let code = r.u8("suite")?;
-                    Suite::from_code(code).ok_or_else(|| Malformed::unknown("suite", code))?
-                },
-                key: r.array("session key")?,
-            }),
-            READY => Self::Ready(r.bool("ready flag")?),
-            GOSSIP => Self::Gossip(r.rest().to_vec()),
+            KEY => Self::Key(SessionKey::read(&mut reader)?),
+            READY => Self::Ready(reader.bool("ready flag")?),
+            GOSSIP => Self::Gossip(reader.rest().to_vec()),
             ROUTED => Self::Routed(Routed {
-                hops: r.u8("hop limit")?,
-                source: r.peer("source peer")?,
-                destination: r.peer("destination peer")?,
-                body: r.rest().to_vec(),
+                hops: reader.u8("hop limit")?,
+                source: reader.peer("source peer")?,
+                destination: reader.peer("destination peer")?,
+                body: reader.rest().to_vec(),
             }),
-            FAST => Self::FastDatapath(FastDatapathMessage::read(&mut r)?),
-            RELAYED => Self::Relayed(Relayed::read(&mut r)?),
-            INTRODUCTION => Self::Introduction(Introduction::read(&mut r)?),
-            JOIN => Self::Join(r.rest().to_vec()),
+            FAST_DATAPATH => Self::FastDatapath(FastDatapathMessage::read(&mut reader)?),
+            RELAYED => Self::Relayed(Relayed::read(&mut reader)?),
+            INTRODUCTION => Self::Introduction(Introduction::read(&mut reader)?),
+            JOIN => Self::Join(reader.rest().to_vec()),
             STREAM_REQUEST => Self::StreamRequest,
-            STREAM_TICKET => Self::StreamTicket(Ticket(r.u64("ticket")?)),
-            PATH_OPTIONS => {
-                Self::PathOptions(PathOptions { is_metered: r.bool("metered flag")?, is_tcp_only: r.bool("TCP flag")? })
-            }
+            STREAM_TICKET => Self::StreamTicket(Ticket(reader.u64("ticket")?)),
+            PATH_OPTIONS => Self::PathOptions(PathOptions {
+                is_metered: reader.bool("metered flag")?,
+                is_tcp_only: reader.bool("TCP flag")?,
+            }),
             value => return Err(Malformed::unknown("control message kind", value)),
         };
-        r.finish("control message")?;
+        reader.finish("control message")?;
         Ok(message)
     }
 }
 
+impl SessionKey {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let receiver = ReceiverIndex(reader.u32("receiver index")?);
+        let code = reader.u8("suite")?;
+        let suite = Suite::from_code(code).ok_or_else(|| Malformed::unknown("suite", code))?;
+        let key = reader.array("session key")?;
+        Ok(Self { receiver, suite, key })
+    }
+}
+
 impl Introduction {
-    fn write(&self, w: &mut Writer) {
-        w.bytes16(&self.certificate);
+    fn write(&self, writer: &mut Writer) {
+        writer.bytes16(&self.certificate);
         for (name, value) in &self.settings {
-            w.text(name).text(value);
+            writer.text(name).text(value);
         }
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let certificate = r.bytes16(MAX_FIELD, "certificate")?.to_vec();
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let certificate = reader.bytes16(MAX_INTRODUCTION_FIELD, "certificate")?.to_vec();
         let mut settings = Vec::new();
-        while r.remaining() > 0 {
-            let mut text = || r.text(MAX_FIELD, "setting").map(str::to_owned);
-            settings.push((text()?, text()?));
+        while reader.remaining() > 0 {
+            let name = reader.text(MAX_INTRODUCTION_FIELD, "setting")?;
+            let value = reader.text(MAX_INTRODUCTION_FIELD, "setting")?;
+            settings.push((name.to_owned(), value.to_owned()));
             Malformed::check_len("list of settings", settings.len(), MAX_SETTINGS)?;
         }
         Ok(Self { certificate, settings })
@@ -454,35 +466,37 @@ impl Introduction {
 }
 
 impl Hello {
-    fn write(&self, w: &mut Writer) {
-        w.peer(self.name).text(self.nickname.as_str());
-        w.u64(self.uid.0).u64(self.started).u16(self.port);
-        w.bool(self.aes).bool(self.trusts).u16(self.mtu);
+    fn write(&self, writer: &mut Writer) {
+        writer.peer(self.name).text(self.nickname.as_str());
+        writer.u64(self.uid.0).u64(self.started).u16(self.port);
+        writer.bool(self.aes).bool(self.trusts).u16(self.mtu);
         let pools = self.pools.iter().take(MAX_POOLS.into());
-        w.u16(u16::try_from(pools.len()).unwrap_or(MAX_POOLS));
+        writer.u16(u16::try_from(pools.len()).unwrap_or(MAX_POOLS));
         for pool in pools {
-            w.text(pool);
+            writer.text(pool);
         }
-        w.text(&self.version);
+        writer.text(&self.version);
     }
 
-    fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
+    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         Ok(Self {
-            name: r.peer("peer name")?,
-            nickname: Nickname::new(r.text(Nickname::MAX, "nickname")?),
-            uid: PeerUid(r.u64("peer uid")?),
-            started: r.u64("start time")?,
-            port: r.u16("port")?,
-            aes: r.bool("aes flag")?,
-            trusts: r.bool("trust flag")?,
-            mtu: r.u16("mtu")?,
-            pools: {
-                let count = r.u16("pool count")?;
-                Malformed::check_len("pool list", count.into(), MAX_POOLS.into())?;
-                (0..count).map(|_| r.text(64, "pool").map(str::to_owned)).collect::<Result<_, _>>()?
-            },
-            version: r.text(MAX_TEXT, "version")?.to_owned(),
+            name: reader.peer("peer name")?,
+            nickname: Nickname::new(reader.text(Nickname::MAX, "nickname")?),
+            uid: PeerUid(reader.u64("peer uid")?),
+            started: reader.u64("start time")?,
+            port: reader.u16("port")?,
+            aes: reader.bool("aes flag")?,
+            trusts: reader.bool("trust flag")?,
+            mtu: reader.u16("mtu")?,
+            pools: Self::read_pools(reader)?,
+            version: reader.text(MAX_TEXT, "version")?.to_owned(),
         })
+    }
+
+    fn read_pools(reader: &mut Reader<'_>) -> Result<Vec<String>, Malformed> {
+        let count = reader.u16("pool count")?;
+        Malformed::check_len("pool list", count.into(), MAX_POOLS.into())?;
+        (0..count).map(|_| reader.text(64, "pool").map(str::to_owned)).collect()
     }
 }
 
@@ -535,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relayed_piece_is_bounded() {
+    fn an_oversized_relayed_piece_is_rejected() {
         let fits = relayed(Part::Bytes(vec![0; MAX_RELAYED])).emit();
         assert!(Control::parse(&fits).is_ok());
         let long = relayed(Part::Bytes(vec![0; MAX_RELAYED + 1])).emit();
@@ -554,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_of_a_message_is_refused() {
+    fn a_truncated_or_overlong_hello_is_rejected() {
         let whole = Control::Hello(hello()).emit();
         for len in 0..whole.len() {
             assert!(Control::parse(&whole[..len]).is_err(), "cut at {len}");
@@ -570,7 +584,7 @@ mod tests {
     }
 
     #[test]
-    fn overlong_words_of_a_refusal_are_cut_and_read_back() {
+    fn an_overlong_refusal_text_is_truncated_and_still_parses() {
         let refusal = Refusal::new(RefusalReason::Range, "é".repeat(400));
         let message = Control::Refusal(refusal);
         assert_eq!(Control::parse(&message.emit()), Ok(message));

@@ -1,12 +1,13 @@
-//! What a frame says of its two ends, read as the kernel of the container that receives it would read it.
+//! The source and destination addresses in a frame, read as the kernel of the container that receives it would read
+//! them.
 //!
-//! A router drops frames by this, so no tag or extension header that Linux skips may hide an address here.
+//! A router drops frames by these addresses, so no tag or extension header that Linux skips may hide an address here.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
 
 use etherparse::{ArpPacketSlice, EtherType, IpNumber, Ipv4HeaderSlice, Ipv6HeaderSlice};
 
-use crate::frame::IPV6_HEADER;
+use crate::frame::{IPV6_HEADER, parse_ipv4};
 use crate::{Frame, MacAddr};
 
 /// The addresses of an IP packet or an ARP message.
@@ -16,29 +17,29 @@ pub struct Ends {
     pub source: IpAddr,
     /// The packet's destination, or the target of an ARP message.
     pub destination: IpAddr,
-    /// What the packet is for.
+    /// The kind of packet: data or address resolution.
     pub content: Content,
 }
 
-/// What a packet is for.
+/// The kind of a packet: data or address resolution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Content {
-    /// It carries data.
+    /// An IP packet other than neighbour discovery.
     Data {
-        /// Its TTL or hop limit.
+        /// The packet's TTL or hop limit.
         hop_limit: u8,
     },
-    /// It is ARP or neighbour discovery, and so may change the receiver's neighbour table.
+    /// An ARP or neighbour discovery message, which may change the receiver's neighbour table.
     Resolution {
-        /// The address that it is about. Only an advertisement or a redirect is about another than its source.
+        /// The IP address that the message claims. It differs from the source only in an advertisement or a redirect.
         address: IpAddr,
-        /// The MAC that it gives for that address, if any.
+        /// The MAC that the message gives for the claimed address, if any.
         mac: Option<MacAddr>,
     },
 }
 
 impl Ends {
-    /// Reads the ends of a frame; `None` unless it has IPv4, IPv6 or ARP for IPv4.
+    /// Parses the addresses in a frame. Returns `None` unless the frame holds IPv4, IPv6 or ARP for IPv4.
     pub fn parse(frame: &Frame<'_>) -> Option<Self> {
         let (kind, packet) = frame.packet()?;
         match kind {
@@ -54,22 +55,23 @@ impl Ends {
             EtherType::IPV6 => {
                 let header = Ipv6HeaderSlice::from_slice(packet).ok()?;
                 let source = header.source_addr();
-                let discovery = icmp(header.next_header(), packet).and_then(|message| discovery(source, message));
+                let discovery = icmp(header.next_header(), packet).and_then(|message| parse_discovery(source, message));
                 let content = discovery.unwrap_or(Content::Data { hop_limit: header.hop_limit() });
                 Some(Self { source: source.into(), destination: header.destination_addr().into(), content })
             }
             EtherType::ARP => {
                 let arp = ArpPacketSlice::from_slice(packet).ok()?;
-                let source = ipv4(arp.sender_protocol_addr())?;
+                let source = IpAddr::V4(parse_ipv4(arp.sender_protocol_addr())?);
+                let destination = IpAddr::V4(parse_ipv4(arp.target_protocol_addr())?);
                 let mac = arp.sender_hw_addr().try_into().ok().map(MacAddr::from_bytes);
                 let content = Content::Resolution { address: source, mac };
-                Some(Self { source, destination: ipv4(arp.target_protocol_addr())?, content })
+                Some(Self { source, destination, content })
             }
             _ => None,
         }
     }
 
-    /// The address that the sender says it has: the one that it advertises, or else its source.
+    /// Returns the address that the sender claims to have: the one that it advertises, or else its source.
     pub const fn claimed(&self) -> IpAddr {
         match self.content {
             Content::Data { .. } => self.source,
@@ -79,30 +81,27 @@ impl Ends {
 }
 
 impl Frame<'_> {
-    /// The IP address that the frame's sender says it has; `None` unless the frame has [`Ends`].
+    /// Returns the IP address that the frame's sender claims to have, or `None` unless the frame holds IP or ARP.
     pub fn sender(&self) -> Option<IpAddr> {
         Ends::parse(self).map(|ends| ends.claimed())
     }
 }
 
-fn ipv4(bytes: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(bytes).ok().map(|octets| Ipv4Addr::from(octets).into())
-}
-
-/// The ICMPv6 message of a packet, behind any extension headers. Linux takes no neighbour discovery from a fragment.
+/// Returns the ICMPv6 message of a packet, after any extension headers. A fragment header is not skipped, because Linux
+/// ignores neighbour discovery in fragments.
 fn icmp(mut next: IpNumber, packet: &[u8]) -> Option<&[u8]> {
     let mut rest = packet.get(IPV6_HEADER..)?;
     while EXTENSIONS.contains(&next) {
         let [following, length] = *rest.first_chunk()?;
         next = IpNumber(following);
-        rest = rest.get((usize::from(length) + 1) * UNIT..)?;
+        rest = rest.get((usize::from(length) + 1) * LENGTH_UNIT..)?;
     }
-    (next == IpNumber::IPV6_ICMP).then_some(rest)
+    if next == IpNumber::IPV6_ICMP { Some(rest) } else { None }
 }
 
-/// What a message of neighbour discovery claims (RFC 4861 §4); `None` for any other.
-fn discovery(source: Ipv6Addr, message: &[u8]) -> Option<Content> {
-    let (options, option) = match *message.first()? {
+/// Returns the address and MAC that a neighbour discovery message claims (RFC 4861 §4), or `None` for other ICMPv6.
+fn parse_discovery(source: Ipv6Addr, message: &[u8]) -> Option<Content> {
+    let (options_offset, option) = match *message.first()? {
         ROUTER_SOLICITATION => (8, SOURCE_MAC),
         ROUTER_ADVERTISEMENT => (16, SOURCE_MAC),
         NEIGHBOUR_SOLICITATION => (24, SOURCE_MAC),
@@ -111,25 +110,25 @@ fn discovery(source: Ipv6Addr, message: &[u8]) -> Option<Content> {
         _ => return None,
     };
     let address = if option == TARGET_MAC { Ipv6Addr::from(*message.get(8..)?.first_chunk::<16>()?) } else { source };
-    Some(Content::Resolution { address: address.into(), mac: find_mac(message.get(options..)?, option) })
+    Some(Content::Resolution { address: address.into(), mac: find_mac(message.get(options_offset..)?, option) })
 }
 
-/// The MAC in the first option of a type.
+/// Returns the MAC in the first neighbour discovery option of the type `wanted`.
 fn find_mac(mut options: &[u8], wanted: u8) -> Option<MacAddr> {
     loop {
-        let [kind, length, mac @ ..] = *options.first_chunk::<UNIT>()?;
+        let [kind, length, mac @ ..] = *options.first_chunk::<LENGTH_UNIT>()?;
         if length == 0 {
             return None;
         }
         if kind == wanted {
             return Some(MacAddr::from_bytes(mac));
         }
-        options = options.get(usize::from(length) * UNIT..)?;
+        options = options.get(usize::from(length) * LENGTH_UNIT..)?;
     }
 }
 
-/// The lengths of extension headers and options count in so many bytes.
-const UNIT: usize = 8;
+/// The unit, in bytes, of the length fields of extension headers and options.
+const LENGTH_UNIT: usize = 8;
 const EXTENSIONS: [IpNumber; 3] =
     [IpNumber::IPV6_HEADER_HOP_BY_HOP, IpNumber::IPV6_ROUTE_HEADER, IpNumber::IPV6_DESTINATION_OPTIONS];
 const ROUTER_SOLICITATION: u8 = 133;
@@ -163,7 +162,7 @@ mod tests {
             bytes.extend([1; 32]);
             for (next, (_, length)) in kinds.zip(&extensions) {
                 bytes.extend([next, *length]);
-                bytes.extend(vec![0; 6 + usize::from(*length) * UNIT]);
+                bytes.extend(vec![0; 6 + usize::from(*length) * LENGTH_UNIT]);
             }
             bytes.extend([NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, 0, 0, 0, 0]);
             bytes.extend(TARGET.octets());

@@ -19,7 +19,7 @@ pub enum Malformed {
     Unknown {
         /// The field being read.
         what: &'static str,
-        /// The value found there.
+        /// The unknown value in the field.
         value: u64,
     },
     /// A length or count is above the bound its format sets.
@@ -27,9 +27,9 @@ pub enum Malformed {
     TooLong {
         /// The field being read.
         what: &'static str,
-        /// The length found.
+        /// The length or count in the input.
         value: usize,
-        /// The most the format allows.
+        /// The greatest length or count that the format allows.
         limit: usize,
     },
     /// Text that is not UTF-8.
@@ -49,13 +49,13 @@ pub enum Malformed {
     Trailing {
         /// The structure that was complete.
         what: &'static str,
-        /// How many bytes follow it.
+        /// The number of bytes after the structure.
         extra: usize,
     },
 }
 
 impl Malformed {
-    /// [`Self::Unknown`]
+    /// Creates a [`Self::Unknown`] error for a field and its value.
     pub fn unknown(what: &'static str, value: impl Into<u64>) -> Self {
         let value = value.into();
         Self::Unknown { what, value }
@@ -64,7 +64,7 @@ impl Malformed {
     /// Checks a length or count against the bound that its format sets.
     ///
     /// # Errors
-    /// [`Self::TooLong`]
+    /// Returns [`Self::TooLong`] if `value` exceeds `limit`.
     pub fn check_len(what: &'static str, value: usize, limit: usize) -> Result<(), Self> {
         if value > limit {
             return Err(Self::TooLong { what, value, limit });

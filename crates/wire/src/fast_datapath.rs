@@ -21,7 +21,7 @@ use crate::{Malformed, PeerName};
 
 /// The ethertype of probes: IEEE 802's first one for local experiments.
 pub const PROBE_ETHERTYPE: u16 = 0x88b5;
-/// Bytes of a probe's tag.
+/// The length of a probe's authentication tag, in bytes.
 pub const TAG_LEN: usize = 32;
 
 const MAGIC: [u8; 4] = *b"weft";
@@ -32,9 +32,9 @@ const MAX_TEXT: usize = 512;
 pub enum FastDatapathMessage {
     /// The sender's kernel accepts frames from the receiver's address.
     Open {
-        /// The UDP port its VXLAN listens on.
+        /// The UDP port that the sender's VXLAN device listens on.
         port: u16,
-        /// The key that authenticates probes to it.
+        /// The key that authenticates probes to the sender.
         key: [u8; 32],
     },
     /// The sender's kernel accepts no frames; holds a human-readable reason.
@@ -48,27 +48,27 @@ const CLOSED: u8 = 2;
 const PROBE_ACK: u8 = 3;
 
 impl FastDatapathMessage {
-    /// Appends the fields.
-    pub(crate) fn write(&self, w: &mut Writer) {
+    /// Appends the message's encoding to a writer.
+    pub(crate) fn write(&self, writer: &mut Writer) {
         match self {
-            Self::Open { port, key } => w.u8(OPEN).u16(*port).raw(key),
-            Self::Closed(why) => w.u8(CLOSED).text(cut(why, MAX_TEXT)),
-            Self::ProbeAck(number) => w.u8(PROBE_ACK).u64(*number),
+            Self::Open { port, key } => writer.u8(OPEN).u16(*port).raw(key),
+            Self::Closed(reason) => writer.u8(CLOSED).text(cut(reason, MAX_TEXT)),
+            Self::ProbeAck(number) => writer.u8(PROBE_ACK).u64(*number),
         };
     }
 
-    /// Reads the fields; control characters in a text are left out.
+    /// Reads a message, and removes control characters from its text.
     ///
     /// # Errors
     /// A field is cut short, too long or unknown.
-    pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        match r.u8("fast datapath message")? {
-            OPEN => Ok(Self::Open { port: r.u16("VXLAN port")?, key: r.array("probe key")? }),
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        match reader.u8("fast datapath message")? {
+            OPEN => Ok(Self::Open { port: reader.u16("VXLAN port")?, key: reader.array("probe key")? }),
             CLOSED => {
-                let why = r.text(MAX_TEXT, "fast datapath refusal")?;
-                Ok(Self::Closed(why.chars().filter(|c| !c.is_control()).collect()))
+                let reason = reader.text(MAX_TEXT, "fast datapath refusal")?;
+                Ok(Self::Closed(reason.chars().filter(|c| !c.is_control()).collect()))
             }
-            PROBE_ACK => Ok(Self::ProbeAck(r.u64("probe number")?)),
+            PROBE_ACK => Ok(Self::ProbeAck(reader.u64("probe number")?)),
             value => Err(Malformed::unknown("fast datapath message", value)),
         }
     }
@@ -78,7 +78,7 @@ impl fmt::Debug for FastDatapathMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Open { port, .. } => f.debug_struct("Open").field("port", port).finish_non_exhaustive(),
-            Self::Closed(why) => f.debug_tuple("Closed").field(why).finish(),
+            Self::Closed(reason) => f.debug_tuple("Closed").field(reason).finish(),
             Self::ProbeAck(number) => f.debug_tuple("ProbeAck").field(number).finish(),
         }
     }
@@ -87,34 +87,34 @@ impl fmt::Debug for FastDatapathMessage {
 /// A frame that shows whether frames of its length get through the VXLAN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VxlanProbe {
-    /// Who sends it.
+    /// The peer that sends the probe.
     pub sender: PeerName,
-    /// Its number; those to one receiver count up.
+    /// The probe's sequence number, which increases with each probe to the same receiver.
     pub number: u64,
-    /// Bytes of the whole frame.
+    /// The length of the whole frame, in bytes.
     pub len: u16,
 }
 
 impl VxlanProbe {
-    /// The longest probe of a network with this MTU.
+    /// Returns the length of the longest probe in a network with this MTU.
     pub fn len_for(mtu: u16) -> u16 {
         mtu.saturating_add(ETHERNET_HEADER as u16)
     }
 
-    /// The bytes that the tag authenticates.
+    /// Returns the bytes that the tag authenticates.
     pub fn signed(self) -> Vec<u8> {
-        let mut w = Writer::new();
-        w.raw(&MAGIC).peer(self.sender).u64(self.number).u16(self.len);
-        w.into_bytes()
+        let mut writer = Writer::new();
+        writer.raw(&MAGIC).peer(self.sender).u64(self.number).u16(self.len);
+        writer.into_bytes()
     }
 
     /// Builds the frame. If `len` is too small for the fields, the frame is longer than `len` and
     /// receivers reject it.
     pub fn emit(self, receiver: PeerName, tag: [u8; TAG_LEN]) -> Vec<u8> {
-        let mut w = Writer::new();
-        w.peer(receiver).peer(self.sender).u16(PROBE_ETHERTYPE);
-        w.raw(&MAGIC).peer(self.sender).u64(self.number).raw(&tag);
-        let mut frame = w.into_bytes();
+        let mut writer = Writer::new();
+        writer.peer(receiver).peer(self.sender).u16(PROBE_ETHERTYPE);
+        writer.raw(&MAGIC).peer(self.sender).u64(self.number).raw(&tag);
+        let mut frame = writer.into_bytes();
         frame.resize(frame.len().max(self.len.into()), 0);
         frame
     }
@@ -124,19 +124,19 @@ impl VxlanProbe {
     /// # Errors
     /// The frame is not a probe, or is truncated.
     pub fn parse(frame: &[u8]) -> Result<(Self, [u8; TAG_LEN]), Malformed> {
-        let mut r = Reader::new(frame);
-        let _macs = r.take(ETHERNET_HEADER - 2, "Ethernet header")?;
-        let ethertype = r.u16("Ethernet header")?;
-        let magic: [u8; 4] = r.array("magic")?;
+        let mut reader = Reader::new(frame);
+        let _macs = reader.take(ETHERNET_HEADER - 2, "Ethernet header")?;
+        let ethertype = reader.u16("Ethernet header")?;
+        let magic: [u8; 4] = reader.array("magic")?;
         if ethertype != PROBE_ETHERTYPE || magic != MAGIC {
             return Err(Malformed::unknown("probe", ethertype));
         }
         let probe = Self {
-            sender: r.peer("sender")?,
-            number: r.u64("probe number")?,
+            sender: reader.peer("sender")?,
+            number: reader.u64("probe number")?,
             len: u16::try_from(frame.len()).unwrap_or(u16::MAX),
         };
-        Ok((probe, r.array("tag")?))
+        Ok((probe, reader.array("tag")?))
     }
 }
 
@@ -150,7 +150,7 @@ mod tests {
     const RECEIVER: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
     #[test]
-    fn a_probe_is_as_long_as_it_says_and_is_read_back() {
+    fn a_probe_has_its_stated_length_and_is_read_back() {
         assert_eq!(VxlanProbe::len_for(1376), 1390);
         let frame = SAMPLE.emit(RECEIVER, [9; TAG_LEN]);
         assert_eq!(frame.len(), 1390);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_that_was_cut_or_padded_on_its_way_is_another_one() {
+    fn truncating_a_probe_changes_its_signed_bytes() {
         let frame = SAMPLE.emit(RECEIVER, [9; TAG_LEN]);
         let (cut, _) = VxlanProbe::parse(&frame[..1000]).unwrap();
         assert_ne!(cut.signed(), SAMPLE.signed());
@@ -168,12 +168,12 @@ mod tests {
     }
 
     #[test]
-    fn keys_do_not_show_and_long_words_are_cut() {
+    fn debug_output_hides_the_key_and_a_long_reason_is_truncated() {
         let open = FastDatapathMessage::Open { port: 6784, key: [0xab; 32] };
         assert!(!format!("{open:?}").contains("171"));
-        let mut w = Writer::new();
-        FastDatapathMessage::Closed("é".repeat(400)).write(&mut w);
-        let bytes = w.into_bytes();
+        let mut writer = Writer::new();
+        FastDatapathMessage::Closed("é".repeat(400)).write(&mut writer);
+        let bytes = writer.into_bytes();
         let read = FastDatapathMessage::read(&mut Reader::new(&bytes)).unwrap();
         assert_eq!(read, FastDatapathMessage::Closed("é".repeat(256)));
     }

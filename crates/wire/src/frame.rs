@@ -1,8 +1,8 @@
 //! An Ethernet frame as the router looks at it, and the network it belongs to.
 //!
 //! [`Frame::new_checked`] is called once per frame; after it no accessor can fail. Frames are forwarded by their
-//! Ethernet headers. The payload is inspected only to drop some: ARP about the resolver's address, which exists on every
-//! host at once (see [`Frame::arp`]), and packets from an address that is not their sender's (see `ends`).
+//! Ethernet headers. The payload is inspected only to drop some: ARP about the resolver's address, which exists on
+//! every host at once (see [`Frame::arp`]), and packets from an address that is not their sender's (see `ends`).
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -19,12 +19,12 @@ impl Network {
     /// The network every container joins unless told otherwise.
     pub const DEFAULT: Self = Self(0);
 
-    /// From the three bytes of the wire.
+    /// Creates a network number from its three bytes on the wire.
     pub const fn from_bytes(bytes: [u8; 3]) -> Self {
         Self(u32::from_be_bytes([0, bytes[0], bytes[1], bytes[2]]))
     }
 
-    /// The three bytes of the wire.
+    /// Returns the network number as its three bytes on the wire.
     pub const fn to_bytes(self) -> [u8; 3] {
         let [_, a, b, c] = self.0.to_be_bytes();
         [a, b, c]
@@ -43,7 +43,7 @@ impl fmt::Display for Network {
     }
 }
 
-/// Bytes of an Ethernet header without tags.
+/// The length of an Ethernet header without VLAN tags, in bytes.
 pub const ETHERNET_HEADER: usize = 14;
 
 /// A view on a frame whose header is known to be complete.
@@ -56,14 +56,14 @@ pub struct Frame<'a> {
 /// The sender and target addresses of an IPv4 ARP packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Arp {
-    /// Who asks or answers.
+    /// The address of the host that sends the request or reply.
     pub sender: Ipv4Addr,
-    /// Who is asked for or answered.
+    /// The address that a request asks about, or that a reply is sent to.
     pub target: Ipv4Addr,
 }
 
 impl<'a> Frame<'a> {
-    /// Checks that the Ethernet header is whole.
+    /// Creates a view of a frame, after checking that its Ethernet header is complete.
     pub fn new_checked(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let what = "Ethernet header";
         Ethernet2HeaderSlice::from_slice(bytes)
@@ -71,60 +71,65 @@ impl<'a> Frame<'a> {
             .map_err(|_| Malformed::Truncated { what })
     }
 
-    /// Destination address.
+    /// Returns the frame's destination MAC.
     pub fn dst(&self) -> MacAddr {
         MacAddr::from_bytes(self.header.destination())
     }
 
-    /// Source address.
+    /// Returns the frame's source MAC.
     pub fn src(&self) -> MacAddr {
         MacAddr::from_bytes(self.header.source())
     }
 
-    /// The type field behind the addresses; a tag's own type where the frame is tagged.
+    /// Returns the ethertype that follows the MACs. In a VLAN-tagged frame, that is the type of the tag.
     pub fn ethertype(&self) -> u16 {
         self.header.ether_type().0
     }
 
-    /// The whole frame, header included.
+    /// Returns the whole frame, header included.
     pub fn bytes(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// The payload and its type, after any VLAN tags: a host treats a frame with any number of VLAN 0 tags as
+    /// Returns the payload and its type, after any VLAN tags: a host treats a frame with any number of VLAN 0 tags as
     /// untagged.
     pub(crate) fn packet(&self) -> Option<(EtherType, &'a [u8])> {
         let mut kind = self.header.ether_type();
         let mut rest = self.bytes.get(ETHERNET_HEADER..)?;
-        while TAGS.contains(&kind) {
+        while VLAN_TAGS.contains(&kind) {
             let (tag, packet) = rest.split_first_chunk::<4>()?;
-            (kind, rest) = (EtherType(u16::from_be_bytes([tag[2], tag[3]])), packet);
+            kind = EtherType(u16::from_be_bytes([tag[2], tag[3]]));
+            rest = packet;
         }
         Some((kind, rest))
     }
 
-    /// The addresses of an ARP packet for IPv4; `None` for every other frame.
+    /// Returns the addresses of an ARP packet for IPv4, or `None` for every other frame.
     pub fn arp(&self) -> Option<Arp> {
         let (_, packet) = self.packet().filter(|(kind, _)| *kind == EtherType::ARP)?;
         let arp = ArpPacketSlice::from_slice(packet).ok()?;
-        let ipv4 = |bytes: &[u8]| <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from);
-        Some(Arp { sender: ipv4(arp.sender_protocol_addr())?, target: ipv4(arp.target_protocol_addr())? })
+        Some(Arp { sender: parse_ipv4(arp.sender_protocol_addr())?, target: parse_ipv4(arp.target_protocol_addr())? })
     }
 }
 
+/// Converts an ARP packet's protocol address to an IPv4 address. Returns `None` unless it has four bytes.
+pub(crate) fn parse_ipv4(bytes: &[u8]) -> Option<Ipv4Addr> {
+    <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
+}
+
 /// The ethertypes of VLAN tags, current and legacy.
-const TAGS: [EtherType; 3] =
+const VLAN_TAGS: [EtherType; 3] =
     [EtherType::VLAN_TAGGED_FRAME, EtherType::PROVIDER_BRIDGING, EtherType::VLAN_DOUBLE_TAGGED_FRAME];
 pub(crate) const IPV6_HEADER: usize = 40;
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv6Addr;
+    use std::net::{IpAddr, Ipv6Addr};
 
     use super::*;
 
     #[test]
-    fn header_fields_are_where_ethernet_has_them() {
+    fn ethernet_header_fields_are_read_from_their_offsets() {
         let mut bytes = vec![1, 2, 3, 4, 5, 6, 11, 12, 13, 14, 15, 16, 0x88, 0xb5];
         bytes.extend_from_slice(b"payload");
         let frame = Frame::new_checked(&bytes).unwrap();
@@ -136,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn arp_shows_its_two_addresses() {
+    fn the_sender_and_target_of_an_arp_packet_are_parsed() {
         let mut bytes = vec![0xff; 6];
         bytes.extend([2, 0, 0, 0, 0, 1, 8, 6, 0, 1, 8, 0, 6, 4, 0, 1]);
         bytes.extend([2, 0, 0, 0, 0, 1, 10, 32, 0, 1]);
@@ -150,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_hide_nothing() {
+    fn vlan_tags_do_not_hide_arp_or_the_sender() {
         let mut arp = vec![0xff; 6];
         arp.extend([2, 0, 0, 0, 0, 1, 8, 6, 0, 1, 8, 0, 6, 4, 0, 2]);
         arp.extend([2, 0, 0, 0, 0, 1, 169, 254, 67, 83]);
@@ -164,18 +169,19 @@ mod tests {
             let tags: Vec<u8> = tags.chunks(2).flat_map(|kind| [kind[0], kind[1], 0, 0]).collect();
             for bytes in [&arp, &packet] {
                 let tagged = [&bytes[..12], &tags, &bytes[12..]].concat();
-                let (tagged, plain) = (Frame::new_checked(&tagged).unwrap(), Frame::new_checked(bytes).unwrap());
+                let tagged = Frame::new_checked(&tagged).unwrap();
+                let plain = Frame::new_checked(bytes).unwrap();
                 assert_eq!(tagged.arp(), plain.arp(), "{tags:?}");
                 assert!(tagged.sender().is_some() && tagged.sender() == plain.sender(), "{tags:?}");
             }
-            // Tags and nothing more.
+            // A frame that ends within its first tag has no sender.
             let cut = [&arp[..12], &tags[..2]].concat();
             assert_eq!(Frame::new_checked(&cut).unwrap().sender(), None);
         }
     }
 
     #[test]
-    fn a_packet_shows_who_sends_it() {
+    fn the_sender_of_an_ipv4_packet_is_its_source() {
         let mut bytes = vec![2; 12];
         bytes.extend([8, 0, 0x45, 0, 0, 20, 0, 0, 0, 0, 64, 17, 0, 0]);
         bytes.extend([10, 32, 0, 1, 10, 32, 0, 2]);
@@ -184,27 +190,35 @@ mod tests {
         assert_eq!(Frame::new_checked(&bytes[..33]).unwrap().sender(), None);
     }
 
-    #[test]
-    fn an_ipv6_packet_shows_who_sends_it_and_an_advertisement_whom_it_is_about() {
-        let ip = |n| Ipv6Addr::new(0xfd57, 0, 0, 0, 0, 0, 0, n);
-        let packet = |kind: u8| {
-            let mut bytes = vec![2; 12];
-            bytes.extend([0x86, 0xdd, 0x60, 0, 0, 0, 0, 24, 58, 255]);
-            bytes.extend([ip(1).octets(), ip(2).octets()].concat());
-            bytes.extend([kind, 0, 0, 0, 0, 0, 0, 0]);
-            bytes.extend(ip(3).octets());
-            bytes
-        };
-        let sender = |bytes: &[u8]| Frame::new_checked(bytes).unwrap().sender();
-        assert_eq!(sender(&packet(128)), Some(ip(1).into()));
-        assert_eq!(sender(&packet(136)), Some(ip(3).into()));
-        // Cut short, it is about nobody.
-        assert_eq!(sender(&packet(136)[..77]), Some(ip(1).into()));
-        assert_eq!(sender(&packet(136)[..53]), None);
+    fn ip(host: u16) -> Ipv6Addr {
+        Ipv6Addr::new(0xfd57, 0, 0, 0, 0, 0, 0, host)
+    }
+
+    /// Builds an ICMPv6 message of this type from address 1 to address 2, with address 3 in its body.
+    fn icmpv6_frame(kind: u8) -> Vec<u8> {
+        let mut bytes = vec![2; 12];
+        bytes.extend([0x86, 0xdd, 0x60, 0, 0, 0, 0, 24, 58, 255]);
+        bytes.extend([ip(1).octets(), ip(2).octets()].concat());
+        bytes.extend([kind, 0, 0, 0, 0, 0, 0, 0]);
+        bytes.extend(ip(3).octets());
+        bytes
+    }
+
+    fn sender_of(bytes: &[u8]) -> Option<IpAddr> {
+        Frame::new_checked(bytes).unwrap().sender()
     }
 
     #[test]
-    fn networks_are_three_bytes() {
+    fn the_sender_of_an_ipv6_packet_is_its_source_or_the_advertised_address() {
+        assert_eq!(sender_of(&icmpv6_frame(128)), Some(ip(1).into()));
+        assert_eq!(sender_of(&icmpv6_frame(136)), Some(ip(3).into()));
+        // A truncated advertisement claims no address, so its source is used.
+        assert_eq!(sender_of(&icmpv6_frame(136)[..77]), Some(ip(1).into()));
+        assert_eq!(sender_of(&icmpv6_frame(136)[..53]), None);
+    }
+
+    #[test]
+    fn a_network_number_is_encoded_in_three_bytes() {
         let network = Network::from_bytes([1, 2, 3]);
         assert_eq!(network.to_bytes(), [1, 2, 3]);
         assert_eq!(network.to_string(), "66051");

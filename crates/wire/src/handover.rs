@@ -16,7 +16,7 @@ use crate::hex::{hex, unhex};
 pub struct Bytes(pub Zeroizing<Vec<u8>>);
 
 impl Bytes {
-    /// The bytes as a key, if they are as long as one.
+    /// Returns the bytes as a 32-byte key, or `None` if they have another length.
     pub fn key(&self) -> Option<[u8; 32]> {
         self.0.as_slice().try_into().ok()
     }
@@ -52,19 +52,19 @@ impl<'de> Deserialize<'de> for Bytes {
 pub struct Moment(i64);
 
 impl Moment {
-    /// The moment `at`, for a handover that happens `now`.
+    /// Converts the instant `at` to a time relative to a handover that happens `now`.
     pub fn of(at: Instant, now: Instant) -> Self {
-        let micros = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
         Self(micros(at.saturating_duration_since(now)) - micros(now.saturating_duration_since(at)))
     }
 
-    /// The moment on the clock of the successor, which takes over `now`.
+    /// Converts the moment to an instant on the clock of the successor, which takes over `now`.
     pub fn at(self, now: Instant) -> Instant {
         let distance = Duration::from_micros(self.0.unsigned_abs());
-        match self.0 {
-            0.. => now.checked_add(distance),
-            ..0 => now.checked_sub(distance),
-        }
-        .unwrap_or(now)
+        let instant = if self.0 >= 0 { now.checked_add(distance) } else { now.checked_sub(distance) };
+        instant.unwrap_or(now)
     }
+}
+
+fn micros(duration: Duration) -> i64 {
+    i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)
 }

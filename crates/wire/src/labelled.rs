@@ -30,10 +30,10 @@ macro_rules! labelled {
         }
 
         impl $Name {
-            /// Every value, in order.
+            /// All values of the enum, in the order of their declaration.
             $vis const ALL: [Self; [$($label),+].len()] = [$(Self::$Value),+];
 
-            /// The value's name.
+            /// Returns the value's name, as `Display` prints it.
             $vis const fn label(self) -> &'static str {
                 match self {
                     $(Self::$Value => $label,)+

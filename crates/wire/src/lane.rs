@@ -10,22 +10,22 @@ use serde::{Deserialize, Serialize};
 pub struct Lane(u8);
 
 impl Lane {
-    /// How many there are, the main one included.
+    /// The number of lanes to a neighbour, including the main lane.
     pub const COUNT: u8 = 8;
-    /// The one that every neighbour has, and that heartbeats take.
+    /// The lane that every neighbour has, and that heartbeats take.
     pub const MAIN: Self = Self(0);
 
-    /// The lane with this number, modulo [`Self::COUNT`].
+    /// Returns the lane with this number, modulo [`Self::COUNT`].
     pub const fn new(number: u8) -> Self {
         Self(number % Self::COUNT)
     }
 
-    /// All of them, the main one first.
+    /// Returns all lanes, the main lane first.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..Self::COUNT).map(Self)
     }
 
-    /// Its place in [`Self::all`].
+    /// Returns the lane's number, which is 0 for the main lane.
     pub const fn number(self) -> u8 {
         self.0
     }
@@ -36,34 +36,34 @@ impl Lane {
 pub struct Lanes(pub u8);
 
 impl Lanes {
-    /// The empty set.
+    /// The empty set of lanes.
     pub const NONE: Self = Self(0);
-    /// All but the main one.
+    /// The set of all lanes except the main lane.
     pub const FURTHER: Self = Self(!1);
 
-    /// Whether the set has this lane.
+    /// Returns whether the set contains this lane.
     pub const fn contains(self, lane: Lane) -> bool {
         self.0 & Self::of(lane).0 != 0
     }
 
-    /// The set of one lane.
+    /// Returns the set that contains only this lane.
     pub const fn of(lane: Lane) -> Self {
         Self(1 << lane.0)
     }
 
-    /// The union.
+    /// Returns the lanes that are in either set.
     #[must_use]
     pub const fn with(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// The difference.
+    /// Returns the lanes of this set that are not in `other`.
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// Its lanes, in order.
+    /// Returns the lanes in the set, in order.
     pub fn iter(self) -> impl Iterator<Item = Lane> {
         Lane::all().filter(move |lane| self.contains(*lane))
     }

@@ -1,8 +1,8 @@
-//! Which subnet an address lies in.
+//! Masks an address with a prefix length, to find the subnet that it lies in.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// The first address of the subnet that `addr` lies in. A prefix longer than the address counts as its length.
+/// Returns the first address of the subnet that `addr` lies in. A prefix longer than the address leaves it unchanged.
 pub fn masked(addr: IpAddr, prefix: u8) -> IpAddr {
     match addr {
         IpAddr::V4(addr) => masked_v4(addr, prefix).into(),
@@ -10,13 +10,13 @@ pub fn masked(addr: IpAddr, prefix: u8) -> IpAddr {
     }
 }
 
-/// The same for an IPv4 address.
+/// Clears the bits of an IPv4 address after the first `prefix` bits.
 pub fn masked_v4(addr: Ipv4Addr, prefix: u8) -> Ipv4Addr {
     let host_bits = u32::MAX.checked_shr(prefix.into()).unwrap_or(0);
     Ipv4Addr::from_bits(addr.to_bits() & !host_bits)
 }
 
-/// The same for an IPv6 address.
+/// Clears the bits of an IPv6 address after the first `prefix` bits.
 pub fn masked_v6(addr: Ipv6Addr, prefix: u8) -> Ipv6Addr {
     let host_bits = u128::MAX.checked_shr(prefix.into()).unwrap_or(0);
     Ipv6Addr::from_bits(addr.to_bits() & !host_bits)
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subnets_begin_where_the_host_bits_are_zero() {
+    fn masking_clears_the_host_bits() {
         let addr = Ipv4Addr::new(10, 47, 255, 255);
         assert_eq!(masked_v4(addr, 12), Ipv4Addr::new(10, 32, 0, 0));
         assert_eq!(masked_v4(addr, 0), Ipv4Addr::UNSPECIFIED);

@@ -19,9 +19,9 @@
 //! delivers and forwards it once, even if views of the topology differ. Frames are borrowed: parsing
 //! copies and allocates nothing.
 //!
-//! A super-frame is a TCP segment of up to 64 KiB with an unfinished checksum, as a kernel hands it to a network card
-//! that segments it; `size` is the payload of each frame that it stands for. Only peers that announce support in the
-//! handshake accept it.
+//! A super-frame is a TCP segment of up to 64 KiB with an unfinished checksum, as a kernel hands it to a network
+//! interface that segments it; `size` is the payload of each frame that it stands for. Only peers that announce support
+//! in the handshake accept it.
 //!
 //! Fragmentation is hop by hop: the fragments with one number, concatenated, form a unicast or flood
 //! message that was too long for the path between two neighbours.
@@ -35,24 +35,24 @@ use crate::packet::OVERHEAD;
 pub use crate::piece::FragmentHeader;
 use crate::{Malformed, Network, PeerName};
 
-/// How many times a frame may be forwarded before it is dropped; no sane underlay needs more.
+/// The number of times that a frame may be forwarded before it is dropped; no sane underlay needs more.
 pub const HOP_LIMIT: u8 = 16;
 /// The larger of the two frame headers: the per-frame overhead inside a sealed message.
 pub const MAX_FRAME_HEADER: usize = UNICAST_LEN;
 
-/// Bytes before the frame in a unicast message.
+/// The length in bytes of a unicast message's header.
 pub const UNICAST_LEN: usize = 17;
-/// Bytes before the frame in a message with a super-frame.
+/// The length in bytes of a super-frame message's header.
 pub const SUPER_FRAME_LEN: usize = UNICAST_LEN + 2;
-/// Bytes before the frame in a flood message.
+/// The length in bytes of a flood message's header.
 pub const FLOOD_LEN: usize = 15;
-/// Bytes of a heartbeat.
+/// The length in bytes of a heartbeat message.
 pub const HEARTBEAT_LEN: usize = 10;
-/// Bytes before the piece in a fragment.
+/// The length in bytes of a fragment's header.
 pub const FRAGMENT_LEN: usize = 9;
-/// Bytes of an answer to a probe, and before the padding of a probe.
+/// The length in bytes of a probe's reply, and of a probe without its padding.
 pub const PROBE_LEN: usize = 8;
-/// Bytes before the payload in a segment.
+/// The length in bytes of a segment's header.
 pub const SEGMENT_LEN: usize = 18;
 
 const UNICAST: u8 = 1;
@@ -65,35 +65,35 @@ const LOSS: u8 = 7;
 const TUNNELLED: u8 = 8;
 const SEGMENT: u8 = 9;
 const BUNDLE: u8 = 10;
-/// A message that says [`Message::Loss`].
+/// The encoding of [`Message::Loss`].
 pub const LOSS_MESSAGE: [u8; 1] = [LOSS];
 const FLAG_REPLY: u8 = 1;
 const FLAG_TRIAL: u8 = 2;
 const FLAG_DETACHED: u8 = 1;
 const FLAG_LAST: u8 = 2;
-/// The bit above the hops of a unicast header.
+/// The flag for an unfinished checksum, in the bit above the hop count of a unicast header.
 const UNFINISHED: u8 = 0x80;
 /// The most hops a unicast header can encode.
 pub const MAX_HOPS: u8 = 0x7f;
 
-/// One opened message.
+/// The contents of a packet after it has been opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Message<'a> {
     /// A frame for the containers of one peer.
     Unicast(UnicastHeader, &'a [u8]),
-    /// A super-frame for the containers of one peer, and the payload of each frame that it stands for.
+    /// A super-frame for the containers of one peer, with the payload size of each frame that it stands for.
     SuperFrame(UnicastHeader, u16, &'a [u8]),
     /// A frame for the containers of one peer, sealed once more so that only that peer can open it.
     Tunnelled(UnicastHeader, &'a [u8]),
-    /// A frame for everybody.
+    /// A frame that is flooded to all peers.
     Flood(FloodHeader, &'a [u8]),
-    /// Is this path alive?
+    /// A request that tests whether the path is alive, or its reply.
     Heartbeat(Heartbeat),
     /// A piece of a message that is too long for the path.
     Fragment(FragmentHeader, &'a [u8]),
-    /// Does a datagram as long as this one get through?
+    /// A request that tests whether a datagram of its length gets through, or its reply.
     Probe(Probe),
-    /// Some fragmented packets from the other side arrived incomplete.
+    /// A report that some packets which were sent in pieces arrived incomplete.
     Loss,
     /// Bytes of the control connection, or only their acknowledgement.
     Segment(SegmentHeader, &'a [u8]),
@@ -106,15 +106,15 @@ pub enum Message<'a> {
 pub struct UnicastHeader {
     /// The remaining hop count, at most [`MAX_HOPS`].
     pub hops: u8,
-    /// The checksum of the TCP segment or UDP datagram in the frame holds the sum of the pseudo-header only, as
-    /// between a kernel and a network card. The seal protects the bytes, so no hop needs to compute the
-    /// checksum; the peer that injects the frame tells the kernel.
+    /// True if the checksum of the frame's TCP segment or UDP datagram covers only the pseudo-header, as between a
+    /// kernel and a network interface. The seal protects the bytes, so no hop needs to compute the checksum; the peer
+    /// that injects the frame passes this flag to the kernel.
     pub unfinished: bool,
     /// The network the frame belongs to.
     pub network: Network,
     /// The peer that captured the frame.
     pub source: PeerName,
-    /// The peer that shall inject it.
+    /// The peer that delivers the frame to its containers.
     pub destination: PeerName,
 }
 
@@ -134,9 +134,9 @@ pub struct FloodHeader {
 /// A request that tests whether the path works, or its reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Whether this is a reply, which echoes the request's stamp.
+    /// True if this is a reply, which echoes the request's stamp.
     pub reply: bool,
-    /// Whether the requester only tries this path, while its frames take another. Release 0.2.0 cannot read the flag.
+    /// True if the requester only tries this path, while its frames take another. Release 0.2.0 cannot read the flag.
     pub trial: bool,
     /// The requester's clock in microseconds; opaque to other peers.
     pub stamp: u64,
@@ -146,11 +146,11 @@ pub struct Heartbeat {
 /// first [`PathOptions`](crate::control::PathOptions).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// Whether the sender has left TCP, or the relaying peers, and sends all control bytes in segments.
+    /// True if the sender has left TCP, or the relaying peers, and sends all control bytes in segments.
     pub is_detached: bool,
-    /// Whether the sender's router is exiting, so that the connection ends with its transport.
+    /// True if the sender's router is exiting, so that the connection ends with its transport.
     pub is_last: bool,
-    /// How many bytes the sender has received in order.
+    /// The number of bytes that the sender has received in order.
     pub received: u64,
     /// The position of the segment's first byte.
     pub offset: u64,
@@ -159,18 +159,18 @@ pub struct SegmentHeader {
 /// A path MTU probe, padded to the size under test, or its short reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Probe {
-    /// Whether this is a reply, which echoes the request's size and number.
+    /// True if this is a reply, which echoes the request's size and number.
     pub reply: bool,
     /// The lane that the request takes; every reply takes the main one.
     pub lane: Lane,
     /// The length in bytes of the whole request datagram.
     pub size: u16,
-    /// Chosen by the requester; opaque to other peers.
+    /// A number that the requester chooses to match the reply; opaque to other peers.
     pub number: u32,
 }
 
 impl UnicastHeader {
-    /// The header's bytes for a super-frame that stands for frames of this payload; it follows.
+    /// Encodes the header that precedes a super-frame, whose frames each have `size` bytes of payload.
     pub fn emit_super_frame(self, size: u16) -> [u8; SUPER_FRAME_LEN] {
         let mut out = [0; SUPER_FRAME_LEN];
         out[..UNICAST_LEN].copy_from_slice(&self.emit());
@@ -179,18 +179,18 @@ impl UnicastHeader {
         out
     }
 
-    /// The header's bytes for a frame that is sealed for its destination; that follows.
+    /// Encodes the header that precedes a tunnelled frame, which is sealed for its destination.
     pub fn emit_tunnelled(self) -> [u8; UNICAST_LEN] {
         let mut out = self.emit();
         out[0] = TUNNELLED;
         out
     }
 
-    /// The header's bytes; the frame follows.
+    /// Encodes the header that precedes a unicast frame.
     pub fn emit(self) -> [u8; UNICAST_LEN] {
         let mut out = [0; UNICAST_LEN];
         out[0] = UNICAST;
-        out[1] = self.hops.min(MAX_HOPS) | if self.unfinished { UNFINISHED } else { 0 };
+        out[1] = self.hops.min(MAX_HOPS) | flag_if(self.unfinished, UNFINISHED);
         out[2..5].copy_from_slice(&self.network.to_bytes());
         out[5..11].copy_from_slice(&self.source.to_bytes());
         out[11..17].copy_from_slice(&self.destination.to_bytes());
@@ -199,7 +199,7 @@ impl UnicastHeader {
 }
 
 impl FloodHeader {
-    /// The header's bytes; the frame follows.
+    /// Encodes the header that precedes a flooded frame.
     pub fn emit(self) -> [u8; FLOOD_LEN] {
         let mut out = [0; FLOOD_LEN];
         out[0] = FLOOD;
@@ -212,7 +212,7 @@ impl FloodHeader {
 }
 
 impl FragmentHeader {
-    /// The header's bytes; the piece follows.
+    /// Encodes the header that precedes a fragment.
     pub fn emit(self) -> [u8; FRAGMENT_LEN] {
         let mut out = [0; FRAGMENT_LEN];
         out[0] = FRAGMENT;
@@ -225,44 +225,44 @@ impl FragmentHeader {
 }
 
 impl Probe {
-    /// The message's bytes; a request is then padded with zeroes to its size.
+    /// Encodes the probe. The caller pads a request with zeroes to its size.
     pub fn emit(self) -> [u8; PROBE_LEN] {
         let mut out = [0; PROBE_LEN];
         out[0] = PROBE;
-        out[1] = self.lane.number() << 1 | if self.reply { FLAG_REPLY } else { 0 };
+        out[1] = (self.lane.number() << 1) | flag_if(self.reply, FLAG_REPLY);
         out[2..4].copy_from_slice(&self.size.to_be_bytes());
         out[4..8].copy_from_slice(&self.number.to_be_bytes());
         out
     }
 
-    /// The reply to send; `None` if this is itself a reply.
+    /// Returns the reply to this request, or `None` if this is itself a reply.
     pub fn answer(self) -> Option<Self> {
-        (!self.reply).then_some(Self { reply: true, ..self })
+        if self.reply { None } else { Some(Self { reply: true, ..self }) }
     }
 }
 
 impl Heartbeat {
-    /// The reply to send; `None` if this is itself a reply.
+    /// Returns the reply to this request, or `None` if this is itself a reply.
     pub fn answer(self) -> Option<Self> {
-        (!self.reply).then_some(Self { reply: true, ..self })
+        if self.reply { None } else { Some(Self { reply: true, ..self }) }
     }
 
-    /// The message's bytes.
+    /// Encodes the heartbeat.
     pub fn emit(self) -> [u8; HEARTBEAT_LEN] {
         let mut out = [0; HEARTBEAT_LEN];
         out[0] = HEARTBEAT;
-        out[1] = if self.reply { FLAG_REPLY } else { 0 } | if self.trial { FLAG_TRIAL } else { 0 };
+        out[1] = flag_if(self.reply, FLAG_REPLY) | flag_if(self.trial, FLAG_TRIAL);
         out[2..10].copy_from_slice(&self.stamp.to_be_bytes());
         out
     }
 }
 
 impl SegmentHeader {
-    /// The header's bytes; the payload follows.
+    /// Encodes the header that precedes a segment's payload.
     pub fn emit(self) -> [u8; SEGMENT_LEN] {
         let mut out = [0; SEGMENT_LEN];
         out[0] = SEGMENT;
-        out[1] = if self.is_detached { FLAG_DETACHED } else { 0 } | if self.is_last { FLAG_LAST } else { 0 };
+        out[1] = flag_if(self.is_detached, FLAG_DETACHED) | flag_if(self.is_last, FLAG_LAST);
         out[2..10].copy_from_slice(&self.received.to_be_bytes());
         out[10..18].copy_from_slice(&self.offset.to_be_bytes());
         out
@@ -276,120 +276,123 @@ impl<'a> Message<'a> {
     /// The kind is unknown, a header is cut short, a heartbeat has bytes behind it, a piece is not as long
     /// as its header says, or a probe is not as long as it says or padded with anything but zeroes.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let mut r = Reader::new(bytes);
-        match r.u8("message kind")? {
+        let mut reader = Reader::new(bytes);
+        match reader.u8("message kind")? {
             SUPER_FRAME => {
-                let header = unicast_header(&mut r)?;
-                let size = r.u16("size")?;
-                Ok(Self::SuperFrame(header, size, r.rest()))
+                let header = read_unicast_header(&mut reader)?;
+                let size = reader.u16("size")?;
+                Ok(Self::SuperFrame(header, size, reader.rest()))
             }
             LOSS => {
-                r.finish("loss")?;
+                reader.finish("loss")?;
                 Ok(Self::Loss)
             }
-            HEARTBEAT => heartbeat(r),
-            SEGMENT => segment(r),
-            FRAGMENT => fragment(r),
-            PROBE => probe(bytes.len(), r),
-            BUNDLE => Bundle::new_checked(r.rest()).map(Self::Bundle),
+            HEARTBEAT => read_heartbeat(reader),
+            SEGMENT => read_segment(reader),
+            FRAGMENT => read_fragment(reader),
+            PROBE => read_probe(bytes.len(), reader),
+            BUNDLE => Bundle::new_checked(reader.rest()).map(Self::Bundle),
             _ => Self::parse_frame(bytes),
         }
     }
 
     /// Reads a message of one of the kinds that carry a single frame.
     fn parse_frame(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let mut r = Reader::new(bytes);
-        match r.u8("message kind")? {
-            UNICAST => Ok(Self::Unicast(unicast_header(&mut r)?, r.rest())),
-            TUNNELLED => Ok(Self::Tunnelled(unicast_header(&mut r)?, r.rest())),
+        let mut reader = Reader::new(bytes);
+        match reader.u8("message kind")? {
+            UNICAST => Ok(Self::Unicast(read_unicast_header(&mut reader)?, reader.rest())),
+            TUNNELLED => Ok(Self::Tunnelled(read_unicast_header(&mut reader)?, reader.rest())),
             FLOOD => {
                 let header = FloodHeader {
-                    hops: r.u8("hop limit")?,
-                    network: Network::from_bytes(r.array("network")?),
-                    origin: r.peer("origin")?,
-                    number: r.u32("flood number")?,
+                    hops: reader.u8("hop limit")?,
+                    network: Network::from_bytes(reader.array("network")?),
+                    origin: reader.peer("origin")?,
+                    number: reader.u32("flood number")?,
                 };
-                Ok(Self::Flood(header, r.rest()))
+                Ok(Self::Flood(header, reader.rest()))
             }
             value => Err(Malformed::unknown("message kind", value)),
         }
     }
 }
 
-/// What a unicast message and a super-frame have in common.
-fn unicast_header(r: &mut Reader<'_>) -> Result<UnicastHeader, Malformed> {
-    let hops = r.u8("hop limit")?;
+const fn flag_if(is_set: bool, flag: u8) -> u8 {
+    if is_set { flag } else { 0 }
+}
+
+/// Reads the header that unicast, tunnelled and super-frame messages share.
+fn read_unicast_header(reader: &mut Reader<'_>) -> Result<UnicastHeader, Malformed> {
+    let hops = reader.u8("hop limit")?;
     Ok(UnicastHeader {
         hops: hops & MAX_HOPS,
         unfinished: hops & UNFINISHED != 0,
-        network: Network::from_bytes(r.array("network")?),
-        source: r.peer("source peer")?,
-        destination: r.peer("destination peer")?,
+        network: Network::from_bytes(reader.array("network")?),
+        source: reader.peer("source peer")?,
+        destination: reader.peer("destination peer")?,
     })
 }
 
-fn heartbeat(mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
-    let flags = r.u8("heartbeat flags")?;
+fn read_heartbeat(mut reader: Reader<'_>) -> Result<Message<'_>, Malformed> {
+    let flags = reader.u8("heartbeat flags")?;
     if flags & !(FLAG_REPLY | FLAG_TRIAL) != 0 {
         return Err(Malformed::unknown("heartbeat flags", flags));
     }
-    let stamp = r.u64("heartbeat stamp")?;
-    r.finish("heartbeat")?;
+    let stamp = reader.u64("heartbeat stamp")?;
+    reader.finish("heartbeat")?;
     Ok(Message::Heartbeat(Heartbeat { reply: flags & FLAG_REPLY != 0, trial: flags & FLAG_TRIAL != 0, stamp }))
 }
 
-fn segment(mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
-    let flags = r.u8("segment flags")?;
+fn read_segment(mut reader: Reader<'_>) -> Result<Message<'_>, Malformed> {
+    let flags = reader.u8("segment flags")?;
     if flags & !(FLAG_DETACHED | FLAG_LAST) != 0 {
         return Err(Malformed::unknown("segment flags", flags));
     }
     let header = SegmentHeader {
         is_detached: flags & FLAG_DETACHED != 0,
         is_last: flags & FLAG_LAST != 0,
-        received: r.u64("received bytes")?,
-        offset: r.u64("segment offset")?,
+        received: reader.u64("received bytes")?,
+        offset: reader.u64("segment offset")?,
     };
-    Ok(Message::Segment(header, r.rest()))
+    Ok(Message::Segment(header, reader.rest()))
 }
 
-fn fragment(mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
+fn read_fragment(mut reader: Reader<'_>) -> Result<Message<'_>, Malformed> {
     let header = FragmentHeader {
-        index: r.u8("fragment index")?,
-        count: r.u8("fragment count")?,
-        size: r.u16("fragment size")?,
-        number: r.u32("fragment number")?,
+        index: reader.u8("fragment index")?,
+        count: reader.u8("fragment count")?,
+        size: reader.u16("fragment size")?,
+        number: reader.u32("fragment number")?,
     };
-    let piece = r.rest();
-    let wrong = |what, value| Err(Malformed::Unknown { what, value });
+    let piece = reader.rest();
     if header.count < 2 || header.index >= header.count {
-        return wrong("fragment index", header.index.into());
+        return Err(Malformed::unknown("fragment index", header.index));
     }
     if header.size == 0 || !header.fits(piece.len()) {
-        return wrong("fragment size", header.size.into());
+        return Err(Malformed::unknown("fragment size", header.size));
     }
     Ok(Message::Fragment(header, piece))
 }
 
-fn probe(len: usize, mut r: Reader<'_>) -> Result<Message<'_>, Malformed> {
-    let flags = r.u8("probe flags")?;
+fn read_probe(len: usize, mut reader: Reader<'_>) -> Result<Message<'_>, Malformed> {
+    let flags = reader.u8("probe flags")?;
     if flags >> 1 >= Lane::COUNT {
         return Err(Malformed::unknown("probe flags", flags));
     }
     let probe = Probe {
         reply: flags & FLAG_REPLY != 0,
         lane: Lane::new(flags >> 1),
-        size: r.u16("probe size")?,
-        number: r.u32("probe number")?,
+        size: reader.u16("probe size")?,
+        number: reader.u32("probe number")?,
     };
     if !probe.reply {
         if len + OVERHEAD != usize::from(probe.size) {
             return Err(Malformed::unknown("probe size", probe.size));
         }
-        if let Some(byte) = r.rest().iter().find(|byte| **byte != 0) {
+        if let Some(byte) = reader.rest().iter().find(|byte| **byte != 0) {
             return Err(Malformed::unknown("probe padding", *byte));
         }
     }
-    r.finish("probe")?;
+    reader.finish("probe")?;
     Ok(Message::Probe(probe))
 }
 
@@ -408,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_is_told_in_one_byte() {
+    fn a_loss_report_is_exactly_one_byte() {
         assert_eq!(Message::parse(&LOSS_MESSAGE), Ok(Message::Loss));
         assert!(Message::parse(&[LOSS, 0]).is_err());
     }
@@ -454,15 +457,15 @@ mod tests {
             let header = FragmentHeader { index, count, size, number };
             let piece = vec![7; len];
             let bytes = [&header.emit()[..], &piece].concat();
-            let (least, last) = (1_usize, count > 0 && index == count - 1);
+            let is_last = count > 0 && index == count - 1;
             let fits = count >= 2 && index < count && size > 0
-                && if last { (least..=size.into()).contains(&len) } else { len == usize::from(size) };
+                && if is_last { (1..=usize::from(size)).contains(&len) } else { len == usize::from(size) };
             let parsed = Message::parse(&bytes);
             prop_assert_eq!(parsed.ok(), fits.then_some(Message::Fragment(header, &piece)));
         }
 
         #[test]
-        fn a_probe_is_read_back_if_it_is_as_long_as_it_says(size in 0_u16..100, len in 0_usize..100, number: u32, lane: u8) {
+        fn a_probe_is_read_back_only_if_it_has_its_stated_length(size in 0_u16..100, len in 0_usize..100, number: u32, lane: u8) {
             let probe = Probe { reply: false, lane: Lane::new(lane), size, number };
             let mut bytes = probe.emit().to_vec();
             bytes.resize(len.max(PROBE_LEN), 0);
@@ -481,14 +484,14 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_carries_nothing_but_zeroes_and_its_answer_nothing_at_all() {
-        let question = Probe { reply: false, lane: Lane::MAIN, size: 60, number: 1 };
-        let mut bytes = question.emit().to_vec();
+    fn a_probe_must_be_padded_with_zeroes_and_its_reply_must_not_be_padded() {
+        let request = Probe { reply: false, lane: Lane::MAIN, size: 60, number: 1 };
+        let mut bytes = request.emit().to_vec();
         bytes.resize(60 - OVERHEAD, 0);
         assert!(Message::parse(&bytes).is_ok());
         bytes[20] = 1;
         assert!(Message::parse(&bytes).is_err());
-        let mut answer = question.answer().unwrap().emit().to_vec();
+        let mut answer = request.answer().unwrap().emit().to_vec();
         answer.push(0);
         assert!(Message::parse(&answer).is_err());
     }

@@ -19,11 +19,11 @@ use crate::masked;
 pub enum NetworkKey {
     /// The network every container joins unless told otherwise.
     Default,
-    /// Identified by a user-given name.
+    /// A network identified by a user-given name.
     Name(Label),
-    /// Identified by its subnet: the first address and the prefix length.
+    /// A network identified by its subnet: the first address and the prefix length.
     Subnet(IpAddr, u8),
-    /// A Docker swarm made it, under this id.
+    /// A network that a Docker swarm created, identified by its id there.
     Swarm(Label),
 }
 
@@ -31,25 +31,25 @@ pub enum NetworkKey {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Label(String);
 
-/// Why a string is not a valid network key.
+/// The reason why a string is not a valid network key.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum NetworkKeyError {
-    /// Not of one of the four forms.
+    /// The text has none of the four forms of a network key.
     #[error("{0:?} is not a network: give default, name:NAME, subnet:A.B.C.D/N or swarm:ID")]
     Form(String),
-    /// Not a valid network name.
+    /// The name or id is empty, is too long, or contains a forbidden character.
     #[error(
         "{0:?} cannot be the name of a network: use 1 to {max} letters, digits, dots, dashes and underscores",
         max = Label::MAX
     )]
     Label(String),
-    /// Not a subnet in canonical form.
+    /// The text is not a subnet in canonical form.
     #[error("{0:?} is not a subnet: write it as A.B.C.D/N, with no bits set after the first N")]
     Subnet(String),
 }
 
 impl NetworkKey {
-    /// The network of this name.
+    /// Returns the key of the network with this name.
     ///
     /// # Errors
     /// The name is invalid.
@@ -60,12 +60,12 @@ impl NetworkKey {
     /// Parses user input: a key, or just a name.
     ///
     /// # Errors
-    /// It is neither.
+    /// The text is neither a key nor a valid name.
     pub fn typed(text: &str) -> Result<Self, NetworkKeyError> {
         if text == DEFAULT || text.contains(':') { text.parse() } else { Self::named(text) }
     }
 
-    /// The network known by this subnet.
+    /// Returns the key of the network that is identified by this subnet.
     ///
     /// # Errors
     /// Host bits are set, or the prefix is too long.
@@ -80,10 +80,10 @@ impl NetworkKey {
 }
 
 impl Label {
-    /// The longest one, in bytes.
+    /// The longest network name or id, in bytes.
     pub const MAX: usize = 64;
 
-    /// As text.
+    /// Returns the name or id as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -93,8 +93,8 @@ impl FromStr for Label {
     type Err = NetworkKeyError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let is_plain = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
-        if text.is_empty() || text.len() > Self::MAX || !text.bytes().all(is_plain) {
+        let has_valid_chars = text.bytes().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-'));
+        if text.is_empty() || text.len() > Self::MAX || !has_valid_chars {
             return Err(NetworkKeyError::Label(text.to_owned()));
         }
         Ok(Self(text.to_owned()))
@@ -122,22 +122,24 @@ impl FromStr for NetworkKey {
     type Err = NetworkKeyError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let other = || NetworkKeyError::Form(text.to_owned());
         match text.split_once(':') {
             None if text == DEFAULT => Ok(Self::Default),
-            None => Err(other()),
             Some(("name", name)) => Self::named(name),
             Some(("swarm", id)) => id.parse().map(Self::Swarm),
             Some(("subnet", subnet)) => {
-                let wrong = || NetworkKeyError::Subnet(subnet.to_owned());
-                let (first, prefix) = subnet.split_once('/').ok_or_else(wrong)?;
-                let key = Self::of_subnet(first.parse().map_err(|_| wrong())?, prefix.parse().map_err(|_| wrong())?)?;
-                // Addresses and numbers have other spellings too.
-                if key.to_string() == text { Ok(key) } else { Err(wrong()) }
+                let (first, prefix) = parse_cidr(subnet).ok_or_else(|| NetworkKeyError::Subnet(subnet.to_owned()))?;
+                let key = Self::of_subnet(first, prefix)?;
+                // Addresses and numbers have several spellings, of which only the canonical one is accepted.
+                if key.to_string() == text { Ok(key) } else { Err(NetworkKeyError::Subnet(subnet.to_owned())) }
             }
-            Some(_) => Err(other()),
+            None | Some(_) => Err(NetworkKeyError::Form(text.to_owned())),
         }
     }
+}
+
+fn parse_cidr(text: &str) -> Option<(IpAddr, u8)> {
+    let (first, prefix) = text.split_once('/')?;
+    Some((first.parse().ok()?, prefix.parse().ok()?))
 }
 
 const DEFAULT: &str = "default";
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn people_may_type_a_bare_name() {
+    fn user_input_may_be_a_bare_network_name() {
         assert_eq!(NetworkKey::typed("blue"), NetworkKey::named("blue"));
         assert_eq!(NetworkKey::typed("default"), Ok(NetworkKey::Default));
         assert_eq!(NetworkKey::typed("swarm:a1"), "swarm:a1".parse());
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused() {
+    fn a_malformed_network_key_is_rejected() {
         let long = format!("name:{}", "a".repeat(65));
         for text in [
             "",
@@ -197,7 +199,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_read_has_this_spelling(text in "((name|swarm):[a-z0-9.:/_-]{0,66}|subnet:[0-9a-f:.]{0,20}/[0-9]{0,3}|.{0,12})") {
+        fn a_parsed_network_key_prints_as_the_same_text(text in "((name|swarm):[a-z0-9.:/_-]{0,66}|subnet:[0-9a-f:.]{0,20}/[0-9]{0,3}|.{0,12})") {
             if let Ok(key) = text.parse::<NetworkKey>() {
                 prop_assert_eq!(key.to_string(), text);
             }

@@ -14,7 +14,7 @@
 //! +---------------------------------------------------------------+
 //! ```
 //!
-//! A packet that is longer than a datagram may be is cut into pieces, which are not sealed individually. Each is a
+//! A packet that is too long for one datagram is cut into pieces, which are not sealed individually. Each is a
 //! datagram with a header of its own; the packet's own header is not sent, since it follows from that of any piece:
 //!
 //! ```text
@@ -31,8 +31,8 @@
 //! +---------------------------------------------------------------+
 //! ```
 //!
-//! On a lossy path a parity piece follows them, from which any one of them can be rebuilt, as in RFC 5109. It has kind 5
-//! and index 0, and the length of the last piece in the reserved field.
+//! On a lossy path a parity piece follows them, from which any one of them can be rebuilt, as in RFC 5109. It has kind
+//! 5 and index 0, and the length of the last piece in the reserved field.
 //!
 //! The packet's header is associated data of the seal, so a changed bit anywhere is detected. The
 //! receiver index was chosen by the receiver and sent over the control connection; a packet with an
@@ -44,11 +44,11 @@ use crate::Malformed;
 use crate::lane::Lane;
 use crate::piece::FragmentHeader;
 
-/// Version of the packet format; another one is dropped.
+/// The version of the packet format. Packets of any other version are dropped.
 pub const VERSION: u8 = 1;
-/// Bytes of the clear header.
+/// The length in bytes of a packet's clear header.
 pub const HEADER_LEN: usize = 16;
-/// Bytes of the authentication tag behind the sealed message (AES-GCM and ChaCha20-Poly1305 alike).
+/// The length in bytes of the authentication tag after the sealed message (AES-GCM and ChaCha20-Poly1305 alike).
 pub const TAG_LEN: usize = 16;
 /// The overhead of a datagram on top of its message.
 pub const OVERHEAD: usize = HEADER_LEN + TAG_LEN;
@@ -58,12 +58,12 @@ const SEALED: u8 = 1;
 const PIECE: u8 = 4;
 const PARITY: u8 = 5;
 
-/// Names a session at its receiver, who chose it at random.
+/// The identifier of a session at its receiver, which chooses it at random.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct ReceiverIndex(pub u32);
 
 impl ReceiverIndex {
-    /// The index of the same key's session on this lane, whose number is in its lowest bits.
+    /// Returns the index of the same key's session on `lane`. The lowest bits of an index hold the lane number.
     #[must_use]
     pub fn on(self, lane: Lane) -> Self {
         Self(self.0 - self.0 % u32::from(Lane::COUNT) + u32::from(lane.number()))
@@ -76,7 +76,7 @@ impl fmt::Display for ReceiverIndex {
     }
 }
 
-/// Counts the packets sealed with one key; a value is used once.
+/// The sequence number of a packet among those sealed with one key. No value is used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Counter(pub u64);
 
@@ -90,14 +90,14 @@ pub struct Header {
 }
 
 impl Header {
-    /// The header's bytes.
+    /// Encodes the header as its 16 bytes on the wire.
     pub fn emit(self) -> [u8; HEADER_LEN] {
         let [r0, r1, r2, r3] = self.receiver.0.to_be_bytes();
         let [c0, c1, c2, c3, c4, c5, c6, c7] = self.counter.0.to_be_bytes();
         [VERSION, SEALED, 0, 0, r0, r1, r2, r3, c0, c1, c2, c3, c4, c5, c6, c7]
     }
 
-    /// Splits a datagram into its header and what is sealed.
+    /// Parses the clear header at the start of a datagram.
     ///
     /// # Errors
     /// The datagram is too short to hold a header and a tag, or is of another version or kind.
@@ -128,13 +128,13 @@ impl Header {
 pub struct PieceHeader {
     /// The session the packet belongs to, at its receiver.
     pub receiver: ReceiverIndex,
-    /// Which piece it is; its size includes this header. The packet's counter numbers it, which fits: no key seals
-    /// more than 2³² packets.
+    /// The piece's position and size, which includes this header. Its number is the packet's counter, which fits
+    /// because no key seals more than 2³² packets.
     pub piece: FragmentHeader,
 }
 
 impl PieceHeader {
-    /// The header's bytes.
+    /// Encodes the header as its 16 bytes on the wire.
     pub fn emit(self) -> [u8; HEADER_LEN] {
         let FragmentHeader { index, count, size, number } = self.piece;
         let [r0, r1, r2, r3] = self.receiver.0.to_be_bytes();
@@ -143,28 +143,30 @@ impl PieceHeader {
         [VERSION, PIECE, index, count, r0, r1, r2, r3, s0, s1, 0, 0, n0, n1, n2, n3]
     }
 
-    /// The header of a datagram; `None` if it is no piece, or not as long as it says.
+    /// Parses a piece's header. Returns `None` if the datagram is not a piece, or its length does not match the header.
     pub fn parse(datagram: &[u8]) -> Option<Self> {
         let head = datagram.first_chunk::<HEADER_LEN>()?;
         let [VERSION, PIECE, ..] = *head else {
             return None;
         };
-        let (header, reserved) = Self::fields(head, datagram.len())?;
-        (reserved == 0).then_some(header)
+        let (header, reserved) = Self::parse_fields(head, datagram.len())?;
+        if reserved == 0 { Some(header) } else { None }
     }
 
-    /// The header of a piece of `len` bytes, and its reserved field.
-    fn fields(head: &[u8; HEADER_LEN], len: usize) -> Option<(Self, u16)> {
+    /// Parses and validates the header of a piece of `len` bytes, and also returns its reserved field.
+    fn parse_fields(head: &[u8; HEADER_LEN], len: usize) -> Option<(Self, u16)> {
         let [_, _, index, count, numbers @ ..] = *head;
         let [r0, r1, r2, r3, s0, s1, z0, z1, number @ ..] = numbers;
         let piece =
             FragmentHeader { index, count, size: u16::from_be_bytes([s0, s1]), number: u32::from_be_bytes(number) };
         let receiver = ReceiverIndex(u32::from_be_bytes([r0, r1, r2, r3]));
-        let is_one = count >= 2 && index < count && piece.fits(len);
-        is_one.then_some((Self { receiver, piece }, u16::from_be_bytes([z0, z1])))
+        if count < 2 || index >= count || !piece.fits(len) {
+            return None;
+        }
+        Some((Self { receiver, piece }, u16::from_be_bytes([z0, z1])))
     }
 
-    /// The header of the whole packet.
+    /// Returns the header of the whole packet that this piece belongs to.
     pub fn packet(self) -> Header {
         Header { receiver: self.receiver, counter: Counter(self.piece.number.into()) }
     }
@@ -175,12 +177,12 @@ impl PieceHeader {
 pub struct ParityHeader {
     /// The header of the packet's first piece.
     pub first: PieceHeader,
-    /// Bytes of its last piece: from 1 to those of the first.
+    /// The length in bytes of the packet's last piece: from 1 up to the length of the first.
     pub last_len: u16,
 }
 
 impl ParityHeader {
-    /// The header's bytes.
+    /// Encodes the header as its 16 bytes on the wire.
     pub fn emit(self) -> [u8; HEADER_LEN] {
         let mut head = self.first.emit();
         head[1] = PARITY;
@@ -188,15 +190,15 @@ impl ParityHeader {
         head
     }
 
-    /// The header of a datagram; `None` if it is no parity piece, or not as long as it says.
+    /// Parses a parity piece's header. Returns `None` if the datagram is not a parity piece, or its length does not
+    /// match the header.
     pub fn parse(datagram: &[u8]) -> Option<Self> {
         let head = datagram.first_chunk::<HEADER_LEN>()?;
         let [VERSION, PARITY, 0, ..] = *head else {
             return None;
         };
-        let (first, last_len) = PieceHeader::fields(head, datagram.len())?;
-        let fits = (1..=first.piece.size).contains(&last_len);
-        fits.then_some(Self { first, last_len })
+        let (first, last_len) = PieceHeader::parse_fields(head, datagram.len())?;
+        if (1..=first.piece.size).contains(&last_len) { Some(Self { first, last_len }) } else { None }
     }
 }
 

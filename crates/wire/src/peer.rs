@@ -9,29 +9,29 @@ use crate::MacAddr;
 
 /// A peer's lasting identity: 48 bits from a hash of its static key, printed like a MAC.
 ///
-/// It routes and labels; it never authenticates (the 32-byte static key does).
+/// The name is used for routing and display, never for authentication: the 32-byte static key does that.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerName([u8; 6]);
 
 impl PeerName {
-    /// From bytes in wire order.
+    /// Creates a peer name from its bytes in wire order.
     pub const fn from_bytes(bytes: [u8; 6]) -> Self {
         Self(bytes)
     }
 
-    /// Made from the first bytes of a hash: a locally administered unicast address, so that it can
-    /// also serve as the MAC of the bridge.
+    /// Creates a peer name from the first bytes of a hash. The name is a locally administered unicast address, so that
+    /// it can also serve as the MAC of the bridge.
     pub const fn from_hash(hash: [u8; 6]) -> Self {
         let [a, b, c, d, e, f] = hash;
         Self([(a & 0xfc) | 0x02, b, c, d, e, f])
     }
 
-    /// Bytes in wire order.
+    /// Returns the peer name's bytes in wire order.
     pub const fn to_bytes(self) -> [u8; 6] {
         self.0
     }
 
-    /// The same 48 bits as an Ethernet address, the MAC of this peer's bridge.
+    /// Returns the peer name as an Ethernet address, which is the MAC of this peer's bridge.
     pub const fn to_mac(self) -> MacAddr {
         MacAddr::from_bytes(self.0)
     }
@@ -49,7 +49,7 @@ impl fmt::Debug for PeerName {
     }
 }
 
-/// Text that names no peer.
+/// The error for text that is not a valid peer name.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0:?} is not a peer name, such as 3a:01:02:03:04:05 or ::1")]
 pub struct ParsePeerNameError(String);
@@ -57,36 +57,46 @@ pub struct ParsePeerNameError(String);
 impl FromStr for PeerName {
     type Err = ParsePeerNameError;
 
-    /// Six hex groups with colons between; one run of zero groups may be left out as `::`, and a group
+    /// Parses six hex groups with colons between; one run of zero groups may be left out as `::`, and a group
     /// may be one digit, as Weave Net allowed (`::1`). A trailing nickname in brackets, as shown to
     /// users, is ignored.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let wrong = || ParsePeerNameError(text.to_owned());
-        let with_nickname = text.strip_suffix(')').and_then(|text| text.split_once('('));
-        let text = with_nickname.map_or(text, |(name, _)| name);
-        let groups = |part: &str| -> Option<Vec<u8>> {
-            if part.is_empty() {
-                return Some(Vec::new());
-            }
-            part.split(':')
-                .map(|g| {
-                    let hex = (1..=2).contains(&g.len()) && g.bytes().all(|c| c.is_ascii_hexdigit());
-                    hex.then(|| u8::from_str_radix(g, 16).ok()).flatten()
-                })
-                .collect()
+        let name = match text.strip_suffix(')').and_then(|rest| rest.split_once('(')) {
+            Some((name, _nickname)) => name,
+            None => text,
         };
-        let bytes = match text.split_once("::") {
-            None => groups(text).ok_or_else(wrong)?,
-            Some((head, tail)) => {
-                let (mut head, tail) = groups(head).zip(groups(tail)).ok_or_else(wrong)?;
-                let missing = 6_usize.checked_sub(head.len() + tail.len()).filter(|n| *n > 0).ok_or_else(wrong)?;
-                head.extend(std::iter::repeat_n(0, missing));
-                head.extend(tail);
-                head
-            }
-        };
-        bytes.try_into().map(Self).map_err(|_| wrong())
+        parse_name(name).map(Self).ok_or_else(|| ParsePeerNameError(text.to_owned()))
     }
+}
+
+/// Parses the six bytes of a peer name, in which `::` stands for one or more zero bytes.
+fn parse_name(text: &str) -> Option<[u8; 6]> {
+    let Some((head, tail)) = text.split_once("::") else {
+        return parse_groups(text)?.try_into().ok();
+    };
+    let mut bytes = parse_groups(head)?;
+    let tail = parse_groups(tail)?;
+    if bytes.len() + tail.len() >= 6 {
+        return None;
+    }
+    bytes.resize(6 - tail.len(), 0);
+    bytes.extend(tail);
+    bytes.try_into().ok()
+}
+
+/// Parses any number of groups of one or two hex digits, separated by colons.
+fn parse_groups(text: &str) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if text.is_empty() {
+        return Some(bytes);
+    }
+    for group in text.split(':') {
+        if !(1..=2).contains(&group.len()) || !group.bytes().all(|c| c.is_ascii_hexdigit()) {
+            return None;
+        }
+        bytes.push(u8::from_str_radix(group, 16).ok()?);
+    }
+    Some(bytes)
 }
 
 /// The ID of one run of a router: random at each start, so that restarts and clones can be detected.
@@ -119,7 +129,7 @@ impl Nickname {
         Self(kept)
     }
 
-    /// As text.
+    /// Returns the nickname as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -136,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_in_weaves_short_form_too() {
+    fn peer_names_are_parsed_in_the_short_form_of_weave_net_too() {
         let one = PeerName::from_bytes([0, 0, 0, 0, 0, 1]);
         assert_eq!("::1".parse(), Ok(one));
         assert_eq!("00:00:00:00:00:01".parse(), Ok(one));

@@ -7,16 +7,16 @@ crate::labelled! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase")]
     pub enum Protocol {
-        /// TCP.
+        /// The Transmission Control Protocol.
         #[default]
         Tcp = "tcp",
-        /// UDP.
+        /// The User Datagram Protocol.
         Udp = "udp",
     }
 }
 
 impl Protocol {
-    /// The protocol's number in IP headers.
+    /// Returns the protocol's number in IP headers.
     pub const fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,

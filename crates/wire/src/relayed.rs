@@ -13,28 +13,28 @@ pub const MAX_RELAYED: usize = 8 << 10;
 /// A piece of a relayed control connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Relayed {
-    /// The end that sent it.
+    /// The peer that sent the piece.
     pub source: PeerName,
-    /// The end it is for.
+    /// The peer at the other end of the relayed connection.
     pub destination: PeerName,
     /// The remaining hop count.
     pub hops: u8,
-    /// Identifies the connection between the two peers; chosen at random by the end that dialled.
+    /// The identifier of the connection between the two peers, chosen at random by the end that dialled.
     pub stream: u64,
-    /// Whether the source is the end that dialled.
+    /// True if the source is the end that dialled.
     pub by_dialler: bool,
-    /// The payload.
+    /// The connection's bytes in this piece, or the notice that it is closed.
     pub part: Part,
 }
 
 /// The payload of one piece of a relayed control connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// The first bytes; only the end that dialled sends that.
+    /// The first bytes of a new connection, which only the end that dialled sends.
     Open(Vec<u8>),
-    /// The bytes that come next.
+    /// The next bytes of an open connection.
     Bytes(Vec<u8>),
-    /// The connection is over, or unknown to the source.
+    /// The connection is closed, or unknown to the source.
     End,
 }
 
@@ -43,25 +43,27 @@ const BYTES: u8 = 2;
 const END: u8 = 3;
 
 impl Relayed {
-    /// Appends the fields.
-    pub(crate) fn write(&self, w: &mut Writer) {
-        w.u8(self.hops).peer(self.source).peer(self.destination);
-        w.u64(self.stream).bool(self.by_dialler);
+    /// Appends the piece's encoding to a writer.
+    pub(crate) fn write(&self, writer: &mut Writer) {
+        writer.u8(self.hops).peer(self.source).peer(self.destination);
+        writer.u64(self.stream).bool(self.by_dialler);
         match &self.part {
-            Part::Open(bytes) => w.u8(OPEN).raw(bytes),
-            Part::Bytes(bytes) => w.u8(BYTES).raw(bytes),
-            Part::End => w.u8(END),
+            Part::Open(bytes) => writer.u8(OPEN).raw(bytes),
+            Part::Bytes(bytes) => writer.u8(BYTES).raw(bytes),
+            Part::End => writer.u8(END),
         };
     }
 
-    /// Reads the fields.
-    pub(crate) fn read(r: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (hops, source) = (r.u8("hop limit")?, r.peer("source peer")?);
-        let destination = r.peer("destination peer")?;
-        let (stream, by_dialler) = (r.u64("stream")?, r.bool("dialler flag")?);
-        let part = match r.u8("part of a relayed connection")? {
-            OPEN => Part::Open(bytes(r)?),
-            BYTES => Part::Bytes(bytes(r)?),
+    /// Reads a piece, which takes up the rest of its control message.
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let hops = reader.u8("hop limit")?;
+        let source = reader.peer("source peer")?;
+        let destination = reader.peer("destination peer")?;
+        let stream = reader.u64("stream")?;
+        let by_dialler = reader.bool("dialler flag")?;
+        let part = match reader.u8("part of a relayed connection")? {
+            OPEN => Part::Open(read_payload(reader)?),
+            BYTES => Part::Bytes(read_payload(reader)?),
             END => Part::End,
             value => return Err(Malformed::unknown("part of a relayed connection", value)),
         };
@@ -69,8 +71,8 @@ impl Relayed {
     }
 }
 
-fn bytes(r: &mut Reader<'_>) -> Result<Vec<u8>, Malformed> {
-    let bytes = r.rest();
+fn read_payload(reader: &mut Reader<'_>) -> Result<Vec<u8>, Malformed> {
+    let bytes = reader.rest();
     Malformed::check_len("relayed bytes", bytes.len(), MAX_RELAYED)?;
     Ok(bytes.to_vec())
 }

@@ -4,7 +4,7 @@
 //! Only the plain request is parsed, which a host sends to all others to resolve an unknown
 //! address. A frame that differs in any field is not a [`Question`] and is forwarded as usual:
 //! announcements (gratuitous ARP, RFC 5227 §3), probes whether an address is free (ARP from
-//! 0.0.0.0, solicitations from ::), probes of one host (unicast), options nobody sends.
+//! 0.0.0.0, solicitations from ::), probes of one host (unicast), requests with unusual options.
 //!
 //! Invariant: [`Question::answer`] returns a complete frame with correct checksums, addressed to
 //! the requester only.
@@ -17,7 +17,7 @@ use etherparse::{
     IpNumber, Ipv6HeaderSlice, PacketBuilder,
 };
 
-use crate::frame::{ETHERNET_HEADER, IPV6_HEADER};
+use crate::frame::{ETHERNET_HEADER, IPV6_HEADER, parse_ipv4};
 use crate::{Frame, MacAddr};
 
 /// A broadcast or multicast request to resolve an address.
@@ -27,7 +27,7 @@ pub struct Question {
     addresses: Addresses,
 }
 
-/// The asker's address and the one it asks for.
+/// The requester's IP address, and the address that it wants resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Addresses {
     Ipv4 { asker: Ipv4Addr, target: Ipv4Addr },
@@ -35,7 +35,7 @@ enum Addresses {
 }
 
 impl Question {
-    /// Reads a question; `None` for every other frame.
+    /// Parses a plain ARP request or neighbour solicitation. Returns `None` for every other frame.
     pub fn parse(frame: &Frame<'_>) -> Option<Self> {
         let addresses = match EtherType(frame.ethertype()) {
             EtherType::ARP => parse_arp(frame)?,
@@ -43,11 +43,10 @@ impl Question {
             _ => return None,
         };
         let asker = frame.src();
-        let question = Self { asker, addresses };
-        (!asker.is_multicast()).then_some(question)
+        if asker.is_multicast() { None } else { Some(Self { asker, addresses }) }
     }
 
-    /// Who asks.
+    /// Returns the requester's IP address.
     pub fn asker(&self) -> IpAddr {
         match self.addresses {
             Addresses::Ipv4 { asker, .. } => asker.into(),
@@ -55,7 +54,7 @@ impl Question {
         }
     }
 
-    /// The address whose owner is asked for.
+    /// Returns the IP address that the requester wants resolved.
     pub fn target(&self) -> IpAddr {
         match self.addresses {
             Addresses::Ipv4 { target, .. } => target.into(),
@@ -63,14 +62,14 @@ impl Question {
         }
     }
 
-    /// The reply that `owner` would send to claim the address.
+    /// Builds the reply that `owner` would send to claim the address.
     ///
     /// For IPv6 the reply does not override the requester's cache, as is proper for a proxy (RFC
     /// 4861 §7.2.8): a different reply from the owner takes precedence.
     pub fn answer(&self, owner: MacAddr) -> Answer {
-        let mut answer = Answer { bytes: [0; MAX_ANSWER], len: 0 };
+        let mut answer = Answer { bytes: [0; MAX_REPLY_LEN], len: 0 };
         let frame = PacketBuilder::ethernet2(owner.to_bytes(), self.asker.to_bytes());
-        // What does not fit is left out, and the answer stays empty; all of it fits, see MAX_ANSWER.
+        // Both replies fit `MAX_REPLY_LEN` bytes, so writing cannot fail. If it did, the reply would be empty.
         let written = match self.addresses {
             Addresses::Ipv4 { asker, target } => ArpPacket::new(
                 ArpHardwareId::ETHERNET,
@@ -85,8 +84,8 @@ impl Question {
             .and_then(|arp| frame.arp(arp).write_to_slice(&mut answer.bytes).ok()),
             Addresses::Ipv6 { asker, target } => frame
                 .ipv6(target.octets(), asker.octets(), ON_LINK)
-                .icmpv6(Icmpv6Type::NeighborAdvertisement(SPEAKS_FOR_ANOTHER))
-                .write_to_slice(&mut answer.bytes, &advertised(target, owner))
+                .icmpv6(Icmpv6Type::NeighborAdvertisement(PROXY_ADVERTISEMENT))
+                .write_to_slice(&mut answer.bytes, &advertisement_body(target, owner))
                 .ok(),
         };
         answer.len = written.unwrap_or(0);
@@ -94,21 +93,21 @@ impl Question {
     }
 }
 
-/// A frame that answers a question.
+/// An ARP reply or neighbour advertisement, as a complete Ethernet frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Answer {
-    bytes: [u8; MAX_ANSWER],
+    bytes: [u8; MAX_REPLY_LEN],
     len: usize,
 }
 
 impl Answer {
-    /// The frame.
+    /// Returns the reply's Ethernet frame.
     pub fn bytes(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or_default()
     }
 }
 
-/// The frame that announces `owner`'s address to all neighbours, overriding their caches: gratuitous ARP
+/// Builds the frame that announces `owner`'s address to all neighbours, overriding their caches: gratuitous ARP
 /// (RFC 5227 §3), or an unsolicited advertisement (RFC 4861 §7.2.6).
 pub fn announcement(owner: MacAddr, addr: IpAddr) -> Vec<u8> {
     let mac = owner.to_bytes();
@@ -128,11 +127,11 @@ pub fn announcement(owner: MacAddr, addr: IpAddr) -> Vec<u8> {
             frame
         }
         IpAddr::V6(addr) => {
-            let mut frame = vec![0; MAX_ANSWER];
+            let mut frame = vec![0; MAX_REPLY_LEN];
             let _ = PacketBuilder::ethernet2(mac, group_mac(ALL_NODES).to_bytes())
                 .ipv6(addr.octets(), ALL_NODES.octets(), ON_LINK)
-                .icmpv6(Icmpv6Type::NeighborAdvertisement(SPEAKS_FOR_ITSELF))
-                .write_to_slice(&mut frame, &advertised(addr, owner));
+                .icmpv6(Icmpv6Type::NeighborAdvertisement(UNSOLICITED_ADVERTISEMENT))
+                .write_to_slice(&mut frame, &advertisement_body(addr, owner));
             frame
         }
     }
@@ -140,31 +139,37 @@ pub fn announcement(owner: MacAddr, addr: IpAddr) -> Vec<u8> {
 
 fn parse_arp(frame: &Frame<'_>) -> Option<Addresses> {
     let arp = ArpPacketSlice::from_slice(frame.bytes().get(ETHERNET_HEADER..)?).ok()?;
-    let plain = frame.dst().is_broadcast()
+    let is_plain = frame.dst().is_broadcast()
         && arp.hw_addr_type() == ArpHardwareId::ETHERNET
         && arp.proto_addr_type() == EtherType::IPV4
         && arp.operation() == ArpOperation::REQUEST
         && arp.sender_hw_addr() == frame.src().to_bytes();
-    let ipv4 = |bytes: &[u8]| <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from);
-    let asker = ipv4(arp.sender_protocol_addr())?;
-    let target = ipv4(arp.target_protocol_addr())?;
-    (plain && !asker.is_unspecified() && asker != target).then_some(Addresses::Ipv4 { asker, target })
+    let asker = parse_ipv4(arp.sender_protocol_addr())?;
+    let target = parse_ipv4(arp.target_protocol_addr())?;
+    if !is_plain || asker.is_unspecified() || asker == target {
+        return None;
+    }
+    Some(Addresses::Ipv4 { asker, target })
 }
 
-/// Checks all that RFC 4861 §7.1.1 asks for, and that there is no option but the asker's own address.
+/// Parses a neighbour solicitation that passes the checks of RFC 4861 §7.1.1, and whose only option is the requester's
+/// MAC.
 fn parse_solicitation(frame: &Frame<'_>) -> Option<Addresses> {
     let packet = frame.bytes().get(ETHERNET_HEADER..)?;
     let header = Ipv6HeaderSlice::from_slice(packet).ok()?;
     let len = usize::from(header.payload_length());
-    let (source, destination) = (header.source(), header.destination());
-    if header.next_header() != IpNumber::IPV6_ICMP || header.hop_limit() != ON_LINK || len != SOLICITATION {
+    let source = header.source();
+    let destination = header.destination();
+    if header.next_header() != IpNumber::IPV6_ICMP || header.hop_limit() != ON_LINK || len != SOLICITATION_LEN {
         return None;
     }
+
     let icmp = Icmpv6Slice::from_slice(packet.get(IPV6_HEADER..IPV6_HEADER + len)?).ok()?;
     let (target, option) = icmp.payload().split_first_chunk::<16>()?;
-    let (asker, target) = (Ipv6Addr::from(source), Ipv6Addr::from(*target));
+    let asker = Ipv6Addr::from(source);
+    let target = Ipv6Addr::from(*target);
     let group = solicited_node(target);
-    let plain = matches!(icmp.icmp_type(), Icmpv6Type::NeighborSolicitation)
+    let is_plain = matches!(icmp.icmp_type(), Icmpv6Type::NeighborSolicitation)
         && icmp.is_checksum_valid(source, destination)
         && Ipv6Addr::from(destination) == group
         && frame.dst() == group_mac(group)
@@ -173,11 +178,11 @@ fn parse_solicitation(frame: &Frame<'_>) -> Option<Addresses> {
         && !target.is_multicast()
         && asker != target
         && option == link_layer_option(SOURCE_LINK_LAYER, frame.src());
-    plain.then_some(Addresses::Ipv6 { asker, target })
+    if is_plain { Some(Addresses::Ipv6 { asker, target }) } else { None }
 }
 
-/// The body of an advertisement: the address, and the MAC that has it.
-fn advertised(target: Ipv6Addr, owner: MacAddr) -> [u8; 24] {
+/// Builds the body of a neighbour advertisement: the address, and the MAC that has it.
+fn advertisement_body(target: Ipv6Addr, owner: MacAddr) -> [u8; 24] {
     let mut body = [0; 24];
     let (address, option) = body.split_at_mut(16);
     address.copy_from_slice(&target.octets());
@@ -185,6 +190,8 @@ fn advertised(target: Ipv6Addr, owner: MacAddr) -> [u8; 24] {
     body
 }
 
+/// Builds a source or target link-layer address option (RFC 4861 §4.6.1).
+///
 /// ```text
 /// | type | 1 (times 8 bytes) | MAC (6) |
 /// ```
@@ -193,35 +200,35 @@ pub(crate) fn link_layer_option(kind: u8, mac: MacAddr) -> [u8; 8] {
     [kind, 1, a, b, c, d, e, f]
 }
 
-/// The group of all who might have an address (RFC 4291 §2.7.1).
+/// Returns the solicited-node multicast group of an address (RFC 4291 §2.7.1).
 fn solicited_node(addr: Ipv6Addr) -> Ipv6Addr {
     let [.., a, b, c] = addr.octets();
     let group = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0xff, a, b, c];
     Ipv6Addr::from(group)
 }
 
-/// The Ethernet address of an IPv6 group (RFC 2464 §7).
+/// Returns the MAC of an IPv6 multicast group (RFC 2464 §7).
 fn group_mac(group: Ipv6Addr) -> MacAddr {
     let [.., a, b, c, d] = group.octets();
     MacAddr::from_bytes([0x33, 0x33, a, b, c, d])
 }
 
-/// ICMPv6 header, target, one option.
-const SOLICITATION: usize = 8 + 16 + 8;
+/// The length of a neighbour solicitation: the ICMPv6 header, the target address and one option.
+const SOLICITATION_LEN: usize = 8 + 16 + 8;
 /// A hop limit that only a packet from the same link can have.
 pub(crate) const ON_LINK: u8 = 255;
 pub(crate) const SOURCE_LINK_LAYER: u8 = 1;
 const TARGET_LINK_LAYER: u8 = 2;
-const SPEAKS_FOR_ANOTHER: NeighborAdvertisementHeader =
+const PROXY_ADVERTISEMENT: NeighborAdvertisementHeader =
     NeighborAdvertisementHeader { router: false, solicited: true, r#override: false };
-const SPEAKS_FOR_ITSELF: NeighborAdvertisementHeader =
+const UNSOLICITED_ADVERTISEMENT: NeighborAdvertisementHeader =
     NeighborAdvertisementHeader { router: false, solicited: false, r#override: true };
-/// Every host on the link (RFC 4291 §2.7.1).
+/// The multicast group of all hosts on the link (RFC 4291 §2.7.1).
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// The shortest Ethernet frame, without its checksum.
 pub(crate) const MIN_FRAME: usize = 60;
-/// Bytes of the longest answer, which is as long as the solicitation.
-const MAX_ANSWER: usize = ETHERNET_HEADER + IPV6_HEADER + SOLICITATION;
+/// The length of the longest reply frame: a neighbour advertisement, which is as long as a solicitation.
+const MAX_REPLY_LEN: usize = ETHERNET_HEADER + IPV6_HEADER + SOLICITATION_LEN;
 
 #[cfg(test)]
 mod tests {
@@ -249,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn announcements_and_probes_by_arp_are_no_questions() {
+    fn arp_announcements_and_probes_are_not_parsed_as_requests() {
         for (at, bytes) in [
             (28, &[0, 0, 0, 0][..]),       // is the address free?
             (28, &[10, 32, 0, 2][..]),     // gratuitous
@@ -290,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn probes_by_neighbour_discovery_are_no_questions() {
+    fn neighbour_discovery_probes_are_not_parsed_as_requests() {
         let free = solicit(Ipv6Addr::UNSPECIFIED, TARGET, 255, SOURCE_LINK_LAYER);
         let own = solicit(TARGET, TARGET, 255, SOURCE_LINK_LAYER);
         let routed = solicit(FROM, TARGET, 254, SOURCE_LINK_LAYER);

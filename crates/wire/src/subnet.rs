@@ -16,42 +16,42 @@ use crate::{Addr, masked};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Subnet {
     first: Addr,
-    /// Up to 32 for IPv4, up to 128 for IPv6.
+    /// The prefix length: up to 32 for IPv4, up to 128 for IPv6.
     prefix: u8,
 }
 
-/// Why a string, or an address and prefix length, is not a valid subnet.
+/// The reason why a string, or an address and prefix length, is not a valid subnet.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SubnetError {
-    /// Not of the form address, slash, number.
+    /// The text does not have the form `ADDRESS/PREFIX`.
     #[error("{text:?} is not a subnet, such as 10.32.0.0/12 or fd57:1::/64")]
     Form {
-        /// The text.
+        /// The text that could not be parsed.
         text: String,
     },
     /// A prefix length that is too long, or so short that both families would be in it.
     #[error("invalid subnet - {}", PrefixFault { addr: *addr, prefix: *prefix })]
     Prefix {
-        /// The address.
+        /// The address before the slash.
         addr: Addr,
-        /// The prefix length.
+        /// The prefix length that was given.
         prefix: u8,
     },
-    /// Host bits are set.
+    /// The address has bits set after the prefix.
     #[error("invalid subnet - bits after network prefix are not all zero: {addr}/{prefix}")]
     HostBits {
-        /// The address.
+        /// The address before the slash.
         addr: Addr,
-        /// The prefix length.
+        /// The prefix length that was given.
         prefix: u8,
     },
 }
 
-/// What is wrong with a prefix length that names no subnet.
+/// An address with an invalid prefix length. Its `Display` explains why the length is invalid.
 pub struct PrefixFault {
-    /// The address.
+    /// The address before the slash.
     pub addr: Addr,
-    /// The prefix length.
+    /// The prefix length that was given.
     pub prefix: u8,
 }
 
@@ -66,38 +66,38 @@ impl fmt::Display for PrefixFault {
     }
 }
 
-/// Why a range cannot be used for container addresses.
+/// The reason why a range cannot be used for container addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum Unfit {
-    /// It has no room for two containers.
+    /// The range has too few addresses for two containers.
     #[error("it has fewer than {} addresses", Subnet::MIN_SUBNET)]
     TooSmall,
-    /// 0.0.0.0/8, 127.0.0.0/8 or 224.0.0.0/4.
+    /// The range lies in 0.0.0.0/8, 127.0.0.0/8 or 224.0.0.0/4, which are reserved.
     #[error(
         "addresses in 0.0.0.0/8, 127.0.0.0/8 and 224.0.0.0/4 are reserved for special use (RFC 6890): choose a range in 10.0.0.0/8"
     )]
     Reserved,
     /// An IPv6 range with too short a prefix.
-    #[error("an IPv6 range has a prefix of {} bits at least", Subnet::MIN_PREFIX)]
+    #[error("an IPv6 range needs a prefix of at least {} bits", Subnet::MIN_PREFIX)]
     TooLarge,
-    /// ::/8.
+    /// The range lies in ::/8, which is reserved.
     #[error("addresses in ::/8 are reserved for special use (RFC 4291): choose a range in fd00::/8")]
     Special,
-    /// fe80::/10.
+    /// The range overlaps the link-local addresses, fe80::/10.
     #[error("addresses in fe80::/10 are link-local (RFC 4291): choose a range in fd00::/8")]
     LinkLocal,
-    /// ff00::/8.
+    /// The range lies in the multicast addresses, ff00::/8.
     #[error("addresses in ff00::/8 are for multicast (RFC 4291): choose a range in fd00::/8")]
     Multicast,
 }
 
 impl Subnet {
-    /// The smallest subnet to allocate from: two of its four addresses are for containers.
+    /// The size of the smallest subnet to allocate from: two of its four addresses are for containers.
     pub const MIN_SUBNET: u128 = 4;
     /// The shortest prefix an IPv6 pool may have.
     pub const MIN_PREFIX: u8 = 8;
 
-    /// A subnet from its first address and prefix length.
+    /// Creates a subnet from its first address and prefix length.
     ///
     /// # Errors
     /// The prefix is invalid for [`Self::containing`], or host bits are set.
@@ -107,37 +107,41 @@ impl Subnet {
         if subnet.first == first { Ok(subnet) } else { Err(SubnetError::HostBits { addr, prefix }) }
     }
 
-    /// The subnet of this prefix length that contains an address. `None` if the prefix is longer than the
-    /// address, and for an IPv6 subnet that would contain all IPv4 addresses.
+    /// Returns the subnet of this prefix length that contains an address. Returns `None` if the prefix is longer than
+    /// the address, and for an IPv6 subnet that would contain all IPv4 addresses.
     pub fn containing(addr: Addr, prefix: u8) -> Option<Self> {
         let subnet = Self::around(addr.into(), prefix)?;
         let any_ipv4 = Addr::from(Ipv4Addr::UNSPECIFIED);
-        let mixed = subnet.is_ipv6() && subnet.bounds().contains(&any_ipv4.to_bits());
-        (!mixed).then_some(subnet)
+        let spans_both_families = subnet.is_ipv6() && subnet.bounds().contains(&any_ipv4.to_bits());
+        if spans_both_families { None } else { Some(subnet) }
     }
 
-    /// Like [`Self::containing`], but also for an IPv6 subnet such as `::/0`, which then leaves out the IPv4
-    /// addresses. That suits a filter, but not a pool, whose addresses must be consecutive.
+    /// Returns the subnet that contains an address, like [`Self::containing`], but also allows an IPv6 subnet such as
+    /// `::/0`, which then leaves out the IPv4 addresses. Such a subnet suits a filter, but not a pool, whose addresses
+    /// must be consecutive.
     pub fn around(ip: IpAddr, prefix: u8) -> Option<Self> {
-        (prefix <= Addr::from(ip).width()).then(|| Self { first: masked(ip.to_canonical(), prefix).into(), prefix })
+        if prefix > Addr::from(ip).width() {
+            return None;
+        }
+        Some(Self { first: masked(ip.to_canonical(), prefix).into(), prefix })
     }
 
-    /// The first address, which names the subnet.
+    /// Returns the subnet's first address, in which all host bits are zero.
     pub const fn first(self) -> Addr {
         self.first
     }
 
-    /// The prefix length: up to 32 for IPv4, up to 128 for IPv6.
+    /// Returns the prefix length: up to 32 for IPv4, up to 128 for IPv6.
     pub const fn prefix(self) -> u8 {
         self.prefix
     }
 
-    /// Whether its addresses are IPv6 ones.
+    /// Returns whether this is an IPv6 subnet.
     pub const fn is_ipv6(self) -> bool {
         self.first.is_ipv6()
     }
 
-    /// Its addresses as numbers.
+    /// Returns the subnet's addresses as a range of 128-bit numbers.
     pub fn bounds(self) -> Range<u128> {
         let start = self.first.to_bits();
         let host_bits = self.first.width() - self.prefix;
@@ -145,52 +149,56 @@ impl Subnet {
         start..start.saturating_add(size)
     }
 
-    /// The number of addresses, including those that no container gets.
+    /// Returns the number of addresses in the subnet, including those that no container gets.
     pub fn size(self) -> u128 {
         self.bounds().end - self.first.to_bits()
     }
 
-    /// Whether an address is in the subnet.
+    /// Returns whether an address is in the subnet.
     pub fn contains(self, addr: Addr) -> bool {
         addr.is_ipv6() == self.is_ipv6() && self.bounds().contains(&addr.to_bits())
     }
 
-    /// Whether the two have an address in common.
+    /// Returns whether two subnets have an address in common.
     pub fn overlaps(self, other: Self) -> bool {
         self.contains(other.first) || other.contains(self.first)
     }
 
-    /// The first IPv4 subnet and the first IPv6 subnet of a list.
+    /// Returns the first IPv4 subnet and the first IPv6 subnet of a list.
     pub fn first_of_each_family(all: &[Self]) -> Vec<Self> {
-        let of_family = |v6| all.iter().copied().find(|one| one.is_ipv6() == v6);
-        [false, true].into_iter().filter_map(of_family).collect()
+        let ipv4 = all.iter().find(|subnet| !subnet.is_ipv6());
+        let ipv6 = all.iter().find(|subnet| subnet.is_ipv6());
+        ipv4.into_iter().chain(ipv6).copied().collect()
     }
 
-    /// Why it cannot be a pool; `None` if it can.
+    /// Returns the reason why the subnet cannot be an address pool, or `None` if it can.
     pub fn unfit(self) -> Option<Unfit> {
         if self.size() < Self::MIN_SUBNET {
             return Some(Unfit::TooSmall);
         }
         if let Some(first) = self.first.to_v4() {
-            let least = match first.octets() {
+            let reserved_prefix = match first.octets() {
                 [0 | 127, ..] => 8,
                 [224..=239, ..] => 4,
                 _ => return None,
             };
-            return (self.prefix >= least).then_some(Unfit::Reserved);
+            return if self.prefix >= reserved_prefix { Some(Unfit::Reserved) } else { None };
         }
+
         if self.prefix < Self::MIN_PREFIX {
             return Some(Unfit::TooLarge);
         }
-        let first = self.first.to_bits() >> 112;
-        match first >> 8 {
+        let first_group = self.first.to_bits() >> 112;
+        match first_group >> 8 {
             0 => return Some(Unfit::Special),
             0xff => return Some(Unfit::Multicast),
             _ => {}
         }
-        // Whichever is larger contains the other.
-        let in_common = self.prefix.min(10);
-        ((first ^ 0xfe80) >> (16 - in_common) == 0).then_some(Unfit::LinkLocal)
+
+        // The subnet overlaps fe80::/10 if the two agree in all bits of the shorter prefix.
+        let shared_bits = self.prefix.min(10);
+        let is_link_local = (first_group ^ 0xfe80) >> (16 - shared_bits) == 0;
+        if is_link_local { Some(Unfit::LinkLocal) } else { None }
     }
 }
 
@@ -210,15 +218,18 @@ impl FromStr for Subnet {
     type Err = SubnetError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let parts = || {
-            let (addr, prefix) = text.split_once('/')?;
-            let digits = prefix.bytes().all(|c| c.is_ascii_digit());
-            let prefix = prefix.parse().ok().filter(|_| digits)?;
-            Some((addr.parse().ok()?, prefix))
-        };
-        let (addr, prefix) = parts().ok_or_else(|| SubnetError::Form { text: text.to_owned() })?;
+        let (addr, prefix) = parse_cidr(text).ok_or_else(|| SubnetError::Form { text: text.to_owned() })?;
         Self::new(addr, prefix)
     }
+}
+
+fn parse_cidr(text: &str) -> Option<(Addr, u8)> {
+    let (addr, prefix) = text.split_once('/')?;
+    // `parse` alone would accept a sign.
+    if !prefix.bytes().all(|c| c.is_ascii_digit()) {
+        return None;
+    }
+    Some((addr.parse().ok()?, prefix.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -242,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_subnet_is_refused_in_words() {
+    fn the_error_for_an_invalid_subnet_says_what_is_wrong() {
         for text in ["", "10.0.0.0", "10.0.0.0/", "/8", "10.0.0.0/+8", "10.0.0/8", "fd57::1::/64", "fd57:1::"] {
             assert!(matches!(text.parse::<Subnet>(), Err(SubnetError::Form { .. })), "{text}");
         }
@@ -262,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_of_special_addresses_are_no_pools() {
+    fn reserved_and_wrongly_sized_ranges_cannot_be_pools() {
         for (text, why) in [
             ("10.0.0.0/31", Some(Unfit::TooSmall)),
             ("fd57::/127", Some(Unfit::TooSmall)),
@@ -292,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv4_address_is_one_however_it_is_written() {
+    fn an_ipv4_mapped_address_equals_its_ipv4_address() {
         let addr: Addr = "10.32.0.1".parse().unwrap();
         assert_eq!("::ffff:10.32.0.1".parse(), Ok(addr));
         assert_eq!(addr.to_string(), "10.32.0.1");
@@ -324,14 +335,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_subnet_is_refused() {
+    fn an_invalid_subnet_is_rejected() {
         for text in ["", "10.0.0.0", "10.0.0.0/33", "x/8", "fd00::/129", "10.0.0.0/-1", "10.0.0.1/8"] {
             assert!(text.parse::<Subnet>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn all_of_ipv6_has_no_ipv4_address() {
+    fn the_whole_ipv6_range_contains_no_ipv4_address() {
         let all = Subnet::around("fd00::1".parse().unwrap(), 0).unwrap();
         assert!(all.contains("2001:db8::1".parse().unwrap()));
         assert!(!all.contains("10.0.0.1".parse().unwrap()));
@@ -341,7 +352,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_address_lies_in_the_subnet_it_names(ip: IpAddr, prefix in 1_u8..=32) {
+        fn an_address_lies_in_the_subnet_derived_from_it(ip: IpAddr, prefix in 1_u8..=32) {
             let addr = Addr::from(ip);
             prop_assert_eq!(IpAddr::from(addr), ip.to_canonical());
             let with_ipv4 = (addr.to_bits() ^ 0xffff << 32).leading_zeros() >= prefix.into();
@@ -355,6 +366,5 @@ mod tests {
             prop_assert_eq!(Subnet::new(subnet.first(), prefix), Ok(subnet));
             prop_assert_eq!(subnet.to_string().parse(), Ok(subnet));
         }
-
     }
 }

@@ -16,7 +16,7 @@ use crate::frame::{ETHERNET_HEADER, IPV6_HEADER};
 use crate::resolution::{MIN_FRAME, ON_LINK, SOURCE_LINK_LAYER, link_layer_option};
 use crate::{Frame, MacAddr};
 
-/// The ethertype that answers about an address have.
+/// Returns the ethertype of the reply to a poll for this address: ARP or IPv6.
 pub const fn ethertype(addr: IpAddr) -> u16 {
     match addr {
         IpAddr::V4(_) => EtherType::ARP.0,
@@ -24,11 +24,11 @@ pub const fn ethertype(addr: IpAddr) -> u16 {
     }
 }
 
-/// The frame by which `asker` asks `owner` whether it has an address; `len` bytes or more.
+/// Builds the frame in which `asker` asks `owner` whether it has an address, padded to at least `len` bytes.
 pub fn poll(asker: MacAddr, owner: MacAddr, addr: IpAddr, len: usize) -> Vec<u8> {
     let builder = PacketBuilder::ethernet2(asker.to_bytes(), owner.to_bytes());
-    let least = if addr.is_ipv6() { MIN_SOLICITATION } else { MIN_FRAME };
-    let mut frame = vec![0; len.max(least)];
+    let min_len = if addr.is_ipv6() { MIN_SOLICITATION } else { MIN_FRAME };
+    let mut frame = vec![0; len.max(min_len)];
     // Both packets fit their headers and the frame, so writing them cannot fail.
     let _ = match addr {
         IpAddr::V4(addr) => ArpPacket::new(
@@ -55,7 +55,7 @@ pub fn poll(asker: MacAddr, owner: MacAddr, addr: IpAddr, len: usize) -> Vec<u8>
     frame
 }
 
-/// Whether a frame is a reply that claims this address.
+/// Returns whether a frame is a reply that claims this address.
 pub fn is_reply(frame: &Frame<'_>, addr: IpAddr) -> bool {
     let packet = frame.bytes().get(ETHERNET_HEADER..).unwrap_or_default();
     match addr {
@@ -64,30 +64,33 @@ pub fn is_reply(frame: &Frame<'_>, addr: IpAddr) -> bool {
                 && arp.operation() == ArpOperation::REPLY
                 && arp.sender_protocol_addr() == addr.octets()
         }),
-        IpAddr::V6(addr) => advertised(packet) == Some(addr),
+        IpAddr::V6(addr) => advertised_address(packet) == Some(addr),
     }
 }
 
-/// The address that a neighbour advertisement is about.
-fn advertised(packet: &[u8]) -> Option<Ipv6Addr> {
+/// Returns the target address of a neighbour advertisement, or `None` for any other packet.
+fn advertised_address(packet: &[u8]) -> Option<Ipv6Addr> {
     let header = Ipv6HeaderSlice::from_slice(packet).ok()?;
     let len = usize::from(header.payload_length());
     let body = packet.get(IPV6_HEADER..)?.get(..len)?;
-    let icmp = (header.next_header() == IpNumber::IPV6_ICMP).then_some(body)?;
-    let icmp = Icmpv6Slice::from_slice(icmp).ok()?;
-    let advertises = matches!(icmp.icmp_type(), Icmpv6Type::NeighborAdvertisement(_));
-    let target = icmp.payload().first_chunk::<16>().copied();
-    target.filter(|_| advertises).map(Ipv6Addr::from)
+    if header.next_header() != IpNumber::IPV6_ICMP {
+        return None;
+    }
+    let icmp = Icmpv6Slice::from_slice(body).ok()?;
+    if !matches!(icmp.icmp_type(), Icmpv6Type::NeighborAdvertisement(_)) {
+        return None;
+    }
+    icmp.payload().first_chunk::<16>().copied().map(Ipv6Addr::from)
 }
 
-/// The link-local address that goes with a MAC (RFC 4291, appendix A).
+/// Returns the link-local address that is derived from a MAC (RFC 4291, appendix A).
 fn link_local(mac: MacAddr) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.to_bytes();
     let a = a ^ 2;
     Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a, b, c, 0xff, 0xfe, d, e, f])
 }
 
-/// A solicitation with its one option: headers of Ethernet, IPv6 and ICMPv6, target, MAC.
+/// The length of an unpadded solicitation: the Ethernet, IPv6 and ICMPv6 headers, the target, and the MAC option.
 const MIN_SOLICITATION: usize = ETHERNET_HEADER + IPV6_HEADER + 8 + 16 + 8;
 
 #[cfg(test)]
@@ -98,13 +101,13 @@ mod tests {
     const OWNER: MacAddr = MacAddr::from_bytes([2, 0, 0, 0, 0, 2]);
 
     #[test]
-    fn a_poll_is_as_long_as_wanted_and_no_answer() {
+    fn a_poll_is_padded_to_the_requested_length_and_is_not_a_reply() {
         for addr in ["10.32.0.2", "fd00::2"] {
             let addr: IpAddr = addr.parse().unwrap();
             for (wanted, len) in [(0, 60), (1390, 1390)] {
                 let poll = poll(ASKER, OWNER, addr, wanted);
-                let least = if addr.is_ipv6() { 86 } else { len };
-                assert_eq!(poll.len(), len.max(least));
+                let min_len = if addr.is_ipv6() { 86 } else { len };
+                assert_eq!(poll.len(), len.max(min_len));
                 let frame = Frame::new_checked(&poll).unwrap();
                 assert_eq!((frame.src(), frame.dst()), (ASKER, OWNER));
                 assert!(!is_reply(&frame, addr));
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arp_reply_for_the_address_is_an_answer() {
+    fn an_arp_reply_matches_only_the_polled_address() {
         let mut reply = poll(ASKER, OWNER, "0.0.0.0".parse().unwrap(), 0);
         reply[21] = 2;
         reply[28..32].copy_from_slice(&[10, 32, 0, 2]);
@@ -124,10 +127,10 @@ mod tests {
     }
 
     #[test]
-    fn an_advertisement_of_the_address_is_an_answer() {
+    fn an_advertisement_of_the_polled_address_is_a_reply() {
         let addr: IpAddr = "fd00::2".parse().unwrap();
         let mut reply = poll(OWNER, ASKER, addr, 0);
-        // The solicitation's type, in place of which an advertisement has 136.
+        // Change the ICMPv6 type from solicitation to advertisement.
         reply[54] = 136;
         assert!(is_reply(&Frame::new_checked(&reply).unwrap(), addr));
     }

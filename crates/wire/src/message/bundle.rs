@@ -10,7 +10,7 @@ use super::{BUNDLE, Message};
 use crate::Malformed;
 use crate::codec::Reader;
 
-/// Bytes before each message in a bundle.
+/// The size in bytes of the length field before each message in a bundle.
 const LENGTH_LEN: usize = 2;
 
 /// A checked view of a bundle's messages.
@@ -34,7 +34,7 @@ impl<'a> Bundle<'a> {
         Ok(Self { entries })
     }
 
-    /// The messages, in the order in which they were added.
+    /// Returns the bundled messages, in the order in which they were added.
     pub fn messages(self) -> impl Iterator<Item = Message<'a>> {
         let mut reader = Reader::new(self.entries);
         std::iter::from_fn(move || read_entry(&mut reader).ok())
@@ -53,19 +53,19 @@ pub struct BundleWriter {
 }
 
 impl BundleWriter {
-    /// An empty writer, which does not allocate again until it holds more than `capacity` bytes.
+    /// Creates an empty writer, which does not allocate again until it holds more than `capacity` bytes.
     pub fn with_capacity(capacity: usize) -> Self {
         let mut bytes = Vec::with_capacity(capacity);
         bytes.push(BUNDLE);
         Self { bytes, count: 0 }
     }
 
-    /// The length that the bundle would have with one more message of `len` bytes.
+    /// Returns the length that the bundle would have with one more message of `len` bytes.
     pub fn len_with(&self, len: u16) -> usize {
         self.bytes.len() + LENGTH_LEN + usize::from(len)
     }
 
-    /// Adds a message of `len` bytes, which `write` writes.
+    /// Adds a message of `len` bytes, which `write` fills in.
     pub fn push(&mut self, len: u16, write: impl FnOnce(&mut [u8])) {
         self.bytes.extend(len.to_be_bytes());
         let start = self.bytes.len();
@@ -74,7 +74,8 @@ impl BundleWriter {
         self.count += 1;
     }
 
-    /// The message to send: the bundle, or the only message that was added. `None` if there is none.
+    /// Returns the bytes to send: the bundle, or the only message that was added. Returns `None` if the writer is
+    /// empty.
     pub fn message(&self) -> Option<&[u8]> {
         match self.count {
             0 => None,
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_message_is_sent_as_it_is() {
+    fn a_single_message_is_sent_without_a_bundle_header() {
         assert_eq!(write(&[flood(b"alone")]), flood(b"alone"));
         assert_eq!(BundleWriter::with_capacity(0).message(), None);
     }
@@ -145,7 +146,7 @@ mod tests {
     fn write(messages: &[Vec<u8>]) -> Vec<u8> {
         let mut writer = BundleWriter::with_capacity(0);
         for message in messages {
-            writer.push(message.len().try_into().unwrap(), |room| room.copy_from_slice(message));
+            writer.push(message.len().try_into().unwrap(), |buffer| buffer.copy_from_slice(message));
         }
         writer.message().unwrap().to_vec()
     }
