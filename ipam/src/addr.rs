@@ -14,7 +14,7 @@ pub use weft_wire::{Addr, Subnet, SubnetError, Unfit};
 /// An address, or the end of a range, as a number.
 pub(crate) type Position = u128;
 
-/// Addresses from `start` up to, not including, `end`.
+/// The addresses from `start` up to, but not including, `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Span {
     pub(crate) start: Position,
@@ -26,22 +26,22 @@ impl Span {
         Self::between(addr, addr)
     }
 
-    /// From the first to the last address; only the first one if they are out of order.
+    /// Returns the span from `first` to `last` inclusive, or only `first` if they are out of order.
     pub(crate) fn between(first: Addr, last: Addr) -> Self {
         let start = first.to_bits();
         let end = last.to_bits().max(start).saturating_add(1);
         Self { start, end }
     }
 
-    /// All addresses of a subnet.
+    /// Returns the span of all addresses of a subnet.
     pub(crate) fn of(subnet: Subnet) -> Self {
         let Range { start, end } = subnet.bounds();
         Self { start, end }
     }
 
-    /// The addresses that containers can have: all but the first, which is the network or anycast address (RFC
-    /// 4291 §2.6.1), and the last of an IPv4 subnet, the broadcast address. A subnet below [`Subnet::MIN_SUBNET`]
-    /// has neither.
+    /// Returns the addresses of a subnet that containers can have: all but the first, which is the network or anycast
+    /// address (RFC 4291 §2.6.1), and the last of an IPv4 subnet, the broadcast address. A subnet smaller than
+    /// [`Subnet::MIN_SUBNET`] reserves neither.
     pub(crate) fn hosts(subnet: Subnet) -> Self {
         let all = Self::of(subnet);
         if all.size() < Subnet::MIN_SUBNET {
@@ -63,19 +63,19 @@ impl Span {
         (self.start..self.end).contains(&addr.to_bits())
     }
 
-    /// The addresses in both.
+    /// Returns the addresses that are in both spans.
     pub(crate) fn intersect(self, other: Self) -> Self {
         let start = self.start.max(other.start);
         let end = self.end.min(other.end).max(start);
         Self { start, end }
     }
 
-    /// Whether the two have an address in common.
+    /// Returns whether two spans have an address in common.
     pub(crate) fn overlaps(self, other: Self) -> bool {
         !self.intersect(other).is_empty()
     }
 
-    /// Joins each span of an ordered list with those that it touches.
+    /// Joins the adjacent spans of an ordered list.
     pub(crate) fn coalesce(ordered: impl IntoIterator<Item = Self>) -> Vec<Self> {
         let mut spans: Vec<Self> = Vec::new();
         for span in ordered {
@@ -87,21 +87,22 @@ impl Span {
         spans
     }
 
-    /// The first and the last address; `None` if there are none.
+    /// Returns the first and the last address, or `None` if the span is empty.
     pub(crate) fn ends(self) -> Option<(Addr, Addr)> {
         let last = self.end.checked_sub(1).filter(|last| *last >= self.start)?;
         Some((Addr::from_bits(self.start), Addr::from_bits(last)))
     }
 
-    /// The first address, or where it would be.
+    /// Returns the start of the span as an address, even if the span is empty.
     pub(crate) const fn first(self) -> Addr {
         Addr::from_bits(self.start)
     }
 
-    /// The largest part that is a power of two in size and aligned to it; `None` if empty.
+    /// Returns the largest part whose size is a power of two and that is aligned to its size, or `None` if the span is
+    /// empty.
     pub(crate) fn largest_aligned(self) -> Option<Self> {
-        let most = self.size().checked_ilog2()?;
-        (0..=most).rev().find_map(|bits| {
+        let max_bits = self.size().checked_ilog2()?;
+        (0..=max_bits).rev().find_map(|bits| {
             let size = 1_u128 << bits;
             let start = self.start.checked_next_multiple_of(size)?;
             let end = start.checked_add(size)?;
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_all_but_the_first_and_the_last() {
+    fn host_addresses_exclude_the_network_and_ipv4_broadcast_addresses() {
         let hosts = Span::hosts(cidr("10.0.0.0/30"));
         assert_eq!((hosts.start & 0xff, hosts.end & 0xff), (1, 3));
         assert_eq!(Span::hosts(cidr("10.0.0.0/31")).size(), 2);
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_address_of_all_breaks_nothing() {
+    fn spans_at_the_highest_address_do_not_overflow() {
         let last = Addr::from_bits(u128::MAX);
         assert!(Span::one(last).is_empty());
         assert_eq!(Span::one(last).ends(), None);
@@ -152,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_largest_aligned_part_is_aligned_inside_and_not_half_of_a_larger(
+        fn largest_aligned_returns_a_maximal_aligned_block_inside_the_span(
             start in 0_u128..5000, len in 1_u128..5000,
         ) {
             let span = Span { start, end: start + len };

@@ -1,7 +1,7 @@
-//! Which addresses the containers of this host hold, and which are free.
+//! The addresses that the containers of this host hold, and the search for free ones.
 //!
-//! The ring says which ranges this peer owns; this says which of their addresses are in use. Addresses outside
-//! of the pool are only recorded: nobody allocates them, and two containers may have the same one.
+//! The ring records which ranges this peer owns; this module records which of their addresses are in use. Addresses
+//! outside of the pool are only recorded: nobody allocates them, and two containers may have the same one.
 //!
 //! Invariants: an address of the pool has at most one holder. `used` has exactly the addresses of the pool that
 //! are in `held`. None in `freed` is in use.
@@ -11,59 +11,55 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_wire::{ContainerId, PeerName};
 
 use crate::addr::{Addr, Position, Span, Subnet};
+use crate::address_reuse::FreedAddresses;
 use crate::digest::Fnv;
 use crate::quarantine::Quarantines;
-
-/// How many freed addresses are remembered, so that they are reused last. Older ones count as never used.
-const MAX_FREED: usize = 65_536;
 
 /// An address that a container holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Holding {
     /// The prefix length of the requested subnet.
     pub(crate) prefix: u8,
-    pub(crate) hold: Hold,
+    pub(crate) hold: HoldStatus,
 }
 
-/// Whether a container can keep its address.
+/// The status of a held address with respect to its owner in the ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Hold {
+pub(crate) enum HoldStatus {
     /// This peer owns the address, or it is outside of the pool.
     Settled,
-    /// Another peer owns it, and we claim it from that peer.
+    /// Another peer owns the address, and we are claiming it from that peer.
     Unsettled,
-    /// The owner uses it, so our container must give it up.
+    /// The address was lost to the given peer, so our container must give it up.
     Conflict(PeerName),
 }
 
 /// The addresses held on this host.
 #[derive(Debug, Clone)]
-pub(crate) struct Space {
+pub(crate) struct Allocations {
     pool: Subnet,
     held: BTreeMap<ContainerId, BTreeMap<Addr, Holding>>,
+    /// The holder of each address of the pool that is in use.
     used: BTreeMap<Addr, ContainerId>,
-    freed: BTreeMap<Addr, u64>,
-    freed_order: BTreeMap<u64, Addr>,
-    frees: u64,
+    freed: FreedAddresses,
+    /// The position at which the next search for an unused address starts.
     cursor: Option<Position>,
     pub(crate) quarantines: Quarantines,
 }
 
-impl Space {
+impl Allocations {
     pub(crate) fn new(pool: Subnet) -> Self {
         Self {
             pool,
             held: BTreeMap::new(),
             used: BTreeMap::new(),
-            freed: BTreeMap::new(),
-            freed_order: BTreeMap::new(),
-            frees: 0,
+            freed: FreedAddresses::default(),
             cursor: None,
             quarantines: Quarantines::default(),
         }
     }
 
-    /// Who holds an address of the pool.
+    /// Returns the container that holds an address of the pool.
     pub(crate) fn holder(&self, addr: Addr) -> Option<&ContainerId> {
         self.used.get(&addr)
     }
@@ -72,7 +68,7 @@ impl Space {
         self.held.get(container)?.get(&addr).copied()
     }
 
-    pub(crate) fn of(&self, container: &ContainerId) -> impl Iterator<Item = (Addr, Holding)> + use<'_> {
+    pub(crate) fn held_by(&self, container: &ContainerId) -> impl Iterator<Item = (Addr, Holding)> + use<'_> {
         self.held.get(container).into_iter().flatten().map(|(addr, holding)| (*addr, *holding))
     }
 
@@ -82,7 +78,7 @@ impl Space {
             .flat_map(|(container, held)| held.iter().map(move |(addr, holding)| (container, *addr, *holding)))
     }
 
-    /// How many addresses of the pool are in use.
+    /// Returns the number of addresses of the pool that are in use.
     pub(crate) fn active(&self) -> usize {
         self.used.len()
     }
@@ -90,24 +86,20 @@ impl Space {
     /// Gives an address to a container. No other container may hold it if it is in the pool.
     pub(crate) fn hold(&mut self, container: &ContainerId, addr: Addr, holding: Holding) {
         if self.pool.contains(addr) {
-            let before = self.used.insert(addr, container.clone());
-            debug_assert!(before.is_none_or(|b| b == *container), "{addr} held twice");
-            if let Some(number) = self.freed.remove(&addr) {
-                self.freed_order.remove(&number);
-            }
+            let previous = self.used.insert(addr, container.clone());
+            debug_assert!(previous.is_none_or(|holder| holder == *container), "{addr} held twice");
+            self.freed.remove(addr);
         }
-        let held = self.held.entry(container.clone()).or_default();
-        held.insert(addr, holding);
+        self.held.entry(container.clone()).or_default().insert(addr, holding);
     }
 
-    pub(crate) fn set_hold(&mut self, container: &ContainerId, addr: Addr, hold: Hold) {
-        let held = self.held.get_mut(container);
-        if let Some(holding) = held.and_then(|held| held.get_mut(&addr)) {
+    pub(crate) fn set_hold(&mut self, container: &ContainerId, addr: Addr, hold: HoldStatus) {
+        if let Some(holding) = self.held.get_mut(container).and_then(|held| held.get_mut(&addr)) {
             holding.hold = hold;
         }
     }
 
-    /// Frees an address; returns whether the container held it.
+    /// Frees an address. Returns whether the container held it.
     pub(crate) fn free(&mut self, container: &ContainerId, addr: Addr) -> bool {
         let Some(held) = self.held.get_mut(container) else {
             return false;
@@ -119,7 +111,7 @@ impl Space {
             self.held.remove(container);
         }
         if self.used.remove(&addr).is_some() {
-            self.remember_freed(addr);
+            self.freed.push(addr);
         }
         true
     }
@@ -135,8 +127,9 @@ impl Space {
         self.held.retain(|_, held| !held.is_empty());
     }
 
-    /// The next address for a container, not in `avoid`: one of `own` that was never used, searched from the
-    /// last one given and then from the start, or else the one that was freed first.
+    /// Returns the next address to allocate from the ranges in `own`, skipping those in `avoid`. Addresses that were
+    /// never used go first, searched from the cursor and then from the start of the subnet. Freed addresses follow,
+    /// oldest first.
     pub(crate) fn pick(&self, us: PeerName, own: &[Span], subnet: Subnet, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         let hosts = Span::hosts(subnet);
         let from = self
@@ -145,43 +138,48 @@ impl Space {
             .unwrap_or_else(|| starting_point(us, subnet));
         let after = Span { start: from, ..hosts };
         let before = Span { end: from, ..hosts };
-        let unused = [after, before].into_iter().find_map(|part| {
-            own.iter().map(|span| span.intersect(part)).find_map(|span| self.first_unused(span, avoid))
-        });
-        let ours = |addr: Addr| own.iter().any(|span| span.contains(addr));
-        unused.or_else(|| {
-            self.freed_order.values().copied().find(|addr| {
-                let free = !avoid.contains(addr) && !self.quarantines.addrs().contains(addr);
-                hosts.contains(*addr) && ours(*addr) && free
-            })
+        for part in [after, before] {
+            for span in own {
+                if let Some(addr) = self.first_unused(span.intersect(part), avoid) {
+                    return Some(addr);
+                }
+            }
+        }
+
+        self.freed.oldest_first().find(|addr| {
+            let is_owned = own.iter().any(|span| span.contains(*addr));
+            let is_reserved = avoid.contains(addr) || self.quarantines.addrs().contains(addr);
+            hosts.contains(*addr) && is_owned && !is_reserved
         })
     }
 
-    /// Notes where the next search begins.
+    /// Makes the next search start after the address that was just given out.
     pub(crate) fn set_cursor(&mut self, given: Addr) {
         self.cursor = Some(given.to_bits() + 1);
     }
 
-    /// How many addresses of a range of ours are free.
+    /// Returns the number of free addresses in a range that we own.
     pub(crate) fn free_in(&self, span: Span) -> u128 {
         let busy = self.busy_in(span).len();
         span.size().saturating_sub(u128::try_from(busy).unwrap_or(u128::MAX))
     }
 
-    /// What to grant to a peer that has no address left in a subnet: the largest free aligned part of `own` in
-    /// it, or half of that part if it is more than half of all that is free there.
+    /// Returns the range to grant to a peer that has no address left in a subnet: the largest free aligned part of
+    /// `own` in the subnet, or half of that part if it is more than half of the free space there.
     pub(crate) fn spare(&self, own: &[Span], subnet: Subnet) -> Option<Span> {
         let within = own.iter().map(|span| span.intersect(Span::of(subnet)));
         let mut free = 0;
         let mut best: Option<Span> = None;
         for gap in within.flat_map(|span| self.gaps(span)) {
             free += gap.size();
-            let part = gap.largest_aligned();
-            let of_use = part.filter(|part| part.overlaps(Span::hosts(subnet)));
-            if of_use.map(Span::size) > best.map(Span::size) {
-                best = of_use;
+            let Some(part) = gap.largest_aligned() else {
+                continue;
+            };
+            if part.overlaps(Span::hosts(subnet)) && best.is_none_or(|best| part.size() > best.size()) {
+                best = Some(part);
             }
         }
+
         let best = best?;
         if best.size() * 2 <= free || best.size() == 1 {
             return Some(best);
@@ -190,35 +188,36 @@ impl Space {
         Some(Span { start, ..best })
     }
 
-    /// All that is free of `own` in a subnet; nothing unless a container could use some of it. The pool's first
-    /// address is left out: its owner gets the ranges of peers that leave.
+    /// Returns all free parts of `own` in a subnet, or none if no container could use any of them. The pool's first
+    /// address is excluded, because its owner gets the ranges of peers that leave.
     pub(crate) fn free_parts(&self, own: &[Span], subnet: Subnet) -> Vec<Span> {
         let wanted = Span::of(subnet).intersect(Span::hosts(self.pool));
         let within = own.iter().map(|span| span.intersect(wanted));
         let parts: Vec<Span> = within.flat_map(|span| self.gaps(span)).collect();
-        let is_of_use = parts.iter().any(|part| part.overlaps(Span::hosts(subnet)));
-        if is_of_use { parts } else { Vec::new() }
+        let has_host_address = parts.iter().any(|part| part.overlaps(Span::hosts(subnet)));
+        if has_host_address { parts } else { Vec::new() }
     }
 
     fn first_unused(&self, span: Span, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         (span.start..span.end).map(Addr::from_bits).find(|addr| {
             !self.used.contains_key(addr)
-                && !self.freed.contains_key(addr)
+                && !self.freed.contains(*addr)
                 && !self.quarantines.addrs().contains(addr)
                 && !avoid.contains(addr)
         })
     }
 
-    /// The addresses of a range that cannot be given out: those in use or in quarantine.
+    /// Returns the addresses of a range that cannot be given out because they are in use or in quarantine.
     fn busy_in(&self, span: Span) -> BTreeSet<Addr> {
         let Some((first, last)) = span.ends() else {
             return BTreeSet::new();
         };
         let used = self.used.range(first..=last).map(|(addr, _)| addr);
-        let kept = self.quarantines.addrs().range(first..=last);
-        used.chain(kept).copied().collect()
+        let quarantined = self.quarantines.addrs().range(first..=last);
+        used.chain(quarantined).copied().collect()
     }
 
+    /// Returns the runs of free addresses in a range.
     fn gaps(&self, span: Span) -> Vec<Span> {
         let busy = self.busy_in(span).into_iter().map(Addr::to_bits);
         let mut start = span.start;
@@ -231,21 +230,10 @@ impl Space {
         }
         gaps
     }
-
-    fn remember_freed(&mut self, addr: Addr) {
-        self.frees += 1;
-        self.freed.insert(addr, self.frees);
-        self.freed_order.insert(self.frees, addr);
-        if self.freed.len() > MAX_FREED {
-            if let Some((_, oldest)) = self.freed_order.pop_first() {
-                self.freed.remove(&oldest);
-            }
-        }
-    }
 }
 
-/// Where a peer starts its search. Each starts elsewhere, so that peers that allocated independently have
-/// rarely chosen the same addresses when they meet.
+/// Returns the position at which a peer starts to search a subnet. It differs between peers, so that peers that
+/// allocated independently rarely have the same addresses when they meet.
 fn starting_point(us: PeerName, subnet: Subnet) -> Position {
     let hosts = Span::hosts(subnet);
     let hash = Fnv::new().write(&us.to_bytes()).write_addr(subnet.first()).write(&[subnet.prefix()]).finish();
@@ -271,30 +259,30 @@ mod tests {
         Addr::from_bits(pool().first().to_bits() + host)
     }
 
-    fn space() -> Space {
-        Space::new(pool())
+    fn space() -> Allocations {
+        Allocations::new(pool())
     }
 
     fn settled() -> Holding {
-        Holding { prefix: 28, hold: Hold::Settled }
+        Holding { prefix: 28, hold: HoldStatus::Settled }
     }
 
-    fn take(space: &mut Space, own: &[Span]) -> Option<Addr> {
+    fn allocate(space: &mut Allocations, own: &[Span]) -> Option<Addr> {
         let addr = space.pick(us(), own, pool(), &BTreeSet::new())?;
         space.hold(&ContainerId::new(addr.to_string()).unwrap(), addr, settled());
         space.set_cursor(addr);
         Some(addr)
     }
 
-    fn release(space: &mut Space, addr: Addr) {
+    fn release(space: &mut Allocations, addr: Addr) {
         assert!(space.free(&ContainerId::new(addr.to_string()).unwrap(), addr));
     }
 
     #[test]
-    fn all_hosts_are_given_once_and_nothing_else() {
+    fn every_host_address_is_allocated_exactly_once() {
         let mut space = space();
         let own = [Span::of(pool())];
-        let mut given: Vec<_> = std::iter::from_fn(|| take(&mut space, &own)).collect();
+        let mut given: Vec<_> = std::iter::from_fn(|| allocate(&mut space, &own)).collect();
         given.sort();
         // Neither the network address nor the broadcast address.
         assert_eq!(given, (1..15).map(addr).collect::<Vec<_>>());
@@ -302,9 +290,9 @@ mod tests {
     }
 
     #[test]
-    fn of_an_ipv6_subnet_all_but_the_first_are_given() {
+    fn all_ipv6_addresses_but_the_first_are_allocated() {
         let pool: Subnet = "fd57:1::/124".parse().unwrap();
-        let mut space = Space::new(pool);
+        let mut space = Allocations::new(pool);
         let own = [Span::of(pool)];
         let mut given = BTreeSet::new();
         while let Some(addr) = space.pick(us(), &own, pool, &BTreeSet::new()) {
@@ -316,9 +304,9 @@ mod tests {
     }
 
     #[test]
-    fn a_large_space_is_found_and_halved_like_a_small_one() {
+    fn a_huge_ipv6_pool_can_be_allocated_from_and_split() {
         let pool: Subnet = "fd00::/8".parse().unwrap();
-        let mut space = Space::new(pool);
+        let mut space = Allocations::new(pool);
         let own = [Span::of(pool)];
         let first = space.pick(us(), &own, pool, &BTreeSet::new()).unwrap();
         space.hold(&ContainerId::new("a").unwrap(), first, settled());
@@ -328,59 +316,59 @@ mod tests {
     }
 
     #[test]
-    fn the_address_freed_first_is_given_again_last_of_all_but_first_of_the_freed() {
+    fn freed_addresses_are_reused_after_unused_ones_and_oldest_first() {
         let mut space = space();
         let own = [Span::of(pool())];
-        let first = take(&mut space, &own).unwrap();
-        let second = take(&mut space, &own).unwrap();
+        let first = allocate(&mut space, &own).unwrap();
+        let second = allocate(&mut space, &own).unwrap();
         release(&mut space, second);
         release(&mut space, first);
-        let given: Vec<_> = std::iter::from_fn(|| take(&mut space, &own)).collect();
+        let given: Vec<_> = std::iter::from_fn(|| allocate(&mut space, &own)).collect();
         assert_eq!(given.len(), 14);
         assert_eq!(given[12..], [second, first]);
     }
 
     #[test]
-    fn the_search_goes_on_behind_the_address_given_last() {
+    fn the_search_continues_after_the_last_allocated_address() {
         let mut space = space();
         let all = [Span::of(pool())];
         let begin = starting_point(us(), pool());
-        assert!((2..10).contains(&(begin - all[0].start)), "no room to tell");
+        assert!((2..10).contains(&(begin - all[0].start)), "the starting point is too close to an end of the pool");
         let third = Span { start: begin + 2, end: begin + 3 };
-        assert_eq!(take(&mut space, &[third]), Some(Addr::from_bits(begin + 2)));
-        assert_eq!(take(&mut space, &all), Some(Addr::from_bits(begin + 3)));
+        assert_eq!(allocate(&mut space, &[third]), Some(Addr::from_bits(begin + 2)));
+        assert_eq!(allocate(&mut space, &all), Some(Addr::from_bits(begin + 3)));
     }
 
     #[test]
-    fn different_peers_start_at_different_places() {
+    fn different_peers_start_allocating_at_different_addresses() {
         let subnet: Subnet = "10.32.0.0/12".parse().unwrap();
         let starts: BTreeSet<_> =
             (0..100).map(|n| starting_point(PeerName::from_bytes([2, 0, 0, 0, 0, n]), subnet)).collect();
         assert!(starts.len() > 95);
         let hosts = Span::hosts(subnet);
-        let upper = starts.iter().filter(|s| **s > hosts.start + hosts.size() / 2);
+        let upper = starts.iter().filter(|start| **start > hosts.start + hosts.size() / 2);
         assert!((20..80).contains(&upper.count()));
     }
 
     #[test]
-    fn a_peer_gives_away_half_of_its_largest_part_until_one_is_left() {
+    fn a_peer_grants_its_free_space_by_halves_until_only_the_network_address_is_left() {
         let mut space = space();
         let base = Span::of(pool()).start;
         let mut own = vec![Span::of(pool())];
         let mut sizes = Vec::new();
         while let Some(given) = space.spare(&own, pool()) {
             sizes.push(given.size());
-            let sides = |s: &Span| {
-                let lower = Span { end: given.start.clamp(s.start, s.end), ..*s };
-                let upper = Span { start: given.end.clamp(s.start, s.end), ..*s };
-                [lower, upper]
-            };
-            own = own.iter().flat_map(sides).collect();
+            let mut remaining = Vec::new();
+            for span in own {
+                remaining.push(Span { end: given.start.clamp(span.start, span.end), ..span });
+                remaining.push(Span { start: given.end.clamp(span.start, span.end), ..span });
+            }
+            own = remaining;
         }
         assert_eq!(sizes[0], 8);
         // The network address alone is of no use to anybody.
-        let kept = own.iter().flat_map(|s| s.start..s.end);
-        assert_eq!(kept.collect::<Vec<_>>(), [base]);
+        let remaining = own.iter().flat_map(|span| span.start..span.end);
+        assert_eq!(remaining.collect::<Vec<_>>(), [base]);
         space.hold(&ContainerId::new("c").unwrap(), addr(3), settled());
         let three = [Span { start: base + 3, end: base + 4 }];
         assert_eq!(space.spare(&three, pool()), None);
@@ -388,7 +376,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_spared_is_free_and_ours(
+        fn a_range_chosen_for_a_grant_is_free_and_owned(
             used in proptest::collection::btree_set(0..16_u128, 0..16),
             start in 0..16_u128, len in 0..16_u128,
         ) {

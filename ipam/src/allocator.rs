@@ -1,8 +1,8 @@
 //! The allocator of one pool as the caller sees it: calls in, events out.
 //!
-//! Each call stores its input and then runs [`Allocator::work`], which does everything that has become
-//! possible: make a ring, settle addresses, answer requests, ask other peers, open barriers. So things always
-//! happen in the same order.
+//! Each call stores its input and then runs [`Allocator::advance`], which does everything that has become possible:
+//! create a ring, settle addresses, answer requests, ask other peers, open barriers. So these steps always happen in
+//! the same order.
 //!
 //! Each protocol is a part with its own state, which works on the shared [`Replica`]. The allocator answers requests,
 //! passes messages to the parts, and is the only one to replace the ring.
@@ -14,10 +14,10 @@ mod allocate;
 mod bootstrap;
 mod exchange;
 pub(crate) mod lease;
+pub(crate) mod pool_removal;
 mod reconcile;
 mod renewals;
 mod replica;
-pub(crate) mod retire;
 mod reuse_without_lease;
 pub(crate) mod status;
 mod takeover;
@@ -30,49 +30,50 @@ use weft_wire::{Malformed, PeerName};
 use self::bootstrap::Bootstrap;
 use self::bootstrap::election::Election;
 use self::lease::Lease;
+use self::pool_removal::{PoolDemand, PoolRemoval};
 use self::reconcile::Settling;
 use self::renewals::Renewals;
 use self::replica::Replica;
-use self::retire::{Demand, Retiring};
-use self::reuse_without_lease::Returning;
+use self::reuse_without_lease::ReleasedAddresses;
 use self::takeover::TakeoverConsensus;
 use crate::ContainerId;
 use crate::addr::{Addr, Span, Subnet, Unfit};
-use crate::allocations::{Hold, Holding};
+use crate::allocations::{HoldStatus, Holding};
 use crate::codec::unknown;
 use crate::digest::Digest;
 use crate::event::{Config, Event, Init};
 use crate::lease_rules::{Clock, Rule};
-use crate::listing::Listing;
 use crate::message::Message;
+use crate::node_listing::Listing;
 use crate::quarantine::Quarantines;
 use crate::requests::{AddressRequest, FreeError, Pending, RequestError, RequestId};
 use crate::ring::{Ring, SavedRing, Takeover};
 use crate::space_requests::SpaceRequests;
 use crate::state::{Allocation, LoadError, Saved, Votes};
 
-/// Gives out the addresses of one pool.
+/// The state machine that allocates the addresses of one pool.
 #[derive(Debug, Clone)]
 pub struct Allocator {
     pub(crate) replica: Replica,
     pub(crate) pending: Vec<Pending>,
     space_requests: SpaceRequests,
-    /// The last request for space was refused because the ring has too many entries.
+    /// True if the last request for space was refused because the ring has too many entries.
     ring_full: bool,
     bootstrap: Bootstrap,
     settling: Settling,
     pub(crate) lease: Lease,
     renewals: Renewals,
     pub(crate) takeover: TakeoverConsensus,
-    returning: Returning,
-    pub(crate) retiring: Retiring,
+    released: ReleasedAddresses,
+    pub(crate) removal: PoolRemoval,
+    /// The number of malformed messages received since the start.
     malformed: u64,
 }
 
 impl Allocator {
     /// Creates an allocator, from its saved state if there is one. All randomness comes from the seed.
     ///
-    /// The first events may be an announcement and conflicts from before.
+    /// With a saved state, the first events announce its ring and report its conflicts again.
     ///
     /// # Errors
     /// The saved state is damaged or belongs to another pool or peer, or the configuration is invalid.
@@ -87,8 +88,8 @@ impl Allocator {
             lease: Lease::default(),
             renewals: Renewals::default(),
             takeover: TakeoverConsensus::new(Votes::default()),
-            returning: Returning::default(),
-            retiring: Retiring::default(),
+            released: ReleasedAddresses::default(),
+            removal: PoolRemoval::default(),
             malformed: 0,
             replica: Replica::new(config, seed, now),
         };
@@ -107,11 +108,10 @@ impl Allocator {
 
     /// Claims one particular address. An address outside of the pool is only recorded.
     pub fn claim(&mut self, id: RequestId, container: ContainerId, addr: Addr, prefix: u8, now: Instant) {
-        let request = AddressRequest::Claim { container, addr, prefix };
-        self.submit(id, request, now);
+        self.submit(id, AddressRequest::Claim { container, addr, prefix }, now);
     }
 
-    /// Requests a ring.
+    /// Requests that the ring be created. The answer comes as soon as there is a ring.
     pub fn prime(&mut self, id: RequestId, now: Instant) {
         self.submit(id, AddressRequest::Prime, now);
     }
@@ -124,65 +124,63 @@ impl Allocator {
     /// Frees an address of a container.
     ///
     /// # Errors
-    /// The container does not hold it.
+    /// The container does not hold the address.
     pub fn free(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> Result<(), FreeError> {
         if !self.release_address(container, addr, now) {
-            let container = container.clone();
-            return Err(FreeError::NotHeld { container, addr });
+            return Err(FreeError::NotHeld { container: container.clone(), addr });
         }
-        self.replica.dirty();
-        self.work(now);
+        self.replica.mark_dirty();
+        self.advance(now);
         Ok(())
     }
 
-    /// Frees all addresses of a container and ends its requests. Returns the addresses with their prefix
-    /// lengths.
+    /// Frees all addresses of a container and cancels its requests. Returns the addresses with their prefix lengths.
     pub fn free_all(&mut self, container: &ContainerId, now: Instant) -> Vec<(Addr, u8)> {
         let error = RequestError::Freed { container: container.clone() };
-        self.answer_all(|pending| pending.is_of(container), &error);
-        let held: Vec<_> = self.replica.space.of(container).collect();
+        self.fail_pending(|pending| pending.is_for(container), &error);
+        let held: Vec<_> = self.replica.allocations.held_by(container).collect();
         for (addr, _) in &held {
             self.release_address(container, *addr, now);
-            self.replica.dirty();
+            self.replica.mark_dirty();
         }
-        self.work(now);
-        held.into_iter().map(|(a, h)| (a, h.prefix)).collect()
+        self.advance(now);
+        held.into_iter().map(|(addr, holding)| (addr, holding.prefix)).collect()
     }
 
-    /// A container's addresses and their prefix lengths, without those it lost to another peer.
+    /// Returns a container's addresses with their prefix lengths, except those that it lost to another peer.
     pub fn lookup(&self, container: &ContainerId) -> Vec<(Addr, u8)> {
         self.replica
-            .space
-            .of(container)
-            .filter(|(_, h)| !matches!(h.hold, Hold::Conflict(_)))
+            .allocations
+            .held_by(container)
+            .filter(|(_, holding)| !matches!(holding.hold, HoldStatus::Conflict(_)))
             .map(|(addr, holding)| (addr, holding.prefix))
             .collect()
     }
 
-    /// All addresses held on this host with their prefix lengths, lost ones included.
+    /// Returns all addresses held on this host with their containers and prefix lengths, lost ones included.
     pub fn holders(&self) -> impl Iterator<Item = (&ContainerId, Addr, u8)> {
-        self.replica.space.iter().map(|(container, addr, holding)| (container, addr, holding.prefix))
+        self.replica.allocations.iter().map(|(container, addr, holding)| (container, addr, holding.prefix))
     }
 
-    /// Sets the host's uptime, sleep included; to be called before any other method.
+    /// Sets the host's uptime, sleep included. Call this before each call of another method.
     pub fn set_uptime(&mut self, uptime: Duration, now: Instant) {
-        self.replica.clock = Clock::new(uptime.max(self.replica.clock.last()), now);
+        self.replica.clock = Clock::new(uptime.max(self.replica.clock.last_uptime()), now);
     }
 
-    /// Sets the neighbours to which bytes cost money. The lease is renewed less often with them.
+    /// Sets the neighbours that are behind metered links. The lease is renewed less often with them.
     pub fn set_metered(&mut self, metered: &BTreeSet<PeerName>) {
         self.replica.metered.clone_from(metered);
     }
 
-    /// Sets what follows from the list of a Kubernetes cluster's nodes.
+    /// Sets the lease exemptions and restrictions that follow from a Kubernetes cluster's list of nodes.
     pub fn set_listing(&mut self, listing: Listing, now: Instant) {
         self.replica.listing = listing;
-        self.work(now);
+        self.advance(now);
     }
 
-    /// Whether every peer within reach has announced the ring that we have.
+    /// Returns whether no reachable peer is known to have a ring that differs from ours.
     pub fn is_in_sync(&self) -> bool {
-        !self.replica.sync.has_suspect(|peer| self.replica.is_live(peer))
+        !self.replica.sync.has_divergent_peer(|peer| self.replica.is_live(peer))
     }
 
     /// Sets how many peers the operator named as targets.
@@ -190,33 +188,33 @@ impl Allocator {
         self.bootstrap.targets = targets;
     }
 
-    /// Sets the peers within reach, without us.
+    /// Sets the reachable peers, excluding this one.
     pub fn set_reachable(&mut self, peers: BTreeSet<PeerName>, now: Instant) {
-        let more = peers.difference(&self.replica.reachable).next().is_some();
+        let has_new_peers = peers.difference(&self.replica.reachable).next().is_some();
         self.replica.reachable = peers;
-        self.reach_changed(more, now);
+        self.handle_reachability_change(has_new_peers, now);
     }
 
-    /// A connection came up. Its barrier is closed until [`Event::Synced`].
+    /// Handles a new connection to a neighbour. Its barrier is closed until [`Event::Synced`].
     pub fn handle_connected(&mut self, neighbour: PeerName, now: Instant) {
         self.replica.sync.connect(neighbour, now);
         self.replica.forget_synced(neighbour);
-        self.settling.assume_reachable(now);
-        self.reach_changed(true, now);
+        self.settling.start_grace_period(now);
+        self.handle_reachability_change(true, now);
     }
 
-    /// A connection is gone.
+    /// Handles the loss of the connection to a neighbour.
     pub fn handle_disconnected(&mut self, neighbour: PeerName, now: Instant) {
         self.replica.sync.disconnect(neighbour);
         self.replica.forget_synced(neighbour);
-        self.reach_changed(false, now);
+        self.handle_reachability_change(false, now);
     }
 
-    /// A peer announced the digest of its ring.
+    /// Handles the ring digest that a peer announced. The peer's ring is requested if it differs from ours.
     pub fn handle_digest(&mut self, peer: PeerName, digest: Digest, now: Instant) {
         if peer != self.replica.config.us {
-            self.replica.sync.suspect(peer, digest, self.replica.digest, now);
-            self.work(now);
+            self.replica.sync.handle_digest(peer, digest, self.replica.digest, now);
+            self.advance(now);
         }
     }
 
@@ -225,271 +223,288 @@ impl Allocator {
     /// # Errors
     /// The message is malformed. It is counted, and nothing else changes.
     pub fn handle_message(&mut self, from: PeerName, bytes: &[u8], now: Instant) -> Result<(), Malformed> {
-        let done = match Message::parse(bytes, self.replica.config.pool) {
+        let result = match Message::parse(bytes, self.replica.config.pool) {
             // A peer with our own name: its state must not be mixed up with ours.
             Ok(_) if from == self.replica.config.us => Err(unknown("sender, which has our own name", 0)),
             Ok(message) => self.dispatch(from, message, now),
             Err(malformed) => Err(malformed),
         };
-        if done.is_err() {
+        if result.is_err() {
             self.malformed = self.malformed.saturating_add(1);
         }
-        self.work(now);
-        done
+        self.advance(now);
+        result
     }
 
-    /// Call this when the deadline from [`Self::poll_timeout`] is reached.
+    /// Runs the timers that are due. Call this when the deadline from [`Self::poll_timeout`] is reached.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.work(now);
+        self.advance(now);
     }
 
-    /// What the caller has to do next.
+    /// Returns the next event for the caller to handle.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.replica.poll_event()
     }
 
-    /// When to call [`Self::handle_timeout`], and what for.
+    /// Returns the time at which to call [`Self::handle_timeout`], and the reason for that deadline.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let sync = self.replica.sync.deadline(|peer| self.replica.is_live(peer));
-        let has_ring = self.replica.ring.is_some();
+        let space_requests = if self.replica.ring.is_some() { self.space_requests.deadline() } else { None };
         let timers = [
             (self.bootstrap.deadline(&self.replica, &self.pending), "make a ring"),
             (sync, "ask for a peer's ring"),
             (self.settling.deadline(), "wait for addresses to settle"),
-            (self.space_requests.deadline().filter(|_| has_ring), "ask for space again"),
+            (space_requests, "ask for space again"),
             (self.lease.deadline(&self.replica), "renew the lease"),
             (self.takeover.deadline(), "decide about a dead peer"),
             (self.quarantine_deadline(), "end a quarantine"),
-            (self.retiring.deadline(&self.replica), "give up a range that nobody needs"),
+            (self.removal.deadline(&self.replica), "give up a range that nobody needs"),
         ];
         timers.into_iter().filter_map(|(at, why)| at.map(|at| (at, why))).min_by_key(|(at, _)| *at)
     }
 
-    /// The pool.
+    /// Returns the address range that this allocator manages.
     pub const fn pool(&self) -> Subnet {
         self.replica.config.pool
     }
 
-    /// The peer to which our ring gives an address; `None` outside of the pool, or without a ring.
+    /// Returns the owner of an address according to our ring; `None` outside of the pool, or without a ring.
     pub fn owner_of(&self, addr: Addr) -> Option<PeerName> {
         self.replica.ring.as_ref()?.owner_of(addr)
     }
 
-    /// The digest of our ring, [`Digest::NONE`] without one.
+    /// Returns the digest of our ring, or [`Digest::NONE`] if there is no ring.
     pub const fn digest(&self) -> Digest {
         self.replica.digest
     }
 
     /// Does everything that has become possible, then releases the resulting events.
-    pub(crate) fn work(&mut self, now: Instant) {
+    pub(crate) fn advance(&mut self, now: Instant) {
         if let Some(ring) = self.bootstrap.seek_ring(&mut self.replica, &self.pending, now) {
             self.publish_ring(ring, now);
         }
-        if let Some(ring) = self.settling.reconcile_claims(&mut self.replica, now) {
+        if let Some(ring) = self.settling.update_claims(&mut self.replica, now) {
             self.set_ring(ring, now);
         }
-        self.settling.ask_and_answer(&mut self.replica, now);
+        self.settling.exchange_progress(&mut self.replica, now);
+
         self.step_takeover(now);
-        self.release_quarantined(now);
-        self.review_returning(now);
-        self.lease.ask_electors(&mut self.replica, &self.takeover, &self.returning, now);
-        self.serve(now);
-        self.ask(now);
-        let live = self.replica.live();
-        let questions = self.replica.sync.questions(self.replica.digest, |peer| live.contains(&peer), now);
-        for (peer, nonce) in questions {
-            let digest = self.replica.digest;
+        self.expire_quarantines(now);
+        self.prune_released(now);
+        self.lease.ask_electors(&mut self.replica, &self.takeover, &self.released, now);
+
+        self.serve_pending(now);
+        self.request_shortages(now);
+        self.request_rings(now);
+        self.open_barriers(now);
+
+        let demand = self.demand();
+        self.removal.step(&mut self.replica, demand, now);
+        self.flush();
+    }
+
+    /// Sends the ring requests that are due, to new neighbours and to peers whose ring differs from ours.
+    fn request_rings(&mut self, now: Instant) {
+        let live = self.replica.live_peers();
+        let digest = self.replica.digest;
+        for (peer, nonce) in self.replica.sync.due_requests(digest, |peer| live.contains(&peer), now) {
             self.replica.send(peer, &Message::Sync { nonce, digest });
         }
-        if !self.settling.is_waiting(&self.replica, now) && !self.settling.undecided(&self.replica, now) {
-            for peer in self.replica.sync.open() {
-                self.replica.effect(Event::Synced { peer });
-            }
+    }
+
+    /// Opens the barriers of the neighbours that have our ring, unless addresses or claims are still being settled.
+    fn open_barriers(&mut self, now: Instant) {
+        if self.settling.is_waiting(&self.replica, now) || self.settling.has_contested_claim(&self.replica, now) {
+            return;
         }
-        let demand = self.demand();
-        self.retiring.step(&mut self.replica, demand, now);
-        self.flush();
+        for peer in self.replica.sync.open() {
+            self.replica.emit(Event::Synced { peer });
+        }
     }
 
     /// Replaces our ring, and updates all that depends on it.
     fn set_ring(&mut self, ring: Ring, now: Instant) {
         self.replica.digest = ring.digest();
-        self.settling.know(self.replica.digest);
+        self.settling.record_merged(self.replica.digest);
         self.replica.ring = Some(ring);
-        self.bootstrap.end();
-        self.replica.dirty();
-        self.review_electorate(now);
-        self.settling.review_holdings(&mut self.replica, now);
+        self.bootstrap.stop();
+        self.replica.mark_dirty();
+        self.update_electorate(now);
+        self.settling.update_holdings(&mut self.replica, now);
         self.reconsider_requests(now);
         self.replica.announce();
     }
 
-    /// Adopts a ring that was made here, and sends it to every live peer.
+    /// Adopts a ring that was created or changed here, and sends it to every reachable peer.
     fn publish_ring(&mut self, ring: Ring, now: Instant) {
         self.set_ring(ring, now);
-        for peer in self.replica.live() {
+        for peer in self.replica.live_peers() {
             self.replica.send_ring(peer, 0);
         }
     }
 
-    /// Publishes the ring that a decision of the electors has made.
+    /// Publishes the ring that results from a decision of the electors.
     fn enact(&mut self, ring: Ring, now: Instant) {
-        // A peer that was taken over may be within reach. It claims what its containers hold first.
+        // A peer that was taken over may be reachable. It must first claim the addresses that its containers hold.
         self.settling.await_settling_of(&self.replica, &ring, now);
         self.publish_ring(ring, now);
     }
 
     fn step_takeover(&mut self, now: Instant) {
-        if !self.takeover.begin_look(now) {
+        if !self.takeover.start_check(now) {
             return;
         }
-        let next_silence = self.renewals.next_silence(&self.replica, now);
+        let next_takeover = self.renewals.next_takeover(&self.replica, now);
         if let Some(ring) = self.takeover.step(&mut self.replica, &self.renewals, now) {
             self.enact(ring, now);
         }
-        self.takeover.schedule(next_silence);
+        self.takeover.schedule(next_takeover);
     }
 
-    /// Tells the parts that depend on the electors that the ring was replaced or restored.
-    fn review_electorate(&mut self, now: Instant) {
+    /// Updates the parts that depend on the electors, after the ring was replaced or restored.
+    fn update_electorate(&mut self, now: Instant) {
         let Some(ring) = &self.replica.ring else {
             return;
         };
-        if self.renewals.follow_ring(&self.replica, ring, now) {
+        if self.renewals.apply_ring(&self.replica, ring, now) {
             self.lease.clear();
         }
-        if self.takeover.begin(ring.id(), ring.electorate().next_decision()) {
-            self.replica.dirty();
+        if self.takeover.start_decision(ring.id(), ring.electorate().next_decision()) {
+            self.replica.mark_dirty();
         }
         self.lease.renew_soon(&self.replica, &self.takeover, now);
     }
 
-    /// First and last address of each part of our ranges that we may use, for simulations.
+    /// Returns the first and the last address of each part of our ranges that we have a lease on. For simulations.
     pub fn usable_ranges(&self, now: Instant) -> Vec<(Addr, Addr)> {
         self.usable(now).into_iter().filter_map(Span::ends).collect()
     }
 
-    /// The parts of our ranges that we have a lease on.
+    /// Returns the parts of our ranges that we have a lease on.
     fn usable(&self, now: Instant) -> Vec<Span> {
         self.lease.usable(&self.replica, &self.takeover, now)
     }
 
-    /// Whether we have a lease on all that we own.
+    /// Returns whether we have a lease on all our ranges.
     fn is_leased(&self, now: Instant) -> bool {
         self.lease.is_leased(&self.replica, &self.takeover, now)
     }
 
-    /// Frees an address of a container; returns whether the container held it.
+    /// Frees an address of a container. Returns whether the container held it.
     fn release_address(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> bool {
-        let holding = self.replica.space.get(container, addr);
-        if !self.replica.space.free(container, addr) {
+        let holding = self.replica.allocations.get(container, addr);
+        if !self.replica.allocations.free(container, addr) {
             return false;
         }
-        if holding.is_some_and(|holding| holding.hold == Hold::Settled) {
-            self.returning.remember(addr);
-            self.review_returning(now);
+        if holding.is_some_and(|holding| holding.hold == HoldStatus::Settled) {
+            self.released.remember(addr);
+            self.prune_released(now);
         }
         true
     }
 
-    fn review_returning(&mut self, now: Instant) {
-        self.returning.review(&self.replica, || self.lease.usable(&self.replica, &self.takeover, now), now);
+    fn prune_released(&mut self, now: Instant) {
+        self.released.prune(&self.replica, || self.lease.usable(&self.replica, &self.takeover, now), now);
     }
 
     /// Asks the other peers at once whether the pool may be removed.
-    pub(crate) fn retire_now(&mut self, now: Instant) {
-        self.retiring.order();
-        self.work(now);
+    pub(crate) fn request_removal(&mut self, now: Instant) {
+        self.removal.request_now();
+        self.advance(now);
     }
 
-    /// When the peers agreed to remove the pool, unless it is needed again.
-    pub(crate) fn gone_since(&self) -> Option<Instant> {
-        self.retiring.gone_since(&self.replica, self.demand())
+    /// Returns the time at which the peers agreed to remove the pool, unless it is needed again.
+    pub(crate) fn removal_agreed_at(&self) -> Option<Instant> {
+        self.removal.removal_agreed_at(&self.replica, self.demand())
     }
 
-    fn demand(&self) -> Demand {
-        Demand { has_requests: !self.pending.is_empty(), has_returning: !self.returning.is_empty() }
+    fn demand(&self) -> PoolDemand {
+        PoolDemand { has_requests: !self.pending.is_empty(), has_released_addresses: !self.released.is_empty() }
     }
 
-    fn reach_changed(&mut self, more: bool, now: Instant) {
+    fn handle_reachability_change(&mut self, has_new_peers: bool, now: Instant) {
         self.reconsider_requests(now);
-        if more {
+        if has_new_peers {
             self.bootstrap.hurry(&mut self.replica.rng, now);
             self.settling.hurry(now);
         }
-        self.work(now);
+        self.advance(now);
     }
 
-    fn release_quarantined(&mut self, now: Instant) {
-        if self.replica.space.quarantines.expire(self.replica.clock.uptime(now)) {
-            self.replica.dirty();
+    fn expire_quarantines(&mut self, now: Instant) {
+        if self.replica.allocations.quarantines.expire(self.replica.clock.uptime(now)) {
+            self.replica.mark_dirty();
         }
     }
 
     fn quarantine_deadline(&self) -> Option<Instant> {
-        self.replica.space.quarantines.next().map(|uptime| self.replica.clock.instant(uptime))
+        self.replica.allocations.quarantines.next_expiry().map(|uptime| self.replica.clock.instant(uptime))
     }
 
     fn reconsider_requests(&mut self, now: Instant) {
-        let live = self.replica.live();
+        let live = self.replica.live_peers();
         if let Some(ring) = &self.replica.ring {
             self.space_requests.reconsider(ring, |peer| live.contains(&peer), now);
         }
     }
 
+    /// Releases the queued events, preceded by the state to save if that has changed.
     pub(crate) fn flush(&mut self) {
-        let changed = self.replica.is_dirty().then(|| self.saved());
+        let changed = if self.replica.is_dirty() { Some(self.saved()) } else { None };
         self.replica.flush(changed);
     }
 
-    /// Takes over the ranges of a peer that is gone for good, and removes it from the electors. Returns how
-    /// many addresses those are. Does nothing if the peer is within reach, or is this one.
+    /// Takes over the ranges of a peer that is gone for good, and removes it from the electors. Returns the number of
+    /// addresses taken over. Does nothing if the peer is reachable, or is this one.
     pub fn take_over(&mut self, peer: PeerName, now: Instant) -> u128 {
-        let Some(mut ring) = self.replica.ring.clone().filter(|_| !self.replica.is_live(peer)) else {
-            return 0;
-        };
-        if peer == self.replica.config.us {
+        if peer == self.replica.config.us || self.replica.is_live(peer) {
             return 0;
         }
-        let taken = ring.take_over(peer, self.replica.config.us, Takeover::Stranger);
+        let Some(mut ring) = self.replica.ring.clone() else {
+            return 0;
+        };
+
+        let taken = ring.take_over(peer, self.replica.config.us, Takeover::Operator);
         ring.mark_removed(peer, self.replica.config.us);
         if ring.digest() != self.replica.digest {
             self.set_ring(ring, now);
-            self.work(now);
+            self.advance(now);
         }
         taken
     }
 
-    /// Hands all our ranges to a peer within reach, and ends all requests and holdings in the pool. If possible, that
-    /// peer is not `ephemeral` and owns some ranges already. Returns the new owner. `None` if no peer is within reach
-    /// or we own nothing; then nothing has changed.
+    /// Hands all our ranges to a reachable peer, cancels all requests and drops all holdings in the pool. A new owner
+    /// is preferred that is not `ephemeral` and owns ranges already. Returns the new owner, or `None`, with nothing
+    /// changed, if no peer is reachable or we own nothing.
     pub fn hand_over(&mut self, ephemeral: &BTreeSet<PeerName>, now: Instant) -> Option<PeerName> {
         let mut ring = self.replica.ring.clone()?;
-        let live = self.replica.live();
+        let live = self.replica.live_peers();
         let live_owners = ring.entries().values().map(|entry| entry.owner).filter(|owner| live.contains(owner));
         let new_owner = live_owners.chain(live.iter().copied()).min_by_key(|peer| ephemeral.contains(peer))?;
         if ring.take_over(self.replica.config.us, new_owner, Takeover::Owner) == 0 {
             return None;
         }
         ring.mark_removed(self.replica.config.us, new_owner);
-        self.replica.space.clear();
-        self.answer_all(|_| true, &RequestError::HandedOver);
+
+        self.replica.allocations.clear();
+        self.fail_pending(|_| true, &RequestError::HandedOver);
         self.set_ring(ring, now);
+
         // We may be gone before the new owner can ask for the ring, so the neighbours get it too.
         let recipients: BTreeSet<_> = self.replica.sync.neighbours().chain([new_owner]).collect();
         for peer in recipients {
             self.replica.send_ring(peer, 0);
         }
-        self.work(now);
+        self.advance(now);
         Some(new_owner)
     }
 
-    /// The state to save.
+    /// Returns a snapshot of the state that must be saved.
     pub(crate) fn saved(&self) -> Saved {
-        let allocations = self.replica.space.iter().map(|(container, addr, holding)| {
+        let allocations = self.replica.allocations.iter().map(|(container, addr, holding)| {
             let conflict = match holding.hold {
-                Hold::Settled | Hold::Unsettled => None,
-                Hold::Conflict(peer) => Some(peer),
+                HoldStatus::Settled | HoldStatus::Unsettled => None,
+                HoldStatus::Conflict(peer) => Some(peer),
             };
             Allocation { container: container.clone(), addr, prefix: holding.prefix, conflict }
         });
@@ -500,21 +515,21 @@ impl Allocator {
             allocations: allocations.collect(),
             acceptor: self.bootstrap.election.acceptor.clone(),
             votes: self.takeover.votes().clone(),
-            quarantines: self.replica.space.quarantines.saved(self.replica.clock.last()),
+            quarantines: self.replica.allocations.quarantines.saved(self.replica.clock.last_uptime()),
         }
     }
 
     /// Restores a saved state into a new allocator.
     fn load(&mut self, saved: Saved, now: Instant) -> Result<(), LoadError> {
-        let (us, pool) = (self.replica.config.us, self.replica.config.pool);
+        let us = self.replica.config.us;
+        let pool = self.replica.config.pool;
         if saved.us != us {
-            let saved = saved.us;
-            return Err(LoadError::OtherPeer { saved, us });
+            return Err(LoadError::OtherPeer { saved: saved.us, us });
         }
         if saved.pool != pool {
-            let saved = saved.pool;
-            return Err(LoadError::OtherPool { saved, pool });
+            return Err(LoadError::OtherPool { saved: saved.pool, pool });
         }
+
         for allocation in saved.allocations {
             self.load_allocation(allocation)?;
         }
@@ -522,16 +537,18 @@ impl Allocator {
         if self.replica.config.rules.is_enforced(Rule::Votes) {
             self.takeover = TakeoverConsensus::new(saved.votes);
         }
-        self.replica.space.quarantines = Quarantines::load(saved.quarantines, self.replica.clock.uptime(now));
+        self.replica.allocations.quarantines = Quarantines::load(saved.quarantines, self.replica.clock.uptime(now));
+
         if let Some(ring) = saved.ring {
             let ring = Ring::from_parts(pool, ring)?;
             self.replica.digest = ring.digest();
             self.replica.ring = Some(ring);
-            self.review_electorate(now);
-            self.settling.review_holdings(&mut self.replica, now);
+            self.update_electorate(now);
+            self.settling.update_holdings(&mut self.replica, now);
             self.replica.announce();
         }
-        self.returning.begin(now);
+
+        self.released.start_restart_window(now);
         self.flush();
         Ok(())
     }
@@ -542,7 +559,7 @@ impl Allocator {
         let pool = self.replica.config.pool;
         let held: Vec<_> = other
             .replica
-            .space
+            .allocations
             .iter()
             .filter(|(_, addr, _)| pool.contains(*addr))
             .map(|(container, addr, holding)| (container.clone(), addr, holding))
@@ -550,46 +567,49 @@ impl Allocator {
         if held.is_empty() {
             return;
         }
+
         for (container, addr, holding) in held {
             // Two containers may have the same address outside of all pools; the first one keeps it.
-            if self.replica.space.holder(addr).is_none_or(|by| *by == container) {
+            if self.replica.allocations.holder(addr).is_none_or(|holder| *holder == container) {
                 let hold = match holding.hold {
-                    Hold::Settled | Hold::Unsettled => Hold::Settled,
-                    lost @ Hold::Conflict(_) => lost,
+                    HoldStatus::Settled | HoldStatus::Unsettled => HoldStatus::Settled,
+                    lost @ HoldStatus::Conflict(_) => lost,
                 };
-                other.replica.space.free(&container, addr);
-                self.replica.space.hold(&container, addr, Holding { hold, ..holding });
+                other.replica.allocations.free(&container, addr);
+                self.replica.allocations.hold(&container, addr, Holding { hold, ..holding });
             }
         }
-        self.replica.dirty();
-        self.settling.review_holdings(&mut self.replica, now);
-        self.work(now);
-        other.replica.dirty();
-        other.work(now);
+
+        self.replica.mark_dirty();
+        self.settling.update_holdings(&mut self.replica, now);
+        self.advance(now);
+        other.replica.mark_dirty();
+        other.advance(now);
     }
 
     fn load_allocation(&mut self, allocation: Allocation) -> Result<(), LoadError> {
         let Allocation { container, addr, prefix, conflict } = allocation;
-        let twice = self.replica.space.holder(addr).is_some() || self.replica.space.get(&container, addr).is_some();
-        if twice || Subnet::containing(addr, prefix).is_none() {
+        let is_duplicate =
+            self.replica.allocations.holder(addr).is_some() || self.replica.allocations.get(&container, addr).is_some();
+        if is_duplicate || Subnet::containing(addr, prefix).is_none() {
             return Err(LoadError::Allocation { addr });
         }
-        let hold = conflict.map_or(Hold::Settled, Hold::Conflict);
-        self.replica.space.hold(&container, addr, Holding { prefix, hold });
+        let hold = conflict.map_or(HoldStatus::Settled, HoldStatus::Conflict);
+        self.replica.allocations.hold(&container, addr, Holding { prefix, hold });
         if let Some(holder) = conflict {
-            self.replica.effect(Event::Conflict { container, addr, holder });
+            self.replica.emit(Event::Conflict { container, addr, holder });
         }
         Ok(())
     }
 }
 
-/// Checks a configuration.
+/// Checks that the pool, the default subnet and the seed list of a configuration are usable.
 fn check_config(config: &Config) -> Result<(), LoadError> {
     let pool = config.pool;
     let subnet = config.default_subnet;
-    // An earlier release may have made such a pool. Taking part in it does no harm.
-    let why = pool.unfit().filter(|why| *why != Unfit::Reserved);
-    if let Some(why) = why {
+    // A pool in a reserved range is tolerated: an earlier release may have created it, and taking part in it does no
+    // harm.
+    if let Some(why) = pool.unfit().filter(|why| *why != Unfit::Reserved) {
         return Err(LoadError::Unfit { pool, why });
     }
     if subnet.size() < Subnet::MIN_SUBNET || !subnet.overlaps(pool) {

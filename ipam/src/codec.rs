@@ -1,4 +1,4 @@
-//! How the fields of messages and of the saved state are written and read, each type in one place.
+//! The binary encoding of the fields of messages and of the saved state, with each type in one place.
 //!
 //! An address has the length of its family, which is the pool's family unless another one is written in front.
 
@@ -10,11 +10,11 @@ use weft_wire::{Malformed, PeerName};
 use crate::addr::{Addr, Subnet};
 use crate::digest::Digest;
 
-/// A type that fields can have. What is written is read back as the same value.
+/// A type that can be a field of a message or of the saved state. Reading a written value yields the same value.
 pub(crate) trait Field: Sized {
     fn write(&self, w: &mut Writer);
 
-    /// Reads one; errors call it `what`.
+    /// Reads one value. `what` is the name of the field in errors.
     fn read(input: &mut Input<'_>, what: &'static str) -> Result<Self, Malformed>;
 }
 
@@ -36,9 +36,9 @@ impl Input<'_> {
         limit: usize,
         what: &'static str,
     ) -> Result<L, Malformed> {
-        let value = usize::try_from(self.bytes.u32(what)?).unwrap_or(usize::MAX);
-        Malformed::check_len(what, value, limit)?;
-        (0..value).map(|_| self.read(what)).collect()
+        let len = usize::try_from(self.bytes.u32(what)?).unwrap_or(usize::MAX);
+        Malformed::check_len(what, len, limit)?;
+        (0..len).map(|_| self.read(what)).collect()
     }
 }
 
@@ -49,10 +49,12 @@ pub(crate) fn write_list<'a, T: Field + 'a>(
 ) {
     let list = list.into_iter();
     w.u32(u32::try_from(list.len()).unwrap_or(u32::MAX));
-    list.for_each(|item| item.write(w));
+    for item in list {
+        item.write(w);
+    }
 }
 
-/// Structs that are written as their fields, in the order given here.
+/// Implements [`Field`] for structs that are encoded as their fields, in the given order.
 macro_rules! fields {
     ($($type:ty { $($field:ident),* })*) => { $(
         impl $crate::codec::Field for $type {
@@ -71,7 +73,7 @@ macro_rules! fields {
 }
 pub(crate) use fields;
 
-/// An enum that is written as the number of its variant and that one's fields.
+/// Implements [`Field`] for an enum that is encoded as the number of its variant, followed by the variant's fields.
 macro_rules! variants {
     ($type:ty, $what:literal, $($number:literal $variant:ident { $($field:ident),* })*) => {
         impl $crate::codec::Field for $type {
@@ -98,7 +100,8 @@ macro_rules! variants {
 }
 pub(crate) use variants;
 
-macro_rules! plain {
+/// Implements [`Field`] for types that `Reader` and `Writer` have a method for.
+macro_rules! primitives {
     ($($type:ty: $method:ident),*) => { $(
         impl Field for $type {
             fn write(&self, w: &mut Writer) {
@@ -111,7 +114,7 @@ macro_rules! plain {
         }
     )* };
 }
-plain!(bool: bool, u8: u8, u32: u32, u64: u64, u128: u128, PeerName: peer);
+primitives!(bool: bool, u8: u8, u32: u32, u64: u64, u128: u128, PeerName: peer);
 
 impl<T: Field> Field for Option<T> {
     fn write(&self, w: &mut Writer) {
@@ -123,7 +126,10 @@ impl<T: Field> Field for Option<T> {
 
     fn read(input: &mut Input<'_>, what: &'static str) -> Result<Self, Malformed> {
         let is_some = input.bytes.bool(what)?;
-        is_some.then(|| input.read(what)).transpose()
+        if !is_some {
+            return Ok(None);
+        }
+        input.read(what).map(Some)
     }
 }
 
@@ -187,8 +193,11 @@ impl Field for Subnet {
 
 fn read_addr(r: &mut Reader<'_>, is_ipv6: bool, what: &'static str) -> Result<Addr, Malformed> {
     let addr = if is_ipv6 { Addr::from_bits(r.u128(what)?) } else { Ipv4Addr::from_bits(r.u32(what)?).into() };
-    // An IPv4 address in the long form would be written in the short one.
-    (addr.is_ipv6() == is_ipv6).then_some(addr).ok_or_else(|| unexpected(what, addr))
+    // An IPv4 address in the 16-byte form is refused, because it would be written back in the 4-byte form.
+    if addr.is_ipv6() != is_ipv6 {
+        return Err(unexpected(what, addr));
+    }
+    Ok(addr)
 }
 
 /// Writes an address and the prefix length of its subnet, with the family in front.
@@ -207,7 +216,7 @@ pub(crate) fn read_with_family(r: &mut Reader<'_>, what: &'static str) -> Result
     Ok((read_addr(r, is_ipv6, what)?, r.u8(what)?))
 }
 
-/// Reads a pool, which has its family in front: that of all addresses behind it.
+/// Reads a pool with its address family in front. All later addresses have that family.
 pub(crate) fn read_pool(r: &mut Reader<'_>) -> Result<Subnet, Malformed> {
     let what = "address pool";
     let (first, prefix) = read_with_family(r, what)?;
@@ -218,7 +227,7 @@ pub(crate) const fn unknown(what: &'static str, value: u64) -> Malformed {
     Malformed::Unknown { what, value }
 }
 
-/// An address that is invalid in its position. The error holds its last 64 bits, which identify it.
+/// Returns the error for an address that is invalid in its position. The error holds the address's last 64 bits.
 pub(crate) fn unexpected(what: &'static str, addr: Addr) -> Malformed {
     let [.., a, b, c, d, e, f, g, h] = addr.to_bits().to_be_bytes();
     unknown(what, u64::from_be_bytes([a, b, c, d, e, f, g, h]))

@@ -1,4 +1,4 @@
-//! What the peers agree on: the founders of the first ring, and who takes over the ranges of dead peers.
+//! The values that peers agree on by consensus: the founders of the first ring, and the takeovers of dead peers.
 
 use std::collections::BTreeSet;
 
@@ -9,18 +9,19 @@ use crate::addr::{Addr, Span};
 use crate::digest::Digest;
 use crate::ring::MAX_EPOCHS;
 
-/// The most peers one decision takes over.
-pub(crate) const MAX_TAKEN: usize = 256;
-/// The most ranges that one decision takes over; the next one takes the rest.
-pub(crate) const MAX_SPANS: usize = MAX_EPOCHS / 4;
+/// The maximum number of peers that one decision takes over. It bounds the size of a decision's messages.
+pub(crate) const MAX_PEERS_PER_TAKEOVER: usize = 256;
+/// The maximum number of ranges that one decision takes over, so that it adds at most a quarter of [`MAX_EPOCHS`]. The
+/// next decision takes the rest.
+pub(crate) const MAX_RANGES_PER_TAKEOVER: usize = MAX_EPOCHS / 4;
 
-/// What the first ring is made of, as the peers agree on it.
+/// The id and the founders of the first ring, as chosen by consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Decree {
     /// The random part of the ring's id.
     pub bits: Digest,
-    /// Who gets a part of the pool.
+    /// The peers that get a part of the pool.
     pub founders: BTreeSet<PeerName>,
 }
 
@@ -30,11 +31,11 @@ pub struct Decree {
 pub struct Decision {
     /// The peers that are taken over; they stop being electors.
     pub taken: BTreeSet<PeerName>,
-    /// Who gets their ranges.
+    /// The peer that receives the ranges that are taken over.
     pub new_owner: PeerName,
-    /// The electors from then on.
+    /// The electors after this decision.
     pub electors: BTreeSet<PeerName>,
-    /// First and last address of each range that is taken over, in order.
+    /// The first and the last address of each range that is taken over, in order.
     pub spans: Vec<(Addr, Addr)>,
 }
 
@@ -43,10 +44,11 @@ impl Decision {
         self.spans.iter().map(|(first, last)| Span::between(*first, *last)).collect()
     }
 
-    /// Whether it takes over a peer, or part of what that peer owns.
+    /// Returns whether the decision takes over `peer`, or any part of the ranges in `owned`.
     pub(crate) fn concerns(&self, peer: PeerName, owned: &[Span]) -> bool {
-        let ranges = self.ranges();
-        let meets = |span: &Span| ranges.iter().any(|r| r.overlaps(*span));
-        self.taken.contains(&peer) || owned.iter().any(meets)
+        if self.taken.contains(&peer) {
+            return true;
+        }
+        self.ranges().iter().any(|range| owned.iter().any(|span| span.overlaps(*range)))
     }
 }

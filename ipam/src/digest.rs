@@ -15,15 +15,15 @@ use crate::addr::Addr;
 pub struct Digest(pub(crate) u128);
 
 impl Digest {
-    /// The digest of having no ring.
+    /// The digest that stands for a peer without a ring.
     pub const NONE: Self = Self(0);
 
-    /// From bytes in wire order.
+    /// Creates a digest from its bytes in wire order.
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(u128::from_be_bytes(bytes))
     }
 
-    /// Bytes in wire order.
+    /// Returns the digest's bytes in wire order.
     pub const fn to_bytes(self) -> [u8; 16] {
         self.0.to_be_bytes()
     }
@@ -35,7 +35,7 @@ impl fmt::Display for Digest {
     }
 }
 
-/// A text that is not a digest.
+/// The error for a text that is not a valid ring digest.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{0:?} is not a ring digest of 32 hex digits")]
 pub struct ParseDigestError(pub(crate) String);
@@ -44,23 +44,27 @@ impl FromStr for Digest {
     type Err = ParseDigestError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let hex = text.len() == 32 && text.bytes().all(|c| c.is_ascii_hexdigit());
-        u128::from_str_radix(text, 16).ok().filter(|_| hex).map(Self).ok_or_else(|| ParseDigestError(text.to_owned()))
+        // `from_str_radix` alone would accept a sign and fewer digits.
+        let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        match u128::from_str_radix(text, 16) {
+            Ok(bits) if is_hex => Ok(Self(bits)),
+            Ok(_) | Err(_) => Err(ParseDigestError(text.to_owned())),
+        }
     }
 }
 
-/// FNV-1a, 128 bits.
+/// An incremental FNV-1a hasher with 128 bits.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Fnv(u128);
 
 impl Fnv {
     pub(crate) const fn new() -> Self {
-        Self(OFFSET)
+        Self(FNV_OFFSET_BASIS)
     }
 
     pub(crate) fn write(mut self, bytes: &[u8]) -> Self {
         for byte in bytes {
-            self.0 = (self.0 ^ u128::from(*byte)).wrapping_mul(PRIME);
+            self.0 = (self.0 ^ u128::from(*byte)).wrapping_mul(FNV_PRIME);
         }
         self
     }
@@ -79,23 +83,23 @@ impl Fnv {
 }
 
 // The constants of the FNV specification for 128 bits.
-const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
-const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
+const FNV_OFFSET_BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
+const FNV_PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_is_the_published_one() {
+    fn fnv_matches_the_published_test_vectors() {
         // Known values of FNV-1a 128.
-        assert_eq!(Fnv::new().finish(), OFFSET);
+        assert_eq!(Fnv::new().finish(), FNV_OFFSET_BASIS);
         let a = Fnv::new().write(b"a").finish();
         assert_eq!(a, 0xd228_cb69_6f1a_8caf_7891_2b70_4e4a_8964);
     }
 
     #[test]
-    fn a_digest_is_read_back_from_text_and_bytes() {
+    fn a_digest_round_trips_through_text_and_bytes() {
         let digest = Digest(Fnv::new().write(b"ring").finish());
         assert_eq!(digest.to_string().parse(), Ok(digest));
         assert_eq!(Digest::from_bytes(digest.to_bytes()), digest);

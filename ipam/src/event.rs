@@ -14,18 +14,18 @@ use crate::state::Saved;
 /// The settings of an allocator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// Who we are.
+    /// The name of this peer.
     pub us: PeerName,
-    /// The pool; the same on every peer.
+    /// The address range to allocate from. It must be the same on every peer.
     pub pool: Subnet,
     /// The subnet for requests that name none.
     pub default_subnet: Subnet,
-    /// How the first ring is made.
+    /// The method by which the first ring is created.
     pub init: Init,
-    /// How many peers the operator named as targets.
+    /// The number of peers that the operator named as targets.
     pub targets: usize,
-    /// Whether another system gives out addresses of the pool too. If so, addresses are given out, here and to
-    /// other peers, only if they are requested one by one or from a subnet smaller than the default one.
+    /// True if another system gives out addresses of the pool too. Addresses are then given out, here and to other
+    /// peers, only if they are claimed individually or requested from a subnet smaller than the default one.
     pub shared: bool,
     /// The durations of leases and takeovers; the same on every peer.
     pub times: Times,
@@ -35,61 +35,61 @@ pub struct Config {
     pub uptime: Duration,
 }
 
-/// What the caller has to do, in the order of the events.
+/// An action or notification for the allocator's caller, which must handle the events in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "few are alive at a time, and the caller takes each apart at once")]
 pub enum Event {
-    /// Save this before doing anything that follows.
+    /// The state to save to disk before any later event is handled.
     Persist(Saved),
-    /// Send these bytes to another peer's allocator. They may get lost.
+    /// A message to send to another peer's allocator. Delivery need not be reliable.
     Send {
-        /// The peer.
+        /// The peer to send the message to.
         to: PeerName,
-        /// The argument for its `handle_message`.
+        /// The encoded message, for the recipient's `handle_message`.
         bytes: Vec<u8>,
     },
-    /// The only answer to a request.
+    /// The answer to a request. Each request is answered at most once.
     Answer {
-        /// The request.
+        /// The id that the caller gave the request.
         id: RequestId,
-        /// The address, or why there is none.
+        /// The outcome of the request, or the reason why it failed.
         result: Result<Answer, RequestError>,
     },
-    /// Publish this digest of our ring, so that others see whether theirs differs.
+    /// The digest of our ring, to be gossiped so that other peers see whether their ring differs.
     Announce {
         /// The pool of the ring.
         pool: Subnet,
-        /// The digest.
+        /// The current digest of the ring.
         digest: Digest,
     },
     /// This peer has joined a pool.
     Joined(Subnet),
-    /// The pool was removed: withdraw its digest and delete its saved state.
+    /// A pool was removed. The caller withdraws its digest and deletes its saved state.
     Forget(Subnet),
-    /// The barrier of this neighbour is open: as far as addresses are concerned, frames may flow.
+    /// The barrier of a neighbour has opened: as far as addresses are concerned, frames may flow.
     Synced {
-        /// The neighbour.
+        /// The neighbour whose barrier has opened.
         peer: PeerName,
     },
     /// A container lost its address to another peer and must stop using it.
     Conflict {
-        /// The container.
+        /// The container that lost the address.
         container: ContainerId,
-        /// The address.
+        /// The address that was lost.
         addr: Addr,
-        /// The peer that has it.
+        /// The peer that keeps the address.
         holder: PeerName,
     },
 }
 
-/// How the first ring is made.
+/// The method by which the first ring is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Init {
-    /// By consensus of this many peers. Without a number: of this host and its targets, or of this host and the
-    /// voting peers within reach if those are more.
+    /// The ring is created by consensus in a cluster of the given size. Without a size, the cluster is this host and
+    /// its targets, or this host and the reachable voting peers if those are more.
     Consensus(Option<usize>),
-    /// At once, from these names, the same on every peer.
+    /// The ring is created at once from a list of peer names, which must be the same on every peer.
     Seed(Vec<PeerName>),
-    /// By other peers: this one is an observer.
+    /// This peer only observes: other peers create the ring.
     Observer,
 }

@@ -1,28 +1,28 @@
 //! The durations of leases and takeovers, the clock that measures them, and the safety rules.
 //!
-//! Each safety rule has a name here, and a test can switch it off. The simulation must fail then; if it does
-//! not, it checks nothing. Routers keep all rules.
+//! Each safety rule has a name here, and a test can switch it off. The simulation must then fail, which proves that it
+//! checks the rule. Routers enforce all rules.
 
 use std::time::{Duration, Instant};
 
 /// The durations of leases and takeovers; see `docs/internals/ipam-protocol.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Times {
-    /// How often an owner renews its lease.
+    /// The interval at which an owner renews its lease.
     pub ack: Duration,
-    /// How long an acknowledgement lasts.
+    /// The lifetime of an elector's acknowledgement.
     pub lease: Duration,
-    /// How long a peer must have been silent before an elector votes to take it over.
+    /// The time for which a peer must have been silent before an elector votes to take it over.
     pub takeover: Duration,
-    /// How long a quarantine lasts.
+    /// The time for which a dead peer's addresses stay reserved for it after a takeover.
     pub quarantine: Duration,
-    /// How long a peer must have renewed its lease before it can become an elector.
+    /// The time for which a peer must have renewed its lease before it can become an elector.
     pub probation: Duration,
 }
 
 impl Times {
-    /// The durations that routers use. A takeover waits for two leases: `docs/internals/ipam-protocol.md` says how far clocks may
-    /// differ.
+    /// The durations that routers use. A takeover waits for two lease lifetimes, so that the rates of clocks may differ
+    /// by up to a factor of two; see `docs/internals/ipam-protocol.md`.
     pub const DEFAULT: Self = Self {
         ack: Duration::from_secs(10),
         lease: Duration::from_secs(12 * 3600),
@@ -36,39 +36,39 @@ weft_wire::labelled! {
     /// A safety rule, by its name on the command line of the simulation.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum Rule {
-        /// A peer uses only what a blocking set has acknowledged recently.
+        /// A peer uses only the ranges that a blocking set of electors has acknowledged recently.
         Lease = "lease",
-        /// An acknowledgement counts only for what the peer owned when it asked.
+        /// An acknowledgement is valid only for the ranges that the peer owned when it requested the renewal.
         Knowledge = "knowledge",
         /// An elector votes to take a peer over only after the peer has been silent for long enough.
         TakeoverAge = "takeover-age",
         /// A decision needs a majority of the electors.
         ElectorQuorum = "elector-quorum",
-        /// An elector that voted for a takeover no longer acknowledges what it takes.
+        /// An elector that voted for a takeover no longer acknowledges the ranges that are being taken over.
         Refusal = "refusal",
         /// An elector that voted for a change of the electors acknowledges nobody until it knows the
         /// outcome.
         Outcome = "outcome",
-        /// A takeover voids what the dead peer granted without the electors knowing.
+        /// A takeover voids the grants that the dead peer made without the electors' knowledge.
         Epoch = "epoch",
-        /// The silence of all peers is counted anew when an elector starts or the electors change.
+        /// The silence timers of all peers restart when an elector starts or the electors change.
         Recount = "recount",
         /// An elector remembers its votes after a restart.
         Votes = "votes",
     }
 }
 
-/// The rules that are kept: all, or all but one in a test.
+/// The safety rules that are enforced: all of them, or all but one in a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Rules {
     broken: Option<Rule>,
 }
 
 impl Rules {
-    /// Every rule is kept.
+    /// The set in which every safety rule is enforced.
     pub const KEPT: Self = Self { broken: None };
 
-    /// All but this one, for a simulation that must fail.
+    /// Returns all safety rules except `rule`, for a simulation that must fail.
     pub const fn breaking(rule: Rule) -> Self {
         Self { broken: Some(rule) }
     }
@@ -90,23 +90,23 @@ impl Clock {
         Self { uptime, at }
     }
 
-    /// The uptime at an instant. Instants stand still while the host sleeps, so the caller reads the uptime
-    /// again before each call.
+    /// Returns the uptime at an instant. An `Instant` does not advance while the host sleeps, so the allocator's caller
+    /// supplies the uptime again before each call.
     pub(crate) fn uptime(&self, now: Instant) -> Duration {
         self.uptime + now.saturating_duration_since(self.at)
     }
 
-    /// The uptime when the clock was read last.
-    pub(crate) const fn last(&self) -> Duration {
+    /// Returns the uptime at the last reading of the clock.
+    pub(crate) const fn last_uptime(&self) -> Duration {
         self.uptime
     }
 
-    /// When the clock was read last.
+    /// Returns the instant of the last reading of the clock.
     pub(crate) const fn read_at(&self) -> Instant {
         self.at
     }
 
-    /// The instant at which the uptime has this value; the last reading if that is past.
+    /// Returns the instant at which the host reaches an uptime, or the instant of the last reading if it already has.
     pub(crate) fn instant(&self, uptime: Duration) -> Instant {
         self.at + uptime.saturating_sub(self.uptime)
     }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clocks_may_differ_by_a_factor_of_two() {
+    fn the_default_takeover_delay_is_at_least_twice_the_lease_lifetime() {
         assert!(Times::DEFAULT.takeover >= 2 * Times::DEFAULT.lease);
     }
 }

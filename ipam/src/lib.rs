@@ -5,11 +5,10 @@
 //! containers, so no two peers ever give out the same one. A peer that has none left asks an owner to *grant*
 //! it a part. A container can also *claim* one particular address, such as one that it holds already.
 //!
-//! Every peer has the whole ring and merges those of the others into it. The ring is a CRDT, so the order, loss
-//! and repetition of messages do not matter. Rings that were made independently never merge: the one with the
-//! smaller [`RingId`] survives, and peers that had another one claim the addresses of their containers in it. A
-//! *barrier* keeps frames off a new connection until both ends have the same ring and have settled their
-//! addresses.
+//! Every peer has the whole ring and merges the other peers' copies into it. The ring is a CRDT, so the order, loss and
+//! repetition of messages do not matter. Rings that were created independently never merge: the one with the smaller
+//! [`RingId`] wins, and peers that had another one claim the addresses of their containers in it. A *barrier* keeps
+//! frames off a new connection until both ends have the same ring and have settled their addresses.
 //!
 //! Each module uses only those further down:
 //!
@@ -18,16 +17,17 @@
 //!   allocator                                      one pool; inside of it:
 //!     allocate, exchange, status                     requests for addresses, messages of other peers, the status
 //!     bootstrap, reconcile                           the first ring, claiming addresses after rings met
-//!     lease, takeover, renewals                      who is dead, and who gets its space
-//!     reuse_without_lease, retire                    after a restart, the end of a pool
+//!     lease, takeover, renewals                      detecting dead peers and reassigning their ranges
+//!     reuse_without_lease, pool_removal              reusing addresses after a restart, removing an unused pool
 //!     replica                                        the ring and the addresses that these parts work on
-//!   event, requests                                what goes in and out
-//!   state                                          what survives a restart
-//!   allocations, quarantine, space_requests        which addresses are free, who holds which, who has space
+//!   event, requests, node_listing                  the inputs and outputs
+//!   state                                          the saved state
+//!   allocations, quarantine, space_requests        held and free addresses, requests to other peers for more
+//!   address_reuse                                  the order and the timer for reusing freed addresses
 //!   message                                        the messages between allocators
-//!   codec                                          how each type is written into messages and the state
-//!   decision, ring                                 what the peers agree on, and the ring
-//!   paxos, sync, lease_rules, digest, addr         agreement, barriers and pulling rings, clocks
+//!   codec                                          the encoding of each type in messages and the state
+//!   decision, ring                                 the values that peers agree on, and the ring
+//!   paxos, sync, lease_rules, digest, addr         consensus, barriers and fetching rings, lease times
 //! ```
 //!
 //! [`Allocator`] is the state machine of one pool, [`Pools`] that of all. Neither has a clock, sockets or
@@ -35,6 +35,7 @@
 #![forbid(unsafe_code)]
 
 mod addr;
+mod address_reuse;
 mod allocations;
 mod allocator;
 mod codec;
@@ -42,8 +43,8 @@ mod decision;
 mod digest;
 mod event;
 mod lease_rules;
-mod listing;
 mod message;
+mod node_listing;
 mod paxos;
 mod pools;
 mod quarantine;
@@ -56,13 +57,13 @@ mod sync;
 pub use addr::{Addr, Subnet, SubnetError, Unfit};
 pub use allocator::Allocator;
 pub use allocator::lease::HandedLease;
-pub use allocator::status::WaitsFor;
+pub use allocator::status::WaitReason;
 pub use allocator::status::{Conflict, Elector, Owner, PendingRequest, PendingTakeover, State, Status, Unsettled};
 pub use decision::{Decision, Decree};
 pub use digest::{Digest, ParseDigestError};
 pub use event::{Config, Event, Init};
 pub use lease_rules::{Rule, Rules, Times};
-pub use listing::Listing;
+pub use node_listing::Listing;
 pub use paxos::{Acceptor, Ballot};
 pub use pools::{AddPoolError, MAX_CONFLICTING, MAX_POOLS, Pools, PoolsConfig};
 pub use quarantine::Quarantine;

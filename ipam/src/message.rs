@@ -27,61 +27,61 @@ use crate::ring::{MAX_FOUNDERS, Ring, RingId};
 
 pub(crate) use electors::{ElectorMessage, RenewLease};
 
-/// The most addresses in one message.
-pub(crate) const MAX_ADDRS: usize = 4_096;
-/// Version 2 had only IPv4, and no family in its header.
+/// The maximum number of addresses in one message: 64 KiB of IPv6 addresses.
+pub(crate) const MAX_ADDRS_PER_MESSAGE: usize = 4_096;
+/// The version of the message format. Messages of any other version are refused.
 const VERSION: u8 = 3;
 
 /// A message between allocators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Message {
-    /// Is this the digest of your ring? The answer is `Same` or `Ring`, with the same nonce.
+    /// Requests the recipient's ring unless it has this digest. The reply is `Same` or `Ring`, with the same nonce.
     Sync { nonce: u32, digest: Digest },
-    /// We have the same ring, or neither has one.
+    /// Replies that both peers have the same ring, or that neither has one.
     Same { nonce: u32 },
-    /// Our ring. The nonce is 0 if this is unsolicited.
+    /// The sender's ring, if it has one. The nonce is 0 unless this replies to a request that had another nonce.
     Ring { nonce: u32, ring: Option<Ring> },
-    /// Grant us space in this subnet.
+    /// Requests a grant of space in a subnet.
     Space { ring: RingId, subnet: Subnet },
-    /// We have none to grant in that subnet.
+    /// Refuses a request for space in a subnet.
     NoSpace { ring: RingId, subnet: Subnet, why: Denial },
-    /// Grant us exactly these addresses, which our containers hold or request.
+    /// Requests a grant of particular addresses, which the sender's containers hold or have requested.
     Claim { ring: RingId, addrs: Vec<Addr> },
-    /// We keep these addresses, or cannot grant them for now.
+    /// Refuses a claim: the sender keeps the addresses, or cannot grant them yet.
     Taken { ring: RingId, addrs: Vec<Addr>, why: Denial },
-    /// We switched to this ring, which has this digest now. Tell us when you have too, and have settled
-    /// your addresses.
+    /// Announces that the sender has switched to this ring. The recipient replies with `Settled` once it has the ring
+    /// too and has settled its addresses.
     Adopted { ring: RingId, digest: Digest },
-    /// We have that ring, with this digest, and none of our addresses is unsettled.
+    /// Reports that the sender has this ring, and has settled its addresses as far as it can.
     Settled { ring: RingId, digest: Digest },
-    /// We need a ring but are an observer: please make one.
+    /// An observer's request that the recipient create the first ring.
     Start,
-    /// Promise to accept nothing below this ballot.
+    /// Asks an acceptor to promise to accept nothing below this ballot.
     Prepare { ballot: Ballot },
-    /// Promised, with what was accepted before.
+    /// An acceptor's promise, with the decree that it accepted before, if any.
     Promise { ballot: Ballot, accepted: Option<(Ballot, Decree)> },
-    /// Accept this decree.
+    /// Asks an acceptor to accept a decree.
     Accept { ballot: Ballot, decree: Decree },
-    /// Accepted.
+    /// Confirms that the sender accepted the decree of this ballot.
     Accepted { ballot: Ballot },
-    /// We have promised a higher ballot.
+    /// Rejects a ballot because the sender has promised a higher one.
     Outbid { ballot: Ballot, promised: Ballot },
-    /// We do not vote.
+    /// Replies that the sender is an observer and does not vote.
     Abstain,
     /// A message to or from an elector of a ring.
     Elector { ring: RingId, message: ElectorMessage },
 }
 
-/// Why a peer does not grant what it was asked for.
+/// The reason why a peer refuses to grant space or an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Denial {
-    /// It has nothing free, or uses the address itself.
+    /// The peer has no free space, or the address is in use.
     InUse,
-    /// The same. No release sends this any more.
+    /// Equivalent to `InUse`. It is accepted on the wire but never sent.
     Reserved,
     /// The ring has too many entries.
     RingFull,
-    /// It has space, but no lease on it.
+    /// The peer has the space, but no lease on it.
     NoLease,
 }
 
@@ -129,7 +129,7 @@ impl Message {
     /// The message is truncated, about another pool, of an unknown kind, or holds invalid values.
     pub(crate) fn parse(bytes: &[u8], pool: Subnet) -> Result<Self, Malformed> {
         let mut bytes = Reader::new(bytes);
-        let theirs = read_head(&mut bytes)?;
+        let theirs = read_header(&mut bytes)?;
         if theirs != pool {
             return Err(unexpected("address pool", theirs.first()));
         }
@@ -162,19 +162,19 @@ impl Field for Vec<Addr> {
     }
 
     fn read(input: &mut Input<'_>, what: &'static str) -> Result<Self, Malformed> {
-        input.list(MAX_ADDRS, what)
+        input.list(MAX_ADDRS_PER_MESSAGE, what)
     }
 }
 
-/// The pool a message is about.
+/// Returns the pool that an encoded message is about.
 ///
 /// # Errors
 /// The message is truncated, of another version, or names an invalid pool.
 pub(crate) fn pool_of(bytes: &[u8]) -> Result<Subnet, Malformed> {
-    read_head(&mut Reader::new(bytes))
+    read_header(&mut Reader::new(bytes))
 }
 
-fn read_head(r: &mut Reader<'_>) -> Result<Subnet, Malformed> {
+fn read_header(r: &mut Reader<'_>) -> Result<Subnet, Malformed> {
     let version = r.u8("address message version")?;
     if version != VERSION {
         return Err(unknown("address message version", version.into()));
@@ -192,7 +192,7 @@ mod tests {
     use crate::addr::Span;
     use crate::ring::{MAX_CLAIMS, MAX_ENTRIES, MAX_EPOCHS, RingKind};
 
-    /// An IPv4 pool and an IPv6 pool.
+    /// Returns an IPv4 pool and an IPv6 pool.
     fn pools() -> [Subnet; 2] {
         ["10.32.0.0/12", "fd57:1::/64"].map(|text| text.parse().unwrap())
     }
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn every_message_is_read_back() {
+    fn every_message_round_trips() {
         for pool in pools() {
             for message in samples(pool) {
                 let bytes = message.emit(pool);
@@ -254,7 +254,7 @@ mod tests {
         }
     }
 
-    /// A ring in which no list is empty.
+    /// Returns a ring in which no list is empty.
     fn full_ring(pool: Subnet) -> Ring {
         let mut ring = ring(pool);
         ring.withdraw(addr(pool, 9), peer(7));
@@ -267,19 +267,16 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_each_message_stay_as_neighbouring_releases_know_them() {
+    fn the_wire_format_of_every_message_matches_the_snapshot() {
         let mut written = String::new();
         for pool in pools() {
-            let ring = Some(full_ring(pool));
-            let full = Message::Ring { nonce: 2, ring };
-            let addrs = vec![addr(pool, 1)];
-            let kinds = [RingKind::Consensus, RingKind::Standalone];
-            let denials = [Denial::Reserved, Denial::NoLease];
-            let taken = kinds.into_iter().zip(denials).map(|(kind, why)| {
-                let (ring, addrs) = (RingId { kind, bits: 7 }, addrs.clone());
-                Message::Taken { ring, addrs, why }
-            });
-            for message in samples(pool).into_iter().chain([full]).chain(taken) {
+            let mut messages = samples(pool);
+            messages.push(Message::Ring { nonce: 2, ring: Some(full_ring(pool)) });
+            for (kind, why) in [(RingKind::Consensus, Denial::Reserved), (RingKind::Standalone, Denial::NoLease)] {
+                messages.push(Message::Taken { ring: RingId { kind, bits: 7 }, addrs: vec![addr(pool, 1)], why });
+            }
+
+            for message in messages {
                 let bytes = message.emit(pool);
                 assert_eq!(Message::parse(&bytes, pool), Ok(message));
                 written.extend(bytes.iter().map(|byte| format!("{byte:02x}")));
@@ -290,15 +287,16 @@ mod tests {
     }
 
     #[test]
-    fn every_message_cut_short_or_too_long_is_refused() {
-        let both = pools().map(|pool| samples(pool).into_iter().map(move |m| (pool, m)));
-        for (pool, message) in both.into_iter().flatten() {
-            let mut bytes = message.emit(pool);
-            for len in 0..bytes.len() {
-                assert!(Message::parse(&bytes[..len], pool).is_err(), "{message:?}");
+    fn a_truncated_or_overlong_message_is_refused() {
+        for pool in pools() {
+            for message in samples(pool) {
+                let mut bytes = message.emit(pool);
+                for len in 0..bytes.len() {
+                    assert!(Message::parse(&bytes[..len], pool).is_err(), "{message:?}");
+                }
+                bytes.push(0);
+                assert!(Message::parse(&bytes, pool).is_err(), "{message:?}");
             }
-            bytes.push(0);
-            assert!(Message::parse(&bytes, pool).is_err(), "{message:?}");
         }
     }
 
@@ -312,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_the_version_before_is_refused_as_such() {
+    fn a_message_of_the_previous_version_is_refused_with_a_version_error() {
         // For 10.32.0.0/12: version, pool, kind, nonce.
         let bytes = [2, 10, 32, 0, 0, 12, 2, 0, 0, 0, 1];
         let refused = pool_of(&bytes).unwrap_err().to_string();
@@ -320,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv4_address_in_the_length_of_ipv6_is_refused() {
+    fn an_ipv4_mapped_address_in_an_ipv6_header_is_refused() {
         let mut w = Writer::new();
         w.u8(VERSION).u8(6).u128(pools()[0].first().to_bits());
         w.u8(12);
@@ -328,9 +326,10 @@ mod tests {
     }
 
     #[test]
-    fn a_ring_that_cannot_be_is_refused() {
+    fn a_message_with_an_invalid_or_oversized_ring_is_refused() {
         let [pool, _] = pools();
         let bytes = Message::Ring { nonce: 0, ring: Some(ring(pool)) }.emit(pool);
+        // The offset of the first token: after the header, nonce, ring flag, id, founders, decisions and list length.
         let decisions = 4 + 4 + 3 * 6 + 4 + 4;
         let token = 8 + 4 + 1 + 17 + 4 + 3 * 6 + decisions + 4;
         let mut moved = bytes.clone();

@@ -18,25 +18,26 @@ use rand_core::Rng;
 use serde::{Deserialize, Serialize};
 use weft_wire::{Backoff, PeerName};
 
-/// How long a proposer waits for more promises than it needs.
+/// The time for which a proposer that has a quorum waits for the remaining promises: about one round trip between
+/// distant hosts.
 const PROMISE_GRACE: Duration = Duration::from_millis(300);
-/// The first pause before another attempt; doubled each time.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
+/// The first pause before another attempt. It doubles with each attempt.
+const FIRST_PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest pause before another attempt. An attempt waits for four writes to disks, each of which may take
 /// seconds, and starts over if it is not done by then.
-const LAST_RETRY: Duration = Duration::from_secs(64);
+const MAX_PROPOSAL_RETRY_DELAY: Duration = Duration::from_secs(64);
 
 /// The number of a proposal; later ones are larger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ballot {
-    /// Grows with each attempt.
+    /// A counter that grows with each attempt.
     pub round: u64,
     /// The peer that proposes.
     pub proposer: PeerName,
 }
 
-/// What an acceptor must never forget.
+/// The state of a Paxos acceptor, which must survive a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Acceptor<V> {
@@ -53,7 +54,8 @@ impl<V> Default for Acceptor<V> {
 }
 
 impl<V: Clone> Acceptor<V> {
-    /// Promises to accept nothing below a ballot. The error is a higher ballot that was promised already.
+    /// Promises to accept nothing below a ballot, and returns the value accepted before, if any. The error is a higher
+    /// ballot that was promised already.
     pub(crate) fn promise(&mut self, ballot: Ballot) -> Result<Option<(Ballot, V)>, Ballot> {
         if let Some(promised) = self.promised.filter(|promised| *promised > ballot) {
             return Err(promised);
@@ -69,10 +71,10 @@ impl<V: Clone> Acceptor<V> {
     }
 }
 
-/// Who promised, and what each had accepted before.
+/// The peers that have promised, each with the value that it had accepted before.
 pub(crate) type Promises<V> = BTreeMap<PeerName, Option<(Ballot, V)>>;
 
-/// The value that a proposer must take after these promises: the one accepted under the highest ballot.
+/// Returns the value that a proposer must adopt after these promises: the one accepted under the highest ballot.
 pub(crate) fn accepted_before<V>(promises: &Promises<V>) -> Option<&V> {
     let accepted = promises.values().flatten();
     accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, value)| value)
@@ -83,7 +85,7 @@ pub(crate) fn accepted_before<V>(promises: &Promises<V>) -> Option<&V> {
 pub(crate) struct Proposer<V> {
     attempt: Option<Attempt<V>>,
     highest_round: u64,
-    /// How many attempts there were in a row.
+    /// The number of consecutive attempts, which determines the next pause.
     attempts: u32,
     retry: Option<Instant>,
 }
@@ -98,7 +100,7 @@ struct Attempt<V> {
 enum Phase<V> {
     Preparing {
         promises: Promises<V>,
-        /// Until when to wait for more promises than needed; `None` after that.
+        /// The end of the wait for more promises than a quorum; `None` once it has passed.
         grace: Option<Instant>,
     },
     Accepting {
@@ -108,7 +110,7 @@ enum Phase<V> {
 }
 
 impl<V: Clone> Proposer<V> {
-    /// A proposer on the same host as this acceptor.
+    /// Creates a proposer whose ballots are higher than any that the local acceptor has promised.
     pub(crate) fn new(acceptor: &Acceptor<V>) -> Self {
         Self {
             attempt: None,
@@ -118,17 +120,17 @@ impl<V: Clone> Proposer<V> {
         }
     }
 
-    /// Whether it is time for another attempt.
+    /// Returns whether another attempt is due.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         self.retry.is_none_or(|at| at <= now)
     }
 
-    /// Delays the first attempt. One that is planned already stays.
+    /// Schedules the first attempt, unless one is scheduled already.
     pub(crate) fn begin_at(&mut self, at: Instant) {
         self.retry.get_or_insert(at);
     }
 
-    /// Another peer came within reach: the next attempt starts no later than this.
+    /// Brings the next attempt forward to `at` at the latest, because another peer has become reachable.
     pub(crate) fn hurry(&mut self, at: Instant) {
         if let Some(retry) = &mut self.retry {
             *retry = (*retry).min(at);
@@ -136,14 +138,14 @@ impl<V: Clone> Proposer<V> {
         }
     }
 
-    /// Ends all attempts: there is nothing to propose.
+    /// Stops all attempts, because there is nothing to propose.
     pub(crate) fn stop(&mut self) {
         self.attempt = None;
         self.retry = None;
         self.attempts = 0;
     }
 
-    /// Whether an attempt is under way.
+    /// Returns whether an attempt is under way.
     pub(crate) const fn is_active(&self) -> bool {
         self.attempt.is_some()
     }
@@ -169,15 +171,15 @@ impl<V: Clone> Proposer<V> {
         Some(ballot)
     }
 
-    /// A peer promised, and had accepted this before.
+    /// Records a peer's promise, with the value that the peer had accepted before.
     pub(crate) fn handle_promise(&mut self, from: PeerName, ballot: Ballot, accepted: Option<(Ballot, V)>) {
         if let Some(Phase::Preparing { promises, .. }) = self.phase_of(ballot) {
             promises.insert(from, accepted);
         }
     }
 
-    /// The promises, once a value can be proposed: a quorum has made them, and all others have too or took too
-    /// long.
+    /// Returns the ballot and the promises once a value can be proposed: a quorum has promised, and the other peers
+    /// have too or have taken too long.
     pub(crate) fn promises(
         &mut self,
         quorum: usize,
@@ -189,18 +191,23 @@ impl<V: Clone> Proposer<V> {
             return None;
         };
         *grace = grace.filter(|at| *at > now);
-        let enough = promises.len() >= quorum && (grace.is_none() || from_all(promises));
-        enough.then_some((attempt.ballot, promises))
+        if promises.len() < quorum {
+            return None;
+        }
+        if grace.is_some() && !from_all(promises) {
+            return None;
+        }
+        Some((attempt.ballot, promises))
     }
 
-    /// Proposes a value, which these peers have accepted already.
+    /// Starts the accept phase for a value, which the peers in `accepted` have accepted already.
     pub(crate) fn propose(&mut self, value: V, accepted: BTreeSet<PeerName>) {
         if let Some(attempt) = &mut self.attempt {
             attempt.phase = Phase::Accepting { value, accepted };
         }
     }
 
-    /// A peer accepted our value; returns whether that was in the current attempt.
+    /// Records that a peer accepted our value. Returns whether the ballot is that of the current attempt.
     pub(crate) fn handle_accepted(&mut self, from: PeerName, ballot: Ballot) -> bool {
         match self.phase_of(ballot) {
             Some(Phase::Accepting { accepted, .. }) => {
@@ -211,7 +218,7 @@ impl<V: Clone> Proposer<V> {
         }
     }
 
-    /// The value proposed, if those that accepted it are enough.
+    /// Returns the proposed value if enough peers have accepted it.
     pub(crate) fn chosen(&self, enough: impl Fn(&BTreeSet<PeerName>) -> bool) -> Option<&V> {
         match &self.attempt.as_ref()?.phase {
             Phase::Accepting { value, accepted } if enough(accepted) => Some(value),
@@ -219,20 +226,20 @@ impl<V: Clone> Proposer<V> {
         }
     }
 
-    /// A peer had promised a higher ballot: we give this attempt up and try again later.
+    /// Abandons the current attempt because a peer has promised a higher ballot. Another attempt follows later.
     pub(crate) fn handle_outbid(&mut self, ballot: Ballot, promised: Ballot) {
-        self.note(promised);
+        self.observe_ballot(promised);
         if self.phase_of(ballot).is_some() {
             self.attempt = None;
         }
     }
 
-    /// Notes a ballot of another peer: our next one will be higher.
-    pub(crate) fn note(&mut self, ballot: Ballot) {
+    /// Records another peer's ballot, so that our next one will be higher.
+    pub(crate) fn observe_ballot(&mut self, ballot: Ballot) {
         self.highest_round = self.highest_round.max(ballot.round);
     }
 
-    /// The peers that have agreed to the current attempt so far.
+    /// Returns the peers that have agreed to the current phase of the attempt.
     pub(crate) fn agreed(&self) -> BTreeSet<PeerName> {
         match self.attempt.as_ref().map(|attempt| &attempt.phase) {
             Some(Phase::Preparing { promises, .. }) => promises.keys().copied().collect(),
@@ -241,28 +248,24 @@ impl<V: Clone> Proposer<V> {
         }
     }
 
-    /// When the next attempt or the wait for promises is due.
+    /// Returns the time of the next attempt, or the end of the wait for promises if that is earlier.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.attempt
-            .as_ref()
-            .and_then(|a| match &a.phase {
-                Phase::Preparing { grace, .. } => *grace,
-                Phase::Accepting { .. } => None,
-            })
-            .into_iter()
-            .chain(self.retry)
-            .min()
+        let grace = match self.attempt.as_ref().map(|attempt| &attempt.phase) {
+            Some(Phase::Preparing { grace, .. }) => *grace,
+            Some(Phase::Accepting { .. }) | None => None,
+        };
+        grace.into_iter().chain(self.retry).min()
     }
 
     fn phase_of(&mut self, ballot: Ballot) -> Option<&mut Phase<V>> {
-        let attempt = self.attempt.as_mut().filter(|a| a.ballot == ballot)?;
+        let attempt = self.attempt.as_mut().filter(|attempt| attempt.ballot == ballot)?;
         Some(&mut attempt.phase)
     }
 }
 
-/// A random pause that doubles with each attempt, so that two proposers do not outbid each other for ever.
+/// Returns a random pause that doubles with each attempt, so that two proposers do not outbid each other for ever.
 fn pause(attempts: u32, rng: &mut impl Rng) -> Duration {
-    let full = Backoff::doubling(FIRST_RETRY, LAST_RETRY).pause_after(attempts);
+    let full = Backoff::doubling(FIRST_PROPOSAL_RETRY_DELAY, MAX_PROPOSAL_RETRY_DELAY).pause_after(attempts);
     let half = full / 2;
     half + half.mul_f64(f64::from(rng.next_u32()) / f64::from(u32::MAX))
 }
@@ -276,7 +279,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "a test may look at the clock")]
-    fn attempts_come_further_and_further_apart() {
+    fn proposal_retries_back_off_up_to_the_maximum_delay() {
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         let mut acceptor = Acceptor::<u8>::default();
         let mut proposer = Proposer::new(&acceptor);
@@ -291,7 +294,7 @@ mod tests {
             pauses.push(next - now);
             now = next;
         }
-        assert!(pauses[0] <= FIRST_RETRY);
-        assert!(pauses[9] >= LAST_RETRY / 2 && pauses[9] <= LAST_RETRY);
+        assert!(pauses[0] <= FIRST_PROPOSAL_RETRY_DELAY);
+        assert!(pauses[9] >= MAX_PROPOSAL_RETRY_DELAY / 2 && pauses[9] <= MAX_PROPOSAL_RETRY_DELAY);
     }
 }

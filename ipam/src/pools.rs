@@ -1,18 +1,16 @@
 //! All pools of one peer, with an [`Allocator`] for each.
 //!
-//! Some pools are configured, and the first of them is the *default* one. Others are added while the peer runs,
-//! for networks with a subnet of their own. A peer also *joins* each pool that it hears of, even if no
-//! container here needs it: a barrier must hold back frames until all addresses in them are settled. A peer
-//! without a configured pool joins as an observer.
+//! Some pools are configured, and the first of them is the *default* one. Others are added while the peer runs, for
+//! networks with a subnet of their own. A peer also *joins* each pool that it learns of, even if no container here
+//! needs it: a barrier must hold back frames until the addresses in all pools are settled. A peer without a configured
+//! pool joins as an observer.
 //!
 //! Of two pools that overlap, one lies inside the other. The smaller one is *dissolved* in the larger one as
 //! soon as a peer knows both: the addresses of its containers are claimed there, as in a reconciliation. A
 //! configured pool is never dissolved; peers whose configured pools overlap refuse each other.
 //!
-//! Invariants: no two pools here overlap. A connection is synced when all its pools are.
-//!
-//! Pools are joined, and those inside of larger ones dissolved. Invariant: what moves from one pool to another is saved in its new place before it is deleted in the old
-//! one.
+//! Invariants: no two pools here overlap. A connection is synced when all its pools are. An address that moves from
+//! one pool to another is saved in the new pool before the old pool's state is deleted.
 
 mod removing;
 #[cfg(test)]
@@ -33,30 +31,34 @@ use crate::allocator::lease::HandedLease;
 use crate::digest::Digest;
 use crate::event::{Config, Event, Init};
 use crate::lease_rules::{Clock, Rules, Times};
-use crate::listing::Listing;
 use crate::message::pool_of;
+use crate::node_listing::Listing;
 use crate::paxos::Acceptor;
 use crate::requests::{Answer, FreeError, RequestError, RequestId};
 use crate::state::{Allocation, LoadError, Saved, Votes};
 
-/// The most pools of a peer. The ring of each can take up to a megabyte.
+/// The maximum number of pools of a peer. The ring of each can take up to a megabyte.
 pub const MAX_POOLS: usize = 128;
+
+/// The maximum number of conflicting pools that are recorded for [`Pools::conflicting`], counted once for each peer
+/// that announces them. It bounds the memory that other peers' announcements can take.
+pub const MAX_CONFLICTING: usize = 1024;
 
 /// The settings for all pools of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolsConfig {
-    /// Who we are.
+    /// The name of this peer.
     pub us: PeerName,
     /// The configured pools, the default one first; none if this host gives out no addresses.
     pub pools: Vec<Subnet>,
-    /// The subnets for requests that name none: each is for the configured pool that it overlaps. Without one,
-    /// that is the whole pool.
+    /// The subnets for requests that name none. Each applies to the configured pool that it overlaps; a pool without
+    /// one uses its whole range.
     pub default_subnets: Vec<Subnet>,
-    /// How the first ring of each pool is made.
+    /// The method by which the first ring of each pool is created.
     pub init: Init,
-    /// How many peers the operator named as targets.
+    /// The number of peers that the operator named as targets.
     pub targets: usize,
-    /// Whether another system gives out addresses of the configured pools too; see [`crate::Config::shared`].
+    /// True if another system gives out addresses of the configured pools too; see [`crate::Config::shared`].
     pub shared: bool,
     /// The durations of leases and takeovers; the same on every peer.
     pub times: Times,
@@ -66,26 +68,26 @@ pub struct PoolsConfig {
     pub uptime: Duration,
 }
 
-/// Why a pool cannot be added.
+/// The reason why a pool cannot be added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum AddPoolError {
-    /// It cannot be used for container addresses.
+    /// The range cannot be used for container addresses.
     #[error("no addresses can be given out of the range {pool}: {why}")]
     Unfit {
-        /// The pool.
+        /// The pool that was to be added.
         pool: Subnet,
-        /// Why not.
+        /// The reason why the range is unsuitable.
         why: Unfit,
     },
-    /// It would contain an existing pool.
+    /// The range overlaps an existing pool that cannot be dissolved in it.
     #[error("the range {pool} overlaps the range {with}, which is in use")]
     Overlaps {
-        /// The pool.
+        /// The pool that was to be added.
         pool: Subnet,
-        /// The existing pool.
+        /// The existing pool that the new one overlaps.
         with: Subnet,
     },
-    /// There are [`MAX_POOLS`].
+    /// This peer has [`MAX_POOLS`] pools already.
     #[error("there are {MAX_POOLS} address ranges already, and no more can be kept")]
     TooMany,
 }
@@ -97,23 +99,23 @@ pub struct Pools {
     rng: ChaCha20Rng,
     clock: Clock,
     allocators: BTreeMap<Subnet, Allocator>,
-    /// Neighbours whose barrier is closed, and the pools it waits for.
+    /// The neighbours whose barrier is closed, each with the pools that it waits for.
     unsynced: BTreeMap<PeerName, BTreeSet<Subnet>>,
-    /// Requests for rings of several pools, each of which answers.
-    priming: BTreeMap<RequestId, Priming>,
-    /// Requests to remove a pool.
-    removing: BTreeMap<RequestId, Subnet>,
+    /// The pending [`Self::prime`] requests, each of which waits for the answers of several pools.
+    priming: BTreeMap<RequestId, PrimeProgress>,
+    /// The pending requests to remove a pool, each with its pool.
+    removal_requests: BTreeMap<RequestId, Subnet>,
     neighbours: BTreeSet<PeerName>,
     reachable: BTreeSet<PeerName>,
     listing: Listing,
-    /// Pools of other peers that cannot be ours too, and why.
+    /// The pools of other peers that this peer cannot join, each with the reason.
     conflicting: BTreeMap<(Subnet, PeerName), AddPoolError>,
-    /// How many conflicting pools were not recorded for lack of room.
-    left_out: u64,
-    /// Pools that were removed, and until when only an objection brings them back.
-    gone: BTreeMap<Subnet, Instant>,
-    /// Delivered after the events of the allocators. So what moved from one pool to another is saved in its new
-    /// place before it is deleted in the old one.
+    /// The number of conflicting pools that were not recorded because of [`MAX_CONFLICTING`].
+    unrecorded_conflicts: u64,
+    /// The recently removed pools, each with the time until which only an objection makes this peer join it again.
+    recently_removed: BTreeMap<Subnet, Instant>,
+    /// Events that are delivered after those of the allocators. So an address that moved to another pool is saved there
+    /// before the old pool's state is deleted.
     out: VecDeque<Event>,
 }
 
@@ -129,17 +131,18 @@ impl Pools {
             allocators: BTreeMap::new(),
             unsynced: BTreeMap::new(),
             priming: BTreeMap::new(),
-            removing: BTreeMap::new(),
+            removal_requests: BTreeMap::new(),
             listing: Listing::default(),
             neighbours: BTreeSet::new(),
             reachable: BTreeSet::new(),
             conflicting: BTreeMap::new(),
-            left_out: 0,
-            gone: BTreeMap::new(),
+            unrecorded_conflicts: 0,
+            recently_removed: BTreeMap::new(),
             out: VecDeque::new(),
             config,
         };
-        let mut saved: BTreeMap<Subnet, Saved> = saved.into_iter().map(|s| (s.pool, s)).collect();
+
+        let mut saved: BTreeMap<Subnet, Saved> = saved.into_iter().map(|state| (state.pool, state)).collect();
         for pool in pools.config.pools.clone() {
             if let Some(other) = pools.overlapping(pool) {
                 return Err(LoadError::Overlap { pool, other });
@@ -147,8 +150,9 @@ impl Pools {
             let state = saved.remove(&pool);
             pools.insert(pool, state, now)?;
         }
-        // The largest first, so that smaller ones can be dissolved in it. A saved pool around a configured one
-        // stays on the disk, for a start with other arguments.
+
+        // Larger pools are restored first, so that smaller ones can be dissolved in them. A saved pool that contains
+        // a configured one stays on the disk, for a start with other arguments.
         let mut saved: Vec<Saved> = saved.into_values().collect();
         saved.sort_by_key(|state| state.pool.prefix());
         for state in saved {
@@ -165,7 +169,7 @@ impl Pools {
         Ok(pools)
     }
 
-    /// Adds a pool for a subnet, unless there is one that contains it; returns the pool.
+    /// Adds a pool for a subnet, unless an existing pool contains it. Returns the pool that contains the subnet.
     ///
     /// # Errors
     /// See [`AddPoolError`]; nothing was changed.
@@ -203,67 +207,75 @@ impl Pools {
     /// Withdraws a request; there will be no answer to it.
     pub fn cancel(&mut self, id: RequestId) {
         self.priming.remove(&id);
-        self.removing.remove(&id);
-        self.allocators.values_mut().for_each(|a| a.cancel(id));
+        self.removal_requests.remove(&id);
+        for allocator in self.allocators.values_mut() {
+            allocator.cancel(id);
+        }
     }
 
     /// Frees an address of a container.
     ///
     /// # Errors
-    /// The container does not hold it.
+    /// The container does not hold the address.
     pub fn free(&mut self, container: &ContainerId, addr: Addr, now: Instant) -> Result<(), FreeError> {
-        let mut held = self.allocators.values_mut();
-        match held.find(|a| a.replica.space.get(container, addr).is_some()) {
+        match self
+            .allocators
+            .values_mut()
+            .find(|allocator| allocator.replica.allocations.get(container, addr).is_some())
+        {
             Some(allocator) => allocator.free(container, addr, now),
             None => Err(FreeError::NotHeld { container: container.clone(), addr }),
         }
     }
 
-    /// Frees all addresses of a container and ends its requests. Returns the addresses with their prefix
-    /// lengths, in order.
+    /// Frees all addresses of a container and cancels its requests. Returns the addresses with their prefix lengths, in
+    /// order.
     pub fn free_all(&mut self, container: &ContainerId, now: Instant) -> Vec<(Addr, u8)> {
-        let all = self.allocators.values_mut();
-        let mut freed: Vec<_> = all.flat_map(|a| a.free_all(container, now)).collect();
+        let mut freed: Vec<_> =
+            self.allocators.values_mut().flat_map(|allocator| allocator.free_all(container, now)).collect();
         freed.sort_unstable();
         freed
     }
 
-    /// A container's addresses and their prefix lengths in order, without those it lost.
+    /// Returns a container's addresses with their prefix lengths in order, except those that it lost to another peer.
     pub fn lookup(&self, container: &ContainerId) -> Vec<(Addr, u8)> {
-        let all = self.allocators.values();
-        let mut held: Vec<_> = all.flat_map(|a| a.lookup(container)).collect();
+        let mut held: Vec<_> = self.allocators.values().flat_map(|allocator| allocator.lookup(container)).collect();
         held.sort_unstable();
         held
     }
 
-    /// All addresses held on this host with their prefix lengths, lost ones included.
+    /// Returns all addresses held on this host with their containers and prefix lengths, lost ones included.
     pub fn holders(&self) -> impl Iterator<Item = (&ContainerId, Addr, u8)> {
         self.allocators.values().flat_map(Allocator::holders)
     }
 
-    /// Takes over the ranges of a peer that is gone for good, in every pool; returns how many addresses those
-    /// are. See [`Allocator::take_over`].
+    /// Takes over the ranges of a peer that is gone for good, in every pool. Returns the number of addresses taken
+    /// over. See [`Allocator::take_over`].
     pub fn take_over(&mut self, peer: PeerName, now: Instant) -> u128 {
-        self.allocators.values_mut().map(|a| a.take_over(peer, now)).sum()
+        self.allocators.values_mut().map(|allocator| allocator.take_over(peer, now)).sum()
     }
 
     /// Hands all our ranges to other peers. Returns the new owner in the first pool where we had any. See
     /// [`Allocator::hand_over`].
     pub fn hand_over(&mut self, ephemeral: &BTreeSet<PeerName>, now: Instant) -> Option<PeerName> {
-        let all = self.allocators.values_mut();
-        let new_owners: Vec<_> = all.filter_map(|a| a.hand_over(ephemeral, now)).collect();
+        let new_owners: Vec<_> =
+            self.allocators.values_mut().filter_map(|allocator| allocator.hand_over(ephemeral, now)).collect();
         new_owners.first().copied()
     }
 
-    /// Sets the neighbours to which bytes cost money, for the pools that there are.
+    /// Sets the neighbours that are behind metered links. Pools that are added later do not inherit the setting.
     pub fn set_metered(&mut self, metered: &BTreeSet<PeerName>) {
-        self.allocators.values_mut().for_each(|a| a.set_metered(metered));
+        for allocator in self.allocators.values_mut() {
+            allocator.set_metered(metered);
+        }
     }
 
-    /// Sets what follows from the list of a Kubernetes cluster's nodes.
+    /// Sets the lease exemptions and restrictions that follow from a Kubernetes cluster's list of nodes.
     pub fn set_listing(&mut self, listing: Listing, now: Instant) {
         if listing != self.listing {
-            self.allocators.values_mut().for_each(|allocator| allocator.set_listing(listing.clone(), now));
+            for allocator in self.allocators.values_mut() {
+                allocator.set_listing(listing.clone(), now);
+            }
             self.listing = listing;
         }
     }
@@ -271,18 +283,20 @@ impl Pools {
     /// Sets how many peers the operator named as targets.
     pub fn set_targets(&mut self, targets: usize) {
         self.config.targets = targets;
-        self.allocators.values_mut().for_each(|a| a.set_targets(targets));
+        for allocator in self.allocators.values_mut() {
+            allocator.set_targets(targets);
+        }
     }
 
-    /// Sets the host's uptime, sleep included; to be called before any other method.
+    /// Sets the host's uptime, sleep included. Call this before each call of another method.
     pub fn set_uptime(&mut self, uptime: Duration, now: Instant) {
-        self.clock = Clock::new(uptime.max(self.clock.last()), now);
+        self.clock = Clock::new(uptime.max(self.clock.last_uptime()), now);
         for allocator in self.allocators.values_mut() {
             allocator.set_uptime(uptime, now);
         }
     }
 
-    /// Sets the peers within reach, without us.
+    /// Sets the reachable peers, excluding this one.
     pub fn set_reachable(&mut self, peers: BTreeSet<PeerName>, now: Instant) {
         for allocator in self.allocators.values_mut() {
             allocator.set_reachable(peers.clone(), now);
@@ -290,7 +304,7 @@ impl Pools {
         self.reachable = peers;
     }
 
-    /// A connection came up. Its barrier is closed until [`Event::Synced`].
+    /// Handles a new connection to a neighbour. Its barrier is closed until [`Event::Synced`].
     pub fn handle_connected(&mut self, neighbour: PeerName, now: Instant) {
         self.forget_synced(neighbour);
         self.neighbours.insert(neighbour);
@@ -299,13 +313,12 @@ impl Pools {
         for allocator in self.allocators.values_mut() {
             allocator.handle_connected(neighbour, now);
         }
-        self.open(neighbour);
+        self.open_barrier(neighbour);
     }
 
-    /// The leases, for a successor that starts from the state as it is now.
+    /// Returns the leases of all pools, for a successor that starts from the current state in a handover.
     pub fn leases(&self) -> Vec<HandedLease> {
-        let all = self.allocators.iter();
-        all.flat_map(|(pool, one)| one.lease.hand_over(*pool)).collect()
+        self.allocators.iter().flat_map(|(pool, allocator)| allocator.lease.hand_over(*pool)).collect()
     }
 
     /// Takes over the [`Self::leases`] of a predecessor.
@@ -317,7 +330,7 @@ impl Pools {
         }
     }
 
-    /// A connection is gone.
+    /// Handles the loss of the connection to a neighbour.
     pub fn handle_disconnected(&mut self, neighbour: PeerName, now: Instant) {
         self.forget_synced(neighbour);
         self.neighbours.remove(&neighbour);
@@ -327,26 +340,26 @@ impl Pools {
         }
     }
 
-    /// A peer announced the digest of its ring of a pool.
+    /// Handles the digest that a peer announced for its ring of a pool, and joins the pool if necessary.
     pub fn handle_digest(&mut self, peer: PeerName, pool: Subnet, digest: Digest, now: Instant) {
         if let Some(allocator) = self.allocator_for(peer, pool, now) {
             allocator.handle_digest(peer, digest, now);
         }
     }
 
-    /// A peer no longer announces a ring for this pool.
+    /// Handles the withdrawal of a peer's digest for a pool, which ends any conflict with that pool.
     pub fn handle_digest_gone(&mut self, peer: PeerName, pool: Subnet) {
         self.conflicting.remove(&(pool, peer));
     }
 
-    /// Handles a message from another peer's allocator. A message about a pool that cannot be ours too is
-    /// dropped; see [`Self::conflicting`].
+    /// Handles a message from another peer's allocator. A message about a pool that this peer cannot join is dropped;
+    /// see [`Self::conflicting`].
     ///
     /// # Errors
     /// The message is malformed. It is counted, and nothing else changes.
     pub fn handle_message(&mut self, from: PeerName, bytes: &[u8], now: Instant) -> Result<(), Malformed> {
         let pool = pool_of(bytes)?;
-        if self.answer_without(from, pool, bytes) {
+        if self.handle_unknown_pool(from, pool, bytes) {
             return Ok(());
         }
         match self.allocator_for(from, pool, now) {
@@ -355,16 +368,17 @@ impl Pools {
         }
     }
 
-    /// Call this when the deadline from [`Self::poll_timeout`] is reached.
+    /// Runs the timers that are due. Call this when the deadline from [`Self::poll_timeout`] is reached.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.allocators.values_mut().for_each(|a| a.handle_timeout(now));
+        for allocator in self.allocators.values_mut() {
+            allocator.handle_timeout(now);
+        }
     }
 
-    /// What the caller has to do next.
+    /// Returns the next event for the caller to handle.
     pub fn poll_event(&mut self) -> Option<Event> {
         loop {
-            let mut all = self.allocators.iter_mut();
-            let next = all.find_map(|(pool, a)| Some((*pool, a.poll_event()?)));
+            let next = self.allocators.iter_mut().find_map(|(pool, allocator)| Some((*pool, allocator.poll_event()?)));
             let Some((pool, event)) = next else {
                 self.forget_unused();
                 return self.out.pop_front();
@@ -374,10 +388,10 @@ impl Pools {
                     if let Some(pools) = self.unsynced.get_mut(&peer) {
                         pools.remove(&pool);
                     }
-                    self.open(peer);
+                    self.open_barrier(peer);
                 }
                 Event::Answer { id, result } => {
-                    if let Some(result) = self.answered(id, result) {
+                    if let Some(result) = self.combine_answer(id, result) {
                         return Some(Event::Answer { id, result });
                     }
                 }
@@ -391,43 +405,46 @@ impl Pools {
         }
     }
 
-    /// When to call [`Self::handle_timeout`], and what for.
+    /// Returns the time at which to call [`Self::handle_timeout`], and the reason for that deadline.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         self.allocators.values().filter_map(Allocator::poll_timeout).min_by_key(|(at, _)| *at)
     }
 
-    /// All allocators, that of the default pool first.
+    /// Returns all allocators, starting with that of the default pool.
     pub fn iter(&self) -> impl Iterator<Item = &Allocator> {
         let default = self.default_pool();
-        let all = self.allocators.values();
-        let others = all.filter(move |a| Some(a.pool()) != default);
+        let others = self.allocators.values().filter(move |allocator| Some(allocator.pool()) != default);
         self.default_allocator().into_iter().chain(others)
     }
 
-    /// The allocator of the default pool.
+    /// Returns the allocator of the default pool, if any pool is configured.
     pub fn default_allocator(&self) -> Option<&Allocator> {
         self.allocators.get(&self.default_pool()?)
     }
 
-    /// Pools of other peers that cannot be ours too, each with one of the peers and the reason. No frames flow
-    /// to those peers.
+    /// Returns the pools of reachable peers that this peer cannot join, each with one of those peers and the reason. No
+    /// frames flow to those peers.
     pub fn conflicting(&self) -> impl Iterator<Item = (Subnet, PeerName, AddPoolError)> {
-        let mut here = self.conflicting.iter().filter(|((_, peer), _)| self.is_here(peer)).peekable();
-        std::iter::from_fn(move || {
-            let ((pool, peer), why) = here.next()?;
-            while here.next_if(|((next, _), _)| next == pool).is_some() {}
-            Some((*pool, *peer, *why))
+        let mut previous_pool = None;
+        // An unreachable peer's entries are kept but not shown, since the peer does not repeat its announcements.
+        self.conflicting.iter().filter_map(move |(&(pool, peer), &why)| {
+            // The entries are ordered by pool, and each pool is returned once.
+            if !self.is_live(&peer) || previous_pool == Some(pool) {
+                return None;
+            }
+            previous_pool = Some(pool);
+            Some((pool, peer, why))
         })
     }
 
-    /// How many such pools were not recorded because of [`MAX_CONFLICTING`]. No frames flow to their peers
-    /// either, but the reason is not shown.
+    /// Returns the number of conflicting pools that were not recorded because of [`MAX_CONFLICTING`]. No frames flow to
+    /// their peers either, but the reason is not shown.
     pub fn left_out(&self) -> u64 {
-        self.left_out
+        self.unrecorded_conflicts
     }
 
-    /// Whether a peer is within reach. What it announced is kept while it is not, since it is not repeated.
-    fn is_here(&self, peer: &PeerName) -> bool {
+    /// Returns whether a peer is reachable or is a neighbour.
+    fn is_live(&self, peer: &PeerName) -> bool {
         self.reachable.contains(peer) || self.neighbours.contains(peer)
     }
 
@@ -444,7 +461,7 @@ impl Pools {
     }
 
     /// Opens the barrier of a neighbour if it waits for no pool any more.
-    fn open(&mut self, peer: PeerName) {
+    fn open_barrier(&mut self, peer: PeerName) {
         if self.unsynced.get(&peer).is_some_and(BTreeSet::is_empty) {
             self.unsynced.remove(&peer);
             self.out.push_back(Event::Synced { peer });
@@ -453,38 +470,38 @@ impl Pools {
 
     /// Drops events of an earlier connection, which must not open the barrier of a later one.
     fn forget_synced(&mut self, neighbour: PeerName) {
-        let stale = |event: &Event| matches!(event, Event::Synced { peer } if *peer == neighbour);
-        self.out.retain(|event| !stale(event));
+        self.out.retain(|event| !matches!(event, Event::Synced { peer } if *peer == neighbour));
     }
 
     fn answer(&mut self, id: RequestId, result: Result<Answer, RequestError>) {
         self.out.push_back(Event::Answer { id, result });
     }
 
-    /// Forgets all that other peers have told this one: rings, votes, conflicts, and pools that are neither
-    /// configured nor used here. Containers keep their addresses, which are claimed in the ring that arrives next,
-    /// and requests keep waiting.
+    /// Forgets everything learned from other peers: rings, votes, conflicts, and pools that are neither configured nor
+    /// used here. Containers keep their addresses, which are claimed in the ring that arrives next, and requests keep
+    /// waiting.
     pub fn forget_rings(&mut self, now: Instant) {
         self.conflicting.clear();
-        self.out.retain(|e| !matches!(e, Event::Send { .. }));
+        self.out.retain(|event| !matches!(event, Event::Send { .. }));
         for pool in self.allocators.keys().copied().collect::<Vec<_>>() {
             let is_configured = self.is_configured(pool);
             // A vote for the first ring must not be forgotten.
-            if is_configured && self.allocators.get(&pool).is_some_and(|a| a.replica.ring.is_none()) {
+            if is_configured && self.allocators.get(&pool).is_some_and(|allocator| allocator.replica.ring.is_none()) {
                 continue;
             }
             let Some(mut old) = self.allocators.remove(&pool) else {
                 continue;
             };
             let events = std::iter::from_fn(|| old.poll_event());
-            self.out.extend(events.filter(|e| matches!(e, Event::Answer { .. })));
+            self.out.extend(events.filter(|event| matches!(event, Event::Answer { .. })));
+
             let saved = without_ring(old.saved());
             let is_used = !saved.allocations.is_empty() || !old.pending.is_empty();
             if (is_configured || is_used) && self.insert(pool, Some(saved), now).is_ok() {
                 if let Some(allocator) = self.allocators.get_mut(&pool) {
                     allocator.pending = old.pending;
-                    allocator.replica.dirty();
-                    allocator.work(now);
+                    allocator.replica.mark_dirty();
+                    allocator.advance(now);
                 }
             } else {
                 for pools in self.unsynced.values_mut() {
@@ -503,10 +520,10 @@ impl Pools {
     pub fn prime(&mut self, id: RequestId, now: Instant) {
         let pools = Subnet::first_of_each_family(&self.config.pools);
         if pools.is_empty() {
-            return self.answer(id, Err(RequestError::NoPool));
+            self.answer(id, Err(RequestError::NoPool));
+            return;
         }
-        let (left, failed) = (pools.len(), None);
-        self.priming.insert(id, Priming { left, failed });
+        self.priming.insert(id, PrimeProgress { left: pools.len(), failed: None });
         for pool in pools {
             if let Some(allocator) = self.allocators.get_mut(&pool) {
                 allocator.prime(id, now);
@@ -514,8 +531,8 @@ impl Pools {
         }
     }
 
-    /// Takes the answer of one pool. Returns the answer to the whole request once all pools have answered.
-    fn answered(
+    /// Records the answer of one pool. Returns the answer to the whole request once all its pools have answered.
+    fn combine_answer(
         &mut self,
         id: RequestId,
         result: Result<Answer, RequestError>,
@@ -532,40 +549,49 @@ impl Pools {
         Some(failed.map_or(result, Err))
     }
 
-    /// The allocator of a pool that another peer has. We join the pool if we have not yet.
+    /// Returns the allocator for a pool that another peer has, and joins the pool first if necessary. Returns `None` if
+    /// this peer cannot or need not join it.
     fn allocator_for(&mut self, peer: PeerName, pool: Subnet, now: Instant) -> Option<&mut Allocator> {
-        let inside = |other: &Subnet| other.overlaps(pool) && other.prefix() < pool.prefix();
-        // The peer dissolves its pool when it hears of ours.
-        if self.allocators.keys().any(|other| inside(other) && !self.is_configured(*other)) {
+        let is_inside_added_pool = self
+            .allocators
+            .keys()
+            .any(|other| other.overlaps(pool) && other.prefix() < pool.prefix() && !self.is_configured(*other));
+        if is_inside_added_pool {
+            // The peer dissolves its pool when it learns of our larger one.
             return None;
         }
-        let is_here = self.allocators.contains_key(&pool);
-        if !is_here && self.gone.get(&pool).is_some_and(|until| now < *until) {
-            return None;
-        }
-        let joined = if is_here { Ok(()) } else { self.join(pool, now).map(drop) };
-        if let Err(why) = joined {
-            if self.conflicting.len() >= MAX_CONFLICTING {
-                let (reachable, neighbours) = (&self.reachable, &self.neighbours);
-                let is_here = |peer: &PeerName| reachable.contains(peer) || neighbours.contains(peer);
-                self.conflicting.retain(|(_, peer), _| is_here(peer));
+
+        if !self.allocators.contains_key(&pool) {
+            if self.recently_removed.get(&pool).is_some_and(|until| now < *until) {
+                return None;
             }
-            if self.conflicting.len() < MAX_CONFLICTING || self.conflicting.contains_key(&(pool, peer)) {
-                self.conflicting.insert((pool, peer), why);
-            } else {
-                self.left_out += 1;
+            if let Err(why) = self.join(pool, now) {
+                self.record_conflicting(pool, peer, why);
+                return None;
             }
-            return None;
         }
         self.allocators.get_mut(&pool)
+    }
+
+    /// Records a peer's pool that we cannot join. At the limit, the entries of unreachable peers are dropped first.
+    fn record_conflicting(&mut self, pool: Subnet, peer: PeerName, why: AddPoolError) {
+        if self.conflicting.len() >= MAX_CONFLICTING {
+            self.conflicting.retain(|(_, peer), _| self.reachable.contains(peer) || self.neighbours.contains(peer));
+        }
+        if self.conflicting.len() < MAX_CONFLICTING || self.conflicting.contains_key(&(pool, peer)) {
+            self.conflicting.insert((pool, peer), why);
+        } else {
+            self.unrecorded_conflicts += 1;
+        }
     }
 
     /// Joins a pool, and dissolves those inside of it.
     fn join(&mut self, pool: Subnet, now: Instant) -> Result<(), AddPoolError> {
         let overlapping: Vec<_> = self.allocators.keys().filter(|other| other.overlaps(pool)).copied().collect();
-        let larger = |other: &&Subnet| other.prefix() <= pool.prefix() || self.is_configured(**other);
-        if let Some(with) = overlapping.iter().find(larger) {
-            return Err(AddPoolError::Overlaps { pool, with: *with });
+        for &other in &overlapping {
+            if other.prefix() <= pool.prefix() || self.is_configured(other) {
+                return Err(AddPoolError::Overlaps { pool, with: other });
+            }
         }
         if self.allocators.len() >= MAX_POOLS {
             return Err(AddPoolError::TooMany);
@@ -573,8 +599,8 @@ impl Pools {
         if let Some(why) = pool.unfit() {
             return Err(AddPoolError::Unfit { pool, why });
         }
-        let full = |_| AddPoolError::TooMany;
-        self.insert(pool, None, now).map_err(full)?;
+
+        self.insert(pool, None, now).map_err(|_| AddPoolError::TooMany)?;
         for inside in overlapping {
             if let Some(old) = self.allocators.remove(&inside) {
                 self.dissolve(old, pool, now);
@@ -587,8 +613,8 @@ impl Pools {
         self.config.pools.contains(&pool)
     }
 
-    /// Adds an allocator that knows what the others know. Addresses of the pool that were only recorded so far
-    /// are claimed.
+    /// Adds an allocator for a pool and gives it the current neighbours and reachable peers. Addresses of the pool that
+    /// were only recorded so far are claimed.
     fn insert(&mut self, pool: Subnet, saved: Option<Saved>, now: Instant) -> Result<(), LoadError> {
         let mut allocator = self.build(pool, saved, now)?;
         allocator.set_reachable(self.reachable.clone(), now);
@@ -602,14 +628,17 @@ impl Pools {
             allocator.take_holdings(other, now);
         }
         self.allocators.insert(pool, allocator);
-        self.review_room();
+        self.update_crowding();
         self.out.push_back(Event::Joined(pool));
         Ok(())
     }
 
     fn build(&mut self, pool: Subnet, saved: Option<Saved>, now: Instant) -> Result<Allocator, LoadError> {
-        let mut subnets = self.config.default_subnets.iter().copied();
-        let subnet = subnets.find(|subnet| subnet.overlaps(pool) && self.is_configured(pool));
+        let subnet = if self.is_configured(pool) {
+            self.config.default_subnets.iter().copied().find(|subnet| subnet.overlaps(pool))
+        } else {
+            None
+        };
         let config = Config {
             us: self.config.us,
             pool,
@@ -621,10 +650,11 @@ impl Pools {
             rules: self.config.rules,
             uptime: self.clock.uptime(now),
         };
+
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
         let mut allocator = Allocator::new(config, saved, seed, now)?;
-        allocator.retiring.allowed = !self.is_configured(pool);
+        allocator.removal.is_allowed = !self.is_configured(pool);
         allocator.replica.listing = self.listing.clone();
         // A configured pool is announced before it has a ring: distant peers have no other way to learn that
         // theirs overlaps it.
@@ -657,10 +687,13 @@ impl Pools {
 }
 
 fn without_ring(saved: Saved) -> Saved {
-    let uncontested = |allocation| Allocation { conflict: None, ..allocation };
     Saved {
         ring: None,
-        allocations: saved.allocations.into_iter().map(uncontested).collect(),
+        allocations: saved
+            .allocations
+            .into_iter()
+            .map(|allocation| Allocation { conflict: None, ..allocation })
+            .collect(),
         acceptor: Acceptor::default(),
         votes: Votes::default(),
         quarantines: Vec::new(),
@@ -668,13 +701,10 @@ fn without_ring(saved: Saved) -> Saved {
     }
 }
 
-/// What the pools have answered so far to one request.
+/// The progress of a [`Pools::prime`] request, which several pools answer.
 #[derive(Debug, Clone)]
-struct Priming {
-    /// How many pools have not answered.
+struct PrimeProgress {
+    /// The number of pools that have not answered yet.
     left: usize,
     failed: Option<RequestError>,
 }
-
-/// The most pools that [`Pools::conflicting`] records.
-pub const MAX_CONFLICTING: usize = 1024;

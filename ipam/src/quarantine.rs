@@ -14,102 +14,107 @@ use weft_wire::{Malformed, PeerName};
 
 use crate::addr::Addr;
 use crate::codec::{Field, Input, write_list};
-use crate::decision::MAX_TAKEN;
+use crate::decision::MAX_PEERS_PER_TAKEOVER;
 
-/// The most quarantines at a time. One more ends the oldest.
+/// The maximum number of simultaneous quarantines, which bounds the saved state. One more ends the oldest.
 pub(crate) const MAX_QUARANTINES: usize = 64;
 
 /// The quarantine after one takeover, as it is saved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Quarantine {
-    /// The peers that were taken over, in order. They can have the addresses back.
+    /// The peers that were taken over, in order. Only these peers can claim the addresses.
     pub peers: Vec<PeerName>,
-    /// The addresses, in order.
+    /// The reserved addresses, in order.
     pub addrs: Vec<Addr>,
-    /// How many seconds are left.
+    /// The remaining time of the quarantine, in seconds.
     pub seconds: u64,
 }
 
-/// All quarantines.
+/// The current quarantines of a pool, oldest first.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Quarantines {
-    lists: Vec<List>,
-    /// All addresses of the lists.
+    active: Vec<ActiveQuarantine>,
+    /// The union of the addresses of all quarantines.
     addrs: BTreeSet<Addr>,
 }
 
 #[derive(Debug, Clone)]
-struct List {
+struct ActiveQuarantine {
     peers: BTreeSet<PeerName>,
     addrs: BTreeSet<Addr>,
     until: Duration,
 }
 
 impl Quarantines {
-    /// Restores saved quarantines at this uptime.
+    /// Restores saved quarantines. Their remaining time runs from `uptime`.
     pub(crate) fn load(saved: Vec<Quarantine>, uptime: Duration) -> Self {
-        let list = |saved: Quarantine| List {
-            peers: saved.peers.into_iter().collect(),
-            addrs: saved.addrs.into_iter().collect(),
-            until: uptime + Duration::from_secs(saved.seconds),
-        };
-        let mut all = Self::default();
-        all.lists.extend(saved.into_iter().map(list));
-        all.refresh();
-        all
+        let mut quarantines = Self::default();
+        for quarantine in saved {
+            quarantines.active.push(ActiveQuarantine {
+                peers: quarantine.peers.into_iter().collect(),
+                addrs: quarantine.addrs.into_iter().collect(),
+                until: uptime + Duration::from_secs(quarantine.seconds),
+            });
+        }
+        quarantines.rebuild_addrs();
+        quarantines
     }
 
     pub(crate) fn saved(&self, uptime: Duration) -> Vec<Quarantine> {
-        let saved = |list: &List| Quarantine {
-            peers: list.peers.iter().copied().collect(),
-            addrs: list.addrs.iter().copied().collect(),
-            seconds: list.until.saturating_sub(uptime).as_secs(),
-        };
-        self.lists.iter().map(saved).collect()
+        self.active
+            .iter()
+            .map(|quarantine| Quarantine {
+                peers: quarantine.peers.iter().copied().collect(),
+                addrs: quarantine.addrs.iter().copied().collect(),
+                seconds: quarantine.until.saturating_sub(uptime).as_secs(),
+            })
+            .collect()
     }
 
     pub(crate) fn add(&mut self, peers: BTreeSet<PeerName>, addrs: BTreeSet<Addr>, until: Duration) {
         if addrs.is_empty() {
             return;
         }
-        if self.lists.len() == MAX_QUARANTINES {
-            self.lists.remove(0);
+        if self.active.len() == MAX_QUARANTINES {
+            self.active.remove(0);
         }
-        self.lists.push(List { peers, addrs, until });
-        self.refresh();
+        self.active.push(ActiveQuarantine { peers, addrs, until });
+        self.rebuild_addrs();
     }
 
-    /// Ends the quarantines that are over; returns whether there were any.
+    /// Removes the expired quarantines. Returns whether there were any.
     pub(crate) fn expire(&mut self, uptime: Duration) -> bool {
-        let before = self.lists.len();
-        self.lists.retain(|list| uptime < list.until);
-        let any = self.lists.len() < before;
-        if any {
-            self.refresh();
+        let before = self.active.len();
+        self.active.retain(|quarantine| uptime < quarantine.until);
+        let has_expired = self.active.len() < before;
+        if has_expired {
+            self.rebuild_addrs();
         }
-        any
+        has_expired
     }
 
-    /// The uptime at which the next one ends.
-    pub(crate) fn next(&self) -> Option<Duration> {
-        self.lists.iter().map(|list| list.until).min()
+    /// Returns the uptime at which the next quarantine expires.
+    pub(crate) fn next_expiry(&self) -> Option<Duration> {
+        self.active.iter().map(|quarantine| quarantine.until).min()
     }
 
-    /// All addresses in quarantine.
+    /// Returns all addresses in quarantine.
     pub(crate) const fn addrs(&self) -> &BTreeSet<Addr> {
         &self.addrs
     }
 
-    /// The peer that an address in quarantine is kept for, if that is not this one.
+    /// Returns a peer for which a quarantine reserves an address, unless the address is reserved for `peer`.
     pub(crate) fn reserved_for_other(&self, addr: Addr, peer: PeerName) -> Option<PeerName> {
-        let list = self.lists.iter().rfind(|list| list.addrs.contains(&addr))?;
-        list.peers.iter().next().copied().filter(|_| !list.peers.contains(&peer))
+        let quarantine = self.active.iter().rfind(|quarantine| quarantine.addrs.contains(&addr))?;
+        if quarantine.peers.contains(&peer) {
+            return None;
+        }
+        quarantine.peers.first().copied()
     }
 
-    fn refresh(&mut self) {
-        let all = self.lists.iter().flat_map(|list| &list.addrs);
-        self.addrs = all.copied().collect();
+    fn rebuild_addrs(&mut self) {
+        self.addrs = self.active.iter().flat_map(|quarantine| &quarantine.addrs).copied().collect();
     }
 }
 
@@ -122,7 +127,7 @@ impl Field for Quarantine {
 
     fn read(input: &mut Input<'_>, _: &'static str) -> Result<Self, Malformed> {
         Ok(Self {
-            peers: input.list(MAX_TAKEN, "peers taken over")?,
+            peers: input.list(MAX_PEERS_PER_TAKEOVER, "peers taken over")?,
             addrs: input.read("addresses in quarantine")?,
             seconds: input.read("length of a quarantine")?,
         })

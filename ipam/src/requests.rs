@@ -1,4 +1,4 @@
-//! Requests for addresses, their answers, and those that are waiting.
+//! Requests for addresses, their answers and their errors.
 //!
 //! Requests that cannot be answered yet wait in a bounded list. Whenever the ring or our free space changes,
 //! all of them are tried again in order.
@@ -11,33 +11,34 @@ use weft_wire::{PeerName, PrefixFault};
 use crate::ContainerId;
 use crate::addr::{Addr, Subnet};
 
-/// How many requests may wait at once.
+/// The maximum number of requests that may wait in one pool. It bounds the work of retrying all of them after each
+/// change.
 pub const MAX_PENDING: usize = 4_096;
 
-/// The number of a request. The caller chooses a new one for each.
+/// The id of a request. The caller chooses a new one for each request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// What a request asks for.
+/// A request to an allocator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AddressRequest {
-    /// Any address of a subnet.
+    /// A request for any address of a subnet.
     Allocate {
-        /// The container.
+        /// The container that the request is for.
         container: ContainerId,
-        /// The subnet.
+        /// The requested subnet.
         subnet: Subnet,
     },
-    /// One particular address.
+    /// A request for one particular address.
     Claim {
-        /// The container.
+        /// The container that the request is for.
         container: ContainerId,
-        /// The address.
+        /// The address that the request named.
         addr: Addr,
-        /// Prefix length of its subnet.
+        /// The prefix length of the address's subnet.
         prefix: u8,
     },
-    /// A ring, if there is none yet.
+    /// A request to create the ring if there is none yet.
     Prime,
 }
 
@@ -51,7 +52,7 @@ impl fmt::Display for AddressRequest {
     }
 }
 
-/// Why there is no address.
+/// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RequestError {
     /// Too many requests are waiting.
@@ -63,15 +64,15 @@ pub enum RequestError {
     /// The subnet has no address in common with the pool.
     #[error("range {subnet} out of bounds: {pool}")]
     OutOfPool {
-        /// The subnet.
+        /// The requested subnet.
         subnet: Subnet,
-        /// The pool.
+        /// The pool that the allocator manages.
         pool: Subnet,
     },
-    /// The subnet has no room for containers.
+    /// The subnet is too small to have addresses for containers.
     #[error("invalid subnet - smaller than minimum size {}: {subnet}", Subnet::MIN_SUBNET)]
     TooSmall {
-        /// The subnet.
+        /// The requested subnet.
         subnet: Subnet,
     },
     /// Another system gives out the addresses of the subnet.
@@ -79,125 +80,125 @@ pub enum RequestError {
         "this host gives out no addresses of {subnet} automatically (--ipalloc-shared), because another system does: name the address, or a smaller subnet"
     )]
     Shared {
-        /// The subnet.
+        /// The requested subnet.
         subnet: Subnet,
     },
     /// The address has no subnet of this prefix length.
     #[error("invalid subnet - {}", PrefixFault { addr: *addr, prefix: *prefix })]
     Prefix {
-        /// The address.
+        /// The address that the request named.
         addr: Addr,
-        /// The prefix length.
+        /// The requested prefix length.
         prefix: u8,
     },
-    /// It is the network, anycast or broadcast address of its subnet.
+    /// The address is the network, anycast or broadcast address of its subnet.
     #[error("address {addr} is {} of its subnet /{prefix}: choose another", match addr.to_v4() {
         Some(_) => "the network or broadcast address",
         None => "the first one, which stands for the routers (RFC 4291),",
     })]
     NotAHost {
-        /// The address.
+        /// The address that the request named.
         addr: Addr,
-        /// The prefix length.
+        /// The requested prefix length.
         prefix: u8,
     },
     /// A container of this host holds the address.
     #[error("address {addr} is already owned by {by}")]
     Held {
-        /// The address.
+        /// The address that the request named.
         addr: Addr,
-        /// Its holder.
+        /// The container that holds the address.
         by: ContainerId,
     },
     /// Another peer uses the address.
     #[error("address {addr} is owned by other peer {peer} - it is in use there")]
     InUse {
-        /// The address.
+        /// The address that the request named.
         addr: Addr,
-        /// Its owner.
+        /// The peer that owns the address.
         peer: PeerName,
     },
     /// The ring has too many entries for a grant of one address.
     #[error(
-        "address {addr} is owned by other peer {peer} - the ring is cut into as many ranges as it may have, `weft host remove` or `weft reset` of peers that are gone does not change that: allocate instead of claiming"
+        "address {addr} is owned by other peer {peer} - the ring has reached its maximum number of ranges, and removing peers does not reduce that number: let weft choose the address instead"
     )]
     RingFull {
-        /// The address.
+        /// The address that the request named.
         addr: Addr,
-        /// Its owner.
+        /// The peer that owns the address.
         peer: PeerName,
     },
-    /// The container's addresses were freed while it waited.
+    /// The container's addresses were freed while the request was waiting.
     #[error("cancelled: the addresses of {container} were freed meanwhile")]
     Freed {
-        /// The container.
+        /// The container that the request is for.
         container: ContainerId,
     },
-    /// This peer handed its ranges over.
-    #[error("cancelled: this peer hands its addresses over")]
+    /// This peer handed its ranges over to another peer while the request was waiting.
+    #[error("cancelled: this peer is handing its address ranges over to another peer")]
     HandedOver,
     /// A pool cannot be removed.
     #[error(transparent)]
     Remove(#[from] RemovePoolError),
 }
 
-/// Why a pool cannot be removed.
+/// The reason why a pool cannot be removed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum RemovePoolError {
-    /// There is no such pool.
+    /// The pool to be removed does not exist.
     #[error("there is no address range {pool}: `weft network ranges` lists the existing ones")]
     Unknown {
-        /// The pool.
+        /// The pool that was to be removed.
         pool: Subnet,
     },
-    /// It was given with `--ipalloc-range`.
+    /// The pool was configured with `--ipalloc-range`.
     #[error("this host was launched with the address range {pool}: launch it without that --ipalloc-range first")]
     Configured {
-        /// The pool.
+        /// The pool that was to be removed.
         pool: Subnet,
     },
     /// A container of this host has an address in the pool.
     #[error("{by} holds {addr} of the address range {pool}: detach it first")]
     InUse {
-        /// The pool.
+        /// The pool that was to be removed.
         pool: Subnet,
-        /// An address of it.
+        /// An address of the pool that is in use.
         addr: Addr,
-        /// The container that holds it.
+        /// The container that holds the address.
         by: ContainerId,
     },
     /// A container of this host is waiting for an address in the pool.
     #[error("a container of this host waits for an address of {pool}: `weft network ranges` names it")]
     Awaited {
-        /// The pool.
+        /// The pool that was to be removed.
         pool: Subnet,
     },
-    /// Another peer needs it, or did not answer.
+    /// Another peer needs the pool, or did not answer.
     #[error(
         "the address range {pool} stays: {peer} has containers in it, or did not answer; see `weft network ranges` there"
     )]
-    Kept {
-        /// The pool.
+    NeededByPeer {
+        /// The pool that was to be removed.
         pool: Subnet,
-        /// The peer.
+        /// The peer that needs the pool or did not answer.
         peer: PeerName,
     },
 }
 
-/// Why an address could not be freed.
+/// The reason why an address could not be freed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum FreeError {
-    /// The container does not hold it.
+    /// The container does not hold the address.
     #[error("address {addr} not found for {container}")]
     NotHeld {
-        /// The container.
+        /// The container that the request is for.
         container: ContainerId,
-        /// The address.
+        /// The address that the request named.
         addr: Addr,
     },
 }
 
-/// A request that is waiting.
+/// A request that cannot be answered yet.
 #[derive(Debug, Clone)]
 pub(crate) struct Pending {
     pub(crate) id: RequestId,
@@ -205,14 +206,14 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    pub(crate) fn is_of(&self, who: &ContainerId) -> bool {
+    pub(crate) fn is_for(&self, wanted: &ContainerId) -> bool {
         match &self.request {
-            AddressRequest::Allocate { container, .. } | AddressRequest::Claim { container, .. } => container == who,
+            AddressRequest::Allocate { container, .. } | AddressRequest::Claim { container, .. } => container == wanted,
             AddressRequest::Prime => false,
         }
     }
 
-    /// Whether it can only be answered with a ring.
+    /// Returns whether the request can be answered only once there is a ring.
     pub(crate) fn needs_ring(&self, pool: Subnet) -> bool {
         match &self.request {
             AddressRequest::Allocate { .. } | AddressRequest::Prime => true,
@@ -224,16 +225,16 @@ impl Pending {
 /// The answer to a successful request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// An address.
+    /// An address was allocated.
     Address {
-        /// The address.
+        /// The allocated address.
         addr: Addr,
-        /// Prefix length of the subnet asked for.
+        /// The prefix length of the requested subnet.
         prefix: u8,
     },
-    /// The claimed address.
+    /// The container now holds the address that it claimed.
     Claimed,
-    /// There is a ring.
+    /// The pool has a ring.
     Primed,
     /// The pool was removed.
     Removed,

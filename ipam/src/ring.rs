@@ -6,15 +6,15 @@
 //! version, owner), and wins. Only the takeover of a peer that was alive can leave two entries of which neither
 //! is the later one; then the larger one wins too.
 //!
-//! A *claim* says that a container of the claimant holds an address whose owner is out of reach. Only the
-//! claimant changes it. Of several claimants within reach of each other, the one with the smallest name keeps
-//! the address until the owner can be asked.
+//! A *claim* says that a container of the claimant holds an address whose owner is unreachable. Only the claimant
+//! changes it. Of several claimants that can reach each other, the one with the smallest name keeps the address until
+//! the owner can be asked.
 //!
 //! A takeover writes entries with the number of its decision, which outranks all versions. The ranges that it
 //! takes begin a new *epoch*: entries of earlier decisions inside them are void.
 //!
-//! How much of a range is *free* is a hint for peers that look for space. Only the owner writes it, and a stamp
-//! decides which value is the latest. It is not part of the digest.
+//! The number of *free* addresses in a range is a hint for peers that look for space. Only the owner writes it, and a
+//! stamp decides which value is the latest. It is not part of the digest.
 //!
 //! Invariants: there is a token at the start of the pool and none outside of it, so every address has exactly
 //! one owner. No entry is older than the epoch of its range. `merge` is total, commutative, associative and
@@ -41,41 +41,42 @@ pub(crate) use electorate::{Electorate, MAX_ELECTORS, blocking, majority};
 pub(crate) use epochs::{MAX_EPOCHS, TakeoverEpochs};
 pub use saved::SavedRing;
 
-/// The most entries of a ring. Each takes up to 38 bytes, so that the whole ring fits a control message
+/// The maximum number of entries in a ring. Each takes up to 38 bytes, and the whole ring must fit a control message
 /// ([`weft_wire::control::MAX_CONTROL`]).
 pub const MAX_ENTRIES: usize = 18_000;
-/// The most claims of a ring, withdrawn ones included. Each takes up to 27 bytes.
+/// The maximum number of claims in a ring, withdrawn ones included. Each takes up to 27 bytes of a control message.
 pub const MAX_CLAIMS: usize = 8_192;
-/// The most founders of a ring.
+/// The maximum number of founders of a ring. Each takes 6 bytes of a control message.
 pub const MAX_FOUNDERS: usize = 4_096;
-/// From this many entries on, peers stop splitting ranges. The rest is room for splits made elsewhere at the
-/// same time.
+/// The number of entries at which peers stop splitting ranges. The remaining capacity is for splits that other peers
+/// make at the same time.
 const MAX_ENTRIES_TO_SPLIT: usize = MAX_ENTRIES / 2;
-/// From this many claims on, peers add none, for the same reason.
+/// The number of claims at which peers stop adding claims. The remaining capacity is for claims that other peers add at
+/// the same time.
 const MAX_CLAIMS_TO_ADD: usize = MAX_CLAIMS / 2;
-/// An operator's takeover skips this many versions, so that it outranks the last changes of the dead peer,
+/// The number of versions that an operator's takeover skips, so that it outranks the last changes of the dead peer,
 /// which we may not have seen.
-const TAKEOVER_STEP: u32 = 100;
+const TAKEOVER_VERSION_STEP: u32 = 100;
 
 weft_wire::labelled! {
-    /// How a ring was made. Of two rings that meet, the one of the smaller kind survives.
+    /// The method by which a ring was created. Of two rings that meet, the one with the smaller kind wins.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum RingKind {
-        /// From a list of names given to every peer.
+        /// The ring was created from a list of names that every peer was given.
         Seed = "seed",
-        /// By consensus.
+        /// The ring was created by consensus.
         Consensus = "consensus",
-        /// By a peer that was alone.
+        /// The ring was created by a peer without targets or other peers.
         Standalone = "lone",
     }
 }
 
-/// The id of a ring. Rings with different ids were made independently.
+/// The id of a ring. Rings with different ids were created independently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RingId {
-    /// How it was made.
+    /// The method by which the ring was created.
     pub kind: RingKind,
-    /// Random, or for a seeded ring a hash of the names.
+    /// A random number, or for a seeded ring a hash of the seed names.
     pub bits: u128,
 }
 
@@ -89,34 +90,36 @@ impl FromStr for RingId {
     type Err = ParseDigestError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let (kind, bits) = text.split_once(':').unwrap_or_default();
-        let kind =
-            RingKind::ALL.into_iter().find(|k| k.label() == kind).ok_or_else(|| ParseDigestError(text.to_owned()))?;
+        let (label, bits) = text.split_once(':').unwrap_or_default();
+        let kind = RingKind::ALL
+            .into_iter()
+            .find(|kind| kind.label() == label)
+            .ok_or_else(|| ParseDigestError(text.to_owned()))?;
         let Digest(bits) = bits.parse()?;
         Ok(Self { kind, bits })
     }
 }
 
-/// The entry of one range. Ordered as entries are merged: the larger one wins.
+/// The ring's record of one range. When two entries for a token are merged, the larger one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// The last decision that took the range over; 0 if none did.
+    /// The number of the last decision that took the range over; 0 if none did.
     pub decision: u32,
-    /// Grows with every change of owner.
+    /// A counter that grows with every change of owner.
     pub version: u32,
-    /// Who owns the range.
+    /// The peer that owns the range.
     pub owner: PeerName,
-    /// Grows with every change of `free`.
+    /// A counter that grows with every change of `free`.
     pub stamp: u32,
-    /// How many addresses of the range the owner last said were free; only a hint.
+    /// The number of free addresses in the range, as last reported by the owner; only a hint.
     pub free: u32,
 }
 
-/// Why a range was not granted.
+/// The reason why a range cannot be granted, or a claim cannot be added.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(crate) enum GrantError {
-    /// Part of it belongs to another peer.
+    /// The range is empty, or part of it belongs to another peer.
     #[error("the range is not all ours")]
     NotOwned,
     /// The ring has too many entries, or no higher version is left.
@@ -124,7 +127,7 @@ pub(crate) enum GrantError {
     Full,
 }
 
-/// Why parts do not make a ring.
+/// The reason why a received or saved ring is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum RingError {
     /// There is no entry for the start of the pool.
@@ -136,10 +139,10 @@ pub enum RingError {
     /// Tokens or claims are out of order or repeated.
     #[error("token or claim {0} is out of order")]
     Order(Addr),
-    /// More entries, founders or claims than are allowed.
+    /// The ring has more entries, founders, claims or epochs than are allowed.
     #[error("the ring has too many entries, founders or claims")]
     TooMany,
-    /// No founders, or out of order or repeated.
+    /// The founders are missing, out of order or repeated.
     #[error("the ring's founders are missing or out of order")]
     Founders,
     /// The electors are missing or too many, or the epochs are out of order.
@@ -163,7 +166,7 @@ pub(crate) struct Ring {
 }
 
 impl Ring {
-    /// The first ring: the founders get aligned parts of the pool by repeated halving.
+    /// Creates a first ring, in which the founders get aligned parts of the pool by repeated halving.
     pub(crate) fn bootstrap(pool: Subnet, id: RingId, founders: &BTreeSet<PeerName>) -> Self {
         let founders: Vec<_> = founders.iter().copied().take(MAX_FOUNDERS).collect();
         let mut entries = BTreeMap::new();
@@ -179,15 +182,13 @@ impl Ring {
         }
     }
 
-    /// The ring that every peer makes from these names.
+    /// Creates the ring for a list of seed names. Every peer gets the same ring from the same names.
     pub(crate) fn seeded(pool: Subnet, names: &BTreeSet<PeerName>) -> Self {
-        let hash = names.iter().fold(Fnv::new(), |h, n| h.write(&n.to_bytes()));
-        let bits = hash.finish();
-        let kind = RingKind::Seed;
-        Self::bootstrap(pool, RingId { kind, bits }, names)
+        let hash = names.iter().fold(Fnv::new(), |hash, name| hash.write(&name.to_bytes()));
+        Self::bootstrap(pool, RingId { kind: RingKind::Seed, bits: hash.finish() }, names)
     }
 
-    /// A ring from a message or from the saved state.
+    /// Validates and builds a ring from a message or from the saved state.
     ///
     /// # Errors
     /// An invariant of the ring does not hold.
@@ -202,6 +203,7 @@ impl Ring {
         if parts.founders.is_empty() || !parts.founders.is_sorted_by(|a, b| a < b) {
             return Err(RingError::Founders);
         }
+
         let electors = parts.electors.into_iter().collect();
         let removed = parts.removed.into_iter().collect();
         let electorate = Electorate::from_parts(parts.decisions, electors, removed).ok_or(RingError::Electors)?;
@@ -239,7 +241,7 @@ impl Ring {
         &self.entries
     }
 
-    /// Whether a merge has made the ring larger than it may be.
+    /// Returns whether a merge has made the ring exceed its size limits.
     pub(crate) fn is_too_large(&self) -> bool {
         self.entries.len() > MAX_ENTRIES || self.claims.len() > MAX_CLAIMS || self.epochs.len() > MAX_EPOCHS
     }
@@ -258,15 +260,15 @@ impl Ring {
         self.electorate.merge(&other.electorate);
         self.epochs.merge(&other.epochs);
         self.drop_void();
-        // They are the same in all versions of a ring. The minimum keeps the merge commutative if a faulty peer
-        // differs.
+        // The founders are the same in all versions of a ring. Taking the minimum keeps the merge commutative if a
+        // faulty peer differs.
         if other.founders < self.founders {
             self.founders.clone_from(&other.founders);
         }
         self.check();
     }
 
-    /// The digest of everything but the free space.
+    /// Returns the digest of the ring, which covers everything but the free-space hints.
     pub(crate) fn digest(&self) -> Digest {
         let mut hash = Fnv::new()
             .write(&[self.id.kind as u8, self.pool.prefix()])
@@ -282,7 +284,7 @@ impl Ring {
                 .write(&entry.decision.to_be_bytes())
                 .write(&entry.version.to_be_bytes());
         }
-        hash = self.digest_of_decisions(hash);
+        hash = self.hash_decisions(hash);
         // Separates the two lists, whose items could be mistaken for each other.
         hash = hash.write(b"claims");
         for ((addr, claimant), claim) in &self.claims {
@@ -295,7 +297,7 @@ impl Ring {
         Digest(hash.finish())
     }
 
-    /// All ranges in order.
+    /// Returns all ranges with their entries, in address order.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (Span, Entry)> {
         let ends = self.entries.keys().skip(1).map(|token| token.to_bits()).chain([Span::of(self.pool).end]);
         self.entries.iter().zip(ends).map(|((token, entry), end)| {
@@ -304,19 +306,19 @@ impl Ring {
         })
     }
 
-    /// Who owns an address; `None` outside of the pool.
+    /// Returns the owner of an address, or `None` if the address is outside of the pool.
     pub(crate) fn owner_of(&self, addr: Addr) -> Option<PeerName> {
         let (_, entry) = self.entries.range(..=addr).next_back()?;
         self.pool.contains(addr).then_some(entry.owner)
     }
 
-    /// A peer's ranges in order, adjacent ones joined.
+    /// Returns a peer's ranges in order, with adjacent ones joined.
     pub(crate) fn owned_by(&self, peer: PeerName) -> Vec<Span> {
         let owned = self.ranges().filter(|(_, entry)| entry.owner == peer);
         Span::coalesce(owned.map(|(span, _)| span))
     }
 
-    /// How many addresses each owner has.
+    /// Returns the number of addresses that each owner has.
     pub(crate) fn owners(&self) -> BTreeMap<PeerName, u128> {
         let mut owners = BTreeMap::new();
         for (span, entry) in self.ranges() {
@@ -328,34 +330,35 @@ impl Ring {
     /// Grants a range to another peer.
     ///
     /// # Errors
-    /// Not all of it belongs to `from`, or the ring is full. Nothing has changed then.
+    /// Part of the range does not belong to `from`, or the ring is full. The ring is then unchanged.
     pub(crate) fn grant(&mut self, span: Span, from: PeerName, to: PeerName) -> Result<(), GrantError> {
-        let touched = || self.ranges().filter(|(other, _)| other.overlaps(span));
-        if span.is_empty() || touched().any(|(_, entry)| entry.owner != from) {
+        let affected: Vec<Entry> =
+            self.ranges().filter(|(range, _)| range.overlaps(span)).map(|(_, entry)| entry).collect();
+        if span.is_empty() || affected.iter().any(|entry| entry.owner != from) {
             return Err(GrantError::NotOwned);
         }
-        let used_up = touched().any(|(_, entry)| entry.version > u32::MAX - TAKEOVER_STEP);
-        if self.entries.len() + 2 > MAX_ENTRIES_TO_SPLIT || used_up {
+        let is_out_of_versions = affected.iter().any(|entry| entry.version > u32::MAX - TAKEOVER_VERSION_STEP);
+        if self.entries.len() + 2 > MAX_ENTRIES_TO_SPLIT || is_out_of_versions {
             return Err(GrantError::Full);
         }
+
         self.split_at(span.start);
         self.split_at(span.end);
         for (token, entry) in &mut self.entries {
             if span.contains(*token) {
-                *entry = entry.owned_anew(to, 1);
+                *entry = entry.transferred_to(to, 1);
             }
         }
         self.check();
         Ok(())
     }
 
-    /// Notes how much of our ranges is free.
+    /// Updates the free-space hints of our ranges.
     pub(crate) fn set_free(&mut self, us: PeerName, free: impl Fn(Span) -> u128) {
-        let ranges: Vec<_> = self.ranges().filter(|(_, e)| e.owner == us).collect();
+        let ranges: Vec<_> = self.ranges().filter(|(_, entry)| entry.owner == us).collect();
         for (span, _) in ranges {
             let free = u32::try_from(free(span)).unwrap_or(u32::MAX);
-            let entry = self.entries.get_mut(&span.first());
-            if let Some(entry) = entry.filter(|entry| entry.free != free) {
+            if let Some(entry) = self.entries.get_mut(&span.first()).filter(|entry| entry.free != free) {
                 entry.free = free;
                 entry.stamp = entry.stamp.saturating_add(1);
             }
@@ -365,19 +368,18 @@ impl Ring {
     /// Checks the invariants in debug builds.
     fn check(&self) {
         debug_assert_eq!(self.entries.keys().next(), Some(&self.pool.first()));
-        debug_assert!(self.entries.keys().all(|t| self.pool.contains(*t)));
+        debug_assert!(self.entries.keys().all(|token| self.pool.contains(*token)));
         debug_assert!(!self.founders.is_empty());
-        let void = |(t, e): (&Addr, &Entry)| e.decision < self.epochs.at(t.to_bits());
-        debug_assert!(!self.entries.iter().any(void));
+        debug_assert!(self.entries.iter().all(|(token, entry)| entry.decision >= self.epochs.at(token.to_bits())));
     }
 
+    /// Ensures that a range starts at a position, without changing any owner.
     fn split_at(&mut self, position: Position) {
         let token = Addr::from_bits(position);
         if !self.pool.contains(token) {
             return; // the end of the pool, where no range starts
         }
-        let before = self.entries.range(..=token).next_back();
-        if let Some((_, entry)) = before {
+        if let Some((_, entry)) = self.entries.range(..=token).next_back() {
             let entry = Entry { stamp: 0, free: 0, ..*entry };
             self.entries.entry(token).or_insert(entry);
         }
@@ -407,31 +409,30 @@ impl Ring {
     }
 
     pub(crate) fn is_claimed_by(&self, addr: Addr, peer: PeerName) -> bool {
-        self.claims.get(&(addr, peer)).is_some_and(|c| c.held)
+        self.claims.get(&(addr, peer)).is_some_and(|claim| claim.held)
     }
 
-    /// The peers that claim an address.
+    /// Returns the peers that claim an address, in order of name.
     pub(crate) fn claimants(&self, addr: Addr) -> impl Iterator<Item = PeerName> + use<'_> {
         let all = (addr, PeerName::from_bytes([0; 6]))..=(addr, PeerName::from_bytes([0xff; 6]));
         self.claims.range(all).filter(|(_, claim)| claim.held).map(|((_, claimant), _)| *claimant)
     }
 
     fn set_claim(&mut self, addr: Addr, us: PeerName, held: bool) {
-        let claim = self.claims.entry((addr, us));
-        let claim = claim.or_insert(Claim { stamp: 0, held });
+        let claim = self.claims.entry((addr, us)).or_insert(Claim { stamp: 0, held });
         claim.held = held;
         claim.stamp = claim.stamp.saturating_add(1);
     }
 
-    /// Gives all ranges of one peer to another; returns how many addresses those are.
+    /// Gives all ranges of one peer to another. Returns the number of addresses in them.
     pub(crate) fn take_over(&mut self, from: PeerName, to: PeerName, by: Takeover) -> u128 {
         let taken = self.owned_by(from).into_iter().map(Span::size).sum();
         let step = match by {
             Takeover::Owner => 1,
-            Takeover::Stranger => TAKEOVER_STEP,
+            Takeover::Operator => TAKEOVER_VERSION_STEP,
         };
-        for entry in self.entries.values_mut().filter(|e| e.owner == from) {
-            *entry = entry.owned_anew(to, step);
+        for entry in self.entries.values_mut().filter(|entry| entry.owner == from) {
+            *entry = entry.transferred_to(to, step);
         }
         taken
     }
@@ -441,8 +442,8 @@ impl Ring {
         self.electorate.mark_removed(peer, by);
     }
 
-    /// Applies a decision: the new electors, and the new owner of the ranges that were taken over. Entries
-    /// inside those are dropped, so the result is the same in every ring.
+    /// Applies a decision: sets the new electors, and gives `spans` to the new owner. Entries inside those ranges are
+    /// dropped, so the result is the same in every ring.
     pub(crate) fn enact(
         &mut self,
         number: u32,
@@ -466,13 +467,15 @@ impl Ring {
         self.check();
     }
 
-    /// The owners of any part of these ranges.
+    /// Returns the peers that own any part of the given ranges.
     pub(crate) fn owners_within(&self, spans: &[Span]) -> BTreeSet<PeerName> {
-        let inside = |other: Span| spans.iter().any(|span| span.overlaps(other));
-        self.ranges().filter(|(span, _)| inside(*span)).map(|(_, entry)| entry.owner).collect()
+        self.ranges()
+            .filter(|(range, _)| spans.iter().any(|span| span.overlaps(*range)))
+            .map(|(_, entry)| entry.owner)
+            .collect()
     }
 
-    /// The peers that lost ranges by decisions since `before`.
+    /// Returns the peers that have lost ranges through decisions made since the ring `before`.
     pub(crate) fn losers(&self, before: &Self) -> BTreeSet<PeerName> {
         let known = before.electorate.decisions();
         let decided: Vec<_> = self.ranges().filter(|(_, entry)| entry.decision > known).map(|(span, _)| span).collect();
@@ -485,11 +488,11 @@ impl Ring {
         self.entries.retain(|token, entry| entry.decision >= epochs.at(token.to_bits()));
     }
 
-    /// The digest of what a peer owns and of the electors: an elector that renews the peer's lease must agree
-    /// on both.
+    /// Returns the digest of a peer's ranges and of the electors. An elector renews the peer's lease only if it
+    /// computes the same digest.
     pub(crate) fn digest_of_part(&self, owner: PeerName) -> Digest {
         let hash = Fnv::new().write(&self.id.bits.to_be_bytes());
-        let mut hash = self.digest_of_decisions(hash).write(b"part");
+        let mut hash = self.hash_decisions(hash).write(b"part");
         for (span, entry) in self.ranges().filter(|(_, entry)| entry.owner == owner) {
             hash = hash
                 .write(&span.start.to_be_bytes())
@@ -500,8 +503,9 @@ impl Ring {
         Digest(hash.finish())
     }
 
-    /// The words in it are part of the protocol: all releases must get the same digest.
-    fn digest_of_decisions(&self, hash: Fnv) -> Fnv {
+    /// Adds the electors and the epochs to a hash. The byte strings `gone` and `cover` are part of the protocol: all
+    /// releases must compute the same digest.
+    fn hash_decisions(&self, hash: Fnv) -> Fnv {
         let mut hash = hash.write(&self.electorate.decisions().to_be_bytes());
         for elector in self.electorate.named() {
             hash = hash.write(&elector.to_bytes());
@@ -520,7 +524,7 @@ impl Ring {
 }
 
 impl Entry {
-    fn owned_anew(self, owner: PeerName, step: u32) -> Self {
+    fn transferred_to(self, owner: PeerName, step: u32) -> Self {
         Self { decision: self.decision, version: self.version.saturating_add(step), owner, stamp: 0, free: 0 }
     }
 }
@@ -549,6 +553,7 @@ fn check_entries(
     Ok(entries)
 }
 
+/// Divides a range among peers by repeated halving, and adds an entry for each part.
 fn divide(span: Span, peers: &[PeerName], entries: &mut BTreeMap<Addr, Entry>) {
     let Some(owner) = peers.first() else {
         return;
@@ -572,13 +577,13 @@ fn divide(span: Span, peers: &[PeerName], entries: &mut BTreeMap<Addr, Entry>) {
     divide(upper, high, entries);
 }
 
-/// A peer's claim to one address. Ordered as claims are merged: the larger one wins.
+/// A peer's claim to one address. When two versions of a claim are merged, the larger one wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Claim {
-    /// Grows with every change.
+    /// A counter that grows with every change of the claim.
     pub stamp: u32,
-    /// Whether a container of the claimant holds the address.
+    /// True if a container of the claimant holds the address; false if the claim was withdrawn.
     pub held: bool,
 }
 
@@ -600,11 +605,11 @@ fn check_claims(pool: Subnet, list: &[(Addr, PeerName, Claim)]) -> Result<Claims
     Ok(claims)
 }
 
-/// Who hands a peer's ranges to another one.
+/// The initiator of a transfer of all of a peer's ranges.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Takeover {
-    /// The peer itself, which knows its last version.
+    /// The owner hands its own ranges over, and knows their latest versions.
     Owner,
-    /// Another peer, at the operator's command.
-    Stranger,
+    /// Another peer takes the ranges at the operator's command, and may not know their latest versions.
+    Operator,
 }

@@ -1,8 +1,8 @@
 //! Requests to other peers: for space in a subnet, or for one address.
 //!
-//! A request without an answer is repeated after [`RETRY`], to another peer if there is one. An owner without a
-//! lease refuses, and is asked again soon at first, since most get their lease shortly. Invariant: there is
-//! exactly one request for each shortage.
+//! A request without an answer is repeated after [`SPACE_REQUEST_RETRY_INTERVAL`], to another peer if there is one. An
+//! owner without a lease refuses, and is asked again soon at first, since most owners get their lease shortly.
+//! Invariant: there is exactly one request for each shortage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -13,32 +13,34 @@ use weft_wire::{Backoff, PeerName};
 use crate::addr::{Addr, Span, Subnet};
 use crate::ring::Ring;
 
-/// How often an unanswered request is repeated.
-pub(crate) const RETRY: Duration = Duration::from_secs(5);
-/// The first delay before an owner without a lease is asked again. It grows by half each time, up to [`RETRY`].
-const FIRST_RETRY: Duration = Duration::from_millis(100);
+/// The interval at which an unanswered request for space or for an address is repeated. It leaves the owner time to
+/// save a grant on a slow disk.
+pub(crate) const SPACE_REQUEST_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The first delay before an owner without a lease is asked again; a renewal takes about one round trip. The delay
+/// grows by half each time, up to [`SPACE_REQUEST_RETRY_INTERVAL`].
+const NO_LEASE_FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What waiting containers and unsettled addresses lack.
+/// An address or space that this peer needs from another peer, for a waiting request or an unsettled address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shortage {
-    /// This address, from its owner.
+    /// One particular address, which its owner must grant.
     Exact(Addr),
-    /// Any space in this subnet.
+    /// Any free range in the given subnet.
     Space(Subnet),
 }
 
-/// The request for one shortage.
+/// The state of our request to other peers for one missing address or subnet.
 #[derive(Debug, Clone)]
 pub(crate) struct SpaceRequest {
     /// The peer that was asked last, if there was one to ask.
     pub(crate) to: Option<PeerName>,
-    /// When to ask (again).
-    pub(crate) again: Instant,
-    /// The peers that had no space, since all were last asked.
+    /// The time at which the request is next sent.
+    pub(crate) due_at: Instant,
+    /// The peers that have replied that they have no space, in the current round of requests.
     pub(crate) denied: BTreeSet<PeerName>,
-    /// The peers that had no lease, since the last pause.
+    /// The peers that have replied that they have no lease, since the last pause.
     no_lease: BTreeSet<PeerName>,
-    /// The length of the next pause.
+    /// The growing delay before owners without a lease are asked again.
     backoff: Backoff,
 }
 
@@ -46,24 +48,25 @@ impl SpaceRequest {
     const fn new(now: Instant) -> Self {
         Self {
             to: None,
-            again: now,
+            due_at: now,
             denied: BTreeSet::new(),
             no_lease: BTreeSet::new(),
-            backoff: Backoff::growing_by_half(FIRST_RETRY, RETRY),
+            backoff: Backoff::growing_by_half(NO_LEASE_FIRST_RETRY_DELAY, SPACE_REQUEST_RETRY_INTERVAL),
         }
     }
 
-    /// Whether a peer is skipped for now.
+    /// Returns whether a peer has refused this request recently and should not be asked.
     pub(crate) fn skips(&self, peer: PeerName) -> bool {
         self.denied.contains(&peer) || self.no_lease.contains(&peer)
     }
 
-    /// Whether the request waits for owners to get their lease.
+    /// Returns whether the request is waiting for an owner to get its lease.
     pub(crate) fn waits_for_lease(&self) -> bool {
-        self.backoff.pause() > FIRST_RETRY
+        self.backoff.pause() > NO_LEASE_FIRST_RETRY_DELAY
     }
 
-    /// No peer is left to ask: starts over, after a short pause if some only lacked a lease.
+    /// Starts a new round when no peer is left to ask. The round starts after a short pause if some peers only lacked a
+    /// lease.
     pub(crate) fn start_over(&mut self, now: Instant) {
         if self.no_lease.is_empty() {
             self.denied.clear();
@@ -74,15 +77,15 @@ impl SpaceRequest {
     }
 
     fn postpone(&mut self, now: Instant) {
-        if self.backoff.pause() == RETRY {
+        if self.backoff.pause() == SPACE_REQUEST_RETRY_INTERVAL {
             self.denied.clear();
         }
         self.no_lease.clear();
-        self.again = now + self.backoff.next_pause();
+        self.due_at = now + self.backoff.next_pause();
     }
 }
 
-/// The requests for all shortages.
+/// All our outstanding requests to other peers for space or addresses.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SpaceRequests {
     by_shortage: BTreeMap<Shortage, SpaceRequest>,
@@ -97,57 +100,56 @@ impl SpaceRequests {
         }
     }
 
-    /// The requests that are due. Each is due again after [`RETRY`].
+    /// Returns the requests that are due, and schedules each to be repeated after [`SPACE_REQUEST_RETRY_INTERVAL`].
     pub(crate) fn due(&mut self, now: Instant) -> impl Iterator<Item = (Shortage, &mut SpaceRequest)> {
-        self.by_shortage.iter_mut().filter(move |(_, a)| a.again <= now).map(move |(shortage, request)| {
-            request.again = now + RETRY;
+        self.by_shortage.iter_mut().filter(move |(_, request)| request.due_at <= now).map(move |(shortage, request)| {
+            request.due_at = now + SPACE_REQUEST_RETRY_INTERVAL;
             (*shortage, request)
         })
     }
 
-    /// A peer has no space in a subnet: another one is asked at once.
+    /// Handles a peer's reply that it has no space in a subnet: another peer is asked at once.
     pub(crate) fn handle_no_space(&mut self, from: PeerName, subnet: Subnet, now: Instant) {
-        let request = self.by_shortage.get_mut(&Shortage::Space(subnet));
-        if let Some(request) = request.filter(|request| request.to == Some(from)) {
+        if let Some(request) = self.sent_to(from, Shortage::Space(subnet)) {
             request.denied.insert(from);
-            request.again = now;
+            request.due_at = now;
         }
     }
 
-    /// The peer that was asked has no lease. For space, another one is asked at once.
+    /// Handles a peer's reply that it has no lease. A request for space goes to another peer at once; a request for one
+    /// address is postponed.
     pub(crate) fn handle_no_lease(&mut self, from: PeerName, shortage: Shortage, now: Instant) {
-        let request = self.by_shortage.get_mut(&shortage);
-        let Some(request) = request.filter(|request| request.to == Some(from)) else {
+        let Some(request) = self.sent_to(from, shortage) else {
             return;
         };
         match shortage {
             Shortage::Exact(_) => request.postpone(now),
             Shortage::Space(_) => {
                 request.no_lease.insert(from);
-                request.again = now;
+                request.due_at = now;
             }
         }
     }
 
-    /// A peer had no ring or another one, and is sent ours: it is asked again soon.
+    /// Repeats the requests to a peer soon, because that peer had no ring or another one and is being sent ours.
     pub(crate) fn handle_peer_behind(&mut self, peer: PeerName, now: Instant) {
         for request in self.by_shortage.values_mut() {
             if request.to == Some(peer) {
-                request.again = request.again.min(now + FIRST_RETRY);
+                request.due_at = request.due_at.min(now + NO_LEASE_FIRST_RETRY_DELAY);
             }
         }
     }
 
-    /// The ring changed, or who is within reach: asks again at once where no peer could be asked, or the wrong
-    /// one was.
-    pub(crate) fn reconsider(&mut self, ring: &Ring, live: impl Fn(PeerName) -> bool, now: Instant) {
+    /// Makes every request due whose recipient is missing, unreachable or no longer the owner. Called when the ring or
+    /// the set of reachable peers changes.
+    pub(crate) fn reconsider(&mut self, ring: &Ring, is_live: impl Fn(PeerName) -> bool, now: Instant) {
         for (shortage, request) in &mut self.by_shortage {
-            let right = match shortage {
+            let has_valid_recipient = match shortage {
                 Shortage::Exact(addr) => request.to.is_some() && request.to == ring.owner_of(*addr),
                 Shortage::Space(_) => request.to.is_some(),
             };
-            if !right || request.to.is_some_and(|peer| !live(peer)) {
-                request.again = now;
+            if !has_valid_recipient || request.to.is_some_and(|peer| !is_live(peer)) {
+                request.due_at = now;
             }
         }
     }
@@ -157,15 +159,20 @@ impl SpaceRequests {
     }
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.by_shortage.values().map(|request| request.again).min()
+        self.by_shortage.values().map(|request| request.due_at).min()
     }
 
     pub(crate) fn get(&self, shortage: Shortage) -> Option<&SpaceRequest> {
         self.by_shortage.get(&shortage)
     }
+
+    /// Returns the request for a shortage if it was last sent to `peer`.
+    fn sent_to(&mut self, peer: PeerName, shortage: Shortage) -> Option<&mut SpaceRequest> {
+        self.by_shortage.get_mut(&shortage).filter(|request| request.to == Some(peer))
+    }
 }
 
-/// Chooses at random whom to ask for space, weighted by the free space in the subnet. The weights may be out of
+/// Chooses at random the peer to ask for space, weighted by its free space in the subnet. The weights may be out of
 /// date, so a peer without free space is asked if no other is left.
 pub(crate) fn choose_donor(
     ring: &Ring,
@@ -181,17 +188,21 @@ pub(crate) fn choose_donor(
             *weights.entry(entry.owner).or_default() += free.min(entry.free.into());
         }
     }
-    let total: u64 = weights.values().sum();
-    if total == 0 {
-        weights.values_mut().for_each(|weight| *weight = 1);
+    if weights.values().all(|weight| *weight == 0) {
+        for weight in weights.values_mut() {
+            *weight = 1;
+        }
     }
+
     let total = weights.values().sum();
     let mut ticket = rng.next_u64().checked_rem(total)?;
-    weights.into_iter().find_map(|(peer, weight)| {
-        let drawn = ticket < weight;
-        ticket = ticket.saturating_sub(weight);
-        drawn.then_some(peer)
-    })
+    for (peer, weight) in weights {
+        if ticket < weight {
+            return Some(peer);
+        }
+        ticket -= weight;
+    }
+    None
 }
 
 #[cfg(test)]
@@ -222,11 +233,11 @@ mod tests {
             }
             asked
         };
-        let asked = count(&|p| p != peer(4));
+        let asked = count(&|name| name != peer(4));
         assert!(asked[&Some(peer(1))] > 800);
         assert!(asked[&Some(peer(2))] > 30);
         assert_eq!(asked.len(), 2);
-        let asked = count(&|p| p == peer(3));
+        let asked = count(&|name| name == peer(3));
         assert_eq!(asked, BTreeMap::from([(Some(peer(3)), 1000)]));
         assert_eq!(count(&|_| false), BTreeMap::from([(None, 1000)]));
     }
@@ -237,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_denial_leads_to_the_next_peer_at_once_and_only_from_the_one_asked() {
+    fn only_a_denial_from_the_asked_peer_triggers_an_immediate_retry() {
         let now = start();
         let subnet: Subnet = "10.0.0.0/24".parse().unwrap();
         let shortage = Shortage::Space(subnet);
@@ -246,7 +257,7 @@ mod tests {
         for (_, request) in space_requests.due(now) {
             request.to = Some(peer(1));
         }
-        assert_eq!(space_requests.deadline(), Some(now + RETRY));
+        assert_eq!(space_requests.deadline(), Some(now + SPACE_REQUEST_RETRY_INTERVAL));
         space_requests.handle_no_space(peer(2), subnet, now);
         assert_eq!(space_requests.due(now).count(), 0);
         space_requests.handle_no_space(peer(1), subnet, now);
@@ -255,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_without_a_lease_is_asked_again_soon_and_then_less_and_less_often() {
+    fn an_owner_without_a_lease_is_retried_with_backoff() {
         let began = start();
         let exact = Shortage::Exact("10.0.0.1".parse().unwrap());
         let space = Shortage::Space("10.0.0.0/24".parse().unwrap());
@@ -283,10 +294,10 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_without_a_lease_is_no_reason_to_ask_full_ones_again() {
+    fn retrying_an_owner_without_a_lease_still_skips_peers_without_space() {
         let now = start();
-        let shortage = Shortage::Space("10.0.0.0/24".parse().unwrap());
         let subnet = "10.0.0.0/24".parse().unwrap();
+        let shortage = Shortage::Space(subnet);
         let mut space_requests = SpaceRequests::default();
         space_requests.set_shortages(&BTreeSet::from([shortage]), now);
         space_requests.due(now).for_each(|(_, request)| request.to = Some(peer(1)));
@@ -298,33 +309,33 @@ mod tests {
             request.start_over(now);
         }
         assert_eq!(space_requests.due(now).count(), 0);
-        for (_, request) in space_requests.due(now + FIRST_RETRY) {
+        for (_, request) in space_requests.due(now + NO_LEASE_FIRST_RETRY_DELAY) {
             assert!(request.skips(peer(1)) && !request.skips(peer(2)));
         }
     }
 
     #[test]
-    fn a_peer_that_cannot_answer_any_more_is_not_waited_for() {
+    fn a_space_request_to_an_unreachable_or_wrong_peer_is_retried_at_once() {
         let now = start();
         let pool: Subnet = "10.0.0.0/24".parse().unwrap();
         let ring = Ring::seeded(pool, &(1..=2).map(peer).collect());
         let exact = Shortage::Exact("10.0.0.9".parse().unwrap());
         let mut space_requests = SpaceRequests::default();
-        let mut asked = |to: Option<PeerName>, live: bool| {
+        let mut due_after_asking = |to: Option<PeerName>, is_live: bool| {
             space_requests.clear();
             space_requests.set_shortages(&BTreeSet::from([exact, Shortage::Space(pool)]), now);
             for (_, request) in space_requests.due(now) {
                 request.to = to;
             }
-            space_requests.reconsider(&ring, |_| live, now);
+            space_requests.reconsider(&ring, |_| is_live, now);
             space_requests.due(now).map(|(shortage, _)| shortage).collect::<Vec<_>>()
         };
         let both = [exact, Shortage::Space(pool)];
-        assert_eq!(asked(Some(peer(1)), true), []);
-        assert_eq!(asked(Some(peer(1)), false), both);
-        assert_eq!(asked(None, true), both);
-        // Not the owner of that address.
-        assert_eq!(asked(Some(peer(2)), true), [exact]);
+        assert_eq!(due_after_asking(Some(peer(1)), true), []);
+        assert_eq!(due_after_asking(Some(peer(1)), false), both);
+        assert_eq!(due_after_asking(None, true), both);
+        // Peer 2 does not own that address.
+        assert_eq!(due_after_asking(Some(peer(2)), true), [exact]);
     }
 
     #[test]

@@ -23,34 +23,34 @@ use crate::ring::{Ring, RingError, RingId, SavedRing};
 
 const MAGIC: [u8; 4] = *b"WRNG";
 const FORMAT: u8 = 3;
-const CHECK_LEN: usize = 16;
+const CHECKSUM_LEN: usize = 16;
 
-/// The whole state of one pool.
+/// The state of one pool that is saved on disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Saved {
-    /// Whose state it is.
+    /// The peer that saved the state.
     pub us: PeerName,
-    /// The pool.
+    /// The address range of the pool.
     pub pool: Subnet,
-    /// The ring as we last knew it, if there was one.
+    /// This peer's latest copy of the ring, if it had one.
     pub ring: Option<SavedRing>,
-    /// Who holds which address on this host.
+    /// The addresses that containers hold on this host.
     pub allocations: Vec<Allocation>,
-    /// What we promised and accepted in the bootstrap.
+    /// This peer's Paxos acceptor state in the consensus on the first ring.
     pub acceptor: Acceptor<Decree>,
-    /// What we promised and voted for as an elector.
+    /// This peer's promises and votes as an elector.
     pub votes: Votes,
     /// The addresses in quarantine.
     pub quarantines: Vec<Quarantine>,
 }
 
-/// The votes of an elector, which it must never forget.
+/// The votes of an elector, which must survive a restart.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Votes {
     /// The ring, and the number of the decision under way.
     pub about: Option<(RingId, u32)>,
-    /// What it promised and accepted.
+    /// The elector's Paxos acceptor state for the decision under way.
     pub acceptor: Acceptor<Decision>,
 }
 
@@ -64,34 +64,34 @@ fields! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Allocation {
-    /// The address.
+    /// The address that is held.
     pub addr: Addr,
     /// The prefix length of the requested subnet.
     pub prefix: u8,
-    /// The container.
+    /// The container that holds the address.
     pub container: ContainerId,
-    /// The peer that the container lost it to, if it did.
+    /// The peer to which the container lost the address, if there was a conflict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflict: Option<PeerName>,
 }
 
-/// Why an allocator cannot start.
+/// The reason why an allocator cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LoadError {
-    /// The state belongs to another pool.
+    /// The saved state belongs to another pool.
     #[error("the saved ring is for the range {saved}, not {pool}: start with that range, or reset first")]
     OtherPool {
-        /// The pool in the state.
+        /// The pool that the saved state belongs to.
         saved: Subnet,
         /// The configured pool.
         pool: Subnet,
     },
-    /// The state belongs to another peer.
+    /// The saved state belongs to another peer.
     #[error("the saved ring is of peer {saved}, not {us}: start under that name, or reset first")]
     OtherPeer {
-        /// The peer in the state.
+        /// The peer that the saved state belongs to.
         saved: PeerName,
-        /// The peer we are.
+        /// The name of this peer.
         us: PeerName,
     },
     /// The saved ring is damaged.
@@ -100,40 +100,40 @@ pub enum LoadError {
     /// A saved allocation is invalid or repeated.
     #[error("the saved allocation of {addr} is damaged or there twice: put back a good copy of the state, or reset")]
     Allocation {
-        /// Its address.
+        /// The address of the invalid allocation.
         addr: Addr,
     },
     /// The pool cannot be used for container addresses.
     #[error("invalid range {pool} - {why}")]
     Unfit {
-        /// The pool.
+        /// The address range of the pool.
         pool: Subnet,
-        /// Why not.
+        /// The reason why the pool is unsuitable.
         why: Unfit,
     },
     /// Two pools have addresses in common.
     #[error("the ranges {pool} and {other} overlap: give the larger one only")]
     Overlap {
-        /// One.
+        /// The pool that was being added.
         pool: Subnet,
-        /// The other.
+        /// The existing pool that overlaps `pool`.
         other: Subnet,
     },
-    /// The ring is to be made from seeds, and there are none.
+    /// The ring is to be created from seed names, but the list is empty.
     #[error("seed mode requires peer name list")]
     NoSeeds,
     /// The default subnet cannot be allocated from.
     #[error("the default subnet {subnet} has no address in the range {pool}, or fewer than {}", Subnet::MIN_SUBNET)]
     DefaultSubnet {
-        /// The subnet.
+        /// The configured default subnet.
         subnet: Subnet,
-        /// The pool.
+        /// The address range of the pool.
         pool: Subnet,
     },
 }
 
 impl Saved {
-    /// The state's bytes.
+    /// Encodes the state in its binary format, with a checksum at the end.
     pub fn emit(&self) -> Vec<u8> {
         let mut w = Writer::new();
         w.raw(&MAGIC).u8(FORMAT).peer(self.us);
@@ -144,27 +144,28 @@ impl Saved {
         self.votes.write(&mut w);
         write_list(&self.quarantines, &mut w);
         let mut bytes = w.into_bytes();
-        let check = Fnv::new().write(&bytes).finish();
-        bytes.extend(check.to_be_bytes());
+        let checksum = Fnv::new().write(&bytes).finish();
+        bytes.extend(checksum.to_be_bytes());
         bytes
     }
 
-    /// The format version of a state, if it differs from ours.
+    /// Returns the format version of an encoded state if it differs from the one that this release reads.
     pub fn unknown_format(bytes: &[u8]) -> Option<u8> {
         let (format, _) = bytes.strip_prefix(&MAGIC)?.split_first()?;
         Some(*format).filter(|format| *format != FORMAT)
     }
 
-    /// Reads a state.
+    /// Decodes a saved state and verifies its checksum.
     ///
     /// # Errors
     /// The state is truncated, corrupt, or in another format.
     pub fn parse(bytes: &[u8]) -> Result<Self, Malformed> {
         let what = "saved ring";
-        let (body, check) = bytes.split_last_chunk::<CHECK_LEN>().ok_or(Malformed::Truncated { what })?;
-        if Fnv::new().write(body).finish() != u128::from_be_bytes(*check) {
+        let (body, checksum) = bytes.split_last_chunk::<CHECKSUM_LEN>().ok_or(Malformed::Truncated { what })?;
+        if Fnv::new().write(body).finish() != u128::from_be_bytes(*checksum) {
             return Err(unknown("check of the saved ring", 0));
         }
+
         let mut r = Reader::new(body);
         if r.array::<4>(what)? != MAGIC {
             return Err(unknown("start of the saved ring", 0));
@@ -173,6 +174,7 @@ impl Saved {
         if format != FORMAT {
             return Err(unknown("format of the saved ring", format.into()));
         }
+
         let us = r.peer("saved peer")?;
         let pool = read_pool(&mut r)?;
         let mut input = Input { bytes: r, pool };
@@ -225,12 +227,13 @@ mod tests {
         let us = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
         let pool: Subnet = pool.parse().unwrap();
         let ring = Ring::seeded(pool, &BTreeSet::from([us]));
-        let allocation = |name: &str, conflict| Allocation {
-            container: ContainerId::new(name).unwrap(),
+        let settled = Allocation {
+            container: ContainerId::new("a").unwrap(),
             addr: held.parse().unwrap(),
             prefix: 12,
-            conflict,
+            conflict: None,
         };
+        let lost = Allocation { container: ContainerId::new("b").unwrap(), conflict: Some(us), ..settled.clone() };
         let ballot = Ballot { round: 3, proposer: us };
         let founders = BTreeSet::from([us]);
         let decree = Decree { bits: Digest(1), founders };
@@ -244,7 +247,7 @@ mod tests {
             us,
             pool,
             ring: Some(SavedRing::from_ring(&ring)),
-            allocations: vec![allocation("a", None), allocation("b", Some(us))],
+            allocations: vec![settled, lost],
             acceptor: Acceptor { promised: Some(ballot), accepted: Some((ballot, decree)) },
             votes: Votes {
                 about: Some((ring.id(), 4)),
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_read_back() {
+    fn the_saved_state_round_trips() {
         let empty = Saved {
             ring: None,
             allocations: Vec::new(),
@@ -265,25 +268,27 @@ mod tests {
             ..sample()
         };
         // Addresses outside of the pool can be of either family.
-        let six = sample_of("fd57:1::/64", "fd57:1::7");
-        let mixed = [("10.32.0.0/12", "fd57::7"), ("fd57:1::/64", "10.1.1.1")];
-        let [one, other] = mixed.map(|(pool, held)| sample_of(pool, held));
-        for saved in [sample(), empty, six, one, other] {
+        let ipv6 = sample_of("fd57:1::/64", "fd57:1::7");
+        let ipv6_in_ipv4_pool = sample_of("10.32.0.0/12", "fd57::7");
+        let ipv4_in_ipv6_pool = sample_of("fd57:1::/64", "10.1.1.1");
+        for saved in [sample(), empty, ipv6, ipv6_in_ipv4_pool, ipv4_in_ipv6_pool] {
             assert_eq!(Saved::parse(&saved.emit()), Ok(saved));
         }
     }
 
     #[test]
-    fn the_bytes_of_a_state_stay_as_neighbouring_releases_know_them() {
-        let six = sample_of("fd57:1::/64", "10.1.1.1");
-        let states = [sample(), six].map(|saved| saved.emit());
-        let hex = |bytes: &Vec<u8>| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
-        let written = states.each_ref().map(hex).join("\n") + "\n";
+    fn the_format_of_the_saved_state_matches_the_snapshot() {
+        let ipv6 = sample_of("fd57:1::/64", "10.1.1.1");
+        let mut written = String::new();
+        for saved in [sample(), ipv6] {
+            written.extend(saved.emit().iter().map(|byte| format!("{byte:02x}")));
+            written.push('\n');
+        }
         assert_eq!(written, include_str!("state/bytes.txt"));
     }
 
     #[test]
-    fn a_state_cut_short_anywhere_is_refused() {
+    fn a_truncated_state_is_refused() {
         let bytes = sample().emit();
         for len in 0..bytes.len() {
             assert!(Saved::parse(&bytes[..len]).is_err(), "cut at {len}");

@@ -9,8 +9,8 @@
 //!                 +--- we put a claim in the ring ----+
 //! ```
 //!
-//! A peer that announces a digest that differs from ours is a *suspect*. We ask one suspect at a time,
-//! because the first answer usually makes our ring equal to those of the others.
+//! A peer that announces a digest that differs from ours is *divergent*. We ask one divergent peer at a time for its
+//! ring, because the first answer usually makes our ring equal to those of the others.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,20 +19,21 @@ use weft_wire::PeerName;
 
 use crate::digest::Digest;
 
-/// How long to wait for a reply before the request is repeated.
+/// The time to wait for another allocator's reply before the request is repeated: more than a usual round trip.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The shortest time before a neighbour that lacked something of our ring is asked again.
-const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a peer that did not reply is skipped.
-const SUSPECT_PAUSE: Duration = Duration::from_secs(5);
-/// The most suspects at a time. Gossip repeats the digests of the others.
-const MAX_SUSPECTS: usize = 4_096;
+/// The delay before a neighbour that lacked part of our ring is asked again, in which it can merge the ring that we
+/// sent.
+const BARRIER_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The time for which a divergent peer that did not reply is skipped, so that other peers are asked first.
+const DIVERGENT_PEER_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The maximum number of divergent peers that are tracked. Gossip repeats the digests of the others.
+const MAX_DIVERGENT_PEERS: usize = 4_096;
 
 /// The state of a connection's barrier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Barrier {
-    /// We asked for the neighbour's ring with this nonce, and ask again at that time.
-    Asking { nonce: u32, again: Instant },
+    /// We are requesting the neighbour's ring with `nonce`. The request is next sent at `due_at`.
+    Asking { nonce: u32, due_at: Instant },
     /// Both ends have the same ring. Addresses here may be unsettled.
     Merged,
     /// Frames may flow as far as addresses are concerned.
@@ -40,21 +41,22 @@ pub(crate) enum Barrier {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Suspect {
+struct DivergentPeer {
     digest: Digest,
     due: Instant,
 }
 
-/// The barriers, and the peers to ask for their ring.
+/// The barriers of all neighbours, and the divergent peers whose rings are to be requested.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sync {
+pub(crate) struct RingSync {
     neighbours: BTreeMap<PeerName, Barrier>,
-    suspects: BTreeMap<PeerName, Suspect>,
+    divergent_peers: BTreeMap<PeerName, DivergentPeer>,
+    /// The divergent peer whose reply is outstanding, and the deadline for that reply.
     asked: Option<(PeerName, Instant)>,
-    nonces: u32,
+    last_nonce: u32,
 }
 
-impl Sync {
+impl RingSync {
     pub(crate) fn neighbours(&self) -> impl Iterator<Item = PeerName> + use<'_> {
         self.neighbours.keys().copied()
     }
@@ -64,128 +66,129 @@ impl Sync {
     }
 
     pub(crate) fn connect(&mut self, peer: PeerName, now: Instant) {
-        let nonce = self.nonce();
-        let again = now;
-        self.neighbours.insert(peer, Barrier::Asking { nonce, again });
+        let nonce = self.next_nonce();
+        self.neighbours.insert(peer, Barrier::Asking { nonce, due_at: now });
     }
 
     pub(crate) fn disconnect(&mut self, peer: PeerName) {
         self.neighbours.remove(&peer);
     }
 
-    /// A neighbour may know of claims that matter now: those behind a closed barrier are asked again.
+    /// Requests the ring again from every neighbour whose barrier is closed, because it may know of competing claims.
     pub(crate) fn restart(&mut self, now: Instant) {
-        let nonce = self.nonce();
-        let again = now;
+        let nonce = self.next_nonce();
         for barrier in self.neighbours.values_mut() {
             if *barrier != Barrier::Open {
-                *barrier = Barrier::Asking { nonce, again };
+                *barrier = Barrier::Asking { nonce, due_at: now };
             }
         }
     }
 
-    /// Notes a digest a peer announced.
-    pub(crate) fn suspect(&mut self, peer: PeerName, digest: Digest, ours: Digest, due: Instant) {
+    /// Records the digest that a peer announced. If it differs from ours, the peer's ring is requested at `due`.
+    pub(crate) fn handle_digest(&mut self, peer: PeerName, digest: Digest, ours: Digest, due: Instant) {
         if digest == ours {
-            self.suspects.remove(&peer);
-        } else if self.suspects.len() < MAX_SUSPECTS || self.suspects.contains_key(&peer) {
-            self.suspects.insert(peer, Suspect { digest, due });
+            self.divergent_peers.remove(&peer);
+        } else if self.divergent_peers.len() < MAX_DIVERGENT_PEERS || self.divergent_peers.contains_key(&peer) {
+            self.divergent_peers.insert(peer, DivergentPeer { digest, due });
         }
     }
 
-    /// Whether a live peer has announced another ring than ours.
-    pub(crate) fn has_suspect(&self, is_live: impl Fn(PeerName) -> bool) -> bool {
-        self.suspects.keys().any(|peer| is_live(*peer))
+    /// Returns whether a reachable peer has announced a ring that differs from ours.
+    pub(crate) fn has_divergent_peer(&self, is_live: impl Fn(PeerName) -> bool) -> bool {
+        self.divergent_peers.keys().any(|peer| is_live(*peer))
     }
 
-    /// A peer answered, and has the same ring as ours.
+    /// Handles a reply which shows that a peer has the same ring as ours.
     pub(crate) fn handle_answer(&mut self, peer: PeerName, nonce: u32) {
         if let Some(barrier) = self.neighbours.get_mut(&peer) {
             if matches!(barrier, Barrier::Asking { nonce: asked, .. } if *asked == nonce) {
                 *barrier = Barrier::Merged;
             }
         }
-        self.forget_suspect(peer);
+        self.forget_divergent(peer);
     }
 
-    /// A neighbour answered with an older or another ring: it is asked again once it can have ours.
+    /// Handles a reply with an older or another ring. A neighbour is asked again once it has had time to receive ours.
     pub(crate) fn handle_peer_behind(&mut self, peer: PeerName, now: Instant) {
-        if let Some(Barrier::Asking { again, .. }) = self.neighbours.get_mut(&peer) {
-            *again = (*again).min(now + MIN_RETRY_INTERVAL);
+        if let Some(Barrier::Asking { due_at, .. }) = self.neighbours.get_mut(&peer) {
+            *due_at = (*due_at).min(now + BARRIER_RETRY_DELAY);
         }
-        self.forget_suspect(peer);
+        self.forget_divergent(peer);
     }
 
-    fn forget_suspect(&mut self, peer: PeerName) {
-        self.suspects.remove(&peer);
+    fn forget_divergent(&mut self, peer: PeerName) {
+        self.divergent_peers.remove(&peer);
         if self.asked.is_some_and(|(asked, _)| asked == peer) {
             self.asked = None;
         }
     }
 
-    /// The requests that are due: the peer and the nonce.
-    pub(crate) fn questions(
+    /// Returns the recipient and nonce of each ring request that is due, and schedules its repetition.
+    pub(crate) fn due_requests(
         &mut self,
         ours: Digest,
-        live: impl Fn(PeerName) -> bool,
+        is_live: impl Fn(PeerName) -> bool,
         now: Instant,
     ) -> Vec<(PeerName, u32)> {
-        let mut questions = Vec::new();
+        let mut requests = Vec::new();
         for (peer, barrier) in &mut self.neighbours {
             match barrier {
-                Barrier::Asking { nonce, again } if *again <= now => {
-                    *again = now + REPLY_TIMEOUT;
-                    questions.push((*peer, *nonce));
+                Barrier::Asking { nonce, due_at } if *due_at <= now => {
+                    *due_at = now + REPLY_TIMEOUT;
+                    requests.push((*peer, *nonce));
                 }
                 Barrier::Asking { .. } | Barrier::Merged | Barrier::Open => {}
             }
         }
-        self.suspects.retain(|_, suspect| suspect.digest != ours);
+
+        self.divergent_peers.retain(|_, divergent| divergent.digest != ours);
         if self.asked.is_some_and(|(_, until)| until <= now) {
             self.asked = None;
         }
         if self.asked.is_none() {
-            let mut due = self.suspects.iter_mut();
-            let next = due.find(|(peer, suspect)| suspect.due <= now && live(**peer));
-            if let Some((peer, suspect)) = next {
-                suspect.due = now + SUSPECT_PAUSE;
+            let next =
+                self.divergent_peers.iter_mut().find(|(peer, divergent)| divergent.due <= now && is_live(**peer));
+            if let Some((peer, divergent)) = next {
+                divergent.due = now + DIVERGENT_PEER_RETRY_DELAY;
                 self.asked = Some((*peer, now + REPLY_TIMEOUT));
-                questions.push((*peer, 0));
+                requests.push((*peer, 0));
             }
         }
-        questions
+        requests
     }
 
-    /// Opens the barriers that only waited for our addresses to settle; returns their neighbours.
+    /// Opens the barriers that were only waiting for our addresses to settle. Returns their neighbours.
     pub(crate) fn open(&mut self) -> Vec<PeerName> {
-        let merged = |barrier: &Barrier| *barrier == Barrier::Merged;
-        self.neighbours
-            .iter_mut()
-            .filter(|(_, b)| merged(b))
-            .map(|(peer, barrier)| {
+        let mut opened = Vec::new();
+        for (peer, barrier) in &mut self.neighbours {
+            if *barrier == Barrier::Merged {
                 *barrier = Barrier::Open;
-                *peer
-            })
-            .collect()
+                opened.push(*peer);
+            }
+        }
+        opened
     }
 
-    /// When [`Self::questions`] next has requests to send.
-    pub(crate) fn deadline(&self, live: impl Fn(PeerName) -> bool) -> Option<Instant> {
+    /// Returns the time at which [`Self::due_requests`] next has a request to send.
+    pub(crate) fn deadline(&self, is_live: impl Fn(PeerName) -> bool) -> Option<Instant> {
         let barriers = self.neighbours.values().filter_map(|barrier| match barrier {
-            Barrier::Asking { again, .. } => Some(*again),
+            Barrier::Asking { due_at, .. } => Some(*due_at),
             Barrier::Merged | Barrier::Open => None,
         });
-        let suspects = self.suspects.iter().filter(|(peer, _)| live(**peer));
-        let suspect = suspects.map(|(_, suspect)| suspect.due).min();
-        // Nobody else is asked before the answer is in or overdue.
-        let suspect = suspect.map(|due| self.asked.map_or(due, |(_, until)| due.max(until)));
-        barriers.chain(suspect).min()
+        let earliest =
+            self.divergent_peers.iter().filter(|(peer, _)| is_live(**peer)).map(|(_, divergent)| divergent.due).min();
+        // No other divergent peer is asked before the outstanding reply has arrived or timed out.
+        let next_divergent = match (earliest, self.asked) {
+            (Some(due), Some((_, reply_deadline))) => Some(due.max(reply_deadline)),
+            _ => earliest,
+        };
+        barriers.chain(next_divergent).min()
     }
 
-    /// Never 0, which marks messages outside of any barrier.
-    fn nonce(&mut self) -> u32 {
-        self.nonces = self.nonces.checked_add(1).unwrap_or(1);
-        self.nonces
+    /// Returns a new nonce. It is never 0, which marks messages outside of any barrier.
+    fn next_nonce(&mut self) -> u32 {
+        self.last_nonce = self.last_nonce.checked_add(1).unwrap_or(1);
+        self.last_nonce
     }
 }
 
@@ -203,14 +206,14 @@ mod tests {
     }
 
     #[test]
-    fn a_barrier_opens_only_by_the_answer_to_its_own_question() {
+    fn a_barrier_opens_only_on_a_reply_with_its_current_nonce() {
         let now = start();
-        let mut sync = Sync::default();
+        let mut sync = RingSync::default();
         sync.connect(peer(1), now);
-        let first = sync.questions(Digest::NONE, |_| true, now);
+        let first = sync.due_requests(Digest::NONE, |_| true, now);
         sync.disconnect(peer(1));
         sync.connect(peer(1), now);
-        let second = sync.questions(Digest::NONE, |_| true, now);
+        let second = sync.due_requests(Digest::NONE, |_| true, now);
         sync.handle_answer(peer(1), first[0].1);
         assert!(sync.open().is_empty());
         sync.handle_answer(peer(1), 0);
@@ -221,57 +224,57 @@ mod tests {
     }
 
     #[test]
-    fn a_question_is_repeated_until_it_is_answered() {
+    fn an_unanswered_ring_request_is_repeated() {
         let now = start();
-        let mut sync = Sync::default();
+        let mut sync = RingSync::default();
         sync.connect(peer(1), now);
-        assert_eq!(sync.questions(Digest::NONE, |_| true, now).len(), 1);
-        assert_eq!(sync.questions(Digest::NONE, |_| true, now).len(), 0);
+        assert_eq!(sync.due_requests(Digest::NONE, |_| true, now).len(), 1);
+        assert_eq!(sync.due_requests(Digest::NONE, |_| true, now).len(), 0);
         let later = sync.deadline(|_| true).unwrap();
-        assert_eq!(sync.questions(Digest::NONE, |_| true, later).len(), 1);
+        assert_eq!(sync.due_requests(Digest::NONE, |_| true, later).len(), 1);
     }
 
     #[test]
-    fn suspects_are_asked_one_at_a_time_and_not_once_they_are_like_us() {
+    fn divergent_peers_are_asked_one_at_a_time_until_the_digests_match() {
         let now = start();
         let ours = Digest(1);
-        let mut sync = Sync::default();
+        let mut sync = RingSync::default();
         for n in 1..=3 {
-            sync.suspect(peer(n), Digest(2), ours, now);
+            sync.handle_digest(peer(n), Digest(2), ours, now);
         }
-        assert_eq!(sync.questions(ours, |_| true, now), [(peer(1), 0)]);
-        assert_eq!(sync.questions(ours, |_| true, now), []);
+        assert_eq!(sync.due_requests(ours, |_| true, now), [(peer(1), 0)]);
+        assert_eq!(sync.due_requests(ours, |_| true, now), []);
         sync.handle_answer(peer(1), 0);
-        assert_eq!(sync.questions(ours, |p| p != peer(2), now), [(peer(3), 0)]);
+        assert_eq!(sync.due_requests(ours, |name| name != peer(2), now), [(peer(3), 0)]);
         // Peer 3 stays silent, and peer 2 has our ring by then.
-        assert_eq!(sync.questions(Digest(2), |_| true, now + REPLY_TIMEOUT), []);
+        assert_eq!(sync.due_requests(Digest(2), |_| true, now + REPLY_TIMEOUT), []);
         assert_eq!(sync.deadline(|_| true), None);
     }
 
     #[test]
-    fn a_restart_makes_every_closed_barrier_ask_again() {
+    fn restarting_the_sync_repeats_the_ring_request_of_every_closed_barrier() {
         let now = start();
-        let mut sync = Sync::default();
+        let mut sync = RingSync::default();
         sync.connect(peer(1), now);
-        let before = sync.questions(Digest::NONE, |_| true, now);
+        let before = sync.due_requests(Digest::NONE, |_| true, now);
         sync.connect(peer(2), now);
-        for (peer, nonce) in sync.questions(Digest::NONE, |_| true, now) {
+        for (peer, nonce) in sync.due_requests(Digest::NONE, |_| true, now) {
             sync.handle_answer(peer, nonce);
         }
         sync.restart(now);
         sync.handle_answer(peer(1), before[0].1);
         assert!(sync.open().is_empty());
-        assert_eq!(sync.questions(Digest::NONE, |_| true, now).len(), 2);
+        assert_eq!(sync.due_requests(Digest::NONE, |_| true, now).len(), 2);
     }
 
     #[test]
-    fn a_suspect_that_stays_silent_is_asked_again_later() {
+    fn a_divergent_peer_that_does_not_reply_is_asked_again_later() {
         let now = start();
-        let mut sync = Sync::default();
-        sync.suspect(peer(1), Digest(2), Digest(1), now);
-        assert_eq!(sync.questions(Digest(1), |_| true, now), [(peer(1), 0)]);
+        let mut sync = RingSync::default();
+        sync.handle_digest(peer(1), Digest(2), Digest(1), now);
+        assert_eq!(sync.due_requests(Digest(1), |_| true, now), [(peer(1), 0)]);
         let later = sync.deadline(|_| true).unwrap();
-        assert!(later > now && later <= now + SUSPECT_PAUSE);
-        assert_eq!(sync.questions(Digest(1), |_| true, later), [(peer(1), 0)]);
+        assert!(later > now && later <= now + DIVERGENT_PEER_RETRY_DELAY);
+        assert_eq!(sync.due_requests(Digest(1), |_| true, later), [(peer(1), 0)]);
     }
 }

@@ -1,4 +1,4 @@
-//! Answers requests for addresses, and asks other peers for the space or the addresses that they lack.
+//! Answers requests for addresses, and asks other peers for the space or the addresses that this peer lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -7,23 +7,24 @@ use weft_wire::PeerName;
 
 use crate::ContainerId;
 use crate::addr::{Addr, Span, Subnet};
-use crate::allocations::{Hold, Holding};
+use crate::allocations::{HoldStatus, Holding};
 use crate::allocator::Allocator;
-use crate::message::{Denial, MAX_ADDRS, Message};
+use crate::message::{Denial, MAX_ADDRS_PER_MESSAGE, Message};
 use crate::requests::{AddressRequest, Answer, MAX_PENDING, Pending, RequestError, RequestId};
 use crate::ring::Ring;
 use crate::space_requests::{Shortage, SpaceRequest, choose_donor};
 
 impl Allocator {
-    /// Accepts a request, or refuses it at once.
+    /// Queues a request, or refuses it at once.
     pub(crate) fn submit(&mut self, id: RequestId, request: AddressRequest, now: Instant) {
         match self.refusal(&request) {
             Some(error) => self.replica.answer(id, Err(error)),
             None => self.pending.push(Pending { id, request }),
         }
-        self.work(now);
+        self.advance(now);
     }
 
+    /// Returns the reason to refuse a request without queueing it, if there is one.
     fn refusal(&self, request: &AddressRequest) -> Option<RequestError> {
         let pool = self.replica.config.pool;
         let error = match request {
@@ -42,17 +43,19 @@ impl Allocator {
             AddressRequest::Claim { addr, prefix, .. } => claim_refusal(*addr, *prefix),
             AddressRequest::Prime => None,
         };
-        let full = self.pending.len() >= MAX_PENDING;
-        error.or(full.then_some(RequestError::TooMany))
+        if error.is_none() && self.pending.len() >= MAX_PENDING {
+            return Some(RequestError::TooMany);
+        }
+        error
     }
 
-    /// Answers the requests that can be answered.
-    pub(crate) fn serve(&mut self, now: Instant) {
+    /// Answers every pending request that can be answered now, in order.
+    pub(crate) fn serve_pending(&mut self, now: Instant) {
         if self.pending.is_empty() {
             return;
         }
-        let mut pass = Pass {
-            settling: self.settling.is_waiting(&self.replica, now),
+        let mut pass = AllocationPass {
+            is_settling: self.settling.is_waiting(&self.replica, now),
             claimed: self.settling.claimed_by_others(&self.replica, now),
             usable: self.usable(now),
             exhausted: BTreeSet::new(),
@@ -65,83 +68,106 @@ impl Allocator {
         }
     }
 
-    /// The outcome of a request, if it has one yet.
-    fn try_serve(&mut self, request: &AddressRequest, pass: &mut Pass) -> Option<Outcome> {
+    /// Tries to serve a request. Returns `None` if it must keep waiting.
+    fn try_serve(
+        &mut self,
+        request: &AddressRequest,
+        pass: &mut AllocationPass,
+    ) -> Option<Result<Answer, RequestError>> {
         match request {
-            AddressRequest::Allocate { container, subnet } => {
-                if let Some((addr, holding)) = self.held_in(container, *subnet) {
-                    // Its own address again; an unsettled one once it is settled.
-                    return (holding.hold == Hold::Settled).then(|| Ok(self.give(container, addr, subnet.prefix())));
-                }
-                if pass.settling || pass.exhausted.contains(subnet) {
-                    return None;
-                }
-                let unused = self.replica.space.pick(self.replica.config.us, &pass.usable, *subnet, &pass.claimed);
-                let Some(addr) = unused.or_else(|| self.returning.pick(*subnet, &pass.claimed)) else {
-                    pass.exhausted.insert(*subnet);
-                    return None;
-                };
-                if unused.is_some() {
-                    self.replica.space.set_cursor(addr);
-                }
-                Some(Ok(self.give(container, addr, subnet.prefix())))
-            }
+            AddressRequest::Allocate { container, subnet } => self.try_allocate(container, *subnet, pass).map(Ok),
             AddressRequest::Claim { container, addr, prefix } => {
-                let outcome = self.try_claim(container, *addr, pass)?;
-                Some(outcome.map(|()| {
-                    self.give(container, *addr, *prefix);
-                    Answer::Claimed
-                }))
+                if let Err(error) = self.try_claim(container, *addr, pass)? {
+                    return Some(Err(error));
+                }
+                self.give(container, *addr, *prefix);
+                Some(Ok(Answer::Claimed))
             }
-            AddressRequest::Prime => self.replica.ring.is_some().then_some(Ok(Answer::Primed)),
+            AddressRequest::Prime if self.replica.ring.is_some() => Some(Ok(Answer::Primed)),
+            AddressRequest::Prime => None,
         }
     }
 
-    /// Whether the container can have the address; `None` if that is not known yet.
-    fn try_claim(&self, container: &ContainerId, addr: Addr, pass: &Pass) -> Option<Result<(), RequestError>> {
+    /// Gives a container an address of a subnet. Returns `None` if the request must keep waiting.
+    fn try_allocate(&mut self, container: &ContainerId, subnet: Subnet, pass: &mut AllocationPass) -> Option<Answer> {
+        if let Some((addr, holding)) = self.held_in(container, subnet) {
+            // The container gets the address that it already holds, as soon as that is settled.
+            if holding.hold != HoldStatus::Settled {
+                return None;
+            }
+            return Some(self.give(container, addr, subnet.prefix()));
+        }
+        if pass.is_settling || pass.exhausted.contains(&subnet) {
+            return None;
+        }
+
+        if let Some(addr) = self.replica.allocations.pick(self.replica.config.us, &pass.usable, subnet, &pass.claimed) {
+            self.replica.allocations.set_cursor(addr);
+            return Some(self.give(container, addr, subnet.prefix()));
+        }
+        if let Some(addr) = self.released.pick(subnet, &pass.claimed) {
+            return Some(self.give(container, addr, subnet.prefix()));
+        }
+        pass.exhausted.insert(subnet);
+        None
+    }
+
+    /// Checks whether a container can have an address. Returns `None` if the claim must keep waiting.
+    fn try_claim(
+        &self,
+        container: &ContainerId,
+        addr: Addr,
+        pass: &AllocationPass,
+    ) -> Option<Result<(), RequestError>> {
         if !self.replica.config.pool.contains(addr) {
             return Some(Ok(()));
         }
-        if let Some(by) = self.replica.space.holder(addr).filter(|by| *by != container) {
-            let by = by.clone();
-            return Some(Err(RequestError::Held { addr, by }));
+        if let Some(holder) = self.replica.allocations.holder(addr).filter(|holder| *holder != container) {
+            return Some(Err(RequestError::Held { addr, by: holder.clone() }));
         }
-        match self.replica.space.get(container, addr).map(|h| h.hold) {
-            Some(Hold::Settled) => Some(Ok(())),
-            Some(Hold::Unsettled) => None,
-            Some(Hold::Conflict(peer)) => Some(Err(RequestError::InUse { addr, peer })),
-            None => {
-                let ring = self.replica.ring.as_ref()?;
-                let rival = ring.claimants(addr).find(|peer| self.replica.is_live(*peer));
-                let us = self.replica.config.us;
-                let ours = ring.owner_of(addr) == Some(us);
-                let kept = self.replica.space.quarantines.reserved_for_other(addr, us).filter(|_| ours);
-                let usable = pass.usable.iter().any(|span| span.contains(addr));
-                let usable = usable || self.returning.contains(addr);
-                let free = !pass.settling && !pass.claimed.contains(&addr) && usable;
-                match rival.or(kept) {
-                    Some(peer) => Some(Err(RequestError::InUse { addr, peer })),
-                    None => free.then_some(Ok(())),
-                }
-            }
+        match self.replica.allocations.get(container, addr).map(|holding| holding.hold) {
+            Some(HoldStatus::Settled) => Some(Ok(())),
+            Some(HoldStatus::Unsettled) => None,
+            Some(HoldStatus::Conflict(peer)) => Some(Err(RequestError::InUse { addr, peer })),
+            None => self.try_claim_unheld(addr, pass),
         }
     }
 
-    /// A container's address in a subnet, unless it lost it.
+    /// Checks a claim to an address of the pool that no container here holds. Returns `None` if it must keep waiting.
+    fn try_claim_unheld(&self, addr: Addr, pass: &AllocationPass) -> Option<Result<(), RequestError>> {
+        let ring = self.replica.ring.as_ref()?;
+        let us = self.replica.config.us;
+        if let Some(peer) = ring.claimants(addr).find(|peer| self.replica.is_live(*peer)) {
+            return Some(Err(RequestError::InUse { addr, peer }));
+        }
+        if ring.owner_of(addr) == Some(us) {
+            if let Some(peer) = self.replica.allocations.quarantines.reserved_for_other(addr, us) {
+                return Some(Err(RequestError::InUse { addr, peer }));
+            }
+        }
+
+        let is_usable = pass.usable.iter().any(|span| span.contains(addr)) || self.released.contains(addr);
+        if pass.is_settling || pass.claimed.contains(&addr) || !is_usable {
+            return None;
+        }
+        Some(Ok(()))
+    }
+
+    /// Returns the address that a container holds in a subnet, unless it was lost in a conflict.
     fn held_in(&self, container: &ContainerId, subnet: Subnet) -> Option<(Addr, Holding)> {
-        self.replica.space.of(container).find(|(addr, holding)| {
-            let lost = matches!(holding.hold, Hold::Conflict(_));
+        self.replica.allocations.held_by(container).find(|(addr, holding)| {
+            let lost = matches!(holding.hold, HoldStatus::Conflict(_));
             Span::hosts(subnet).contains(*addr) && !lost
         })
     }
 
+    /// Records that a container holds a settled address, and returns the answer for it.
     fn give(&mut self, container: &ContainerId, addr: Addr, prefix: u8) -> Answer {
-        let hold = Hold::Settled;
-        let holding = Holding { prefix, hold };
-        self.returning.take(addr);
-        if self.replica.space.get(container, addr) != Some(holding) {
-            self.replica.space.hold(container, addr, holding);
-            self.replica.dirty();
+        let holding = Holding { prefix, hold: HoldStatus::Settled };
+        self.released.remove(addr);
+        if self.replica.allocations.get(container, addr) != Some(holding) {
+            self.replica.allocations.hold(container, addr, holding);
+            self.replica.mark_dirty();
         }
         Answer::Address { addr, prefix }
     }
@@ -151,31 +177,31 @@ impl Allocator {
         let error = match why {
             Denial::InUse | Denial::Reserved => RequestError::InUse { addr, peer },
             Denial::RingFull => RequestError::RingFull { addr, peer },
-            Denial::NoLease => return, // it may yet grant it
+            Denial::NoLease => return, // the owner may still grant the address
         };
-        let is_claim = |pending: &Pending| match &pending.request {
-            AddressRequest::Claim { addr: claimed, .. } => *claimed == addr,
-            AddressRequest::Allocate { .. } | AddressRequest::Prime => false,
-        };
-        self.answer_all(is_claim, &error);
+        self.fail_pending(
+            |pending| matches!(pending.request, AddressRequest::Claim { addr: claimed, .. } if claimed == addr),
+            &error,
+        );
     }
 
-    /// Refuses the waiting requests that match.
-    pub(crate) fn answer_all(&mut self, of: impl Fn(&Pending) -> bool, error: &RequestError) {
-        let (gone, kept) = std::mem::take(&mut self.pending).into_iter().partition(|pending| of(pending));
-        self.pending = kept;
-        for pending in gone {
+    /// Fails all pending requests that match a predicate.
+    pub(crate) fn fail_pending(&mut self, matches: impl Fn(&Pending) -> bool, error: &RequestError) {
+        let (failed, waiting) = std::mem::take(&mut self.pending).into_iter().partition(matches);
+        self.pending = waiting;
+        for pending in failed {
             self.replica.answer(pending.id, Err(error.clone()));
         }
     }
 
-    /// Asks other peers for what requests and unsettled addresses lack.
-    pub(crate) fn ask(&mut self, now: Instant) {
+    /// Asks other peers for the space and the addresses that pending requests and unsettled holdings need.
+    pub(crate) fn request_shortages(&mut self, now: Instant) {
         let Some(id) = self.replica.ring.as_ref().map(Ring::id) else {
             return;
         };
         let shortages = self.shortages(now);
         self.space_requests.set_shortages(&shortages, now);
+
         let mut claims: BTreeMap<PeerName, Vec<Addr>> = BTreeMap::new();
         let mut space_requests = std::mem::take(&mut self.space_requests);
         for (shortage, request) in space_requests.due(now) {
@@ -197,19 +223,24 @@ impl Allocator {
             }
         }
         self.space_requests = space_requests;
+
         for (owner, addrs) in claims {
-            for addrs in addrs.chunks(MAX_ADDRS) {
-                let addrs = addrs.to_vec();
-                self.replica.send(owner, &Message::Claim { ring: id, addrs });
+            for chunk in addrs.chunks(MAX_ADDRS_PER_MESSAGE) {
+                self.replica.send(owner, &Message::Claim { ring: id, addrs: chunk.to_vec() });
             }
         }
     }
 
     fn donor(&mut self, subnet: Subnet, request: &SpaceRequest) -> Option<PeerName> {
         let us = self.replica.config.us;
-        let live = self.replica.live();
-        let eligible = |peer: PeerName| peer != us && live.contains(&peer) && !request.skips(peer);
-        choose_donor(self.replica.ring.as_ref()?, subnet, eligible, &mut self.replica.rng)
+        let live = self.replica.live_peers();
+        let ring = self.replica.ring.as_ref()?;
+        choose_donor(
+            ring,
+            subnet,
+            |peer| peer != us && live.contains(&peer) && !request.skips(peer),
+            &mut self.replica.rng,
+        )
     }
 
     fn shortages(&self, now: Instant) -> BTreeSet<Shortage> {
@@ -234,34 +265,34 @@ impl Allocator {
         shortages
     }
 
-    /// Whether we own an address of a subnet that we could give out if we had a lease.
+    /// Returns whether we own an address of a subnet that we could give out if we had a lease.
     fn owns_free(&self, subnet: Subnet, now: Instant) -> bool {
         let us = self.replica.config.us;
-        let own = self.replica.ring.as_ref().map(|ring| ring.owned_by(us));
+        let own = self.replica.ring.as_ref().map(|ring| ring.owned_by(us)).unwrap_or_default();
         let claimed = self.settling.claimed_by_others(&self.replica, now);
-        let own = own.unwrap_or_default();
-        self.replica.space.pick(us, &own, subnet, &claimed).is_some()
+        self.replica.allocations.pick(us, &own, subnet, &claimed).is_some()
     }
 }
 
-/// State shared by all requests of one pass.
-struct Pass {
-    /// Addresses are settling, so nothing new is given out.
-    settling: bool,
+/// The state that all requests share during one pass over the pending ones.
+struct AllocationPass {
+    /// True while addresses are settling, in which case no new address is given out.
+    is_settling: bool,
     /// Addresses that other peers claim in the ring.
     claimed: BTreeSet<Addr>,
     /// The parts of our ranges that we have a lease on.
     usable: Vec<Span>,
-    /// Subnets without a free address.
+    /// The subnets that were found to have no free address.
     exhausted: BTreeSet<Subnet>,
 }
 
-type Outcome = Result<Answer, RequestError>;
-
+/// Returns an error if an address is not a host address of a subnet with this prefix length.
 fn claim_refusal(addr: Addr, prefix: u8) -> Option<RequestError> {
     let Some(subnet) = Subnet::containing(addr, prefix) else {
         return Some(RequestError::Prefix { addr, prefix });
     };
-    let is_host = Span::hosts(subnet).contains(addr);
-    (!is_host).then_some(RequestError::NotAHost { addr, prefix })
+    if !Span::hosts(subnet).contains(addr) {
+        return Some(RequestError::NotAHost { addr, prefix });
+    }
+    None
 }

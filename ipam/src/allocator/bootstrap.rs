@@ -1,7 +1,7 @@
-//! Bootstrap: makes the first ring when one is needed, in the way that the operator chose.
+//! Bootstrap: creates the first ring when one is needed, by the method that the operator chose.
 //!
-//! That is by consensus if there are targets or other peers, at once from a seed list, and alone if there are
-//! neither. An observer never makes a ring but asks the others to.
+//! A peer with a seed list creates the ring at once. Otherwise it uses consensus if there are targets or other peers,
+//! and creates the ring alone if there are neither. An observer never creates a ring but asks the other peers to.
 
 pub(crate) mod election;
 
@@ -21,21 +21,22 @@ use crate::requests::Pending;
 use crate::ring::{Ring, RingId, RingKind};
 use election::{Election, Outbox, Participants, random_bits};
 
-/// How often an observer asks other peers to make a ring.
-const START_INTERVAL: Duration = Duration::from_secs(5);
-/// The shortest delay before a peer that came within reach is asked to vote. Up to as much again is added at
-/// random.
-const PROPOSAL_DELAY_MS: u64 = 50;
+/// The interval at which an observer repeats its request that other peers create a ring, in case it was lost.
+const OBSERVER_RING_REQUEST_INTERVAL: Duration = Duration::from_secs(5);
+/// The shortest delay before a newly reachable peer is asked to vote. Up to as much again is added at random, so that
+/// two peers rarely propose at the same time.
+const BOOTSTRAP_PROPOSAL_DELAY_MS: u64 = 50;
 
-/// This peer's part in making the first ring. Methods that make one return it, for the allocator to publish.
+/// This peer's state in the creation of the first ring. Methods that create the ring return it, for the allocator to
+/// publish.
 #[derive(Debug, Clone)]
 pub(crate) struct Bootstrap {
     pub(crate) election: Election,
-    /// How many peers the operator named as targets.
+    /// The number of peers that the operator named as targets.
     pub(crate) targets: usize,
-    /// An observer asked for a ring.
+    /// True if an observer has asked this peer to create a ring.
     ring_requested: bool,
-    /// When we, as an observer, ask for a ring again.
+    /// The time at which this peer, as an observer, next asks for a ring.
     ask_again_at: Option<Instant>,
 }
 
@@ -44,30 +45,30 @@ impl Bootstrap {
         Self { election: Election::new(Acceptor::default()), targets, ring_requested: false, ask_again_at: None }
     }
 
-    /// Ends the bootstrap, because there is a ring.
-    pub(crate) fn end(&mut self) {
+    /// Stops the bootstrap, because there is a ring.
+    pub(crate) fn stop(&mut self) {
         self.ring_requested = false;
         self.election.proposer.stop();
     }
 
-    /// More peers came within reach, so they are soon asked to vote or to make a ring.
+    /// Brings the next proposal or request for a ring forward, because more peers have become reachable.
     pub(crate) fn hurry(&mut self, rng: &mut impl Rng, now: Instant) {
-        let jitter = PROPOSAL_DELAY_MS + rng.next_u64() % PROPOSAL_DELAY_MS;
+        let jitter = BOOTSTRAP_PROPOSAL_DELAY_MS + rng.next_u64() % BOOTSTRAP_PROPOSAL_DELAY_MS;
         self.election.proposer.hurry(now + Duration::from_millis(jitter));
         self.ask_again_at = None;
     }
 
-    /// Makes a ring, or works towards one, if there is none and one is needed.
+    /// Creates a ring, or takes the next step towards one, if there is none and one is needed.
     pub(crate) fn seek_ring(&mut self, replica: &mut Replica, pending: &[Pending], now: Instant) -> Option<Ring> {
         if !self.needs_ring(replica, pending) {
             return None;
         }
-        let live = replica.live();
+        let live = replica.live_peers();
         match replica.config.init {
             Init::Seed(_) => seeded_ring(replica),
             Init::Observer => {
                 if self.ask_again_at.is_none_or(|at| at <= now) {
-                    self.ask_again_at = Some(now + START_INTERVAL);
+                    self.ask_again_at = Some(now + OBSERVER_RING_REQUEST_INTERVAL);
                     replica.send_all(&Message::Start);
                 }
                 None
@@ -80,13 +81,13 @@ impl Bootstrap {
         }
     }
 
-    /// Whether there is no ring, and a request or an observer needs one.
+    /// Returns whether there is no ring although a request or an observer needs one.
     pub(crate) fn needs_ring(&self, replica: &Replica, pending: &[Pending]) -> bool {
         let pool = replica.config.pool;
         replica.ring.is_none() && (self.ring_requested || pending.iter().any(|request| request.needs_ring(pool)))
     }
 
-    /// When [`Self::seek_ring`] has something to do again.
+    /// Returns the time at which [`Self::seek_ring`] is next due.
     pub(crate) fn deadline(&self, replica: &Replica, pending: &[Pending]) -> Option<Instant> {
         if !self.needs_ring(replica, pending) {
             return None;
@@ -98,12 +99,12 @@ impl Bootstrap {
         }
     }
 
-    /// How many peers must agree.
+    /// Returns the number of peers that must agree on the first ring.
     pub(crate) fn quorum(&self, replica: &Replica) -> usize {
         let expected = match &replica.config.init {
             Init::Consensus(Some(given)) => *given,
             Init::Consensus(None) | Init::Seed(_) | Init::Observer => {
-                let live = replica.live();
+                let live = replica.live_peers();
                 let voters = live.difference(&self.election.abstained).count();
                 1 + self.targets.max(voters)
             }
@@ -111,7 +112,7 @@ impl Bootstrap {
         expected / 2 + 1
     }
 
-    /// An observer asks for a ring.
+    /// Handles an observer's request for a ring.
     pub(crate) fn handle_start(&mut self, replica: &mut Replica, from: PeerName) {
         match (&replica.ring, &replica.config.init) {
             (Some(_), _) => replica.send_ring(from, 0),
@@ -123,7 +124,7 @@ impl Bootstrap {
     pub(crate) fn handle_prepare(&mut self, replica: &mut Replica, from: PeerName, ballot: Ballot) {
         if may_vote(replica, from) {
             let reply = self.election.handle_prepare(ballot);
-            replica.dirty();
+            replica.mark_dirty();
             replica.send(from, &reply);
         }
     }
@@ -131,7 +132,7 @@ impl Bootstrap {
     pub(crate) fn handle_accept(&mut self, replica: &mut Replica, from: PeerName, ballot: Ballot, decree: &Decree) {
         if may_vote(replica, from) {
             let reply = self.election.handle_accept(ballot, decree);
-            replica.dirty();
+            replica.mark_dirty();
             replica.send(from, &reply);
         }
     }
@@ -139,7 +140,10 @@ impl Bootstrap {
     pub(crate) fn handle_accepted(&mut self, replica: &Replica, from: PeerName, ballot: Ballot) -> Option<Ring> {
         let quorum = self.quorum(replica);
         let decree = self.election.handle_accepted(from, ballot, quorum)?;
-        replica.ring.is_none().then(|| decreed_ring(replica.config.pool, &decree))
+        if replica.ring.is_some() {
+            return None;
+        }
+        Some(decreed_ring(replica.config.pool, &decree))
     }
 
     fn elect(&mut self, replica: &mut Replica, live: &BTreeSet<PeerName>, now: Instant) -> Option<Ring> {
@@ -148,7 +152,7 @@ impl Bootstrap {
         let before = self.election.acceptor.clone();
         let chosen = self.election.step(participants, &mut replica.rng, &mut out, now);
         if self.election.acceptor != before {
-            replica.dirty();
+            replica.mark_dirty();
         }
         for (to, message) in out {
             replica.send(to, &message);
@@ -157,7 +161,7 @@ impl Bootstrap {
     }
 }
 
-/// The ring of the operator's seed list, if there is such a list and no ring yet.
+/// Returns the ring for the operator's seed list, if there is such a list and no ring yet.
 pub(crate) fn seeded_ring(replica: &Replica) -> Option<Ring> {
     match (&replica.ring, &replica.config.init) {
         (None, Init::Seed(names)) => Some(Ring::seeded(replica.config.pool, &names.iter().copied().collect())),
@@ -169,7 +173,7 @@ fn decreed_ring(pool: Subnet, decree: &Decree) -> Ring {
     Ring::bootstrap(pool, RingId { kind: RingKind::Consensus, bits: decree.bits.0 }, &decree.founders)
 }
 
-/// Whether we vote; if not, the proposer is told why.
+/// Returns whether this peer votes on the first ring. If it does not, it sends the proposer an abstention or its ring.
 fn may_vote(replica: &mut Replica, proposer: PeerName) -> bool {
     match (&replica.ring, &replica.config.init) {
         (None, Init::Consensus(_)) => return true,

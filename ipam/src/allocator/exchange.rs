@@ -9,7 +9,7 @@ use std::time::Instant;
 use weft_wire::{Malformed, PeerName};
 
 use crate::addr::{Addr, Span, Subnet};
-use crate::allocations::Hold;
+use crate::allocations::HoldStatus;
 use crate::allocator::Allocator;
 use crate::allocator::bootstrap::seeded_ring;
 use crate::digest::Digest;
@@ -18,7 +18,7 @@ use crate::ring::{GrantError, MAX_ENTRIES, Ring, RingId};
 use crate::space_requests::Shortage;
 
 impl Allocator {
-    /// Handles a message.
+    /// Passes a message to the part of the allocator that handles it.
     ///
     /// # Errors
     /// The merged ring would be larger than a ring may be.
@@ -26,33 +26,20 @@ impl Allocator {
         let demand = self.demand();
         match message {
             Message::Sync { nonce, digest } => {
-                if !self.retiring.handle_question(&mut self.replica, demand, from, nonce, now) {
+                if !self.removal.handle_request(&mut self.replica, demand, from, nonce, now) {
                     self.handle_sync(from, nonce, digest);
                 }
             }
             Message::Same { nonce } => {
-                self.retiring.handle_answer(&mut self.replica, from, nonce, true, now);
+                self.removal.handle_answer(&mut self.replica, from, nonce, true, now);
                 self.replica.sync.handle_answer(from, nonce);
             }
             Message::Ring { nonce, ring } => {
-                self.retiring.handle_answer(&mut self.replica, from, nonce, false, now);
+                self.removal.handle_answer(&mut self.replica, from, nonce, false, now);
                 self.handle_ring(from, nonce, ring, now)?;
             }
             Message::Space { ring, subnet } => self.handle_space(from, ring, subnet, now),
-            Message::NoSpace { ring, subnet, why } => {
-                if self.replica.has_ring(ring) {
-                    self.ring_full = why == Denial::RingFull;
-                    match why {
-                        Denial::NoLease => {
-                            let shortage = Shortage::Space(subnet);
-                            self.space_requests.handle_no_lease(from, shortage, now);
-                        }
-                        Denial::InUse | Denial::Reserved | Denial::RingFull => {
-                            self.space_requests.handle_no_space(from, subnet, now);
-                        }
-                    }
-                }
-            }
+            Message::NoSpace { ring, subnet, why } => self.handle_no_space(from, ring, subnet, why, now),
             Message::Claim { ring, addrs } => self.handle_claim(from, ring, &addrs, now),
             Message::Taken { ring, addrs, why } => self.handle_taken(from, ring, &addrs, why, now),
             Message::Adopted { ring, digest } => {
@@ -89,7 +76,8 @@ impl Allocator {
         Ok(())
     }
 
-    /// A peer with a seed list does not vote. It makes its ring, and answers the proposer with that.
+    /// Creates the seeded ring if this peer has a seed list. Such a peer does not vote, but answers the proposer with
+    /// that ring.
     fn publish_seeded_ring(&mut self, now: Instant) {
         if let Some(ring) = seeded_ring(&self.replica) {
             self.publish_ring(ring, now);
@@ -105,7 +93,7 @@ impl Allocator {
                 self.renewals.handle_renewal(replica, from, id, renewal, may_acknowledge, now);
             }
             ElectorMessage::Acked { nonce, wants_addresses } if replica.has_ring(id) => {
-                self.lease.handle_acked(replica, &self.returning, from, nonce, wants_addresses);
+                self.lease.handle_acked(replica, &self.released, from, nonce, wants_addresses);
             }
             ElectorMessage::Refused { nonce } if replica.has_ring(id) => self.lease.handle_refused(from, nonce),
             ElectorMessage::Acked { .. } | ElectorMessage::Refused { .. } => {}
@@ -153,15 +141,15 @@ impl Allocator {
             }
             (Some(_), _) => {
                 self.send_newer_ring(from, now);
-                // Without our ring it could not answer what we asked it for.
+                // Without our ring, the peer could not answer our requests for space.
                 self.space_requests.handle_peer_behind(from, now);
             }
         }
         Ok(())
     }
 
-    /// A peer lacks part of our ring, or has another one. It is sent ours, and its barrier stays closed until
-    /// it has it.
+    /// Sends our ring to a peer that lacks part of it or has another one. The peer's barrier stays closed until it has
+    /// our ring.
     fn send_newer_ring(&mut self, peer: PeerName, now: Instant) {
         self.replica.send_ring(peer, 0);
         self.replica.sync.handle_peer_behind(peer, now);
@@ -177,7 +165,7 @@ impl Allocator {
                 limit: MAX_ENTRIES,
             });
         }
-        self.settling.know(theirs.digest());
+        self.settling.record_merged(theirs.digest());
         self.settling.await_settling_of(&self.replica, &ours, now);
         if ours.digest() == self.replica.digest {
             self.replica.ring = Some(ours); // only the free space differs
@@ -187,111 +175,129 @@ impl Allocator {
         Ok(())
     }
 
-    /// A peer has no address left in a subnet.
+    /// Handles a peer's request for space in a subnet: grants a range, or replies with the reason for refusing.
     fn handle_space(&mut self, from: PeerName, id: RingId, subnet: Subnet, now: Instant) {
         let Some(mut ring) = self.replica.ring_with(id).cloned() else {
-            return self.replica.send_ring(from, 0);
+            self.replica.send_ring(from, 0);
+            return;
         };
         let us = self.replica.config.us;
         if self.replica.leaves_to_others(subnet) {
-            let (ring, why) = (id, Denial::InUse);
-            return self.replica.send(from, &Message::NoSpace { ring, subnet, why });
+            self.replica.send(from, &Message::NoSpace { ring: id, subnet, why: Denial::InUse });
+            return;
         }
+
         let usable = self.usable(now);
         let spare = if self.replica.config.shared {
-            // This peer has no use for any of it.
-            self.replica.space.free_parts(&usable, subnet)
+            // A peer that shares the pool with another system does not allocate from it, so it grants all that is free.
+            self.replica.allocations.free_parts(&usable, subnet)
         } else {
-            Vec::from_iter(self.replica.space.spare(&usable, subnet))
+            Vec::from_iter(self.replica.allocations.spare(&usable, subnet))
         };
-        // One part that is granted serves the request, even if the ring has no room for the others.
+        // One granted part satisfies the request, even if the ring has no capacity for the others.
         let granted = spare.into_iter().map(|span| ring.grant(span, us, from));
         let why = match granted.reduce(Result::or) {
             Some(Ok(())) => {
                 self.set_ring(ring, now);
-                return self.replica.send_ring(from, 0);
+                self.replica.send_ring(from, 0);
+                return;
             }
             Some(Err(GrantError::Full)) => Denial::RingFull,
             Some(Err(GrantError::NotOwned)) | None => {
                 let own = ring.owned_by(us);
-                match self.replica.space.spare(&own, subnet) {
+                match self.replica.allocations.spare(&own, subnet) {
                     Some(_) => Denial::NoLease,
                     None => Denial::InUse,
                 }
             }
         };
+
         if why != Denial::NoLease {
-            // With our ring, which says how little is free here.
+            // Our ring shows the peer how little is free here.
             self.replica.send_ring(from, 0);
         }
-        let ring = id;
-        self.replica.send(from, &Message::NoSpace { ring, subnet, why });
+        self.replica.send(from, &Message::NoSpace { ring: id, subnet, why });
     }
 
-    /// A peer claims addresses, for containers that hold or request them.
-    fn handle_claim(&mut self, from: PeerName, id: RingId, addrs: &[Addr], now: Instant) {
-        let Some(mut ring) = self.replica.ring_with(id).cloned() else {
-            return self.replica.send_ring(from, 0);
-        };
-        let us = self.replica.config.us;
-        let mut taken: BTreeMap<Denial, Vec<Addr>> = BTreeMap::new();
-        let mut keep = |addr, why| taken.entry(why).or_default().push(addr);
-        let usable = self.usable(now);
-        let mut deliver_ring = false;
-        for addr in addrs {
-            if ring.owner_of(*addr) != Some(us) {
-                deliver_ring = true; // it does not know the owner
-            } else if self.replica.space.holder(*addr).is_some()
-                || self.settling.rival(&self.replica, *addr, from, now).is_some()
-                || self.replica.space.quarantines.reserved_for_other(*addr, from).is_some()
-            {
-                keep(*addr, Denial::InUse);
-            } else if !usable.iter().any(|span| span.contains(*addr)) {
-                keep(*addr, Denial::NoLease);
-            } else if ring.grant(Span::one(*addr), us, from).is_ok() {
-                deliver_ring = true;
-            } else {
-                keep(*addr, Denial::RingFull);
+    /// Handles a peer's refusal of our request for space.
+    fn handle_no_space(&mut self, from: PeerName, id: RingId, subnet: Subnet, why: Denial, now: Instant) {
+        if !self.replica.has_ring(id) {
+            return;
+        }
+        self.ring_full = why == Denial::RingFull;
+        match why {
+            Denial::NoLease => self.space_requests.handle_no_lease(from, Shortage::Space(subnet), now),
+            Denial::InUse | Denial::Reserved | Denial::RingFull => {
+                self.space_requests.handle_no_space(from, subnet, now);
             }
         }
+    }
+
+    /// Handles a peer's claim to addresses that its containers hold or request: grants or refuses each one.
+    fn handle_claim(&mut self, from: PeerName, id: RingId, addrs: &[Addr], now: Instant) {
+        let Some(mut ring) = self.replica.ring_with(id).cloned() else {
+            self.replica.send_ring(from, 0);
+            return;
+        };
+        let us = self.replica.config.us;
+        let usable = self.usable(now);
+
+        let mut denied: BTreeMap<Denial, Vec<Addr>> = BTreeMap::new();
+        let mut must_send_ring = false;
+        for &addr in addrs {
+            if ring.owner_of(addr) != Some(us) {
+                must_send_ring = true; // the claimant does not know the current owner
+            } else if self.replica.allocations.holder(addr).is_some()
+                || self.settling.rival(&self.replica, addr, from, now).is_some()
+                || self.replica.allocations.quarantines.reserved_for_other(addr, from).is_some()
+            {
+                denied.entry(Denial::InUse).or_default().push(addr);
+            } else if !usable.iter().any(|span| span.contains(addr)) {
+                denied.entry(Denial::NoLease).or_default().push(addr);
+            } else if ring.grant(Span::one(addr), us, from).is_ok() {
+                must_send_ring = true;
+            } else {
+                denied.entry(Denial::RingFull).or_default().push(addr);
+            }
+        }
+
         if self.replica.ring.as_ref() != Some(&ring) {
             self.set_ring(ring, now);
         }
-        if deliver_ring {
+        if must_send_ring {
             self.replica.send_ring(from, 0);
         }
-        for (why, addrs) in taken {
-            let ring = id;
-            self.replica.send(from, &Message::Taken { ring, addrs, why });
+        for (why, addrs) in denied {
+            self.replica.send(from, &Message::Taken { ring: id, addrs, why });
         }
     }
 
-    /// The owner did not grant addresses that we claimed. Containers that hold them lose them, unless the owner
+    /// Handles an owner's refusal of addresses that we claimed. Containers that hold them lose them, unless the owner
     /// only lacks a lease.
     fn handle_taken(&mut self, from: PeerName, id: RingId, addrs: &[Addr], why: Denial, now: Instant) {
         if !self.replica.has_ring(id) {
             return;
         }
         if why == Denial::NoLease {
-            // Neither granted nor refused: it is asked again.
+            // The claims are neither granted nor refused, so the owner is asked again.
             for addr in addrs {
-                let shortage = Shortage::Exact(*addr);
-                self.space_requests.handle_no_lease(from, shortage, now);
+                self.space_requests.handle_no_lease(from, Shortage::Exact(*addr), now);
             }
             return;
         }
+
         for addr in addrs {
             let owner = self.replica.ring.as_ref().and_then(|ring| ring.owner_of(*addr));
             if owner != Some(from) {
-                continue; // it has granted the address since
+                continue; // the sender no longer owns the address
             }
             self.deny_claims(*addr, from, why);
-            let Some(container) = self.replica.space.holder(*addr).cloned() else {
+            let Some(container) = self.replica.allocations.holder(*addr).cloned() else {
                 continue;
             };
-            let hold = self.replica.space.get(&container, *addr).map(|h| h.hold);
-            if hold == Some(Hold::Unsettled) {
-                self.replica.lose(container, *addr, from);
+            let hold = self.replica.allocations.get(&container, *addr).map(|holding| holding.hold);
+            if hold == Some(HoldStatus::Unsettled) {
+                self.replica.record_conflict(container, *addr, from);
             }
         }
     }

@@ -1,7 +1,7 @@
-//! What all parts of an allocator work on: this peer's copy of the ring, the addresses held here, the peers within
-//! reach, and the events for the caller.
+//! The state that all parts of an allocator share: this peer's copy of the ring, the addresses held here, the reachable
+//! peers, and the events for the caller.
 //!
-//! A part that wants another ring returns it to the allocator, which tells all parts of the change.
+//! A part that changes the ring returns the new one to the allocator, which notifies all parts of the change.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
@@ -12,16 +12,16 @@ use weft_wire::PeerName;
 
 use crate::ContainerId;
 use crate::addr::{Addr, Subnet};
-use crate::allocations::{Hold, Space};
+use crate::allocations::{Allocations, HoldStatus};
 use crate::digest::Digest;
 use crate::event::{Config, Event};
 use crate::lease_rules::{Clock, Rule};
-use crate::listing::Listing;
 use crate::message::Message;
+use crate::node_listing::Listing;
 use crate::requests::{Answer, RequestError, RequestId};
 use crate::ring::{Ring, RingId, majority};
 use crate::state::Saved;
-use crate::sync::Sync;
+use crate::sync::RingSync;
 
 /// This peer's replica of one pool.
 #[derive(Debug, Clone)]
@@ -29,24 +29,24 @@ pub(crate) struct Replica {
     pub(crate) config: Config,
     pub(crate) rng: ChaCha20Rng,
     pub(crate) ring: Option<Ring>,
-    /// Always the digest of `ring`.
+    /// The digest of `ring`, kept up to date with it.
     pub(crate) digest: Digest,
-    pub(crate) space: Space,
-    pub(crate) sync: Sync,
+    pub(crate) allocations: Allocations,
+    pub(crate) sync: RingSync,
     pub(crate) clock: Clock,
     pub(crate) reachable: BTreeSet<PeerName>,
-    /// The neighbours to which bytes cost money.
+    /// The neighbours that are behind metered links.
     pub(crate) metered: BTreeSet<PeerName>,
     pub(crate) listing: Listing,
-    out: Out,
+    out: EventQueue,
 }
 
-/// The events to deliver. `effects` are held back until the state that they depend on is among `events`.
+/// The events for the caller. An event waits in `held_back` until the state that it depends on is queued in `events`.
 #[derive(Debug, Clone, Default)]
-struct Out {
+struct EventQueue {
     events: VecDeque<Event>,
-    effects: Vec<Event>,
-    dirty: bool,
+    held_back: Vec<Event>,
+    is_dirty: bool,
 }
 
 impl Replica {
@@ -55,78 +55,79 @@ impl Replica {
             rng: ChaCha20Rng::from_seed(seed),
             ring: None,
             digest: Digest::NONE,
-            space: Space::new(config.pool),
-            sync: Sync::default(),
+            allocations: Allocations::new(config.pool),
+            sync: RingSync::default(),
             clock: Clock::new(config.uptime, now),
             reachable: BTreeSet::new(),
             metered: BTreeSet::new(),
             listing: Listing::default(),
-            out: Out::default(),
+            out: EventQueue::default(),
             config,
         }
     }
 
-    /// Whether the state has changed since it was last saved.
+    /// Returns whether the state has changed since it was last saved.
     pub(crate) const fn is_dirty(&self) -> bool {
-        self.out.dirty
+        self.out.is_dirty
     }
 
-    /// Releases the effects that were held back, after the changed state if there is one.
+    /// Releases the events that were held back, after an event that saves the changed state if there is one.
     pub(crate) fn flush(&mut self, changed: Option<Saved>) {
-        self.out.dirty = false;
+        self.out.is_dirty = false;
         self.out.events.extend(changed.map(Event::Persist));
-        self.out.events.extend(self.out.effects.drain(..));
+        self.out.events.extend(self.out.held_back.drain(..));
     }
 
     pub(crate) fn poll_event(&mut self) -> Option<Event> {
         self.out.events.pop_front()
     }
 
-    pub(crate) fn dirty(&mut self) {
-        self.out.dirty = true;
+    pub(crate) fn mark_dirty(&mut self) {
+        self.out.is_dirty = true;
     }
 
-    pub(crate) fn effect(&mut self, event: Event) {
-        self.out.effects.push(event);
+    /// Queues an event, which is held back until the next [`Self::flush`].
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.out.held_back.push(event);
     }
 
     /// Announces the digest of our ring, in place of an earlier one that is still held back.
     pub(crate) fn announce(&mut self) {
-        self.out.effects.retain(|event| !matches!(event, Event::Announce { .. }));
-        let (pool, digest) = (self.config.pool, self.digest);
-        self.effect(Event::Announce { pool, digest });
+        self.out.held_back.retain(|event| !matches!(event, Event::Announce { .. }));
+        self.emit(Event::Announce { pool: self.config.pool, digest: self.digest });
     }
 
     pub(crate) fn answer(&mut self, id: RequestId, result: Result<Answer, RequestError>) {
-        self.effect(Event::Answer { id, result });
+        self.emit(Event::Answer { id, result });
     }
 
     pub(crate) fn send(&mut self, to: PeerName, message: &Message) {
         let bytes = message.emit(self.config.pool);
-        self.effect(Event::Send { to, bytes });
+        self.emit(Event::Send { to, bytes });
     }
 
     pub(crate) fn send_all(&mut self, message: &Message) {
-        for peer in self.live() {
+        for peer in self.live_peers() {
             self.send(peer, message);
         }
     }
 
-    /// Sends our ring, with how much is free here, or that we have none.
+    /// Sends our ring with fresh free-space hints, or a message that we have no ring.
     pub(crate) fn send_ring(&mut self, to: PeerName, nonce: u32) {
         if let Some(ring) = &mut self.ring {
-            ring.set_free(self.config.us, |span| self.space.free_in(span));
+            ring.set_free(self.config.us, |span| self.allocations.free_in(span));
         }
         let ring = self.ring.clone();
         self.send(to, &Message::Ring { nonce, ring });
     }
 
+    /// Returns whether a peer is reachable or is a neighbour. The topology may lag behind a new connection.
     pub(crate) fn is_live(&self, peer: PeerName) -> bool {
         self.reachable.contains(&peer) || self.sync.is_neighbour(peer)
     }
 
-    /// All peers within reach, without us.
-    pub(crate) fn live(&self) -> BTreeSet<PeerName> {
+    /// Returns all peers that are reachable or are neighbours, excluding this one.
+    pub(crate) fn live_peers(&self) -> BTreeSet<PeerName> {
         let mut live = self.reachable.clone();
         live.extend(self.sync.neighbours());
         live.remove(&self.config.us);
@@ -135,11 +136,10 @@ impl Replica {
 
     /// Drops events of an earlier connection, which must not open the barrier of a later one.
     pub(crate) fn forget_synced(&mut self, neighbour: PeerName) {
-        let stale = |event: &Event| matches!(event, Event::Synced { peer } if *peer == neighbour);
-        self.out.events.retain(|event| !stale(event));
+        self.out.events.retain(|event| !matches!(event, Event::Synced { peer } if *peer == neighbour));
     }
 
-    /// Whether requests for this subnet are left to another system.
+    /// Returns whether allocation in a subnet is left to another system that shares the pool.
     pub(crate) fn leaves_to_others(&self, subnet: Subnet) -> bool {
         self.config.shared && subnet.prefix() <= self.config.default_subnet.prefix()
     }
@@ -148,31 +148,32 @@ impl Replica {
         self.ring_with(id).is_some()
     }
 
-    /// Our ring, if it has this id.
+    /// Returns our ring if it has the given id.
     pub(crate) fn ring_with(&self, id: RingId) -> Option<&Ring> {
         self.ring.as_ref().filter(|ring| ring.id() == id)
     }
 
-    /// Owners and electors out of reach.
-    pub(crate) fn missing(&self, ring: &Ring) -> BTreeSet<PeerName> {
+    /// Returns the owners and electors that are unreachable.
+    pub(crate) fn unreachable_members(&self, ring: &Ring) -> BTreeSet<PeerName> {
         let mut peers: BTreeSet<_> = ring.owners().into_keys().collect();
         peers.extend(ring.electorate().electors());
         peers.retain(|peer| *peer != self.config.us && !self.is_live(*peer));
         peers
     }
 
-    pub(crate) fn electors_here(&self, electors: &BTreeSet<PeerName>) -> usize {
+    /// Returns the number of electors that are reachable, this peer included.
+    pub(crate) fn reachable_electors(&self, electors: &BTreeSet<PeerName>) -> usize {
         let us = self.config.us;
-        electors.iter().filter(|e| **e == us || self.is_live(**e)).count()
+        electors.iter().filter(|elector| **elector == us || self.is_live(**elector)).count()
     }
 
     pub(crate) fn votes_needed(&self, electors: &BTreeSet<PeerName>) -> usize {
         if self.config.rules.is_enforced(Rule::ElectorQuorum) { majority(electors.len()) } else { 1 }
     }
 
-    /// The addresses held here that another peer owns, and that owner.
+    /// Returns the addresses held here that another peer owns, each with its container and owner.
     pub(crate) fn unsettled(&self) -> impl Iterator<Item = (&ContainerId, Addr, PeerName)> {
-        self.space.iter().filter(|(_, _, holding)| holding.hold == Hold::Unsettled).filter_map(
+        self.allocations.iter().filter(|(_, _, holding)| holding.hold == HoldStatus::Unsettled).filter_map(
             |(container, addr, _)| {
                 let owner = self.ring.as_ref()?.owner_of(addr)?;
                 Some((container, addr, owner))
@@ -180,10 +181,10 @@ impl Replica {
         )
     }
 
-    /// A container must give its address up.
-    pub(crate) fn lose(&mut self, container: ContainerId, addr: Addr, holder: PeerName) {
-        self.space.set_hold(&container, addr, Hold::Conflict(holder));
-        self.dirty();
-        self.effect(Event::Conflict { container, addr, holder });
+    /// Records that a container has lost its address to another peer, and reports the conflict.
+    pub(crate) fn record_conflict(&mut self, container: ContainerId, addr: Addr, holder: PeerName) {
+        self.allocations.set_hold(&container, addr, HoldStatus::Conflict(holder));
+        self.mark_dirty();
+        self.emit(Event::Conflict { container, addr, holder });
     }
 }

@@ -5,37 +5,37 @@
 //! power cut it does both. The first host that is back may find no elector, and without a lease it gives out no
 //! new addresses. But an address that was in use here is not new: for other peers it makes no difference
 //! whether one container holds it all the time or several do one after the other. So for them these addresses
-//! stay in use ([`Returning::in_use`]).
+//! stay in use ([`ReleasedAddresses::in_use`]).
 //!
-//! With a lease, unused addresses go first, as always. For some minutes after a start the freed ones are remembered even
-//! then, because restarting containers may ask for them.
+//! With a lease, unused addresses go first, as always. For [`ADDRESS_REUSE_WINDOW_AFTER_RESTART`], released addresses
+//! are remembered even with a lease, because restarting containers may ask for them.
 //!
 //! Invariant: this peer has owned each of them since a container held it, and no container holds it now.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::addr::{Addr, Span, Subnet};
-use crate::allocations::Hold;
+use crate::address_reuse::ADDRESS_REUSE_WINDOW_AFTER_RESTART;
+use crate::allocations::HoldStatus;
 use crate::allocator::replica::Replica;
 
-/// How long after a start containers count as restarting.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
-/// The most addresses remembered. Any beyond them count as free.
-const MAX_RETURNING: usize = 65_536;
+/// The maximum number of released addresses that are remembered: as many as a /16 has. Any beyond that become ordinary
+/// free addresses.
+const MAX_RELEASED_ADDRESSES: usize = 65_536;
 
-/// The freed addresses.
+/// The addresses that containers of this host released, and that other peers still regard as in use.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Returning {
+pub(crate) struct ReleasedAddresses {
     addrs: BTreeSet<Addr>,
-    /// Until when containers count as restarting.
-    until: Option<Instant>,
+    /// The end of the period after a restart in which released addresses are remembered even with a lease.
+    window_end: Option<Instant>,
 }
 
-impl Returning {
-    /// There was a saved state, so containers ran here before.
-    pub(crate) fn begin(&mut self, now: Instant) {
-        self.until = Some(now + RETURN_TIMEOUT);
+impl ReleasedAddresses {
+    /// Starts the reuse window. Called when a saved state shows that containers ran here before.
+    pub(crate) fn start_restart_window(&mut self, now: Instant) {
+        self.window_end = Some(now + ADDRESS_REUSE_WINDOW_AFTER_RESTART);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -46,28 +46,29 @@ impl Returning {
         self.addrs.contains(&addr)
     }
 
-    /// An address of a subnet that is not in `avoid`.
+    /// Returns a released address of a subnet that is not in `avoid`.
     pub(crate) fn pick(&self, subnet: Subnet, avoid: &BTreeSet<Addr>) -> Option<Addr> {
         self.addrs.iter().copied().find(|addr| Span::hosts(subnet).contains(*addr) && !avoid.contains(addr))
     }
 
-    pub(crate) fn take(&mut self, addr: Addr) {
+    pub(crate) fn remove(&mut self, addr: Addr) {
         self.addrs.remove(&addr);
     }
 
     fn is_restarting(&self, now: Instant) -> bool {
-        self.until.is_some_and(|until| now < until)
+        self.window_end.is_some_and(|until| now < until)
     }
 
     /// Remembers a settled address that a container released.
     pub(crate) fn remember(&mut self, addr: Addr) {
-        if self.addrs.len() < MAX_RETURNING {
+        if self.addrs.len() < MAX_RELEASED_ADDRESSES {
             self.addrs.insert(addr);
         }
     }
 
-    /// Drops addresses that another peer owns by now, and those that are `usable` like any free one.
-    pub(crate) fn review(&mut self, replica: &Replica, usable: impl FnOnce() -> Vec<Span>, now: Instant) {
+    /// Forgets the addresses that another peer now owns. Outside of the reuse window, also forgets those in the
+    /// `usable` ranges, which become ordinary free addresses.
+    pub(crate) fn prune(&mut self, replica: &Replica, usable: impl FnOnce() -> Vec<Span>, now: Instant) {
         if self.addrs.is_empty() {
             return;
         }
@@ -78,12 +79,13 @@ impl Returning {
         });
     }
 
-    /// The addresses of the pool that are in use here, from the view of other peers.
+    /// Returns the addresses of the pool that other peers must regard as in use here: the settled and the released
+    /// ones.
     pub(crate) fn in_use(&self, replica: &Replica) -> BTreeSet<Addr> {
         replica
-            .space
+            .allocations
             .iter()
-            .filter(|(_, _, holding)| holding.hold == Hold::Settled)
+            .filter(|(_, _, holding)| holding.hold == HoldStatus::Settled)
             .map(|(_, addr, _)| addr)
             .filter(|addr| replica.config.pool.contains(*addr))
             .chain(self.addrs.iter().copied())
@@ -93,12 +95,14 @@ impl Returning {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use weft_wire::PeerName;
 
     use super::*;
     use crate::{Allocator, Answer, Config, ContainerId, Event, Init, RequestId, Rules, Saved, Times};
 
-    /// One of three electors, started from its disk with no other peer within reach.
+    /// One of three electors, started from its saved state with no other peer reachable.
     struct Host {
         allocator: Allocator,
         now: Instant,
@@ -134,10 +138,11 @@ mod tests {
             answer
         }
 
-        fn allocate(&mut self, who: &str) -> Option<Addr> {
+        fn allocate(&mut self, container: &str) -> Option<Addr> {
             self.requests += 1;
-            let (id, who) = (RequestId(self.requests), ContainerId::new(who).unwrap());
-            self.allocator.allocate(id, who, None, self.now);
+            let id = RequestId(self.requests);
+            let container = ContainerId::new(container).unwrap();
+            self.allocator.allocate(id, container, None, self.now);
             let answer = self.answer();
             self.allocator.cancel(id);
             match answer? {
@@ -146,22 +151,23 @@ mod tests {
             }
         }
 
-        fn claim(&mut self, who: &str, addr: Addr) -> bool {
+        fn claim(&mut self, container: &str, addr: Addr) -> bool {
             self.requests += 1;
-            let (id, who) = (RequestId(self.requests), ContainerId::new(who).unwrap());
-            self.allocator.claim(id, who, addr, 24, self.now);
+            let id = RequestId(self.requests);
+            let container = ContainerId::new(container).unwrap();
+            self.allocator.claim(id, container, addr, 24, self.now);
             let answer = self.answer();
             self.allocator.cancel(id);
             answer.is_some()
         }
 
         fn in_use(&self) -> BTreeSet<Addr> {
-            self.allocator.returning.in_use(&self.allocator.replica)
+            self.allocator.released.in_use(&self.allocator.replica)
         }
 
-        fn free(&mut self, who: &str, addr: Addr) {
-            let who = ContainerId::new(who).unwrap();
-            self.allocator.free(&who, addr, self.now).unwrap();
+        fn free(&mut self, container: &str, addr: Addr) {
+            let container = ContainerId::new(container).unwrap();
+            self.allocator.free(&container, addr, self.now).unwrap();
         }
     }
 
@@ -184,31 +190,31 @@ mod tests {
         }
     }
 
-    /// The disk of a host whose containers `a` and `b` had these addresses when the power went.
+    /// Returns a host that has restarted after a power cut, and the addresses that its containers `a` and `b` held.
     fn power_cut() -> (Host, [Addr; 2]) {
         let mut alone = config();
         alone.rules = Rules::breaking(crate::Rule::Lease);
         let mut before = Host::start(None);
         before.allocator = Allocator::new(alone, None, [1; 32], before.now).unwrap();
-        let held = ["a", "b"].map(|who| before.allocate(who).unwrap());
+        let held = ["a", "b"].map(|container| before.allocate(container).unwrap());
         (Host::start(before.disk), held)
     }
 
     #[test]
-    fn after_a_power_cut_containers_get_what_this_host_had_in_use_though_no_elector_is_there() {
+    fn after_a_power_cut_previously_held_addresses_are_reused_without_a_lease() {
         let (mut host, [a, b]) = power_cut();
-        assert_eq!(host.allocate("a"), Some(a), "it holds it still");
+        assert_eq!(host.allocate("a"), Some(a), "the container still holds its address");
         assert!(host.claim("b", b));
-        assert_eq!(host.allocate("new"), None, "what was free waits for the electors");
+        assert_eq!(host.allocate("new"), None, "an unused address needs a lease");
         host.free("a", a);
         host.free("b", b);
         assert!(!host.claim("b-again", Addr::from_bits(b.to_bits() + 1)));
         assert!(host.claim("b-again", b));
         assert_eq!(host.allocate("a-again"), Some(a));
         assert_eq!(host.allocate("new"), None);
-        host.now += RETURN_TIMEOUT * 2;
+        host.now += ADDRESS_REUSE_WINDOW_AFTER_RESTART * 2;
         host.free("a-again", a);
-        assert_eq!(host.allocate("the-third"), Some(a), "however much later");
+        assert_eq!(host.allocate("the-third"), Some(a), "without a lease, reuse works after the window too");
         let mut again = Host::start(host.disk);
         assert_eq!(again.allocate("the-third"), Some(a));
     }
@@ -224,18 +230,18 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_back_stays_in_use_for_others_until_there_is_a_lease() {
+    fn a_released_address_is_reported_as_in_use_until_there_is_a_lease() {
         let (mut host, [a, b]) = power_cut();
         let before = host.in_use();
         host.free("a", a);
         assert_eq!(host.in_use(), before);
         assert_eq!(before, BTreeSet::from([a, b]));
-        // The others are gone for good, so nobody's acknowledgement is missing.
-        host.now += RETURN_TIMEOUT;
+        // The other electors are removed, so this peer needs no acknowledgement.
+        host.now += ADDRESS_REUSE_WINDOW_AFTER_RESTART;
         for n in [2, 3] {
             host.allocator.take_over(peer(n), host.now);
         }
         assert_eq!(host.in_use(), BTreeSet::from([b]));
-        assert_ne!(host.allocate("new"), Some(a), "what was freed goes last again");
+        assert_ne!(host.allocate("new"), Some(a), "with a lease, a freed address is reused last");
     }
 }

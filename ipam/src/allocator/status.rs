@@ -1,10 +1,8 @@
 //! The status of an allocator, for people and for metrics.
 //!
-//! It is computed on demand.
-//!
-//! So is what a waiting request waits for, and which peers it depends on.
+//! The status is computed on demand. It includes the reason why each pending request waits, and the peers that the
+//! request depends on.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -12,7 +10,7 @@ use weft_wire::PeerName;
 
 use crate::ContainerId;
 use crate::addr::{Addr, Span, Subnet};
-use crate::allocations::Hold;
+use crate::allocations::HoldStatus;
 use crate::allocator::Allocator;
 use crate::event::Init;
 use crate::requests::{AddressRequest, RequestId};
@@ -22,23 +20,23 @@ use crate::space_requests::{Shortage, SpaceRequest};
 /// The status of the allocator of one pool.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Status {
-    /// A summary.
+    /// The overall state of the allocator.
     pub state: State,
-    /// The pool.
+    /// The address range that the allocator manages.
     pub pool: Subnet,
     /// The subnet for requests that name none.
     pub default_subnet: Subnet,
     /// The id of the ring, if there is one.
     pub ring: Option<RingId>,
-    /// Who got a part of the pool when the ring was made.
+    /// The peers that got a part of the pool when the ring was created.
     pub founders: Vec<PeerName>,
-    /// The owners, ourselves first, then by name; empty without a ring.
+    /// The owners of the pool's ranges: this peer first, then the others by name. Empty without a ring.
     pub owners: Vec<Owner>,
-    /// How many addresses of the pool are held on this host.
+    /// The number of addresses of the pool that are held on this host.
     pub active: usize,
-    /// How many entries the ring has.
+    /// The number of entries in the ring.
     pub ranges: usize,
-    /// The peers within reach, without us.
+    /// The reachable peers, excluding this one.
     pub reachable: Vec<PeerName>,
     /// The requests that are waiting.
     pub pending: Vec<PendingRequest>,
@@ -46,13 +44,13 @@ pub struct Status {
     pub unsettled: Vec<Unsettled>,
     /// Containers that lost their address to another peer.
     pub conflicts: Vec<Conflict>,
-    /// The electors, and whether each acknowledges what we own.
+    /// The electors, each with the state of its acknowledgement of our lease.
     pub electors: Vec<Elector>,
-    /// Whether we have a lease on all that we own.
+    /// True if this peer has a lease on all its ranges.
     pub leased: bool,
-    /// Peers out of reach whose addresses the electors will take over.
+    /// The unreachable peers whose ranges the electors will take over. Empty unless this peer is an elector.
     pub takeovers: Vec<PendingTakeover>,
-    /// Messages that were malformed, since the start.
+    /// The number of malformed messages received since the start.
     pub malformed: u64,
 }
 
@@ -63,12 +61,12 @@ pub enum State {
     Idle,
     /// The peers are agreeing on the first ring.
     AwaitingConsensus {
-        /// How many must agree.
+        /// The number of peers that must agree on the first ring.
         quorum: usize,
-        /// How many there are, us included.
+        /// The number of known peers, this one included.
         known: usize,
     },
-    /// An observer waits for others to make a ring.
+    /// This peer is an observer, and waits for other peers to create a ring.
     Priming,
     /// Addresses can be allocated.
     Ready,
@@ -76,10 +74,10 @@ pub enum State {
     Waiting,
     /// Addresses are being claimed after a change of the ring.
     Settling {
-        /// How many of ours.
+        /// The number of addresses held here that are unsettled.
         addresses: usize,
     },
-    /// No owner is within reach.
+    /// No peer that owns a range is reachable.
     Unreachable,
 }
 
@@ -106,91 +104,92 @@ impl fmt::Display for State {
 /// A peer's part of the pool.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Owner {
-    /// The peer.
+    /// The name of the peer.
     pub peer: PeerName,
-    /// How many addresses it owns, given out or not.
+    /// The number of addresses that the peer owns, whether allocated or not.
     pub addresses: u128,
-    /// The same in percent of the pool.
+    /// The peer's share of the pool, in percent.
     pub percent: f64,
-    /// Whether it is within reach; true for ourselves.
+    /// True if the peer is reachable, or is this one.
     pub reachable: bool,
 }
 
-/// An elector.
+/// An elector, and the state of our lease with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Elector {
-    /// The peer.
+    /// The name of the peer.
     pub peer: PeerName,
-    /// Whether it is within reach; true for ourselves.
+    /// True if the peer is reachable, or is this one.
     pub reachable: bool,
-    /// How long ago we asked for its last acknowledgement; `None` for ourselves.
+    /// The age of the last renewal request that the elector acknowledged; `None` if there is none, as for this peer
+    /// itself.
     pub acked: Option<Duration>,
-    /// Its last answer was a refusal.
+    /// True if the elector's last answer was a refusal.
     pub refuses: bool,
 }
 
-/// A peer out of reach that will be taken over.
+/// An unreachable peer whose ranges will be taken over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingTakeover {
-    /// The peer.
+    /// The name of the peer.
     pub peer: PeerName,
-    /// How long we, as an elector, have not heard from it.
+    /// The time since the peer last renewed its lease with this elector.
     pub silent: Duration,
-    /// How long until we vote to take it over.
+    /// The time until this elector votes to take the peer over.
     pub left: Duration,
-    /// Whether enough electors are within reach to decide that.
+    /// True if enough electors are reachable to decide on the takeover.
     pub quorum: bool,
 }
 
-/// A request that is waiting.
+/// A request that has not been answered yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingRequest {
-    /// Its number.
+    /// The id that the caller gave the request.
     pub id: RequestId,
-    /// What is requested, and for which container.
+    /// The request itself, with its container.
     pub request: AddressRequest,
-    /// What it waits for.
-    pub waits_for: WaitsFor,
+    /// The reason why the request is waiting.
+    pub waits_for: WaitReason,
 }
 
 /// An address being claimed from its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unsettled {
-    /// The container that holds it.
+    /// The container that holds the address.
     pub container: ContainerId,
-    /// The address.
+    /// The address that is being claimed.
     pub addr: Addr,
-    /// Its owner.
+    /// The peer that owns the address.
     pub owner: PeerName,
-    /// Whether the owner can be reached.
+    /// True if the owner is reachable.
     pub reachable: bool,
 }
 
 /// A container that lost its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Conflict {
-    /// The container.
+    /// The container that lost the address.
     pub container: ContainerId,
-    /// The address.
+    /// The address that was lost.
     pub addr: Addr,
-    /// Prefix length of its subnet.
+    /// The prefix length of the address's subnet.
     pub prefix: u8,
-    /// The peer that has it.
+    /// The peer that keeps the address.
     pub holder: PeerName,
 }
 
 impl Allocator {
-    /// Whether our ring gives this peer any address.
+    /// Returns whether this peer owns any address according to its ring.
     pub fn is_owner(&self) -> bool {
         self.replica.ring.as_ref().is_some_and(|ring| !ring.owned_by(self.replica.config.us).is_empty())
     }
 
-    /// Whether this peer gives out no new address, because it lacks a lease.
+    /// Returns whether this peer lacks a lease on some of its ranges, and so allocates no new address from those.
     pub fn is_fenced(&self) -> bool {
         !self.is_leased(self.replica.clock.read_at())
     }
 
-    /// The current status.
+    /// Returns a snapshot of the allocator's status.
     pub fn status(&self) -> Status {
         let ring = self.replica.ring.as_ref();
         Status {
@@ -198,11 +197,11 @@ impl Allocator {
             pool: self.replica.config.pool,
             default_subnet: self.replica.config.default_subnet,
             ring: ring.map(Ring::id),
-            founders: ring.map(|r| r.founders().to_vec()).unwrap_or_default(),
+            founders: ring.map(|ring| ring.founders().to_vec()).unwrap_or_default(),
             owners: self.owners(),
-            active: self.replica.space.active(),
+            active: self.replica.allocations.active(),
             ranges: ring.map_or(0, |ring| ring.entries().len()),
-            reachable: self.replica.live().into_iter().collect(),
+            reachable: self.replica.live_peers().into_iter().collect(),
             pending: self.pending_requests(),
             unsettled: self.unsettled_list(),
             conflicts: self.conflicts(),
@@ -215,18 +214,19 @@ impl Allocator {
 
     fn state(&self) -> State {
         let Some(ring) = &self.replica.ring else {
+            if !self.bootstrap.needs_ring(&self.replica, &self.pending) {
+                return State::Idle;
+            }
             return match &self.replica.config.init {
-                _ if !self.bootstrap.needs_ring(&self.replica, &self.pending) => State::Idle,
                 Init::Observer => State::Priming,
                 Init::Consensus(_) | Init::Seed(_) => State::AwaitingConsensus {
                     quorum: self.bootstrap.quorum(&self.replica),
-                    known: 1 + self.replica.live().len(),
+                    known: 1 + self.replica.live_peers().len(),
                 },
             };
         };
         let us = self.replica.config.us;
-        let mut owners = ring.owners().into_keys();
-        if !owners.any(|owner| owner == us || self.replica.is_live(owner)) {
+        if !ring.owners().into_keys().any(|owner| owner == us || self.replica.is_live(owner)) {
             return State::Unreachable;
         }
         let addresses = self.replica.unsettled().count();
@@ -271,12 +271,12 @@ impl Allocator {
     fn elector_list(&self) -> Vec<Elector> {
         let now = self.replica.clock.read_at();
         let us = self.replica.config.us;
-        self.replica
-            .ring
-            .as_ref()
-            .map(|ring| ring.electorate().electors())
+        let Some(ring) = &self.replica.ring else {
+            return Vec::new();
+        };
+        ring.electorate()
+            .electors()
             .into_iter()
-            .flatten()
             .map(|peer| Elector {
                 peer,
                 reachable: peer == us || self.replica.is_live(peer),
@@ -286,7 +286,7 @@ impl Allocator {
             .collect()
     }
 
-    /// The owners and electors out of reach; empty if we are no elector.
+    /// Returns the unreachable owners and electors, or nothing if this peer is not an elector.
     fn takeovers(&self) -> Vec<PendingTakeover> {
         let now = self.replica.clock.read_at();
         let Some(ring) = &self.replica.ring else {
@@ -296,9 +296,9 @@ impl Allocator {
         if !electors.contains(&self.replica.config.us) {
             return Vec::new();
         }
-        let quorum = self.replica.electors_here(&electors) >= self.replica.votes_needed(&electors);
+        let quorum = self.replica.reachable_electors(&electors) >= self.replica.votes_needed(&electors);
         self.replica
-            .missing(ring)
+            .unreachable_members(ring)
             .into_iter()
             .map(|peer| PendingTakeover {
                 peer,
@@ -309,7 +309,7 @@ impl Allocator {
             .collect()
     }
 
-    /// Addresses held here that are being claimed from their owner.
+    /// Returns the addresses held here that are being claimed from their owner.
     pub fn unsettled_list(&self) -> Vec<Unsettled> {
         self.replica
             .unsettled()
@@ -322,89 +322,88 @@ impl Allocator {
             .collect()
     }
 
-    /// Containers that lost their address to another peer.
+    /// Returns the containers that lost their address to another peer.
     pub fn conflicts(&self) -> Vec<Conflict> {
-        let conflicts = self.replica.space.iter().filter_map(|(container, addr, holding)| match holding.hold {
-            Hold::Settled | Hold::Unsettled => None,
-            Hold::Conflict(holder) => {
-                Some(Conflict { container: container.clone(), addr, prefix: holding.prefix, holder })
+        let mut conflicts = Vec::new();
+        for (container, addr, holding) in self.replica.allocations.iter() {
+            if let HoldStatus::Conflict(holder) = holding.hold {
+                conflicts.push(Conflict { container: container.clone(), addr, prefix: holding.prefix, holder });
             }
-        });
-        conflicts.collect()
+        }
+        conflicts
     }
 
-    pub(crate) fn waits_for(&self, request: &AddressRequest) -> WaitsFor {
+    pub(crate) fn waits_for(&self, request: &AddressRequest) -> WaitReason {
         let Some(ring) = &self.replica.ring else {
             return self.waits_for_bootstrap();
         };
-        let ours = match request {
+        let concerns_own_range = match request {
             AddressRequest::Prime => false,
             AddressRequest::Allocate { subnet, .. } => {
                 let own = ring.owned_by(self.replica.config.us);
-                own.iter().any(|s| s.overlaps(Span::hosts(*subnet)))
+                own.iter().any(|span| span.overlaps(Span::hosts(*subnet)))
             }
             AddressRequest::Claim { addr, .. } => ring.owner_of(*addr) == Some(self.replica.config.us),
         };
         let now = self.replica.clock.read_at();
-        if ours && !self.settling.is_waiting(&self.replica, now) && !self.is_leased(now) {
+        if concerns_own_range && !self.settling.is_waiting(&self.replica, now) && !self.is_leased(now) {
             return self.waits_for_electors(ring);
         }
+
         match request {
             // There is a ring already.
-            AddressRequest::Prime => WaitsFor::Settling,
+            AddressRequest::Prime => WaitReason::Settling,
             // There is a request for space unless addresses are settling.
             AddressRequest::Allocate { subnet, .. } => match self.space_requests.get(Shortage::Space(*subnet)) {
-                None => WaitsFor::Settling,
+                None => WaitReason::Settling,
                 Some(request) => self.waits_for_space(ring, *subnet, request),
             },
             AddressRequest::Claim { addr, .. } => {
                 match (self.space_requests.get(Shortage::Exact(*addr)), ring.owner_of(*addr)) {
-                    (Some(request), Some(owner)) if owner != self.replica.config.us => WaitsFor::Owner {
+                    (Some(request), Some(owner)) if owner != self.replica.config.us => WaitReason::Owner {
                         addr: *addr,
                         owner,
                         reachable: self.replica.is_live(owner),
                         no_lease: request.waits_for_lease(),
                     },
-                    (_, _) => WaitsFor::Settling,
+                    (_, _) => WaitReason::Settling,
                 }
             }
         }
     }
 
-    fn waits_for_electors(&self, ring: &Ring) -> WaitsFor {
+    fn waits_for_electors(&self, ring: &Ring) -> WaitReason {
         let now = self.replica.clock.read_at();
         let us = self.replica.config.us;
         let electors = ring.electorate().electors();
-        let words = electors.iter().filter(|peer| self.lease.has_renewed(&self.replica, **peer, now));
-        let known = words.count() + usize::from(self.takeover.counts_itself(&self.replica, &electors));
-        let lacking = blocking(electors.len()).saturating_sub(known);
+        let renewed = electors.iter().filter(|peer| self.lease.has_renewed(&self.replica, **peer, now)).count();
+        let acknowledgements = renewed + usize::from(self.takeover.acknowledges_itself(&self.replica, &electors));
+        let lacking = blocking(electors.len()).saturating_sub(acknowledgements);
         let others =
             electors.iter().copied().filter(|peer| *peer != us && !self.lease.has_renewed(&self.replica, *peer, now));
         let (from, unreachable) = others.partition(|peer| self.replica.is_live(*peer));
-        WaitsFor::Electors { lacking: lacking.max(1), from, unreachable }
+        WaitReason::Electors { lacking: lacking.max(1), from, unreachable }
     }
 
-    fn waits_for_bootstrap(&self) -> WaitsFor {
-        let live = self.replica.live();
+    fn waits_for_bootstrap(&self) -> WaitReason {
+        let live = self.replica.live_peers();
         if matches!(self.replica.config.init, Init::Observer) {
-            let from = live.into_iter().collect();
-            return WaitsFor::Others { from };
+            return WaitReason::Others { from: live.into_iter().collect() };
         }
         let agreed = self.bootstrap.election.proposer.agreed();
         let voters = live.difference(&self.bootstrap.election.abstained);
-        WaitsFor::Bootstrap {
+        WaitReason::Bootstrap {
             quorum: self.bootstrap.quorum(&self.replica),
             known: 1 + voters.clone().count(),
             from: voters.filter(|peer| !agreed.contains(*peer)).copied().collect(),
         }
     }
 
-    fn waits_for_space(&self, ring: &Ring, subnet: Subnet, request: &SpaceRequest) -> WaitsFor {
-        let overlaps = ring.ranges().filter(|(span, _)| span.overlaps(Span::hosts(subnet)));
-        let owners: BTreeSet<_> = overlaps.map(|(_, entry)| entry.owner).collect();
+    fn waits_for_space(&self, ring: &Ring, subnet: Subnet, request: &SpaceRequest) -> WaitReason {
+        let owners = ring.owners_within(&[Span::hosts(subnet)]);
         let others = owners.into_iter().filter(|peer| *peer != self.replica.config.us);
         let (live, unreachable): (Vec<_>, Vec<_>) = others.partition(|peer| self.replica.is_live(*peer));
-        WaitsFor::Space {
+        WaitReason::Space {
             subnet,
             from: request.to.map_or(live, |peer| vec![peer]),
             unreachable,
@@ -414,61 +413,61 @@ impl Allocator {
     }
 }
 
-/// What a request waits for.
+/// The reason why a request is still waiting.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WaitsFor {
-    /// Enough peers to agree on the first ring.
+pub enum WaitReason {
+    /// The request waits for enough peers to agree on the first ring.
     Bootstrap {
-        /// How many must agree.
+        /// The number of peers that must agree on the first ring.
         quorum: usize,
-        /// How many there are, us included.
+        /// The number of known peers, this one included.
         known: usize,
-        /// Those that have not agreed so far.
+        /// The reachable voters that have not agreed yet.
         from: Vec<PeerName>,
     },
-    /// Others to make a ring, since this peer is an observer.
+    /// The request waits for other peers to create a ring, because this peer is an observer.
     Others {
-        /// The peers that were asked.
+        /// The peers that were asked to create the ring.
         from: Vec<PeerName>,
     },
-    /// Addresses to settle after a change of the ring.
+    /// The request waits for addresses to settle after a change of the ring.
     Settling,
-    /// Space in a subnet.
+    /// The request waits for another peer to grant space in a subnet.
     Space {
-        /// The subnet.
+        /// The subnet in which this peer has no free address.
         subnet: Subnet,
-        /// The peer that was asked last, or else all owners of part of it within reach.
+        /// The peer that was asked last, or else all reachable peers that own part of the subnet.
         from: Vec<PeerName>,
-        /// The owners of part of it out of reach.
+        /// The unreachable peers that own part of the subnet.
         unreachable: Vec<PeerName>,
-        /// The last refusal was because the ring has too many entries.
+        /// True if the last refusal was because the ring has too many entries.
         ring_full: bool,
-        /// An owner has space but no lease on it.
+        /// True if an owner has space but no lease on it.
         no_lease: bool,
     },
-    /// Electors to acknowledge what we own.
+    /// The request waits for electors to acknowledge this peer's lease.
     Electors {
-        /// How many more it takes.
+        /// The number of acknowledgements that are still needed.
         lacking: usize,
-        /// Those within reach that have not.
+        /// The reachable electors that have not acknowledged the lease.
         from: Vec<PeerName>,
-        /// Those out of reach.
+        /// The unreachable electors that have not acknowledged the lease.
         unreachable: Vec<PeerName>,
     },
-    /// The owner of an address.
+    /// The request waits for the owner of a claimed address to grant it.
     Owner {
-        /// The address.
+        /// The address that is being claimed.
         addr: Addr,
-        /// Its owner.
+        /// The peer that owns the address.
         owner: PeerName,
-        /// Whether the owner is within reach.
+        /// True if the owner is reachable.
         reachable: bool,
-        /// The owner has no lease on it.
+        /// True if the owner has no lease on the address.
         no_lease: bool,
     },
 }
 
-impl fmt::Display for WaitsFor {
+impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Bootstrap { quorum, known, from } => {
@@ -478,7 +477,7 @@ impl fmt::Display for WaitsFor {
                     write!(f, ": {lacking} more must be within reach, see 'weft host list'")?;
                 }
                 if !from.is_empty() {
-                    write!(f, "; not agreed so far: {}", listed(from))?;
+                    write!(f, "; not agreed so far: {}", join_names(from))?;
                 }
                 Ok(())
             }
@@ -486,13 +485,13 @@ impl fmt::Display for WaitsFor {
                 "waiting for a peer that may divide the pool: an observer never does, and nobody else is within reach",
             ),
             Self::Others { from } => {
-                write!(f, "waiting for the pool to be divided, which was asked of {}", listed(from))
+                write!(f, "waiting for the pool to be divided, which was asked of {}", join_names(from))
             }
             Self::Settling => f.write_str("waiting for addresses to settle after two rings met"),
             Self::Space { subnet, from, unreachable, ring_full, no_lease } => {
-                write!(f, "waiting for {subnet} space from {}", listed(from))?;
+                write!(f, "waiting for {subnet} space from {}", join_names(from))?;
                 if !unreachable.is_empty() {
-                    write!(f, "; unreachable: {}", listed(unreachable))?;
+                    write!(f, "; unreachable: {}", join_names(unreachable))?;
                 }
                 if *ring_full {
                     f.write_str("; the ring is cut into as many ranges as it may have")?;
@@ -505,26 +504,26 @@ impl fmt::Display for WaitsFor {
             Self::Electors { lacking, from, unreachable } => {
                 write!(f, "waiting for {lacking} more of the electors to acknowledge what this peer owns")?;
                 if !from.is_empty() {
-                    write!(f, ": asked {}", listed(from))?;
+                    write!(f, ": asked {}", join_names(from))?;
                 }
                 if !unreachable.is_empty() {
-                    write!(f, "; unreachable: {}", listed(unreachable))?;
+                    write!(f, "; unreachable: {}", join_names(unreachable))?;
                 }
                 Ok(())
             }
             Self::Owner { addr, owner, reachable, no_lease } => {
-                let lack = match (reachable, no_lease) {
+                let suffix = match (reachable, no_lease) {
                     (false, _) => ", unreachable",
                     (true, true) => ", which waits for the electors itself",
                     (true, false) => "",
                 };
-                write!(f, "waiting for {addr} from its owner {owner}{lack}")
+                write!(f, "waiting for {addr} from its owner {owner}{suffix}")
             }
         }
     }
 }
 
-fn listed(peers: &[PeerName]) -> String {
+fn join_names(peers: &[PeerName]) -> String {
     if peers.is_empty() {
         return "nobody: no owner can be reached".to_owned();
     }
@@ -546,60 +545,59 @@ mod tests {
     const POOL: &str = "10.32.0.0/24";
 
     #[expect(clippy::disallowed_methods, reason = "an Instant can only be had from the clock")]
-    fn waiting(init: Init, targets: usize, reach: &[usize]) -> Allocator {
+    fn allocator_with_request(init: Init, targets: usize, neighbours: &[usize]) -> Allocator {
         let now = std::time::Instant::now();
         let config = config(0, POOL.parse().unwrap(), init, targets);
         let mut allocator = Allocator::new(config, None, [1; 32], now).unwrap();
-        for n in reach {
+        for n in neighbours {
             allocator.handle_connected(name(*n), now);
         }
         allocator.allocate(RequestId(1), ContainerId::new("c").unwrap(), None, now);
         allocator
     }
 
-    fn words(allocator: &Allocator) -> String {
+    fn first_prepared_ballot(allocator: &mut Allocator) -> Option<crate::Ballot> {
+        while let Some(event) = allocator.poll_event() {
+            if let Event::Send { bytes, .. } = event {
+                if let Ok(Message::Prepare { ballot }) = Message::parse(&bytes, POOL.parse().unwrap()) {
+                    return Some(ballot);
+                }
+            }
+        }
+        None
+    }
+
+    fn wait_reason(allocator: &Allocator) -> String {
         let pending = allocator.status().pending;
         pending.first().unwrap().waits_for.to_string()
     }
 
     #[test]
-    fn a_bootstrap_says_how_many_are_missing_and_who_has_not_agreed() {
-        let mut allocator = waiting(Init::Consensus(Some(5)), 4, &[1]);
+    fn the_bootstrap_status_counts_missing_peers_and_names_those_that_have_not_agreed() {
+        let mut allocator = allocator_with_request(Init::Consensus(Some(5)), 4, &[1]);
         assert_eq!(
-            words(&allocator),
+            wait_reason(&allocator),
             "waiting for 3 peers to divide the pool: 1 more must be within reach, \
              see 'weft host list'; not agreed so far: 02:00:00:00:00:02"
         );
-        let events = std::iter::from_fn(|| allocator.poll_event());
-        let mut ballots = events.filter_map(|event| {
-            let Event::Send { bytes, .. } = event else {
-                return None;
-            };
-            let message = Message::parse(&bytes, POOL.parse().unwrap());
-            let Ok(Message::Prepare { ballot }) = message else {
-                return None;
-            };
-            Some(ballot)
-        });
-        let ballot = ballots.next().unwrap();
-        drop(ballots);
-        let accepted = None;
-        let promise = Message::Promise { ballot, accepted }.emit(POOL.parse().unwrap());
+
+        let ballot = first_prepared_ballot(&mut allocator).unwrap();
+        let promise = Message::Promise { ballot, accepted: None }.emit(POOL.parse().unwrap());
         let later = allocator.replica.clock.read_at() + Duration::from_millis(10);
         allocator.handle_message(name(1), &promise, later).unwrap();
         assert_eq!(
-            words(&allocator),
+            wait_reason(&allocator),
             "waiting for 3 peers to divide the pool: 1 more must be within reach, see 'weft host list'"
         );
     }
 
     #[test]
-    fn an_observer_says_whom_it_asked() {
-        let alone = waiting(Init::Observer, 0, &[]);
-        assert!(words(&alone).contains("nobody else is within reach"));
-        let two = waiting(Init::Observer, 0, &[1, 2]);
+    fn an_observers_status_names_the_peers_asked_for_a_ring() {
+        let alone = allocator_with_request(Init::Observer, 0, &[]);
+        assert!(wait_reason(&alone).contains("nobody else is within reach"));
+        let two = allocator_with_request(Init::Observer, 0, &[1, 2]);
         assert_eq!(
-            words(&two),
+            wait_reason(&two),
             "waiting for the pool to be divided, which was asked of 02:00:00:00:00:02, 02:00:00:00:00:03"
         );
     }

@@ -1,16 +1,16 @@
-//! Takeover of dead peers: the electors decide who is dead, who gets their ranges, and who is an elector.
+//! Takeover of dead peers: the electors decide which peers are dead, who gets their ranges, and which peers are
+//! electors.
 //!
 //! Decision `k` is made by a majority of the electors that decision `k - 1` named: by Paxos like the first
 //! ring, with a new acceptor for each `k`. An elector proposes one when a peer has been silent for long enough,
 //! or when another peer can become an elector. Any elector completes a decision that was left unfinished.
 //!
-//! Invariants: an acceptor saves its state before it replies. It votes to take ranges over only after their
-//! owners have been silent for long enough. A decision names the ranges, so it has the same effect in every
-//! ring.
+//! Invariants: an acceptor saves its state before it replies. A decision names the ranges, so it has the same effect in
+//! every ring. An elector votes to take ranges over only in one of two cases:
 //!
-//! Invariant: as an elector we vote to take ranges over only if by our ring their owners are among the peers taken over, and
-//! those are out of reach and have been silent for long enough; or if we have acknowledged none of the ranges
-//! to anybody for as long.
+//! * By its ring, their owners are among the peers to be taken over, and those peers are unreachable and have been
+//!   silent for the takeover delay.
+//! * It has acknowledged none of the ranges to any peer for the takeover delay.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -20,20 +20,21 @@ use weft_wire::PeerName;
 use crate::addr::{Addr, Span};
 use crate::allocator::renewals::Renewals;
 use crate::allocator::replica::Replica;
-use crate::decision::{Decision, MAX_SPANS, MAX_TAKEN};
+use crate::decision::{Decision, MAX_PEERS_PER_TAKEOVER, MAX_RANGES_PER_TAKEOVER};
 use crate::digest::Digest;
 use crate::lease_rules::Rule;
-use crate::message::{ElectorMessage, MAX_ADDRS, Message};
+use crate::message::{ElectorMessage, MAX_ADDRS_PER_MESSAGE, Message};
 use crate::paxos::{Ballot, Promises, Proposer, accepted_before};
 use crate::ring::{MAX_ELECTORS, MAX_EPOCHS, Ring, RingId};
 use crate::state::Votes;
 
-/// The shortest time between two searches for peers to take over.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long an elector waits for each elector with a smaller name, so that usually only one proposes.
-const PROPOSER_DELAY: Duration = Duration::from_secs(2);
+/// The shortest time between two checks for peers to take over. Each check scans the whole ring.
+const TAKEOVER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The time that an elector waits for each reachable elector with a smaller name before it proposes, so that usually
+/// only one proposes.
+const TAKEOVER_PROPOSER_DELAY: Duration = Duration::from_secs(2);
 
-/// Our part in the consensus.
+/// This peer's state in the electors' consensus on the next decision.
 #[derive(Debug, Clone)]
 pub(crate) struct TakeoverConsensus {
     votes: Votes,
@@ -41,18 +42,18 @@ pub(crate) struct TakeoverConsensus {
     /// Addresses in use at the peers that our proposal takes over, as far as the electors that accepted it
     /// know.
     used: BTreeSet<Addr>,
-    /// When there is something to do again.
+    /// The time at which the consensus next needs attention.
     due: Option<Instant>,
-    /// When we last looked for something to decide, which takes a walk through the ring.
-    looked: Option<Instant>,
-    opposed: Option<Opposed>,
+    /// The time of the last check for something to decide.
+    last_check: Option<Instant>,
+    opposed: Option<OpposedDecision>,
 }
 
 /// A decision that we withhold our vote from, because it takes over a peer that is alive.
 #[derive(Debug, Clone)]
-struct Opposed {
+struct OpposedDecision {
     decision: Decision,
-    /// Our uptime when we were first asked.
+    /// Our uptime when we were first asked to vote for the decision.
     since: Duration,
 }
 
@@ -63,7 +64,7 @@ impl TakeoverConsensus {
             votes,
             used: BTreeSet::new(),
             due: None,
-            looked: None,
+            last_check: None,
             opposed: None,
         }
     }
@@ -72,14 +73,14 @@ impl TakeoverConsensus {
         &self.votes
     }
 
-    /// Starts on another decision; `false` if that one is under way already.
-    pub(crate) fn begin(&mut self, ring: RingId, number: u32) -> bool {
+    /// Resets the votes for a new decision. Returns `false`, and changes nothing, if that decision is under way
+    /// already.
+    pub(crate) fn start_decision(&mut self, ring: RingId, number: u32) -> bool {
         let about = Some((ring, number));
         if self.votes.about == about {
             return false;
         }
-        let votes = Votes { about, ..Votes::default() };
-        *self = Self::new(votes);
+        *self = Self::new(Votes { about, ..Votes::default() });
         true
     }
 
@@ -87,29 +88,28 @@ impl TakeoverConsensus {
         self.votes.acceptor.accepted.as_ref().map(|(_, decision)| decision)
     }
 
-    /// Whether the decision that we accepted, if any, keeps these electors.
+    /// Returns whether the decision that we accepted, if any, leaves the electors unchanged.
     fn electors_stay(&self, electors: &BTreeSet<PeerName>) -> bool {
-        let accepted = self.accepted();
-        accepted.is_none_or(|decision| decision.electors == *electors)
+        self.accepted().is_none_or(|decision| decision.electors == *electors)
     }
 
     pub(crate) const fn deadline(&self) -> Option<Instant> {
         self.due
     }
 
-    /// Whether we are an elector and acknowledge ourselves. Like any other peer, we have to wait for the
-    /// outcome of a decision that we voted for and that changes the electors.
-    pub(crate) fn counts_itself(&self, replica: &Replica, electors: &BTreeSet<PeerName>) -> bool {
-        let knows = self.electors_stay(electors) || !replica.config.rules.is_enforced(Rule::Outcome);
-        electors.contains(&replica.config.us) && knows
+    /// Returns whether we are an elector and may acknowledge our own lease. Like any other peer, we have to wait for
+    /// the outcome of a decision that we voted for and that changes the electors.
+    pub(crate) fn acknowledges_itself(&self, replica: &Replica, electors: &BTreeSet<PeerName>) -> bool {
+        let is_electorate_certain = self.electors_stay(electors) || !replica.config.rules.is_enforced(Rule::Outcome);
+        electors.contains(&replica.config.us) && is_electorate_certain
     }
 
-    /// The decisions that we voted for or oppose, and whose outcome we do not know.
+    /// Returns the decisions that we voted for or oppose, and whose outcome we do not know.
     pub(crate) fn decisions_under_way(&self) -> impl Iterator<Item = &Decision> {
         self.opposed.iter().map(|opposed| &opposed.decision).chain(self.accepted())
     }
 
-    /// Whether we may acknowledge the lease of a peer, in view of the decisions under way.
+    /// Returns whether the decisions under way allow us to acknowledge a peer's lease.
     pub(crate) fn may_acknowledge(&self, replica: &Replica, from: PeerName) -> bool {
         let Some(ring) = &replica.ring else {
             return false;
@@ -123,18 +123,18 @@ impl TakeoverConsensus {
             return true;
         }
         let owned = ring.owned_by(from);
-        let mut decisions = self.decisions_under_way();
-        !decisions.any(|decision| decision.concerns(from, &owned))
+        !self.decisions_under_way().any(|decision| decision.concerns(from, &owned))
     }
 
-    /// Whether it is time to look for something to decide. If so, [`Self::step`] and [`Self::schedule`] follow.
-    pub(crate) fn begin_look(&mut self, now: Instant) -> bool {
-        let next_look = self.looked.map(|at| at + CHECK_INTERVAL);
-        if next_look.is_some_and(|at| at > now) && !self.proposer.is_active() {
-            self.due = next_look;
+    /// Starts a check for something to decide if one is due, and returns whether it did. The caller then calls
+    /// [`Self::step`] and [`Self::schedule`].
+    pub(crate) fn start_check(&mut self, now: Instant) -> bool {
+        let next_check = self.last_check.map(|at| at + TAKEOVER_CHECK_INTERVAL);
+        if next_check.is_some_and(|at| at > now) && !self.proposer.is_active() {
+            self.due = next_check;
             return false;
         }
-        self.looked = Some(now);
+        self.last_check = Some(now);
         true
     }
 
@@ -145,8 +145,8 @@ impl TakeoverConsensus {
             self.proposer.stop();
             return None;
         };
-        let turns = u32::try_from(turn(replica)).unwrap_or(u32::MAX);
-        self.proposer.begin_at(now + PROPOSER_DELAY.saturating_mul(turns));
+        let rank = u32::try_from(proposer_rank(replica)).unwrap_or(u32::MAX);
+        self.proposer.begin_at(now + TAKEOVER_PROPOSER_DELAY.saturating_mul(rank));
         if self.proposer.is_due(now) {
             self.prepare_decision(replica, now);
         }
@@ -154,24 +154,29 @@ impl TakeoverConsensus {
     }
 
     /// Sets the deadline: that of the proposer, or the moment at which the next peer will have been silent long enough.
-    pub(crate) fn schedule(&mut self, next_silence: Option<Instant>) {
-        self.due = self.proposer.deadline().into_iter().chain(next_silence).min();
+    pub(crate) fn schedule(&mut self, next_takeover: Option<Instant>) {
+        self.due = self.proposer.deadline().into_iter().chain(next_takeover).min();
     }
 
-    /// The decision that we would propose, if there is one and enough electors are within reach.
+    /// Returns the decision that we would propose, if there is one and enough electors are reachable.
     fn next_decision(&self, replica: &Replica, renewals: &Renewals, now: Instant) -> Option<Decision> {
         let ring = replica.ring.as_ref()?;
         let us = replica.config.us;
         let electors = ring.electorate().electors();
-        if !electors.contains(&us) || replica.electors_here(&electors) < replica.votes_needed(&electors) {
+        if !electors.contains(&us) || replica.reachable_electors(&electors) < replica.votes_needed(&electors) {
             return None;
         }
-        self.proposal(replica, renewals, ring, &electors, now).or_else(|| {
-            // Nothing new, but an unfinished decision must be completed.
-            self.accepted().map(|_| Decision { taken: BTreeSet::new(), new_owner: us, electors, spans: Vec::new() })
-        })
+        if let Some(decision) = self.proposal(replica, renewals, ring, &electors, now) {
+            return Some(decision);
+        }
+        if self.accepted().is_some() {
+            // There is nothing new, but an unfinished decision must be completed.
+            return Some(Decision { taken: BTreeSet::new(), new_owner: us, electors, spans: Vec::new() });
+        }
+        None
     }
 
+    /// Returns a decision that takes over the silent peers, or else one that adds an elector, if either is possible.
     fn proposal(
         &self,
         replica: &Replica,
@@ -181,12 +186,15 @@ impl TakeoverConsensus {
         now: Instant,
     ) -> Option<Decision> {
         let new_owner = replica.config.us;
-        let waits = replica.config.rules.is_enforced(Rule::TakeoverAge);
-        let silent = |peer: &PeerName| !waits || renewals.silence(replica, *peer, now) >= replica.config.times.takeover;
-        let missing = replica.missing(ring).into_iter();
-        let taken: BTreeSet<_> = missing.filter(silent).take(MAX_TAKEN).collect();
-        let room = ring.epochs().len() < MAX_EPOCHS / 2;
-        if !taken.is_empty() && room && !replica.listing.defers_takeovers {
+        let requires_silence = replica.config.rules.is_enforced(Rule::TakeoverAge);
+        let taken: BTreeSet<_> = replica
+            .unreachable_members(ring)
+            .into_iter()
+            .filter(|peer| !requires_silence || renewals.silence(replica, *peer, now) >= replica.config.times.takeover)
+            .take(MAX_PEERS_PER_TAKEOVER)
+            .collect();
+        let has_epoch_capacity = ring.epochs().len() < MAX_EPOCHS / 2;
+        if !taken.is_empty() && has_epoch_capacity && !replica.listing.defers_takeovers {
             return Some(Decision {
                 electors: electors.difference(&taken).copied().collect(),
                 new_owner,
@@ -194,9 +202,13 @@ impl TakeoverConsensus {
                 taken,
             });
         }
-        let more = renewals.candidate(replica, ring, now).filter(|_| electors.len() < MAX_ELECTORS)?;
+
+        if electors.len() >= MAX_ELECTORS {
+            return None;
+        }
+        let candidate = renewals.candidate(replica, ring, now)?;
         let mut electors = electors.clone();
-        electors.insert(more);
+        electors.insert(candidate);
         Some(Decision { taken: BTreeSet::new(), new_owner, electors, spans: Vec::new() })
     }
 
@@ -205,7 +217,7 @@ impl TakeoverConsensus {
         let Some(ballot) = ballot else {
             return;
         };
-        replica.dirty();
+        replica.mark_dirty();
         let digest = replica.digest;
         send_to_electors(replica, |number| ElectorMessage::Prepare { number, ballot, digest });
     }
@@ -221,13 +233,13 @@ impl TakeoverConsensus {
         let ring = replica.ring.as_ref()?;
         let electors = ring.electorate().electors();
         let needed = replica.votes_needed(&electors);
-        let here = replica.electors_here(&electors);
-        let from_all = |promises: &Promises<Decision>| promises.len() >= here;
-        let (ballot, promises) = self.proposer.promises(needed, from_all, now)?;
+        let reachable = replica.reachable_electors(&electors);
+        let (ballot, promises) = self.proposer.promises(needed, |promises| promises.len() >= reachable, now)?;
         let decision = match accepted_before(promises) {
             Some(decision) if may_be_chosen(decision, promises, ring, needed) => decision.clone(),
             Some(_) | None => ours,
         };
+
         if !self.vote(replica, renewals, ballot, &decision, now) {
             return None; // until the next attempt
         }
@@ -250,11 +262,11 @@ impl TakeoverConsensus {
     ) -> Option<Ring> {
         match message {
             ElectorMessage::Prepare { number, ballot, digest } => {
-                self.handle_ballot(replica, from, id, number, ballot, digest)
+                self.handle_prepare(replica, from, id, number, ballot, digest)
             }
             ElectorMessage::Accept { number, ballot, decision } => {
-                if in_step(replica, from, id, number) {
-                    self.handle_vote(replica, renewals, from, ballot, &decision, now);
+                if sync_with_proposer(replica, from, id, number) {
+                    self.handle_accept(replica, renewals, from, ballot, &decision, now);
                 }
             }
             ElectorMessage::Promise { number, ballot, accepted } if self.is_about(id, number) => {
@@ -290,8 +302,8 @@ impl TakeoverConsensus {
         let ring = replica.ring.as_ref()?;
         let electors = ring.electorate().electors();
         let needed = replica.votes_needed(&electors);
-        let enough = |accepted: &BTreeSet<PeerName>| accepted.intersection(&electors).count() >= needed;
-        let decision = self.proposer.chosen(enough)?.clone();
+        let decision = self.proposer.chosen(|accepted| accepted.intersection(&electors).count() >= needed)?.clone();
+
         let used = std::mem::take(&mut self.used);
         let number = ring.electorate().next_decision();
         let new_epoch = replica.config.rules.is_enforced(Rule::Epoch);
@@ -300,12 +312,12 @@ impl TakeoverConsensus {
         ring.enact(number, &decision.electors, &spans, decision.new_owner, new_epoch);
         if decision.new_owner == replica.config.us {
             let until = replica.clock.uptime(now) + replica.config.times.quarantine;
-            replica.space.quarantines.add(decision.taken, used, until);
+            replica.allocations.quarantines.add(decision.taken, used, until);
         }
         Some(ring)
     }
 
-    /// Accepts a decision if allowed; returns whether it did.
+    /// Accepts a decision if the safety rules and our promise allow it. Returns whether it was accepted.
     fn vote(
         &mut self,
         replica: &mut Replica,
@@ -314,15 +326,14 @@ impl TakeoverConsensus {
         decision: &Decision,
         now: Instant,
     ) -> bool {
-        let again = self.accepted() == Some(decision);
-        if !again && !self.may_vote_for(replica, renewals, decision, now) {
+        let is_repeated = self.accepted() == Some(decision);
+        if !is_repeated && !self.may_vote_for(replica, renewals, decision, now) {
             return false;
         }
-        let acceptor = &mut self.votes.acceptor;
-        if acceptor.accept(ballot, decision).is_err() {
+        if self.votes.acceptor.accept(ballot, decision).is_err() {
             return false;
         }
-        replica.dirty();
+        replica.mark_dirty();
         true
     }
 
@@ -336,30 +347,29 @@ impl TakeoverConsensus {
         if !replica.config.rules.is_enforced(Rule::TakeoverAge) {
             return true;
         }
-        let ring = replica.ring.as_ref();
-        let owners = ring.map(|ring| ring.owners_within(&decision.ranges()));
-        let mut owners = owners.iter().flatten();
-        let back = decision.taken.iter().any(|peer| replica.is_live(*peer));
-        let wrong = back || owners.any(|owner| !decision.taken.contains(owner));
-        let age = replica.config.times.takeover;
-        if wrong && self.opposing(replica, decision, now) < age {
+
+        let owners = replica.ring.as_ref().map(|ring| ring.owners_within(&decision.ranges())).unwrap_or_default();
+        let takes_live_peer = decision.taken.iter().any(|peer| replica.is_live(*peer));
+        let takes_from_other_owner = !owners.is_subset(&decision.taken);
+        let takeover_delay = replica.config.times.takeover;
+        if (takes_live_peer || takes_from_other_owner) && self.oppose(replica, decision, now) < takeover_delay {
             return false;
         }
-        decision.taken.iter().all(|peer| renewals.silence(replica, *peer, now) >= age)
+        decision.taken.iter().all(|peer| renewals.silence(replica, *peer, now) >= takeover_delay)
     }
 
-    /// How long we have withheld our vote, because a peer to be taken over came back during the vote or had granted one
-    /// of the ranges. If a majority may have accepted already, the decision cannot be revoked. So we stop renewing
-    /// leases on its ranges, and vote for it once they have expired.
-    fn opposing(&mut self, replica: &Replica, decision: &Decision, now: Instant) -> Duration {
+    /// Records that we withhold our vote for a decision, and returns for how long we have done so. We withhold it if a
+    /// peer to be taken over came back during the vote or had granted one of the ranges. If a majority may have
+    /// accepted already, the decision cannot be revoked. So we stop renewing leases on its ranges, and vote for it once
+    /// they have expired.
+    fn oppose(&mut self, replica: &Replica, decision: &Decision, now: Instant) -> Duration {
         let uptime = replica.clock.uptime(now);
-        let opposed = &mut self.opposed;
-        opposed.take_if(|opposed| opposed.decision != *decision);
-        let opposed = opposed.get_or_insert_with(|| Opposed { decision: decision.clone(), since: uptime });
+        self.opposed.take_if(|opposed| opposed.decision != *decision);
+        let opposed = self.opposed.get_or_insert_with(|| OpposedDecision { decision: decision.clone(), since: uptime });
         uptime.saturating_sub(opposed.since)
     }
 
-    fn handle_ballot(
+    fn handle_prepare(
         &mut self,
         replica: &mut Replica,
         from: PeerName,
@@ -368,23 +378,23 @@ impl TakeoverConsensus {
         ballot: Ballot,
         digest: Digest,
     ) {
-        if !in_step(replica, from, id, number) {
+        if !sync_with_proposer(replica, from, id, number) {
             return;
         }
         if digest != replica.digest {
-            // Before our promise, so that its proposal is based on what we know.
+            // The ring is sent before the promise, so that the proposal takes our knowledge into account.
             replica.send_ring(from, 0);
         }
-        self.proposer.note(ballot);
+        self.proposer.observe_ballot(ballot);
         let message = match self.votes.acceptor.promise(ballot) {
             Ok(accepted) => ElectorMessage::Promise { number, ballot, accepted },
             Err(promised) => ElectorMessage::Outbid { number, ballot, promised },
         };
-        replica.dirty();
+        replica.mark_dirty();
         replica.send(from, &Message::Elector { ring: id, message });
     }
 
-    fn handle_vote(
+    fn handle_accept(
         &mut self,
         replica: &mut Replica,
         renewals: &Renewals,
@@ -396,10 +406,10 @@ impl TakeoverConsensus {
         let Some((ring, number)) = self.votes.about else {
             return;
         };
-        self.proposer.note(ballot);
+        self.proposer.observe_ballot(ballot);
         if self.vote(replica, renewals, ballot, decision, now) {
-            let used = renewals.used_by(&decision.taken).into_iter();
-            let message = ElectorMessage::Accepted { number, ballot, used: used.take(MAX_ADDRS).collect() };
+            let used = renewals.used_by(&decision.taken).into_iter().take(MAX_ADDRS_PER_MESSAGE).collect();
+            let message = ElectorMessage::Accepted { number, ballot, used };
             replica.send(from, &Message::Elector { ring, message });
         } else if let Some(promised) = self.votes.acceptor.promised {
             if promised > ballot {
@@ -410,62 +420,60 @@ impl TakeoverConsensus {
     }
 }
 
-/// How many electors within reach have a smaller name than ours.
-fn turn(replica: &Replica) -> usize {
-    let us = replica.config.us;
-    let before = |elector: &&PeerName| **elector < us && replica.is_live(**elector);
-    replica
-        .ring
-        .as_ref()
-        .map(|ring| ring.electorate().electors())
-        .map_or(0, |electors| electors.iter().filter(before).count())
+/// Returns the number of reachable electors whose name is smaller than ours.
+fn proposer_rank(replica: &Replica) -> usize {
+    let Some(ring) = &replica.ring else {
+        return 0;
+    };
+    let electors = ring.electorate().electors();
+    electors.into_iter().filter(|elector| *elector < replica.config.us && replica.is_live(*elector)).count()
 }
 
 fn send_to_electors(replica: &mut Replica, message: impl Fn(u32) -> ElectorMessage) {
     let Some(ring) = &replica.ring else {
         return;
     };
-    let (id, number) = (ring.id(), ring.electorate().next_decision());
-    let us = replica.config.us;
-    let electors = ring.electorate().electors();
-    for elector in electors.into_iter().filter(|e| *e != us) {
-        if replica.is_live(elector) {
-            let (ring, message) = (id, message(number));
-            replica.send(elector, &Message::Elector { ring, message });
+    let id = ring.id();
+    let number = ring.electorate().next_decision();
+    for elector in ring.electorate().electors() {
+        if elector != replica.config.us && replica.is_live(elector) {
+            replica.send(elector, &Message::Elector { ring: id, message: message(number) });
         }
     }
 }
 
-/// Whether the proposer and we are at the same decision, and we are an elector. If one of us is behind, it
-/// gets the ring of the other.
-fn in_step(replica: &mut Replica, from: PeerName, id: RingId, number: u32) -> bool {
+/// Returns whether we are an elector and are at the same decision as the proposer. If either peer is behind, this
+/// starts the transfer of the other's ring to it.
+fn sync_with_proposer(replica: &mut Replica, from: PeerName, id: RingId, number: u32) -> bool {
     let Some(ring) = replica.ring_with(id) else {
         replica.send_ring(from, 0);
         return false;
     };
     let ours = ring.electorate().next_decision();
-    let votes = ring.electorate().electors().contains(&replica.config.us);
+    let is_elector = ring.electorate().electors().contains(&replica.config.us);
     if number < ours {
         replica.send_ring(from, 0);
     } else if number > ours {
         // Asks for the peer's ring, outside of any barrier.
         replica.send(from, &Message::Sync { nonce: 0, digest: replica.digest });
     }
-    number == ours && votes
+    number == ours && is_elector
 }
 
-/// What these peers own, adjacent ranges joined; as much as one decision takes.
+/// Returns the ranges of the given peers with adjacent ones joined, up to the limit for one decision.
 fn ranges_of(ring: &Ring, peers: &BTreeSet<PeerName>) -> Vec<(Addr, Addr)> {
-    let owned = ring.ranges().filter(|(_, e)| peers.contains(&e.owner));
+    let owned = ring.ranges().filter(|(_, entry)| peers.contains(&entry.owner));
     let mut spans = Span::coalesce(owned.map(|(span, _)| span));
-    spans.truncate(MAX_SPANS);
+    spans.truncate(MAX_RANGES_PER_TAKEOVER);
     spans.into_iter().filter_map(Span::ends).collect()
 }
 
-/// Whether enough electors may have accepted a decision: all but those that promised without having accepted
-/// it, and those that it takes over, which never accept it. Removed electors count too.
+/// Returns whether a quorum may have accepted a decision. Any elector may have, removed ones included, except those
+/// that promised without having accepted anything and those that the decision takes over, which never accept it.
 fn may_be_chosen(decision: &Decision, promises: &Promises<Decision>, ring: &Ring, needed: usize) -> bool {
-    let free = |peer: &PeerName| promises.get(peer).is_some_and(Option::is_none);
-    let electors = ring.electorate().named().iter();
-    electors.filter(|peer| !free(peer) && !decision.taken.contains(peer)).count() >= needed
+    let possible_acceptors = ring.electorate().named().iter().filter(|elector| {
+        let has_accepted_nothing = matches!(promises.get(elector), Some(None));
+        !has_accepted_nothing && !decision.taken.contains(elector)
+    });
+    possible_acceptors.count() >= needed
 }

@@ -1,14 +1,14 @@
 //! The messages of electors, and their wire format.
 //!
-//! `number` is that of the decision under way, one more than there have been. Requests are repeated until they
-//! are answered, so any message may get lost.
+//! The field `number` is the number of the decision under way, one more than have been made. Requests are repeated
+//! until they are answered, so any message may get lost.
 
 use weft_wire::Malformed;
 use weft_wire::codec::Writer;
 
 use crate::addr::Addr;
 use crate::codec::{Field, Input, fields, unexpected, unknown, variants, write_list};
-use crate::decision::{Decision, MAX_SPANS, MAX_TAKEN};
+use crate::decision::{Decision, MAX_PEERS_PER_TAKEOVER, MAX_RANGES_PER_TAKEOVER};
 use crate::digest::Digest;
 use crate::paxos::Ballot;
 use crate::ring::MAX_ELECTORS;
@@ -16,23 +16,23 @@ use crate::ring::MAX_ELECTORS;
 /// A message to or from an elector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ElectorMessage {
-    /// Acknowledge what we own.
+    /// Asks an elector to acknowledge the sender's ranges.
     RenewLease { renewal: RenewLease },
-    /// Acknowledged. `wants_addresses` asks for the addresses in use at the owner.
+    /// Acknowledges a renewal. `wants_addresses` asks the owner to report the addresses that it has in use.
     Acked { nonce: u32, wants_addresses: bool },
-    /// Not acknowledged: a decision is under way that may take over what the asker owns.
+    /// Refuses a renewal, because a decision is under way that may take over the owner's ranges or change the electors.
     Refused { nonce: u32 },
-    /// The addresses in use here, and their mark.
+    /// Reports the addresses in use at the sender. `mark` is their hash.
     Used { mark: u64, addrs: Vec<Addr> },
-    /// Promise to accept nothing below this ballot, and send your ring if it has another digest.
+    /// Asks an elector to promise to accept nothing below this ballot, and to send its ring if that has another digest.
     Prepare { number: u32, ballot: Ballot, digest: Digest },
-    /// Promised, with what was accepted before.
+    /// An elector's promise, with the decision that it accepted before, if any.
     Promise { number: u32, ballot: Ballot, accepted: Option<(Ballot, Decision)> },
-    /// Accept this decision.
+    /// Asks an elector to accept a decision.
     Accept { number: u32, ballot: Ballot, decision: Decision },
-    /// Accepted, with the addresses that the peers taken over had in use.
+    /// Confirms that the sender accepted the decision, with the addresses that the peers to be taken over had in use.
     Accepted { number: u32, ballot: Ballot, used: Vec<Addr> },
-    /// We have promised a higher ballot.
+    /// Rejects a ballot because the sender has promised a higher one.
     Outbid { number: u32, ballot: Ballot, promised: Ballot },
 }
 
@@ -40,13 +40,14 @@ pub(crate) enum ElectorMessage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RenewLease {
     pub(crate) nonce: u32,
-    /// The digest of what the asker owns according to its ring, and of the electors.
+    /// The digest of the sender's ranges and of the electors, according to the sender's ring.
     pub(crate) digest: Digest,
-    /// The asker lacks a lease on part of what it owns, so an elector with another ring sends that.
+    /// True if the sender lacks a lease on part of its ranges. An elector whose ring differs then replies with that
+    /// ring.
     pub(crate) urgent: bool,
-    /// The asker is willing to be an elector.
+    /// True if the sender is willing to become an elector.
     pub(crate) willing: bool,
-    /// A hash of the addresses in use at the asker.
+    /// A hash of the addresses in use at the sender.
     pub(crate) mark: u64,
 }
 
@@ -74,20 +75,20 @@ impl Field for Decision {
 
     fn read(input: &mut Input<'_>, _: &'static str) -> Result<Self, Malformed> {
         let decision = Self {
-            taken: input.list(MAX_TAKEN, "peers taken over")?,
+            taken: input.list(MAX_PEERS_PER_TAKEOVER, "peers taken over")?,
             new_owner: input.read("new owner")?,
             electors: input.list(MAX_ELECTORS, "electors")?,
-            spans: input.list(MAX_SPANS, "ranges taken over")?,
+            spans: input.list(MAX_RANGES_PER_TAKEOVER, "ranges taken over")?,
         };
         if decision.electors.is_empty() {
             return Err(unknown("electors", 0));
         }
-        let mut before = None;
+        let mut previous_last = None;
         for (first, last) in &decision.spans {
-            if last < first || before >= Some(first) {
+            if last < first || previous_last >= Some(first) {
                 return Err(unexpected("order of ranges taken over", *first));
             }
-            before = Some(last);
+            previous_last = Some(last);
         }
         Ok(decision)
     }
@@ -95,7 +96,10 @@ impl Field for Decision {
 
 #[cfg(test)]
 pub(super) fn samples(ring: crate::RingId, digest: Digest, [first, last]: [Addr; 2]) -> Vec<super::Message> {
-    let peer = |n| weft_wire::PeerName::from_bytes([2, 0, 0, 0, 0, n]);
+    fn peer(n: u8) -> weft_wire::PeerName {
+        weft_wire::PeerName::from_bytes([2, 0, 0, 0, 0, n])
+    }
+
     let ballot = Ballot { round: 9, proposer: peer(1) };
     let decision = Decision {
         taken: [peer(2), peer(3)].into(),
@@ -106,7 +110,7 @@ pub(super) fn samples(ring: crate::RingId, digest: Digest, [first, last]: [Addr;
     let renewal = RenewLease { nonce: 1, digest, urgent: true, willing: false, mark: 8 };
     let addrs = vec![first, last];
     let number = 3;
-    let says = [
+    let messages = [
         ElectorMessage::RenewLease { renewal },
         ElectorMessage::Acked { nonce: 1, wants_addresses: true },
         ElectorMessage::Used { mark: 8, addrs: addrs.clone() },
@@ -117,6 +121,5 @@ pub(super) fn samples(ring: crate::RingId, digest: Digest, [first, last]: [Addr;
         ElectorMessage::Accepted { number, ballot, used: addrs },
         ElectorMessage::Outbid { number, ballot, promised: ballot },
     ];
-    let message = |message| super::Message::Elector { ring, message };
-    says.into_iter().map(message).collect()
+    messages.into_iter().map(|message| super::Message::Elector { ring, message }).collect()
 }

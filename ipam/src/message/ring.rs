@@ -50,8 +50,7 @@ impl Field for SavedRing {
             entries: input.list(MAX_ENTRIES, "ring entries")?,
             claims: input.list(MAX_CLAIMS, "claims")?,
         };
-        let mut epochs = ring.epochs.iter();
-        match epochs.find(|(first, last, _)| last < first) {
+        match ring.epochs.iter().find(|(first, last, _)| last < first) {
             Some((_, last, _)) => Err(unexpected("end of a takeover epoch", *last)),
             None => Ok(ring),
         }

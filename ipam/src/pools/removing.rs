@@ -1,4 +1,4 @@
-//! Removes pools that nobody needs. How peers agree on that is in [`crate::allocator::retire`].
+//! Removes pools that nobody needs. The protocol by which peers agree on that is in [`crate::allocator::pool_removal`].
 
 use std::time::{Duration, Instant};
 
@@ -6,16 +6,22 @@ use weft_wire::PeerName;
 
 use super::{MAX_POOLS, Pools};
 use crate::addr::Subnet;
-use crate::allocator::retire::{answer_without, is_objection};
+use crate::allocator::pool_removal::{UnknownPoolAction, is_objection, unknown_pool_action};
 use crate::event::Event;
 use crate::requests::{Answer, RemovePoolError, RequestError, RequestId};
 
+/// The time after a pool's removal in which messages do not make this peer join it again, unless they object to the
+/// removal. Messages that peers sent before they removed the pool may still arrive for that long.
+const REMOVED_POOL_REJOIN_DELAY: Duration = Duration::from_secs(10);
+
 impl Pools {
-    /// Removes a pool from all peers now, rather than a day after its last use. The answer takes a moment,
-    /// since the others are asked.
+    /// Removes a pool from all peers now, rather than a day after its last use. The answer comes once the other peers
+    /// have replied.
     pub fn remove(&mut self, id: RequestId, pool: Subnet, now: Instant) {
         match self.request_removal(pool, now) {
-            Ok(()) => drop(self.removing.insert(id, pool)),
+            Ok(()) => {
+                self.removal_requests.insert(id, pool);
+            }
             Err(error) => self.answer(id, Err(error.into())),
         }
     }
@@ -26,84 +32,89 @@ impl Pools {
         if configured {
             return Err(RemovePoolError::Configured { pool });
         }
-        let mut held = allocator.holders();
-        if let Some((by, addr, _)) = held.find(|(_, addr, _)| pool.contains(*addr)) {
-            let by = by.clone();
-            return Err(RemovePoolError::InUse { pool, addr, by });
+        if let Some((holder, addr, _)) = allocator.holders().find(|(_, addr, _)| pool.contains(*addr)) {
+            return Err(RemovePoolError::InUse { pool, addr, by: holder.clone() });
         }
-        drop(held);
-        allocator.retire_now(now);
+        allocator.request_removal(now);
         Ok(())
     }
 
-    /// Answers the requests whose pool is gone, and those whose pool stays.
+    /// Answers the removal requests whose pool has been removed or is known to stay.
     fn answer_removals(&mut self) {
-        let allocators = &self.allocators;
-        let answer = |pool: Subnet| match allocators.get(&pool) {
-            None => Some(Ok(Answer::Removed)),
-            Some(allocator) if allocator.retiring.is_going() => None,
-            Some(allocator) => Some(Err(match allocator.retiring.needed_by() {
-                Some(peer) => RemovePoolError::Kept { pool, peer },
-                None => RemovePoolError::Awaited { pool },
-            })),
-        };
-        let all = self.removing.iter();
-        let answers: Vec<_> = all.filter_map(|(id, pool)| Some((*id, answer(*pool)?))).collect();
+        let answers: Vec<_> =
+            self.removal_requests.iter().filter_map(|(id, pool)| Some((*id, self.removal_outcome(*pool)?))).collect();
         for (id, answer) in answers {
-            self.removing.remove(&id);
+            self.removal_requests.remove(&id);
             self.answer(id, answer.map_err(RequestError::from));
         }
     }
 
-    /// Drops the pools that all peers within reach agreed to remove. Their allocators have no events left.
+    /// Returns the outcome of the request to remove a pool, or `None` while the peers are still deciding.
+    fn removal_outcome(&self, pool: Subnet) -> Option<Result<Answer, RemovePoolError>> {
+        let Some(allocator) = self.allocators.get(&pool) else {
+            return Some(Ok(Answer::Removed));
+        };
+        if allocator.removal.is_under_way() {
+            return None;
+        }
+        match allocator.removal.needed_by() {
+            Some(peer) => Some(Err(RemovePoolError::NeededByPeer { pool, peer })),
+            None => Some(Err(RemovePoolError::Awaited { pool })),
+        }
+    }
+
+    /// Drops the pools that all reachable peers agreed to remove. Call this only when their allocators have no events
+    /// left.
     pub(super) fn forget_unused(&mut self) {
-        let all = self.allocators.iter();
-        let gone: Vec<_> = all.filter_map(|(pool, a)| Some((*pool, a.gone_since()?))).collect();
-        for (pool, since) in &gone {
+        let removed: Vec<_> = self
+            .allocators
+            .iter()
+            .filter_map(|(pool, allocator)| Some((*pool, allocator.removal_agreed_at()?)))
+            .collect();
+        for (pool, since) in &removed {
             self.allocators.remove(pool);
             for pools in self.unsynced.values_mut() {
                 pools.remove(pool);
             }
-            self.gone.retain(|_, until| since < until);
-            self.gone.insert(*pool, *since + ECHO);
+            self.recently_removed.retain(|_, until| since < until);
+            self.recently_removed.insert(*pool, *since + REMOVED_POOL_REJOIN_DELAY);
             self.out.push_back(Event::Forget(*pool));
         }
-        if !gone.is_empty() {
-            self.review_room();
+        if !removed.is_empty() {
+            self.update_crowding();
             for peer in self.neighbours.clone() {
-                self.open(peer);
+                self.open_barrier(peer);
             }
         }
         self.answer_removals();
     }
 
-    /// Unused pools are removed sooner while there are many.
-    pub(super) fn review_room(&mut self) {
-        let crowded = self.allocators.len() > MAX_POOLS / 2;
+    /// Notifies all allocators whether there are many pools, in which case unused ones are removed sooner.
+    pub(super) fn update_crowding(&mut self) {
+        let is_crowded = self.allocators.len() > MAX_POOLS / 2;
         for allocator in self.allocators.values_mut() {
-            allocator.retiring.crowded = crowded;
+            allocator.removal.is_crowded = is_crowded;
         }
     }
 
-    /// Answers a message about a pool that we do not have, if that needs no allocator; returns whether it was handled.
-    pub(super) fn answer_without(&mut self, from: PeerName, pool: Subnet, bytes: &[u8]) -> bool {
+    /// Handles a message about a pool that we do not have, unless that needs an allocator. Returns whether it did.
+    pub(super) fn handle_unknown_pool(&mut self, from: PeerName, pool: Subnet, bytes: &[u8]) -> bool {
         if self.allocators.contains_key(&pool) {
             return false;
         }
         if is_objection(bytes, pool) {
-            self.gone.remove(&pool);
+            self.recently_removed.remove(&pool);
         }
-        let Some(answer) = answer_without(bytes, pool) else {
-            return false;
-        };
-        let send = answer.map(|bytes| Event::Send { to: from, bytes });
-        self.out.extend(send);
-        true
+        match unknown_pool_action(bytes, pool) {
+            UnknownPoolAction::Join => false,
+            UnknownPoolAction::Ignore => true,
+            UnknownPoolAction::Reply(reply) => {
+                self.out.push_back(Event::Send { to: from, bytes: reply });
+                true
+            }
+        }
     }
 }
-
-/// How long messages may still arrive that peers sent before they removed a pool.
-const ECHO: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,12 @@ fn peer(n: u8) -> PeerName {
     PeerName::from_bytes([2, 0, 0, 0, 0, n])
 }
 
+/// Returns a peer name for tests that need more than 256 peers.
+fn name(n: u16) -> PeerName {
+    let [high, low] = n.to_be_bytes();
+    PeerName::from_bytes([2, 0, 0, 1, high, low])
+}
+
 #[expect(clippy::disallowed_methods, reason = "a test may look at the clock")]
 fn start() -> Instant {
     Instant::now()
@@ -27,14 +33,26 @@ fn config(pools: &[&str]) -> PoolsConfig {
     }
 }
 
-fn pools(told_of: &[&str]) -> Pools {
-    Pools::new(config(told_of), Vec::new(), [1; 32], start()).unwrap()
+fn pools(configured: &[&str]) -> Pools {
+    Pools::new(config(configured), Vec::new(), [1; 32], start()).unwrap()
+}
+
+/// Returns the saved state of a pool in which one container holds an address.
+fn saved_with_container(pool: &str, container: &str, now: Instant) -> Saved {
+    let mut pools = pools(&[pool]);
+    pools.allocate(RequestId(1), ContainerId::new(container).unwrap(), None, now);
+    let mut last = None;
+    while let Some(event) = pools.poll_event() {
+        if let Event::Persist(saved) = event {
+            last = Some(saved);
+        }
+    }
+    last.unwrap()
 }
 
 fn answers(pools: &mut Pools) -> Vec<Result<Answer, RequestError>> {
-    let events = std::iter::from_fn(|| pools.poll_event());
     let mut answers = Vec::new();
-    for event in events {
+    while let Some(event) = pools.poll_event() {
         if let Event::Answer { result, .. } = event {
             answers.push(result);
         }
@@ -56,13 +74,17 @@ fn ranges_that_overlap_are_refused_at_the_start_and_later() {
 }
 
 #[test]
-fn priming_is_of_the_default_pools_of_both_families_and_answered_once() {
+fn priming_creates_a_ring_for_each_familys_default_pool_and_is_answered_once() {
     let mut pools = pools(&["10.32.0.0/12", "172.30.0.0/16", "fd57:1::/64", "fd57:2::/64"]);
     pools.prime(RequestId(1), start());
     assert_eq!(answers(&mut pools), [Ok(Answer::Primed)]);
-    let with_ring: Vec<_> = pools.iter().filter(|a| a.digest() != Digest::NONE).map(|a| a.pool().to_string()).collect();
+    let with_ring: Vec<_> = pools
+        .iter()
+        .filter(|allocator| allocator.digest() != Digest::NONE)
+        .map(|allocator| allocator.pool().to_string())
+        .collect();
     assert_eq!(with_ring, ["10.32.0.0/12", "fd57:1::/64"]);
-    // Both refuse, and it is recorded once.
+    // The second request also gets exactly one answer.
     pools.hand_over(&[].into(), start());
     pools.prime(RequestId(2), start());
     assert_eq!(answers(&mut pools).len(), 1);
@@ -71,22 +93,22 @@ fn priming_is_of_the_default_pools_of_both_families_and_answered_once() {
 #[test]
 fn a_container_has_an_address_of_each_family_and_both_are_freed_at_once() {
     let mut pools = pools(&["10.32.0.0/12", "fd57:1::/64"]);
-    let who = ContainerId::new("web").unwrap();
+    let container = ContainerId::new("web").unwrap();
     for (id, subnet) in [(1, None), (2, Some("fd57:1::/64".parse().unwrap()))] {
-        pools.allocate(RequestId(id), who.clone(), subnet, start());
+        pools.allocate(RequestId(id), container.clone(), subnet, start());
     }
     let given = answers(&mut pools);
     assert_eq!(given.len(), 2);
-    let held = pools.lookup(&who);
-    let families: Vec<_> = held.iter().map(|(a, p)| (a.to_v4().is_some(), *p)).collect();
+    let held = pools.lookup(&container);
+    let families: Vec<_> = held.iter().map(|(addr, prefix)| (addr.to_v4().is_some(), *prefix)).collect();
     // In the order of the addresses as numbers.
     assert_eq!(families, [(true, 12), (false, 64)]);
-    assert_eq!(pools.free_all(&who, start()), held);
-    assert_eq!(pools.lookup(&who), []);
+    assert_eq!(pools.free_all(&container, start()), held);
+    assert_eq!(pools.lookup(&container), []);
 }
 
 #[test]
-fn ranges_of_special_ipv6_addresses_are_refused_in_words() {
+fn special_ipv6_ranges_are_refused_with_the_reason() {
     let mut pools = pools(&["10.32.0.0/12"]);
     for (text, why) in [
         ("fe80::/64", "link-local"),
@@ -97,38 +119,38 @@ fn ranges_of_special_ipv6_addresses_are_refused_in_words() {
     ] {
         let refused = pools.add(text.parse().unwrap(), start()).unwrap_err();
         assert!(refused.to_string().contains(why), "{refused}");
-        // Nor do we join it because a peer has it.
+        // The range is not joined when a peer announces it either.
         pools.handle_digest(peer(2), text.parse().unwrap(), Digest::NONE, start());
         assert_eq!(pools.iter().count(), 1);
     }
 }
 
 #[test]
-fn there_are_no_more_pools_than_may_be() {
+fn pools_beyond_the_limit_are_refused() {
     let mut pools = pools(&[]);
-    let mut made = 0;
+    let mut added = 0;
     for n in 0..=u8::MAX {
         let pool = Subnet::new(Addr::from(Ipv4Addr::new(10, 0, n, 0)), 24).unwrap();
-        made += usize::from(pools.add(pool, start()).is_ok());
+        added += usize::from(pools.add(pool, start()).is_ok());
     }
-    assert_eq!(made, MAX_POOLS);
+    assert_eq!(added, MAX_POOLS);
     assert_eq!(pools.iter().count(), MAX_POOLS);
 }
 
 #[test]
-fn without_a_range_only_what_is_named_can_be_had() {
+fn without_a_pool_allocation_fails_but_a_claim_succeeds() {
     let mut pools = pools(&[]);
     let now = start();
-    let container = || ContainerId::new("c").unwrap();
-    pools.allocate(RequestId(1), container(), None, now);
+    let container = ContainerId::new("c").unwrap();
+    pools.allocate(RequestId(1), container.clone(), None, now);
     pools.prime(RequestId(2), now);
-    pools.claim(RequestId(3), container(), "10.0.0.1".parse().unwrap(), 8, now);
+    pools.claim(RequestId(3), container.clone(), "10.0.0.1".parse().unwrap(), 8, now);
     let expected = [Err(RequestError::NoPool), Err(RequestError::NoPool), Ok(Answer::Claimed)];
     assert_eq!(answers(&mut pools), expected);
 }
 
 #[test]
-fn a_connection_without_pools_is_synced_at_once_and_once() {
+fn without_pools_a_barrier_opens_immediately_and_only_once() {
     let mut pools = pools(&[]);
     pools.handle_connected(peer(2), start());
     pools.handle_connected(peer(2), start());
@@ -138,7 +160,7 @@ fn a_connection_without_pools_is_synced_at_once_and_once() {
 }
 
 #[test]
-fn a_message_about_no_pool_of_ours_makes_it_ours() {
+fn a_message_about_an_unknown_pool_makes_the_peer_join_it() {
     let mut theirs = pools(&["172.30.0.0/24"]);
     let now = start();
     theirs.handle_connected(peer(2), now);
@@ -148,69 +170,56 @@ fn a_message_about_no_pool_of_ours_makes_it_ours() {
             ours.handle_message(peer(2), &bytes, now).unwrap();
         }
     }
-    let known: Vec<_> = ours.iter().map(|a| a.pool().to_string()).collect();
+    let known: Vec<_> = ours.iter().map(|allocator| allocator.pool().to_string()).collect();
     assert_eq!(known, ["10.32.0.0/12", "172.30.0.0/24"]);
     assert!(ours.handle_message(peer(2), &[1, 2], now).is_err());
 }
 
 #[test]
-fn a_saved_pool_around_the_one_we_are_told_of_is_left_alone() {
+fn a_saved_pool_is_ignored_if_it_contains_the_configured_one_and_dissolved_if_inside_it() {
     let now = start();
-    let saved = |text: &str, addr: &str| {
-        let mut pools = pools(&[text]);
-        pools.allocate(RequestId(1), ContainerId::new(addr).unwrap(), None, now);
-        let events = std::iter::from_fn(|| pools.poll_event());
-        let mut last = None;
-        for event in events {
-            if let Event::Persist(saved) = event {
-                last = Some(saved);
-            }
-        }
-        last.unwrap()
-    };
-    let all = vec![saved("10.0.0.0/8", "a"), saved("10.32.5.0/24", "b")];
+    let all = vec![saved_with_container("10.0.0.0/8", "a", now), saved_with_container("10.32.5.0/24", "b", now)];
     let mut pools = Pools::new(config(&["10.32.0.0/12"]), all, [1; 32], now).unwrap();
-    let holders: Vec<_> = pools.holders().map(|(c, ..)| c.as_str()).collect();
+    let holders: Vec<_> = pools.holders().map(|(container, ..)| container.as_str()).collect();
     assert_eq!(holders, ["b"]);
     let events: Vec<_> = std::iter::from_fn(|| pools.poll_event()).collect();
-    let persisted = events.iter().position(|event| matches!(event, Event::Persist(s) if s.allocations.len() == 1));
+    let persisted =
+        events.iter().position(|event| matches!(event, Event::Persist(saved) if saved.allocations.len() == 1));
     let forgotten = events.iter().position(|event| *event == Event::Forget("10.32.5.0/24".parse().unwrap()));
     assert!(persisted.is_some() && persisted < forgotten, "{events:?}");
 }
 
 #[test]
-fn words_of_pools_that_cannot_be_ours_are_bounded_and_what_is_beyond_is_counted() {
+fn conflicting_pools_beyond_the_limit_are_counted_but_not_recorded() {
     let mut pools = pools(&["10.32.0.0/24"]);
-    let (now, around) = (start(), "10.32.0.0/16".parse().unwrap());
-    let most = u16::try_from(MAX_CONFLICTING).unwrap();
-    let name = |n: u16| {
-        let [high, low] = n.to_be_bytes();
-        PeerName::from_bytes([2, 0, 0, 1, high, low])
-    };
-    // Peers out of reach make room first.
-    pools.set_reachable((0..most + 3).map(name).collect(), now);
-    for n in 0..most + 3 {
+    let now = start();
+    let around = "10.32.0.0/16".parse().unwrap();
+    let limit = u16::try_from(MAX_CONFLICTING).unwrap();
+    // The peers must be reachable, since the entries of unreachable ones are dropped first.
+    pools.set_reachable((0..limit + 3).map(name).collect(), now);
+    for n in 0..limit + 3 {
         pools.handle_digest(name(n), around, Digest::NONE, now);
     }
     assert_eq!((pools.conflicting.len(), pools.left_out()), (MAX_CONFLICTING, 3));
-    // What is recorded already can be repeated.
+    // Repeating a recorded announcement does not count as an overflow.
     pools.handle_digest(name(0), around, Digest::NONE, now);
     assert_eq!(pools.left_out(), 3);
     pools.handle_digest_gone(name(0), around);
-    pools.handle_digest(name(most), around, Digest::NONE, now);
+    pools.handle_digest(name(limit), around, Digest::NONE, now);
     assert_eq!(pools.left_out(), 3);
 }
 
 #[test]
-fn what_a_peer_said_once_of_its_pools_stands_whatever_becomes_of_the_way_to_it() {
+fn a_conflicting_pool_is_remembered_while_its_peer_is_unreachable() {
     let mut pools = pools(&["10.32.0.0/24"]);
-    let (now, around) = (start(), "10.32.0.0/16".parse().unwrap());
+    let now = start();
+    let around = "10.32.0.0/16".parse().unwrap();
     pools.handle_digest(peer(3), around, Digest::NONE, now);
     for (reachable, conflicting) in [(vec![2], 0), (vec![2, 3], 1), (vec![2], 0), (vec![2, 3], 1)] {
         pools.set_reachable(reachable.iter().map(|n| peer(*n)).collect(), now);
         assert_eq!(pools.conflicting().count(), conflicting, "{reachable:?}");
     }
-    // Another peer announces the same for a while.
+    // Another peer announces the same pool for a while.
     pools.handle_digest(peer(2), around, Digest::NONE, now);
     assert_eq!(pools.conflicting().count(), 1);
     pools.handle_digest_gone(peer(2), around);
@@ -220,9 +229,10 @@ fn what_a_peer_said_once_of_its_pools_stands_whatever_becomes_of_the_way_to_it()
 }
 
 #[test]
-fn a_peer_that_forgets_its_rings_keeps_its_addresses_and_requests_and_no_unused_pool() {
+fn forgetting_rings_keeps_addresses_and_requests_but_drops_unused_pools() {
     let mut pools = pools(&["10.32.0.0/12"]);
-    let [used, unused] = ["10.50.0.0/16", "10.60.0.0/16"].map(|pool| pool.parse().unwrap());
+    let used = "10.50.0.0/16".parse().unwrap();
+    let unused = "10.60.0.0/16".parse().unwrap();
     let container = ContainerId::new("c1").unwrap();
     for pool in [used, unused] {
         pools.add(pool, start()).unwrap();
@@ -231,7 +241,7 @@ fn a_peer_that_forgets_its_rings_keeps_its_addresses_and_requests_and_no_unused_
     pools.allocate(RequestId(2), container.clone(), Some(used), start());
     assert_eq!(answers(&mut pools).len(), 2);
     let held = pools.lookup(&container);
-    // With a neighbour, no new ring is made alone.
+    // With a neighbour, this peer does not create a ring alone, so the request keeps waiting.
     pools.handle_connected(peer(2), start());
     let waiting = pools.add("10.70.0.0/16".parse().unwrap(), start()).unwrap();
     pools.allocate(RequestId(3), container.clone(), Some(waiting), start());
@@ -245,7 +255,7 @@ fn a_peer_that_forgets_its_rings_keeps_its_addresses_and_requests_and_no_unused_
     }
     assert_eq!(saved[&used], (None, 1));
     assert_eq!(pools.lookup(&container), held);
-    assert!(pools.iter().all(|a| a.digest() == Digest::NONE));
-    assert!(pools.iter().all(|a| a.pool() != unused));
+    assert!(pools.iter().all(|allocator| allocator.digest() == Digest::NONE));
+    assert!(pools.iter().all(|allocator| allocator.pool() != unused));
     assert_eq!(pools.allocators[&waiting].pending.len(), 1);
 }

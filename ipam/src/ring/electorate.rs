@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft_wire::PeerName;
 
-/// The maximum number of electors.
+/// The maximum number of electors. Seven tolerate three failures, and every owner must renew its lease with each of
+/// them.
 pub(crate) const MAX_ELECTORS: usize = 7;
 
 /// The electors of a ring.
@@ -24,35 +25,39 @@ pub(crate) struct Electorate {
 }
 
 impl Electorate {
-    /// The electors of a new ring: the first of its founders.
+    /// Returns the electorate of a new ring: its first founders.
     pub(crate) fn first(founders: &[PeerName]) -> Self {
         Self { decisions: 0, electors: founders.iter().copied().take(MAX_ELECTORS).collect(), removed: BTreeMap::new() }
     }
 
-    /// From a message or the saved state. `None` if there are no electors or too many, or if a removed peer is
-    /// not an elector.
+    /// Builds an electorate from a message or the saved state. Returns `None` if there are no electors or too many, or
+    /// if a removed peer is not an elector.
     pub(crate) fn from_parts(
         decisions: u32,
         electors: BTreeSet<PeerName>,
         removed: BTreeMap<PeerName, PeerName>,
     ) -> Option<Self> {
-        let fits = !electors.is_empty() && electors.len() <= MAX_ELECTORS;
-        let known = removed.keys().all(|peer| electors.contains(peer));
-        (fits && known).then_some(Self { decisions, electors, removed })
+        if electors.is_empty() || electors.len() > MAX_ELECTORS {
+            return None;
+        }
+        if removed.keys().any(|peer| !electors.contains(peer)) {
+            return None;
+        }
+        Some(Self { decisions, electors, removed })
     }
 
-    /// The number of the next decision. A faulty peer may send the largest number; then there are no more
+    /// Returns the number of the next decision. A faulty peer may send the largest number; then there are no more
     /// decisions.
     pub(crate) const fn next_decision(&self) -> u32 {
         self.decisions.saturating_add(1)
     }
 
-    /// How many decisions there have been.
+    /// Returns the number of decisions made so far.
     pub(crate) const fn decisions(&self) -> u32 {
         self.decisions
     }
 
-    /// The electors that the last decision named, removed ones included.
+    /// Returns the electors that the last decision named, removed ones included.
     pub(crate) const fn named(&self) -> &BTreeSet<PeerName> {
         &self.electors
     }
@@ -61,13 +66,14 @@ impl Electorate {
         &self.removed
     }
 
-    /// The electors that count. If all were removed, their replacements do.
+    /// Returns the current electors: those that were not removed, or their replacements if all were.
     pub(crate) fn electors(&self) -> BTreeSet<PeerName> {
-        let left: BTreeSet<_> = self.electors.iter().filter(|peer| !self.removed.contains_key(peer)).copied().collect();
-        if left.is_empty() {
+        let remaining: BTreeSet<_> =
+            self.electors.iter().filter(|peer| !self.removed.contains_key(peer)).copied().collect();
+        if remaining.is_empty() {
             return self.removed.values().copied().collect();
         }
-        left
+        remaining
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
@@ -86,37 +92,37 @@ impl Electorate {
         }
     }
 
-    /// Applies a decision.
+    /// Sets the electors that a decision names, unless that decision or a later one is already applied.
     pub(crate) fn enact(&mut self, number: u32, electors: &BTreeSet<PeerName>) {
-        let decided = Self { decisions: number, electors: electors.clone(), removed: BTreeMap::new() };
         if number > self.decisions {
-            *self = decided;
+            *self = Self { decisions: number, electors: electors.clone(), removed: BTreeMap::new() };
         }
     }
 
     /// Removes an elector that is gone for good. `by` replaces it if no elector is left.
     ///
-    /// No decision has named a replacement, so its removal cannot be noted beside one, and counts as the next decision.
+    /// A replacement is not among the named electors, so its own removal cannot be recorded in `removed`. That removal
+    /// is applied as the next decision instead.
     pub(crate) fn mark_removed(&mut self, peer: PeerName, by: PeerName) {
         if self.electors.contains(&peer) {
             self.removed.entry(peer).or_insert(by);
         }
-        let mut left = self.electors();
-        if left.remove(&peer) {
-            if left.is_empty() {
-                left.insert(by);
+        let mut remaining = self.electors();
+        if remaining.remove(&peer) {
+            if remaining.is_empty() {
+                remaining.insert(by);
             }
-            self.enact(self.next_decision(), &left);
+            self.enact(self.next_decision(), &remaining);
         }
     }
 }
 
-/// The size of a majority of so many electors.
+/// Returns the size of a majority among the given number of electors.
 pub(crate) const fn majority(electors: usize) -> usize {
     electors / 2 + 1
 }
 
-/// The size of a blocking set: just large enough to have an elector in common with every majority.
+/// Returns the size of a blocking set: just large enough to have an elector in common with every majority.
 pub(crate) const fn blocking(electors: usize) -> usize {
     electors.saturating_sub(majority(electors)) + 1
 }
@@ -132,8 +138,8 @@ mod tests {
     }
 
     fn any_electorate() -> impl Strategy<Value = Electorate> {
-        let names = || proptest::collection::btree_set(1..5_u8, 1..4);
-        (0..3_u32, names(), names(), 1..5_u8).prop_map(|(decisions, electors, removed, by)| {
+        let names = proptest::collection::btree_set(1..5_u8, 1..4);
+        (0..3_u32, names.clone(), names, 1..5_u8).prop_map(|(decisions, electors, removed, by)| {
             let electors: BTreeSet<_> = electors.into_iter().map(peer).collect();
             let mut electorate = Electorate::from_parts(decisions, electors, BTreeMap::new()).unwrap();
             for n in removed {
@@ -180,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_gone_counts_no_more_until_a_decision_names_it_again() {
+    fn a_removed_elector_is_excluded_until_a_decision_names_it_again() {
         let founders: Vec<_> = (1..=9).map(peer).collect();
         let mut electorate = Electorate::first(&founders);
         assert_eq!(electorate.electors().len(), MAX_ELECTORS);

@@ -12,21 +12,25 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::addr::{Position, Span};
 
-/// The most parts. Each takes up to 36 bytes.
+/// The maximum number of ranges with an epoch in a ring. Each takes up to 36 bytes of a control message.
 pub(crate) const MAX_EPOCHS: usize = 2_048;
 
-/// The epochs of a ring.
+/// The ranges of a ring that were taken over, each with the number of the last decision that took it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct TakeoverEpochs {
     parts: BTreeMap<Span, u32>,
 }
 
 impl TakeoverEpochs {
-    /// From parts in order; `None` if they are out of order, overlap or are empty.
+    /// Builds the epochs from an ordered list. Returns `None` if the parts are out of order, overlap, are empty or have
+    /// the decision number 0.
     pub(crate) fn from_parts(parts: &[(Span, u32)]) -> Option<Self> {
-        let apart = parts.is_sorted_by(|(a, _), (b, _)| a.end <= b.start);
-        let real = parts.iter().all(|(s, decision)| !s.is_empty() && *decision > 0);
-        (apart && real).then(|| Self::of(parts.iter().copied()))
+        let are_disjoint = parts.is_sorted_by(|(a, _), (b, _)| a.end <= b.start);
+        let are_valid = parts.iter().all(|(span, decision)| !span.is_empty() && *decision > 0);
+        if !are_disjoint || !are_valid {
+            return None;
+        }
+        Some(Self::of(parts.iter().copied()))
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Span, u32)> + use<'_> {
@@ -37,7 +41,7 @@ impl TakeoverEpochs {
         self.parts.len()
     }
 
-    /// The last decision that took an address over; 0 if none did.
+    /// Returns the number of the last decision that took an address over, or 0 if none did.
     pub(crate) fn at(&self, position: Position) -> u32 {
         let up_to = Span { start: position, end: Position::MAX };
         self.parts
@@ -58,7 +62,7 @@ impl TakeoverEpochs {
         }
     }
 
-    /// The larger decision wherever parts overlap.
+    /// Builds the epochs from parts in any order. The later decision wins wherever parts overlap.
     fn of(parts: impl IntoIterator<Item = (Span, u32)>) -> Self {
         let mut starts: BTreeMap<Position, Vec<u32>> = BTreeMap::new();
         let mut ends: BTreeMap<Position, Vec<u32>> = BTreeMap::new();
@@ -66,12 +70,14 @@ impl TakeoverEpochs {
             starts.entry(span.start).or_default().push(decision);
             ends.entry(span.end).or_default().push(decision);
         }
+
+        // Sweep over all boundaries, counting for each decision how many of its parts cover the current position.
         let points: BTreeSet<_> = starts.keys().chain(ends.keys()).copied().collect();
-        let mut over: BTreeMap<u32, usize> = BTreeMap::new();
+        let mut covering: BTreeMap<u32, usize> = BTreeMap::new();
         let mut joined: Vec<(Span, u32)> = Vec::new();
         let mut last = None;
         for point in points {
-            if let (Some(start), Some((decision, _))) = (last, over.last_key_value()) {
+            if let (Some(start), Some((decision, _))) = (last, covering.last_key_value()) {
                 let span = Span { start, end: point };
                 match joined.last_mut() {
                     Some((before, same)) if before.end == start && same == decision => {
@@ -81,15 +87,15 @@ impl TakeoverEpochs {
                 }
             }
             for decision in ends.remove(&point).into_iter().flatten() {
-                if let Some(count) = over.get_mut(&decision) {
+                if let Some(count) = covering.get_mut(&decision) {
                     *count -= 1;
                     if *count == 0 {
-                        over.remove(&decision);
+                        covering.remove(&decision);
                     }
                 }
             }
             for decision in starts.remove(&point).into_iter().flatten() {
-                *over.entry(decision).or_default() += 1;
+                *covering.entry(decision).or_default() += 1;
             }
             last = Some(point);
         }
@@ -103,26 +109,26 @@ mod tests {
 
     use super::*;
 
+    fn span(start: Position, end: Position) -> Span {
+        Span { start, end }
+    }
+
     fn any_parts() -> impl Strategy<Value = Vec<(Span, u32)>> {
-        let part = (0..20_u8, 1..6_u8, 1..4_u32);
-        proptest::collection::vec(part, 0..5).prop_map(|parts| {
-            let part = |(start, len, decision): (u8, u8, u32)| {
-                let (start, len) = (Position::from(start), Position::from(len));
-                let end = start + len;
-                (Span { start, end }, decision)
-            };
-            parts.into_iter().map(part).collect()
-        })
+        let part = (0..20_u8, 1..6_u8, 1..4_u32).prop_map(|(start, len, decision)| {
+            let start = Position::from(start);
+            (Span { start, end: start + Position::from(len) }, decision)
+        });
+        proptest::collection::vec(part, 0..5)
     }
 
     proptest! {
         #[test]
-        fn each_address_has_the_latest_decision_about_it(a in any_parts(), b in any_parts()) {
+        fn merged_epochs_give_each_address_its_latest_decision(a in any_parts(), b in any_parts()) {
             let mut epochs = TakeoverEpochs::of(a.clone());
             epochs.merge(&TakeoverEpochs::of(b.clone()));
             for at in 0..30 {
-                let over = a.iter().chain(&b).filter(|(s, _)| s.start <= at && at < s.end);
-                prop_assert_eq!(epochs.at(at), over.map(|(_, r)| *r).max().unwrap_or(0));
+                let covering = a.iter().chain(&b).filter(|(span, _)| span.start <= at && at < span.end);
+                prop_assert_eq!(epochs.at(at), covering.map(|(_, decision)| *decision).max().unwrap_or(0));
             }
             let list: Vec<_> = epochs.iter().collect();
             prop_assert_eq!(TakeoverEpochs::from_parts(&list), Some(epochs.clone()));
@@ -134,8 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_out_of_order_or_empty_are_refused() {
-        let span = |start, end| Span { start, end };
+    fn unordered_overlapping_or_empty_epochs_are_refused() {
         assert!(TakeoverEpochs::from_parts(&[(span(5, 9), 1), (span(0, 5), 1)]).is_none());
         assert!(TakeoverEpochs::from_parts(&[(span(0, 6), 1), (span(5, 9), 1)]).is_none());
         assert!(TakeoverEpochs::from_parts(&[(span(5, 5), 1)]).is_none());

@@ -6,19 +6,19 @@ use weft_wire::PeerName;
 use super::{Claim, Entry, Ring, RingId};
 use crate::addr::Addr;
 
-/// A ring as plain lists.
+/// A ring as plain lists, in the form in which it is sent and saved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SavedRing {
-    /// Which ring it is.
+    /// The id of the ring.
     pub id: RingId,
-    /// Who got a part of the pool when the ring was made, in order.
+    /// The peers that got a part of the pool when the ring was created, in order.
     pub founders: Vec<PeerName>,
-    /// How many decisions the electors have made.
+    /// The number of decisions that the electors have made.
     pub decisions: u32,
     /// The electors that the last decision named, in order.
     pub electors: Vec<PeerName>,
-    /// Electors removed since, each with the peer that replaces it if no elector is left.
+    /// The electors removed since the last decision, each with the peer that replaces it if no elector is left.
     pub removed: Vec<(PeerName, PeerName)>,
     /// The epochs in order: first and last address of the range, and the decision that took it over.
     pub epochs: Vec<(Addr, Addr, u32)>,
@@ -31,8 +31,6 @@ pub struct SavedRing {
 
 impl SavedRing {
     pub(crate) fn from_ring(ring: &Ring) -> Self {
-        let entries = ring.entries().iter();
-        let claims = ring.claims().iter();
         let electorate = ring.electorate();
         let epochs = ring.epochs().iter().filter_map(|(span, decision)| {
             let (first, last) = span.ends()?;
@@ -45,8 +43,8 @@ impl SavedRing {
             electors: electorate.named().iter().copied().collect(),
             removed: electorate.removed().clone().into_iter().collect(),
             epochs: epochs.collect(),
-            entries: entries.map(|(token, entry)| (*token, *entry)).collect(),
-            claims: claims.map(|((a, p), claim)| (*a, *p, *claim)).collect(),
+            entries: ring.entries().iter().map(|(token, entry)| (*token, *entry)).collect(),
+            claims: ring.claims().iter().map(|((addr, claimant), claim)| (*addr, *claimant, *claim)).collect(),
         }
     }
 }

@@ -27,13 +27,17 @@ fn standalone() -> Ring {
 }
 
 fn any_entries() -> impl Strategy<Value = Vec<(Addr, Entry)>> {
-    let entry = (0..3_u32, 0..4_u32, 1..4_u8, 0..3_u32, 0..5_u32);
-    proptest::collection::btree_map(0..64_u32, entry, 0..12).prop_map(|map| {
-        let entry =
-            |(decision, version, owner, stamp, free)| Entry { decision, version, owner: peer(owner), stamp, free };
-        let mut entries: BTreeMap<_, _> = map.into_iter().map(|(token, e)| (addr(token.into()), entry(e))).collect();
-        entries.entry(addr(0)).or_insert(entry((0, 0, 1, 0, 0)));
-        entries.into_iter().collect()
+    let entry =
+        (0..3_u32, 0..4_u32, 1..4_u8, 0..3_u32, 0..5_u32).prop_map(|(decision, version, owner, stamp, free)| Entry {
+            decision,
+            version,
+            owner: peer(owner),
+            stamp,
+            free,
+        });
+    proptest::collection::btree_map(0..64_u32, entry, 0..12).prop_map(|mut entries| {
+        entries.entry(0).or_insert(Entry { decision: 0, version: 0, owner: peer(1), stamp: 0, free: 0 });
+        entries.into_iter().map(|(token, entry)| (addr(token.into()), entry)).collect()
     })
 }
 
@@ -67,6 +71,10 @@ fn ring_of(entries: Vec<(Addr, Entry)>, claims: Vec<(Addr, PeerName, Claim)>) ->
     Ring::from_parts(pool(), parts(entries, claims))
 }
 
+fn claimants(ring: &Ring, addr: Addr) -> Vec<PeerName> {
+    ring.claimants(addr).collect()
+}
+
 fn merged(a: &Ring, b: &Ring) -> Ring {
     let mut ring = a.clone();
     ring.merge(b);
@@ -74,7 +82,7 @@ fn merged(a: &Ring, b: &Ring) -> Ring {
 }
 
 #[test]
-fn the_id_of_a_ring_is_read_back_from_text() {
+fn a_ring_id_round_trips_through_text() {
     for kind in RingKind::ALL {
         let id = RingId { kind, bits: 0x57 };
         assert_eq!(id.to_string().parse(), Ok(id));
@@ -101,13 +109,13 @@ proptest! {
         prop_assert_eq!(ring.owners().values().sum::<u128>(), pool().size());
         for host in 0..64 {
             let owner = ring.owner_of(addr(host)).unwrap();
-            let owns = ring.owned_by(owner).iter().any(|s| s.contains(addr(host)));
+            let owns = ring.owned_by(owner).iter().any(|range| range.contains(addr(host)));
             prop_assert!(owns);
         }
     }
 
     #[test]
-    fn advice_changes_no_digest(mut ring in any_ring(), free in 0..64_u128) {
+    fn free_space_hints_do_not_change_the_digest(mut ring in any_ring(), free in 0..64_u128) {
         let before = ring.digest();
         ring.set_free(peer(1), |_| free);
         prop_assert_eq!(ring.digest(), before);
@@ -119,7 +127,7 @@ proptest! {
     ) {
         let given = span(start, (start + len).min(64));
         let before = ring.clone();
-        let ours = before.owned_by(peer(1)).iter().any(|s| s.intersect(given) == given);
+        let ours = before.owned_by(peer(1)).iter().any(|range| range.intersect(given) == given);
         prop_assert_eq!(ring.grant(given, peer(1), peer(9)).is_ok(), ours);
         for host in 0..64 {
             let moved = ours && given.contains(addr(host));
@@ -130,11 +138,12 @@ proptest! {
     }
 
     #[test]
-    fn founders_get_aligned_parts_that_differ_by_one_halving(count in 1..20_u8) {
+    fn founders_get_aligned_ranges_whose_sizes_differ_by_at_most_a_factor_of_two(count in 1..20_u8) {
         let founders: BTreeSet<_> = (1..=count).map(peer).collect();
         let ring = Ring::bootstrap(pool(), standalone().id, &founders);
-        let sizes: Vec<_> = ring.ranges().map(|(s, _)| s.size()).collect();
-        let (min, max) = (sizes.iter().min().unwrap(), sizes.iter().max().unwrap());
+        let sizes: Vec<_> = ring.ranges().map(|(range, _)| range.size()).collect();
+        let min = sizes.iter().min().unwrap();
+        let max = sizes.iter().max().unwrap();
         prop_assert!(max / min <= 2);
         prop_assert_eq!(ring.owners().len(), usize::from(count));
         for (span, _) in ring.ranges() {
@@ -156,10 +165,10 @@ fn three_founders_get_two_quarters_and_a_half() {
 #[test]
 fn a_seeded_ring_depends_on_the_names_alone() {
     let names = BTreeSet::from([peer(2), peer(1)]);
-    let one = Ring::seeded(pool(), &names);
-    assert_eq!(one, Ring::seeded(pool(), &names));
-    assert_ne!(one.id(), Ring::seeded(pool(), &BTreeSet::from([peer(1)])).id());
-    assert!(one.id() < standalone().id());
+    let ring = Ring::seeded(pool(), &names);
+    assert_eq!(ring, Ring::seeded(pool(), &names));
+    assert_ne!(ring.id(), Ring::seeded(pool(), &BTreeSet::from([peer(1)])).id());
+    assert!(ring.id() < standalone().id());
 }
 
 #[test]
@@ -171,16 +180,16 @@ fn more_founders_than_addresses_leave_some_without_space() {
 }
 
 #[test]
-fn a_takeover_wins_over_what_the_dead_peer_wrote_last() {
+fn an_operator_takeover_outranks_the_dead_peers_last_grant() {
     let mut unseen = standalone();
     unseen.grant(span(0, 64), peer(1), peer(2)).unwrap();
     let mut taken = standalone();
-    assert_eq!(taken.take_over(peer(1), peer(3), Takeover::Stranger), pool().size());
+    assert_eq!(taken.take_over(peer(1), peer(3), Takeover::Operator), pool().size());
     assert_eq!(merged(&unseen, &taken).owned_by(peer(3)), [Span::of(pool())]);
 }
 
 #[test]
-fn a_ring_with_used_up_versions_is_not_cut_further() {
+fn a_range_at_the_maximum_version_cannot_be_granted() {
     let entry = Entry { decision: 0, version: u32::MAX, owner: peer(1), stamp: 0, free: 0 };
     let mut ring = ring_of(vec![(addr(0), entry)], vec![]).unwrap();
     let granted = ring.grant(span(0, 1), peer(1), peer(2));
@@ -188,57 +197,59 @@ fn a_ring_with_used_up_versions_is_not_cut_further() {
 }
 
 #[test]
-fn parts_that_make_no_ring_are_refused() {
-    let entry = Entry { decision: 0, version: 1, owner: peer(1), stamp: 0, free: 0 };
-    let ring = |founders: Vec<PeerName>, tokens: &[u32]| {
-        let entries: Vec<_> = tokens.iter().map(|t| (addr(u128::from(*t)), entry)).collect();
-        let parts = SavedRing { founders, ..parts(entries, vec![]) };
-        Ring::from_parts(pool(), parts).map(|_| ())
-    };
-    let founders = || vec![peer(1)];
-    assert_eq!(ring(founders(), &[0, 5]), Ok(()));
-    assert_eq!(ring(founders(), &[]), Err(RingError::Start));
-    assert_eq!(ring(founders(), &[1]), Err(RingError::Start));
-    assert_eq!(ring(founders(), &[0, 64]), Err(RingError::Outside(addr(64))));
-    assert_eq!(ring(founders(), &[0, 6, 5]), Err(RingError::Order(addr(5))));
-    assert_eq!(ring(founders(), &[0, 5, 5]), Err(RingError::Order(addr(5))));
-    assert_eq!(ring(vec![], &[0]), Err(RingError::Founders));
-    assert_eq!(ring(vec![peer(1); 2], &[0]), Err(RingError::Founders));
+fn a_ring_with_invalid_tokens_or_founders_is_refused() {
+    fn validate(founders: &[PeerName], tokens: &[u128]) -> Result<(), RingError> {
+        let entry = Entry { decision: 0, version: 1, owner: peer(1), stamp: 0, free: 0 };
+        let entries = tokens.iter().map(|token| (addr(*token), entry)).collect();
+        Ring::from_parts(pool(), SavedRing { founders: founders.to_vec(), ..parts(entries, vec![]) })?;
+        Ok(())
+    }
+
+    let founders = [peer(1)];
+    assert_eq!(validate(&founders, &[0, 5]), Ok(()));
+    assert_eq!(validate(&founders, &[]), Err(RingError::Start));
+    assert_eq!(validate(&founders, &[1]), Err(RingError::Start));
+    assert_eq!(validate(&founders, &[0, 64]), Err(RingError::Outside(addr(64))));
+    assert_eq!(validate(&founders, &[0, 6, 5]), Err(RingError::Order(addr(5))));
+    assert_eq!(validate(&founders, &[0, 5, 5]), Err(RingError::Order(addr(5))));
+    assert_eq!(validate(&[], &[0]), Err(RingError::Founders));
+    assert_eq!(validate(&[peer(1); 2], &[0]), Err(RingError::Founders));
 }
 
 #[test]
-fn a_claim_stands_until_its_claimant_takes_it_back() {
+fn a_claim_lasts_until_its_claimant_withdraws_it() {
     let mut ring = standalone();
     ring.claim(addr(3), peer(2)).unwrap();
     ring.claim(addr(3), peer(1)).unwrap();
     ring.claim(addr(4), peer(1)).unwrap();
-    let claimants = |ring: &Ring| ring.claimants(addr(3)).collect::<Vec<_>>();
-    assert_eq!(claimants(&ring), [peer(1), peer(2)]);
+    assert_eq!(claimants(&ring, addr(3)), [peer(1), peer(2)]);
     let before = ring.clone();
     ring.withdraw(addr(3), peer(1));
     ring.withdraw(addr(3), peer(3));
-    assert_eq!(claimants(&merged(&before, &ring)), [peer(2)]);
+    assert_eq!(claimants(&merged(&before, &ring), addr(3)), [peer(2)]);
     assert_ne!(before.digest(), ring.digest());
     ring.claim(addr(3), peer(1)).unwrap();
-    assert_eq!(claimants(&merged(&before, &ring)), [peer(1), peer(2)]);
+    assert_eq!(claimants(&merged(&before, &ring), addr(3)), [peer(1), peer(2)]);
 }
 
 #[test]
-fn claims_that_cannot_be_are_refused() {
-    let claim = Claim { stamp: 1, held: true };
-    let entry = *standalone().entries().values().next().unwrap();
-    let ring = |list: &[(u32, u8)]| {
-        let claims: Vec<_> = list.iter().map(|(a, p)| (addr(u128::from(*a)), peer(*p), claim)).collect();
-        ring_of(vec![(addr(0), entry)], claims).map(|_| ())
-    };
-    assert_eq!(ring(&[(1, 1), (1, 2), (2, 1)]), Ok(()));
-    assert_eq!(ring(&[(64, 1)]), Err(RingError::Outside(addr(64))));
-    assert_eq!(ring(&[(1, 2), (1, 1)]), Err(RingError::Order(addr(1))));
-    assert_eq!(ring(&[(1, 1), (1, 1)]), Err(RingError::Order(addr(1))));
+fn claims_outside_the_pool_or_out_of_order_are_refused() {
+    fn validate(hosts_and_claimants: &[(u128, u8)]) -> Result<(), RingError> {
+        let claim = Claim { stamp: 1, held: true };
+        let entry = *standalone().entries().values().next().unwrap();
+        let claims = hosts_and_claimants.iter().map(|(host, claimant)| (addr(*host), peer(*claimant), claim)).collect();
+        ring_of(vec![(addr(0), entry)], claims)?;
+        Ok(())
+    }
+
+    assert_eq!(validate(&[(1, 1), (1, 2), (2, 1)]), Ok(()));
+    assert_eq!(validate(&[(64, 1)]), Err(RingError::Outside(addr(64))));
+    assert_eq!(validate(&[(1, 2), (1, 1)]), Err(RingError::Order(addr(1))));
+    assert_eq!(validate(&[(1, 1), (1, 1)]), Err(RingError::Order(addr(1))));
 }
 
 #[test]
-fn what_a_dead_peer_granted_unseen_does_not_come_back_after_it_was_taken_over() {
+fn a_takeover_voids_the_dead_peers_unseen_grants() {
     let mut unseen = standalone();
     unseen.grant(span(16, 32), peer(1), peer(2)).unwrap();
     let mut taken = standalone();

@@ -1,4 +1,4 @@
-//! How rings are made, and requests answered, when nothing goes wrong.
+//! Tests of creating the first ring and answering requests, mostly without faults.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +11,17 @@ fn pool() -> Subnet {
     POOL.parse().unwrap()
 }
 
-fn kind(cluster: &mut Cluster, n: usize) -> RingKind {
+/// Removes the answer to a request that failed, and returns its error errors.
+fn take_error(cluster: &mut Cluster, id: crate::RequestId) -> String {
+    cluster.answers.remove(&id).unwrap().unwrap_err().to_string()
+}
+
+pub(super) fn ring_kind(cluster: &mut Cluster, n: usize) -> RingKind {
     cluster.allocator(n).status().ring.unwrap().kind
 }
 
 #[test]
-fn nothing_happens_before_somebody_asks() {
+fn no_ring_is_created_before_the_first_request() {
     for init in [Init::Consensus(None), Init::Observer, Init::Seed(vec![name(0)])] {
         let mut cluster = Cluster::meshed(1, POOL, 3, &init);
         cluster.run(30);
@@ -29,16 +34,16 @@ fn nothing_happens_before_somebody_asks() {
 }
 
 #[test]
-fn a_peer_that_knows_of_no_other_makes_a_ring_at_once() {
+fn a_standalone_peer_creates_a_ring_at_once() {
     let mut cluster = Cluster::new(1, vec![config(0, pool(), Init::Consensus(None), 0)]);
     let id = cluster.allocate(0, "a", None);
     assert!(matches!(cluster.answers[&id], Ok(Answer::Address { prefix: 24, .. })));
-    assert_eq!(kind(&mut cluster, 0), RingKind::Standalone);
+    assert_eq!(ring_kind(&mut cluster, 0), RingKind::Standalone);
     assert_eq!(cluster.allocator(0).status().state, State::Ready);
 }
 
 #[test]
-fn a_peer_with_a_target_that_is_not_there_waits_for_it() {
+fn the_bootstrap_waits_for_an_unreachable_target() {
     let init = Init::Consensus(None);
     let configs = vec![config(0, pool(), init.clone(), 1), config(1, pool(), init, 0)];
     let mut cluster = Cluster::new(1, configs);
@@ -49,10 +54,10 @@ fn a_peer_with_a_target_that_is_not_there_waits_for_it() {
     assert_eq!(state.to_string(), "awaiting consensus (quorum: 2, known: 1)");
     cluster.link(0, 1);
     cluster.run(1);
-    assert!(cluster.answers.contains_key(&id), "not only at the next attempt");
+    assert!(cluster.answers.contains_key(&id), "the answer must not wait for the next scheduled attempt");
     cluster.run(2);
     cluster.check_converged();
-    assert_eq!(kind(&mut cluster, 1), RingKind::Consensus);
+    assert_eq!(ring_kind(&mut cluster, 1), RingKind::Consensus);
 }
 
 #[test]
@@ -66,7 +71,7 @@ fn three_peers_agree_on_one_ring_of_three_parts_even_if_all_ask_at_once() {
         cluster.run(10);
         cluster.check_converged();
         assert_eq!(cluster.allocator(0).status().founders.len(), 3, "seed {seed}");
-        assert_eq!(kind(&mut cluster, 0), RingKind::Consensus);
+        assert_eq!(ring_kind(&mut cluster, 0), RingKind::Consensus);
     }
 }
 
@@ -83,7 +88,7 @@ fn a_minority_makes_no_ring() {
 }
 
 #[test]
-fn a_majority_makes_a_ring_without_the_rest() {
+fn a_majority_creates_a_ring_while_the_other_peers_are_down() {
     let mut cluster = Cluster::meshed(1, POOL, 3, &Init::Consensus(Some(3)));
     cluster.stop(2);
     let id = cluster.allocate(0, "a", None);
@@ -96,7 +101,7 @@ fn a_majority_makes_a_ring_without_the_rest() {
 }
 
 #[test]
-fn an_acceptor_keeps_its_word_over_a_restart() {
+fn an_acceptor_keeps_its_promise_across_a_restart() {
     // Only peer 1 accepts the decree of peer 0. Peer 1 restarts, and peer 0 stays away.
     for seed in 0..20 {
         let mut cluster = Cluster::meshed(seed, POOL, 3, &Init::Consensus(Some(3)));
@@ -117,16 +122,16 @@ fn an_acceptor_keeps_its_word_over_a_restart() {
 }
 
 #[test]
-fn seeded_peers_need_nobody() {
+fn seeded_peers_allocate_without_contacting_other_peers() {
     let init = Init::Seed(vec![name(1), name(0)]);
     let configs = (0..3).map(|n| config(n, pool(), init.clone(), 2)).collect();
     let mut cluster = Cluster::new(1, configs);
     for n in 0..2 {
         let id = cluster.allocate(n, "a", None);
-        assert!(cluster.answers[&id].is_ok(), "at once");
+        assert!(cluster.answers[&id].is_ok(), "a seeded peer answers at once");
     }
     assert_eq!(cluster.allocator(0).digest(), cluster.allocator(1).digest());
-    // It is not in the list, so it has no space until it meets a peer that has some.
+    // Peer 2 is not in the seed list, so it has no space until it meets a peer that has some.
     let id = cluster.allocate(2, "a", None);
     cluster.run(10);
     assert!(!cluster.answers.contains_key(&id));
@@ -139,7 +144,7 @@ fn seeded_peers_need_nobody() {
 }
 
 #[test]
-fn an_observer_makes_others_begin_and_does_not_vote() {
+fn an_observer_triggers_the_bootstrap_but_does_not_vote() {
     let mut configs: Vec<_> = (0..3).map(|n| config(n, pool(), Init::Consensus(None), 1)).collect();
     configs[2].init = Init::Observer;
     let mut cluster = Cluster::new(1, configs);
@@ -155,7 +160,7 @@ fn an_observer_makes_others_begin_and_does_not_vote() {
 }
 
 #[test]
-fn a_peer_without_targets_reckons_with_the_peers_it_sees_but_not_with_observers() {
+fn observers_do_not_count_towards_the_quorum_of_a_peer_without_targets() {
     let mut configs: Vec<_> = (0..6).map(|n| config(n, pool(), Init::Observer, 1)).collect();
     configs[0] = config(0, pool(), Init::Consensus(None), 0);
     let mut cluster = Cluster::new(1, configs);
@@ -167,7 +172,7 @@ fn a_peer_without_targets_reckons_with_the_peers_it_sees_but_not_with_observers(
 }
 
 #[test]
-fn priming_waits_for_a_ring_and_gets_one_that_is_there() {
+fn priming_waits_for_a_ring_and_succeeds_at_once_if_one_exists() {
     let mut cluster = Cluster::meshed(1, POOL, 2, &Init::Consensus(None));
     let id = cluster.prime(0);
     assert_eq!(cluster.outcome(id), Some(Ok(Answer::Primed)));
@@ -177,7 +182,7 @@ fn priming_waits_for_a_ring_and_gets_one_that_is_there() {
 }
 
 #[test]
-fn a_container_gets_the_same_address_again_but_another_in_another_subnet() {
+fn a_repeated_request_gets_the_same_address_and_a_named_subnet_is_respected() {
     let mut cluster = Cluster::meshed(1, POOL, 1, &Init::Consensus(None));
     let first = cluster.allocate(0, "a", None);
     let again = cluster.allocate(0, "a", None);
@@ -189,7 +194,7 @@ fn a_container_gets_the_same_address_again_but_another_in_another_subnet() {
 }
 
 #[test]
-fn a_peer_without_space_is_given_some_until_all_is_used_and_waits_then() {
+fn a_peer_is_granted_space_until_the_pool_is_full_and_then_waits() {
     let mut cluster = Cluster::meshed(1, "10.32.0.0/28", 3, &Init::Seed(vec![name(0)]));
     let mut given = BTreeSet::new();
     for n in 0..14 {
@@ -201,8 +206,8 @@ fn a_peer_without_space_is_given_some_until_all_is_used_and_waits_then() {
     assert!(!cluster.answers.contains_key(&waiting));
     let status = cluster.allocator(1).status();
     assert_eq!(status.state.to_string(), "waiting for IP(s) to become available");
-    let words = status.pending[0].waits_for.to_string();
-    assert!(words.starts_with("waiting for 10.32.0.0/28 space from 02:"), "{words}");
+    let text = status.pending[0].waits_for.to_string();
+    assert!(text.starts_with("waiting for 10.32.0.0/28 space from 02:"), "{text}");
     let (container, addr) = cluster
         .running
         .iter()
@@ -228,26 +233,26 @@ fn a_cancelled_request_is_not_answered_and_takes_no_address() {
 #[test]
 fn an_address_of_another_peer_is_claimed_from_it() {
     let mut cluster = Cluster::meshed(1, POOL, 3, &Init::Seed(vec![name(0), name(1), name(2)]));
-    let far: Addr = "10.32.0.200".parse().unwrap();
-    let id = cluster.claim(0, "a", far);
+    let remote_addr: Addr = "10.32.0.200".parse().unwrap();
+    let id = cluster.claim(0, "a", remote_addr);
     assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
     cluster.run(5);
-    let owner = cluster.allocator(1).replica.ring.as_ref().unwrap().owner_of(far);
+    let owner = cluster.allocator(1).replica.ring.as_ref().unwrap().owner_of(remote_addr);
     assert_eq!(owner, Some(name(0)));
-    let id = cluster.claim(1, "b", far);
-    assert_eq!(cluster.outcome(id), Some(Err(RequestError::InUse { addr: far, peer: name(0) })));
-    // Again by its holder, and by another one on the same host.
-    let id = cluster.claim(0, "a", far);
+    let id = cluster.claim(1, "b", remote_addr);
+    assert_eq!(cluster.outcome(id), Some(Err(RequestError::InUse { addr: remote_addr, peer: name(0) })));
+    // The holder can claim the address again, but another container on the same host cannot.
+    let id = cluster.claim(0, "a", remote_addr);
     assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
-    let id = cluster.claim(0, "c", far);
+    let id = cluster.claim(0, "c", remote_addr);
     let by = ContainerId::new("a").unwrap();
-    assert_eq!(cluster.outcome(id), Some(Err(RequestError::Held { addr: far, by })));
+    assert_eq!(cluster.outcome(id), Some(Err(RequestError::Held { addr: remote_addr, by })));
     cluster.run(5);
     cluster.check_converged();
 }
 
 #[test]
-fn an_address_outside_of_the_pool_is_only_written_down() {
+fn a_claim_outside_of_the_pool_is_only_recorded() {
     let mut cluster = Cluster::meshed(1, POOL, 2, &Init::Consensus(None));
     let outside: Addr = "192.168.0.7".parse().unwrap();
     for (n, container) in [(0, "a"), (0, "b"), (1, "c")] {
@@ -263,28 +268,25 @@ fn an_address_outside_of_the_pool_is_only_written_down() {
 fn requests_that_cannot_be_met_are_refused_with_the_reason() {
     let config = config(0, pool(), Init::Consensus(None), 0);
     let mut cluster = Cluster::new(1, vec![config]);
-    let refused = |cluster: &mut Cluster, id| cluster.answers.remove(&id).unwrap().unwrap_err().to_string();
     let id = cluster.allocate(0, "a", Some("10.33.0.0/24"));
-    assert_eq!(refused(&mut cluster, id), "range 10.33.0.0/24 out of bounds: 10.32.0.0/24");
+    assert_eq!(take_error(&mut cluster, id), "range 10.33.0.0/24 out of bounds: 10.32.0.0/24");
     let id = cluster.allocate(0, "a", Some("10.32.0.0/31"));
-    assert_eq!(refused(&mut cluster, id), "invalid subnet - smaller than minimum size 4: 10.32.0.0/31");
-    for (addr, words) in
-        [("10.32.0.0", "is the network or broadcast address"), ("10.32.0.255", "is the network or broadcast address")]
-    {
+    assert_eq!(take_error(&mut cluster, id), "invalid subnet - smaller than minimum size 4: 10.32.0.0/31");
+    for addr in ["10.32.0.0", "10.32.0.255"] {
         let id = cluster.claim(0, "a", addr.parse().unwrap());
-        let refusal = refused(&mut cluster, id);
-        assert!(refusal.contains(words), "{refusal}");
+        let refusal = take_error(&mut cluster, id);
+        assert!(refusal.contains("is the network or broadcast address"), "{refusal}");
     }
     assert_eq!(cluster.allocator(0).digest(), Digest::NONE);
 }
 
 #[test]
-fn of_ipv6_the_first_address_alone_is_refused_and_prefixes_are_longer() {
+fn ipv6_claims_accept_the_last_address_but_refuse_the_first_and_invalid_prefixes() {
     let pool = "fd57:1::/64".parse().unwrap();
     let mut cluster = Cluster::new(1, vec![config(0, pool, Init::Consensus(None), 0)]);
     let id = cluster.claim(0, "a", "fd57:1::ffff:ffff:ffff:ffff".parse().unwrap());
     assert_eq!(cluster.answers[&id], Ok(crate::Answer::Claimed));
-    for (addr, prefix, words) in [
+    for (addr, prefix, text) in [
         ("fd57:1::", 64, "stands for the routers"),
         ("fd57:1::7", 129, "prefix length 129 of fd57:1::7 is above 128"),
         ("fd57:1::7", 0, "would contain all IPv4 addresses"),
@@ -293,16 +295,15 @@ fn of_ipv6_the_first_address_alone_is_refused_and_prefixes_are_longer() {
         let id = crate::RequestId(1000 + u64::from(prefix));
         let mut allocator = cluster.allocator(0).clone();
         while allocator.poll_event().is_some() {}
-        let who = crate::ContainerId::new("b").unwrap();
-        allocator.claim(id, who, addr.parse().unwrap(), prefix, cluster.now);
-        let answers = std::iter::from_fn(|| allocator.poll_event());
-        let mut message = Vec::new();
-        for event in answers {
+        let container = crate::ContainerId::new("b").unwrap();
+        allocator.claim(id, container, addr.parse().unwrap(), prefix, cluster.now);
+        let mut errors = Vec::new();
+        while let Some(event) = allocator.poll_event() {
             if let crate::Event::Answer { result, .. } = event {
-                message.push(result.unwrap_err().to_string());
+                errors.push(result.unwrap_err().to_string());
             }
         }
-        assert!(message.len() == 1 && message[0].contains(words), "{message:?}");
+        assert!(errors.len() == 1 && errors[0].contains(text), "{errors:?}");
     }
 }
 
@@ -317,7 +318,7 @@ fn too_many_waiting_requests_are_refused() {
 }
 
 #[test]
-fn freeing_a_container_ends_its_requests() {
+fn freeing_a_container_frees_its_addresses_and_cancels_its_requests() {
     let mut cluster = Cluster::meshed(1, POOL, 1, &Init::Consensus(None));
     let a = ContainerId::new("a").unwrap();
     let first = cluster.allocate(0, "a", None);
@@ -325,14 +326,14 @@ fn freeing_a_container_ends_its_requests() {
     let outside: Addr = "192.168.0.7".parse().unwrap();
     cluster.claim(0, "a", outside);
     let now = cluster.now;
-    let freed = cluster.with(0, |al| al.free_all(&a, now));
+    let freed = cluster.with(0, |allocator| allocator.free_all(&a, now));
     assert_eq!(freed, [(first, 24), (outside, 24)]);
-    assert!(cluster.with(0, |al| al.free(&a, first, now)).is_err());
-    assert_eq!(cluster.with(0, |al| al.free_all(&a, now)), []);
+    assert!(cluster.with(0, |allocator| allocator.free(&a, first, now)).is_err());
+    assert_eq!(cluster.with(0, |allocator| allocator.free_all(&a, now)), []);
 
     let mut cluster = Cluster::new(1, vec![config(0, pool(), Init::Observer, 1)]);
     let id = cluster.allocate(0, "a", None);
     let now = cluster.now;
-    cluster.with(0, |al| al.free_all(&a, now));
+    cluster.with(0, |allocator| allocator.free_all(&a, now));
     assert_eq!(cluster.answers[&id], Err(RequestError::Freed { container: a }));
 }

@@ -1,6 +1,6 @@
-//! The allocators of many peers on a network that loses, repeats, delays and reorders messages, and that is cut
-//! and healed. Peers crash between any two effects and restart with what was on their disk. After every step,
-//! what containers were given is checked.
+//! A simulated cluster of allocators on a network that loses, repeats, delays and reorders messages, and that is
+//! partitioned and healed. Peers crash between any two events and restart from their saved state. After every step, the
+//! containers' addresses are checked for duplicates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,17 +17,17 @@ use crate::{
 };
 
 const STEP: Duration = Duration::from_millis(50);
-/// How often gossip spreads all digests, in steps.
+/// The number of steps between two rounds of gossip, each of which spreads all digests.
 const GOSSIP_STEPS: u64 = 20;
 
-/// How often the network and the peers fail, each in per mille.
+/// The fault rates of the network and the peers. Probabilities are in per mille.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Faults {
     pub(super) loss: u64,
     pub(super) repeat: u64,
-    /// A peer crashes before it carries out an effect.
+    /// The probability that a peer crashes before it handles an event.
     pub(super) crash: u64,
-    /// Longest delay of a message in milliseconds.
+    /// The longest delay of a message, in milliseconds.
     pub(super) delay: u64,
 }
 
@@ -35,12 +35,13 @@ pub(super) struct Peer {
     pub(super) config: Config,
     pub(super) allocator: Option<Allocator>,
     pub(super) disk: Option<Saved>,
-    /// How fast its clock of uptime runs, in per mille.
+    /// The speed of the peer's uptime clock, in per mille of real time.
     pub(super) rate: u32,
     announced: Digest,
     connected: BTreeSet<usize>,
     reachable: BTreeSet<usize>,
     synced: BTreeSet<usize>,
+    /// The time at which the peer restarts, if it is down.
     pub(super) back_at: Instant,
 }
 
@@ -58,25 +59,26 @@ pub(super) struct Cluster {
     start: Instant,
     pub(super) rng: ChaCha20Rng,
     links: BTreeSet<(usize, usize)>,
-    /// Peers hear of a change of distant links only a second later.
+    /// True if peers learn of a change of distant links only a second later.
     pub(super) slow_topology: bool,
     topology_due: Option<Instant>,
-    /// Which peers reach each other over links.
+    /// The groups of peers that can reach each other over links.
     islands: Vec<BTreeSet<usize>>,
     wire: Vec<Packet>,
     steps: u64,
     requests: u64,
     /// The addresses in use: given to a container, not freed and not lost.
     pub(super) running: BTreeMap<(usize, ContainerId), Addr>,
+    /// The unanswered requests, each with its container and, for a claim, its address.
     asked: BTreeMap<(usize, RequestId), (ContainerId, Option<Addr>)>,
     pub(super) answers: BTreeMap<RequestId, Result<Answer, RequestError>>,
     pub(super) conflicts: Vec<(usize, ContainerId, Addr, PeerName)>,
     pub(super) synced: Vec<(usize, usize)>,
-    /// Whether each step checks that no address has two owners.
+    /// True if each step checks that no address has two owners.
     pub(super) watch_owners: bool,
 }
 
-/// A pool of this many addresses in bits; every third seed has IPv6.
+/// Returns a pool of `2^bits` addresses. Every third seed gets an IPv6 pool.
 pub(super) fn pool_of(seed: u64, bits: u8) -> String {
     match seed % 3 {
         2 => format!("fd57:1::/{}", 128 - bits),
@@ -103,7 +105,7 @@ pub(crate) fn config(n: usize, pool: Subnet, init: Init, targets: usize) -> Conf
 }
 
 impl Cluster {
-    /// Peers without any link between them.
+    /// Creates a cluster of peers without any link between them.
     #[expect(
         clippy::disallowed_methods,
         reason = "an Instant can only be had from the clock; all others are counted from it"
@@ -147,7 +149,7 @@ impl Cluster {
         cluster
     }
 
-    /// Peers with the same settings, all linked.
+    /// Creates a fully linked cluster of peers with the same settings.
     pub(super) fn meshed(seed: u64, pool: &str, count: usize, init: &Init) -> Self {
         let pool = pool.parse().unwrap();
         let configs = (0..count).map(|n| config(n, pool, init.clone(), count - 1)).collect();
@@ -177,7 +179,7 @@ impl Cluster {
     }
 
     /// Links the peers of each group with each other, and with no others.
-    pub(super) fn part(&mut self, groups: &[&[usize]]) {
+    pub(super) fn partition(&mut self, groups: &[&[usize]]) {
         self.links.clear();
         for group in groups {
             for a in *group {
@@ -189,8 +191,8 @@ impl Cluster {
     }
 
     pub(super) fn stop(&mut self, n: usize) {
-        let far = Duration::from_secs(1_000_000);
-        self.crash(n, far);
+        let for_ever = Duration::from_secs(1_000_000);
+        self.crash(n, for_ever);
         self.update_links();
     }
 
@@ -208,9 +210,9 @@ impl Cluster {
 
     pub(super) fn allocate(&mut self, n: usize, container: &str, subnet: Option<&str>) -> RequestId {
         let (id, container) = self.request(n, container, None);
-        let subnet = subnet.map(|s| s.parse().unwrap());
+        let subnet = subnet.map(|text| text.parse().unwrap());
         let now = self.now;
-        self.with(n, |a| a.allocate(id, container, subnet, now));
+        self.with(n, |allocator| allocator.allocate(id, container, subnet, now));
         id
     }
 
@@ -218,21 +220,21 @@ impl Cluster {
         let (id, container) = self.request(n, container, Some(addr));
         let prefix = self.peers[n].config.pool.prefix();
         let now = self.now;
-        self.with(n, |a| a.claim(id, container, addr, prefix, now));
+        self.with(n, |allocator| allocator.claim(id, container, addr, prefix, now));
         id
     }
 
     pub(super) fn prime(&mut self, n: usize) -> RequestId {
         let (id, _) = self.request(n, "-", None);
         let now = self.now;
-        self.with(n, |a| a.prime(id, now));
+        self.with(n, |allocator| allocator.prime(id, now));
         id
     }
 
     pub(super) fn free(&mut self, n: usize, container: &ContainerId, addr: Addr) {
         self.running.remove(&(n, container.clone()));
         let now = self.now;
-        self.with(n, |a| a.free(container, addr, now).unwrap());
+        self.with(n, |allocator| allocator.free(container, addr, now).unwrap());
     }
 
     fn request(&mut self, n: usize, container: &str, addr: Option<Addr>) -> (RequestId, ContainerId) {
@@ -243,16 +245,18 @@ impl Cluster {
         (id, container)
     }
 
-    /// The uptime by the clock of a peer, which has its own rate and survives a restart of the peer.
+    /// Returns a peer's uptime. Each peer's clock has its own rate, and keeps running across a restart.
     fn uptime(&self, n: usize) -> Duration {
         (self.now - self.start) * self.peers[n].rate / 1000
     }
 
+    /// Calls a method of peer `n`'s allocator, and handles the resulting events.
     pub(super) fn with<T>(&mut self, n: usize, call: impl FnOnce(&mut Allocator) -> T) -> T {
-        let (uptime, now) = (self.uptime(n), self.now);
+        let uptime = self.uptime(n);
+        let now = self.now;
         self.allocator(n).set_uptime(uptime, now);
         let result = call(self.allocator(n));
-        self.carry_out(n);
+        self.handle_events(n);
         result
     }
 
@@ -262,7 +266,7 @@ impl Cluster {
         }
     }
 
-    /// Runs until a request is answered; the address it got.
+    /// Runs the cluster until a request is answered, and returns the allocated address.
     pub(super) fn address(&mut self, id: RequestId) -> Addr {
         match self.outcome(id) {
             Some(Ok(Answer::Address { addr, .. })) => addr,
@@ -270,6 +274,7 @@ impl Cluster {
         }
     }
 
+    /// Runs the cluster for up to a minute until a request is answered, and returns the answer.
     pub(super) fn outcome(&mut self, id: RequestId) -> Option<Result<Answer, RequestError>> {
         for _ in 0..20 * 60 {
             if let Some(answer) = self.answers.get(&id) {
@@ -292,8 +297,10 @@ impl Cluster {
         if self.steps % GOSSIP_STEPS == 0 {
             self.gossip();
         }
+
         for n in 0..self.peers.len() {
-            let (uptime, now) = (self.uptime(n), self.now);
+            let uptime = self.uptime(n);
+            let now = self.now;
             let Some(allocator) = &mut self.peers[n].allocator else {
                 continue;
             };
@@ -302,14 +309,15 @@ impl Cluster {
                 allocator.handle_timeout(now);
                 let next = allocator.poll_timeout();
                 assert!(next.is_none_or(|(at, _)| at > now), "busy: {next:?}");
-                self.carry_out(n);
+                self.handle_events(n);
             }
         }
+
         self.check_reachable_containers();
         self.check_owners();
     }
 
-    /// No two peers of one ring may use the same address, whatever each knows.
+    /// Asserts that no two peers of one ring have a lease on the same address, whatever each of them knows.
     fn check_owners(&self) {
         if !self.watch_owners {
             return;
@@ -332,34 +340,38 @@ impl Cluster {
         }
     }
 
-    /// No two containers that reach each other have one address.
+    /// Asserts that no two containers that can reach each other have the same address.
     fn check_reachable_containers(&self) {
         for group in self.groups(|a, b| self.is_open(a, b)) {
             self.check_unique(&group);
         }
     }
 
+    /// Returns the conflicts so far: the peer that lost an address, the address, and the peer that keeps it.
+    pub(super) fn lost_addresses(&self) -> Vec<(usize, Addr, PeerName)> {
+        self.conflicts.iter().map(|(n, _, addr, holder)| (*n, *addr, *holder)).collect()
+    }
+
     pub(super) fn check_unique(&self, group: &BTreeSet<usize>) {
         let mut seen = BTreeMap::new();
-        let usable = self.running.iter().filter(|((n, _), _)| group.contains(n));
-        for (who, addr) in usable {
-            if let Some(other) = seen.insert(*addr, who) {
-                panic!("{addr} is used by {who:?} and {other:?}");
+        for (holder, addr) in self.running.iter().filter(|((n, _), _)| group.contains(n)) {
+            if let Some(other) = seen.insert(*addr, holder) {
+                panic!("{addr} is used by {holder:?} and {other:?}");
             }
         }
     }
 
-    /// What must hold once all peers are up, linked and idle: there is one ring, no part of the pool is lost,
-    /// every address in use is owned by its peer, and none is unsettled.
+    /// Asserts the conditions that hold once all peers are up, linked and idle: there is one ring, no part of the pool
+    /// is lost, every address in use is owned by its peer, and none is unsettled.
     pub(super) fn check_converged(&mut self) {
-        self.wait_until_alike();
+        self.wait_until_rings_are_equal();
         let all: BTreeSet<_> = (0..self.peers.len()).collect();
         self.check_unique(&all);
         let digest = self.allocator(0).digest();
         for n in 0..self.peers.len() {
             assert_eq!(self.allocator(n).digest(), digest, "ring of peer {n}");
             let status = self.allocator(n).status();
-            let total: u128 = status.owners.iter().map(|o| o.addresses).sum();
+            let total: u128 = status.owners.iter().map(|owner| owner.addresses).sum();
             assert_eq!(total, status.pool.size());
             assert_eq!(status.unsettled, [], "peer {n}");
             let synced = self.peers[n].synced.clone();
@@ -369,7 +381,7 @@ impl Cluster {
             let pool = self.peers[n].config.pool;
             let allocator = self.allocator(n);
             let held = allocator.lookup(&container);
-            assert!(held.iter().any(|(a, _)| *a == addr), "{container} lost {addr}");
+            assert!(held.iter().any(|(held, _)| *held == addr), "{container} lost {addr}");
             if pool.contains(addr) {
                 let owner = allocator.replica.ring.as_ref().unwrap().owner_of(addr);
                 assert_eq!(owner, Some(name(n)), "{addr} of {container}");
@@ -377,12 +389,11 @@ impl Cluster {
         }
     }
 
-    /// A grant for a waiting request may be under way.
-    fn wait_until_alike(&mut self) {
+    /// Runs the cluster for up to 20 seconds until all rings are equal, since a grant may still be under way.
+    fn wait_until_rings_are_equal(&mut self) {
         for _ in 0..20 * 20 {
-            let mut peers = self.peers.iter();
             let digests: BTreeSet<_> =
-                peers.by_ref().filter_map(|peer| peer.allocator.as_ref().map(Allocator::digest)).collect();
+                self.peers.iter().filter_map(|peer| peer.allocator.as_ref().map(Allocator::digest)).collect();
             if digests.len() == 1 {
                 return;
             }
@@ -400,10 +411,11 @@ impl Cluster {
                 let saved = peer.disk.as_ref().map(|saved| Saved::parse(&saved.emit()).unwrap());
                 let config = Config { uptime, ..peer.config.clone() };
                 let allocator = Allocator::new(config, saved.clone(), seed, self.now).unwrap();
-                let kept = allocator.saved().ring == saved.as_ref().and_then(|s| s.ring.clone());
-                assert!(saved.is_none() || kept);
+                if let Some(saved) = saved {
+                    assert_eq!(allocator.saved().ring, saved.ring);
+                }
                 peer.allocator = Some(allocator);
-                self.carry_out(n);
+                self.handle_events(n);
                 self.update_links();
             }
         }
@@ -413,7 +425,7 @@ impl Cluster {
     pub(super) fn restore(&mut self, n: usize, disk: Option<Saved>) {
         self.crash(n, Duration::ZERO);
         self.peers[n].disk = disk;
-        // From here on its containers have what the old disk says.
+        // The peer's containers now hold only the addresses on the old disk.
         self.running.retain(|(at, _), _| *at != n);
         self.update_links();
     }
@@ -437,20 +449,21 @@ impl Cluster {
         self.is_linked(a, b) && self.peers[a].synced.contains(&b) && self.peers[b].synced.contains(&a)
     }
 
+    /// Returns the connected components of the peers, where `joined` says which pairs are connected.
     fn groups(&self, joined: impl Fn(usize, usize) -> bool) -> Vec<BTreeSet<usize>> {
         let mut groups: Vec<BTreeSet<usize>> = Vec::new();
         for n in 0..self.peers.len() {
-            let (with, mut without): (Vec<_>, Vec<_>) =
+            let (connected, mut separate): (Vec<_>, Vec<_>) =
                 groups.into_iter().partition(|group| group.iter().any(|other| joined(n, *other)));
-            let mut group: BTreeSet<_> = with.into_iter().flatten().collect();
+            let mut group: BTreeSet<_> = connected.into_iter().flatten().collect();
             group.insert(n);
-            without.push(group);
-            groups = without;
+            separate.push(group);
+            groups = separate;
         }
         groups
     }
 
-    /// Tells peers of connections that came and went, and of who is reachable.
+    /// Notifies the peers of new and lost connections, and of the peers that are reachable.
     fn update_links(&mut self) {
         self.islands = self.groups(|a, b| self.is_linked(a, b));
         self.publish_topology(self.slow_topology);
@@ -468,14 +481,14 @@ impl Cluster {
             }
             for gone in before.difference(&linked) {
                 self.peers[n].synced.remove(gone);
-                self.with_quietly(n, |a| a.handle_disconnected(name(*gone), now));
+                self.with_events_deferred(n, |allocator| allocator.handle_disconnected(name(*gone), now));
             }
             for new in linked.difference(&before) {
-                self.with_quietly(n, |a| a.handle_connected(name(*new), now));
+                self.with_events_deferred(n, |allocator| allocator.handle_connected(name(*new), now));
             }
         }
         for n in 0..self.peers.len() {
-            self.carry_out(n);
+            self.handle_events(n);
         }
     }
 
@@ -483,13 +496,13 @@ impl Cluster {
         (0..self.peers.len()).filter(|other| *other != n && self.is_linked(n, *other)).collect()
     }
 
-    /// Tells peers who is within reach: all that are, or while the topology lags behind, only those that they
-    /// knew of and their neighbours.
+    /// Gives each peer its set of reachable peers. While the topology lags, the set includes only its neighbours and
+    /// the peers that were in it before.
     fn publish_topology(&mut self, lagging: bool) {
         let now = self.now;
         for n in 0..self.peers.len() {
             let linked = self.linked(n);
-            let group = self.islands.iter().find(|g| g.contains(&n)).unwrap();
+            let group = self.islands.iter().find(|island| island.contains(&n)).unwrap();
             let known: BTreeSet<_> = group
                 .iter()
                 .filter(|other| **other != n)
@@ -501,16 +514,16 @@ impl Cluster {
                 .collect();
             let reachable = known.iter().map(|other| name(*other)).collect();
             self.peers[n].reachable = known;
-            self.with_quietly(n, |a| a.set_reachable(reachable, now));
+            self.with_events_deferred(n, |allocator| allocator.set_reachable(reachable, now));
         }
     }
 
-    fn with_quietly(&mut self, n: usize, call: impl FnOnce(&mut Allocator)) {
-        let (uptime, now) = (self.uptime(n), self.now);
+    /// Calls a method of peer `n`'s allocator if the peer is up, and leaves the resulting events queued.
+    fn with_events_deferred(&mut self, n: usize, call: impl FnOnce(&mut Allocator)) {
+        let uptime = self.uptime(n);
+        let now = self.now;
         if let Some(allocator) = &mut self.peers[n].allocator {
             allocator.set_uptime(uptime, now);
-        }
-        if let Some(allocator) = &mut self.peers[n].allocator {
             call(allocator);
         }
     }
@@ -522,11 +535,10 @@ impl Cluster {
         self.wire = later;
         due.sort_by_key(|packet| packet.at);
         for packet in due {
-            let mut islands = self.islands.iter();
-            if islands.any(|g| g.contains(&packet.from) && g.contains(&packet.to)) {
+            if self.islands.iter().any(|island| island.contains(&packet.from) && island.contains(&packet.to)) {
                 let from = name(packet.from);
-                self.with(packet.to, |a| {
-                    a.handle_message(from, &packet.bytes, now).unwrap();
+                self.with(packet.to, |allocator| {
+                    allocator.handle_message(from, &packet.bytes, now).unwrap();
                 });
             }
         }
@@ -539,7 +551,7 @@ impl Cluster {
                 for other in group.iter().filter(|other| *other != n) {
                     let digest = self.peers[*other].announced;
                     if self.is_up(*n) && self.is_up(*other) && digest != Digest::NONE {
-                        self.with(*n, |a| a.handle_digest(name(*other), digest, now));
+                        self.with(*n, |allocator| allocator.handle_digest(name(*other), digest, now));
                     }
                 }
             }
@@ -550,7 +562,8 @@ impl Cluster {
         per_mille > 0 && self.rng.next_u64() % 1000 < per_mille
     }
 
-    fn carry_out(&mut self, n: usize) {
+    /// Handles all queued events of peer `n`, which may crash before any of them.
+    fn handle_events(&mut self, n: usize) {
         while let Some(event) = self.peers[n].allocator.as_mut().and_then(Allocator::poll_event) {
             if self.chance(self.faults.crash) {
                 let down = Duration::from_millis(self.rng.next_u64() % 5_000);
@@ -558,19 +571,19 @@ impl Cluster {
                 self.update_links();
                 return;
             }
-            self.carry_out_one(n, event);
+            self.handle_event(n, event);
         }
     }
 
-    fn carry_out_one(&mut self, n: usize, event: Event) {
+    fn handle_event(&mut self, n: usize, event: Event) {
         match event {
             Event::Persist(saved) => self.peers[n].disk = Some(saved),
             Event::Send { to, bytes } => self.post(n, to, &bytes),
-            Event::Answer { id, result } => self.note_answer(n, id, result),
+            Event::Answer { id, result } => self.record_answer(n, id, result),
             Event::Announce { digest, .. } => self.peers[n].announced = digest,
-            Event::Joined(pool) | Event::Forget(pool) => panic!("one pool alone, and {pool}?"),
+            Event::Joined(pool) | Event::Forget(pool) => panic!("a single allocator joined or forgot the pool {pool}"),
             Event::Synced { peer } => {
-                let other = (0..self.peers.len()).find(|m| name(*m) == peer).unwrap();
+                let other = (0..self.peers.len()).find(|index| name(*index) == peer).unwrap();
                 assert!(self.peers[n].synced.insert(other), "synced twice");
                 self.synced.push((n, other));
             }
@@ -582,7 +595,7 @@ impl Cluster {
     }
 
     fn post(&mut self, from: usize, to: PeerName, bytes: &[u8]) {
-        let to = (0..self.peers.len()).find(|m| name(*m) == to).unwrap();
+        let to = (0..self.peers.len()).find(|index| name(*index) == to).unwrap();
         self.check_sent(from, bytes);
         let copies = if self.chance(self.faults.loss) {
             0
@@ -594,26 +607,26 @@ impl Cluster {
         for _ in 0..copies {
             let delay = self.rng.next_u64() % (self.faults.delay + 1);
             let at = self.now + Duration::from_millis(delay);
-            let bytes = bytes.to_vec();
-            self.wire.push(Packet { at, from, to, bytes });
+            self.wire.push(Packet { at, from, to, bytes: bytes.to_vec() });
         }
     }
 
-    /// What a peer says about itself must be on its disk, or a crash could make it untrue.
+    /// Asserts that the promises, votes and ring in a message are on the sender's disk, so that a crash cannot undo
+    /// them.
     fn check_sent(&self, n: usize, bytes: &[u8]) {
         let disk = self.peers[n].disk.as_ref();
         let acceptor = disk.map(|saved| saved.acceptor.clone()).unwrap_or_default();
         let votes = disk.map(|saved| saved.votes.clone()).unwrap_or_default();
         let promised = votes.acceptor.promised;
         let accepted = votes.acceptor.accepted.map(|(ballot, _)| ballot);
-        let about = votes.about.map_or(0, |(_, number)| number);
+        let saved_number = votes.about.map_or(0, |(_, number)| number);
         match Message::parse(bytes, self.peers[n].config.pool).unwrap() {
             Message::Elector { message, .. } => match message {
                 ElectorMessage::Promise { number, ballot, .. } => {
-                    assert!(about > number || promised >= Some(ballot));
+                    assert!(saved_number > number || promised >= Some(ballot));
                 }
                 ElectorMessage::Accepted { number, ballot, .. } => {
-                    assert!(about > number || accepted >= Some(ballot));
+                    assert!(saved_number > number || accepted >= Some(ballot));
                 }
                 ElectorMessage::RenewLease { .. }
                 | ElectorMessage::Acked { .. }
@@ -625,12 +638,12 @@ impl Cluster {
             },
             Message::Promise { ballot, .. } => assert!(acceptor.promised >= Some(ballot)),
             Message::Accepted { ballot } => {
-                assert!(acceptor.accepted.is_some_and(|(b, _)| b >= ballot));
+                assert!(acceptor.accepted.is_some_and(|(saved, _)| saved >= ballot));
             }
             Message::Ring { ring: Some(ring), .. } => {
                 let saved = disk.and_then(|saved| saved.ring.clone()).unwrap();
                 let saved = crate::ring::Ring::from_parts(self.peers[n].config.pool, saved).unwrap();
-                // The disk may have more by then, but not less.
+                // The saved ring may be newer than the one that was sent, but not older.
                 assert!(saved.id() <= ring.id());
                 if saved.id() == ring.id() {
                     let mut both = saved.clone();
@@ -655,9 +668,9 @@ impl Cluster {
         }
     }
 
-    fn note_answer(&mut self, n: usize, id: RequestId, result: Result<Answer, RequestError>) {
+    fn record_answer(&mut self, n: usize, id: RequestId, result: Result<Answer, RequestError>) {
         let Some((container, claimed)) = self.asked.remove(&(n, id)) else {
-            panic!("an answer to nothing, or a second one");
+            panic!("the request is unknown or was already answered");
         };
         let addr = match &result {
             Ok(Answer::Address { addr, .. }) => Some(*addr),
@@ -667,11 +680,10 @@ impl Cluster {
         if let Some(addr) = addr {
             // An answer must be on the disk before the container gets it.
             let disk = self.peers[n].disk.as_ref().expect("persisted");
-            let held = |a: &crate::Allocation| a.container == container && a.addr == addr;
-            assert!(disk.allocations.iter().any(held), "{addr} is not on disk");
+            let is_saved = disk.allocations.iter().any(|saved| saved.container == container && saved.addr == addr);
+            assert!(is_saved, "{addr} is not on disk");
             let allocator = self.peers[n].allocator.as_ref().unwrap();
-            let still = allocator.lookup(&container);
-            if still.iter().any(|(a, _)| *a == addr) {
+            if allocator.lookup(&container).iter().any(|(held, _)| *held == addr) {
                 self.running.insert((n, container), addr);
             }
         }

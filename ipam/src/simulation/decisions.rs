@@ -1,5 +1,5 @@
-//! Why the silence of peers is counted anew: what goes wrong otherwise, with the network cut at the worst
-//! moments. The other rules of the electors are tested in `tests/sim/src/decisions.rs`.
+//! Tests that show why an elector restarts its silence timers: without that rule, partitions at the worst moments lead
+//! to two owners. The other rules of the electors are tested in `tests/sim/src/decisions.rs`.
 //!
 //! Peers 0, 1, ... are the electors, the last one is an observer that owns a range.
 
@@ -9,8 +9,8 @@ use super::cluster::{Cluster, config, name};
 use super::reclaim::{POOL, TIMES};
 use crate::{Init, Rule, Rules};
 
-/// Electors and one observer that owns a range, all linked, with clocks of these rates. The last rate is that
-/// of the observer.
+/// Returns a fully linked cluster of electors and one observer that owns a range, with clocks of the given rates. The
+/// last rate is that of the observer.
 fn with_clocks(seed: u64, rules: Rules, rates: &[u32]) -> Cluster {
     let electors = rates.len() - 1;
     let pool = POOL.parse().unwrap();
@@ -36,7 +36,7 @@ fn decisions(cluster: &mut Cluster, n: usize) -> u32 {
     cluster.allocator(n).replica.ring.as_ref().map_or(0, |ring| ring.electorate().decisions())
 }
 
-/// Runs just until a peer knows of this many decisions.
+/// Runs the cluster until peer `n` knows of `number` decisions, and panics after `seconds`.
 fn until_decision(cluster: &mut Cluster, n: usize, number: u32, seconds: u64) {
     for _ in 0..seconds * 20 {
         if decisions(cluster, n) >= number {
@@ -48,59 +48,59 @@ fn until_decision(cluster: &mut Cluster, n: usize, number: u32, seconds: u64) {
 }
 
 /// Links all peers and checks that they converge.
-fn meet(cluster: &mut Cluster) {
+fn heal_and_converge(cluster: &mut Cluster) {
     let all: Vec<_> = (0..cluster.peers.len()).collect();
     cluster.link_all(&all);
     cluster.run(60);
     cluster.check_converged();
 }
 
-/// Three of five electors take the other two over. Of these three, two have not heard of the observer for long,
-/// and the third one has acknowledged it.
+/// Runs a scenario in which three of five electors take the other two over. Two of the three have long had no renewal
+/// from the observer, and the third has acknowledged one.
 fn electors_changed(seed: u64, rules: Rules) {
     let mut cluster = with_clocks(seed, rules, &[1000, 1000, 1000, 1000, 1000, 700]);
-    cluster.part(&[&[0, 1, 2, 5], &[3, 4]]);
+    cluster.partition(&[&[0, 1, 2, 5], &[3, 4]]);
     cluster.run(5);
-    cluster.part(&[&[0, 1], &[2, 5], &[3, 4]]);
+    cluster.partition(&[&[0, 1], &[2, 5], &[3, 4]]);
     cluster.run(13);
-    cluster.part(&[&[0, 1], &[2], &[3, 4, 5]]);
+    cluster.partition(&[&[0, 1], &[2], &[3, 4, 5]]);
     cluster.run(4);
-    cluster.part(&[&[0, 1, 2], &[3, 4, 5]]);
+    cluster.partition(&[&[0, 1, 2], &[3, 4, 5]]);
     until_decision(&mut cluster, 0, 1, 10);
     cluster.run(10);
-    meet(&mut cluster);
+    heal_and_converge(&mut cluster);
 }
 
-/// Electors that have just started do not know which peers they acknowledged before.
+/// Runs a scenario in which all electors restart, and so forget which peers they have acknowledged.
 fn electors_restarted(seed: u64, rules: Rules) {
     let mut cluster = with_clocks(seed, rules, &[1000; 4]);
     cluster.run(30);
-    cluster.part(&[&[0, 1, 2], &[3]]);
+    cluster.partition(&[&[0, 1, 2], &[3]]);
     for n in 0..3 {
         cluster.stop(n);
     }
     cluster.start_all();
     cluster.run(10);
-    meet(&mut cluster);
+    heal_and_converge(&mut cluster);
 }
 
-/// The story ends with two owners if the rule is broken, and well if it is not.
-fn is_needed(rule: Rule, story: impl Fn(u64, Rules)) {
+/// Asserts that a scenario passes with all rules, and ends with two owners of an address if `rule` is broken.
+fn assert_rule_is_needed(rule: Rule, scenario: impl Fn(u64, Rules)) {
     for seed in 0..4 {
-        story(seed, Rules::KEPT);
-        let broken = || story(seed, Rules::breaking(rule));
-        let why = catch_unwind(AssertUnwindSafe(broken)).expect_err("nobody noticed");
-        let why = why.downcast_ref::<String>().cloned().unwrap_or_default();
-        assert!(why.contains("has two owners"), "seed {seed}: {why}");
+        scenario(seed, Rules::KEPT);
+        let payload = catch_unwind(AssertUnwindSafe(|| scenario(seed, Rules::breaking(rule))))
+            .expect_err("the broken rule went unnoticed");
+        let message = payload.downcast_ref::<String>().cloned().unwrap_or_default();
+        assert!(message.contains("has two owners"), "seed {seed}: {message}");
     }
 }
 
 #[test]
-fn silence_is_counted_from_a_change_of_the_electors() {
-    is_needed(Rule::Recount, electors_changed);
+fn silence_timers_must_restart_when_the_electors_change() {
+    assert_rule_is_needed(Rule::Recount, electors_changed);
 }
 
 #[test]
-fn silence_is_counted_from_an_electors_start() {
-    is_needed(Rule::Recount, electors_restarted);
+fn silence_timers_must_restart_when_an_elector_starts() {
+    assert_rule_is_needed(Rule::Recount, electors_restarted);
 }

@@ -1,5 +1,5 @@
-//! One ring under all faults at once: no address is used twice, nothing is lost, and in the end all rings are
-//! alike.
+//! Tests of one ring under all faults at once: no address is used twice, no range is lost, and in the end all copies of
+//! the ring are equal.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +10,19 @@ use crate::{Addr, ContainerId, Init, RingKind};
 
 pub(super) const FAULTS: Faults = Faults { loss: 100, repeat: 100, crash: 3, delay: 400 };
 
-/// One random thing a user does.
-pub(super) fn use_somehow(cluster: &mut Cluster, containers: &mut u64) {
+/// Performs one random operation on a random peer: allocates, frees or claims an address.
+pub(super) fn random_operation(cluster: &mut Cluster, containers: &mut u64) {
     let n = usize::try_from(cluster.rng.next_u64()).unwrap() % cluster.peers.len();
     if cluster.peers[n].allocator.is_none() {
         return;
     }
     let dice = cluster.rng.next_u64() % 10;
-    let held: Vec<_> =
-        cluster.running.iter().filter(|((peer, _), _)| *peer == n).map(|((_, c), a)| (c.clone(), *a)).collect();
+    let held: Vec<_> = cluster
+        .running
+        .iter()
+        .filter(|((peer, _), _)| *peer == n)
+        .map(|((_, container), addr)| (container.clone(), *addr))
+        .collect();
     match dice {
         0..5 => {
             *containers += 1;
@@ -33,7 +37,7 @@ pub(super) fn use_somehow(cluster: &mut Cluster, containers: &mut u64) {
         _ => {
             *containers += 1;
             let pool = cluster.peers[n].config.pool;
-            // In a pool too large to fill, an address that others claim too.
+            // Only the first addresses are claimed, so that claims collide even in a very large pool.
             let hosts = pool.size().min(64) - 2;
             let offset = 1 + u128::from(cluster.rng.next_u32()) % hosts;
             let addr = Addr::from_bits(pool.first().to_bits() + offset);
@@ -62,7 +66,7 @@ pub(super) fn end_of_faults(cluster: &mut Cluster) {
 }
 
 fn one_ring_under_faults(seed: u64, init: &Init, peers: usize) {
-    // Small, so that it runs short of addresses, or as large as they are in practice.
+    // The pool is either small, so that it runs short of addresses, or as large as pools are in practice.
     let pool = match seed % 6 {
         5 => "fd57:1::/64".to_owned(),
         _ => pool_of(seed, 6),
@@ -76,7 +80,7 @@ fn one_ring_under_faults(seed: u64, init: &Init, peers: usize) {
     let mut containers = 0;
     for step in 0..1500 {
         if step % 7 == 0 {
-            use_somehow(&mut cluster, &mut containers);
+            random_operation(&mut cluster, &mut containers);
         }
         if step % 150 == 149 {
             cut_or_heal(&mut cluster);
@@ -88,12 +92,12 @@ fn one_ring_under_faults(seed: u64, init: &Init, peers: usize) {
     end_of_faults(&mut cluster);
     cluster.check_converged();
     assert_eq!(cluster.conflicts, [], "seed {seed}");
-    let given = cluster.answers.values().filter(|a| a.is_ok()).count();
+    let given = cluster.answers.values().filter(|answer| answer.is_ok()).count();
     assert!(given > 40, "seed {seed}: only {given} requests were met");
 }
 
 #[test]
-fn no_address_is_given_twice_within_a_ring_whatever_fails() {
+fn no_address_is_allocated_twice_within_a_ring_under_random_faults() {
     for seed in 0..12 {
         one_ring_under_faults(seed, &Init::Consensus(None), 4);
     }
@@ -114,7 +118,7 @@ fn a_bootstrap_under_faults_ends_in_one_ring_and_no_address_reachable_twice() {
         let mut containers = 0;
         for step in 0..800 {
             if step % 11 == 0 {
-                use_somehow(&mut cluster, &mut containers);
+                random_operation(&mut cluster, &mut containers);
             }
             if step % 200 == 199 {
                 cut_or_heal(&mut cluster);
@@ -133,14 +137,14 @@ fn a_bootstrap_under_faults_ends_in_one_ring_and_no_address_reachable_twice() {
 }
 
 #[test]
-fn after_the_last_fault_every_peer_gets_what_is_left() {
+fn all_free_addresses_can_be_allocated_after_the_faults_stop() {
     for seed in 0..5 {
         let mut cluster = Cluster::meshed(seed, &pool_of(seed, 5), 3, &Init::Consensus(None));
         cluster.faults = FAULTS;
         let mut containers = 0;
         for step in 0..600 {
             if step % 20 == 0 {
-                use_somehow(&mut cluster, &mut containers);
+                random_operation(&mut cluster, &mut containers);
             }
             cluster.step();
         }
@@ -159,38 +163,37 @@ fn after_the_last_fault_every_peer_gets_what_is_left() {
 }
 
 #[test]
-fn a_dead_peers_space_is_taken_over() {
+fn an_operator_can_take_over_only_an_unreachable_peers_space() {
     let mut cluster = Cluster::meshed(1, "10.32.0.0/26", 3, &Init::Consensus(None));
     let id = cluster.prime(0);
     cluster.outcome(id).unwrap().unwrap();
     cluster.run(5);
     let now = cluster.now;
-    assert_eq!(cluster.with(0, |a| a.take_over(name(1), now)), 0, "it lives");
+    assert_eq!(cluster.with(0, |allocator| allocator.take_over(name(1), now)), 0, "a reachable peer is not taken over");
     cluster.stop(1);
     let now = cluster.now;
-    assert_eq!(cluster.with(0, |a| a.take_over(name(0), now)), 0);
-    assert_eq!(cluster.with(0, |a| a.take_over(name(1), now)), 16);
-    assert_eq!(cluster.with(0, |a| a.take_over(name(1), now)), 0);
+    assert_eq!(cluster.with(0, |allocator| allocator.take_over(name(0), now)), 0);
+    assert_eq!(cluster.with(0, |allocator| allocator.take_over(name(1), now)), 16);
+    assert_eq!(cluster.with(0, |allocator| allocator.take_over(name(1), now)), 0);
     cluster.run(3);
     assert_eq!(cluster.allocator(0).digest(), cluster.allocator(2).digest());
 }
 
 #[test]
-fn a_peer_taken_over_by_mistake_gets_back_what_it_uses_unless_it_was_given_out() {
+fn a_peer_taken_over_by_mistake_regains_its_addresses_unless_they_were_reallocated() {
     let mut cluster = Cluster::meshed(3, "10.32.0.0/28", 2, &Init::Consensus(None));
-    let ids = ["a", "b", "c"].map(|c| cluster.allocate(1, c, None));
+    let ids = ["a", "b", "c"].map(|container| cluster.allocate(1, container, None));
     let held = ids.map(|id| cluster.address(id));
     cluster.run(5);
     cluster.cut(&BTreeSet::from([0]));
     let now = cluster.now;
-    assert_eq!(cluster.with(0, |a| a.take_over(name(1), now)), 8);
+    assert_eq!(cluster.with(0, |allocator| allocator.take_over(name(1), now)), 8);
     let id = cluster.claim(0, "thief", held[0]);
     assert!(cluster.answers[&id].is_ok());
     cluster.link(0, 1);
     cluster.run(10);
     cluster.check_converged();
-    let lost: Vec<_> = cluster.conflicts.iter().map(|(n, _, a, h)| (*n, *a, *h)).collect();
-    assert_eq!(lost, [(1, held[0], name(0))]);
+    assert_eq!(cluster.lost_addresses(), [(1, held[0], name(0))]);
     let status = cluster.allocator(1).status();
     assert_eq!(status.conflicts.len(), 1);
     assert_eq!(cluster.allocator(1).lookup(&ContainerId::new("a").unwrap()), []);
@@ -204,18 +207,18 @@ fn a_peer_that_leaves_gives_its_space_to_one_that_stays() {
     cluster.address(id);
     cluster.run(5);
     let now = cluster.now;
-    let new_owner = cluster.with(1, |a| a.hand_over(&[].into(), now));
+    let new_owner = cluster.with(1, |allocator| allocator.hand_over(&[].into(), now));
     assert_eq!(new_owner, Some(name(0)));
     cluster.running.clear();
     cluster.run(1);
     cluster.stop(1);
     cluster.run(5);
     let owners = cluster.allocator(2).status().owners;
-    assert_eq!(owners.iter().map(|o| o.addresses).sum::<u128>(), 64);
-    assert!(owners.iter().all(|o| o.peer != name(1)));
+    assert_eq!(owners.iter().map(|owner| owner.addresses).sum::<u128>(), 64);
+    assert!(owners.iter().all(|owner| owner.peer != name(1)));
 
     cluster.stop(2);
     let now = cluster.now;
-    assert_eq!(cluster.with(0, |a| a.hand_over(&[].into(), now)), None, "nobody is there");
+    assert_eq!(cluster.with(0, |allocator| allocator.hand_over(&[].into(), now)), None, "no other peer is reachable");
     assert!(cluster.allocator(0).status().owners[0].addresses > 0);
 }

@@ -1,16 +1,16 @@
-//! Independent rings that meet.
+//! Tests of reconciliation, in which independently created rings meet.
 
 use std::collections::BTreeSet;
 
-use super::cluster::{Cluster, Faults, config, name, pool_of};
-use super::faults::{FAULTS, cut_or_heal, end_of_faults, use_somehow};
-use weft_wire::PeerName;
-
-use crate::{Addr, Answer, ContainerId, Init, RequestError, RingKind, State};
 use rand_core::Rng;
 
-/// Peers that each made a ring of their own, with some containers.
-fn apart(seed: u64, pool: &str, peers: usize, containers: usize) -> Cluster {
+use super::bootstraps::ring_kind;
+use super::cluster::{Cluster, Faults, config, name, pool_of};
+use super::faults::{FAULTS, cut_or_heal, end_of_faults, random_operation};
+use crate::{Addr, Answer, ContainerId, Init, RequestError, RingKind, State};
+
+/// Returns a cluster of unlinked peers, each with a ring of its own and some containers.
+fn independent_rings(seed: u64, pool: &str, peers: usize, containers: usize) -> Cluster {
     let pool = pool.parse().unwrap();
     let configs = (0..peers).map(|n| config(n, pool, Init::Consensus(None), 0)).collect();
     let mut cluster = Cluster::new(seed, configs);
@@ -23,16 +23,16 @@ fn apart(seed: u64, pool: &str, peers: usize, containers: usize) -> Cluster {
     cluster
 }
 
-/// All addresses in use, before and after, and those that were lost, must add up.
+/// Asserts that each of the `before` containers still has its address or was reported to have lost it.
 fn check_nothing_vanished(cluster: &Cluster, before: usize) {
-    let lost: BTreeSet<_> = cluster.conflicts.iter().map(|(n, c, ..)| (n, c)).collect();
+    let lost: BTreeSet<_> = cluster.conflicts.iter().map(|(n, container, ..)| (n, container)).collect();
     assert_eq!(cluster.running.len() + lost.len(), before);
 }
 
 #[test]
 fn two_hosts_that_started_alone_keep_all_their_addresses_when_they_meet() {
     for seed in 0..10 {
-        let mut cluster = apart(seed, &pool_of(seed, 20), 2, 50);
+        let mut cluster = independent_rings(seed, &pool_of(seed, 20), 2, 50);
         cluster.link(0, 1);
         cluster.run(5);
         cluster.check_converged();
@@ -50,7 +50,7 @@ fn two_hosts_that_started_alone_keep_all_their_addresses_when_they_meet() {
 #[test]
 fn an_address_used_on_both_sides_stays_with_the_ring_that_survives() {
     for seed in 0..10 {
-        let mut cluster = apart(seed, &pool_of(seed, 4), 2, 12);
+        let mut cluster = independent_rings(seed, &pool_of(seed, 4), 2, 12);
         let both: BTreeSet<Addr> = cluster.running.values().copied().collect();
         cluster.link(0, 1);
         cluster.run(10);
@@ -62,42 +62,40 @@ fn an_address_used_on_both_sides_stays_with_the_ring_that_survives() {
         let loser = *losers.first().unwrap();
         let conflicts = cluster.allocator(loser).status().conflicts;
         assert_eq!(conflicts.len(), cluster.conflicts.len());
-        // The solution is to free the address and request another one.
+        // The container resolves the conflict by freeing the address.
         let lost = conflicts[0].clone();
         assert_eq!(cluster.allocator(loser).lookup(&lost.container), []);
         let id = cluster.claim(loser, lost.container.as_str(), lost.addr);
         assert!(matches!(cluster.outcome(id), Some(Err(RequestError::InUse { .. }))));
         let now = cluster.now;
-        let freed = cluster.with(loser, |a| a.free_all(&lost.container, now));
+        let freed = cluster.with(loser, |allocator| allocator.free_all(&lost.container, now));
         assert_eq!(freed, [(lost.addr, cluster.peers[loser].config.pool.prefix())]);
     }
 }
 
 #[test]
-fn a_conflict_is_told_again_after_a_restart() {
-    let mut cluster = apart(1, "10.32.0.0/28", 2, 12);
+fn a_conflict_is_reported_again_after_a_restart() {
+    let mut cluster = independent_rings(1, "10.32.0.0/28", 2, 12);
     cluster.link(0, 1);
     cluster.run(10);
-    let sorted = |cluster: &Cluster| cluster.conflicts.iter().cloned().collect::<BTreeSet<_>>();
-    let reported = sorted(&cluster);
+    let reported = BTreeSet::from_iter(cluster.conflicts.clone());
     let loser = cluster.conflicts[0].0;
     cluster.conflicts.clear();
     cluster.stop(loser);
     cluster.start_all();
-    assert_eq!(sorted(&cluster), reported);
+    assert_eq!(BTreeSet::from_iter(cluster.conflicts.clone()), reported);
     cluster.run(5);
     cluster.check_converged();
-    assert_eq!(sorted(&cluster), reported);
+    assert_eq!(BTreeSet::from_iter(cluster.conflicts.clone()), reported);
 }
 
 #[test]
-fn peers_behind_the_one_that_meets_settle_before_frames_flow() {
-    // A ring of three peers in a line and one of two are linked in the middle. The cluster checks at each step
-    // that no address is used twice.
+fn distant_peers_settle_their_addresses_before_frames_flow_between_two_rings() {
+    // Three peers in a line share one ring, and two peers another; then the groups are linked in the middle. The
+    // cluster checks at each step that no address is used twice.
     for seed in 0..30 {
         let pool = pool_of(seed, 5).parse().unwrap();
-        let alone = |n| config(n, pool, Init::Consensus(None), 0);
-        let mut cluster = Cluster::new(seed, (0..5).map(alone).collect());
+        let mut cluster = Cluster::new(seed, (0..5).map(|n| config(n, pool, Init::Consensus(None), 0)).collect());
         cluster.faults.delay = 300;
         cluster.link(0, 1);
         cluster.link(1, 2);
@@ -118,9 +116,9 @@ fn peers_behind_the_one_that_meets_settle_before_frames_flow() {
 }
 
 #[test]
-fn many_rings_meet_under_faults() {
+fn five_independent_rings_converge_to_one_under_faults() {
     for seed in 0..20 {
-        let mut cluster = apart(seed, &pool_of(seed, 6), 5, 8);
+        let mut cluster = independent_rings(seed, &pool_of(seed, 6), 5, 8);
         cluster.faults = Faults { loss: 100, repeat: 100, crash: 5, delay: 400 };
         cluster.link(0, 1);
         cluster.run(2);
@@ -141,17 +139,18 @@ fn many_rings_meet_under_faults() {
 }
 
 #[test]
-fn rings_that_meet_and_part_at_random_never_let_one_address_be_reached_twice() {
+fn random_merges_and_partitions_never_connect_two_holders_of_an_address() {
     for seed in 0..12 {
-        let mut cluster = apart(seed, &pool_of(seed, 6), 5, 6);
+        let mut cluster = independent_rings(seed, &pool_of(seed, 6), 5, 6);
         cluster.faults = FAULTS;
         let mut containers = 0;
         for step in 0..1200 {
             if step % 13 == 0 {
-                use_somehow(&mut cluster, &mut containers);
+                random_operation(&mut cluster, &mut containers);
             }
             if step % 40 == 39 {
-                let [a, b] = [0, 1].map(|_| usize::try_from(cluster.rng.next_u64() % 5).unwrap());
+                let a = usize::try_from(cluster.rng.next_u64() % 5).unwrap();
+                let b = usize::try_from(cluster.rng.next_u64() % 5).unwrap();
                 if a != b {
                     cluster.link(a, b);
                 }
@@ -171,7 +170,7 @@ fn rings_that_meet_and_part_at_random_never_let_one_address_be_reached_twice() {
 }
 
 #[test]
-fn a_seeded_ring_survives_one_made_by_consensus_and_that_one_a_standalone_one() {
+fn a_seeded_ring_wins_over_a_consensus_ring_which_wins_over_a_standalone_ring() {
     let pool = "10.32.0.0/24".parse().unwrap();
     let configs = vec![
         config(0, pool, Init::Consensus(None), 0),
@@ -185,16 +184,15 @@ fn a_seeded_ring_survives_one_made_by_consensus_and_that_one_a_standalone_one() 
     }
     cluster.link(0, 1);
     cluster.run(5);
-    let kind = |cluster: &mut Cluster, n| cluster.allocator(n).status().ring.unwrap().kind;
-    assert_eq!(kind(&mut cluster, 0), RingKind::Consensus);
+    assert_eq!(ring_kind(&mut cluster, 0), RingKind::Consensus);
     cluster.link(1, 2);
     cluster.run(5);
-    assert_eq!(kind(&mut cluster, 0), RingKind::Seed);
+    assert_eq!(ring_kind(&mut cluster, 0), RingKind::Seed);
     cluster.check_converged();
 }
 
 #[test]
-fn a_peer_that_needs_a_ring_takes_the_one_it_meets() {
+fn a_peer_awaiting_consensus_adopts_a_neighbours_existing_ring() {
     let pool = "10.32.0.0/24".parse().unwrap();
     let configs = vec![config(0, pool, Init::Consensus(None), 0), config(1, pool, Init::Consensus(None), 2)];
     let mut cluster = Cluster::new(1, configs);
@@ -210,11 +208,9 @@ fn a_peer_that_needs_a_ring_takes_the_one_it_meets() {
 }
 
 #[test]
-fn an_owner_that_cannot_be_reached_holds_no_barrier_up_for_long() {
+fn an_unreachable_owner_delays_a_barrier_only_briefly() {
     // Peers 0 and 1 share a ring; 1 is down when 2, of another ring, meets 0.
     for seed in 0..10 {
-        let mut cluster = apart(seed, "10.32.0.0/12", 1, 0);
-        cluster.peers.clear();
         let pool = "10.32.0.0/24".parse().unwrap();
         let configs = vec![
             config(0, pool, Init::Seed(vec![name(0), name(1)]), 0),
@@ -222,9 +218,9 @@ fn an_owner_that_cannot_be_reached_holds_no_barrier_up_for_long() {
             config(2, pool, Init::Consensus(None), 0),
         ];
         let mut cluster = Cluster::new(seed, configs);
-        let far: Addr = "10.32.0.200".parse().unwrap();
-        for (n, container) in [(1, "owner's"), (2, "stranger's")] {
-            let id = cluster.claim(n, container, far);
+        let contended: Addr = "10.32.0.200".parse().unwrap();
+        for (n, container) in [(1, "owner's"), (2, "claimant's")] {
+            let id = cluster.claim(n, container, contended);
             assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
         }
         let id = cluster.allocate(0, "a", None);
@@ -235,18 +231,16 @@ fn an_owner_that_cannot_be_reached_holds_no_barrier_up_for_long() {
         assert_eq!(cluster.synced.len(), 2, "seed {seed}");
         let status = cluster.allocator(2).status();
         assert!(!status.unsettled[0].reachable);
-        assert_eq!(cluster.allocator(2).lookup(&ContainerId::new("stranger's").unwrap()), [(far, 24)]);
+        assert_eq!(cluster.allocator(2).lookup(&ContainerId::new("claimant's").unwrap()), [(contended, 24)]);
         cluster.link(0, 1);
         cluster.start_all();
         // The owner is back, reachable from 2 over 0: the address is settled now.
-        cluster.run(0);
         for _ in 0..10 {
-            cluster.running.remove(&(2, ContainerId::new("stranger's").unwrap()));
+            cluster.running.remove(&(2, ContainerId::new("claimant's").unwrap()));
             cluster.step();
         }
         cluster.run(10);
-        let lost: Vec<_> = cluster.conflicts.iter().map(|(n, _, a, h)| (*n, *a, *h)).collect();
-        assert_eq!(lost, [(2, far, name(1))]);
+        assert_eq!(cluster.lost_addresses(), [(2, contended, name(1))]);
         cluster.check_converged();
     }
 }
@@ -254,11 +248,9 @@ fn an_owner_that_cannot_be_reached_holds_no_barrier_up_for_long() {
 #[test]
 fn nobody_gets_a_new_address_while_addresses_are_being_settled() {
     for seed in 0..10 {
-        let mut cluster = apart(seed, "10.32.0.0/24", 2, 5);
+        let mut cluster = independent_rings(seed, "10.32.0.0/24", 2, 5);
         cluster.faults.delay = 500;
         cluster.link(0, 1);
-        let is_settling =
-            |cluster: &mut Cluster, n| matches!(cluster.allocator(n).status().state, State::Settling { .. });
         let loser = loop {
             cluster.step();
             if let Some(n) = (0..2).find(|n| is_settling(&mut cluster, *n)) {
@@ -268,8 +260,8 @@ fn nobody_gets_a_new_address_while_addresses_are_being_settled() {
         let id = cluster.allocate(loser, "new", None);
         while is_settling(&mut cluster, loser) {
             assert!(!cluster.answers.contains_key(&id));
-            let words = cluster.allocator(loser).status().pending[0].waits_for.to_string();
-            assert!(words.contains("settle"), "{words}");
+            let reason = cluster.allocator(loser).status().pending[0].waits_for.to_string();
+            assert!(reason.contains("settle"), "{reason}");
             cluster.step();
         }
         cluster.address(id);
@@ -282,12 +274,16 @@ fn nobody_gets_a_new_address_while_addresses_are_being_settled() {
 fn an_owner_not_yet_known_to_be_reachable_is_waited_for() {
     for seed in 0..10 {
         let pool = "10.32.0.0/24".parse().unwrap();
-        let seeded = |n| config(n, pool, Init::Seed(vec![name(0), name(1)]), 0);
-        let configs = vec![seeded(0), seeded(1), config(2, pool, Init::Consensus(None), 0)];
+        let seeds = Init::Seed(vec![name(0), name(1)]);
+        let configs = vec![
+            config(0, pool, seeds.clone(), 0),
+            config(1, pool, seeds, 0),
+            config(2, pool, Init::Consensus(None), 0),
+        ];
         let mut cluster = Cluster::new(seed, configs);
-        let far: Addr = "10.32.0.200".parse().unwrap();
-        for (n, container) in [(1, "owner's"), (2, "stranger's")] {
-            let id = cluster.claim(n, container, far);
+        let contended: Addr = "10.32.0.200".parse().unwrap();
+        for (n, container) in [(1, "owner's"), (2, "claimant's")] {
+            let id = cluster.claim(n, container, contended);
             assert_eq!(cluster.outcome(id), Some(Ok(Answer::Claimed)));
         }
         cluster.link(0, 1);
@@ -296,23 +292,23 @@ fn an_owner_not_yet_known_to_be_reachable_is_waited_for() {
         cluster.link(0, 2);
         // The cluster checks at each step that 2 reaches 1 only once it lost the address.
         cluster.run(10);
-        let lost: Vec<_> = cluster.conflicts.iter().map(|(n, _, a, _)| (*n, *a)).collect();
-        assert_eq!(lost, [(2, far)]);
+        let lost: Vec<_> = cluster.conflicts.iter().map(|(n, _, addr, _)| (*n, *addr)).collect();
+        assert_eq!(lost, [(2, contended)]);
         cluster.check_converged();
     }
 }
 
-/// Peers 3 and 4 have the ring of the owner 0, which is out of reach. Peers 1 and 2 hold the same address of
-/// it.
-fn claimants(seed: u64, owner_holds_it: bool) -> (Cluster, Addr) {
+/// Returns a cluster in which peers 1 and 2 hold the same address, and that address. Its owner, peer 0, is down; peers
+/// 3 and 4 have the owner's ring.
+fn two_claimants(seed: u64, owner_holds_it: bool) -> (Cluster, Addr) {
     let pool = "10.32.0.0/24".parse().unwrap();
-    let seeds = || Init::Seed(vec![name(0), name(3)]);
+    let seeds = Init::Seed(vec![name(0), name(3)]);
     let configs = vec![
-        config(0, pool, seeds(), 0),
+        config(0, pool, seeds.clone(), 0),
         config(1, pool, Init::Consensus(None), 0),
         config(2, pool, Init::Consensus(None), 0),
-        config(3, pool, seeds(), 0),
-        config(4, pool, seeds(), 0),
+        config(3, pool, seeds.clone(), 0),
+        config(4, pool, seeds.clone(), 0),
     ];
     let mut cluster = Cluster::new(seed, configs);
     let contended: Addr = "10.32.0.7".parse().unwrap();
@@ -334,20 +330,20 @@ fn claimants(seed: u64, owner_holds_it: bool) -> (Cluster, Addr) {
     (cluster, contended)
 }
 
-fn lost(cluster: &Cluster) -> Vec<(usize, Addr, PeerName)> {
-    cluster.conflicts.iter().map(|(n, _, a, h)| (*n, *a, *h)).collect()
+fn is_settling(cluster: &mut Cluster, n: usize) -> bool {
+    matches!(cluster.allocator(n).status().state, State::Settling { .. })
 }
 
 #[test]
-fn two_that_hold_an_address_of_an_owner_away_decide_before_peers_between_them_open() {
+fn two_claimants_of_an_unreachable_owners_address_settle_before_barriers_open() {
     for seed in 0..20 {
-        let (mut cluster, contended) = claimants(seed, false);
+        let (mut cluster, contended) = two_claimants(seed, false);
         cluster.faults.delay = 300;
         cluster.slow_topology = seed % 2 == 0;
         // The cluster checks that 1 and 2 never reach each other while both use it.
         cluster.link(3, 4);
         cluster.run(20);
-        assert_eq!(lost(&cluster), [(2, contended, name(1))], "seed {seed}");
+        assert_eq!(cluster.lost_addresses(), [(2, contended, name(1))], "seed {seed}");
         cluster.link(0, 4);
         cluster.start_all();
         cluster.run(15);
@@ -359,22 +355,22 @@ fn two_that_hold_an_address_of_an_owner_away_decide_before_peers_between_them_op
 #[test]
 fn an_owner_that_comes_back_with_a_claimed_address_waits_until_the_claimant_lost_it() {
     for seed in 0..20 {
-        let (mut cluster, contended) = claimants(seed, true);
+        let (mut cluster, contended) = two_claimants(seed, true);
         cluster.faults.delay = 300;
         cluster.slow_topology = seed % 2 == 0;
         cluster.link(0, 3);
         cluster.start_all();
         cluster.run(20);
-        assert_eq!(lost(&cluster), [(1, contended, name(0))], "seed {seed}");
+        assert_eq!(cluster.lost_addresses(), [(1, contended, name(0))], "seed {seed}");
         cluster.link(3, 4);
         cluster.run(20);
-        assert_eq!(lost(&cluster).len(), 2);
+        assert_eq!(cluster.lost_addresses().len(), 2);
         cluster.check_converged();
     }
 }
 
 #[test]
-fn two_peers_that_both_take_a_dead_one_over_end_with_one_owner() {
+fn concurrent_takeovers_of_a_dead_peer_converge_to_one_owner() {
     for seed in 0..10 {
         let mut cluster = Cluster::meshed(seed, "10.32.0.0/26", 3, &Init::Seed((0..3).map(name).collect()));
         for n in 0..3 {
@@ -386,7 +382,7 @@ fn two_peers_that_both_take_a_dead_one_over_end_with_one_owner() {
         cluster.cut(&BTreeSet::from([0]));
         for n in 0..2 {
             let now = cluster.now;
-            assert_eq!(cluster.with(n, |a| a.take_over(name(2), now)), 32);
+            assert_eq!(cluster.with(n, |allocator| allocator.take_over(name(2), now)), 32);
             for c in 0..20 {
                 let id = cluster.allocate(n, &format!("c{n}.{c}"), None);
                 assert!(cluster.answers[&id].is_ok());

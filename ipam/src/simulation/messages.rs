@@ -1,4 +1,4 @@
-//! One allocator with messages made by hand: cases that the cluster rarely meets.
+//! Tests of one allocator with scripted messages, for cases that the simulated cluster rarely produces.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use crate::ring::{MAX_ENTRIES, Ring, RingId, RingKind, SavedRing, Takeover};
 use crate::{Addr, Allocator, Answer, ContainerId, Digest, Event, Init, RequestId, Subnet};
 
 /// An address that peer 1 owns.
-const FAR: &str = "10.0.0.200";
+const REMOTE_ADDR: &str = "10.0.0.200";
 
-/// A time all tests start from.
+/// Returns the fixed instant at which all tests start.
 #[expect(clippy::disallowed_methods, reason = "all times are counted from one")]
 fn start() -> Instant {
     use std::sync::OnceLock;
@@ -35,7 +35,7 @@ fn pool() -> Subnet {
     "10.0.0.0/24".parse().unwrap()
 }
 
-/// Peer 0 of a ring that peers 0 and 1 founded; 1 and 2 are within reach.
+/// Returns the allocator of peer 0, in a ring that peers 0 and 1 founded. Peers 1 and 2 are reachable.
 fn allocator() -> Allocator {
     let config = config(0, pool(), Init::Seed(vec![name(0), name(1)]), 1);
     let mut allocator = Allocator::new(config, None, [0; 32], start()).unwrap();
@@ -50,19 +50,13 @@ fn drain(allocator: &mut Allocator) -> Vec<Event> {
 }
 
 fn sent(events: &[Event]) -> Vec<(PeerName, Message)> {
-    events
-        .iter()
-        .filter_map(|event| match event {
-            Event::Send { to, bytes } => Some((*to, Message::parse(bytes, pool()).unwrap())),
-            Event::Persist(_)
-            | Event::Answer { .. }
-            | Event::Announce { .. }
-            | Event::Joined(_)
-            | Event::Forget(_)
-            | Event::Synced { .. }
-            | Event::Conflict { .. } => None,
-        })
-        .collect()
+    let mut messages = Vec::new();
+    for event in events {
+        if let Event::Send { to, bytes } = event {
+            messages.push((*to, Message::parse(bytes, pool()).unwrap()));
+        }
+    }
+    messages
 }
 
 fn deliver(allocator: &mut Allocator, from: usize, message: &Message) -> Vec<Event> {
@@ -80,36 +74,31 @@ fn deliver_ring(allocator: &mut Allocator, from: usize, ring: &Ring) -> Vec<Even
     deliver(allocator, from, &Message::Ring { nonce: 0, ring })
 }
 
+fn claimants(allocator: &Allocator, addr: Addr) -> Vec<PeerName> {
+    allocator.replica.ring.as_ref().unwrap().claimants(addr).collect()
+}
+
+/// Returns the neighbours whose barriers the events open.
 fn opened(events: &[Event]) -> Vec<PeerName> {
-    events
-        .iter()
-        .filter_map(|event| match event {
-            Event::Synced { peer } => Some(*peer),
-            Event::Persist(_)
-            | Event::Answer { .. }
-            | Event::Announce { .. }
-            | Event::Joined(_)
-            | Event::Forget(_)
-            | Event::Send { .. }
-            | Event::Conflict { .. } => None,
-        })
-        .collect()
+    let mut neighbours = Vec::new();
+    for event in events {
+        if let Event::Synced { peer } = event {
+            neighbours.push(*peer);
+        }
+    }
+    neighbours
 }
 
 fn outcome(events: &[Event]) -> Option<Result<Answer, RequestError>> {
-    events.iter().find_map(|event| match event {
-        Event::Answer { result, .. } => Some(result.clone()),
-        Event::Persist(_)
-        | Event::Synced { .. }
-        | Event::Announce { .. }
-        | Event::Joined(_)
-        | Event::Forget(_)
-        | Event::Send { .. }
-        | Event::Conflict { .. } => None,
-    })
+    for event in events {
+        if let Event::Answer { result, .. } = event {
+            return Some(result.clone());
+        }
+    }
+    None
 }
 
-/// Lets a container hold an address.
+/// Makes a container hold an address, by claiming it.
 fn hold(allocator: &mut Allocator, container: &str, addr: Addr) {
     let prefix = pool().prefix();
     let container = ContainerId::new(container).unwrap();
@@ -117,46 +106,43 @@ fn hold(allocator: &mut Allocator, container: &str, addr: Addr) {
     drain(allocator);
 }
 
-/// The nonce of the last question to a peer.
-fn asked(events: &[Event], peer: usize) -> Option<u32> {
-    let sent = sent(events);
-    sent.iter()
-        .rev()
-        .filter(|(to, _)| *to == name(peer))
-        .filter_map(|(_, message)| {
-            let Message::Sync { nonce, .. } = message else {
-                return None;
-            };
-            Some(*nonce)
-        })
-        .next()
+/// Returns the nonce of the last ring request sent to a peer.
+fn last_sync_nonce(events: &[Event], peer: usize) -> Option<u32> {
+    for (to, message) in sent(events).into_iter().rev() {
+        if let Message::Sync { nonce, .. } = message {
+            if to == name(peer) {
+                return Some(nonce);
+            }
+        }
+    }
+    None
 }
 
-/// Peer 0 holds an address that peer 2 took over with all of peer 0's space, as `ring` says.
-fn robbed() -> (Allocator, Ring) {
+/// Returns peer 0's allocator, which holds one address, and a ring in which peer 2 has taken over all of peer 0's
+/// ranges.
+fn taken_over() -> (Allocator, Ring) {
     let mut allocator = allocator();
     hold(&mut allocator, "c", addr("10.0.0.1"));
     let mut ring = allocator.replica.ring.clone().unwrap();
-    ring.take_over(name(0), name(2), Takeover::Stranger);
+    ring.take_over(name(0), name(2), Takeover::Operator);
     (allocator, ring)
 }
 
 #[test]
-fn a_peer_that_knows_less_is_sent_the_rest() {
+fn a_peer_with_an_older_ring_or_none_is_sent_ours() {
     let mut allocator = allocator();
     let older = allocator.replica.ring.clone();
     let mut newer = older.clone().unwrap();
     newer.take_over(name(1), name(2), Takeover::Owner);
-    let ring = |ring| Message::Ring { nonce: 0, ring };
-    let events = deliver(&mut allocator, 2, &ring(Some(newer.clone())));
+    let events = deliver_ring(&mut allocator, 2, &newer);
     assert_eq!(sent(&events), []);
     assert!(matches!(events[0], Event::Persist(_)));
-    let events = deliver(&mut allocator, 1, &ring(older));
+    let events = deliver(&mut allocator, 1, &Message::Ring { nonce: 0, ring: older });
     let [(to, Message::Ring { ring: Some(back), .. })] = &sent(&events)[..] else {
         panic!("{events:?}");
     };
     assert_eq!((*to, back.digest()), (name(1), newer.digest()));
-    let events = deliver(&mut allocator, 1, &ring(None));
+    let events = deliver(&mut allocator, 1, &Message::Ring { nonce: 0, ring: None });
     assert_eq!(sent(&events).len(), 1);
 }
 
@@ -175,11 +161,10 @@ fn a_message_about_another_ring_is_answered_with_ours_and_does_nothing() {
 }
 
 #[test]
-fn a_denial_counts_only_from_the_owner() {
-    let (mut allocator, ring) = robbed();
+fn a_claim_denial_is_accepted_only_from_the_owner() {
+    let (mut allocator, ring) = taken_over();
     let id = ring.id();
-    let ring = Some(ring);
-    deliver(&mut allocator, 2, &Message::Ring { nonce: 0, ring });
+    deliver_ring(&mut allocator, 2, &ring);
     assert_eq!(allocator.status().unsettled.len(), 1);
     let addrs = vec!["10.0.0.1".parse().unwrap()];
     let taken = Message::Taken { ring: id, addrs, why: Denial::InUse };
@@ -199,34 +184,33 @@ fn no_new_address_is_given_while_one_is_unsettled() {
     drain(&mut allocator);
     let mut ring = allocator.replica.ring.clone().unwrap();
     ring.grant(Span::one(mine), name(0), name(2)).unwrap();
-    let (id, digest) = (ring.id(), ring.digest());
-    let ring = Some(ring);
-    deliver(&mut allocator, 2, &Message::Ring { nonce: 0, ring });
+    let id = ring.id();
+    let digest = ring.digest();
+    deliver_ring(&mut allocator, 2, &ring);
     allocator.allocate(RequestId(3), ContainerId::new("d").unwrap(), None, start());
     assert_eq!(drain(&mut allocator), []);
     assert_eq!(allocator.digest(), digest);
     let taken = Message::Taken { ring: id, addrs: vec![mine], why: Denial::InUse };
     let events = deliver(&mut allocator, 2, &taken);
-    let answered = |event: &Event| matches!(event, Event::Answer { result: Ok(_), .. });
-    assert!(events.iter().any(answered), "{events:?}");
+    assert!(events.iter().any(|event| matches!(event, Event::Answer { result: Ok(_), .. })), "{events:?}");
 }
 
 #[test]
-fn a_claim_is_answered_for_each_address_on_its_own() {
+fn each_address_of_a_claim_is_granted_or_denied_separately() {
     let mut allocator = allocator();
     let mine: Addr = "10.0.0.1".parse().unwrap();
     allocator.claim(RequestId(2), ContainerId::new("c").unwrap(), mine, 24, start());
     drain(&mut allocator);
     let ring = allocator.replica.ring.as_ref().unwrap().id();
     let free: Addr = "10.0.0.2".parse().unwrap();
-    let addrs = vec![mine, free, addr(FAR)];
+    let addrs = vec![mine, free, addr(REMOTE_ADDR)];
     let events = deliver(&mut allocator, 2, &Message::Claim { ring, addrs });
-    let [(_, Message::Ring { ring: Some(now), .. }), (_, Message::Taken { addrs, why, .. })] = &sent(&events)[..]
+    let [(_, Message::Ring { ring: Some(updated), .. }), (_, Message::Taken { addrs, why, .. })] = &sent(&events)[..]
     else {
         panic!("{events:?}");
     };
-    assert_eq!(now.owner_of(free), Some(name(2)));
-    assert_eq!(now.owner_of(mine), Some(name(0)));
+    assert_eq!(updated.owner_of(free), Some(name(2)));
+    assert_eq!(updated.owner_of(mine), Some(name(0)));
     assert_eq!((&addrs[..], *why), (&[mine][..], Denial::InUse));
     assert!(matches!(events[0], Event::Persist(_)));
 }
@@ -246,7 +230,7 @@ fn malformed_messages_and_our_own_are_counted_and_change_nothing() {
 }
 
 #[test]
-fn rings_that_are_too_large_together_are_refused() {
+fn a_merge_that_exceeds_the_entry_limit_is_refused() {
     let mut allocator =
         Allocator::new(config(0, "10.0.0.0/8".parse().unwrap(), Init::Seed(vec![name(0)]), 1), None, [0; 32], start())
             .unwrap();
@@ -254,16 +238,14 @@ fn rings_that_are_too_large_together_are_refused() {
     let pool = allocator.replica.config.pool;
     let ours = allocator.replica.ring.clone().unwrap();
     let entry = ours.entries()[&pool.first()];
-    let many = |step: u32, odd: u32| {
-        let token = |n| if n == 0 { 0 } else { n * step + odd };
-        let tokens = (0..u32::try_from(MAX_ENTRIES).unwrap()).map(token);
-        let entries: Vec<_> =
-            tokens.map(|t| (Addr::from_bits(pool.first().to_bits() + u128::from(t)), entry)).collect();
-        let parts = SavedRing { entries, ..SavedRing::from_ring(&ours) };
-        Ring::from_parts(pool, parts).unwrap()
-    };
-    for (odd, accepted) in [(0, true), (1, false)] {
-        let ring = Some(many(2, odd));
+
+    // Two full rings with different tokens: one has the even offsets, the other the odd ones.
+    for (parity, accepted) in [(0, true), (1, false)] {
+        let mut entries = vec![(pool.first(), entry)];
+        for n in 1..u128::try_from(MAX_ENTRIES).unwrap() {
+            entries.push((Addr::from_bits(pool.first().to_bits() + 2 * n + parity), entry));
+        }
+        let ring = Some(Ring::from_parts(pool, SavedRing { entries, ..SavedRing::from_ring(&ours) }).unwrap());
         let bytes = Message::Ring { nonce: 0, ring }.emit(pool);
         let result = allocator.handle_message(name(1), &bytes, start());
         assert_eq!(result.is_ok(), accepted, "{result:?}");
@@ -271,7 +253,7 @@ fn rings_that_are_too_large_together_are_refused() {
 }
 
 #[test]
-fn an_awaited_peer_counts_as_settled_when_we_know_all_it_knew() {
+fn an_awaited_peer_is_settled_only_once_its_ring_is_merged() {
     // A standalone ring is replaced by that of peers 0 and 1, which peer 1 sends.
     let config = config(5, pool(), Init::Consensus(None), 0);
     let mut loser = Allocator::new(config, None, [0; 32], start()).unwrap();
@@ -279,27 +261,28 @@ fn an_awaited_peer_counts_as_settled_when_we_know_all_it_knew() {
     loser.set_reachable(BTreeSet::from([name(2)]), start());
     drain(&mut loser);
     loser.handle_connected(name(1), start());
-    let nonce = asked(&drain(&mut loser), 1).unwrap();
+    let nonce = last_sync_nonce(&drain(&mut loser), 1).unwrap();
     let ring = allocator().replica.ring.unwrap();
     let answer = Message::Ring { nonce, ring: Some(ring.clone()) };
     let events = deliver(&mut loser, 1, &answer);
-    let (id, digest) = (ring.id(), ring.digest());
+    let id = ring.id();
+    let digest = ring.digest();
     let adopted = Message::Adopted { ring: id, digest };
     assert!(sent(&events).contains(&(name(1), adopted.clone())));
     assert!(sent(&events).contains(&(name(2), adopted)));
-    let settled = |digest| Message::Settled { ring: id, digest };
+
     let late = after(5000);
-    assert_eq!(opened(&deliver_at(&mut loser, 1, &settled(digest), late)), []);
-    let mut more = ring;
-    more.claim(addr(FAR), name(2)).unwrap();
-    let events = deliver_at(&mut loser, 2, &settled(more.digest()), late);
+    assert_eq!(opened(&deliver_at(&mut loser, 1, &Message::Settled { ring: id, digest }, late)), []);
+    let mut with_claim = ring;
+    with_claim.claim(addr(REMOTE_ADDR), name(2)).unwrap();
+    let events = deliver_at(&mut loser, 2, &Message::Settled { ring: id, digest: with_claim.digest() }, late);
     assert_eq!(opened(&events), []);
-    assert_eq!(asked(&events, 2), Some(0), "it is asked for what we lack");
-    // Its claim is known by then, and undecided as long as its owner is within reach.
-    let events = deliver_at(&mut loser, 2, &Message::Ring { nonce: 0, ring: Some(more.clone()) }, late);
+    assert_eq!(last_sync_nonce(&events, 2), Some(0), "peer 2 is asked for its ring");
+    // Peer 2's claim is now known, and stays contested as long as the address's owner is reachable.
+    let events = deliver_at(&mut loser, 2, &Message::Ring { nonce: 0, ring: Some(with_claim.clone()) }, late);
     assert_eq!(opened(&events), []);
-    more.withdraw(addr(FAR), name(2));
-    let ring = Some(more);
+    with_claim.withdraw(addr(REMOTE_ADDR), name(2));
+    let ring = Some(with_claim);
     let events = deliver_at(&mut loser, 2, &Message::Ring { nonce: 0, ring }, late);
     assert_eq!(opened(&events), [name(1)]);
 }
@@ -340,7 +323,7 @@ fn of_two_claimants_the_smaller_name_is_granted_the_address() {
 }
 
 #[test]
-fn an_address_of_ours_that_a_peer_within_reach_claims_is_not_given_out() {
+fn an_owned_address_that_a_reachable_peer_claims_is_not_allocated() {
     let mut allocator = allocator();
     let mut ring = allocator.replica.ring.clone().unwrap();
     for host in 1..127 {
@@ -356,87 +339,83 @@ fn an_address_of_ours_that_a_peer_within_reach_claims_is_not_given_out() {
     allocator.claim(RequestId(3), wanted.clone(), seven, 24, start());
     let refused = Err(RequestError::InUse { addr: seven, peer: name(2) });
     assert_eq!(outcome(&drain(&mut allocator)), Some(refused));
-    // That of a peer out of reach no longer counts.
+    // The claim of an unreachable peer is ignored.
     allocator.set_reachable(BTreeSet::from([name(1)]), start());
     allocator.claim(RequestId(4), wanted, seven, 24, start());
     assert_eq!(outcome(&drain(&mut allocator)), Some(Ok(Answer::Claimed)));
 }
 
 #[test]
-fn a_claim_is_put_in_the_ring_and_through_to_the_neighbour_before_its_barrier_opens() {
-    let (mut allocator, ring) = robbed();
+fn a_new_claim_reaches_the_neighbour_before_its_barrier_opens() {
+    let (mut allocator, ring) = taken_over();
     allocator.set_reachable(BTreeSet::from([name(1)]), start());
-    let ring = Some(ring);
-    deliver(&mut allocator, 1, &Message::Ring { nonce: 0, ring });
+    deliver_ring(&mut allocator, 1, &ring);
     allocator.handle_connected(name(1), start());
-    let first = asked(&drain(&mut allocator), 1).unwrap();
+    let first = last_sync_nonce(&drain(&mut allocator), 1).unwrap();
     let events = deliver(&mut allocator, 1, &Message::Same { nonce: first });
-    assert_eq!(opened(&events), [], "the owner may be within reach");
+    assert_eq!(opened(&events), [], "the owner may be reachable");
     let mut now = after(3000);
     allocator.handle_timeout(now);
     let events = drain(&mut allocator);
     assert!(matches!(events[0], Event::Persist(_)));
     let mine = addr("10.0.0.1");
-    let claims = |allocator: &Allocator| {
-        let ring = allocator.replica.ring.as_ref().unwrap();
-        ring.claimants(mine).collect::<Vec<_>>()
-    };
-    assert_eq!(claims(&allocator), [name(0)]);
-    let second = asked(&events, 1).unwrap();
+    assert_eq!(claimants(&allocator, mine), [name(0)]);
+    let second = last_sync_nonce(&events, 1).unwrap();
     now += Duration::from_millis(100);
     let events = deliver_at(&mut allocator, 1, &Message::Same { nonce: first }, now);
     assert_eq!(opened(&events), []);
     now += Duration::from_millis(100);
     let events = deliver_at(&mut allocator, 1, &Message::Same { nonce: second }, now);
-    assert_eq!(opened(&events), [], "others may not have heard of the claim");
+    assert_eq!(opened(&events), [], "other peers may not have received the claim");
     now = after(6000);
     allocator.handle_timeout(now);
     assert_eq!(opened(&drain(&mut allocator)), [name(1)]);
     // The owner is back and keeps the address.
     allocator.set_reachable(BTreeSet::from([name(1), name(2)]), now);
-    let space_requests = sent(&drain(&mut allocator));
-    let [(to, Message::Claim { ring, addrs })] = &space_requests[..] else {
-        panic!("{space_requests:?}");
+    let messages = sent(&drain(&mut allocator));
+    let [(to, Message::Claim { ring, addrs })] = &messages[..] else {
+        panic!("{messages:?}");
     };
     assert_eq!((*to, &addrs[..]), (name(2), &[mine][..]));
     let taken = Message::Taken { ring: *ring, addrs: addrs.clone(), why: Denial::InUse };
     deliver_at(&mut allocator, 2, &taken, now);
-    assert_eq!(claims(&allocator), []);
+    assert_eq!(claimants(&allocator, mine), []);
     assert_eq!(allocator.status().conflicts.len(), 1);
 }
 
 #[test]
-fn of_two_claimants_within_reach_the_larger_name_loses_the_address() {
+fn of_two_reachable_claimants_the_larger_name_loses_the_address() {
     for (other, kept) in [(7, true), (2, false)] {
         let config = config(5, pool(), Init::Consensus(None), 0);
         let mut allocator = Allocator::new(config, None, [0; 32], start()).unwrap();
-        hold(&mut allocator, "c", addr(FAR));
+        hold(&mut allocator, "c", addr(REMOTE_ADDR));
         allocator.set_reachable(BTreeSet::from([name(other)]), start());
         let mut ring = self::allocator().replica.ring.unwrap();
-        ring.claim(addr(FAR), name(other)).unwrap();
+        ring.claim(addr(REMOTE_ADDR), name(other)).unwrap();
         deliver_ring(&mut allocator, other, &ring);
         allocator.handle_timeout(after(3000));
         allocator.handle_timeout(after(3001));
         let conflicts = allocator.status().conflicts;
-        let lost: Vec<_> = conflicts.iter().map(|c| (c.addr, c.holder)).collect();
-        let expected = [(addr(FAR), name(other))];
+        let lost: Vec<_> = conflicts.iter().map(|conflict| (conflict.addr, conflict.holder)).collect();
+        let expected = [(addr(REMOTE_ADDR), name(other))];
         assert_eq!(lost, if kept { &[][..] } else { &expected });
         let ring = allocator.replica.ring.unwrap();
-        assert_eq!(ring.is_claimed_by(addr(FAR), name(5)), kept);
+        assert_eq!(ring.is_claimed_by(addr(REMOTE_ADDR), name(5)), kept);
     }
 }
 
 #[test]
-fn a_claim_of_somebody_not_yet_known_to_be_within_reach_keeps_a_new_barrier_shut() {
+fn a_claim_of_an_unknown_peer_keeps_a_new_barrier_closed_for_the_grace_period() {
     let mut allocator = allocator();
     let mut ring = allocator.replica.ring.clone().unwrap();
     ring.claim(addr("10.0.0.7"), name(9)).unwrap();
     deliver_ring(&mut allocator, 1, &ring);
     allocator.handle_connected(name(1), start());
-    let nonce = asked(&drain(&mut allocator), 1).unwrap();
+    let nonce = last_sync_nonce(&drain(&mut allocator), 1).unwrap();
     let events = deliver(&mut allocator, 1, &Message::Same { nonce });
     assert_eq!(opened(&events), []);
-    let (mut events, mut at) = (Vec::new(), start());
+    let mut events = Vec::new();
+    let mut at = start();
     while opened(&events).is_empty() && at < after(5000) {
         (at, _) = allocator.poll_timeout().unwrap();
         allocator.handle_timeout(at);
@@ -446,10 +425,10 @@ fn a_claim_of_somebody_not_yet_known_to_be_within_reach_keeps_a_new_barrier_shut
 }
 
 #[test]
-fn an_answer_left_over_from_an_earlier_connection_opens_nothing() {
+fn a_reply_from_an_earlier_connection_opens_no_barrier() {
     let mut allocator = allocator();
     allocator.handle_connected(name(1), start());
-    let nonce = asked(&drain(&mut allocator), 1).unwrap();
+    let nonce = last_sync_nonce(&drain(&mut allocator), 1).unwrap();
     let bytes = Message::Same { nonce }.emit(pool());
     allocator.handle_message(name(1), &bytes, start()).unwrap();
     allocator.handle_disconnected(name(1), start());
@@ -458,15 +437,15 @@ fn an_answer_left_over_from_an_earlier_connection_opens_nothing() {
 }
 
 #[test]
-fn the_digest_of_no_ring_is_never_that_of_one() {
+fn a_rings_digest_differs_from_the_none_digest() {
     assert_ne!(allocator().digest(), Digest::NONE);
 }
 
 #[test]
-fn a_peer_that_leaves_holds_nothing_any_more_and_says_so_to_those_that_wait() {
+fn handing_over_drops_all_holdings_and_fails_pending_requests() {
     let mut allocator = allocator();
     hold(&mut allocator, "c", addr("10.0.0.1"));
-    allocator.claim(RequestId(2), ContainerId::new("d").unwrap(), addr(FAR), 24, start());
+    allocator.claim(RequestId(2), ContainerId::new("d").unwrap(), addr(REMOTE_ADDR), 24, start());
     drain(&mut allocator);
     assert_eq!(allocator.hand_over(&[].into(), start()), Some(name(1)));
     let events = drain(&mut allocator);

@@ -1,4 +1,4 @@
-//! Takeovers of dead peers, and of peers that only seem dead, with clocks of different rates.
+//! Tests of takeovers of dead peers, and of peers that only seem dead, with clocks of different rates.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use rand_core::Rng;
 
 use super::cluster::{Cluster, Faults, config, name, pool_of};
-use super::faults::use_somehow;
+use super::faults::random_operation;
 use crate::{Addr, Init, RequestId, Saved, Times};
 
 pub(super) const POOL: &str = "10.32.0.0/26";
-/// Like the defaults, but in seconds.
+/// Lease times that are scaled down from hours to seconds.
 pub(super) const TIMES: Times = Times {
     ack: Duration::from_millis(500),
     lease: Duration::from_secs(12),
@@ -20,7 +20,7 @@ pub(super) const TIMES: Times = Times {
 };
 const FAULTS: Faults = Faults { loss: 50, repeat: 50, crash: 1, delay: 200 };
 
-/// Peers of which the first `founders` are linked and make a ring.
+/// Returns a cluster whose first `founders` peers are linked and have created a ring.
 fn cluster_of(seed: u64, peers: usize, founders: usize) -> Cluster {
     let pool = pool_of(seed, 6).parse().unwrap();
     let seeds = Init::Seed((0..founders).map(name).collect());
@@ -34,7 +34,7 @@ fn cluster_of(seed: u64, peers: usize, founders: usize) -> Cluster {
     cluster
 }
 
-/// Rates of the clocks between 0.6 and 1.6, the fastest less than twice as fast as the slowest.
+/// Gives the peers' clocks random rates between 0.6 and 1.6, the fastest less than twice as fast as the slowest.
 fn unequal_clocks(cluster: &mut Cluster) {
     let slowest = 600 + cluster.rng.next_u32() % 201;
     for n in 0..cluster.peers.len() {
@@ -42,26 +42,27 @@ fn unequal_clocks(cluster: &mut Cluster) {
     }
 }
 
+/// Returns the number of addresses that peer `of` owns according to the ring of peer `at`.
 fn share(cluster: &mut Cluster, at: usize, of: usize) -> u128 {
     let owners = cluster.allocator(at).status().owners;
     owners.iter().find(|owner| owner.peer == name(of)).map_or(0, |owner| owner.addresses)
 }
 
 #[test]
-fn a_dead_peers_space_comes_back_in_time() {
+fn a_dead_peers_space_is_reclaimed_after_the_takeover_delay() {
     for seed in 0..10 {
         let mut cluster = cluster_of(seed, 3, 3);
         unequal_clocks(&mut cluster);
         cluster.run(2);
         cluster.stop(1);
-        // 24 s by a clock of rate 0.6, and two attempts.
+        // The takeover takes up to 24 s by a clock of rate 0.6, plus two attempts.
         cluster.run(10);
         assert_eq!(share(&mut cluster, 0, 1), 16);
         cluster.run(40);
         for n in [0, 2] {
             assert_eq!(share(&mut cluster, n, 1), 0, "seed {seed}");
             let status = cluster.allocator(n).status();
-            assert_eq!(status.owners.iter().map(|o| o.addresses).sum::<u128>(), 64);
+            assert_eq!(status.owners.iter().map(|owner| owner.addresses).sum::<u128>(), 64);
         }
         let ids: Vec<_> = (0..62).map(|n| cluster.allocate(n % 2 * 2, &format!("c{n}"), None)).collect();
         for id in ids {
@@ -71,7 +72,7 @@ fn a_dead_peers_space_comes_back_in_time() {
 }
 
 #[test]
-fn a_peer_cut_off_keeps_what_it_has_and_gives_out_nothing_new_after_its_lease() {
+fn a_partitioned_peer_keeps_its_addresses_but_stops_allocating_when_its_lease_expires() {
     let mut cluster = cluster_of(1, 3, 3);
     let held = cluster.allocate(0, "held", None);
     let held = cluster.address(held);
@@ -83,22 +84,22 @@ fn a_peer_cut_off_keeps_what_it_has_and_gives_out_nothing_new_after_its_lease() 
     let late = cluster.allocate(0, "late", None);
     cluster.run(60);
     assert!(!cluster.answers.contains_key(&late));
-    let words = cluster.allocator(0).status().pending[0].waits_for.to_string();
-    assert!(words.contains("02:00:00:00:00:02"), "{words}");
+    let reason = cluster.allocator(0).status().pending[0].waits_for.to_string();
+    assert!(reason.contains("02:00:00:00:00:02"), "{reason}");
     let again = cluster.allocate(0, "held", None);
-    assert_eq!(cluster.address(again), held, "its own it always gets");
+    assert_eq!(cluster.address(again), held, "a container always gets the address that it holds");
     assert!(share(&mut cluster, 1, 0) == 0, "taken over");
     cluster.link_all(&[0, 1, 2]);
     cluster.address(late);
     cluster.run(10);
     cluster.check_converged();
-    assert_eq!(cluster.conflicts, [], "what it used was in quarantine");
+    assert_eq!(cluster.conflicts, [], "the peer's addresses were in quarantine");
     let again = cluster.allocate(0, "held", None);
     assert_eq!(cluster.address(again), held);
 }
 
 #[test]
-fn what_was_in_quarantine_is_given_out_in_the_end() {
+fn quarantined_addresses_are_allocated_only_after_the_quarantine_expires() {
     let mut cluster = cluster_of(1, 3, 3);
     let ids: Vec<RequestId> = (0..10).map(|n| cluster.allocate(1, &format!("d{n}"), None)).collect();
     let held: BTreeSet<Addr> = ids.into_iter().map(|id| cluster.address(id)).collect();
@@ -108,16 +109,15 @@ fn what_was_in_quarantine_is_given_out_in_the_end() {
     cluster.run(40);
     let ids: Vec<RequestId> = (0..53).map(|n| cluster.allocate(0, &format!("c{n}"), None)).collect();
     cluster.run(35);
-    let given = |cluster: &Cluster| -> BTreeSet<Addr> { cluster.running.values().copied().collect() };
-    assert_eq!(given(&cluster).len(), 52);
-    assert!(given(&cluster).is_disjoint(&held));
+    assert_eq!(addresses_in_use(&cluster).len(), 52);
+    assert!(addresses_in_use(&cluster).is_disjoint(&held));
     cluster.run(60);
     assert!(cluster.answers.contains_key(&ids[52]));
-    assert!(!given(&cluster).is_disjoint(&held));
+    assert!(!addresses_in_use(&cluster).is_disjoint(&held));
 }
 
 #[test]
-fn peers_that_stay_become_electors_and_dead_ones_are_electors_no_more() {
+fn long_lived_peers_become_electors_and_dead_electors_are_removed() {
     let mut cluster = cluster_of(1, 5, 1);
     assert_eq!(cluster.allocator(0).status().electors.len(), 1);
     cluster.link_all(&[0, 1, 2, 3, 4]);
@@ -135,13 +135,13 @@ fn peers_that_stay_become_electors_and_dead_ones_are_electors_no_more() {
 }
 
 #[test]
-fn with_two_electors_nothing_is_taken_over_but_by_the_operator() {
+fn with_two_electors_only_the_operator_can_take_over_a_dead_peer() {
     let mut cluster = cluster_of(1, 2, 2);
     cluster.stop(1);
     cluster.run(60);
-    let survivor = cluster.allocator(0).status();
-    assert!(survivor.leased, "either is a blocking set");
-    assert!(!survivor.takeovers[0].quorum);
+    let status = cluster.allocator(0).status();
+    assert!(status.leased, "either of two electors is a blocking set");
+    assert!(!status.takeovers[0].quorum);
     cluster.stop(0);
     cluster.peers[0].back_at = cluster.now;
     cluster.run(60);
@@ -152,14 +152,32 @@ fn with_two_electors_nothing_is_taken_over_but_by_the_operator() {
     }
     let more = cluster.allocate(0, "more", None);
     cluster.run(60);
-    let words = waits_for(&mut cluster, 0);
-    assert!(words.contains("unreachable: 02:00:00:00:00:02"), "{words}");
+    let reason = waits_for(&mut cluster, 0);
+    assert!(reason.contains("unreachable: 02:00:00:00:00:02"), "{reason}");
     assert_eq!(share(&mut cluster, 0, 1), 32);
     let now = cluster.now;
-    assert_eq!(cluster.with(0, |a| a.take_over(name(1), now)), 32);
+    assert_eq!(cluster.with(0, |allocator| allocator.take_over(name(1), now)), 32);
     let electors = cluster.allocator(0).status().electors;
     assert_eq!(electors.len(), 1);
     assert!(cluster.answers[&more].is_ok());
+}
+
+fn addresses_in_use(cluster: &Cluster) -> BTreeSet<Addr> {
+    cluster.running.values().copied().collect()
+}
+
+fn has_voted(cluster: &mut Cluster, n: usize) -> bool {
+    cluster.allocator(n).takeover.accepted().is_some()
+}
+
+/// Runs the cluster with a random operation every half second.
+fn run_busy(cluster: &mut Cluster, containers: &mut u64, seconds: u64) {
+    for _ in 0..seconds * 2 {
+        random_operation(cluster, containers);
+        for _ in 0..10 {
+            cluster.step();
+        }
+    }
 }
 
 fn waits_for(cluster: &mut Cluster, n: usize) -> String {
@@ -167,36 +185,35 @@ fn waits_for(cluster: &mut Cluster, n: usize) -> String {
     pending[0].waits_for.to_string()
 }
 
-/// One of two electors dies while they vote for a third one. The other one must not go on, because it does not
-/// know the outcome.
+/// An elector dies while the two electors vote to add a third. The remaining elector must stop allocating, because it
+/// does not know the outcome.
 #[test]
-fn of_two_electors_one_that_dies_during_the_vote_is_waited_for() {
+fn the_lease_lapses_if_one_of_two_electors_dies_during_a_vote() {
     for (seed, comes_back) in [(1, true), (2, false)] {
         let mut cluster = cluster_of(seed, 3, 2);
         cluster.link_all(&[0, 1, 2]);
         let id = cluster.allocate(2, "c", None);
         cluster.address(id);
-        // The proposer votes, and the other elector does not hear of it.
-        let voted = |cluster: &mut Cluster, n| cluster.allocator(n).takeover.accepted().is_some();
+        // Run until the proposer has voted but the other elector has not received the proposal.
         for _ in 0..20 * 60 {
-            if !voted(&mut cluster, 0) {
+            if !has_voted(&mut cluster, 0) {
                 cluster.step();
             }
         }
-        assert!(voted(&mut cluster, 0) && !voted(&mut cluster, 1));
+        assert!(has_voted(&mut cluster, 0) && !has_voted(&mut cluster, 1));
         cluster.stop(1);
         cluster.run(15);
         let id = cluster.allocate(0, "unleased", None);
         cluster.run(30);
-        let words = waits_for(&mut cluster, 0);
-        assert!(words.starts_with("waiting for 1 more of the electors"), "{words}");
-        assert!(words.contains("unreachable: 02:00:00:00:00:02"), "{words}");
+        let reason = waits_for(&mut cluster, 0);
+        assert!(reason.starts_with("waiting for 1 more of the electors"), "{reason}");
+        assert!(reason.contains("unreachable: 02:00:00:00:00:02"), "{reason}");
         assert!(!cluster.answers.contains_key(&id));
         if comes_back {
             cluster.start_all();
         } else {
             let now = cluster.now;
-            cluster.with(0, |a| a.take_over(name(1), now));
+            cluster.with(0, |allocator| allocator.take_over(name(1), now));
         }
         cluster.run(10);
         assert!(cluster.answers[&id].is_ok());
@@ -208,7 +225,7 @@ fn of_two_electors_one_that_dies_during_the_vote_is_waited_for() {
 }
 
 #[test]
-fn an_operator_frees_the_last_elector_from_the_dead() {
+fn removing_dead_electors_lets_the_last_elector_allocate_again() {
     let mut cluster = cluster_of(1, 3, 3);
     cluster.stop(1);
     cluster.stop(2);
@@ -218,62 +235,56 @@ fn an_operator_frees_the_last_elector_from_the_dead() {
     assert!(!cluster.answers.contains_key(&id));
     for dead in [1, 2] {
         let now = cluster.now;
-        cluster.with(0, |a| a.take_over(name(dead), now));
+        cluster.with(0, |allocator| allocator.take_over(name(dead), now));
     }
     assert!(cluster.answers[&id].is_ok());
 }
 
-/// One on one side, two on the other, and joins on the side of the one; long enough for a takeover.
+/// Runs a scenario in which one elector is cut off from the other two for long enough to be taken over, while new peers
+/// join on its side.
 fn one_against_two(seed: u64) {
     let mut cluster = cluster_of(seed, 5, 3);
     unequal_clocks(&mut cluster);
     cluster.run(2);
     let mut containers = 0;
-    let busy = |cluster: &mut Cluster, containers: &mut u64, seconds: u64| {
-        for _ in 0..seconds * 2 {
-            use_somehow(cluster, containers);
-            for _ in 0..10 {
-                cluster.step();
-            }
-        }
-    };
-    busy(&mut cluster, &mut containers, 5);
+    run_busy(&mut cluster, &mut containers, 5);
     let old_disk = cluster.peers[0].disk.clone();
     cluster.cut(&BTreeSet::from([0, 3, 4]));
     cluster.link_all(&[0, 3, 4]);
-    busy(&mut cluster, &mut containers, 20);
-    // An elector is restarted during the count.
+    run_busy(&mut cluster, &mut containers, 20);
+    // An elector may restart while its silence timer runs.
     let restarted = cluster.rng.next_u64() % 2 == 0;
     if restarted {
         cluster.stop(1);
         cluster.start_all();
     }
-    busy(&mut cluster, &mut containers, 60);
-    // It has been taken over since, but has not voted.
+    run_busy(&mut cluster, &mut containers, 60);
+    // Peer 0 may be restored from its old disk: it has been taken over since, but has not voted.
     if cluster.rng.next_u64() % 2 == 0 {
         cluster.restore(0, old_disk);
-        busy(&mut cluster, &mut containers, 5);
+        run_busy(&mut cluster, &mut containers, 5);
     }
     cluster.link_all(&[0, 1, 2, 3, 4]);
-    busy(&mut cluster, &mut containers, 10);
+    run_busy(&mut cluster, &mut containers, 10);
     cluster.run(40);
     cluster.check_converged();
 }
 
 #[test]
-fn one_cut_off_with_newcomers_is_taken_over_and_comes_back() {
+fn an_elector_partitioned_with_new_peers_is_taken_over_and_rejoins() {
     for seed in 0..8 {
         one_against_two(seed);
     }
 }
 
-/// An elector that forgets a vote makes a takeover unsafe: see `docs/internals/ipam-protocol.md`.
+/// Returns whether peer `n` can be restored from an old disk without losing a vote. An elector that forgets a vote
+/// makes a takeover unsafe; see `docs/internals/ipam-protocol.md`.
 fn forgets_no_vote(old: Option<&Saved>, cluster: &Cluster, n: usize) -> bool {
     let now = cluster.peers[n].disk.as_ref();
     old.zip(now).is_some_and(|(old, now)| old.votes == now.votes)
 }
 
-/// Cuts, restarts, deaths and old disks at random, one after the other.
+/// Runs a random sequence of partitions, restarts, deaths and restores from old disks.
 fn at_random(seed: u64) {
     let mut cluster = cluster_of(seed, 5, 4);
     unequal_clocks(&mut cluster);
@@ -285,9 +296,8 @@ fn at_random(seed: u64) {
         let n = usize::try_from(cluster.rng.next_u64() % 5).unwrap();
         match cluster.rng.next_u64() % 8 {
             0 | 1 => {
-                let all = 0..5;
-                let side: Vec<usize> = all.filter(|_| cluster.rng.next_u64() % 2 == 0).collect();
-                cluster.cut(&side.into_iter().collect());
+                let side: BTreeSet<usize> = (0..5).filter(|_| cluster.rng.next_u64() % 2 == 0).collect();
+                cluster.cut(&side);
             }
             2 => cluster.cut(&BTreeSet::from([n])),
             3 => cluster.stop(n),
@@ -302,12 +312,7 @@ fn at_random(seed: u64) {
             }
         }
         let seconds = cluster.rng.next_u64() % 20;
-        for _ in 0..seconds * 2 {
-            use_somehow(&mut cluster, &mut containers);
-            for _ in 0..10 {
-                cluster.step();
-            }
-        }
+        run_busy(&mut cluster, &mut containers, seconds);
     }
     cluster.faults = Faults::default();
     cluster.start_all();
@@ -317,7 +322,7 @@ fn at_random(seed: u64) {
 }
 
 #[test]
-fn whatever_is_cut_off_restarted_or_put_back_no_address_has_two_owners() {
+fn no_address_has_two_owners_under_random_partitions_restarts_and_restores() {
     for seed in 0..8 {
         at_random(seed);
     }

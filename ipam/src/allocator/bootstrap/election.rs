@@ -1,7 +1,7 @@
 //! The consensus on the first ring ([`paxos`](crate::paxos)).
 //!
-//! Every peer is an acceptor, and one that needs a ring is a proposer too. The proposer makes the ring that was
-//! agreed on and sends it to all. A peer that receives a ring takes it and stops voting.
+//! Every peer is an acceptor, and one that needs a ring is a proposer too. The proposer creates the ring that was
+//! agreed on and sends it to all peers. A peer that receives a ring adopts it and stops voting.
 //!
 //! The founders are the peers that promised. After a quorum of promises the proposer waits a moment for the
 //! others, so that each peer that is up gets a part of the pool.
@@ -17,11 +17,11 @@ use crate::digest::Digest;
 use crate::message::Message;
 use crate::paxos::{Acceptor, Ballot, Proposer, accepted_before};
 
-/// The peers at the moment of a step.
+/// The peers that take part in one step of the election, and the size of a quorum.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Participants<'a> {
     pub(crate) us: PeerName,
-    /// The peers within reach, without us.
+    /// The reachable peers, excluding this one.
     pub(crate) reachable: &'a BTreeSet<PeerName>,
     pub(crate) quorum: usize,
 }
@@ -29,12 +29,12 @@ pub(crate) struct Participants<'a> {
 /// Messages to send, each to one peer.
 pub(crate) type Outbox = Vec<(PeerName, Message)>;
 
-/// Our part in the consensus.
+/// This peer's state in the consensus on the first ring.
 #[derive(Debug, Clone)]
 pub(crate) struct Election {
     pub(crate) acceptor: Acceptor<Decree>,
     pub(crate) proposer: Proposer<Decree>,
-    /// The peers that told us they do not vote.
+    /// The peers that have replied that they do not vote.
     pub(crate) abstained: BTreeSet<PeerName>,
 }
 
@@ -54,38 +54,41 @@ impl Election {
     ) -> Option<Decree> {
         if self.proposer.is_due(now) {
             if let Some(ballot) = self.proposer.prepare(participants.us, &mut self.acceptor, rng, now) {
-                let prepare = |peer: &PeerName| (*peer, Message::Prepare { ballot });
-                out.extend(participants.reachable.iter().map(prepare));
+                for peer in participants.reachable {
+                    out.push((*peer, Message::Prepare { ballot }));
+                }
             }
         }
         self.propose(participants, rng, out, now)
     }
 
-    /// A proposer asks for our promise; returns the reply.
+    /// Handles a proposer's request for our promise. Returns the reply.
     pub(crate) fn handle_prepare(&mut self, ballot: Ballot) -> Message {
-        self.proposer.note(ballot);
+        self.proposer.observe_ballot(ballot);
         match self.acceptor.promise(ballot) {
             Ok(accepted) => Message::Promise { ballot, accepted },
             Err(promised) => Message::Outbid { ballot, promised },
         }
     }
 
-    /// A proposer asks us to accept its decree; returns the reply.
+    /// Handles a proposer's request to accept its decree. Returns the reply.
     pub(crate) fn handle_accept(&mut self, ballot: Ballot, decree: &Decree) -> Message {
-        self.proposer.note(ballot);
+        self.proposer.observe_ballot(ballot);
         match self.acceptor.accept(ballot, decree) {
             Ok(()) => Message::Accepted { ballot },
             Err(promised) => Message::Outbid { ballot, promised },
         }
     }
 
-    /// A peer accepted our decree; returns the decree if that chooses it.
+    /// Records that a peer accepted our decree. Returns the decree if a quorum has now accepted it.
     pub(crate) fn handle_accepted(&mut self, from: PeerName, ballot: Ballot, quorum: usize) -> Option<Decree> {
-        let counts = self.proposer.handle_accepted(from, ballot);
-        self.proposer.chosen(|accepted| accepted.len() >= quorum).filter(|_| counts).cloned()
+        if !self.proposer.handle_accepted(from, ballot) {
+            return None;
+        }
+        self.proposer.chosen(|accepted| accepted.len() >= quorum).cloned()
     }
 
-    /// Proposes a decree once there are enough promises; returns it if our own vote chooses it.
+    /// Proposes a decree once there are enough promises. Returns the decree if our own vote is a quorum.
     fn propose(
         &mut self,
         participants: Participants<'_>,
@@ -99,24 +102,24 @@ impl Election {
             |promises| participants.reachable.difference(abstained).all(|peer| promises.contains_key(peer)),
             now,
         )?;
-        let decree = accepted_before(promises).cloned().unwrap_or_else(|| {
-            let bits = Digest(random_bits(rng));
-            let founders = promises.keys().copied().collect();
-            Decree { bits, founders }
-        });
-        let ours = self.acceptor.accept(ballot, &decree).is_ok();
-        let accepted = ours.then_some(participants.us).into_iter().collect();
+        let decree = match accepted_before(promises) {
+            Some(decree) => decree.clone(),
+            None => Decree { bits: Digest(random_bits(rng)), founders: promises.keys().copied().collect() },
+        };
+
+        let mut accepted = BTreeSet::new();
+        if self.acceptor.accept(ballot, &decree).is_ok() {
+            accepted.insert(participants.us);
+        }
         self.proposer.propose(decree.clone(), accepted);
         for peer in participants.reachable {
-            let decree = decree.clone();
-            out.push((*peer, Message::Accept { ballot, decree }));
+            out.push((*peer, Message::Accept { ballot, decree: decree.clone() }));
         }
-        let chosen = |accepted: &BTreeSet<PeerName>| accepted.len() >= participants.quorum;
-        self.proposer.chosen(chosen).cloned()
+        self.proposer.chosen(|accepted| accepted.len() >= participants.quorum).cloned()
     }
 }
 
-/// The bits of a new ring's id.
+/// Returns the random bits for a new ring's id.
 pub(super) fn random_bits(rng: &mut impl Rng) -> u128 {
     u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64())
 }
@@ -141,8 +144,8 @@ mod tests {
         Instant::now()
     }
 
-    /// Proposers and acceptors on a network that loses, repeats and reorders messages. Peers crash and keep
-    /// what was on the disk. They go on after a decree was chosen, and must all choose the same one.
+    /// Proposers and acceptors on a network that loses, repeats and reorders messages. Peers crash and keep only their
+    /// saved state. They go on after a decree was chosen, and must all choose the same one.
     struct Cluster {
         rng: ChaCha20Rng,
         now: Instant,
@@ -180,7 +183,7 @@ mod tests {
 
         fn advance(&mut self, n: usize) {
             let us = peer(u8::try_from(n).unwrap());
-            let reachable = (0..PEERS).map(peer).filter(|p| *p != us).collect();
+            let reachable = (0..PEERS).map(peer).filter(|name| *name != us).collect();
             let participants = Participants { us, reachable: &reachable, quorum: 3 };
             let mut out = Outbox::new();
             let chosen = self.peers[n].step(participants, &mut self.rng, &mut out, self.now);
@@ -190,16 +193,17 @@ mod tests {
         }
 
         fn deliver(&mut self) {
-            let Ok(len) = u64::try_from(self.wire.len()) else {
-                return;
-            };
+            let len = u64::try_from(self.wire.len()).unwrap();
             if len == 0 {
                 return;
             }
             let at = usize::try_from(self.draw(len)).unwrap();
             let (from, to, message) = match self.draw(10) {
-                0 => return drop(self.wire.swap_remove(at)),
-                1 => self.wire[at].clone(),
+                0 => {
+                    self.wire.swap_remove(at); // lost
+                    return;
+                }
+                1 => self.wire[at].clone(), // repeated
                 _ => self.wire.swap_remove(at),
             };
             let n = usize::from(to.to_bytes()[5]);
@@ -248,21 +252,22 @@ mod tests {
             }
             if let Some((first, others)) = cluster.chosen.split_first() {
                 decided += usize::from(!others.is_empty());
-                assert!(others.iter().all(|d| d == first), "seed {seed}");
+                assert!(others.iter().all(|decree| decree == first), "seed {seed}");
             }
         }
         assert!(decided > 200, "only {decided} clusters chose twice or more");
     }
 
     #[test]
-    fn a_lower_ballot_is_refused_with_the_one_that_stands() {
+    fn a_lower_ballot_is_rejected_with_the_promised_ballot() {
         let mut election = Election::new(Acceptor::default());
-        let ballot = |round| Ballot { round, proposer: peer(1) };
-        election.handle_prepare(ballot(5));
-        let outbid = Message::Outbid { ballot: ballot(4), promised: ballot(5) };
-        assert_eq!(election.handle_prepare(ballot(4)), outbid);
+        let lower = Ballot { round: 4, proposer: peer(1) };
+        let higher = Ballot { round: 5, proposer: peer(1) };
+        election.handle_prepare(higher);
+        let outbid = Message::Outbid { ballot: lower, promised: higher };
+        assert_eq!(election.handle_prepare(lower), outbid);
         let decree = Decree { bits: Digest(1), founders: BTreeSet::from([peer(1)]) };
-        assert_eq!(election.handle_accept(ballot(4), &decree), outbid);
-        assert_eq!(election.handle_accept(ballot(5), &decree), Message::Accepted { ballot: ballot(5) });
+        assert_eq!(election.handle_accept(lower, &decree), outbid);
+        assert_eq!(election.handle_accept(higher, &decree), Message::Accepted { ballot: higher });
     }
 }

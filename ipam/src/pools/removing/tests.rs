@@ -1,4 +1,4 @@
-//! Pools of several peers within reach of each other, and ranges that come and go.
+//! Tests of pool removal among several fully connected peers.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -14,8 +14,8 @@ struct Net {
     now: Instant,
     requests: u64,
     answers: BTreeMap<RequestId, Result<Answer, RequestError>>,
-    /// A peer of a release that never removes ranges.
-    old: Option<usize>,
+    /// The index of a peer that acts like a release without pool removal.
+    old_release: Option<usize>,
 }
 
 fn name(n: usize) -> PeerName {
@@ -28,39 +28,42 @@ fn cidr(text: &str) -> Subnet {
 
 impl Net {
     #[expect(clippy::disallowed_methods, reason = "a test may look at the clock")]
-    fn of(count: usize) -> Self {
+    fn new(count: usize) -> Self {
         let now = Instant::now();
-        let pools = |n| PoolsConfig {
-            us: name(n),
-            pools: vec![cidr("10.32.0.0/12")],
-            default_subnets: Vec::new(),
-            init: Init::Consensus(None),
-            targets: count - 1,
-            shared: false,
-            // Days pass here, and renewing leases would be nearly all the work.
-            times: Times { ack: Duration::from_secs(120), ..Times::DEFAULT },
-            rules: Rules::KEPT,
-            uptime: Duration::ZERO,
-        };
-        let peers = (0..count).map(|n| Pools::new(pools(n), Vec::new(), [n as u8; 32], now));
-        let mut net =
-            Self { peers: peers.map(Result::unwrap).collect(), now, requests: 0, answers: BTreeMap::new(), old: None };
-        for (a, b) in (0..count).flat_map(|a| (0..count).map(move |b| (a, b))) {
-            if a != b {
-                net.peers[a].handle_connected(name(b), now);
+        let mut peers = Vec::new();
+        for n in 0..count {
+            let config = PoolsConfig {
+                us: name(n),
+                pools: vec![cidr("10.32.0.0/12")],
+                default_subnets: Vec::new(),
+                init: Init::Consensus(None),
+                targets: count - 1,
+                shared: false,
+                // Days pass here, and renewing leases would be nearly all the work.
+                times: Times { ack: Duration::from_secs(120), ..Times::DEFAULT },
+                rules: Rules::KEPT,
+                uptime: Duration::ZERO,
+            };
+            peers.push(Pools::new(config, Vec::new(), [n as u8; 32], now).unwrap());
+        }
+        for (n, peer) in peers.iter_mut().enumerate() {
+            for other in (0..count).filter(|other| *other != n) {
+                peer.handle_connected(name(other), now);
             }
         }
+
+        let mut net = Self { peers, now, requests: 0, answers: BTreeMap::new(), old_release: None };
         net.run(Duration::from_secs(5));
         net
     }
 
-    /// Lets time pass while all peers do their work.
+    /// Advances the clock, running all timers and delivering all events on the way.
     fn run(&mut self, time: Duration) {
         let end = self.now + time;
         loop {
             self.deliver();
-            let next = self.peers.iter().filter_map(|p| Some(p.poll_timeout()?.0));
-            let Some(next) = next.min().filter(|next| *next <= end) else {
+            let deadlines = self.peers.iter().filter_map(|peer| Some(peer.poll_timeout()?.0));
+            let Some(next) = deadlines.min().filter(|next| *next <= end) else {
                 break;
             };
             self.now = self.now.max(next);
@@ -78,10 +81,12 @@ impl Net {
                 Event::Send { to, bytes } => {
                     let to = others.into_iter().find(|n| name(*n) == to).unwrap();
                     let peer = &mut self.peers[to];
-                    let was_asked = crate::allocator::retire::is_about_retiring(&bytes);
-                    if self.old == Some(to) && was_asked {
-                        // It takes the message for a question about a ring that it does not have.
-                        peer.allocators.values_mut().for_each(|a| a.retiring.allowed = false);
+                    let is_about_removal = crate::allocator::pool_removal::is_about_removal(&bytes);
+                    if self.old_release == Some(to) && is_about_removal {
+                        // An old release treats the message as an ordinary ring request.
+                        for allocator in peer.allocators.values_mut() {
+                            allocator.removal.is_allowed = false;
+                        }
                     }
                     peer.handle_message(name(from), &bytes, self.now).unwrap();
                 }
@@ -90,7 +95,9 @@ impl Net {
                         self.peers[n].handle_digest(name(from), pool, digest, self.now);
                     }
                 }
-                Event::Answer { id, result } => drop(self.answers.insert(id, result)),
+                Event::Answer { id, result } => {
+                    self.answers.insert(id, result);
+                }
                 Event::Persist(_)
                 | Event::Joined(_)
                 | Event::Forget(_)
@@ -100,11 +107,12 @@ impl Net {
         }
     }
 
-    fn start(&mut self, n: usize, who: &str, pool: Subnet) -> Addr {
+    fn start_container(&mut self, n: usize, container: &str, pool: Subnet) -> Addr {
         self.requests += 1;
         self.peers[n].add(pool, self.now).unwrap();
-        let (id, who) = (RequestId(self.requests), ContainerId::new(who).unwrap());
-        self.peers[n].allocate(id, who, Some(pool), self.now);
+        let id = RequestId(self.requests);
+        let container = ContainerId::new(container).unwrap();
+        self.peers[n].allocate(id, container, Some(pool), self.now);
         self.run(Duration::from_secs(10));
         match self.answers.remove(&id) {
             Some(Ok(Answer::Address { addr, .. })) => addr,
@@ -121,46 +129,47 @@ impl Net {
         self.answers.remove(&id).unwrap()
     }
 
-    fn stop(&mut self, n: usize, who: &str) {
-        self.peers[n].free_all(&ContainerId::new(who).unwrap(), self.now);
+    fn stop_container(&mut self, n: usize, container: &str) {
+        self.peers[n].free_all(&ContainerId::new(container).unwrap(), self.now);
         self.deliver();
     }
 
-    /// How many peers have a pool.
-    fn with(&self, pool: Subnet) -> usize {
-        let has = |peer: &&Pools| peer.iter().any(|a| a.pool() == pool);
-        self.peers.iter().filter(has).count()
+    /// Returns the number of peers that have a pool.
+    fn peers_with(&self, pool: Subnet) -> usize {
+        self.peers.iter().filter(|peer| peer.iter().any(|allocator| allocator.pool() == pool)).count()
     }
 }
 
 #[test]
-fn a_range_goes_from_all_peers_a_day_after_it_was_used_last() {
-    let (mut net, range) = (Net::of(3), cidr("172.30.0.0/24"));
-    net.start(1, "web", range);
+fn a_pool_is_removed_from_all_peers_a_day_after_its_last_use() {
+    let mut net = Net::new(3);
+    let range = cidr("172.30.0.0/24");
+    net.start_container(1, "web", range);
     net.run(HOUR * 50);
-    assert_eq!(net.with(range), 3, "it is in use");
-    net.stop(1, "web");
+    assert_eq!(net.peers_with(range), 3, "a pool in use stays");
+    net.stop_container(1, "web");
     net.run(HOUR * 20);
-    assert_eq!(net.with(range), 3, "not so soon");
+    assert_eq!(net.peers_with(range), 3, "the pool has been unused for less than a day");
     net.run(HOUR * 10);
-    assert_eq!(net.with(range), 0);
-    assert_eq!(net.with(cidr("10.32.0.0/12")), 3, "what was asked for at the start stays");
-    net.start(2, "db", range);
-    assert_eq!(net.with(range), 3, "and it can be had again");
+    assert_eq!(net.peers_with(range), 0);
+    assert_eq!(net.peers_with(cidr("10.32.0.0/12")), 3, "a configured pool stays");
+    net.start_container(2, "db", range);
+    assert_eq!(net.peers_with(range), 3, "a removed pool can be added again");
 }
 
 #[test]
 fn a_range_that_nobody_needs_is_removed_at_once_on_request() {
-    let (mut net, pool) = (Net::of(3), cidr("172.30.0.0/24"));
-    let addr = net.start(1, "web", pool);
+    let mut net = Net::new(3);
+    let pool = cidr("172.30.0.0/24");
+    let addr = net.start_container(1, "web", pool);
     let by = ContainerId::new("web").unwrap();
     assert_eq!(net.remove(1, pool), Err(RemovePoolError::InUse { pool, addr, by }.into()));
     let peer = name(1);
-    assert_eq!(net.remove(0, pool), Err(RemovePoolError::Kept { pool, peer }.into()));
-    assert_eq!(net.with(pool), 3);
-    net.stop(1, "web");
+    assert_eq!(net.remove(0, pool), Err(RemovePoolError::NeededByPeer { pool, peer }.into()));
+    assert_eq!(net.peers_with(pool), 3);
+    net.stop_container(1, "web");
     assert_eq!(net.remove(0, pool), Ok(Answer::Removed));
-    assert_eq!(net.with(pool), 0);
+    assert_eq!(net.peers_with(pool), 0);
     assert_eq!(net.remove(0, pool), Err(RemovePoolError::Unknown { pool }.into()));
     let pool = cidr("10.32.0.0/12");
     assert_eq!(net.remove(0, pool), Err(RemovePoolError::Configured { pool }.into()));
@@ -168,9 +177,10 @@ fn a_range_that_nobody_needs_is_removed_at_once_on_request() {
 
 #[test]
 fn a_range_that_a_container_waits_for_is_not_removed() {
-    let (mut net, pool) = (Net::of(2), cidr("172.30.0.0/29"));
-    for who in ["a", "b", "c", "d", "e", "f"] {
-        net.start(0, who, pool);
+    let mut net = Net::new(2);
+    let pool = cidr("172.30.0.0/29");
+    for container in ["a", "b", "c", "d", "e", "f"] {
+        net.start_container(0, container, pool);
     }
     let late = ContainerId::new("late").unwrap();
     net.peers[1].allocate(RequestId(99), late, Some(pool), net.now);
@@ -178,22 +188,23 @@ fn a_range_that_a_container_waits_for_is_not_removed() {
 }
 
 #[test]
-fn a_range_stays_while_there_is_a_router_that_knows_nothing_of_this() {
-    let (mut net, range) = (Net::of(3), cidr("172.30.0.0/24"));
-    net.old = Some(2);
-    net.start(1, "web", range);
-    net.stop(1, "web");
+fn a_pool_stays_while_a_router_does_not_support_removal() {
+    let mut net = Net::new(3);
+    let range = cidr("172.30.0.0/24");
+    net.old_release = Some(2);
+    net.start_container(1, "web", range);
+    net.stop_container(1, "web");
     net.run(HOUR * 40);
-    assert_eq!(net.with(range), 3);
+    assert_eq!(net.peers_with(range), 3);
 }
 
 #[test]
-fn ranges_of_short_lived_networks_never_use_up_the_room() {
-    let mut net = Net::of(2);
+fn pools_of_short_lived_networks_never_reach_the_pool_limit() {
+    let mut net = Net::new(2);
     for n in 0..=140 {
         let range = Subnet::new(Addr::from(Ipv4Addr::new(172, 30, n, 0)), 24).unwrap();
-        net.start(0, "job", range);
-        net.stop(0, "job");
+        net.start_container(0, "job", range);
+        net.stop_container(0, "job");
         net.run(HOUR / 6);
     }
     assert!(net.peers[1].iter().count() < MAX_POOLS);

@@ -1,5 +1,5 @@
-//! The electors delay neither the first addresses of a new ring nor, though the ring changes all the time, a
-//! takeover.
+//! Tests that leases do not delay the first addresses of a new ring, and that a constantly changing ring does not delay
+//! a takeover.
 
 use std::time::Duration;
 
@@ -7,8 +7,8 @@ use super::cluster::{Cluster, config, name};
 use super::reclaim::TIMES;
 use crate::{Addr, Init, RequestError, RequestId, Times};
 
-/// How long the first addresses may take. Docker's plugin waits for five seconds in all.
-const FIRST: Duration = Duration::from_millis(1500);
+/// The time within which the first addresses must be allocated. Docker's plugin waits for five seconds in all.
+const FIRST_ADDRESS_TIMEOUT: Duration = Duration::from_millis(1500);
 
 fn pool() -> crate::Subnet {
     "10.32.0.0/24".parse().unwrap()
@@ -18,7 +18,7 @@ fn addr(host: u128) -> Addr {
     Addr::from_bits(pool().first().to_bits() + host)
 }
 
-/// Founders and, behind them, observers, all linked, on a network with delays.
+/// Returns a fully linked cluster with message delays: first the founders, then the observers.
 fn linked(seed: u64, founders: usize, observers: usize, times: Times) -> Cluster {
     let count = founders + observers;
     let configs = (0..count).map(|n| {
@@ -33,22 +33,21 @@ fn linked(seed: u64, founders: usize, observers: usize, times: Times) -> Cluster
     cluster
 }
 
-/// Runs until all requests are answered.
-fn until_answered(cluster: &mut Cluster, ids: &[RequestId], bound: Duration) -> Duration {
-    let began = cluster.now;
+/// Runs the cluster until all requests are answered, and panics if that takes longer than `bound`.
+fn until_answered(cluster: &mut Cluster, ids: &[RequestId], bound: Duration) {
+    let started = cluster.now;
     while ids.iter().any(|id| !cluster.answers.contains_key(id)) {
         cluster.step();
-        let took = cluster.now - began;
+        let took = cluster.now - started;
         if took > bound {
             let peers = (0..cluster.peers.len()).map(|n| cluster.allocator(n).status().pending);
             panic!("after {took:?}: {:?}", peers.collect::<Vec<_>>());
         }
     }
-    cluster.now - began
 }
 
 #[test]
-fn right_after_the_bootstrap_everybody_gets_its_first_addresses() {
+fn every_peer_gets_its_first_addresses_promptly_after_the_bootstrap() {
     for seed in 0..20 {
         let (founders, observers) = match seed % 4 {
             0 => (1, 2),
@@ -68,10 +67,10 @@ fn right_after_the_bootstrap_everybody_gets_its_first_addresses() {
             ids.push(cluster.allocate(at, &format!("asks{n}"), None));
         }
         // A message takes at least a step of 50 ms, and many peers ask for the same addresses here.
-        let bound = if count > 8 { FIRST * 2 } else { FIRST };
+        let bound = if count > 8 { FIRST_ADDRESS_TIMEOUT * 2 } else { FIRST_ADDRESS_TIMEOUT };
         until_answered(&mut cluster, &ids, bound);
         for id in ids {
-            // Another one may have been given the claimed address before.
+            // Another container may have been given the claimed address first.
             let answer = &cluster.answers[&id];
             let answered = matches!(answer, Ok(_) | Err(RequestError::InUse { .. }));
             assert!(answered, "{answer:?}");
@@ -79,16 +78,21 @@ fn right_after_the_bootstrap_everybody_gets_its_first_addresses() {
     }
 }
 
-/// One address moves between peers all the time, so rings are hardly ever alike.
-fn pass_around(cluster: &mut Cluster, turn: usize, living: &[usize]) {
-    for (lane, host) in [(0, 7), (1, 91), (2, 150)] {
-        let to = living[(turn + lane) % living.len()];
-        let held = cluster.running.iter().find(|(_, a)| **a == addr(host));
-        if let Some(((n, container), _)) = held.map(|(who, a)| (who.clone(), *a)) {
+/// Moves three addresses to other peers, so that the peers' rings are hardly ever equal.
+fn pass_around(cluster: &mut Cluster, turn: usize, live_peers: &[usize]) {
+    for (index, host) in [7, 91, 150].into_iter().enumerate() {
+        let to = live_peers[(turn + index) % live_peers.len()];
+        let holder = cluster.running.iter().find(|(_, held)| **held == addr(host)).map(|(holder, _)| holder.clone());
+        if let Some((n, container)) = holder {
             cluster.free(n, &container, addr(host));
         }
-        cluster.claim(to, &format!("lane{lane}.{turn}"), addr(host));
+        cluster.claim(to, &format!("lane{index}.{turn}"), addr(host));
     }
+}
+
+/// Returns whether `owner` owns any range according to the ring of peer `n`.
+fn sees_as_owner(cluster: &mut Cluster, n: usize, owner: usize) -> bool {
+    cluster.allocator(n).status().owners.iter().any(|entry| entry.peer == name(owner))
 }
 
 #[test]
@@ -97,43 +101,42 @@ fn a_dead_peer_is_taken_over_though_the_ring_changes_all_the_time() {
         let founders = 3 + usize::try_from(seed % 3).unwrap();
         let mut cluster = linked(seed, founders, 2, TIMES);
         let id = cluster.prime(0);
-        until_answered(&mut cluster, &[id], FIRST);
+        until_answered(&mut cluster, &[id], FIRST_ADDRESS_TIMEOUT);
         let ids: Vec<_> = (0..founders + 2).map(|n| cluster.allocate(n, &format!("first{n}"), None)).collect();
-        until_answered(&mut cluster, &ids, FIRST);
+        until_answered(&mut cluster, &ids, FIRST_ADDRESS_TIMEOUT);
         cluster.run(3);
         cluster.stop(1);
-        let living: Vec<_> = (0..founders + 2).filter(|n| *n != 1).collect();
-        let began = cluster.now;
+        let live_peers: Vec<_> = (0..founders + 2).filter(|n| *n != 1).collect();
+        let started = cluster.now;
         let mut changes = 0;
         let mut turn = 0;
         let mut before = cluster.allocator(0).digest();
-        let owns = |cluster: &mut Cluster, n: usize| {
-            let owners = cluster.allocator(n).status().owners;
-            owners.iter().any(|owner| owner.peer == name(1))
-        };
-        while living.iter().any(|n| owns(&mut cluster, *n)) {
-            pass_around(&mut cluster, turn, &living);
+        while live_peers.iter().any(|n| sees_as_owner(&mut cluster, *n, 1)) {
+            pass_around(&mut cluster, turn, &live_peers);
             turn += 1;
             for _ in 0..2 {
                 cluster.step();
             }
-            let now = cluster.allocator(0).digest();
-            changes += u32::from(std::mem::replace(&mut before, now) != now);
-            let took = cluster.now - began;
+            let digest = cluster.allocator(0).digest();
+            if digest != before {
+                changes += 1;
+                before = digest;
+            }
+            let took = cluster.now - started;
             assert!(took < TIMES.takeover * 3 / 2, "seed {seed}: {took:?}, {changes} changes");
         }
-        assert!(changes > 100, "{changes} changes are no hindrance");
+        assert!(changes > 100, "the ring changed only {changes} times, too few for this test");
         cluster.run(20);
     }
 }
 
 #[test]
-fn who_waits_for_a_peer_that_waits_for_the_electors_is_told_so() {
+fn the_status_of_a_request_shows_that_the_owner_lacks_a_lease() {
     let mut cluster = linked(1, 3, 1, TIMES);
     let id = cluster.prime(0);
-    until_answered(&mut cluster, &[id], FIRST);
+    until_answered(&mut cluster, &[id], FIRST_ADDRESS_TIMEOUT);
     cluster.run(3);
-    cluster.part(&[&[0, 3], &[1, 2]]);
+    cluster.partition(&[&[0, 3], &[1, 2]]);
     cluster.run(15);
     let ring = cluster.allocator(0).replica.ring.as_ref().unwrap();
     let (_, last) = ring.owned_by(name(0))[0].ends().unwrap();
@@ -141,10 +144,10 @@ fn who_waits_for_a_peer_that_waits_for_the_electors_is_told_so() {
     cluster.allocate(3, "asks", None);
     cluster.run(5);
     let pending = cluster.allocator(3).status().pending;
-    let words: Vec<_> = pending.iter().map(|p| p.waits_for.to_string()).collect();
-    assert!(words[0].ends_with("02:00:00:00:00:01, which waits for the electors itself"), "{words:?}");
-    assert!(words[1].ends_with("; some of it waits for the electors itself"), "{words:?}");
-    cluster.part(&[&[0, 1, 2, 3]]);
+    let reasons: Vec<_> = pending.iter().map(|request| request.waits_for.to_string()).collect();
+    assert!(reasons[0].ends_with("02:00:00:00:00:01, which waits for the electors itself"), "{reasons:?}");
+    assert!(reasons[1].ends_with("; some of it waits for the electors itself"), "{reasons:?}");
+    cluster.partition(&[&[0, 1, 2, 3]]);
     cluster.run(10);
     assert_eq!(cluster.allocator(3).status().pending, []);
 }
