@@ -12,15 +12,15 @@ use crate::net::links::change;
 use crate::{Netlink, NetlinkError};
 
 impl Netlink {
-    /// Announces all IPv4 addresses of a link that is up, and whose MAC this is. From here on the kernel
-    /// does so by itself when the link comes up again.
+    /// Announces all IPv4 addresses of a link that is up; `mac` must be the link's current MAC. From then on the kernel
+    /// repeats the announcement whenever the link comes up.
     pub(crate) async fn announce(&self, name: &str, mac: MacAddr) -> Result<(), NetlinkError> {
         let action = || format!("announce the addresses of {name}");
         let mut conf = InetDevConf::default();
         conf.arp_notify = 1;
         self.set_ipv4(name, conf, action).await?;
-        let again = change(name)?.address(mac.to_bytes().to_vec());
-        self.apply(again, action).await
+        let set_same_mac = change(name)?.address(mac.to_bytes().to_vec());
+        self.apply(set_same_mac, action).await
     }
 }
 
@@ -35,6 +35,8 @@ mod tests {
     use crate::sockets::tap::{HEADER_LEN, Tap};
     use crate::testing;
 
+    /// Returns the address that a frame announces, if it is a gratuitous ARP request from `mac`:
+    ///
     /// ```text
     ///  0                   6                   12        14
     /// | broadcast         | mac               | 08 06   |          Ethernet
@@ -42,16 +44,16 @@ mod tests {
     /// | mac                   | addr          |                    sender
     /// | anything              | addr          |                    target
     /// ```
-    fn announced(frame: &[u8], mac: MacAddr) -> Option<[u8; 4]> {
+    fn announced_address(frame: &[u8], mac: MacAddr) -> Option<[u8; 4]> {
         let mac = &mac.to_bytes()[..];
-        let begin = [&[0xff; 6], mac, &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1], mac].concat();
-        let sender = frame.strip_prefix(&begin[..])?.first_chunk()?;
+        let prefix = [&[0xff; 6], mac, &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1], mac].concat();
+        let sender = frame.strip_prefix(&prefix[..])?.first_chunk()?;
         (frame.get(38..42) == Some(&sender[..])).then_some(*sender)
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn all_addresses_of_a_link_are_announced_as_often_as_wanted() {
+    fn every_call_announces_all_addresses_of_the_link() {
         testing::in_namespace(async |netlink, _| {
             let tap = Tap::attach("weft-tap").unwrap();
             netlink.set_no_own_addresses("weft-tap").await.unwrap();
@@ -63,21 +65,21 @@ mod tests {
             let mac = mac_of(&netlink.link("weft-tap").await.unwrap()).unwrap();
             for _ in 0..2 {
                 netlink.announce("weft-tap", mac).await.unwrap();
-                // Those that are not the first of their subnet come last.
-                let heard = addresses.map(|_| {
+                // Secondary addresses are announced last, so the order is not compared.
+                let announced = addresses.map(|_| {
                     let mut buf = [0; 128];
                     let len = tap.queue().recv(&mut buf).unwrap();
-                    announced(&buf[HEADER_LEN..len], mac)
+                    announced_address(&buf[HEADER_LEN..len], mac)
                 });
-                let heard: BTreeSet<_> = heard.into_iter().collect();
-                assert_eq!(heard, addresses.map(Some).into());
+                let announced: BTreeSet<_> = announced.into_iter().collect();
+                assert_eq!(announced, addresses.map(Some).into());
             }
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_link_that_is_not_there_is_an_error() {
+    fn announcing_on_a_missing_link_is_an_error() {
         testing::in_namespace(async |netlink, _| {
             assert!(netlink.announce("none", MacAddr::default()).await.is_err());
         });

@@ -31,8 +31,6 @@ use tokio::sync::Mutex;
 use tracing::warn;
 use weft_api::Cidr;
 use weft_wire::MacAddr;
-
-pub(crate) use other_links::other_links;
 use weft_wire::frame::ETHERNET_HEADER;
 
 use crate::net::addresses::Route;
@@ -43,85 +41,87 @@ use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::sockets::datagrams::frames_per_train;
 use crate::switch::fdb::fdb_keep;
-use crate::switch::overlap::{ONE_ADDRESS, overlapping};
+use crate::switch::overlap::{SINGLE_ADDRESS_PREFIX, overlapping};
 use crate::{Netlink, NetlinkError};
 
 pub use error::AttachError;
+pub(crate) use other_links::other_links;
 
 /// The desired configuration of a container's interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttachSpec {
-    /// The bridge it is plugged into.
+    /// The name of the bridge that the interface is plugged into.
     pub bridge: String,
     /// The name of the host's end: unique, and at most 15 bytes.
     pub host_ifname: String,
     /// The name of the container's end: `ethwe`, or what Docker wants.
     pub ifname: String,
-    /// The MAC of the container's end, if it is made anew.
+    /// The MAC of the container's end. An existing interface keeps its own.
     pub mac: MacAddr,
-    /// Its addresses, with the prefixes of their subnets. Those it has already stay.
+    /// The addresses to add, with the prefix lengths of their subnets. Existing addresses stay.
     pub addresses: Vec<Cidr>,
     /// The network's MTU in bytes.
     pub mtu: u32,
-    /// Whether to limit super-frames to what the router sends in one batch. This avoids a second, short batch for the
-    /// remainder, but does not help when the kernel forwards the frames.
+    /// True to limit super-frames to one train, which is what the router sends in one system call. This avoids a
+    /// second, short train for the remainder, but does not help when the kernel forwards the frames.
     pub trains: bool,
-    /// Whether to route multicast through it (unless the container already has a multicast route).
+    /// True to route multicast through the interface, unless the container already has a multicast route.
     pub multicast_route: bool,
     /// The resolver's address, if the container needs a route to it.
     pub dns: Option<Ipv4Addr>,
-    /// Rate limit in bits per second, for each direction; none leaves it unchanged.
+    /// The rate limit in bits per second, for each direction; `None` leaves it unchanged.
     pub bandwidth: Option<u64>,
-    /// Additional routes through it, as subnet and next hop. None replaces a route that the container has.
+    /// Additional routes through the interface, as subnet and next hop. They never replace a route that the container
+    /// has.
     pub routes: Vec<(Cidr, IpAddr)>,
-    /// A note at the host's end, of at most 255 bytes.
+    /// The alias of the host's end, of at most 255 bytes.
     pub note: String,
-    /// Whether frames that it sends may come back to it, see [`Netlink::reflect`].
+    /// True to enable hairpin mode, so that the container's frames can return to it; see [`Netlink::reflect`].
     pub reflect: bool,
 }
 
-/// What interface a container has.
+/// The interface that a container has after [`attach`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attached {
-    /// The MAC of the container's end: as asked for, or as it was.
+    /// The MAC of the container's end: the requested one, or the existing one if the container was already attached.
     pub mac: MacAddr,
-    /// The host's end: as asked for, or as it was if the container was attached already.
+    /// The name of the host's end: the requested one, or the existing one if the container was already attached.
     pub host_ifname: String,
 }
 
-/// One interface of a container.
+/// The name, MAC and addresses of a container's interface, as [`inspect`] reads them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterfaceView {
-    /// Its name in the container.
+    /// The interface's name in the container.
     pub name: String,
-    /// Its MAC.
+    /// The interface's MAC address.
     pub mac: MacAddr,
-    /// Its addresses with the prefixes of their subnets, without those IPv6 gives itself.
+    /// The interface's addresses with their prefix lengths, except those that IPv6 assigns automatically.
     pub addresses: Vec<Cidr>,
 }
 
 /// Attaches a container, or adds addresses to an attached one. Announces each address to the neighbours.
 ///
 /// # Errors
-/// [`AttachError`] says what to do; an interface that was not there before is gone again.
+/// See [`AttachError`]. An interface that this call created is removed again.
 pub async fn attach(ns: &NetNs, spec: &AttachSpec) -> Result<Attached, AttachError> {
     let container = ns.try_clone().map_err(EnterError::Enter)?;
-    let own = own_namespace(ns)?;
+    let host_ns = host_namespace(ns)?;
     let spec = spec.clone();
-    let waiting = Arc::new(());
-    let waited_for = Arc::downgrade(&waiting);
-    let done = with_netlink(ns, async move |host, there| {
-        let _alone = ALONE.lock().await;
-        if waited_for.strong_count() == 0 {
+    // Dropped if the caller cancels, so that an attach that is still waiting for the lock never starts.
+    let caller = Arc::new(());
+    let weak_caller = Arc::downgrade(&caller);
+    let result = with_netlink(ns, async move |host, inside| {
+        let _lock = ATTACH_LOCK.lock().await;
+        if weak_caller.strong_count() == 0 {
             return Err(EnterError::BrokeOff.into());
         }
-        let ends = Ends { host, there, own };
-        let attempt = Attempt { ends, container, spec };
-        attempt.run().await
-    });
-    let done = done.await;
-    drop(waiting);
-    done?
+        let namespaces = Namespaces { host, inside, host_ns };
+        Attempt { namespaces, container, spec }.run().await
+    })
+    .await;
+    drop(caller);
+    result?
 }
 
 /// Removes addresses from a container's interface (all if `None`), and deletes the interface with the last one. Returns
@@ -131,29 +131,29 @@ pub async fn attach(ns: &NetNs, spec: &AttachSpec) -> Result<Attached, AttachErr
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
 pub async fn detach(ns: &NetNs, ifname: &str, addresses: Option<&[Cidr]>) -> Result<Vec<Cidr>, AttachError> {
-    let own = own_namespace(ns)?;
+    let host_ns = host_namespace(ns)?;
     let ifname = ifname.to_owned();
     let wanted = addresses.map(<[_]>::to_vec);
-    with_netlink(ns, async move |host, there| {
-        let _alone = ALONE.lock().await;
-        let ends = Ends { host, there, own };
-        let there = &ends.there;
-        match there.find_link(&ifname).await? {
-            Some(link) if ends.host_end(&link).await?.is_some() => {}
+    with_netlink(ns, async move |host, inside| {
+        let _lock = ATTACH_LOCK.lock().await;
+        let namespaces = Namespaces { host, inside, host_ns };
+        let inside = &namespaces.inside;
+        match inside.find_link(&ifname).await? {
+            Some(link) if namespaces.host_end(&link).await?.is_some() => {}
             Some(_) | None => return Ok(Vec::new()),
         }
-        let has = there.list_addresses(&ifname).await?;
-        // An address is on a link once, whatever prefix it was given with at first.
-        let goes =
-            |has: &Cidr| wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|cidr| cidr.addr() == has.addr()));
-        let (removed, stay): (Vec<_>, Vec<_>) = has.into_iter().partition(goes);
-        if stay.is_empty() {
-            there.del_link(&ifname).await?;
+        let current = inside.list_addresses(&ifname).await?;
+        // Prefix lengths are not compared: an address is on a link only once.
+        let (removed, remaining): (Vec<_>, Vec<_>) = current.into_iter().partition(|address| {
+            wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|cidr| cidr.addr() == address.addr()))
+        });
+        if remaining.is_empty() {
+            inside.del_link(&ifname).await?;
         } else {
-            record::strike(there, &ifname, &removed).await?;
-            there.keep_secondary_addresses(&ifname).await?;
+            record::remove_addresses(inside, &ifname, &removed).await?;
+            inside.keep_secondary_addresses(&ifname).await?;
             for cidr in &removed {
-                there.del_address(&ifname, *cidr).await?;
+                inside.del_address(&ifname, *cidr).await?;
             }
         }
         Ok(removed)
@@ -161,94 +161,94 @@ pub async fn detach(ns: &NetNs, ifname: &str, addresses: Option<&[Cidr]>) -> Res
     .await?
 }
 
-/// A container's interfaces whose names have this prefix, in order.
+/// Lists a container's interfaces whose names have this prefix, sorted by name.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
 pub async fn inspect(ns: &NetNs, ifname_prefix: &str) -> Result<Vec<InterfaceView>, AttachError> {
     let prefix = ifname_prefix.to_owned();
-    with_netlink(ns, async move |_, there| {
-        let all = there.addresses_by_link().await?;
-        let links = there.all_links().await?;
-        let view = |link: &LinkMessage| {
-            let addresses = all.iter().filter(|(index, _)| *index == link.header.index);
-            Some(InterfaceView {
-                name: name_of(link).to_owned(),
-                mac: mac_of(link)?,
-                addresses: addresses.map(|(_, cidr)| *cidr).collect(),
-            })
-        };
-        let ours = links.iter().filter(|link| name_of(link).starts_with(&prefix));
-        let mut views: Vec<InterfaceView> = ours.filter_map(view).collect();
+    with_netlink(ns, async move |_, inside| {
+        let all_addresses = inside.addresses_by_link().await?;
+        let links = inside.all_links().await?;
+        let mut views = Vec::new();
+        for link in links.iter().filter(|link| name_of(link).starts_with(&prefix)) {
+            let Some(mac) = mac_of(link) else { continue };
+            let addresses =
+                all_addresses.iter().filter(|(index, _)| *index == link.header.index).map(|(_, cidr)| *cidr).collect();
+            views.push(InterfaceView { name: name_of(link).to_owned(), mac, addresses });
+        }
         views.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(views)
     })
     .await?
 }
 
-/// Our own namespace, provided that the container's is different.
-fn own_namespace(container: &NetNs) -> Result<NetNs, AttachError> {
-    let own = NetNs::current().map_err(EnterError::Enter)?;
-    if container.is_same(&own) {
+/// Opens this thread's namespace as the host's. Fails if the container shares it.
+fn host_namespace(container: &NetNs) -> Result<NetNs, AttachError> {
+    let host_ns = NetNs::current().map_err(EnterError::Enter)?;
+    if container.is_same(&host_ns) {
         return Err(AttachError::HostNetwork);
     }
-    Ok(own)
+    Ok(host_ns)
 }
 
-/// The two sides of a container's interface.
-struct Ends {
+/// Netlink sockets in the host's and in a container's namespace.
+struct Namespaces {
     host: Netlink,
-    there: Netlink,
-    own: NetNs,
+    inside: Netlink,
+    host_ns: NetNs,
 }
 
-impl Ends {
-    /// The host's end of a container's interface, if it has one.
+impl Namespaces {
+    /// Returns the host's end of a container's interface, if it has one.
     async fn host_end(&self, link: &LinkMessage) -> Result<Option<LinkMessage>, NetlinkError> {
         if !is_kind(link, &InfoKind::Veth) {
             return Ok(None);
         }
         // The peer's index is meaningful only in its own namespace.
         let namespace = peer_namespace_of(link);
-        if namespace.is_none() || namespace != self.there.namespace_id(&self.own).await? {
+        if namespace.is_none() || namespace != self.inside.namespace_id(&self.host_ns).await? {
             return Ok(None);
         }
         let links = self.host.all_links().await?;
-        Ok(links.into_iter().find(|far| Some(far.header.index) == peer_of(link)))
+        Ok(links.into_iter().find(|host_end| Some(host_end.header.index) == peer_of(link)))
     }
 }
 
-/// One attach, on a thread in the container's namespace.
+/// A single attach operation, which runs on a thread in the container's namespace.
 struct Attempt {
-    ends: Ends,
+    namespaces: Namespaces,
     container: NetNs,
     spec: AttachSpec,
 }
 
 impl Attempt {
     async fn run(&self) -> Result<Attached, AttachError> {
-        let Ends { host, there, .. } = &self.ends;
-        let bridge = self.bridge().await?;
+        let Namespaces { host, inside, .. } = &self.namespaces;
+        let bridge = self.bridge_index().await?;
         self.refuse_overlap().await?;
-        if let Some(link) = there.find_link(&self.spec.ifname).await? {
+        if let Some(link) = inside.find_link(&self.spec.ifname).await? {
             let host_ifname = self.adopt(&link, bridge).await?;
             return self.configure(host_ifname).await;
         }
-        self.plug_in(bridge).await?;
-        let done = self.finish().await;
-        if done.is_err() {
+        self.create_pair(bridge).await?;
+        let result = self.configure_new().await;
+        if result.is_err() {
             if let Err(error) = host.del_link(&self.spec.host_ifname).await {
                 warn!(link = self.spec.host_ifname, %error, "cannot remove a partly configured interface");
             }
         }
-        done
+        result
     }
 
-    /// Overlaps with routes via a gateway are left to the user; those with weft's interfaces are checked elsewhere.
+    /// Refuses an address that lies in a subnet of another interface of the container. Overlaps with routes via a
+    /// gateway are left to the user; those with weft's interfaces are checked elsewhere.
     async fn refuse_overlap(&self) -> Result<(), AttachError> {
         for addr in self.spec.addresses.iter().map(|cidr| cidr.addr()) {
-            let ours = |through: &str| through.starts_with(OURS) || through == self.spec.ifname;
-            let routes = overlapping(&self.ends.there, Cidr::of(addr, ONE_ADDRESS), ours).await?;
+            let routes = overlapping(&self.namespaces.inside, Cidr::of(addr, SINGLE_ADDRESS_PREFIX), |link| {
+                link.starts_with(INTERFACE_PREFIX) || link == self.spec.ifname
+            })
+            .await?;
             if let Some(route) = routes.iter().find(|route| route.on_link) {
                 return Err(AttachError::Overlap { addr, route: route.to_string() });
             }
@@ -256,24 +256,24 @@ impl Attempt {
         Ok(())
     }
 
-    async fn bridge(&self) -> Result<u32, AttachError> {
-        match self.ends.host.find_link(&self.spec.bridge).await? {
+    async fn bridge_index(&self) -> Result<u32, AttachError> {
+        match self.namespaces.host.find_link(&self.spec.bridge).await? {
             Some(link) if is_kind(&link, &InfoKind::Bridge) => Ok(link.header.index),
             Some(_) | None => Err(AttachError::NoBridge(self.spec.bridge.clone())),
         }
     }
 
-    /// The host's end of an existing interface. If its bridge is gone, for example after a reset, it is connected to
-    /// weft's bridge.
+    /// Adopts an existing interface, and returns the name of its host end. If its bridge is gone, for example after a
+    /// reset, it is connected to weft's bridge.
     async fn adopt(&self, link: &LinkMessage, bridge: u32) -> Result<String, AttachError> {
-        let (bridge_name, ifname) = (&self.spec.bridge, &self.spec.ifname);
+        let AttachSpec { bridge: bridge_name, ifname, .. } = &self.spec;
         let foreign = || AttachError::Foreign { ifname: ifname.clone(), bridge: bridge_name.clone() };
-        let far = self.ends.host_end(link).await?.ok_or_else(foreign)?;
-        let host_ifname = name_of(&far).to_owned();
-        let host = &self.ends.host;
-        match master_of(&far) {
-            Some(master) if master == bridge && host_ifname.starts_with(OUR_PORTS) => {}
-            // Somebody else made it and plugged it in.
+        let host_end = self.namespaces.host_end(link).await?.ok_or_else(foreign)?;
+        let host_ifname = name_of(&host_end).to_owned();
+        let host = &self.namespaces.host;
+        match master_of(&host_end) {
+            Some(master) if master == bridge && host_ifname.starts_with(HOST_END_PREFIX) => {}
+            // Another program created the interface and plugged it into the bridge.
             Some(master) if master == bridge => {
                 let ours = &self.spec.host_ifname;
                 host.rename(&host_ifname, ours).await?;
@@ -291,99 +291,101 @@ impl Attempt {
     }
 
     /// Creates both ends in their namespaces in one kernel operation.
-    async fn plug_in(&self, bridge: u32) -> Result<(), AttachError> {
-        let (host_ifname, ifname) = (&self.spec.host_ifname, &self.spec.ifname);
-        if self.ends.host.exists(host_ifname).await? {
+    async fn create_pair(&self, bridge: u32) -> Result<(), AttachError> {
+        let AttachSpec { host_ifname, ifname, .. } = &self.spec;
+        if self.namespaces.host.exists(host_ifname).await? {
             return Err(AttachError::HostNameTaken(host_ifname.clone()));
         }
-        let mut inside = LinkMessageBuilder::<LinkUnspec>::new()
+        let mut peer = LinkMessageBuilder::<LinkUnspec>::new()
             .name(checked(ifname)?)
             .address(self.spec.mac.to_bytes().to_vec())
             .mtu(self.spec.mtu)
             .setns_by_fd(self.container.as_fd().as_raw_fd());
         if self.spec.trains {
-            let most = LinkAttribute::GsoMaxSegs(train_len(self.spec.mtu));
-            inside = inside.append_extra_attribute(most);
+            let max_segments = LinkAttribute::GsoMaxSegs(train_len(self.spec.mtu));
+            peer = peer.append_extra_attribute(max_segments);
         }
         let pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
             .name(checked(host_ifname)?)
             .mtu(self.spec.mtu)
             .controller(bridge)
             .append_extra_attribute(LinkAttribute::Group(group_of(&self.spec.bridge)))
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(inside.build())))
+            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())))
             .build();
-        let added = self.ends.host.handle().link().add(pair).execute().await;
+        let added = self.namespaces.host.handle().link().add(pair).execute().await;
         Ok(added.to(|| format!("add the veth pair {host_ifname} and {ifname}"))?)
     }
 
-    async fn finish(&self) -> Result<Attached, AttachError> {
+    async fn configure_new(&self) -> Result<Attached, AttachError> {
         let host_ifname = &self.spec.host_ifname;
-        self.ends.host.set_no_own_addresses(host_ifname).await?;
-        self.ends.host.set_up(host_ifname).await?;
+        self.namespaces.host.set_no_own_addresses(host_ifname).await?;
+        self.namespaces.host.set_up(host_ifname).await?;
         self.configure(host_ifname.clone()).await
     }
 
     /// Applies the settings that a repeated attach may also change.
     async fn configure(&self, host_ifname: String) -> Result<Attached, AttachError> {
-        let Ends { host, there, .. } = &self.ends;
-        let (spec, ifname) = (&self.spec, &self.spec.ifname);
+        let Namespaces { host, inside, .. } = &self.namespaces;
+        let spec = &self.spec;
+        let ifname = &spec.ifname;
         if spec.addresses.iter().any(|cidr| cidr.addr().is_ipv6()) {
-            switch_ipv6_on(ifname)?;
+            enable_ipv6(ifname)?;
         }
         for cidr in &spec.addresses {
-            there.add_address(ifname, *cidr).await?;
+            inside.add_address(ifname, *cidr).await?;
         }
         if let Some(bits) = spec.bandwidth {
             host.limit(&host_ifname, bits).await?;
-            there.limit(ifname, bits).await?;
+            inside.limit(ifname, bits).await?;
         }
-        there.set_up(ifname).await?;
-        let link = there.link(ifname).await?;
+
+        inside.set_up(ifname).await?;
+        let link = inside.link(ifname).await?;
         if mtu_of(&link).is_some_and(|mtu| mtu > spec.mtu) {
-            there.set_mtu(ifname, spec.mtu).await?;
+            inside.set_mtu(ifname, spec.mtu).await?;
         }
         let mac = mac_of(&link).ok_or_else(|| AttachError::NoMac(ifname.clone()))?;
         self.add_routes(link.header.index).await?;
+
         host.set_note(&host_ifname, &spec.note).await?;
         host.allow_big_tcp(&host_ifname).await;
         if spec.reflect {
             host.reflect(&host_ifname).await?;
         }
-        record::add(there, mac, spec).await?;
+        record::add(inside, mac, spec).await?;
 
         wait_until_forwarding(host, &host_ifname).await;
         fdb_keep(host, mac, &host_ifname).await?;
         // The container is reachable without this, but neighbours with a stale entry need longer.
-        if let Err(error) = there.announce(ifname, mac).await {
+        if let Err(error) = inside.announce(ifname, mac).await {
             warn!(ifname, %error, "the container's addresses were not announced by ARP");
         }
         Ok(Attached { mac, host_ifname })
     }
 
     async fn add_routes(&self, index: u32) -> Result<(), NetlinkError> {
-        let there = &self.ends.there;
-        let route = |subnet, gateway| Route::new(subnet, gateway, index);
+        let inside = &self.namespaces.inside;
         if self.spec.multicast_route {
-            let multicast = route(multicast_range(), None);
-            there.add_missing_route(multicast).await?;
+            inside.add_missing_route(Route::new(multicast_range(), None, index)).await?;
         }
         if let Some(dns) = self.spec.dns {
-            there.add_missing_route(route(Cidr::of(dns.into(), 32), None)).await?;
+            inside.add_missing_route(Route::new(Cidr::of(dns.into(), 32), None, index)).await?;
         }
         for (subnet, gateway) in &self.spec.routes {
-            there.add_missing_route(route(*subnet, Some(*gateway))).await?;
+            inside.add_missing_route(Route::new(*subnet, Some(*gateway), index)).await?;
         }
         Ok(())
     }
 }
 
-/// Whether the kernel has IPv6: not so if it was started with `ipv6.disable=1`.
+/// Returns whether the kernel has IPv6. It does not if it was started with `ipv6.disable=1`.
 pub fn has_ipv6() -> bool {
     Path::new("/proc/sys/net/ipv6").exists()
 }
 
-/// Docker disables IPv6 in a container if none of its Docker networks has it. Call this in the container's namespace.
-fn switch_ipv6_on(ifname: &str) -> Result<(), AttachError> {
+/// Enables IPv6 on an interface: Docker disables it in a container if none of its Docker networks has it. Call this in
+/// the container's namespace.
+fn enable_ipv6(ifname: &str) -> Result<(), AttachError> {
     let conf = Path::new("/proc/sys/net/ipv6/conf").join(ifname);
     // The kernel takes IPv6 off a link whose MTU is too small for it.
     if has_ipv6() && !conf.exists() {
@@ -401,23 +403,24 @@ fn switch_ipv6_on(ifname: &str) -> Result<(), AttachError> {
     Ok(())
 }
 
-/// How many TCP segments at this MTU make a super-frame that fills one batch to another host.
+/// Returns the number of TCP segments at this MTU that fill one train to another host.
 fn train_len(mtu: u32) -> u32 {
     // At most `MAX_TRAIN`.
     frames_per_train(mtu as usize + ETHERNET_HEADER) as u32
 }
 
-/// All multicast addresses of IPv4.
+/// Returns the subnet of all IPv4 multicast addresses.
 fn multicast_range() -> Cidr {
     Cidr::of(Ipv4Addr::new(224, 0, 0, 0).into(), 4)
 }
 
-/// Held during an attach or detach; their runtimes have nothing else to do while waiting for it.
-static ALONE: Mutex<()> = Mutex::const_new(());
+/// The lock that serialises attaches, detaches and repairs. Their runtimes have nothing else to do while waiting for
+/// it.
+static ATTACH_LOCK: Mutex<()> = Mutex::const_new(());
 /// The name, or name prefix, of weft's interfaces in a container.
-const OURS: &str = "ethwe";
+const INTERFACE_PREFIX: &str = "ethwe";
 /// The name prefix of the host ends that weft creates.
-const OUR_PORTS: &str = "weft";
+const HOST_END_PREFIX: &str = "weft";
 
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use crate::Netlink;
 use crate::net::links::change;
 use crate::net::netlink::attribute;
 
-/// Packets over IPv4 must be shorter than this many bytes. It is also the longest frame that Wireshark reads.
+/// The BIG TCP size limit in bytes: IPv4 packets must be shorter. It is also the longest frame that Wireshark reads.
 pub const LIMIT: u32 = 256 << 10;
 
 impl Netlink {
@@ -17,8 +17,7 @@ impl Netlink {
     pub async fn allow_big_tcp(&self, name: &str) {
         let allowed = async {
             let change = change(name)?.append_extra_attribute(LinkAttribute::GsoIpv4MaxSize(LIMIT));
-            let action = || format!("allow BIG TCP at the link {name}");
-            self.apply(change, action).await
+            self.apply(change, || format!("allow BIG TCP at the link {name}")).await
         };
         if let Err(error) = allowed.await {
             debug!(%error, "a container gets packets of 64 KiB at most");
@@ -26,7 +25,7 @@ impl Netlink {
     }
 }
 
-/// Whether packets below [`LIMIT`] pass this link whole.
+/// Returns whether packets below [`LIMIT`] pass this link whole.
 pub(crate) fn allows_big_tcp(link: &LinkMessage) -> bool {
     let limit = attribute!(link.attributes, LinkAttribute::GsoIpv4MaxSize(limit) => *limit);
     limit >= Some(LIMIT)

@@ -1,7 +1,7 @@
-//! Leads the queries that a container sends to Docker's resolver to sockets of this process.
+//! Redirects the queries that a container sends to Docker's resolver to sockets of this process.
 //!
-//! The table that does so belongs to this process, so Docker's resolver answers by itself again when the process ends in
-//! any way. Kernels before 5.12 have no such tables; there it takes [`Redirect::remove`].
+//! The nftables table that does so is owned by this process, so Docker's resolver answers again when the process ends
+//! in any way. Kernels before 5.12 have no owned tables; there the table stays until [`Redirect::remove`] is called.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
@@ -14,7 +14,7 @@ use weft_desired::tables::docker_queries::{DOCKER_RESOLVER, TABLES, table};
 use crate::firewall::nftables::{self, TableWriter, conntrack};
 use crate::net::netns::{NetNs, run_in};
 
-/// The redirection in one container.
+/// The redirection of one container's DNS queries from Docker's resolver to this process.
 #[derive(Debug)]
 pub struct Redirect {
     writer: TableWriter,
@@ -23,13 +23,13 @@ pub struct Redirect {
 }
 
 impl Redirect {
-    /// Redirects the queries of a namespace to the sockets that it returns, which do not block.
+    /// Redirects the DNS queries of a namespace to new non-blocking sockets, and returns those sockets.
     ///
     /// # Errors
     /// The namespace cannot be entered, its loopback is not up yet, or the kernel refuses the table.
     pub fn install(ns: &NetNs) -> io::Result<(Self, UdpSocket, TcpListener)> {
         run_in(ns, || {
-            // As with Docker's own, the ports are free ones: the container may be a name server.
+            // Like Docker's resolver, use any free ports: the container may be a name server itself.
             let udp = UdpSocket::bind((*DOCKER_RESOLVER.ip(), 0))?;
             let tcp = TcpListener::bind((*DOCKER_RESOLVER.ip(), 0))?;
             udp.set_nonblocking(true)?;
@@ -51,7 +51,8 @@ impl Redirect {
         Ok(redirect)
     }
 
-    /// Redirects the clients that keep their UDP socket too, as nginx does, by deleting their tracked flows.
+    /// Deletes the tracked UDP flows to Docker's resolver, so that clients that keep their socket, as nginx does, are
+    /// redirected too.
     ///
     /// # Errors
     /// The namespace cannot be entered, or the kernel does not list its flows.
@@ -66,7 +67,7 @@ impl Redirect {
         swept?.map_err(io::Error::other)
     }
 
-    /// Leaves the queries to Docker's resolver again.
+    /// Removes the redirection, so that Docker's resolver answers again.
     ///
     /// # Errors
     /// The namespace cannot be entered, or the kernel refuses.
@@ -78,7 +79,7 @@ impl Redirect {
     }
 }
 
-/// Whether some process redirects the queries of this thread's namespace.
+/// Returns whether any process redirects the DNS queries of this thread's namespace.
 pub(crate) fn are_redirected() -> bool {
     TABLES.into_iter().any(nftables::exists)
 }

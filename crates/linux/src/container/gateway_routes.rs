@@ -1,19 +1,19 @@
 //! Containers' routes via gateways.
 //!
-//! They have their own table, so a container's other routes are untouched and apply again once these are removed:
+//! These routes have their own table, so a container's other routes are untouched and apply again once these are
+//! removed:
 //!
 //! ```text
-//!   from an address at another interface     the container's own routes: answers leave by where questions came in
-//!   marked as a reply                        likewise, if the own default route leads over weft's interface
-//!   where an own route leads, but a default one     there
-//!   else                                     by way of a gateway, if one leads there
-//!   else                                     by the container's own default route
+//!   from an address of another interface    the container's own routes: replies leave where requests came in
+//!   marked as a reply                       likewise, if its default route leads over weft's interface
+//!   matching one of its non-default routes  that route
+//!   else                                    through a gateway, if one leads to the destination
+//!   else                                    the container's own default route
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use rtnetlink::packet_route::route::RouteMessage;
 use thiserror::Error;
 use weft_api::Cidr;
 use weft_desired::gateway::replies;
@@ -23,19 +23,19 @@ use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
 
-/// Subnets, each with its gateway's address in the network.
+/// A container's routes through gateways: each destination subnet with the gateway's address in the network.
 pub type Routes = BTreeMap<Cidr, IpAddr>;
 
-/// Why a container lacks its routes.
+/// An error from writing routes into a container.
 #[derive(Debug, Error)]
 pub enum RoutesError {
-    /// Its namespace cannot be entered.
+    /// The container's namespace cannot be entered.
     #[error(transparent)]
     Enter(#[from] EnterError),
-    /// The kernel refused something.
+    /// The kernel refused a netlink request.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
-    /// It is not in the gateway's subnet.
+    /// The container has no address in the gateway's subnet.
     #[error("the container has no address in the subnet of the gateway {0}")]
     Unreachable(IpAddr),
 }
@@ -43,67 +43,72 @@ pub enum RoutesError {
 /// Replaces a container's routes through gateways.
 ///
 /// # Errors
-/// [`RoutesError`]; some may be there then.
+/// See [`RoutesError`]. Some of the routes may have been added.
 pub async fn set(ns: &NetNs, routes: Routes) -> Result<(), RoutesError> {
-    with_netlink(ns, async move |_, there| replace(&there, &routes).await.map(drop)).await?
+    with_netlink(ns, async move |_, netlink| replace(&netlink, &routes).await.map(drop)).await?
 }
 
-/// As [`set`], in the namespace of a socket. Returns whether the container needs the table of [`replies`].
-pub(crate) async fn replace(there: &Netlink, routes: &Routes) -> Result<bool, RoutesError> {
+/// Replaces the routes through gateways in the namespace of `netlink`. Returns whether the container needs the nftables
+/// table of [`replies`].
+pub(crate) async fn replace(netlink: &Netlink, routes: &Routes) -> Result<bool, RoutesError> {
     let mut rules = BTreeSet::new();
     for is_ipv4 in [true, false] {
         let of_family: Vec<_> =
             routes.iter().filter(|(_, via)| via.is_ipv4() == is_ipv4).map(|(to, via)| (*to, *via)).collect();
-        rules.extend(set_family(there, is_ipv4, &of_family).await?);
+        rules.extend(set_family(netlink, is_ipv4, &of_family).await?);
     }
     let needs_marks = rules.iter().any(|rule| rule.mark.is_some());
-    routing_rules::replace(there, PRIORITY..=PRIORITY + 2, rules).await?;
+    routing_rules::replace(netlink, PRIORITY..=PRIORITY + 2, rules).await?;
     Ok(needs_marks)
 }
 
 /// Replaces the routes of one address family in a container, and returns the rules that they need.
-async fn set_family(there: &Netlink, is_ipv4: bool, routes: &[(Cidr, IpAddr)]) -> Result<Vec<Rule>, RoutesError> {
-    let all = match there.all_routes(is_ipv4).await {
-        // Without IPv6 there are no routes of it.
+async fn set_family(netlink: &Netlink, is_ipv4: bool, routes: &[(Cidr, IpAddr)]) -> Result<Vec<Rule>, RoutesError> {
+    let all = match netlink.all_routes(is_ipv4).await {
+        // A kernel without IPv6 has no such routes.
         Err(_) if !is_ipv4 => Vec::new(),
         routes => routes?,
     };
-    let (before, own): (Vec<_>, Vec<_>) = all.into_iter().partition(|route| table_of(route) == TABLE);
-    let addresses = there.addresses_by_link().await?;
+    let (installed, own): (Vec<_>, Vec<_>) = all.into_iter().partition(|route| table_of(route) == TABLE);
+
+    let addresses = netlink.addresses_by_link().await?;
     let mut links = BTreeSet::new();
     for (subnet, via) in routes {
         let link = addresses.iter().find(|(_, cidr)| cidr.contains(*via));
         let (index, _) = link.ok_or(RoutesError::Unreachable(*via))?;
         links.insert(*index);
         let route = Route { subnet: *subnet, gateway: Some(*via), index: *index, table: TABLE };
-        there.replace_route(route).await?;
+        netlink.replace_route(route).await?;
     }
-    let stays = |route: &RouteMessage| routes.iter().any(|(to, _)| *to == destination_of(route));
-    for route in before.into_iter().filter(|route| !stays(route)) {
-        there.del_route(route).await?;
+    for route in installed {
+        if !routes.iter().any(|(subnet, _)| *subnet == destination_of(&route)) {
+            netlink.del_route(route).await?;
+        }
     }
     if routes.is_empty() {
         return Ok(Vec::new());
     }
+
     let rule = |priority, table| Rule { priority, is_ipv4, table, ..Rule::default() };
-    let others = addresses
+    let other_addresses = addresses
         .iter()
         .filter(|(index, _)| !links.contains(index))
         .map(|(_, cidr)| cidr.addr())
         .filter(|addr| !addr.is_loopback() && addr.is_ipv4() == is_ipv4);
-    let mut rules: Vec<Rule> = others.map(|addr| Rule { from: Some(addr), ..rule(PRIORITY, MAIN) }).collect();
-    if own
+    let mut rules: Vec<Rule> = other_addresses.map(|addr| Rule { from: Some(addr), ..rule(PRIORITY, MAIN) }).collect();
+    let has_default_over_weft = own
         .iter()
-        .any(|route| destination_of(route).prefix() == 0 && link_of(route).is_some_and(|link| links.contains(&link)))
-    {
+        .any(|route| destination_of(route).prefix() == 0 && link_of(route).is_some_and(|link| links.contains(&link)));
+    if has_default_over_weft {
         rules.push(Rule { mark: Some(replies::MARK), ..rule(PRIORITY, MAIN) });
     }
     rules.extend([Rule { skips_default: true, ..rule(PRIORITY + 1, MAIN) }, rule(PRIORITY + 2, TABLE)]);
     Ok(rules)
 }
 
-/// The routing table, and the first rule's priority: weft's port number, which makes it recognisable in `ip rule`.
+/// The number of the routing table: weft's port number, which makes it recognisable in `ip rule`.
 const TABLE: u32 = 6783;
+/// The priority of the first of three routing rules: weft's port number too.
 const PRIORITY: u32 = 6783;
 
 #[cfg(test)]
@@ -113,13 +118,12 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_containers_own_routes_stay_and_count_for_its_own_addresses() {
+    fn a_containers_own_routes_stay_and_apply_to_its_other_addresses() {
         testing::in_namespace(async |netlink, _| {
             let ip = |words: &str| {
-                let done = std::process::Command::new("ip").args(words.split(' ')).output();
-                let done = done.unwrap();
-                assert!(done.status.success(), "{words}: {done:?}");
-                String::from_utf8(done.stdout).unwrap()
+                let output = std::process::Command::new("ip").args(words.split(' ')).output().unwrap();
+                assert!(output.status.success(), "{words}: {output:?}");
+                String::from_utf8(output.stdout).unwrap()
             };
             for (link, addr) in [("ethwe", "10.32.0.5/12"), ("eth0", "172.17.0.2/16")] {
                 netlink.add_bridge(link).await.unwrap();
@@ -133,14 +137,14 @@ mod tests {
             for subnet in ["10.9.0.0/16", "0.0.0.0/0", "0.0.0.0/0"] {
                 replace(&netlink, &to(subnet)).await.unwrap();
             }
-            for (query, leads) in [
+            for (query, expected) in [
                 ("192.0.2.1", "via 10.32.0.9 dev ethwe"),
                 ("192.0.2.1 from 172.17.0.2", "via 172.17.0.1 dev eth0"),
                 ("172.17.0.9", "dev eth0"),
                 ("10.33.0.1", "dev ethwe"),
             ] {
                 let found = ip(&format!("route get {query}"));
-                assert!(found.contains(leads), "{query}: {found}");
+                assert!(found.contains(expected), "{query}: {found}");
             }
             replace(&netlink, &to("10.9.0.0/16")).await.unwrap();
             assert!(ip("route get 192.0.2.1").contains("via 172.17.0.1"));

@@ -1,4 +1,4 @@
-//! Looks into a container of any engine: its network namespace, its listening sockets and its files.
+//! Inspects a container of any engine: its network namespace, its listening sockets and its files.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
@@ -14,53 +14,64 @@ use crate::container::netns_lookup;
 use crate::net::netns::{NetNs, run_in};
 use crate::system::process::pids;
 
-/// How many sockets of each family are read, and how much of a file: the container decides how much there is.
+/// The maximum number of sockets that are read for each address family: a container can open any number.
 const MAX_SOCKETS: usize = 1024;
-const MAX_FILE: u64 = 1 << 20;
-/// The states of `/proc/net/tcp` and `/proc/net/udp` in which a socket waits for anybody.
+/// The maximum number of bytes that are read from a container's file.
+const MAX_FILE_LEN: u64 = 1 << 20;
+/// The state of a listening socket in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";
+/// The state of an unconnected socket in `/proc/net/udp`.
 const UDP_UNCONNECTED: &str = "07";
 
-/// The network namespace at the other end of one of the host's links, if it is found.
+/// Opens the network namespace at the other end of one of the host's links, if it can be found.
 pub async fn namespace_behind(port: &str) -> Option<NetNs> {
     let ports = [port.to_owned()].into();
-    let found = netns_lookup::behind(&Netlink::new().ok()?, &ports).await;
-    found.ok()?.first()?.1.open()
+    let namespaces = netns_lookup::behind(&Netlink::new().ok()?, &ports).await.ok()?;
+    let (_, location) = namespaces.first()?;
+    location.open()
 }
 
-/// The addresses at which sockets of a namespace listen.
+/// Returns the addresses on which the sockets of a namespace listen.
 ///
 /// # Errors
-/// The namespace cannot be entered, or `/proc` is not there.
+/// The namespace cannot be entered, or `/proc` is not mounted.
 pub fn listeners(ns: &NetNs, protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
     run_in(ns, || own_listeners(protocol))?
 }
 
-/// As [`listeners`], in this thread's namespace.
+/// Returns the addresses on which the sockets of this thread's namespace listen.
 pub(crate) fn own_listeners(protocol: Protocol) -> io::Result<Vec<SocketAddr>> {
-    let table = |family: &str| {
-        let file = File::open(format!("/proc/thread-self/net/{protocol}{family}"))?;
-        // The kernel lists the TCP sockets that listen before all others.
-        let lines = BufReader::new(file).lines().map_while(Result::ok).skip(1);
-        let sockets = lines.take(MAX_SOCKETS);
-        io::Result::Ok(Vec::from_iter(sockets.filter_map(|line| listener(&line, protocol))))
-    };
+    let mut listeners = read_socket_table(protocol, "")?;
     // A kernel without IPv6 has no such table.
-    Ok([table("")?, table("6").unwrap_or_default()].concat())
+    listeners.extend(read_socket_table(protocol, "6").unwrap_or_default());
+    Ok(listeners)
 }
 
-/// Reads `0: 0100007F:1F90 00000000:0000 0A …`, where each word of the address is in the host's byte order.
-fn listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
+fn read_socket_table(protocol: Protocol, family_suffix: &str) -> io::Result<Vec<SocketAddr>> {
+    let file = File::open(format!("/proc/thread-self/net/{protocol}{family_suffix}"))?;
+    // The kernel lists the TCP sockets that listen before all others.
+    let lines = BufReader::new(file).lines().map_while(Result::ok).skip(1).take(MAX_SOCKETS);
+    Ok(lines.filter_map(|line| parse_listener(&line, protocol)).collect())
+}
+
+/// Parses a line such as `0: 0100007F:1F90 00000000:0000 0A …`, and returns the local address if the socket listens.
+/// Each 32-bit word of the address is in the host's byte order.
+fn parse_listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
     let mut fields = line.split_ascii_whitespace();
-    let (local, state) = (fields.nth(1)?, fields.nth(1)?);
+    let local = fields.nth(1)?;
+    let state = fields.nth(1)?;
     let wanted = match protocol {
         Protocol::Tcp => TCP_LISTEN,
         Protocol::Udp => UDP_UNCONNECTED,
     };
-    let (address, port) = local.split_once(':').filter(|_| state == wanted)?;
+    if state != wanted {
+        return None;
+    }
+
+    let (address, port) = local.split_once(':')?;
     let mut bytes = Vec::new();
-    for at in (0..address.len()).step_by(8) {
-        let word = u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?;
+    for offset in (0..address.len()).step_by(8) {
+        let word = u32::from_str_radix(address.get(offset..offset + 8)?, 16).ok()?;
         bytes.extend(word.to_ne_bytes());
     }
     let address = <[u8; 4]>::try_from(bytes.as_slice())
@@ -75,20 +86,20 @@ fn listener(line: &str, protocol: Protocol) -> Option<SocketAddr> {
 pub struct Root(File);
 
 impl Root {
-    /// That of a process in this network namespace; a pod's `pause`, which resolves no names, comes last.
+    /// Opens the root directory of a process in this network namespace. A pod's `pause` process resolves no names, so
+    /// it is chosen only if there is no other.
     pub fn of(ns: &NetNs) -> Option<Self> {
         let inode = ns.inode().ok()?;
-        let is_inside = |pid: &u32| fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|ns| ns.ino() == inode);
-        let is_pause =
-            |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "pause");
-        let pid = pids().filter(is_inside).min_by_key(is_pause)?;
+        let pid = pids()
+            .filter(|pid| fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|ns| ns.ino() == inode))
+            .min_by_key(|pid| is_pause_process(*pid))?;
         File::open(format!("/proc/{pid}/root")).ok().map(Self)
     }
 
-    /// The text of a file. Links do not lead out of the container, and no device or pipe is opened.
+    /// Reads a text file of the container. Symlinks cannot lead out of the container, and no device or pipe is opened.
     ///
     /// # Errors
-    /// It is missing, unreadable, or not a regular file.
+    /// The file is missing, unreadable, or not a regular file.
     pub fn read(&self, path: &str) -> io::Result<String> {
         let how = OpenHow::new()
             .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
@@ -99,9 +110,13 @@ impl Root {
         }
         let mut bytes = Vec::new();
         let file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))?;
-        file.take(MAX_FILE).read_to_end(&mut bytes)?;
+        file.take(MAX_FILE_LEN).read_to_end(&mut bytes)?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
+}
+
+fn is_pause_process(pid: u32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "pause")
 }
 
 #[cfg(test)]
@@ -126,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn links_stay_in_the_container_and_only_files_are_read() {
+    fn symlinks_stay_in_the_container_and_only_regular_files_are_read() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("own"), "text").unwrap();
         symlink("/own", dir.path().join("inside")).unwrap();

@@ -1,9 +1,9 @@
 //! Containers as the kernel sees them, whichever engine runs them.
 //!
 //! * [`attach`]: creates and removes a container's interface; [`big_tcp`]: lets long packets through it.
-//! * [`survey`]: what is behind containers' ports; [`ports`]: the ports that are stale or were moved.
+//! * [`survey`]: reads containers' interfaces back from the kernel; [`ports`]: the ports that are stale or were moved.
 //! * [`gateway_routes`]: a container's routes through gateways.
-//! * [`inside`]: a container's listening sockets and files; [`poller`]: whether it answers.
+//! * [`inside`]: a container's listening sockets and files; [`poller`]: checks that a container answers.
 
 mod arp;
 pub mod attach;

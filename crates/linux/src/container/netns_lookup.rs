@@ -1,4 +1,4 @@
-//! Finds the network namespace of a container by the host's end of its interface, whichever program made them.
+//! Finds the network namespace of a container by the host's end of its interface, whichever program created them.
 //!
 //! The kernel reports the id of the namespace at the other end of a veth pair. Namespaces are searched for in the
 //! engines' directories and among running processes.
@@ -13,7 +13,8 @@ use crate::net::netns::NetNs;
 use crate::system::process::pids;
 use crate::{Netlink, NetlinkError};
 
-/// Where a namespace is found. It is not held open: its interfaces would outlive the container.
+/// The path and inode of a network namespace. The namespace is not held open, or its interfaces would outlive the
+/// container.
 #[derive(Debug, Clone)]
 pub(crate) struct Location {
     pub(crate) path: PathBuf,
@@ -21,14 +22,15 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    /// The namespace, if it is still there.
+    /// Opens the namespace, if the path still leads to it.
     pub(crate) fn open(&self) -> Option<NetNs> {
         let ns = NetNs::open(&self.path).ok()?;
         (ns.inode().ok()? == self.inode).then_some(ns)
     }
 }
 
-/// The namespaces at the other ends of these links, as far as they are found, each with its links.
+/// Finds the namespaces at the other ends of these ports, each with the names of its ports. Namespaces that cannot be
+/// found are left out.
 pub(crate) async fn behind(
     netlink: &Netlink,
     ports: &BTreeSet<String>,
@@ -36,39 +38,45 @@ pub(crate) async fn behind(
     let mut by_id = BTreeMap::<_, Vec<String>>::new();
     for link in netlink.all_links().await? {
         let name = name_of(&link);
-        if let Some(id) = peer_namespace_of(&link).filter(|_| ports.contains(name)) {
+        if !ports.contains(name) {
+            continue;
+        }
+        if let Some(id) = peer_namespace_of(&link) {
             by_id.entry(id).or_default().push(name.to_owned());
         }
     }
     let ids = by_id.keys().copied().collect();
-    let found = locate(netlink, ids, &BTreeSet::new()).await?.into_iter();
-    let found = found.filter_map(|(id, location)| Some((by_id.remove(&id)?, location)));
-    Ok(found.collect())
+    let locations = locate(netlink, ids, &BTreeSet::new()).await?;
+    Ok(locations.into_iter().filter_map(|(id, location)| Some((by_id.remove(&id)?, location))).collect())
 }
 
-/// The namespaces with these ids, as far as they are found. Paths in `taken` are tried last and the newest processes
-/// first, so a new container is found after a few questions, however many others there are.
+/// Finds the namespaces with these ids, leaving out those that cannot be found. Paths in `taken` are tried last and the
+/// newest processes first, so a new container is found after a few requests, however many others there are.
 pub(crate) async fn locate(
     netlink: &Netlink,
     mut ids: BTreeSet<i32>,
     taken: &BTreeSet<&Path>,
 ) -> Result<BTreeMap<i32, Location>, NetlinkError> {
-    let named = NAMED.iter().flat_map(|folder| entries(folder));
+    let named = NAMESPACE_DIRS.iter().flat_map(|folder| entries(folder));
     let (late, early): (Vec<_>, Vec<_>) = named.partition(|path| taken.contains(path.as_path()));
     // `/proc` is read only if the names are not enough.
     let newest = std::iter::once_with(|| pids().collect::<Vec<_>>().into_iter().rev());
     let of_process = newest.flatten().map(|pid| PathBuf::from(format!("/proc/{pid}/ns/net")));
     let mut paths = early.into_iter().chain(of_process).chain(late);
-    let (mut seen, mut found) = (BTreeSet::new(), BTreeMap::new());
+
+    let mut seen = BTreeSet::new();
+    let mut found = BTreeMap::new();
     while !ids.is_empty() {
         let Some(path) = paths.next() else { break };
-        let inode = fs::metadata(&path).ok().map(|found| found.ino());
-        let Some(inode) = inode.filter(|inode| seen.insert(*inode)) else {
+        let Ok(metadata) = fs::metadata(&path) else { continue };
+        let inode = metadata.ino();
+        if !seen.insert(inode) {
             continue;
-        };
+        }
         let location = Location { path, inode };
         let Some(ns) = location.open() else { continue };
-        if let Some(id) = netlink.namespace_id(&ns).await?.filter(|id| ids.remove(id)) {
+        let Some(id) = netlink.namespace_id(&ns).await? else { continue };
+        if ids.remove(&id) {
             found.insert(id, location);
         }
     }
@@ -80,5 +88,5 @@ fn entries(folder: &str) -> Vec<PathBuf> {
     entries.flatten().map(|entry| entry.path()).collect()
 }
 
-/// Where `ip netns` and container engines, and where Docker keeps them.
-const NAMED: [&str; 2] = ["/run/netns", "/run/docker/netns"];
+/// The directories of named namespaces: one for `ip netns` and most container engines, and one for Docker.
+const NAMESPACE_DIRS: [&str; 2] = ["/run/netns", "/run/docker/netns"];

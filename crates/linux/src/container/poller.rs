@@ -13,9 +13,9 @@ use crate::net::links::{mac_of, name_of};
 use crate::sockets::packet::{PacketReceiver, PacketSender};
 
 /// The number of polls before a container counts as unresponsive.
-const ATTEMPTS: u32 = 3;
+const POLL_ATTEMPTS: u32 = 3;
 
-/// Polls one container.
+/// Checks that one container answers on the bridge, and measures how long it takes.
 #[derive(Debug)]
 pub struct Poller {
     sender: PacketSender,
@@ -34,9 +34,11 @@ impl Poller {
     pub async fn open(bridge: &str, owner: MacAddr, address: IpAddr) -> io::Result<Self> {
         let netlink = Netlink::new().map_err(io::Error::other)?;
         let links = netlink.all_links().await.map_err(io::Error::other)?;
-        let link = links.iter().find(|link| name_of(link) == bridge);
-        let found = link.and_then(|link| Some((link.header.index, mac_of(link)?)));
-        let (index, mac) = found.ok_or_else(|| io::Error::other(format!("{bridge} is gone")))?;
+        let (index, mac) = links
+            .iter()
+            .find(|link| name_of(link) == bridge)
+            .and_then(|link| Some((link.header.index, mac_of(link)?)))
+            .ok_or_else(|| io::Error::other(format!("{bridge} is gone")))?;
         Ok(Self {
             sender: PacketSender::new()?,
             receiver: PacketReceiver::open(index, unicast_poll::ethertype(address))?,
@@ -47,23 +49,24 @@ impl Poller {
         })
     }
 
-    /// How long the answer to a frame of `len` bytes took, if one came `within` the time of all attempts together.
+    /// Sends a poll of `len` bytes and returns the round-trip time; `None` if no reply arrives. All attempts together
+    /// take at most `within`.
     ///
     /// # Errors
     /// The frame cannot be sent.
     pub async fn poll(&self, len: usize, within: Duration) -> io::Result<Option<Duration>> {
         let frame = unicast_poll::poll(self.mac, self.owner, self.address, len);
-        for _ in 0..ATTEMPTS {
-            let begin = Instant::now();
+        for _ in 0..POLL_ATTEMPTS {
+            let sent_at = Instant::now();
             self.sender.send(self.index, &frame)?;
-            if timeout(within / ATTEMPTS, self.answer()).await.is_ok() {
-                return Ok(Some(begin.elapsed()));
+            if timeout(within / POLL_ATTEMPTS, self.wait_for_reply()).await.is_ok() {
+                return Ok(Some(sent_at.elapsed()));
             }
         }
         Ok(None)
     }
 
-    async fn answer(&self) {
+    async fn wait_for_reply(&self) {
         let mut buf = [0; 2048];
         while let Ok(len) = self.receiver.next(&mut buf).await {
             let frame = buf.get(..len).and_then(|bytes| Frame::new_checked(bytes).ok());

@@ -13,47 +13,49 @@ use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{NetNs, with_netlink};
 use crate::{Netlink, NetlinkError};
 
-/// The ports that had one note at some moment.
+/// A snapshot of the host's container ports that had a given alias.
 #[derive(Debug)]
 pub struct NotedPorts(Vec<Port>);
 
 #[derive(Debug)]
 struct Port {
-    /// Unlike its name, a later port does not get this again.
+    /// The port's link index. Unlike the name, it is not reused by a later port.
     index: u32,
-    /// The id of the namespace at its other end.
+    /// The id of the namespace at the port's other end.
     namespace: i32,
 }
 
 impl NotedPorts {
-    /// Lists the links with this note whose other end is in another namespace.
+    /// Lists the links with this alias whose other end is in another namespace.
     ///
     /// # Errors
     /// If the kernel does not list the links.
-    pub async fn list(links: &Netlink, note: &str) -> Result<Self, NetlinkError> {
-        let all = links.all_links().await?;
-        let noted = all.iter().filter(|link| note_at(link) == Some(note));
-        let ports =
-            noted.filter_map(|link| Some(Port { index: link.header.index, namespace: peer_namespace_of(link)? }));
-        Ok(Self(ports.collect()))
+    pub async fn list(netlink: &Netlink, alias: &str) -> Result<Self, NetlinkError> {
+        let all = netlink.all_links().await?;
+        let ports = all
+            .iter()
+            .filter(|link| note_at(link) == Some(alias))
+            .filter_map(|link| Some(Port { index: link.header.index, namespace: peer_namespace_of(link)? }))
+            .collect();
+        Ok(Self(ports))
     }
 
-    /// Whether there were none.
+    /// Returns whether no port had the alias.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Deletes those that do not lead to the container's present namespace; all, if it has none.
+    /// Deletes the ports that do not lead to the container's `current` namespace; all of them, if it has none.
     ///
     /// # Errors
     /// If the kernel refuses.
-    pub async fn remove_stale(self, links: &Netlink, present: Option<&NetNs>) -> Result<(), NetlinkError> {
-        let present = match present {
-            Some(ns) => links.namespace_id(ns).await?,
+    pub async fn remove_stale(self, netlink: &Netlink, current: Option<&NetNs>) -> Result<(), NetlinkError> {
+        let current = match current {
+            Some(ns) => netlink.namespace_id(ns).await?,
             None => None,
         };
-        for port in self.0.iter().filter(|port| Some(port.namespace) != present) {
-            let removed = links.handle().link().del(port.index).execute().await;
+        for port in self.0.iter().filter(|port| Some(port.namespace) != current) {
+            let removed = netlink.handle().link().del(port.index).execute().await;
             match removed.to(|| "delete the interface of a container that has ended".to_owned()) {
                 Err(error) if error.errno() == Some(Errno::ENODEV) => {}
                 removed => removed?,
@@ -63,25 +65,25 @@ impl NotedPorts {
     }
 }
 
-/// Fits the containers behind these ports to a bridge that they were moved to: both ends get its MTU, and the
-/// containers announce their addresses, so that other bridges learn where they are. One that ends meanwhile is skipped.
+/// Adapts the containers behind these ports to the bridge that they were moved to: both ends get its MTU, and the
+/// containers announce their addresses, so that other bridges learn where they are. A container that stops meanwhile is
+/// skipped.
 ///
 /// # Errors
 /// If the kernel does not list the links.
-pub async fn refit(links: &Netlink, ports: &BTreeSet<String>, mtu: u32) -> Result<(), NetlinkError> {
-    let all = links.all_links().await?;
-    for (ports, location) in netns_lookup::behind(links, ports).await? {
+pub async fn refit(netlink: &Netlink, ports: &BTreeSet<String>, mtu: u32) -> Result<(), NetlinkError> {
+    let all = netlink.all_links().await?;
+    for (ports, location) in netns_lookup::behind(netlink, ports).await? {
         let Some(ns) = location.open() else { continue };
-        let is_its = |name: &str| ports.iter().any(|port| port == name);
-        for port in all.iter().filter(|link| is_its(name_of(link))) {
-            let Some(far) = peer_of(port) else { continue };
-            let _ = links.set_mtu(name_of(port), mtu).await;
-            let inside = with_netlink(&ns, async move |_, there| {
-                let link = there.link_at(far).await.ok()??;
-                there.set_mtu(name_of(&link), mtu).await.ok()?;
-                there.announce(name_of(&link), mac_of(&link)?).await.ok()
+        for port in all.iter().filter(|link| ports.iter().any(|name| name == name_of(link))) {
+            let Some(peer_index) = peer_of(port) else { continue };
+            let _ = netlink.set_mtu(name_of(port), mtu).await;
+            let adapt = with_netlink(&ns, async move |_, inside| {
+                let link = inside.link_at(peer_index).await.ok()??;
+                inside.set_mtu(name_of(&link), mtu).await.ok()?;
+                inside.announce(name_of(&link), mac_of(&link)?).await.ok()
             });
-            let _ = inside.await;
+            let _ = adapt.await;
         }
     }
     Ok(())
@@ -95,18 +97,19 @@ mod tests {
     #[test]
     #[ignore = "needs root"]
     fn only_ports_to_namespaces_that_a_container_has_left_are_removed() {
-        testing::in_namespace(async |links, _| {
-            let [old, new] = [(); 2].map(|()| NetNs::create().unwrap());
-            for (port, note, ns) in [("p0", "c1", &old), ("p1", "c1", &new), ("p2", "c2", &old)] {
-                let far = format!("far{port}");
-                links.add_veth(port, &far).await.unwrap();
-                links.set_ns(&far, ns).await.unwrap();
-                links.set_note(port, note).await.unwrap();
+        testing::in_namespace(async |netlink, _| {
+            let old = NetNs::create().unwrap();
+            let new = NetNs::create().unwrap();
+            for (port, alias, ns) in [("p0", "c1", &old), ("p1", "c1", &new), ("p2", "c2", &old)] {
+                let peer_index = format!("far{port}");
+                netlink.add_veth(port, &peer_index).await.unwrap();
+                netlink.set_ns(&peer_index, ns).await.unwrap();
+                netlink.set_note(port, alias).await.unwrap();
             }
-            for (present, left) in [(Some(&new), &["p1", "p2"][..]), (None, &["p2"])] {
-                let ports = NotedPorts::list(&links, "c1").await.unwrap();
-                ports.remove_stale(&links, present).await.unwrap();
-                assert_eq!(links.list_links("p").await.unwrap(), left);
+            for (current, left) in [(Some(&new), &["p1", "p2"][..]), (None, &["p2"])] {
+                let ports = NotedPorts::list(&netlink, "c1").await.unwrap();
+                ports.remove_stale(&netlink, current).await.unwrap();
+                assert_eq!(netlink.list_links("p").await.unwrap(), left);
             }
         });
     }

@@ -20,17 +20,17 @@ use crate::Netlink;
 use crate::net::addresses::{MAIN, Route, destination_of, table_of};
 use crate::net::routing_rules::{self, Rule};
 
-/// Replaces the return routes in the namespace of a socket.
-pub(crate) async fn replace(there: &Netlink, routes: &BTreeSet<ReturnRoute>) -> Result<(), RoutesError> {
+/// Replaces the return routes in the namespace of `netlink`.
+pub(crate) async fn replace(netlink: &Netlink, routes: &BTreeSet<ReturnRoute>) -> Result<(), RoutesError> {
     let ingress: BTreeSet<Cidr> = routes.iter().map(|route| route.via).collect();
     let tables: BTreeMap<Cidr, u32> = ingress.into_iter().zip(TABLES).collect();
-    let addresses = there.addresses_by_link().await?;
+    let addresses = netlink.addresses_by_link().await?;
     let mut needed = BTreeSet::new();
     for (via, table) in &tables {
         let link = addresses.iter().find(|(_, own)| own.contains(via.addr()));
         let (index, _) = link.ok_or(RoutesError::Unreachable(via.addr()))?;
-        for (subnet, gateway) in [(via.subnet(), None), (everywhere(via.addr()), Some(via.addr()))] {
-            there.replace_route(Route { subnet, gateway, index: *index, table: *table }).await?;
+        for (subnet, gateway) in [(via.subnet(), None), (default_subnet(via.addr()), Some(via.addr()))] {
+            netlink.replace_route(Route { subnet, gateway, index: *index, table: *table }).await?;
             needed.insert((*table, subnet));
         }
     }
@@ -52,25 +52,29 @@ pub(crate) async fn replace(there: &Netlink, routes: &BTreeSet<ReturnRoute>) -> 
             rules.insert(Rule { priority: UDP_PRIORITY + 1, ..rule });
         }
     }
-    routing_rules::replace(there, PRIORITY..=UDP_PRIORITY + 1, rules).await?;
+    routing_rules::replace(netlink, PRIORITY..=UDP_PRIORITY + 1, rules).await?;
 
     for is_ipv4 in [true, false] {
         // A kernel without IPv6 has no such routes.
-        for route in there.all_routes(is_ipv4).await.unwrap_or_default() {
+        for route in netlink.all_routes(is_ipv4).await.unwrap_or_default() {
             if TABLES.contains(&table_of(&route)) && !needed.contains(&(table_of(&route), destination_of(&route))) {
-                there.del_route(route).await?;
+                netlink.del_route(route).await?;
             }
         }
     }
     Ok(())
 }
 
-fn everywhere(family_of: IpAddr) -> Cidr {
-    Cidr::of(if family_of.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }, 0)
+/// Returns `0.0.0.0/0` or `::/0`, whichever has the family of this address.
+fn default_subnet(family_of: IpAddr) -> Cidr {
+    let unspecified: IpAddr =
+        if family_of.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    Cidr::of(unspecified, 0)
 }
 
-/// The routing tables, one for each ingress address: those after the table of gateways.
+/// The numbers of the routing tables, one for each ingress address. They follow the table of gateway routes.
 const TABLES: std::ops::Range<u32> = 6784..6800;
-/// The priorities of the rules: before those of gateways.
+/// The priority of the rules that match an address and a port. All return rules come before those of gateways.
 const PRIORITY: u32 = 6780;
+/// The first of the two priorities of the rules that match a UDP port of any address.
 const UDP_PRIORITY: u32 = 6781;

@@ -1,7 +1,8 @@
-//! Docker's sandboxes, which are the network namespaces of its containers, as far as they are on weft's Docker networks.
+//! Finds Docker's sandboxes (the network namespaces of its containers) that are on weft's Docker networks.
 //!
-//! The plugin notes the sandbox at the host's end of an endpoint's interface when a container joins, which is before the
-//! container's first process starts. So any process of the host can learn of a sandbox in time, whichever plugin joined it.
+//! When a container joins, the plugin records its sandbox in the alias of the host's end of the endpoint's interface.
+//! That is before the container's first process starts, so any process of the host can learn of a sandbox in time,
+//! whichever plugin joined it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,19 +17,19 @@ use crate::net::links::{name_of, note_at, peer_namespace_of};
 use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};
 
-/// The note at the host's end of a joined endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local`.
+/// The alias of the host's end of a joined Docker endpoint: `SANDBOX ADDRESS/N ADDRESS6/N local`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxNote {
     /// The path at which Docker mounts the namespace.
     pub key: String,
     /// The endpoint's addresses.
     pub addresses: Vec<Cidr>,
-    /// Whether the network is known not to be one of a swarm.
+    /// True if the Docker network is known not to be a swarm network.
     pub is_local: bool,
 }
 
 impl SandboxNote {
-    /// Reads a note; `None` if it is not that of a joined endpoint.
+    /// Parses a link's alias; `None` if it is not the alias of a joined endpoint.
     pub fn parse(note: &str) -> Option<Self> {
         let mut words = note.split(' ');
         let key = words.next().filter(|key| key.starts_with('/'))?;
@@ -39,7 +40,7 @@ impl SandboxNote {
         })
     }
 
-    /// Whether the container can reach weft's resolver, whose address is of IPv4.
+    /// Returns whether the endpoint has an IPv4 address, which it needs to reach weft's resolver.
     pub fn has_ipv4(&self) -> bool {
         self.addresses.iter().any(|cidr| cidr.addr().is_ipv4())
     }
@@ -58,18 +59,18 @@ impl fmt::Display for SandboxNote {
     }
 }
 
-/// A sandbox, with all its endpoints on weft.
+/// A Docker sandbox (a container's network namespace), with all its endpoints on weft's networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
-    /// The notes of its endpoints, joined into one.
+    /// The aliases of the sandbox's endpoints, merged into one.
     pub note: SandboxNote,
-    /// The host's end of an interface that Docker has moved into it, if there is one yet.
+    /// The host's end of an interface that Docker has moved into the sandbox, if there is one yet.
     port: Option<String>,
 }
 
 impl Sandbox {
-    /// Opens its namespace, once that exists. A process that does not see Docker's mounts finds it only later, by the
-    /// interface.
+    /// Opens the sandbox's namespace, once it exists. A process that does not see Docker's mounts finds it only later,
+    /// through the interface.
     pub async fn open(&self) -> Option<NetNs> {
         match NetNs::open(Path::new(&self.note.key)) {
             Ok(ns) => Some(ns),
@@ -78,7 +79,7 @@ impl Sandbox {
     }
 }
 
-/// Follows the sandboxes of this host.
+/// Watches the Docker sandboxes of this host.
 pub struct Sandboxes {
     netlink: Netlink,
     cache: LinkCache,
@@ -86,15 +87,15 @@ pub struct Sandboxes {
 }
 
 impl Sandboxes {
-    /// Begins to follow the links whose names have this prefix.
+    /// Starts to watch the links whose names have this prefix.
     ///
     /// # Errors
-    /// The kernel gives no netlink socket.
+    /// A netlink socket cannot be opened.
     pub fn new(port_prefix: &'static str) -> Result<Self, NetlinkError> {
-        Ok(Self { netlink: Netlink::new()?, cache: LinkCache::new(0, LIST_INTERVAL), port_prefix })
+        Ok(Self { netlink: Netlink::new()?, cache: LinkCache::new(0, SANDBOX_LIST_INTERVAL), port_prefix })
     }
 
-    /// The present sandboxes, by their keys.
+    /// Returns the current sandboxes, by their keys.
     ///
     /// # Errors
     /// The kernel does not list its links.
@@ -106,10 +107,10 @@ impl Sandboxes {
                 continue;
             };
             let port = peer_namespace_of(link).map(|_| name_of(link).to_owned());
-            if let Some(known) = sandboxes.get_mut(&note.key) {
-                known.note.addresses.extend(note.addresses);
-                known.note.is_local &= note.is_local;
-                known.port = known.port.take().or(port);
+            if let Some(sandbox) = sandboxes.get_mut(&note.key) {
+                sandbox.note.addresses.extend(note.addresses);
+                sandbox.note.is_local &= note.is_local;
+                sandbox.port = sandbox.port.take().or(port);
             } else {
                 sandboxes.insert(note.key.clone(), Sandbox { note, port });
             }
@@ -130,15 +131,15 @@ impl fmt::Debug for Sandboxes {
 }
 
 const LOCAL: &str = "local";
-/// How often all links are listed, in case the kernel has not announced a change.
-const LIST_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval at which all links are listed, in case the kernel has not announced a change.
+const SANDBOX_LIST_INTERVAL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn notes_of_all_releases_are_read() {
+    fn sandbox_aliases_of_all_releases_are_parsed() {
         for (text, is_local) in [("/run/a 10.32.0.1/12 fd57::1/64 local", true), ("/run/a 10.32.0.1/12", false)] {
             let note = SandboxNote::parse(text).unwrap();
             assert_eq!((note.key.as_str(), note.is_local), ("/run/a", is_local));

@@ -6,29 +6,29 @@ use rtnetlink::packet_route::link::LinkMessage;
 use weft_api::Cidr;
 use weft_wire::MacAddr;
 
-use crate::container::attach::restore::look_inside;
+use crate::container::attach::restore::read_configuration;
 use crate::container::netns_lookup;
 use crate::net::links::{group_at, group_of, mac_of, master_of, name_of, note_at, peer_of};
 use crate::{Netlink, NetlinkError};
 
-/// A container's interface, as far as the kernel shows it.
+/// A container's interface, as read back from the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundInterface {
-    /// The host's end.
+    /// The name of the host's end.
     pub port: String,
-    /// The bridge it belongs to.
+    /// The name of the bridge that the interface belongs to.
     pub bridge: String,
-    /// The note at the host's end.
+    /// The alias of the host's end.
     pub note: String,
-    /// The MAC of the container's end; that of the host's if the container's namespace cannot be entered.
+    /// The MAC of the container's end, or of the host's end if the container's namespace cannot be entered.
     pub mac: MacAddr,
-    /// Its addresses with their prefix lengths; none if the namespace cannot be entered.
+    /// The interface's addresses with their prefix lengths; empty if the namespace cannot be entered.
     pub addresses: Vec<Cidr>,
-    /// Whether MAC and addresses are those that weft recorded at the interface, rather than whatever it has now.
+    /// True if the MAC and addresses come from weft's record on the interface, and not from its current configuration.
     pub is_recorded: bool,
 }
 
-/// The interfaces behind those of `ports` that belong to one of `bridges`.
+/// Reads the container interfaces behind `ports`, skipping ports that belong to none of `bridges`.
 ///
 /// # Errors
 /// If the kernel does not list the host's links.
@@ -38,15 +38,12 @@ pub async fn survey(
     bridges: &BTreeSet<String>,
 ) -> Result<Vec<FoundInterface>, NetlinkError> {
     let links = netlink.all_links().await?;
-    let bridge_of = |end: &LinkMessage| {
-        let master = links.iter().find(|link| Some(link.header.index) == master_of(end));
-        // The group outlives the bridge; the ends of Docker's networks get it only after a moment.
-        let by_group = bridges.iter().find(|bridge| group_of(bridge) == group_at(end));
-        by_group.or_else(|| bridges.get(name_of(master?)))
-    };
+
     let mut found = BTreeMap::new();
     for end in links.iter().filter(|link| ports.contains(name_of(link))) {
-        if let (Some(bridge), Some(mac), Some(far)) = (bridge_of(end), mac_of(end), peer_of(end)) {
+        if let (Some(bridge), Some(mac), Some(peer_index)) =
+            (bridge_of(end, &links, bridges), mac_of(end), peer_of(end))
+        {
             let interface = FoundInterface {
                 port: name_of(end).to_owned(),
                 bridge: bridge.clone(),
@@ -55,21 +52,31 @@ pub async fn survey(
                 addresses: Vec::new(),
                 is_recorded: false,
             };
-            found.insert(interface.port.clone(), (interface, far));
+            found.insert(interface.port.clone(), (interface, peer_index));
         }
     }
+
     let ports = found.keys().cloned().collect();
     for (ports, location) in netns_lookup::behind(netlink, &ports).await? {
         let Some(ns) = location.open() else { continue };
         for port in ports {
-            if let Some((interface, far)) = found.get_mut(&port) {
-                if let Some((record, is_recorded)) = look_inside(&ns, *far).await {
-                    interface.mac = record.mac;
-                    interface.addresses = record.addresses;
-                    interface.is_recorded = is_recorded;
-                }
+            let Some((interface, peer_index)) = found.get_mut(&port) else { continue };
+            if let Some((record, is_recorded)) = read_configuration(&ns, *peer_index).await {
+                interface.mac = record.mac;
+                interface.addresses = record.addresses;
+                interface.is_recorded = is_recorded;
             }
         }
     }
     Ok(found.into_values().map(|(interface, _)| interface).collect())
+}
+
+/// Returns the bridge among `bridges` that a port belongs to.
+fn bridge_of<'a>(port: &LinkMessage, links: &[LinkMessage], bridges: &'a BTreeSet<String>) -> Option<&'a String> {
+    // The link group outlives the bridge, but ports of Docker's networks get it only after a moment.
+    if let Some(bridge) = bridges.iter().find(|bridge| group_of(bridge) == group_at(port)) {
+        return Some(bridge);
+    }
+    let master = links.iter().find(|link| Some(link.header.index) == master_of(port))?;
+    bridges.get(name_of(master))
 }

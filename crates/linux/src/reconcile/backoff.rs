@@ -8,75 +8,75 @@ use weft_wire::Backoff;
 /// Recent repairs, and how often each was made.
 #[derive(Debug, Default)]
 pub(super) struct RepairBackoff {
-    mended: BTreeMap<String, Mended>,
+    repairs: BTreeMap<String, RepairHistory>,
 }
 
 #[derive(Debug)]
-struct Mended {
-    times: u32,
+struct RepairHistory {
+    count: u32,
     last: Instant,
 }
 
 impl RepairBackoff {
-    /// How long to wait before the next repair of `thing`; `None` if it may be made now.
-    pub(super) fn wait(&self, thing: &str, now: Instant) -> Option<Duration> {
-        let mended = self.mended.get(thing)?;
-        let wait = (mended.last + pause(mended.times)).saturating_duration_since(now);
-        (!wait.is_zero()).then_some(wait)
+    /// Returns the time until the repair called `name` may be made again; `None` if it may be made now.
+    pub(super) fn wait(&self, name: &str, now: Instant) -> Option<Duration> {
+        let history = self.repairs.get(name)?;
+        let wait = (history.last + delay_after(history.count)).saturating_duration_since(now);
+        if wait.is_zero() { None } else { Some(wait) }
     }
 
-    /// Notes a repair, successful or not.
-    pub(super) fn note(&mut self, thing: &str, now: Instant) {
-        self.mended.retain(|_, mended| now < mended.last + pause(mended.times) + FORGOTTEN_AFTER);
-        let mended = self.mended.entry(thing.to_owned());
-        let mended = mended.or_insert(Mended { times: 0, last: now });
-        mended.times = mended.times.saturating_add(1);
-        mended.last = now;
+    /// Records a repair, successful or not.
+    pub(super) fn record(&mut self, name: &str, now: Instant) {
+        self.repairs.retain(|_, history| now < history.last + delay_after(history.count) + REPAIR_HISTORY_LIFETIME);
+        let history = self.repairs.entry(name.to_owned()).or_insert(RepairHistory { count: 0, last: now });
+        history.count = history.count.saturating_add(1);
+        history.last = now;
     }
 }
 
-fn pause(times: u32) -> Duration {
-    let beyond = times.saturating_sub(AT_ONCE);
-    if beyond == 0 {
+fn delay_after(count: u32) -> Duration {
+    let delayed_repairs = count.saturating_sub(IMMEDIATE_REPAIRS);
+    if delayed_repairs == 0 {
         return Duration::ZERO;
     }
-    Backoff::doubling(FIRST_PAUSE, MAX_PAUSE).pause_after(beyond - 1)
+    Backoff::doubling(FIRST_REPAIR_DELAY, MAX_REPAIR_DELAY).pause_after(delayed_repairs - 1)
 }
 
-/// Repairs in a row that are made without a delay.
-const AT_ONCE: u32 = 8;
-/// The delay after the next repair.
-const FIRST_PAUSE: Duration = Duration::from_secs(2);
-/// The longest delay.
-const MAX_PAUSE: Duration = Duration::from_secs(300);
-/// How long after its last delay a repair is forgotten.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+/// The number of consecutive repairs that are not followed by a delay.
+const IMMEDIATE_REPAIRS: u32 = 8;
+/// The first delay between repairs. It doubles with each further repair.
+const FIRST_REPAIR_DELAY: Duration = Duration::from_secs(2);
+/// The longest delay between two repairs of the same thing.
+const MAX_REPAIR_DELAY: Duration = Duration::from_secs(300);
+/// The time after the end of its last delay at which a repair is forgotten.
+const REPAIR_HISTORY_LIFETIME: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn who_goes_on_undoing_is_given_way_to_and_forgiven() {
-        let (mut repair_backoff, start) = (RepairBackoff::default(), Instant::now());
-        for _ in 0..AT_ONCE {
+    fn repeated_repairs_are_delayed_until_a_quiet_period_resets_the_count() {
+        let mut repair_backoff = RepairBackoff::default();
+        let start = Instant::now();
+        for _ in 0..IMMEDIATE_REPAIRS {
             assert_eq!(repair_backoff.wait("weft", start), None);
-            repair_backoff.note("weft", start);
+            repair_backoff.record("weft", start);
         }
         assert_eq!(repair_backoff.wait("weft", start), None);
         for seconds in [2, 4, 8] {
-            repair_backoff.note("weft", start);
+            repair_backoff.record("weft", start);
             let wait = Some(Duration::from_secs(seconds));
             assert_eq!(repair_backoff.wait("weft", start), wait);
             assert_eq!(repair_backoff.wait("other", start), None);
         }
         for _ in 0..100 {
-            repair_backoff.note("weft", start);
+            repair_backoff.record("weft", start);
         }
-        assert_eq!(repair_backoff.wait("weft", start), Some(MAX_PAUSE));
-        let later = start + MAX_PAUSE + FORGOTTEN_AFTER;
-        repair_backoff.note("other", later);
-        repair_backoff.note("weft", later);
+        assert_eq!(repair_backoff.wait("weft", start), Some(MAX_REPAIR_DELAY));
+        let later = start + MAX_REPAIR_DELAY + REPAIR_HISTORY_LIFETIME;
+        repair_backoff.record("other", later);
+        repair_backoff.record("weft", later);
         assert_eq!(repair_backoff.wait("weft", later), None);
     }
 }

@@ -1,8 +1,8 @@
-//! The loop that keeps one part: all waiting, debouncing, retrying, logging and reporting.
+//! The loop that runs one part of the driver: all waiting, debouncing, retrying, logging and reporting.
 //!
 //! ```text
 //!   a new version ───────────────────────┐
-//!   a disturbance ──▶ settle, and rest ──┼──▶ reconcile ──▶ log new trouble, report
+//!   a disturbance ──▶ settle, and rest ──┼──▶ reconcile ──▶ log new errors, report
 //!   the interval, or a retry ────────────┘
 //! ```
 
@@ -17,9 +17,9 @@ use weft_desired::{Applied, Part, Report, Subject, Trouble, Versioned};
 
 /// Keeps one part of the desired state in the kernel. It has a thread to itself, so it may block.
 pub(super) trait Reconcile {
-    /// What the kernel should hold.
+    /// The desired state of this part.
     type Spec;
-    /// When it runs.
+    /// The timers that decide when this part runs.
     const PACE: Pace;
 
     /// Reads the kernel and corrects what differs. A second run changes nothing.
@@ -30,70 +30,70 @@ pub(super) trait Reconcile {
         pending().await
     }
 
-    /// The log's line for a trouble of the whole part.
+    /// Returns the log message for an error that concerns the whole part.
     fn describe(&self, why: &str) -> String {
         why.to_owned()
     }
 }
 
-/// When a part runs. A new version waits for none of these.
+/// The timers that decide when a part runs. A new version of the desired state runs at once.
 pub(super) struct Pace {
-    /// The longest time between two runs.
+    /// The longest time between two runs of the part.
     pub(super) interval: Duration,
-    /// The same while there is trouble.
+    /// The longest time between two runs while the part reports an error.
     pub(super) retry: Duration,
-    /// How long to wait after a disturbance, since they come in bursts and one run covers them all.
+    /// The delay after a disturbance, since disturbances come in bursts and one run covers them all.
     pub(super) settle: Duration,
-    /// The bounds of the rest between two runs for disturbances. Within them it grows with the time that a run takes, so
-    /// that a program that keeps changing a large rule set does not cost a whole processor.
+    /// The bounds of the pause between two runs that disturbances cause. Within them the pause grows with the time that
+    /// a run takes, so that a program that keeps changing a large rule set does not cost a whole processor.
     pub(super) rest: RangeInclusive<Duration>,
 }
 
 impl Pace {
-    /// Runs at this interval, and at once when disturbed.
+    /// Returns a pace that runs at this interval, and at once when disturbed.
     pub(super) const fn every(interval: Duration) -> Self {
         Self { interval, retry: interval, settle: Duration::ZERO, rest: Duration::ZERO..=Duration::ZERO }
     }
 }
 
-/// The result of a run.
+/// The result of one call of [`Reconcile::reconcile`].
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
-    /// What is not as desired.
-    pub(super) trouble: Vec<Trouble>,
-    /// When to run next, in the place of what the [`Pace`] says.
+    /// The errors that keep the kernel from the desired state.
+    pub(super) errors: Vec<Trouble>,
+    /// The time of the next run, if it overrides the [`Pace`].
     pub(super) next: Option<Instant>,
-    /// The state of an earlier run was left in force, so the version does not count as applied.
+    /// True if the earlier state was left in force, so that the version does not count as applied.
     pub(super) is_deferred: bool,
 }
 
 impl Outcome {
-    /// An outcome with these troubles of the part as a whole.
-    pub(super) fn of(whys: impl IntoIterator<Item = impl ToString>) -> Self {
-        let trouble = whys.into_iter().map(|why| trouble(Subject::Host, &why));
-        Self { trouble: trouble.collect(), ..Self::default() }
+    /// Returns an outcome with these errors, which concern the host as a whole.
+    pub(super) fn with_errors(messages: impl IntoIterator<Item = impl ToString>) -> Self {
+        let errors = messages.into_iter().map(|message| error_for(Subject::Host, &message)).collect();
+        Self { errors, ..Self::default() }
     }
 }
 
-/// A trouble with this cause.
-pub(super) fn trouble(subject: Subject, why: &impl ToString) -> Trouble {
-    let why = why.to_string();
-    Trouble { subject, why }
+/// Builds the error that is reported for a subject.
+pub(super) fn error_for(subject: Subject, message: &impl ToString) -> Trouble {
+    Trouble { subject, why: message.to_string() }
 }
 
-/// The way to the peer.
+/// The channel on which the parts send reports to the peer.
 #[derive(Debug, Clone)]
 pub(super) struct Reports(pub(super) mpsc::Sender<Report>);
 
 impl Reports {
-    /// Sends a report as soon as there is room.
+    /// Sends a report as soon as the channel has capacity.
     pub(super) async fn send(&self, report: Report) {
-        // Without a receiver the router is ending.
+        // Without a receiver the router is stopping.
         let _ = self.0.send(report).await;
     }
 }
 
-/// Keeps a part until the sender of its versions is dropped. Outcomes are reported as those of `part`, if it is one.
+/// Runs a part until the sender of its versions is dropped. Outcomes are reported under `part`, or only logged if that
+/// is `None`.
 pub(super) async fn drive<R: Reconcile>(
     reconciler: &mut R,
     mut specs: watch::Receiver<Versioned<R::Spec>>,
@@ -104,38 +104,42 @@ pub(super) async fn drive<R: Reconcile>(
         return;
     }
     let pace = R::PACE;
-    let (mut reported_version, mut reported_trouble) = (0, Vec::new());
-    let (mut was_disturbed, mut rested) = (false, Instant::now());
+    let mut reported_version = 0;
+    let mut reported_errors = Vec::new();
+    let mut was_disturbed = false;
+    let mut rest_until = Instant::now();
     loop {
         let spec = specs.borrow_and_update().clone();
-        let (version, begun) = (spec.version(), Instant::now());
+        let version = spec.version();
+        let started = Instant::now();
         let mut outcome = reconciler.reconcile(&spec).await;
         if was_disturbed {
-            let rest = (begun.elapsed() * 4).clamp(*pace.rest.start(), *pace.rest.end());
-            rested = Instant::now() + rest;
+            let rest = (started.elapsed() * 4).clamp(*pace.rest.start(), *pace.rest.end());
+            rest_until = Instant::now() + rest;
         }
-        let pause = if outcome.trouble.is_empty() { pace.interval } else { pace.retry };
+        let pause = if outcome.errors.is_empty() { pace.interval } else { pace.retry };
         let next = outcome.next.unwrap_or_else(|| Instant::now() + pause);
 
-        outcome.trouble.sort_unstable();
-        let is_news = version != reported_version || outcome.trouble != reported_trouble;
-        if is_news && !outcome.is_deferred {
-            for trouble in &outcome.trouble {
-                if reported_trouble.binary_search(trouble).is_err() {
-                    log(reconciler, trouble);
+        outcome.errors.sort_unstable();
+        let has_changed = version != reported_version || outcome.errors != reported_errors;
+        if has_changed && !outcome.is_deferred {
+            for error in &outcome.errors {
+                if reported_errors.binary_search(error).is_err() {
+                    log(reconciler, error);
                 }
             }
-            (reported_version, reported_trouble) = (version, outcome.trouble.clone());
+            reported_version = version;
+            reported_errors = outcome.errors.clone();
             if let Some(part) = part {
-                let applied = Applied { part, version, trouble: outcome.trouble };
+                let applied = Applied { part, version, trouble: outcome.errors };
                 reports.send(Report::Applied(applied)).await;
             }
         }
 
         let disturbance = async {
             reconciler.disturbed().await;
-            let settled = rested.max(Instant::now() + pace.settle);
-            // Even a sleep that is over takes a tick of the timer.
+            let settled = rest_until.max(Instant::now() + pace.settle);
+            // Even a sleep whose deadline has passed would take a tick of the timer.
             if settled > Instant::now() {
                 sleep_until(settled).await;
             }
@@ -170,15 +174,16 @@ mod tests {
 
     use super::*;
 
-    /// Notes the second in which each run begins. Its spec is its trouble, and a run takes a second.
-    struct Timed<'a> {
+    /// A part that records the second in which each run starts. It reports its spec as an error, and a run takes a
+    /// second.
+    struct TimedPart<'a> {
         start: Instant,
         runs: &'a RefCell<Vec<u64>>,
         disturbance: &'a Notify,
         is_deferred: &'a Cell<bool>,
     }
 
-    impl Reconcile for Timed<'_> {
+    impl Reconcile for TimedPart<'_> {
         type Spec = Option<&'static str>;
         const PACE: Pace = Pace {
             interval: Duration::from_secs(100),
@@ -190,7 +195,7 @@ mod tests {
         async fn reconcile(&mut self, spec: &Versioned<Self::Spec>) -> Outcome {
             self.runs.borrow_mut().push(self.start.elapsed().as_secs());
             sleep(Duration::from_secs(1)).await;
-            Outcome { is_deferred: self.is_deferred.get(), ..Outcome::of(**spec) }
+            Outcome { is_deferred: self.is_deferred.get(), ..Outcome::with_errors(**spec) }
         }
 
         async fn disturbed(&mut self) {
@@ -199,14 +204,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn versions_run_at_once_and_disturbances_after_a_pause() {
-        let (start, runs) = (Instant::now(), RefCell::default());
-        let (disturbance, is_deferred) = (Notify::new(), Cell::new(false));
-        let mut timed = Timed { start, runs: &runs, disturbance: &disturbance, is_deferred: &is_deferred };
+    async fn a_part_runs_at_once_for_a_new_version_and_after_a_delay_for_a_disturbance() {
+        let start = Instant::now();
+        let runs = RefCell::default();
+        let disturbance = Notify::new();
+        let is_deferred = Cell::new(false);
+        let mut part = TimedPart { start, runs: &runs, disturbance: &disturbance, is_deferred: &is_deferred };
         let (sender, mut received) = mpsc::channel(16);
         let (specs, watched) = watch::channel(Versioned::<Option<&str>>::default());
         let at = |second| sleep_until(start + Duration::from_secs(second));
         let events = async {
+            // Moved in here, so that the driver stops when the events end.
             let specs = specs;
             at(5).await;
             specs.send_modify(|spec| spec.set(None));
@@ -224,12 +232,12 @@ mod tests {
             at(160).await;
         };
         let reports = Reports(sender);
-        let driven = drive(&mut timed, watched, Some(Part::Links), &reports);
+        let driven = drive(&mut part, watched, Some(Part::Links), &reports);
         tokio::join!(driven, events);
         assert_eq!(runs.take(), [5, 12, 17, 22, 43, 50, 151]);
         let mut applied = Vec::new();
-        while let Ok(Report::Applied(one)) = received.try_recv() {
-            applied.push((one.version, one.trouble.len()));
+        while let Ok(Report::Applied(report)) = received.try_recv() {
+            applied.push((report.version, report.trouble.len()));
         }
         assert_eq!(applied, [(1, 0), (2, 1), (3, 0)]);
     }

@@ -1,7 +1,8 @@
 //! The host's packet filter: the rules that let frames through other programs' tables, and weft's own tables for an
 //! exposed host and against router advertisements.
 //!
-//! Docker, firewalld and operators flush chains that they consider their own, so all is checked after every change.
+//! Docker, firewalld and operators flush chains that they consider their own, so all rules are checked after every
+//! change.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,24 +15,24 @@ use weft_desired::nft::{Ip, Table};
 use weft_desired::tables::{expose, router_advertisements};
 use weft_desired::{Exposed, HostFilter, HostPort, Subject, Versioned};
 
-use super::driver::{Outcome, Pace, Reconcile, trouble};
-use super::flows::Rewritten;
+use super::driver::{Outcome, Pace, Reconcile, error_for};
+use super::flows::TranslationChanged;
 use crate::Netlink;
 use crate::firewall::forward::changes::Changes;
 use crate::firewall::forward::ip_forwarding::{self, EnabledBy};
 use crate::firewall::forward::{self, ForwardError, Forwarding, routers};
 use crate::firewall::nftables::{self, Synced, TableWriter};
 
-/// The part for the host's packet filter.
+/// The part of the driver that maintains weft's rules in the host's packet filter.
 pub(super) struct Filter {
     netlink: Netlink,
     changes: Changes,
-    /// What the last run put in place.
-    before: HostFilter,
+    /// The desired state that the last run applied.
+    previous: HostFilter,
     expose: TableWriter,
     routers: TableWriter,
-    rewritten: Rewritten,
-    /// Whether the default bridge was last set to route loopback addresses.
+    translation_changed: TranslationChanged,
+    /// True if the default bridge was last set to route loopback addresses.
     routes_loopback: bool,
 }
 
@@ -39,7 +40,7 @@ impl Reconcile for Filter {
     type Spec = HostFilter;
     const PACE: Pace = Pace {
         settle: Duration::from_millis(100),
-        // A rule that was taken out is back within five seconds.
+        // A rule that another program removes is back within five seconds.
         rest: Duration::from_secs(1)..=Duration::from_secs(3),
         ..Pace::every(Duration::from_secs(60))
     };
@@ -47,34 +48,35 @@ impl Reconcile for Filter {
     async fn reconcile(&mut self, spec: &Versioned<HostFilter>) -> Outcome {
         // Before reading the rules, so that concurrent changes are detected.
         self.changes.note(spec.exposed.is_some());
-        let before = std::mem::replace(&mut self.before, HostFilter::clone(spec));
-        for gone in before.bridges.difference(&spec.bridges) {
-            forward::remove(gone);
+        let previous = std::mem::replace(&mut self.previous, HostFilter::clone(spec));
+        for removed in previous.bridges.difference(&spec.bridges) {
+            forward::remove(removed);
         }
-        for new in spec.bridges.difference(&before.bridges) {
+        for new in spec.bridges.difference(&previous.bridges) {
             forward::remove_duplicates(new);
         }
-        let exposing = match &spec.exposed {
+
+        let expose_result = match &spec.exposed {
             Some(exposed) => self.expose(exposed).await,
             // The table may also be left from an earlier run, or come from a saved rule set.
-            None if before.exposed.is_some() || nftables::exists(expose::TABLE) => self.hide(&spec.bridges),
+            None if previous.exposed.is_some() || nftables::exists(expose::TABLE) => self.unexpose(&spec.bridges),
             None => Ok(Forwarding::NotFiltered),
         };
-        if exposing == Ok(Forwarding::NowAccepted) {
-            self.rewritten.notify_one();
+        if expose_result == Ok(Forwarding::NowAccepted) {
+            self.translation_changed.notify_one();
         }
-        if exposing.is_err() && spec.exposed.is_none() {
-            self.before.exposed.clone_from(&before.exposed);
+        if expose_result.is_err() && spec.exposed.is_none() {
+            self.previous.exposed.clone_from(&previous.exposed);
         }
 
         let mut results = Vec::new();
-        if let (Some(exposed), Ok(_)) = (&spec.exposed, &exposing) {
+        if let (Some(exposed), Ok(_)) = (&spec.exposed, &expose_result) {
             results.push(enable_forwarding(exposed));
         }
-        if let Some(exposed) = spec.exposed.as_ref().or(before.exposed.as_ref()) {
-            // Only behind the table's guard.
+        if let Some(exposed) = spec.exposed.as_ref().or(previous.exposed.as_ref()) {
+            // Loopback addresses are routed only while the table's guard is in place.
             let is_needed =
-                exposing.is_ok() && spec.exposed.is_some() && exposed.ports.iter().any(HostPort::is_on_loopback);
+                expose_result.is_ok() && spec.exposed.is_some() && exposed.ports.iter().any(HostPort::is_on_loopback);
             results.push(self.route_loopback(&exposed.bridge, is_needed));
         }
         for bridge in &spec.bridges {
@@ -85,17 +87,18 @@ impl Reconcile for Filter {
         if spec.has_ipv6 {
             results.push(forward::check_reverse_path(&spec.bridges));
         }
-        let passing = results.into_iter().fold(Ok(Forwarding::NotFiltered), forward::both);
-        let has_changed = exposing == Ok(Forwarding::NowAccepted) || passing == Ok(Forwarding::NowAccepted);
-        let mut outcome = Outcome::of(passing.err());
+
+        let forwarding = results.into_iter().fold(Ok(Forwarding::NotFiltered), forward::both);
+        let has_changed = expose_result == Ok(Forwarding::NowAccepted) || forwarding == Ok(Forwarding::NowAccepted);
+        let mut outcome = Outcome::with_errors(forwarding.err());
         if has_changed {
             info!("the host's packet filter lets frames pass");
-            // A flush of the legacy filter would restore the state that was noted, and go unseen.
+            // A flush of the legacy filter would restore the state that was recorded, and go unnoticed.
             outcome.next = Some(Instant::now() + *Self::PACE.rest.start());
         }
-        outcome.trouble.extend(exposing.err().map(|why| trouble(Subject::Exposed, &why)));
+        outcome.errors.extend(expose_result.err().map(|why| error_for(Subject::Exposed, &why)));
         if spec.needs_bridge_netfilter && !Path::new("/proc/sys/net/bridge").exists() {
-            outcome.trouble.push(trouble(Subject::Host, &NO_BRIDGE_NETFILTER));
+            outcome.errors.push(error_for(Subject::Host, &NO_BRIDGE_NETFILTER));
         }
         outcome
     }
@@ -106,13 +109,13 @@ impl Reconcile for Filter {
 }
 
 impl Filter {
-    pub(super) fn new(netlink: Netlink, rewritten: Rewritten) -> Self {
+    pub(super) fn new(netlink: Netlink, translation_changed: TranslationChanged) -> Self {
         Self {
             netlink,
-            rewritten,
+            translation_changed,
             routes_loopback: false,
             changes: Changes::watch(),
-            before: HostFilter::default(),
+            previous: HostFilter::default(),
             expose: TableWriter::new(expose::TABLE),
             routers: TableWriter::new(router_advertisements::TABLE),
         }
@@ -131,8 +134,8 @@ impl Filter {
         }
     }
 
-    /// Takes back what an exposed host needs. Forwarding ends before its guard goes.
-    fn hide(&mut self, bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardError> {
+    /// Removes the rules and settings of an exposed host. Forwarding is disabled before its guard is removed.
+    fn unexpose(&mut self, bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardError> {
         for bridge in bridges {
             forward::remove_exposed(bridge);
         }
@@ -140,7 +143,7 @@ impl Filter {
         sync(&mut self.expose, None).map_err(|error| ForwardError::Exposed(error.to_string()))
     }
 
-    /// Lets the host reach its containers' published ports at 127.0.0.1. What somebody else has switched on stays.
+    /// Lets the host reach its containers' published ports at 127.0.0.1. A setting that another program enabled is kept.
     fn route_loopback(&mut self, bridge: &str, is_needed: bool) -> Result<Forwarding, ForwardError> {
         if std::mem::replace(&mut self.routes_loopback, is_needed) || is_needed {
             ip_forwarding::route_loopback(bridge, is_needed).map_err(|error| {
@@ -158,6 +161,7 @@ impl Filter {
     }
 }
 
+/// Writes or deletes a table. Returns [`Forwarding::NowAccepted`] if the table had to be written.
 fn sync(writer: &mut TableWriter, table: Option<Table>) -> Result<Forwarding, nftables::Error> {
     let table = table.map(Arc::new);
     let synced = writer.sync(table.as_ref())?;

@@ -1,5 +1,6 @@
-//! The host's tracked flows, which are compared with the desired state whenever that, a table or an address has changed,
-//! and counted in between.
+//! Deletes the host's stale tracked flows, and reports how full the connection tracking table is.
+//!
+//! A sweep compares all flows with the desired state. It runs whenever that state, a table or an address has changed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,58 +15,64 @@ use super::driver::{Outcome, Pace, Reconcile, Reports};
 use crate::Netlink;
 use crate::firewall::nftables::conntrack::{self, SweepError, Usage};
 
-/// When flows are compared after a change. Containers' routes and neighbours' ARP caches follow it seconds later, and
-/// until then their packets make stale flows anew.
-const SWEEPS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(8)];
-/// The shortest time between two comparisons: a host may track millions.
-const REST: Duration = Duration::from_millis(500);
-/// When flows are compared again after a failure, and after a success without a change.
-const RETRY: Duration = Duration::from_secs(10);
-const ROUTINE: Duration = Duration::from_secs(3600);
-/// How often flows are counted.
-const COUNT_INTERVAL: Duration = Duration::from_secs(10);
+/// The times after a change at which flows are swept again. Containers' routes and neighbours' ARP caches catch up
+/// seconds later, and until then their packets create new stale flows.
+const SWEEP_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(8)];
+/// The shortest time between two sweeps: a host may track millions of flows.
+const MIN_SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay before a failed sweep is repeated.
+const SWEEP_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The interval between sweeps while nothing changes.
+const ROUTINE_SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+/// The interval at which tracked flows are counted.
+const FLOW_COUNT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How other parts tell that they have written a table or an address by which flows are translated.
-pub(super) type Rewritten = Arc<Notify>;
+/// The signal by which other parts report that they have written a table or an address that affects how flows are
+/// translated.
+pub(super) type TranslationChanged = Arc<Notify>;
 
-/// The part for tracked flows.
+/// The part of the driver that sweeps and counts the host's tracked flows.
 pub(super) struct Flows {
     netlink: Netlink,
     reports: Reports,
-    rewritten: Rewritten,
-    /// The last version, and when that came or something was written.
-    changed: (u64, Instant),
-    rested: Instant,
+    translation_changed: TranslationChanged,
+    /// The version of the desired state at the last run.
+    version: u64,
+    /// The time of the last new version or [`TranslationChanged`] signal.
+    changed_at: Instant,
+    /// The earliest time for the next sweep.
+    rest_until: Instant,
     next_sweep: Instant,
-    /// Why the last comparison failed.
+    /// The error of the last sweep, if it failed.
     failure: Option<String>,
-    /// The share of tracked flows that was reported last, in percent.
-    reported: u8,
+    /// The usage of the host's connection tracking table that was reported last, in percent.
+    reported_percent: u8,
 }
 
 impl Flows {
-    pub(super) fn new(context: Context, rewritten: Rewritten) -> Self {
+    pub(super) fn new(context: Context, translation_changed: TranslationChanged) -> Self {
         Self {
             netlink: context.netlink,
             reports: context.reports,
-            rewritten,
-            changed: (0, Instant::now()),
-            rested: Instant::now(),
+            translation_changed,
+            version: 0,
+            changed_at: Instant::now(),
+            rest_until: Instant::now(),
             next_sweep: Instant::now(),
             failure: None,
-            reported: 0,
+            reported_percent: 0,
         }
     }
 
-    /// Deletes the stale flows.
+    /// Deletes the tracked flows whose translation contradicts the desired state.
     async fn sweep(&self, spec: &HostFlows) -> Result<(), String> {
-        let own = self
+        let addresses = self
             .netlink
             .all_addresses()
             .await
             .map_err(|error| format!("UDP flows keep translations that are out of date: {error}"))?;
-        let own = own.into_iter().map(Cidr::addr).collect();
-        match conntrack::sweep(spec.judge(&own)) {
+        let own_addresses = addresses.into_iter().map(Cidr::addr).collect();
+        match conntrack::sweep(spec.judge(&own_addresses)) {
             Err(SweepError::NoNetlink) if !spec.can_go_stale() => Ok(()),
             swept => swept.map_err(|error| error.to_string()),
         }
@@ -74,41 +81,47 @@ impl Flows {
 
 impl Reconcile for Flows {
     type Spec = HostFlows;
-    const PACE: Pace = Pace::every(COUNT_INTERVAL);
+    const PACE: Pace = Pace::every(FLOW_COUNT_INTERVAL);
 
     async fn reconcile(&mut self, spec: &Versioned<HostFlows>) -> Outcome {
-        let begun = Instant::now();
-        if self.changed.0 != spec.version() {
-            self.changed = (spec.version(), begun);
-            self.next_sweep = begun;
+        let started = Instant::now();
+        if self.version != spec.version() {
+            self.version = spec.version();
+            self.changed_at = started;
+            self.next_sweep = started;
         }
-        if self.next_sweep <= begun {
-            if !spec.services.is_complete || begun < self.rested {
-                return Outcome {
-                    next: spec.services.is_complete.then_some(self.rested),
-                    is_deferred: true,
-                    ..Outcome::default()
-                };
+
+        if self.next_sweep <= started {
+            if !spec.services.is_complete {
+                return Outcome { is_deferred: true, ..Outcome::default() };
+            }
+            if started < self.rest_until {
+                return Outcome { next: Some(self.rest_until), is_deferred: true, ..Outcome::default() };
             }
             self.failure = self.sweep(spec).await.err();
-            self.rested = Instant::now() + REST.max(begun.elapsed() * 4);
-            let pause = if self.failure.is_some() { RETRY } else { ROUTINE };
-            let mut later = SWEEPS.into_iter().map(|delay| self.changed.1 + delay);
-            self.next_sweep = later.find(|at| *at > begun).unwrap_or(begun + pause);
+            self.rest_until = Instant::now() + MIN_SWEEP_INTERVAL.max(started.elapsed() * 4);
+            let pause = if self.failure.is_some() { SWEEP_RETRY_DELAY } else { ROUTINE_SWEEP_INTERVAL };
+            self.next_sweep = SWEEP_DELAYS
+                .into_iter()
+                .map(|delay| self.changed_at + delay)
+                .find(|time| *time > started)
+                .unwrap_or(started + pause);
         }
+
         let usage = Usage::read();
-        if std::mem::replace(&mut self.reported, usage.percent) != usage.percent {
+        if self.reported_percent != usage.percent {
+            self.reported_percent = usage.percent;
             self.reports.send(Report::Tracking(Tracker::Host, usage.percent)).await;
         }
         Outcome {
-            next: Some(self.next_sweep.min(Instant::now() + COUNT_INTERVAL)),
-            ..Outcome::of(self.failure.clone().into_iter().chain(usage.warning("this host")))
+            next: Some(self.next_sweep.min(Instant::now() + FLOW_COUNT_INTERVAL)),
+            ..Outcome::with_errors(self.failure.clone().into_iter().chain(usage.warning("this host")))
         }
     }
 
     async fn disturbed(&mut self) {
-        self.rewritten.notified().await;
-        self.changed.1 = Instant::now();
+        self.translation_changed.notified().await;
+        self.changed_at = Instant::now();
         self.next_sweep = Instant::now();
     }
 }

@@ -1,4 +1,4 @@
-//! Warns of the host's own programs whose ports a published service takes, whichever came first.
+//! Warns if a published service takes the port on which a program of the host listens, whichever came first.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -9,15 +9,18 @@ use weft_api::service::{Port, Protocol};
 use weft_desired::service::Service;
 use weft_desired::{Subject, Versioned};
 
-use super::driver::{Outcome, Pace, Reconcile, trouble};
+use super::driver::{Outcome, Pace, Reconcile, error_for};
 use crate::container::inside::own_listeners;
 
-/// The part for the services that this host publishes at its own addresses.
+/// The interval at which the host's listening sockets are read.
+const PORT_CONFLICT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The part of the driver that checks published ports against the host's listening sockets.
 pub(super) struct Listeners;
 
 impl Reconcile for Listeners {
     type Spec = Vec<Arc<Service>>;
-    const PACE: Pace = Pace::every(Duration::from_secs(15));
+    const PACE: Pace = Pace::every(PORT_CONFLICT_CHECK_INTERVAL);
 
     async fn reconcile(&mut self, published: &Versioned<Self::Spec>) -> Outcome {
         let mut outcome = Outcome::default();
@@ -30,11 +33,11 @@ impl Reconcile for Listeners {
                 .unwrap_or_default();
             for service in published.iter() {
                 for Port { port, .. } in service.published_ports().filter(|port| port.protocol == protocol) {
-                    if listeners.iter().any(|at| at.port() == port && is_reachable(*at)) {
-                        let why = format!(
+                    if listeners.iter().any(|socket| socket.port() == port && is_reachable(*socket)) {
+                        let message = format!(
                             "a program listens on {port}/{protocol} and gets no new connections from outside: publish another port, or leave this host out with --publish-host"
                         );
-                        outcome.trouble.push(trouble(Subject::Object(service.spec().name.clone()), &why));
+                        outcome.errors.push(error_for(Subject::Object(service.spec().name.clone()), &message));
                     }
                 }
             }
@@ -43,7 +46,8 @@ impl Reconcile for Listeners {
     }
 }
 
-/// Whether clients outside can reach a socket. weft's resolver is among those that they cannot.
+/// Returns whether clients on other machines can reach a socket. They cannot reach weft's resolver, whose address is
+/// link-local.
 fn is_reachable(socket: SocketAddr) -> bool {
     match socket.ip() {
         IpAddr::V4(addr) => !addr.is_loopback() && !addr.is_link_local(),

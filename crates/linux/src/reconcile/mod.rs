@@ -1,4 +1,4 @@
-//! Keeps the kernel as the peer's [`Desired`] state says, and reports what it observes.
+//! Reconciles the kernel with the peer's [`Desired`] state, and reports what it observes.
 //!
 //! ```text
 //!                  ┌─▶ links ───── bridges ──┬─▶ containers
@@ -36,6 +36,7 @@ use std::{io, thread};
 
 use rtnetlink::packet_route::link::{InfoKind, LinkMessage};
 use thiserror::Error;
+use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tracing::{debug, warn};
@@ -57,7 +58,7 @@ use containers::Containers;
 use driver::{Reconcile, Reports, drive};
 use fast_datapath::FastDatapath;
 use filter::Filter;
-use flows::{Flows, Rewritten};
+use flows::{Flows, TranslationChanged};
 use gateways::Gateways;
 pub use host_timeout::{HOST_TIMEOUT_FILE, restore_host_timeout};
 use links::{Links, Switch, Switches};
@@ -67,7 +68,7 @@ use ranges::Ranges;
 use rules::Rules;
 use tables::HostTable;
 
-/// What is fixed while the router runs.
+/// The settings of the kernel driver, which are fixed while the router runs.
 #[derive(Debug, Clone)]
 pub struct KernelConfig {
     /// The links of the default network.
@@ -76,15 +77,15 @@ pub struct KernelConfig {
     pub mac: MacAddr,
     /// The MTU of every network, in bytes.
     pub mtu: u32,
-    /// How many queues the default network's TAP has.
+    /// The number of queues of the default network's TAP.
     pub tap_queues: NonZeroUsize,
     /// The name of the VXLAN.
     pub vxlan: String,
-    /// Its UDP port.
+    /// The UDP port of the VXLAN.
     pub vxlan_port: u16,
-    /// How the names of the host's ends of containers' interfaces begin.
+    /// The name prefix of the host's ends of containers' interfaces.
     pub port_prefix: &'static str,
-    /// Whether a plugin process is to forward the queries of containers on Docker's networks.
+    /// True if a plugin process is expected to forward the DNS queries of containers on Docker's networks.
     pub has_docker_names: bool,
     /// The file that lists the bridges joined to the default one, see [`crate::switch::bridge_link`].
     pub bridge_links: PathBuf,
@@ -98,14 +99,14 @@ impl KernelConfig {
     }
 }
 
-/// A running driver, and what it found.
+/// The result of [`Kernel::start`]: the running driver, and the host's state at the start.
 #[derive(Debug)]
 pub struct Started {
-    /// The driver.
+    /// The handle to the running driver.
     pub kernel: Kernel,
     /// The default network's TAP.
     pub tap: Arc<Tap>,
-    /// Its reports. The parts wait while these are not read.
+    /// The driver's reports. Its parts block while the channel is full.
     pub reports: mpsc::Receiver<Report>,
     /// The host's ends of containers' interfaces; `None` if they cannot be listed.
     pub ports: Option<BTreeSet<String>>,
@@ -113,38 +114,39 @@ pub struct Started {
     pub addresses: Vec<Cidr>,
 }
 
-/// Why a network's links cannot be brought up, or the driver cannot run.
+/// An error from bringing a network's links up, or from starting the driver.
 #[derive(Debug, Error)]
 pub enum StartError {
-    /// The kernel refused something.
+    /// The kernel refused a netlink request.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
-    /// The bridge cannot be had.
+    /// The bridge cannot be created or configured.
     #[error(transparent)]
     Bridge(#[from] BridgeError),
-    /// The TAP cannot be had.
+    /// The TAP cannot be created or opened.
     #[error(transparent)]
     Tap(#[from] TapError),
-    /// No thread, or no runtime on it.
+    /// A thread or its runtime cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
 }
 
-/// What each part is made with.
+/// The resources that each part gets when it is created.
 struct Context {
     config: Arc<KernelConfig>,
-    /// A socket of its own.
+    /// A netlink socket that belongs to this part alone.
     netlink: Netlink,
     reports: Reports,
 }
 
-/// The TAPs of the networks beside the default one.
+/// The TAPs of all networks except the default one.
 type Taps = BTreeMap<NetworkKey, Arc<Tap>>;
 
-/// Passes a part's version on if it is new.
+/// A function that sends one part its share of the desired state, if that has a new version.
 type Feed = Box<dyn Fn(&Desired) + Send + Sync>;
 
-/// The driver. Dropping it ends its threads and leaves the kernel as it is.
+/// The driver that applies the desired state to the kernel. Dropping it stops its threads and leaves the kernel as it
+/// is.
 pub struct Kernel {
     config: Arc<KernelConfig>,
     netlink: Netlink,
@@ -152,9 +154,9 @@ pub struct Kernel {
     feeds: Vec<Feed>,
     queue: Arc<FdbQueue>,
     taps: watch::Receiver<Taps>,
-    /// Each thread holds a receiver.
+    /// The channel by which [`Self::stop`] waits for the threads, each of which holds a receiver.
     running: watch::Sender<()>,
-    rewritten: Rewritten,
+    translation_changed: TranslationChanged,
 }
 
 impl std::fmt::Debug for Kernel {
@@ -164,8 +166,9 @@ impl std::fmt::Debug for Kernel {
 }
 
 impl Kernel {
-    /// Brings the default network's bridge and TAP up. Nothing else changes until a part has a version above 0; repairs
-    /// and placements begin with that of the links. A predecessor's TAPs are `inherited`, and can be used at once.
+    /// Starts the driver, and brings the default network's bridge and TAP up. A part changes nothing until its desired
+    /// state has a version above 0; repairs and placements start with the first version of the links. A predecessor's
+    /// TAPs are `inherited`, and can be used at once.
     ///
     /// # Errors
     /// Something essential to forwarding is unavailable: there is no TUN device, permission is denied, or another
@@ -176,10 +179,13 @@ impl Kernel {
         let tap = inherited.remove(&NetworkKey::Default).map(Arc::new);
         let tap = default.bring_up(&netlink, config.tap_queues, tap).await?;
         let taps = inherited.into_iter().map(|(key, tap)| (key, Arc::new(tap))).collect();
-        let ports = netlink.list_links(config.port_prefix).await;
-        let ports = ports.inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
+
+        let ports = netlink
+            .list_links(config.port_prefix)
+            .await
+            .inspect_err(|error| debug!(%error, "cannot list the containers' veth interfaces"));
         let addresses = links::host_addresses(&netlink).await.unwrap_or_default();
-        let (sender, reports) = mpsc::channel(MAX_REPORTS);
+        let (sender, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
         Ok(Started {
             kernel: Self::start_parts(Arc::new(config), netlink, Reports(sender), taps).await?,
             tap,
@@ -206,34 +212,50 @@ impl Kernel {
             queue: Arc::default(),
             taps,
             running: watch::Sender::new(()),
-            rewritten: Rewritten::default(),
+            translation_changed: TranslationChanged::default(),
         };
-        let (ranges, bridges) = (kernel.feed(|all| &all.ranges), switches.clone());
-        let links = |context| Links::new(context, ranges, publish_switches, publish_taps);
-        let containers = |context| Containers::new(context, bridges);
-        kernel.start_part(Part::Links, |all| &all.links, links).await?;
-        kernel.start_part(Part::Containers, |all| &all.containers, containers).await?;
-        let [by_gateways, by_filter, rewritten] = [(); 3].map(|()| kernel.rewritten.clone());
-        let gateways = |context| Gateways::new(context, by_gateways);
-        kernel.start_part(Part::Gateways, |all| &all.gateways, gateways).await?;
-        let flows = |context| Flows::new(context, rewritten);
-        kernel.start_part(Part::Flows, |all| &all.flows, flows).await?;
+
+        let ranges = kernel.feed(|all| &all.ranges);
+        kernel
+            .start_part(
+                Part::Links,
+                |all| &all.links,
+                |context| Links::new(context, ranges, publish_switches, publish_taps),
+            )
+            .await?;
+        let bridges = switches.clone();
+        kernel.start_part(Part::Containers, |all| &all.containers, |context| Containers::new(context, bridges)).await?;
+        let translation_changed = kernel.translation_changed.clone();
+        kernel
+            .start_part(Part::Gateways, |all| &all.gateways, |context| Gateways::new(context, translation_changed))
+            .await?;
+        let translation_changed = kernel.translation_changed.clone();
+        kernel.start_part(Part::Flows, |all| &all.flows, |context| Flows::new(context, translation_changed)).await?;
         kernel.start_part(Part::Ranges, |all| &all.ranges, Ranges).await?;
         kernel.start_part(Part::Listeners, |all| &all.listeners, |_| Listeners).await?;
-        kernel.start_part(Part::Filter, |all| &all.filter, |context| Filter::new(context.netlink, by_filter)).await?;
+        let translation_changed = kernel.translation_changed.clone();
+        kernel
+            .start_part(Part::Filter, |all| &all.filter, |context| Filter::new(context.netlink, translation_changed))
+            .await?;
         kernel.start_table(Part::Policies, |all| &all.policies).await?;
         kernel.start_table(Part::Services, |all| &all.services).await?;
         kernel.start_table(Part::GatewayRules, |all| &all.gateway_rules).await?;
 
         let queue = kernel.queue.clone();
-        let macs = async move |context: Context| {
-            let reports = context.reports.clone();
-            let mut macs = Macs::new(context, queue, device);
-            drive(&mut macs, switches, None, &reports).await;
-        };
-        kernel.spawn("Macs", macs).await?;
-        let fast_datapath = |context| FastDatapath::new(context, publish_device);
-        kernel.start_part(Part::FastDatapath, |all| &all.fast_datapath, fast_datapath).await?;
+        kernel
+            .spawn("Macs", async move |context: Context| {
+                let reports = context.reports.clone();
+                let mut macs = Macs::new(context, queue, device);
+                drive(&mut macs, switches, None, &reports).await;
+            })
+            .await?;
+        kernel
+            .start_part(
+                Part::FastDatapath,
+                |all| &all.fast_datapath,
+                |context| FastDatapath::new(context, publish_device),
+            )
+            .await?;
         Ok(kernel)
     }
 
@@ -242,53 +264,58 @@ impl Kernel {
         part: Part,
         field: fn(&Desired) -> &Versioned<R>,
     ) -> Result<(), StartError> {
-        let rewritten = self.rewritten.clone();
-        self.start_part(part, field, |context| HostTable::new(rewritten, context.config.host_timeout.clone())).await
+        let translation_changed = self.translation_changed.clone();
+        self.start_part(part, field, |context| HostTable::new(translation_changed, context.config.host_timeout.clone()))
+            .await
     }
 
     async fn start_part<R: Reconcile<Spec: Default + Send + Sync + 'static>>(
         &mut self,
         part: Part,
         field: fn(&Desired) -> &Versioned<R::Spec>,
-        make: impl FnOnce(Context) -> R + Send + 'static,
+        create: impl FnOnce(Context) -> R + Send + 'static,
     ) -> Result<(), StartError> {
         let mut specs = self.feed(field);
-        let run = async move |context: Context| {
-            // A part that is never needed subscribes to nothing.
+        self.spawn(&format!("{part:?}"), async move |context: Context| {
+            // The part is created only with its first version, so an unused part subscribes to no kernel events.
             if specs.changed().await.is_ok() {
                 let reports = context.reports.clone();
-                drive(&mut make(context), specs, Some(part), &reports).await;
+                drive(&mut create(context), specs, Some(part), &reports).await;
             }
-        };
-        self.spawn(&format!("{part:?}"), run).await
+        })
+        .await
     }
 
-    /// Runs something on a thread of its own, which is in the caller's network namespace.
+    /// Runs a part on a new thread, which is in the caller's network namespace. Returns once the thread has its runtime
+    /// and netlink socket.
     async fn spawn(&self, name: &str, run: impl AsyncFnOnce(Context) + Send + 'static) -> Result<(), StartError> {
-        let (config, reports) = (self.config.clone(), self.reports.clone());
+        let config = self.config.clone();
+        let reports = self.reports.clone();
         let running = self.running.subscribe();
-        let (started, failure) = oneshot::channel();
+        let (send_failure, failure) = oneshot::channel();
         let thread = thread::Builder::new().name(format!("weft-{}", name.to_lowercase()));
         let spawned = thread.spawn(move || {
             let _running = running;
-            let prepare = || {
-                let runtime = executor::new().map_err(StartError::Thread)?;
-                let netlink = runtime.block_on(async { Netlink::new() })?;
-                Ok((runtime, Context { config, netlink, reports }))
-            };
-            match prepare() {
-                Ok((runtime, context)) => {
-                    drop(started);
-                    runtime.block_on(run(context));
+            match runtime_with_netlink() {
+                Ok((runtime, netlink)) => {
+                    drop(send_failure);
+                    runtime.block_on(run(Context { config, netlink, reports }));
                 }
-                Err(error) => drop(started.send(error)),
+                Err(error) => {
+                    let _ = send_failure.send(error);
+                }
             }
         });
         spawned.map_err(StartError::Thread)?;
-        failure.await.map_or(Ok(()), Err)
+        match failure.await {
+            Ok(error) => Err(error),
+            // The thread dropped the sender, so it has started.
+            Err(_) => Ok(()),
+        }
     }
 
-    /// The versions of a field, as [`Self::set`] passes them on.
+    /// Subscribes to one field of the desired state. The receiver gets each new version that is passed to
+    /// [`Self::set`].
     fn feed<T: Default + Send + Sync + 'static>(
         &mut self,
         field: fn(&Desired) -> &Versioned<T>,
@@ -303,49 +330,52 @@ impl Kernel {
         receiver
     }
 
-    /// Wakes the parts whose versions have changed.
+    /// Sets the desired state, and wakes the parts whose versions have changed.
     pub fn set(&self, desired: &Desired) {
         for feed in &self.feeds {
             feed(desired);
         }
     }
 
-    /// Sets where a bridge sends the frames for a MAC, also after its links are made again.
+    /// Sets the port to which a network's bridge sends the frames for a MAC. The entry is restored if the links are
+    /// recreated.
     pub fn place(&self, network: NetworkKey, mac: MacAddr, placement: Placement) {
         self.queue.place((network, mac), placement);
     }
 
-    /// Asks behind which ports the bridges have learned these MACs; each is answered by a [`Report::Learned`].
+    /// Looks up the ports on which the bridges have learned these MACs. Each result arrives as a [`Report::Learned`].
     pub fn find_ports(&self, macs: Vec<(NetworkKey, MacAddr)>) {
         self.queue.look_up(macs);
     }
 
-    /// Sends a frame to a peer's bridge through the VXLAN. It is dropped if there is none, or too many are waiting.
+    /// Sends a probe frame to a peer's bridge through the VXLAN. The frame is dropped if there is no VXLAN, or if too
+    /// many are queued.
     pub fn send_probe(&self, peer: PeerName, to: (Ipv4Addr, u16), frame: Vec<u8>) {
         self.queue.probe(peer.to_mac(), to, frame);
     }
 
-    /// The TAPs of the networks beside the default one, up to date as of the last report of a network or of the links.
+    /// Returns the TAPs of all networks except the default one, up to date as of the last report about a network or the
+    /// links.
     pub fn taps(&self) -> BTreeMap<NetworkKey, Arc<Tap>> {
         self.taps.borrow().clone()
     }
 
-    /// A netlink socket on the caller's runtime.
+    /// Returns a netlink socket that is served by the runtime on which the driver was started.
     pub fn netlink(&self) -> Netlink {
         self.netlink.clone()
     }
 
-    /// Leaves everything as it is, for the next run. Waits for the parts to end, so that no firewall tool writes a rule
-    /// after that run, or `weft reset`, has begun.
+    /// Stops the driver and leaves the kernel as it is, for the next run. Waits for the parts to finish, so that no
+    /// firewall tool writes a rule after that run, or `weft reset`, has started.
     pub async fn stop(&mut self) {
         self.feeds.clear();
-        if timeout(STOP_TIMEOUT, self.running.closed()).await.is_err() {
+        if timeout(DRIVER_STOP_TIMEOUT, self.running.closed()).await.is_err() {
             warn!("the kernel or a firewall tool is slow: a change of links or rules may be unfinished");
         }
     }
 }
 
-/// Removes weft's tables from the containers behind these ports, as far as they are found.
+/// Removes weft's tables from the containers behind these ports. Containers that cannot be found are skipped.
 pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>) {
     for (_, location) in netns_lookup::behind(netlink, ports).await.unwrap_or_default() {
         if let Some(ns) = location.open() {
@@ -355,15 +385,15 @@ pub async fn remove_container_tables(netlink: &Netlink, ports: &BTreeSet<String>
     }
 }
 
-/// Removes the tables that the driver makes on the host. The VXLAN must be gone, since its guard is among them.
+/// Removes the tables that the driver creates on the host. The VXLAN must be gone, since its guard is among them.
 ///
 /// # Errors
 /// The kernel refuses; the remaining tables stay.
 pub fn remove_tables() -> Result<(), nftables::Error> {
-    TABLES.into_iter().try_for_each(nftables::delete_table)
+    HOST_TABLES.into_iter().try_for_each(nftables::delete_table)
 }
 
-/// Removes the routes and routing rules that the driver makes on the host.
+/// Removes the routes and routing rules that the driver creates on the host.
 ///
 /// # Errors
 /// The kernel refuses.
@@ -371,7 +401,14 @@ pub async fn remove_routing_rules(netlink: &Netlink, bridge: &str) -> Result<(),
     gateways::remove_routes(netlink, bridge).await
 }
 
-/// Makes a value the next version for other parts, unless it is the same as the last.
+/// Creates a runtime for this thread, and a netlink socket that it serves.
+fn runtime_with_netlink() -> Result<(Runtime, Netlink), StartError> {
+    let runtime = executor::new().map_err(StartError::Thread)?;
+    let netlink = runtime.block_on(async { Netlink::new() })?;
+    Ok((runtime, netlink))
+}
+
+/// Sends a value to other parts as a new version, unless it equals the last one.
 fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
     to.send_if_modified(|last| {
         let before = last.version();
@@ -380,8 +417,8 @@ fn publish<T: PartialEq>(to: &watch::Sender<Versioned<T>>, value: T) {
     });
 }
 
-/// The driver's tables on the host, but for the interlock, which ends with the router.
-const TABLES: [TableId; 7] = [
+/// The driver's tables on the host, except the interlock, which the kernel removes when the router exits.
+const HOST_TABLES: [TableId; 7] = [
     vxlan_guard::TABLE,
     expose::TABLE,
     router_advertisements::TABLE,
@@ -390,10 +427,10 @@ const TABLES: [TableId; 7] = [
     gateway::uplinks::TABLE,
     service::TABLE,
 ];
-/// The most reports that wait to be read.
-const MAX_REPORTS: usize = 256;
-/// How long a stopping router waits for the parts: less than its successor waits for the lock.
-const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of reports that wait to be read.
+const REPORT_QUEUE_CAPACITY: usize = 256;
+/// The time that a stopping router waits for the parts: less than its successor waits for the lock.
+const DRIVER_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[cfg(test)]
 mod tests;

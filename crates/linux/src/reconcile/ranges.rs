@@ -13,16 +13,20 @@ use super::Context;
 use super::driver::{Outcome, Pace, Reconcile};
 use crate::switch::overlap::overlapping_routes;
 
-/// The part for weft's ranges.
+/// The shortest interval between two checks for overlapping routes.
+const OVERLAP_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The part of the driver that checks weft's address ranges against the host's routes.
 pub(super) struct Ranges(pub(super) Context);
 
 impl Reconcile for Ranges {
     type Spec = Vec<Cidr>;
-    const PACE: Pace = Pace::every(Duration::from_secs(15));
+    const PACE: Pace = Pace::every(OVERLAP_CHECK_INTERVAL);
 
     async fn reconcile(&mut self, ranges: &Versioned<Vec<Cidr>>) -> Outcome {
         let Context { config, netlink, .. } = &self.0;
-        let (begun, mut overlaps) = (Instant::now(), Vec::new());
+        let started = Instant::now();
+        let mut overlaps = Vec::new();
         for range in ranges.iter() {
             match overlapping_routes(netlink, *range, &config.links.bridge).await {
                 Ok(routes) => overlaps.extend(routes.into_iter().map(|route| {
@@ -32,7 +36,7 @@ impl Reconcile for Ranges {
             }
         }
         // A very large routing table takes a while to read.
-        let pause = Self::PACE.interval.max(begun.elapsed() * 100);
-        Outcome { next: Some(Instant::now() + pause), ..Outcome::of(overlaps) }
+        let pause = Self::PACE.interval.max(started.elapsed() * 100);
+        Outcome { next: Some(Instant::now() + pause), ..Outcome::with_errors(overlaps) }
     }
 }

@@ -1,4 +1,4 @@
-//! What the driver needs to know of the tables of policies, services and gateways, which it otherwise treats alike.
+//! The interface through which the driver treats the tables of policies, services and gateways alike.
 
 use std::sync::Arc;
 
@@ -8,24 +8,24 @@ use weft_desired::policy::{self, Policy};
 use weft_desired::service::{self, Service};
 use weft_desired::{GatewayRules, PolicyRules, ServiceRules};
 
-/// What a table is built from.
+/// The desired state from which one nftables table is built.
 pub(super) trait Rules: Clone {
-    /// The table.
+    /// The table's family and name.
     const TABLE: TableId;
-    /// What is remembered between two builds.
+    /// The cache that is kept between two builds.
     type Builder: Default;
     /// A policy, service or gateway.
     type Object: PartialEq;
 
-    /// The table; `None` if there should be none.
+    /// Builds the table; `None` if there should be none.
     fn build(&self, builder: &mut Self::Builder) -> Option<Arc<Table>>;
-    /// Whether it replaces the table of an earlier run.
+    /// Returns whether these rules are complete enough to replace the table of an earlier run.
     fn is_complete(&self) -> bool;
-    /// The objects that have rules in the table.
+    /// Returns the objects that have rules in the table.
     fn objects(&self) -> Vec<Arc<Self::Object>>;
-    /// The name by which an object's trouble is reported.
+    /// Returns the name under which an object's error is reported.
     fn name(object: &Self::Object) -> String;
-    /// Replaces the chosen objects by what fails closed.
+    /// Replaces the chosen objects by rules that fail closed.
     fn close(&mut self, is_chosen: impl Fn(&Arc<Self::Object>) -> bool);
 }
 
@@ -111,7 +111,8 @@ impl Rules for GatewayRules {
         gateway.spec().name.clone()
     }
 
-    /// Without its rules nothing leaves by a gateway, and its trouble hands it to another host.
+    /// Leaves the chosen gateways out. Nothing leaves by a gateway without rules, and its error makes another host take
+    /// over.
     fn close(&mut self, is_chosen: impl Fn(&Arc<Gateway>) -> bool) {
         self.gateways.retain(|gateway| !is_chosen(gateway));
     }

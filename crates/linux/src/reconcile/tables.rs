@@ -1,5 +1,5 @@
-//! The host's tables of policies, services and gateways. Only what changed is written, and what another program changes
-//! is put back. An object that the kernel refuses is closed, and all others stay in force.
+//! Maintains the host's tables of policies, services and gateways. Only differences are written, and changes by other
+//! programs are undone. An object that the kernel refuses is closed, and all others stay in force.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,42 +11,52 @@ use weft_desired::tables::interlock;
 use weft_desired::{Versioned, policy, service};
 
 use super::driver::{Outcome, Pace, Reconcile};
-use super::flows::Rewritten;
+use super::flows::TranslationChanged;
 use super::host_timeout::{self, restore_host_timeout};
-use super::refused::Refused;
+use super::refused::RefusedObjects;
 use super::rules::Rules;
 use crate::firewall::nftables::{self, Synced, TableWriter};
 
-/// The part for one table.
+/// The part of the driver that maintains one nftables table of the host.
 pub(super) struct HostTable<R: Rules> {
     builder: R::Builder,
-    /// The table, and the version that it was built from.
-    built: (u64, Option<Arc<Table>>),
-    refused: Refused<R>,
+    /// The table that was built last; `None` if there should be none.
+    table: Option<Arc<Table>>,
+    /// The version of the rules that `table` was built from; 0 before the first build.
+    built_version: u64,
+    refused: RefusedObjects<R>,
     writer: TableWriter,
-    /// Only the table of policies has one.
+    /// The interlock, which only the table of policies has.
     interlock: Option<Interlock>,
-    /// Only the table of services uses it, see [`host_timeout`].
+    /// The file for [`host_timeout`], which only the table of services uses.
     timeout_file: PathBuf,
-    rewritten: Rewritten,
+    translation_changed: TranslationChanged,
 }
 
 impl<R: Rules> HostTable<R> {
-    pub(super) fn new(rewritten: Rewritten, timeout_file: PathBuf) -> Self {
+    pub(super) fn new(translation_changed: TranslationChanged, timeout_file: PathBuf) -> Self {
         Self {
             timeout_file,
-            rewritten,
+            translation_changed,
             builder: R::Builder::default(),
-            built: (0, None),
-            refused: Refused::default(),
+            table: None,
+            built_version: 0,
+            refused: RefusedObjects::default(),
             writer: TableWriter::watching(R::TABLE),
             interlock: (R::TABLE == policy::TABLE).then(Interlock::new),
         }
     }
 
+    /// Writes or removes the interlock, if this table has one.
+    fn set_interlock(&mut self, is_engaged: bool) {
+        if let Some(interlock) = &mut self.interlock {
+            interlock.set(is_engaged);
+        }
+    }
+
     fn build(&mut self, rules: &Versioned<R>) {
-        let table = self.refused.closed_in(&**rules).build(&mut self.builder);
-        self.built = (rules.version(), table);
+        self.table = self.refused.closed_in(&**rules).build(&mut self.builder);
+        self.built_version = rules.version();
     }
 }
 
@@ -60,38 +70,41 @@ impl<R: Rules> Reconcile for HostTable<R> {
     };
 
     async fn reconcile(&mut self, rules: &Versioned<R>) -> Outcome {
-        if self.built.0 == 0 && !rules.is_complete() && nftables::exists(R::TABLE) {
+        // The table of an earlier run stays until this run has caught up.
+        if self.built_version == 0 && !rules.is_complete() && nftables::exists(R::TABLE) {
             return Outcome { is_deferred: true, ..Outcome::default() };
         }
-        if self.refused.expire(rules) || self.built.0 != rules.version() {
+        if self.refused.expire(rules) || self.built_version != rules.version() {
             self.build(rules);
         }
-        if let (Some(interlock), None) = (&mut self.interlock, &self.built.1) {
-            interlock.set(false);
+
+        if self.table.is_none() {
+            self.set_interlock(false);
         }
-        let mut synced = self.writer.sync(self.built.1.as_ref());
+        let mut synced = self.writer.sync(self.table.as_ref());
         if synced.is_err() && self.refused.search(rules) {
             self.build(rules);
-            synced = self.writer.sync(self.built.1.as_ref());
+            synced = self.writer.sync(self.table.as_ref());
         }
-        let table = self.built.1.as_ref();
+
         if matches!(synced, Ok(Synced::Repaired)) {
             info!("another program changed the nftables table {}: rewriting it", R::TABLE);
         }
         if R::TABLE != policy::TABLE && matches!(synced, Ok(Synced::Updated | Synced::Repaired)) {
-            self.rewritten.notify_one();
+            self.translation_changed.notify_one();
         }
         if R::TABLE == service::TABLE {
-            match table {
+            match self.table {
                 Some(_) => host_timeout::raise(&self.timeout_file),
                 None => restore_host_timeout(&self.timeout_file),
             }
         }
-        if let (Some(interlock), Some(_), Ok(_)) = (&mut self.interlock, table, &synced) {
-            interlock.set(true);
+        if self.table.is_some() && synced.is_ok() {
+            self.set_interlock(true);
         }
-        let mut outcome = Outcome::of(synced.err());
-        outcome.trouble.extend(self.refused.troubles());
+
+        let mut outcome = Outcome::with_errors(synced.err());
+        outcome.errors.extend(self.refused.errors());
         outcome
     }
 
@@ -104,8 +117,8 @@ impl<R: Rules> Reconcile for HostTable<R> {
     }
 }
 
-/// The table that fails closed while that of policies is missing. It drops what that one has not stamped, so it comes
-/// after it and goes before it.
+/// The table that fails closed while the table of policies is missing. It drops the packets which that table has not
+/// stamped, so it is written after that table and removed before it.
 struct Interlock {
     table: Arc<Table>,
     writer: TableWriter,
@@ -130,7 +143,8 @@ impl Interlock {
         }
         if let Err(error) = self.writer.sync(is_engaged.then_some(&self.table)) {
             self.is_unsupported = error.is_unsupported();
-            if !std::mem::replace(&mut self.has_warned, true) {
+            if !self.has_warned {
+                self.has_warned = true;
                 warn!(
                     %error,
                     "policies lapse for a moment whenever the host's firewall is flushed; preventing that needs Linux 5.12"

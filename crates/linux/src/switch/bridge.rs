@@ -40,21 +40,22 @@ use crate::{Netlink, NetlinkError};
 /// The desired configuration of a bridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgeConfig {
-    /// Its name, `weft` unless the operator says otherwise.
+    /// The bridge's name: `weft` unless the operator chooses another.
     pub name: String,
-    /// Its MAC. Without one of its own it would take that of its lowest port, and change it.
+    /// The bridge's MAC. Without a fixed one, a bridge takes the lowest MAC of its ports, which changes as they come
+    /// and go.
     pub mac: MacAddr,
     /// The network's MTU in bytes, the same on all peers.
     pub mtu: u32,
 }
 
-/// Why the bridge cannot be set up.
+/// An error from setting up a bridge.
 #[derive(Debug, Error)]
 pub enum BridgeError {
-    /// The kernel refused something.
+    /// The kernel refused a netlink request.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
-    /// Something else has the name.
+    /// A link that is not a bridge has this name.
     #[error("there is a link {0} that is not a bridge: remove it, or choose another name with --bridge")]
     NotABridge(String),
     /// Another program's bridge has this name.
@@ -67,7 +68,7 @@ pub enum BridgeError {
         "there is a TAP or TUN device {0} that weft did not make: choose another name with --tap, or remove it with `ip link delete {0}` if nobody needs it"
     )]
     ForeignTap(String),
-    /// The pool is not one the resolver's address can be reached from.
+    /// The resolver's address cannot be reached from a pool of this address family.
     #[error("the resolver's address {addr} is IPv4, but the pool {pool} is not")]
     PoolFamily {
         /// The resolver's address.
@@ -88,13 +89,12 @@ pub async fn ensure_bridge(netlink: &Netlink, config: &BridgeConfig) -> Result<u
     }
     let link = netlink.link(name).await?;
     let index = link.header.index;
-    let recipe = recipe(index, config.mac);
-    let changed = netlink.handle().link().change(recipe).execute().await;
+    let changed = netlink.handle().link().change(settings_request(index, config.mac)).execute().await;
     changed.to(|| format!("set the bridge {name} up"))?;
     netlink.set_no_own_addresses(name).await?;
     if let Err(error) = routers::ignore(name) {
         // The packet filter guard drops them instead.
-        debug!(bridge = name, %error, "router advertisements are to be dropped");
+        debug!(bridge = name, %error, "cannot make the bridge ignore router advertisements");
     }
     netlink.keep_secondary_addresses(name).await?;
     pin_mtu(netlink, &link, config).await?;
@@ -102,9 +102,9 @@ pub async fn ensure_bridge(netlink: &Netlink, config: &BridgeConfig) -> Result<u
     Ok(index)
 }
 
-/// The bridge's settings, addressed by index only: before Linux 6.2 a request with a name is a rename, which fails on a
-/// link that is up.
-fn recipe(index: u32, mac: MacAddr) -> LinkMessage {
+/// Builds the request that configures a bridge. It names the bridge by index only: before Linux 6.2 a request with a
+/// name is a rename, which fails on a link that is up.
+fn settings_request(index: u32, mac: MacAddr) -> LinkMessage {
     LinkMessageBuilder::<LinkBridge>::new_with_info_kind(InfoKind::Bridge)
         .index(index)
         .address(mac.to_bytes().to_vec())
@@ -114,59 +114,61 @@ fn recipe(index: u32, mac: MacAddr) -> LinkMessage {
         .build()
 }
 
-/// Whether a link is a correctly configured bridge.
-pub(crate) fn is_as(link: &LinkMessage, config: &BridgeConfig) -> bool {
+/// Returns whether a link is a correctly configured bridge.
+pub(crate) fn is_configured_bridge(link: &LinkMessage, config: &BridgeConfig) -> bool {
     let options = attribute!(info_of(link), LinkInfo::Data(InfoData::Bridge(options)) => options);
-    let is_set = |options: &Vec<InfoBridge>| {
+    let has_right_options = options.is_some_and(|options| {
         !options.contains(&InfoBridge::MulticastSnooping(true))
             && !options.contains(&InfoBridge::StpState(BridgeStpState::KernelStp))
-    };
+    });
     link.header.flags.contains(LinkFlags::Up)
         && !link.header.flags.contains(LinkFlags::Noarp)
-        && options.is_some_and(is_set)
+        && has_right_options
         && mac_of(link) == Some(config.mac)
         && mtu_of(link) == Some(config.mtu)
         && has_no_own_addresses(link)
 }
 
-/// Whether a link is configured as the router's port on this bridge.
+/// Returns whether a link is configured as the router's port on this bridge.
 pub(crate) fn is_router_port(link: &LinkMessage, bridge: u32) -> bool {
     is_port(link, bridge, false) && mtu_of(link) == Some(TAP_MTU) && has_no_own_addresses(link)
 }
 
-/// Whether a link is configured as a container's port on this bridge, and accepts frames of this MTU.
+/// Returns whether a link is configured as a container's port on this bridge, and accepts frames of this MTU.
 pub(crate) fn is_container_port(link: &LinkMessage, bridge: u32, mtu: u32) -> bool {
     is_port(link, bridge, true) && mtu_of(link) >= Some(mtu)
 }
 
-/// Whether a bridge sends frames that came from this port back to it, too.
-pub(crate) fn reflects(port: &LinkMessage) -> bool {
+/// Returns whether the bridge may send frames back out of the port that they came from.
+pub(crate) fn has_hairpin_mode(port: &LinkMessage) -> bool {
     has_port_option(port, &InfoBridgePort::HairpinMode(true))
 }
 
-/// Whether a link is a port of this bridge that takes and gets all frames; one that does not learn is isolated.
+/// Returns whether a link is an active port of this bridge that receives flooded frames. The port must learn and not be
+/// isolated if `learns` is set, and the opposite otherwise.
 pub(crate) fn is_port(link: &LinkMessage, bridge: u32, learns: bool) -> bool {
-    let has_carrier = link.header.flags.contains(LinkFlags::LowerUp);
-    let wrong = [
+    let Some(options) = port_options(link) else {
+        return false;
+    };
+    let wrong_options = [
         InfoBridgePort::Learning(!learns),
         InfoBridgePort::Isolated(learns),
         InfoBridgePort::UnicastFlood(false),
         InfoBridgePort::MulticastFlood(false),
         InfoBridgePort::BroadcastFlood(false),
     ];
-    // Without a carrier a port is disabled anyway.
-    let shut = [BridgePortState::Disabled, BridgePortState::Blocking].map(InfoBridgePort::State);
-    let is_set = |options: &Vec<InfoBridgePort>| {
-        let has_any = |of: &[InfoBridgePort]| of.iter().any(|option| options.contains(option));
-        !(has_any(&wrong) || has_carrier && has_any(&shut))
-    };
+    // A port without a carrier is always disabled, which is no fault.
+    let is_blocked = link.header.flags.contains(LinkFlags::LowerUp)
+        && (options.contains(&InfoBridgePort::State(BridgePortState::Disabled))
+            || options.contains(&InfoBridgePort::State(BridgePortState::Blocking)));
     link.header.flags.contains(LinkFlags::Up)
-        && port_options(link).is_some_and(is_set)
+        && !is_blocked
+        && !wrong_options.iter().any(|option| options.contains(option))
         && master_of(link) == Some(bridge)
 }
 
-/// Sets the MTU so that it stays. A bridge whose MTU was never *changed* follows its ports', so one
-/// that happens to have the right one is given another first.
+/// Fixes the bridge's MTU. A bridge whose MTU was never *changed* follows that of its ports, so a bridge that happens
+/// to have the right MTU is given another one first.
 async fn pin_mtu(netlink: &Netlink, link: &LinkMessage, config: &BridgeConfig) -> Result<(), NetlinkError> {
     if mtu_of(link) == Some(config.mtu) {
         // Prefer a larger MTU: below 1280 a link loses its IPv6 addresses.
@@ -190,7 +192,7 @@ pub(crate) async fn set_router_port(netlink: &Netlink, name: &str, flooded: bool
     set_port(netlink, name, false, flooded).await
 }
 
-/// Makes a port of a bridge what a container's end is: learning, and not isolated.
+/// Configures a bridge port for a container: learning, and not isolated.
 pub(crate) async fn set_container_port(netlink: &Netlink, name: &str) -> Result<(), NetlinkError> {
     set_port(netlink, name, true, true).await
 }
@@ -202,29 +204,26 @@ async fn set_port(netlink: &Netlink, name: &str, learns: bool, flooded: bool) ->
         .flood(flooded)
         .mcast_flood(flooded)
         .bcast_flood(flooded);
-    let action = || format!("set the bridge port {name} up");
-    netlink.set_port(port, action).await
+    netlink.set_port(port, || format!("set the bridge port {name} up")).await
 }
 
 /// Sets a blocked port to forwarding. A port without carrier forwards automatically once it has one.
 pub(crate) async fn open_port(netlink: &Netlink, name: &str) -> Result<(), NetlinkError> {
-    let port = LinkBridgePort::new(netlink.link_index(name).await?);
-    let port = port.state(BridgePortState::Forwarding);
-    let opened = netlink.set_port(port, || format!("open the bridge port {name}"));
-    if let Err(error) = opened.await {
+    let port = LinkBridgePort::new(netlink.link_index(name).await?).state(BridgePortState::Forwarding);
+    if let Err(error) = netlink.set_port(port, || format!("open the bridge port {name}")).await {
         debug!("cannot set a bridge port to forwarding: {error}");
     }
     Ok(())
 }
 
-/// Gives the host an address at a bridge of ours. To be called in the network namespace of `netlink`.
+/// Adds an address of the host to one of weft's bridges. Call this in the network namespace of `netlink`.
 ///
 /// # Errors
-/// As [`Netlink::add_address`].
+/// If there is no such bridge, or the kernel refuses the address.
 pub async fn add_address(netlink: &Netlink, bridge: &str, cidr: Cidr) -> Result<(), NetlinkError> {
     if cidr.addr().is_ipv4() {
         netlink.add_address(bridge, cidr).await?;
-        // Only the first address of a subnet brings the route, and that of a gateway brings none.
+        // The kernel adds the subnet's route only with its first address, and a gateway's address is added without one.
         return netlink.add_subnet_route(bridge, cidr).await.map(drop);
     }
     allow_ipv6(bridge);
@@ -238,16 +237,16 @@ pub(crate) fn allow_ipv6(bridge: &str) {
     if fs::read(&setting).is_ok_and(|value| value.trim_ascii() != b"0") {
         if let Err(error) = fs::write(&setting, "0") {
             // The kernel refuses the address then.
-            debug!(bridge, %error, "IPv6 stays switched off");
+            debug!(bridge, %error, "cannot enable IPv6 on the bridge");
         }
     }
 }
 
 /// Removes an address from a bridge, whatever its prefix. Succeeds if it is already absent.
 pub async fn remove_address(netlink: &Netlink, name: &str, addr: IpAddr) -> Result<(), NetlinkError> {
-    for has in netlink.list_addresses(name).await? {
-        if has.addr() == addr {
-            netlink.del_address(name, has).await?;
+    for cidr in netlink.list_addresses(name).await? {
+        if cidr.addr() == addr {
+            netlink.del_address(name, cidr).await?;
         }
     }
     if addr.is_ipv6() {
@@ -256,12 +255,12 @@ pub async fn remove_address(netlink: &Netlink, name: &str, addr: IpAddr) -> Resu
     Ok(())
 }
 
-/// The note that marks the default network's links as weft's.
+/// Returns the alias that marks the default network's links as weft's.
 pub fn note(bridge: &str) -> String {
     format!("weft: {bridge}")
 }
 
-/// The prefix of the notes on other networks' links; `bridge` is the default network's bridge.
+/// Returns the prefix of the aliases on other networks' links; `bridge` is the default network's bridge.
 pub fn note_of(bridge: &str) -> String {
     format!("weft network beside {bridge}: ")
 }
@@ -270,6 +269,7 @@ pub fn note_of(bridge: &str) -> String {
 const TAP_MTU: u32 = 65_521;
 /// The maximum MTU of a bridge.
 const MAX_MTU: u32 = 65_535;
+
 #[cfg(test)]
 mod tests {
     use rtnetlink::packet_route::link::{
@@ -289,7 +289,7 @@ mod tests {
         BridgeConfig { name: "weft".to_owned(), mac: MAC, mtu }
     }
 
-    async fn assert_recipe(netlink: &Netlink, mtu: u32) {
+    async fn assert_configured(netlink: &Netlink, mtu: u32) {
         let link = netlink.link("weft").await.unwrap();
         assert_eq!(mac_of(&link), Some(MAC));
         assert_eq!(mtu_of(&link), Some(mtu));
@@ -311,57 +311,59 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_bridge_is_made_by_the_recipe_and_stays_so() {
+    fn ensuring_a_bridge_twice_gives_the_same_configured_bridge() {
         testing::in_namespace(async |netlink, _| {
             let first = ensure_bridge(&netlink, &config(1376)).await.unwrap();
-            assert_recipe(&netlink, 1376).await;
+            assert_configured(&netlink, 1376).await;
             let second = ensure_bridge(&netlink, &config(1376)).await.unwrap();
-            assert_recipe(&netlink, 1376).await;
+            assert_configured(&netlink, 1376).await;
             assert_eq!(first, second);
         });
     }
 
     #[test]
-    fn a_bridge_that_is_up_is_not_asked_to_take_a_name() {
-        let asked = recipe(7, MAC);
-        assert_eq!(asked.header.index, 7);
-        let named = |part: &LinkAttribute| matches!(part, LinkAttribute::IfName(_));
-        assert!(!asked.attributes.iter().any(named), "{asked:?}");
+    fn the_request_that_configures_a_bridge_contains_no_name() {
+        let request = settings_request(7, MAC);
+        assert_eq!(request.header.index, 7);
+        assert!(
+            !request.attributes.iter().any(|attribute| matches!(attribute, LinkAttribute::IfName(_))),
+            "{request:?}"
+        );
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_bridge_of_somebody_else_is_brought_to_the_same_state() {
+    fn an_existing_bridge_with_other_settings_is_reconfigured() {
         testing::in_namespace(async |netlink, _| {
             let other = LinkMessageBuilder::<LinkBridge>::new("weft").stp_state(BridgeStpState::KernelStp).build();
             netlink.handle().link().add(other).execute().await.unwrap();
             netlink.set_up("weft").await.unwrap();
             ensure_bridge(&netlink, &config(9000)).await.unwrap();
-            assert_recipe(&netlink, 9000).await;
+            assert_configured(&netlink, 9000).await;
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn the_mtu_stays_whatever_ports_come_and_go() {
-        // 1500 is what a new bridge has, so setting it changes nothing and would not count.
+    fn the_bridge_keeps_its_mtu_when_ports_are_added() {
+        // A new bridge has an MTU of 1500, so setting that value alone would not fix it.
         for mtu in [1376, 1500, 65_535] {
             testing::in_namespace(async move |netlink, _| {
                 ensure_bridge(&netlink, &config(mtu)).await.unwrap();
                 let _tap = Tap::attach("weft-tap").unwrap();
                 enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();
-                assert_recipe(&netlink, mtu).await;
+                assert_configured(&netlink, mtu).await;
                 netlink.add_veth("a", "b").await.unwrap();
                 netlink.set_mtu("a", 1280).await.unwrap();
                 netlink.set_master("a", "weft").await.unwrap();
-                assert_recipe(&netlink, mtu).await;
+                assert_configured(&netlink, mtu).await;
             });
         }
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn another_kind_of_link_is_not_touched() {
+    fn a_veth_with_the_bridges_name_is_refused() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("weft", "b").await.unwrap();
             let error = ensure_bridge(&netlink, &config(1376)).await.unwrap_err();

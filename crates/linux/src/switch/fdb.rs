@@ -1,10 +1,10 @@
 //! The bridge's forwarding database (FDB) entries for remote MACs.
 //!
-//! The router's port floods but does not learn, so without an entry every frame to a remote
-//! container would be copied to every local one. The router programs an entry for each remote MAC
-//! it knows. The kind is *externally learned*: it neither ages nor goes away with the router, and
-//! yields to a local container that turns up with the MAC. One for a MAC that was registered is
-//! *pinned*: it does not yield, or one frame would take the traffic of a container on another host over.
+//! The router's port floods but does not learn, so without an entry every frame to a remote container would be copied
+//! to every local one. The router adds an entry for each remote MAC that it knows. These entries are *externally
+//! learned*: they neither age nor go away with the router, and they yield to a local container that sends from the same
+//! MAC. The entry for a registered MAC is *pinned*: it does not yield, or a single frame could divert the traffic of a
+//! container on another host.
 //!
 //! MACs that the bridge learned on local containers' ports can be looked up. A container can fill the table with any
 //! number of MACs, so they are queried individually rather than dumped.
@@ -19,33 +19,34 @@ use weft_wire::MacAddr;
 use crate::net::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError};
 
-/// Has the bridge send frames for a MAC out of one of its ports.
+/// Adds or replaces an externally learned entry, so that the bridge sends frames for `mac` out of `port`.
 ///
 /// # Errors
 /// If there is no such link, or it is not a port of a bridge.
 pub async fn fdb_replace(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
     // Without a state the kernel says EINVAL; a permanent entry would not yield.
-    put(netlink, (mac, port), EXTERN, NeighbourState::Reachable).await
+    replace_entry(netlink, mac, port, EXTERNALLY_LEARNED, NeighbourState::Reachable).await
 }
 
-/// As [`fdb_replace`], but the entry stays at that port whoever else sends with the MAC.
+/// Adds a pinned (sticky) entry for `mac`, which stays at `port` even if frames from that MAC arrive at another port.
 ///
 /// # Errors
-/// As [`fdb_replace`]; or the kernel has no such entries (before Linux 4.20).
+/// If there is no such bridge port, or the kernel has no sticky entries (before Linux 4.20).
 pub async fn fdb_pin(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
     let flags = NeighbourFlags::Controller | NeighbourFlags::Sticky;
-    put(netlink, (mac, port), flags, STATIC).await
+    replace_entry(netlink, mac, port, flags, STATIC).await
 }
 
 /// Adds an entry like a learned one for a container's MAC, but without ageing. Otherwise frames to a silent container
 /// would be flooded, and policies cannot tell from a flooded copy whether this host sent it.
 pub async fn fdb_keep(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
-    put(netlink, (mac, port), NeighbourFlags::Controller, STATIC).await
+    replace_entry(netlink, mac, port, NeighbourFlags::Controller, STATIC).await
 }
 
-async fn put(
+async fn replace_entry(
     netlink: &Netlink,
-    (mac, port): (MacAddr, &str),
+    mac: MacAddr,
+    port: &str,
     flags: NeighbourFlags,
     state: NeighbourState,
 ) -> Result<(), NetlinkError> {
@@ -55,7 +56,7 @@ async fn put(
     added.to(|| format!("add a bridge entry for {mac} at {port}"))
 }
 
-/// Deletes such an entry. Succeeds if there is none.
+/// Deletes the bridge's entry for `mac` at `port`. Succeeds if there is none.
 pub async fn fdb_del(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), NetlinkError> {
     let index = netlink.link_index(port).await?;
     let entry = entry(index, mac, NeighbourFlags::Controller);
@@ -63,54 +64,56 @@ pub async fn fdb_del(netlink: &Netlink, mac: MacAddr, port: &str) -> Result<(), 
     deleted.to_unless(Errno::ENOENT, || format!("delete the bridge entry for {mac} at {port}"))
 }
 
-/// The MACs of all entries at a port that the bridge did not learn by itself: what we, or a router before us,
-/// put there.
+/// Returns the MACs of the externally learned and pinned entries at a port, sorted. This router or an earlier one added
+/// them.
 pub async fn fdb_dump_extern(netlink: &Netlink, port: &str) -> Result<Vec<MacAddr>, NetlinkError> {
     let index = netlink.link_index(port).await?;
-    let entries = all(netlink, || "list the bridges' entries".to_owned()).await?;
-    let ours = entries.iter().filter(|entry| entry.header.ifindex == index && is_told(entry));
+    let entries = dump_entries(netlink, || "list the bridges' entries".to_owned()).await?;
+    let ours = entries.iter().filter(|entry| entry.header.ifindex == index && is_configured(entry));
     let mut macs: Vec<MacAddr> = ours.filter_map(mac_of).collect();
     macs.sort_unstable();
     Ok(macs)
 }
 
-/// What a bridge knows of one MAC.
+/// The kind of entry that a bridge has for a MAC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Known {
+pub enum EntryKind {
     /// The entry was configured, by weft or an operator.
-    Told,
-    /// It has learned by itself that the MAC is behind the port with this number.
+    Configured,
+    /// The bridge has learned that the MAC is behind the port with this index.
     Learned(u32),
-    /// The same, but the entry does not age: see [`fdb_keep`].
-    Kept(u32),
+    /// The MAC is behind the port with this index, and the entry does not age: see [`fdb_keep`].
+    Static(u32),
 }
 
 /// Looks up one MAC on a bridge; `None` if unknown. The cost does not depend on the table's size.
 ///
 /// # Errors
-/// If there is no such bridge, or the kernel does not support the lookup ([`has_no_find`]).
-pub async fn fdb_find(netlink: &Netlink, bridge: &str, mac: MacAddr) -> Result<Option<Known>, NetlinkError> {
+/// If there is no such bridge, or the kernel does not support the lookup ([`is_find_unsupported`]).
+pub async fn fdb_find(netlink: &Netlink, bridge: &str, mac: MacAddr) -> Result<Option<EntryKind>, NetlinkError> {
     let index = netlink.link_index(bridge).await?;
     let entry = entry(index, mac, NeighbourFlags::Own);
-    let request = netlink.request(RouteNetlinkMessage::GetNeighbour(entry), 0);
-    let action = || format!("ask {bridge} for {mac}");
-    let answer = request.await.to_unless(Errno::ENOENT, action)?;
-    let Some(RouteNetlinkMessage::NewNeighbour(entry)) = answer else {
+    let response = netlink
+        .request(RouteNetlinkMessage::GetNeighbour(entry), 0)
+        .await
+        .to_unless(Errno::ENOENT, || format!("ask {bridge} for {mac}"))?;
+    let Some(RouteNetlinkMessage::NewNeighbour(entry)) = response else {
         return Ok(None);
     };
-    let (state, port) = (entry.header.state, entry.header.ifindex);
-    let known = if is_told(&entry) || state == NeighbourState::Permanent {
-        Known::Told
+    let state = entry.header.state;
+    let port = entry.header.ifindex;
+    let kind = if is_configured(&entry) || state == NeighbourState::Permanent {
+        EntryKind::Configured
     } else if state == STATIC {
-        Known::Kept(port)
+        EntryKind::Static(port)
     } else {
-        Known::Learned(port)
+        EntryKind::Learned(port)
     };
-    Ok(Some(known))
+    Ok(Some(kind))
 }
 
-/// Whether [`fdb_find`] failed because the kernel cannot be asked for one MAC (before Linux 5.0).
-pub fn has_no_find(error: &NetlinkError) -> bool {
+/// Returns whether [`fdb_find`] failed because the kernel cannot look up a single MAC (before Linux 5.0).
+pub fn is_find_unsupported(error: &NetlinkError) -> bool {
     error.errno() == Some(Errno::EOPNOTSUPP)
 }
 
@@ -118,16 +121,15 @@ pub fn has_no_find(error: &NetlinkError) -> bool {
 /// do not support [`fdb_find`].
 pub async fn fdb_dump_learned(netlink: &Netlink, bridge: &str) -> Result<BTreeMap<MacAddr, u32>, NetlinkError> {
     let bridge = netlink.link_index(bridge).await?;
-    let entries = all(netlink, || "list the bridges' entries".to_owned()).await?;
+    let entries = dump_entries(netlink, || "list the bridges' entries".to_owned()).await?;
     let learned = entries.iter().filter(|entry| {
         let master = attribute!(entry.attributes, NeighbourAttribute::Controller(index) => *index);
-        master == Some(bridge) && entry.header.state != NeighbourState::Permanent && !is_told(entry)
+        master == Some(bridge) && entry.header.state != NeighbourState::Permanent && !is_configured(entry)
     });
-    let learned = learned.filter_map(|entry| Some((mac_of(entry)?, entry.header.ifindex)));
-    Ok(learned.collect())
+    Ok(learned.filter_map(|entry| Some((mac_of(entry)?, entry.header.ifindex))).collect())
 }
 
-/// What the kernel calls the entry for a MAC at the link with this number.
+/// Builds the netlink message that identifies the entry for a MAC at the link with this index.
 pub(crate) fn entry(index: u32, mac: MacAddr, flags: NeighbourFlags) -> NeighbourMessage {
     let mut entry = NeighbourMessage::default();
     entry.header.family = AddressFamily::Bridge;
@@ -138,22 +140,22 @@ pub(crate) fn entry(index: u32, mac: MacAddr, flags: NeighbourFlags) -> Neighbou
     entry
 }
 
-/// The entries of all bridges and VXLAN devices; `action` is what an error says was tried.
-pub(crate) async fn all(
+/// Lists the entries of all bridges and VXLAN devices. `action` describes the attempt in an error.
+pub(crate) async fn dump_entries(
     netlink: &Netlink,
     action: impl FnOnce() -> String,
 ) -> Result<Vec<NeighbourMessage>, NetlinkError> {
-    let entries = netlink.dump(|ask| {
-        let request = ask.neighbours().get();
+    let entries = netlink.dump(|handle| {
+        let request = handle.neighbours().get();
         request.set_address_family(AddressFamily::Bridge).execute()
     });
     entries.await.to(action)
 }
 
-/// Whether an entry was configured rather than learned.
-fn is_told(entry: &NeighbourMessage) -> bool {
-    let told = NeighbourFlags::ExtLearned | NeighbourFlags::Sticky;
-    entry.header.flags.intersects(told)
+/// Returns whether an entry was configured rather than learned.
+fn is_configured(entry: &NeighbourMessage) -> bool {
+    let configured = NeighbourFlags::ExtLearned | NeighbourFlags::Sticky;
+    entry.header.flags.intersects(configured)
 }
 
 pub(crate) fn mac_of(entry: &NeighbourMessage) -> Option<MacAddr> {
@@ -161,9 +163,9 @@ pub(crate) fn mac_of(entry: &NeighbourMessage) -> Option<MacAddr> {
     Some(MacAddr::from_bytes(bytes?.try_into().ok()?))
 }
 
-/// What the tools call "static": it does not age.
+/// The state of an entry that does not age, which `bridge fdb` shows as "static".
 const STATIC: NeighbourState = NeighbourState::Noarp;
-const EXTERN: NeighbourFlags = NeighbourFlags::Controller.union(NeighbourFlags::ExtLearned);
+const EXTERNALLY_LEARNED: NeighbourFlags = NeighbourFlags::Controller.union(NeighbourFlags::ExtLearned);
 
 #[cfg(test)]
 mod tests {
@@ -187,7 +189,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn entries_come_and_go() {
+    fn fdb_entries_are_added_and_deleted_idempotently() {
         testing::in_namespace(async |netlink, _| {
             let _tap = bridge_with_tap(&netlink).await;
             for mac in [FAR, NEAR, FAR] {
@@ -203,7 +205,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn entries_outlive_the_router() {
+    fn fdb_entries_outlive_the_router() {
         testing::in_namespace(async |netlink, _| {
             let tap = bridge_with_tap(&netlink).await;
             fdb_replace(&netlink, FAR, "weft-tap").await.unwrap();
@@ -214,7 +216,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn an_entry_yields_to_a_local_container_with_the_mac() {
+    fn an_unpinned_entry_yields_to_a_local_container_with_the_same_mac() {
         testing::in_namespace(async |netlink, _| {
             let _tap = bridge_with_tap(&netlink).await;
             let container = Tap::attach("container").unwrap();
@@ -226,34 +228,34 @@ mod tests {
             frame[6..12].copy_from_slice(&FAR.to_bytes());
             assert_eq!(fdb_dump_learned(&netlink, "weft").await.unwrap(), [].into());
             let find = async |mac| fdb_find(&netlink, "weft", mac).await.unwrap();
-            assert_eq!(find(FAR).await, Some(Known::Told));
+            assert_eq!(find(FAR).await, Some(EntryKind::Configured));
             assert_eq!(find(NEAR).await, None);
             container.send(&[0; HEADER_LEN], &frame).unwrap();
             assert_eq!(fdb_dump_extern(&netlink, "weft-tap").await.unwrap(), []);
             let port = netlink.link_index("container").await.unwrap();
             let learned = fdb_dump_learned(&netlink, "weft").await.unwrap();
             assert_eq!(learned, [(FAR, port)].into());
-            assert_eq!(find(FAR).await, Some(Known::Learned(port)));
+            assert_eq!(find(FAR).await, Some(EntryKind::Learned(port)));
 
-            // One that is pinned does not yield, whatever it was before.
+            // A pinned entry does not yield, whatever kind it was before.
             for _ in 0..2 {
                 fdb_replace(&netlink, FAR, "weft-tap").await.unwrap();
                 fdb_pin(&netlink, FAR, "weft-tap").await.unwrap();
                 container.send(&[0; HEADER_LEN], &frame).unwrap();
                 assert_eq!(fdb_dump_extern(&netlink, "weft-tap").await.unwrap(), [FAR]);
-                assert_eq!(find(FAR).await, Some(Known::Told));
+                assert_eq!(find(FAR).await, Some(EntryKind::Configured));
             }
             fdb_del(&netlink, FAR, "weft-tap").await.unwrap();
             container.send(&[0; HEADER_LEN], &frame).unwrap();
-            assert_eq!(find(FAR).await, Some(Known::Learned(port)));
+            assert_eq!(find(FAR).await, Some(EntryKind::Learned(port)));
             fdb_keep(&netlink, FAR, "container").await.unwrap();
-            assert_eq!(find(FAR).await, Some(Known::Kept(port)));
+            assert_eq!(find(FAR).await, Some(EntryKind::Static(port)));
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_link_that_is_no_port_is_refused() {
+    fn an_fdb_entry_is_refused_on_a_link_that_is_not_a_bridge_port() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("a", "b").await.unwrap();
             let error = fdb_replace(&netlink, FAR, "a").await.unwrap_err();

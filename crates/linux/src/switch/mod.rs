@@ -1,6 +1,6 @@
-//! The links that weft makes on the host, which together are the switch for its containers.
+//! The links that weft creates on the host, which together are the switch for its containers.
 //!
-//! * [`bridge`], [`fdb`]: the bridge that all local containers are plugged into, and what it knows of remote MACs.
+//! * [`bridge`], [`fdb`]: the bridge that all local containers are plugged into, and its entries for remote MACs.
 //! * [`vxlan`]: the port for kernel-to-kernel forwarding; [`bridge_link`]: the port to another bridge of the host.
 //! * [`ownership`]: which links are weft's; [`overlap`]: host routes that conflict with weft's addresses.
 

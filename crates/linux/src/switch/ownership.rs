@@ -1,30 +1,31 @@
-//! Which links of this host weft made: no others are changed, taken over or deleted.
+//! Identifies the links that weft created on this host. No others are changed, taken over or deleted.
 //!
-//! They are marked with a note, which `ip link` shows as `alias`. The first release did not mark the default network's
+//! weft marks its links with an alias, which `ip link` shows. The first release did not mark the default network's
 //! links; those are recognised by their unusual MTU.
 
 use rtnetlink::packet_route::link::{InfoKind, LinkFlags, LinkMessage};
+use weft_api::Cidr;
 
 use crate::net::links::{has_no_own_addresses, is_kind, mac_of, master_of, mtu_of, name_of, note_at};
 use crate::switch::bridge::{BridgeConfig, BridgeError};
 use crate::{Netlink, NetlinkError};
 
-/// How notes of ours begin at bridges and at the router's ports.
-const NOTES: [&str; 2] = ["weft: ", "weft network beside "];
+/// The prefixes of the aliases that weft sets on its bridges and on the router's ports.
+const ALIAS_PREFIXES: [&str; 2] = ["weft: ", "weft network beside "];
 /// The MTU of the first release's TAP, and of its VXLAN.
-static FIRST_RELEASE: [(InfoKind, u32); 2] = [(InfoKind::Tun, 65_521), (InfoKind::Vxlan, 65_535)];
+static FIRST_RELEASE_MTUS: [(InfoKind, u32); 2] = [(InfoKind::Tun, 65_521), (InfoKind::Vxlan, 65_535)];
 
-/// Whether weft made the bridge, TAP or VXLAN of this name; `None` if there is no such link.
+/// Returns whether weft created the bridge, TAP or VXLAN of this name; `None` if there is no such link.
 ///
 /// # Errors
-/// If the kernel cannot be asked.
+/// If the kernel does not list its links.
 pub async fn is_ours(netlink: &Netlink, name: &str) -> Result<Option<bool>, NetlinkError> {
     let links = netlink.all_links().await?;
     let found = links.iter().find(|link| name_of(link) == name);
-    Ok(found.map(|link| is_among_ours(link, &links)))
+    Ok(found.map(|link| is_created_by_weft(link, &links)))
 }
 
-/// Removes a bridge, TAP or VXLAN if weft made it. Answers whether there is no link of this name any more.
+/// Removes a bridge, TAP or VXLAN if weft created it. Returns whether the name is free afterwards.
 ///
 /// # Errors
 /// If the kernel refuses.
@@ -44,20 +45,13 @@ pub async fn remove(netlink: &Netlink, name: &str) -> Result<bool, NetlinkError>
 pub async fn refuse_foreign(netlink: &Netlink, config: &BridgeConfig, tap: &str) -> Result<(), BridgeError> {
     let links = netlink.all_links().await?;
     let addresses = netlink.addresses_by_link().await?;
-    let is_idle = |link: &LinkMessage| {
-        let index = link.header.index;
-        !link.header.flags.contains(LinkFlags::Up)
-            && master_of(link).is_none()
-            && !links.iter().any(|port| master_of(port) == Some(index))
-            && !addresses.iter().any(|(at, _)| *at == index)
-            // A TUN device without one is no TAP, and attaching to it would replace it.
-            && mac_of(link).is_some()
-    };
     let is_foreign = |name: &str, kind: InfoKind| {
-        let mut found = links.iter().filter(|link| name_of(link) == name);
-        found.any(|link| {
-            let may = is_among_ours(link, &links) || mac_of(link) == Some(config.mac);
-            is_kind(link, &kind) && !may && !is_idle(link)
+        links.iter().any(|link| {
+            name_of(link) == name
+                && is_kind(link, &kind)
+                && !is_created_by_weft(link, &links)
+                && mac_of(link) != Some(config.mac)
+                && !is_unused(link, &links, &addresses)
         })
     };
     if is_foreign(&config.name, InfoKind::Bridge) {
@@ -69,25 +63,34 @@ pub async fn refuse_foreign(netlink: &Netlink, config: &BridgeConfig, tap: &str)
     Ok(())
 }
 
-/// Whether a TAP, a VXLAN or a bridge says by itself that weft made it.
+/// Returns whether a bridge or TAP is down and has no master, ports or addresses.
+fn is_unused(link: &LinkMessage, links: &[LinkMessage], addresses: &[(u32, Cidr)]) -> bool {
+    let index = link.header.index;
+    !link.header.flags.contains(LinkFlags::Up)
+        && master_of(link).is_none()
+        && !links.iter().any(|port| master_of(port) == Some(index))
+        && !addresses.iter().any(|(link_index, _)| *link_index == index)
+        // A device without a MAC is a TUN and not a TAP, and attaching to it would replace it.
+        && mac_of(link).is_some()
+}
+
+/// Returns whether a TAP, VXLAN or bridge is marked as weft's: by its alias, or by the MTU that the first release set.
 pub(crate) fn is_marked(link: &LinkMessage) -> bool {
     match note_at(link) {
-        Some(note) => NOTES.iter().any(|ours| note.starts_with(ours)),
+        Some(alias) => ALIAS_PREFIXES.iter().any(|prefix| alias.starts_with(prefix)),
         None => is_of_first_release(link),
     }
 }
 
-/// A first-release bridge is recognised by its port.
-fn is_among_ours(link: &LinkMessage, links: &[LinkMessage]) -> bool {
-    let is_port = |port: &&LinkMessage| master_of(port) == Some(link.header.index);
-    let mut ports = links.iter().filter(is_port);
+/// Returns whether weft created a link. A bridge of the first release has no mark, and is recognised by its ports.
+fn is_created_by_weft(link: &LinkMessage, links: &[LinkMessage]) -> bool {
+    let mut ports = links.iter().filter(|port| master_of(port) == Some(link.header.index));
     is_marked(link) || note_at(link).is_none() && ports.any(is_of_first_release)
 }
 
 fn is_of_first_release(link: &LinkMessage) -> bool {
-    let mut marks = FIRST_RELEASE.iter();
     note_at(link).is_none()
-        && marks.any(|(kind, mtu)| is_kind(link, kind) && mtu_of(link) == Some(*mtu))
+        && FIRST_RELEASE_MTUS.iter().any(|(kind, mtu)| is_kind(link, kind) && mtu_of(link) == Some(*mtu))
         && has_no_own_addresses(link)
 }
 
@@ -107,18 +110,18 @@ mod tests {
     }
 
     fn sh(line: &str) {
-        let done = Command::new("sh").args(["-ec", line]).status();
-        assert!(done.unwrap().success(), "{line}");
+        let status = Command::new("sh").args(["-ec", line]).status();
+        assert!(status.unwrap().success(), "{line}");
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_bridge_of_somebody_else_is_refused_and_those_of_earlier_releases_are_not() {
+    fn a_foreign_bridge_is_refused_and_one_of_an_earlier_release_is_accepted() {
         testing::in_namespace(async |netlink, _| {
             let check = async || refuse_foreign(&netlink, &config(), "weft-tap").await;
             check().await.unwrap();
             netlink.add_bridge("weft").await.unwrap();
-            // Nobody uses it yet.
+            // A bridge that is down and has no ports is unused.
             check().await.unwrap();
             netlink.set_up("weft").await.unwrap();
             let error = check().await.unwrap_err().to_string();
@@ -129,7 +132,7 @@ mod tests {
             netlink.set_note("weft", "weft uplink").await.unwrap();
             check().await.unwrap_err();
             netlink.set_note("weft", "").await.unwrap();
-            // As the first release leaves it, of this peer or one whose state is lost.
+            // The links as the first release leaves them, whether or not the peer's state survives.
             let tap = Tap::attach("weft-tap").unwrap();
             enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();
             drop(tap);
@@ -145,12 +148,12 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_tap_or_vxlan_of_somebody_else_is_neither_taken_nor_deleted() {
+    fn a_foreign_tap_or_vxlan_is_neither_adopted_nor_deleted() {
         testing::in_namespace(async |netlink, _| {
             sh("ip link add br0 type bridge; ip link set br0 up
                 ip tuntap add tap0 mode tap; ip tuntap add tun0 mode tun
                 ip link add vxlan0 type vxlan id 5 dstport 4789");
-            // A device that somebody made ready and that nobody uses.
+            // A device that was prepared by the operator and is unused.
             refuse_foreign(&netlink, &config(), "tap0").await.unwrap();
             sh("ip link set tap0 master br0");
             for tap in ["tap0", "tun0"] {

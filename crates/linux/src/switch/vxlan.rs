@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   container ── bridge ──┬── TAP: whatever is flooded, and MACs of peers the router seals frames for
-//!                         └── VXLAN: MACs of peers that let us in; nothing is flooded into it
+//!                         └── VXLAN: MACs of peers that admit this host; nothing is flooded into it
 //! ```
 //!
 //! The bridge's entries say which MACs are behind the device ([`super::fdb`]); the device's entries map each MAC to a
@@ -33,27 +33,27 @@ use crate::switch::fdb;
 use crate::switch::ownership::is_marked;
 use crate::{Netlink, NetlinkError};
 
-/// The desired configuration of a device.
+/// The desired configuration of the VXLAN device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VxlanConfig {
-    /// Its name, `weft-vx` unless the operator says otherwise.
+    /// The device's name: `weft-vx` unless the operator chooses another.
     pub name: String,
-    /// The network it carries; the number of it on the wire, too.
+    /// The network whose frames the device forwards. Its number is the VXLAN network identifier.
     pub network: Network,
-    /// The UDP port it listens on.
+    /// The UDP port that the device listens on.
     pub port: u16,
 }
 
-/// Why the device cannot be set up.
+/// An error from setting up the VXLAN device.
 #[derive(Debug, Error)]
 pub enum VxlanError {
-    /// The kernel refused something.
+    /// The kernel refused a netlink request.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
-    /// Something else has the name.
+    /// A link that is not a VXLAN has this name.
     #[error("there is a link {0} that is not a VXLAN: remove it, or choose another name with --vxlan")]
     NotAVxlan(String),
-    /// Somebody else uses a VXLAN of this name.
+    /// Another program's VXLAN has this name.
     #[error(
         "there is a VXLAN {0} that weft did not make: choose another name with --vxlan, or remove it with `ip link delete {0}` if nobody needs it"
     )]
@@ -63,9 +63,9 @@ pub enum VxlanError {
         "the VXLAN {link} holds UDP port {port}: remove it with `ip link delete {link}` if nobody needs it, or choose another --fastdp-port"
     )]
     PortHeld {
-        /// That device.
+        /// The name of the other VXLAN.
         link: String,
-        /// The port.
+        /// The UDP port that both devices need.
         port: u16,
     },
 }
@@ -75,18 +75,19 @@ pub enum VxlanError {
 pub async fn ensure_vxlan(netlink: &Netlink, config: &VxlanConfig, bridge: &str) -> Result<u32, VxlanError> {
     let name = &config.name;
     match netlink.find_link(name).await? {
-        None => make(netlink, config).await?,
+        None => create(netlink, config).await?,
         Some(link) if !is_kind(&link, &InfoKind::Vxlan) => {
             return Err(VxlanError::NotAVxlan(name.clone()));
         }
         Some(link) if !is_marked(&link) => return Err(VxlanError::Foreign(name.clone())),
-        Some(link) if is_as(&link, config) => {}
-        // Most of what makes it up cannot be changed.
+        Some(link) if has_settings(&link, config) => {}
+        // Most settings of a VXLAN cannot be changed after its creation.
         Some(_) => {
             netlink.del_link(name).await?;
-            make(netlink, config).await?;
+            create(netlink, config).await?;
         }
     }
+
     netlink.set_note(name, &note(bridge)).await?;
     netlink.set_no_own_addresses(name).await?;
     netlink.set_mtu(name, MTU).await?;
@@ -96,35 +97,36 @@ pub async fn ensure_vxlan(netlink: &Netlink, config: &VxlanConfig, bridge: &str)
     let Err(error) = netlink.set_up(name).await else {
         return Ok(index);
     };
+
     let port = config.port;
-    let mut others = at_port(netlink, port).await?.into_iter();
-    Err(match others.find(|other| other != name) {
-        Some(link) if error.errno() == Some(Errno::EADDRINUSE) => VxlanError::PortHeld { link, port },
-        Some(_) | None => error.into(),
-    })
+    let other = devices_on_port(netlink, port).await?.into_iter().find(|other| other != name);
+    match other {
+        Some(link) if error.errno() == Some(Errno::EADDRINUSE) => Err(VxlanError::PortHeld { link, port }),
+        Some(_) | None => Err(error.into()),
+    }
 }
 
-/// The names of all VXLAN devices with this UDP port.
-async fn at_port(netlink: &Netlink, port: u16) -> Result<Vec<String>, NetlinkError> {
-    let has_port = |link: &&LinkMessage| {
-        let parts = attribute!(info_of(link), LinkInfo::Data(InfoData::Vxlan(parts)) => parts);
-        parts.is_some_and(|parts| parts.contains(&InfoVxlan::Port(port)))
-    };
-    let links = netlink.all_links().await?;
-    let found = links.iter().filter(has_port);
-    Ok(found.map(|link| name_of(link).to_owned()).collect())
+/// Returns the names of all VXLAN devices with this UDP port.
+async fn devices_on_port(netlink: &Netlink, port: u16) -> Result<Vec<String>, NetlinkError> {
+    let mut names = Vec::new();
+    for link in netlink.all_links().await? {
+        if settings_of(&link).is_some_and(|settings| settings.contains(&InfoVxlan::Port(port))) {
+            names.push(name_of(&link).to_owned());
+        }
+    }
+    Ok(names)
 }
 
-/// Whether there is such a device, as it should be.
-pub async fn is_there(netlink: &Netlink, config: &VxlanConfig) -> Result<bool, NetlinkError> {
+/// Returns whether the VXLAN device exists and has the settings of `config`.
+pub async fn exists_as_configured(netlink: &Netlink, config: &VxlanConfig) -> Result<bool, NetlinkError> {
     let link = netlink.find_link(&config.name).await?;
-    Ok(link.is_some_and(|link| is_as(&link, config)))
+    Ok(link.is_some_and(|link| has_settings(&link, config)))
 }
 
-/// The index of the link with this name, if it is there and up.
+/// Returns the index of the link with this name, if it exists and is up.
 pub(crate) async fn index_if_up(netlink: &Netlink, name: &str) -> Result<Option<u32>, NetlinkError> {
-    let header = netlink.find_link(name).await?.map(|link| link.header);
-    Ok(header.filter(|it| it.flags.contains(LinkFlags::Up)).map(|it| it.index))
+    let link = netlink.find_link(name).await?;
+    Ok(link.filter(|link| link.header.flags.contains(LinkFlags::Up)).map(|link| link.header.index))
 }
 
 /// Removes weft's VXLAN device. Succeeds if there is none, and leaves any other link of this name alone.
@@ -135,7 +137,7 @@ pub async fn remove(netlink: &Netlink, name: &str) -> Result<(), NetlinkError> {
     }
 }
 
-/// Has the device send frames for a MAC to a host.
+/// Adds or replaces the VXLAN's entry that sends frames for `mac` to a host and UDP port.
 pub async fn send_to(
     netlink: &Netlink,
     name: &str,
@@ -148,30 +150,30 @@ pub async fn send_to(
         .neighbours()
         .add_bridge(index, &mac.to_bytes())
         .flags(NeighbourFlags::Own)
-        // One that is not permanent ages out, whatever else it is.
+        // An entry that is not permanent ages out, whatever its other flags.
         .state(NeighbourState::Other(PERMANENT_NOARP))
         .destination(host.into())
         .replace();
     let message = request.message_mut();
     message.attributes.push(NeighbourAttribute::Port(port));
     let added = request.execute().await;
-    added.to(|| format!("have {name} send frames for {mac} to {host}"))
+    added.to(|| format!("make {name} send frames for {mac} to {host}"))
 }
 
-/// Removes that entry. Succeeds if the entry or the device does not exist.
+/// Removes the VXLAN's entry for `mac`. Succeeds if the entry or the device does not exist.
 pub async fn forget(netlink: &Netlink, name: &str, mac: MacAddr) -> Result<(), NetlinkError> {
     let Some(link) = netlink.find_link(name).await? else {
         return Ok(());
     };
     let entry = fdb::entry(link.header.index, mac, NeighbourFlags::Own);
     let deleted = netlink.handle().neighbours().del(entry).execute().await;
-    deleted.to_unless(Errno::ENOENT, || format!("have {name} forget {mac}"))
+    deleted.to_unless(Errno::ENOENT, || format!("delete the entry for {mac} from {name}"))
 }
 
-/// What the device sends where, in order.
+/// Returns the VXLAN's entries as pairs of a MAC and its host, sorted.
 pub async fn entries(netlink: &Netlink, name: &str) -> Result<Vec<(MacAddr, Ipv4Addr)>, NetlinkError> {
     let index = netlink.link_index(name).await?;
-    let all = fdb::all(netlink, || format!("list what {name} sends where")).await?;
+    let all = fdb::dump_entries(netlink, || format!("list the entries of {name}")).await?;
     let own =
         all.iter().filter(|entry| entry.header.ifindex == index && entry.header.flags.contains(NeighbourFlags::Own));
     let mut found: Vec<_> = own.filter_map(destination_of).collect();
@@ -183,28 +185,28 @@ fn destination_of(entry: &NeighbourMessage) -> Option<(MacAddr, Ipv4Addr)> {
     let host = attribute!(entry.attributes, NeighbourAttribute::Destination(host) => host)?;
     let host: [u8; 4] = match host {
         NeighbourAddress::Inet(host) => host.octets(),
-        // What is told of a bridge's family is not told apart.
+        // Messages of the bridge family do not say which family an address has.
         NeighbourAddress::Other(bytes) => bytes.as_slice().try_into().ok()?,
         NeighbourAddress::Inet6(_) | _ => return None,
     };
     Some((fdb::mac_of(entry)?, host.into()))
 }
 
-async fn make(netlink: &Netlink, config: &VxlanConfig) -> Result<(), NetlinkError> {
+async fn create(netlink: &Netlink, config: &VxlanConfig) -> Result<(), NetlinkError> {
     let name = checked(&config.name)?;
     let mut device = LinkMessageBuilder::<LinkVxlan>::new(name);
-    for part in parts(config) {
-        device = device.append_info_data(part);
+    for setting in settings(config) {
+        device = device.append_info_data(setting);
     }
     let added = netlink.handle().link().add(device.build()).execute().await;
     added.to(|| format!("add the VXLAN {name}; `modprobe vxlan` may help"))
 }
 
-/// The settings for a new device, also checked on an existing one. No local address is set, since a host may have
-/// several paths to its peers.
-fn parts(config: &VxlanConfig) -> [InfoVxlan; 5] {
+/// Returns the settings for a new device, which an existing one must have too. No local address is set, since a host
+/// may have several paths to its peers.
+fn settings(config: &VxlanConfig) -> [InfoVxlan; 5] {
     [
-        InfoVxlan::Id(number_of(config.network)),
+        InfoVxlan::Id(vni_of(config.network)),
         InfoVxlan::Port(config.port),
         InfoVxlan::Learning(false),
         InfoVxlan::Ttl(TTL),
@@ -213,26 +215,29 @@ fn parts(config: &VxlanConfig) -> [InfoVxlan; 5] {
     ]
 }
 
-/// A network's number as the device has it.
-fn number_of(network: Network) -> u32 {
+/// Returns the VXLAN network identifier of a network.
+fn vni_of(network: Network) -> u32 {
     let [a, b, c] = network.to_bytes();
     u32::from_be_bytes([0, a, b, c])
 }
 
-fn is_as(link: &LinkMessage, config: &VxlanConfig) -> bool {
-    let found = attribute!(info_of(link), LinkInfo::Data(InfoData::Vxlan(found)) => found);
-    // A kernel without that last part (before Linux 5.0) does not tell of it, and never sets it.
-    let knows_df = |found: &[InfoVxlan]| found.iter().any(|part| matches!(part, InfoVxlan::Df(_)));
-    found.is_some_and(|found| {
-        let mut parts = parts(config).into_iter();
-        parts.all(|part| found.contains(&part) || matches!(part, InfoVxlan::Df(_)) && !knows_df(found))
-    })
+fn has_settings(link: &LinkMessage, config: &VxlanConfig) -> bool {
+    let Some(actual) = settings_of(link) else {
+        return false;
+    };
+    // A kernel before Linux 5.0 neither reports nor sets "don't fragment".
+    let supports_df = actual.iter().any(|setting| matches!(setting, InfoVxlan::Df(_)));
+    settings(config).iter().all(|wanted| actual.contains(wanted) || matches!(wanted, InfoVxlan::Df(_)) && !supports_df)
 }
 
-/// Super-frames go through whole; what leaves the host is segmented to fit the container's MTU.
+fn settings_of(link: &LinkMessage) -> Option<&Vec<InfoVxlan>> {
+    attribute!(info_of(link), LinkInfo::Data(InfoData::Vxlan(settings)) => settings)
+}
+
+/// The device's MTU. Super-frames pass whole, and are segmented to fit the container's MTU when they leave the host.
 const MTU: u32 = 65_535;
 const TTL: u8 = 64;
-/// `NUD_PERMANENT | NUD_NOARP` in linux/neighbour.h; the kernel takes neither alone for what it is.
+/// The state of the device's entries: `NUD_PERMANENT | NUD_NOARP` in linux/neighbour.h. The kernel needs both flags.
 const PERMANENT_NOARP: u16 = 0x80 | 0x40;
 
 #[cfg(test)]
@@ -260,7 +265,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_device_is_made_by_the_recipe_and_one_that_is_there_is_kept() {
+    fn a_vxlan_is_created_with_its_settings_and_an_existing_one_is_kept() {
         testing::in_namespace(async |netlink, _| {
             let bridge = bridge(&netlink).await;
             let first = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
@@ -269,7 +274,7 @@ mod tests {
             assert_eq!(first, second);
             assert_eq!(entries(&netlink, "weft-vx").await.unwrap(), [(MAC, HOST)]);
             let link = netlink.link("weft-vx").await.unwrap();
-            assert!(is_as(&link, &config(6784)));
+            assert!(has_settings(&link, &config(6784)));
             assert_eq!(master_of(&link), Some(bridge));
             assert_eq!(mtu_of(&link), Some(MTU));
             assert!(link.header.flags.contains(LinkFlags::Up));
@@ -284,27 +289,27 @@ mod tests {
             ] {
                 assert!(options.contains(&option), "{option:?} in {options:?}");
             }
-            // The network's MTU is not the device's affair.
+            // The device's MTU does not change that of the bridge.
             assert_eq!(mtu_of(&netlink.link("weft").await.unwrap()), Some(1376));
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_device_with_another_port_is_made_anew() {
+    fn a_vxlan_with_another_port_is_recreated() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
             let first = ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();
-            assert!(!is_there(&netlink, &config(7000)).await.unwrap());
+            assert!(!exists_as_configured(&netlink, &config(7000)).await.unwrap());
             let second = ensure_vxlan(&netlink, &config(7000), "weft").await.unwrap();
             assert_ne!(first, second);
-            assert!(is_there(&netlink, &config(7000)).await.unwrap());
+            assert!(exists_as_configured(&netlink, &config(7000)).await.unwrap());
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn another_kind_of_link_is_not_touched() {
+    fn a_veth_with_the_vxlans_name_is_neither_used_nor_deleted() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
             netlink.add_veth("weft-vx", "b").await.unwrap();
@@ -317,11 +322,10 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_device_of_somebody_else_is_neither_replaced_nor_deleted() {
+    fn a_foreign_vxlan_is_neither_replaced_nor_deleted() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
-            let parts = config(4789);
-            make(&netlink, &parts).await.unwrap();
+            create(&netlink, &config(4789)).await.unwrap();
             let index = netlink.link_index("weft-vx").await.unwrap();
             let refused = ensure_vxlan(&netlink, &config(6784), "weft").await;
             let error = refused.unwrap_err().to_string();
@@ -333,7 +337,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn entries_are_replaced_and_go_and_those_of_the_bridge_are_apart() {
+    fn vxlan_entries_are_replaced_and_removed_without_affecting_the_bridges() {
         testing::in_namespace(async |netlink, _| {
             bridge(&netlink).await;
             ensure_vxlan(&netlink, &config(6784), "weft").await.unwrap();

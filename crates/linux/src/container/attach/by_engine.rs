@@ -17,32 +17,32 @@ use crate::{Netlink, NetlinkError};
 /// # Errors
 /// If there is no such link, or the kernel refuses.
 pub async fn expect_addresses(
-    links: &Netlink,
+    netlink: &Netlink,
     link: &str,
     mac: MacAddr,
     mtu: u32,
     addresses: &[Cidr],
 ) -> Result<(), NetlinkError> {
     let record = Record { mac, addresses: addresses.to_vec(), mtu, is_awaited: true, ..Record::default() };
-    record.write(links, link).await
+    record.write(netlink, link).await
 }
 
-/// Records on such a link the routes it will get: for multicast, and to the resolver. A link that is no longer in this
-/// namespace is left unchanged.
+/// Records on a link the routes that an engine will add: for multicast, and to the resolver. A link that is no longer
+/// in this namespace is left unchanged.
 ///
 /// # Errors
 /// If the kernel refuses.
 pub async fn expect_routes(
-    links: &Netlink,
+    netlink: &Netlink,
     link: &str,
     multicast: bool,
     dns: Option<Ipv4Addr>,
 ) -> Result<(), NetlinkError> {
-    let found = links.find_link(link).await?;
+    let found = netlink.find_link(link).await?;
     let Some(mut record) = found.as_ref().and_then(Record::read) else {
         return Ok(());
     };
     record.multicast = multicast;
     record.dns = dns;
-    record.write(links, link).await
+    record.write(netlink, link).await
 }

@@ -8,13 +8,13 @@ use thiserror::Error;
 use crate::NetlinkError;
 use crate::net::netns::EnterError;
 
-/// Why a container's interface is not as it should be.
+/// An error from attaching, detaching or configuring a container's interface.
 #[derive(Debug, Error)]
 pub enum AttachError {
     /// The namespace cannot be entered.
     #[error(transparent)]
     Enter(#[from] EnterError),
-    /// The kernel refused something.
+    /// The kernel refused a netlink request.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
     /// The container shares the host's namespace.
@@ -22,7 +22,7 @@ pub enum AttachError {
         "the container has the host's own network: it cannot be attached; use `weft attach --host` to give the host an address"
     )]
     HostNetwork,
-    /// There is no bridge.
+    /// The network's bridge does not exist.
     #[error("there is no bridge {0}: is the router running? start it with `weft launch`")]
     NoBridge(String),
     /// The host's end would have the name of another link.
@@ -31,9 +31,9 @@ pub enum AttachError {
     /// The container has an interface of this name that is not ours.
     #[error("the container has an interface {ifname} that does not lead to the bridge {bridge}: remove or rename it")]
     Foreign {
-        /// Its name.
+        /// The interface's name in the container.
         ifname: String,
-        /// Where it should lead.
+        /// The bridge that the interface should lead to.
         bridge: String,
     },
     /// The address would cut off neighbours that the container reaches through another interface.
@@ -41,9 +41,9 @@ pub enum AttachError {
         "{addr} belongs to another network of the container, {route}, which it could not reach any more: choose an address of another subnet"
     )]
     Overlap {
-        /// The address it was to get.
+        /// The address that the container was to get.
         addr: IpAddr,
-        /// How it reaches that network.
+        /// The container's route to the other network, in words.
         route: String,
     },
     /// The interface needs an IPv6 address, but IPv6 cannot be enabled.
@@ -51,9 +51,9 @@ pub enum AttachError {
         "IPv6 is switched off in the container, and cannot be switched on at {ifname}: {source}; if weft runs in a container, start that with `--security-opt apparmor=unconfined --security-opt systempaths=unconfined`, or attach with IPv4 addresses alone"
     )]
     Ipv6 {
-        /// Its name.
+        /// The interface's name in the container.
         ifname: String,
-        /// What the system says.
+        /// The error from reading or writing the `disable_ipv6` setting.
         source: io::Error,
     },
     /// The interface needs an IPv6 address, and its MTU is too small for that.
@@ -61,7 +61,7 @@ pub enum AttachError {
         "{0} cannot have an IPv6 address, since its MTU is below 1280: launch all hosts with a larger --mtu, or attach with IPv4 addresses alone"
     )]
     MtuForIpv6(String),
-    /// A new interface without a MAC: not Ethernet.
+    /// The interface has no MAC, so it is not an Ethernet interface.
     #[error("the interface {0} has no MAC address")]
     NoMac(String),
 }

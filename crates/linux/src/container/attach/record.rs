@@ -1,10 +1,10 @@
-//! The configuration that weft gave a container's interface, stored in its note (`alias` in `ip link`). Any router can
+//! The configuration that weft gave a container's interface, stored in its alias (see `ip link`). Any router can
 //! restore it from there, even one started after the container was attached.
 //!
 //! ```text
 //!   weft: 02:00:00:00:00:07 10.32.0.1/12 fd00::1/64 multicast dns=169.254.67.83
 //! ```
-//! Anyone who can edit the note can also edit the interface, so it grants the container no extra rights.
+//! Anyone who can edit the alias can also edit the interface, so it grants the container no extra rights.
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,92 +17,97 @@ use super::AttachSpec;
 use crate::net::links::note_at;
 use crate::{Netlink, NetlinkError};
 
-/// What a container's interface should have.
+/// The configuration that weft gave a container's interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) mac: MacAddr,
     pub(crate) addresses: Vec<Cidr>,
     pub(crate) multicast: bool,
     pub(crate) dns: Option<Ipv4Addr>,
-    /// See [`AttachSpec::reflect`].
+    /// True if the bridge port has hairpin mode, see [`AttachSpec::reflect`].
     pub(crate) reflect: bool,
-    /// See [`AttachSpec::mtu`]; a container may have set another one since.
+    /// The MTU that weft set. The container may have set another one since.
     pub(crate) mtu: u32,
-    /// See [`AttachSpec::bandwidth`].
+    /// The rate limit in bits per second, for each direction.
     pub(crate) rate: Option<u64>,
-    /// See [`AttachSpec::routes`].
+    /// Additional routes, each as subnet and next hop.
     pub(crate) routes: Vec<(Cidr, IpAddr)>,
-    /// Whether an engine has yet to apply this configuration, see [`super::by_engine`].
+    /// True if an engine has yet to apply this configuration, see [`super::by_engine`].
     pub(crate) is_awaited: bool,
 }
 
 impl Record {
     /// Reads a link's record; `None` if weft did not configure the link.
     pub(crate) fn read(link: &LinkMessage) -> Option<Self> {
-        let mut words = note_at(link)?.strip_prefix(BEGIN)?.split(' ');
+        let mut words = note_at(link)?.strip_prefix(PREFIX)?.split(' ');
         let mut record = Self { mac: words.next()?.parse().ok()?, ..Self::default() };
         for word in words {
-            record.addresses.extend(word.parse::<Cidr>().ok());
-            let route = word.strip_prefix(ROUTE).and_then(|word| word.split_once('>'));
-            let route = route.and_then(|(to, via)| Some((to.parse::<Cidr>().ok()?, via.parse().ok()?)));
-            record.routes.extend(route);
-            let mtu = word.strip_prefix(MTU).and_then(|mtu| mtu.parse().ok());
-            record.mtu = mtu.unwrap_or(record.mtu);
-            let rate = word.strip_prefix(RATE).and_then(|bits| bits.parse().ok());
-            record.rate = record.rate.or(rate);
-            record.multicast |= word == MULTICAST;
-            record.reflect |= word == REFLECT;
-            record.is_awaited |= word == AWAITED;
-            let dns = word.strip_prefix(DNS).and_then(|addr| addr.parse().ok());
-            record.dns = record.dns.or(dns);
+            if let Ok(address) = word.parse() {
+                record.addresses.push(address);
+            } else if let Some(route) = word.strip_prefix(ROUTE) {
+                record.routes.extend(parse_route(route));
+            } else if let Some(mtu) = word.strip_prefix(MTU) {
+                record.mtu = mtu.parse().unwrap_or(record.mtu);
+            } else if let Some(bits) = word.strip_prefix(RATE) {
+                record.rate = record.rate.or(bits.parse().ok());
+            } else if let Some(addr) = word.strip_prefix(DNS) {
+                record.dns = record.dns.or(addr.parse().ok());
+            } else {
+                record.multicast |= word == MULTICAST;
+                record.reflect |= word == REFLECT;
+                record.is_awaited |= word == AWAITED;
+            }
         }
         Some(record)
     }
 
-    /// Writes it at an interface. Addresses for which there is no room are left out.
-    pub(crate) async fn write(&self, there: &Netlink, ifname: &str) -> Result<(), NetlinkError> {
-        there.set_note(ifname, &self.text()).await
+    /// Stores the record in an interface's alias. Addresses and routes that do not fit are left out.
+    pub(crate) async fn write(&self, inside: &Netlink, ifname: &str) -> Result<(), NetlinkError> {
+        inside.set_note(ifname, &self.text()).await
     }
 
     fn text(&self) -> String {
-        let mut end = String::new();
-        if self.multicast {
-            end = format!(" {MULTICAST}");
-        }
-        if self.reflect {
-            end = format!("{end} {REFLECT}");
-        }
-        if self.is_awaited {
-            end = format!("{end} {AWAITED}");
+        // Writing to a string cannot fail.
+        let mut options = String::new();
+        for (flag, is_set) in [(MULTICAST, self.multicast), (REFLECT, self.reflect), (AWAITED, self.is_awaited)] {
+            if is_set {
+                let _ = write!(options, " {flag}");
+            }
         }
         if let Some(dns) = self.dns {
-            // Writing to a string cannot fail.
-            let _ = write!(end, " {DNS}{dns}");
+            let _ = write!(options, " {DNS}{dns}");
         }
-        let _ = write!(end, " {MTU}{}", self.mtu);
+        let _ = write!(options, " {MTU}{}", self.mtu);
         if let Some(rate) = self.rate {
-            let _ = write!(end, " {RATE}{rate}");
+            let _ = write!(options, " {RATE}{rate}");
         }
         for (to, via) in &self.routes {
             let route = format!(" {ROUTE}{to}>{via}");
-            if end.len() + route.len() <= MAX_NOTE / 2 {
-                end += &route;
+            if options.len() + route.len() <= MAX_ALIAS_LEN / 2 {
+                options += &route;
             }
         }
-        let mut text = format!("{BEGIN}{}", self.mac);
+
+        let mut text = format!("{PREFIX}{}", self.mac);
         for address in &self.addresses {
             let cidr = format!(" {address}");
-            if text.len() + cidr.len() + end.len() <= MAX_NOTE {
+            if text.len() + cidr.len() + options.len() <= MAX_ALIAS_LEN {
                 text += &cidr;
             }
         }
-        text + &end
+        text + &options
     }
 }
 
+/// Parses `SUBNET>NEXT_HOP`.
+fn parse_route(text: &str) -> Option<(Cidr, IpAddr)> {
+    let (subnet, next_hop) = text.split_once('>')?;
+    Some((subnet.parse().ok()?, next_hop.parse().ok()?))
+}
+
 /// Adds an interface's new configuration to its existing record.
-pub(super) async fn add(there: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Result<(), NetlinkError> {
-    let before = Record::read(&there.link(&spec.ifname).await?);
+pub(super) async fn add(inside: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Result<(), NetlinkError> {
+    let before = Record::read(&inside.link(&spec.ifname).await?);
     let mut record = before.unwrap_or_default();
     record.mac = mac;
     record.mtu = spec.mtu;
@@ -114,19 +119,19 @@ pub(super) async fn add(there: &Netlink, mac: MacAddr, spec: &AttachSpec) -> Res
     record.rate = spec.bandwidth.or(record.rate);
     record.routes.retain(|route| !spec.routes.contains(route));
     record.routes.extend(&spec.routes);
-    record.write(there, &spec.ifname).await
+    record.write(inside, &spec.ifname).await
 }
 
 /// Removes these addresses from the record. Call this before removing them from the interface.
-pub(super) async fn strike(there: &Netlink, ifname: &str, gone: &[Cidr]) -> Result<(), NetlinkError> {
-    let Some(mut record) = Record::read(&there.link(ifname).await?) else {
+pub(super) async fn remove_addresses(inside: &Netlink, ifname: &str, removed: &[Cidr]) -> Result<(), NetlinkError> {
+    let Some(mut record) = Record::read(&inside.link(ifname).await?) else {
         return Ok(());
     };
-    record.addresses.retain(|cidr| !gone.iter().any(|other| other.addr() == cidr.addr()));
-    record.write(there, ifname).await
+    record.addresses.retain(|cidr| !removed.iter().any(|other| other.addr() == cidr.addr()));
+    record.write(inside, ifname).await
 }
 
-const BEGIN: &str = "weft: ";
+const PREFIX: &str = "weft: ";
 const MULTICAST: &str = "multicast";
 const REFLECT: &str = "reflect";
 const AWAITED: &str = "awaited";
@@ -134,8 +139,8 @@ const MTU: &str = "mtu=";
 const RATE: &str = "rate=";
 const ROUTE: &str = "to=";
 const DNS: &str = "dns=";
-/// The most bytes that the kernel keeps (`IFALIASZ` in linux/if.h, less the final zero).
-const MAX_NOTE: usize = 255;
+/// The maximum length of an alias in bytes (`IFALIASZ` in linux/if.h, less the final zero).
+const MAX_ALIAS_LEN: usize = 255;
 
 #[cfg(test)]
 mod tests {
@@ -165,13 +170,13 @@ mod tests {
         let text = "weft: 02:00:00:00:00:07 10.32.0.1/12 fd00::1/64 multicast reflect awaited dns=169.254.67.83 mtu=1376 rate=8000 to=0.0.0.0/0>10.32.0.9";
         assert_eq!(record.text(), text);
         assert_eq!(read(text), Some(record.clone()));
-        // What a later release may add is passed over.
+        // Unknown words, which a later release may add, are ignored.
         assert_eq!(read(&format!("{text} more=1")), Some(record.clone()));
         for other in ["", "uplink", "weft: weft", "weft: 10.32.0.1/12"] {
             assert_eq!(read(other), None, "{other}");
         }
         record.addresses = (0..64).map(|n| Cidr::of([10, 32, 100, n].into(), 12)).collect();
         let long = record.text();
-        assert!(long.len() <= MAX_NOTE && long.ends_with(">10.32.0.9"), "{long}");
+        assert!(long.len() <= MAX_ALIAS_LEN && long.ends_with(">10.32.0.9"), "{long}");
     }
 }

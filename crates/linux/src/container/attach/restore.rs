@@ -7,114 +7,124 @@ use rtnetlink::packet_route::route::{RouteMessage, RouteType};
 use weft_api::Cidr;
 
 use super::record::Record;
-use super::{ALONE, AttachError, Ends, OURS, multicast_range, own_namespace, switch_ipv6_on, train_len};
+use super::{
+    ATTACH_LOCK, AttachError, INTERFACE_PREFIX, Namespaces, enable_ipv6, host_namespace, multicast_range, train_len,
+};
 use crate::net::addresses::{MAIN, Route, destination_of, link_of, table_of};
 use crate::net::links::{mac_of, mtu_of, name_of};
 use crate::net::netlink::attribute;
 use crate::net::netns::{NetNs, with_netlink};
-use crate::switch::bridge::reflects;
+use crate::switch::bridge::has_hairpin_mode;
 use crate::switch::fdb::fdb_keep;
 use crate::{Netlink, NetlinkError};
 
-/// Where an interface of a container is, as seen from the host.
+/// A container's interface that is to be restored.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
-    /// The host's end of it.
+pub(crate) struct Target {
+    /// The name of the host's end.
     pub(crate) port: String,
-    /// Its number in the container's namespace.
+    /// The interface's index in the container's namespace.
     pub(crate) index: u32,
     /// The network's MTU in bytes.
     pub(crate) mtu: u32,
 }
 
-/// An interface after restoring.
+/// A container's interface after [`restore`] has checked it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Restored {
     pub(crate) ifname: String,
     pub(crate) record: Record,
-    /// See [`super::AttachSpec::trains`].
+    /// True if super-frames are limited to one train, see [`super::AttachSpec::trains`].
     pub(crate) trains: bool,
-    /// What was missing.
-    pub(crate) missed: Vec<String>,
+    /// Descriptions of the settings that were missing and have been restored.
+    pub(crate) repairs: Vec<String>,
 }
 
 /// Checks an interface and restores what is missing. `None` if it does not exist, is not weft's, or is not configured
-/// yet. Call this in the namespace of `there`.
+/// yet. Call this in the namespace of `inside`.
 ///
 /// # Errors
 /// If the kernel refuses.
-pub(crate) async fn restore(host: &Netlink, there: &Netlink, place: &Place) -> Result<Option<Restored>, AttachError> {
-    let _alone = ALONE.lock().await;
-    let links = there.all_links().await?;
-    let Some(link) = links.iter().find(|link| link.header.index == place.index) else {
+pub(crate) async fn restore(
+    host: &Netlink,
+    inside: &Netlink,
+    target: &Target,
+) -> Result<Option<Restored>, AttachError> {
+    let _lock = ATTACH_LOCK.lock().await;
+    let links = inside.all_links().await?;
+    let Some(link) = links.iter().find(|link| link.header.index == target.index) else {
         return Ok(None);
     };
     // Addresses are removed from the record before the interface, so read the record last.
-    let has = there.list_addresses(name_of(link)).await?;
-    let link = &there.link(name_of(link)).await?;
-    let Some(mut record) = recorded(there, link).await? else {
+    let current_addresses = inside.list_addresses(name_of(link)).await?;
+    let link = &inside.link(name_of(link)).await?;
+    let Some(mut record) = read_or_create_record(inside, link).await? else {
         return Ok(None);
     };
+
     if record.is_awaited {
-        if !is_configured(there, link, &record, &has).await? {
+        if !is_configured(inside, link, &record, &current_addresses).await? {
             return Ok(None);
         }
         record.is_awaited = false;
-        record.write(there, name_of(link)).await?;
+        record.write(inside, name_of(link)).await?;
     }
     // A new --mtu also applies to existing interfaces, unless their MTU was changed since.
-    let follows = mtu_of(link) == Some(record.mtu) && record.mtu != place.mtu;
-    if follows {
-        record.mtu = place.mtu;
-        record.write(there, name_of(link)).await?;
+    let has_old_network_mtu = mtu_of(link) == Some(record.mtu) && record.mtu != target.mtu;
+    if has_old_network_mtu {
+        record.mtu = target.mtu;
+        record.write(inside, name_of(link)).await?;
     }
-    let look = Look { there, link, ifname: name_of(link), record: &record };
-    let mut missed = look.link(place.mtu, follows).await?;
-    missed.extend(look.addresses(&has).await?);
-    missed.extend(look.routes().await?);
-    if !missed.is_empty() {
-        fdb_keep(host, record.mac, &place.port).await?;
-        // They learn it from its first frame otherwise.
-        let _ = there.announce(look.ifname, record.mac).await;
+
+    let restorer = Restorer { inside, link, ifname: name_of(link), record: &record };
+    let mut repairs = restorer.restore_link(target.mtu, has_old_network_mtu).await?;
+    repairs.extend(restorer.restore_addresses(&current_addresses).await?);
+    repairs.extend(restorer.restore_routes().await?);
+    if !repairs.is_empty() {
+        fdb_keep(host, record.mac, &target.port).await?;
+        // If this fails, neighbours learn the MAC from the container's first frame.
+        let _ = inside.announce(restorer.ifname, record.mac).await;
     }
-    if record.reflect && !reflects(&host.link(&place.port).await?) {
-        host.reflect(&place.port).await?;
-        missed.push("hairpin mode of its bridge port".to_owned());
+    if record.reflect && !has_hairpin_mode(&host.link(&target.port).await?) {
+        host.reflect(&target.port).await?;
+        repairs.push("hairpin mode of its bridge port".to_owned());
     }
     if let Some(bits) = record.rate {
-        for (netlink, end) in [(host, place.port.as_str()), (there, look.ifname)] {
+        for (netlink, end) in [(host, target.port.as_str()), (inside, restorer.ifname)] {
             if netlink.rate(end).await?.is_none() {
                 netlink.limit(end, bits).await?;
-                missed.push(format!("the limit of its rate at {end}"));
+                repairs.push(format!("the rate limit of {end}"));
             }
         }
     }
-    let most = attribute!(link.attributes, LinkAttribute::GsoMaxSegs(most) => *most);
+
+    let max_segments = attribute!(link.attributes, LinkAttribute::GsoMaxSegs(max_segments) => *max_segments);
     Ok(Some(Restored {
-        ifname: look.ifname.to_owned(),
-        trains: most.is_some_and(|most| most <= train_len(place.mtu)),
-        missed,
+        ifname: restorer.ifname.to_owned(),
+        trains: max_segments.is_some_and(|max_segments| max_segments <= train_len(target.mtu)),
+        repairs,
         record,
     }))
 }
 
-/// The record at a link of a namespace and true, or else what the link has and false. The record comes first, as a
-/// container may have added a floating address.
-pub(crate) async fn look_inside(ns: &NetNs, index: u32) -> Option<(Record, bool)> {
-    let look = with_netlink(ns, async move |_, there| {
-        let links = there.all_links().await.ok()?;
+/// Reads the configuration of the link with this index in a namespace. Returns weft's record and true, or else the
+/// link's current MAC and addresses and false. The record is preferred, as a container may have added a floating
+/// address.
+pub(crate) async fn read_configuration(ns: &NetNs, index: u32) -> Option<(Record, bool)> {
+    let read = with_netlink(ns, async move |_, inside| {
+        let links = inside.all_links().await.ok()?;
         let link = links.iter().find(|link| link.header.index == index)?;
         if let Some(record) = Record::read(link) {
             return Some((record, true));
         }
         let present = Record {
             mac: mac_of(link)?,
-            addresses: there.list_addresses(name_of(link)).await.ok()?,
+            addresses: inside.list_addresses(name_of(link)).await.ok()?,
             ..Record::default()
         };
         Some((present, false))
     });
-    look.await.ok()?
+    read.await.ok()?
 }
 
 /// Removes a weft interface whose other end is no longer on this host. Returns whether the name is now free in the
@@ -122,141 +132,155 @@ pub(crate) async fn look_inside(ns: &NetNs, index: u32) -> Option<(Record, bool)
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
-pub(crate) async fn remove_lost(ns: &NetNs, ifname: &str) -> Result<bool, AttachError> {
-    let (own, ifname) = (own_namespace(ns)?, ifname.to_owned());
-    with_netlink(ns, async move |host, there| {
-        let _alone = ALONE.lock().await;
-        let ends = Ends { host, there, own };
-        let Some(link) = ends.there.find_link(&ifname).await? else {
+pub(crate) async fn remove_orphaned(ns: &NetNs, ifname: &str) -> Result<bool, AttachError> {
+    let host_ns = host_namespace(ns)?;
+    let ifname = ifname.to_owned();
+    with_netlink(ns, async move |host, inside| {
+        let _lock = ATTACH_LOCK.lock().await;
+        let namespaces = Namespaces { host, inside, host_ns };
+        let Some(link) = namespaces.inside.find_link(&ifname).await? else {
             return Ok(true);
         };
-        let is_lost = Record::read(&link).is_some() && ends.host_end(&link).await?.is_none();
-        if is_lost {
-            ends.there.del_link(&ifname).await?;
+        let is_orphaned = Record::read(&link).is_some() && namespaces.host_end(&link).await?.is_none();
+        if is_orphaned {
+            namespaces.inside.del_link(&ifname).await?;
         }
-        Ok(is_lost)
+        Ok(is_orphaned)
     })
     .await?
 }
 
-struct Look<'a> {
-    there: &'a Netlink,
+/// Restores one interface from its record. Each method returns descriptions of the settings that it restored.
+struct Restorer<'a> {
+    inside: &'a Netlink,
     link: &'a LinkMessage,
     ifname: &'a str,
     record: &'a Record,
 }
 
-impl Look<'_> {
-    async fn link(&self, mtu: u32, follows: bool) -> Result<Vec<String>, NetlinkError> {
-        let mut missed = Vec::new();
+impl Restorer<'_> {
+    async fn restore_link(&self, mtu: u32, has_old_network_mtu: bool) -> Result<Vec<String>, NetlinkError> {
+        let mut repairs = Vec::new();
         // Another CNI plugin may have changed the MAC of a pod's interface.
-        if is_ours(self.ifname) && mac_of(self.link) != Some(self.record.mac) {
-            self.there.set_mac(self.ifname, self.record.mac).await?;
-            missed.push(format!("the MAC {}", self.record.mac));
+        if has_weft_name(self.ifname) && mac_of(self.link) != Some(self.record.mac) {
+            self.inside.set_mac(self.ifname, self.record.mac).await?;
+            repairs.push(format!("the MAC {}", self.record.mac));
         }
-        if follows || mtu_of(self.link) > Some(mtu) {
-            self.there.set_mtu(self.ifname, mtu).await?;
-            missed.push(format!("the MTU {mtu}"));
+        if has_old_network_mtu || mtu_of(self.link) > Some(mtu) {
+            self.inside.set_mtu(self.ifname, mtu).await?;
+            repairs.push(format!("the MTU {mtu}"));
         }
         if !self.link.header.flags.contains(LinkFlags::Up) {
-            self.there.set_up(self.ifname).await?;
-            missed.push("that it is up".to_owned());
+            self.inside.set_up(self.ifname).await?;
+            repairs.push("the state UP".to_owned());
         }
-        Ok(missed)
+        Ok(repairs)
     }
 
-    async fn addresses(&self, has: &[Cidr]) -> Result<Vec<String>, AttachError> {
-        let mut missed = Vec::new();
+    async fn restore_addresses(&self, current_addresses: &[Cidr]) -> Result<Vec<String>, AttachError> {
+        let mut repairs = Vec::new();
         for cidr in &self.record.addresses {
-            if !has.contains(cidr) {
+            if !current_addresses.contains(cidr) {
                 if cidr.addr().is_ipv6() {
-                    switch_ipv6_on(self.ifname)?;
+                    enable_ipv6(self.ifname)?;
                 }
-                self.there.add_address(self.ifname, *cidr).await?;
-                missed.push(format!("the address {cidr}"));
+                self.inside.add_address(self.ifname, *cidr).await?;
+                repairs.push(format!("the address {cidr}"));
             }
-            if self.there.add_subnet_route(self.ifname, *cidr).await? {
-                missed.push(format!("the route to the subnet of {cidr}"));
+            if self.inside.add_subnet_route(self.ifname, *cidr).await? {
+                repairs.push(format!("the route to the subnet of {cidr}"));
             }
         }
-        Ok(missed)
+        Ok(repairs)
     }
 
-    /// Routes that the container itself redirected are kept.
-    async fn routes(&self) -> Result<Vec<String>, NetlinkError> {
-        let mut there = self.there.all_routes(true).await?;
+    /// Adds the recorded routes that are missing. Routes that the container itself redirected are kept.
+    async fn restore_routes(&self) -> Result<Vec<String>, NetlinkError> {
+        let mut existing = self.inside.all_routes(true).await?;
         if self.record.routes.iter().any(|(to, _)| to.addr().is_ipv6()) {
-            there.extend(self.there.all_routes(false).await?);
+            existing.extend(self.inside.all_routes(false).await?);
         }
-        let multicast = self.record.multicast.then(multicast_range);
-        let dns = self.record.dns.map(|dns| Cidr::of(dns.into(), 32));
-        let direct = multicast.into_iter().chain(dns).map(|to| (to, None));
-        let routes = self.record.routes.iter();
-        let mut missed = Vec::new();
-        for (subnet, gateway) in direct.chain(routes.map(|(to, via)| (*to, Some(*via)))) {
-            let leads = |route: &RouteMessage| {
-                table_of(route) == MAIN && route.header.kind == RouteType::Unicast && destination_of(route) == subnet
-            };
-            if !there.iter().any(leads) {
+        existing.retain(|route| table_of(route) == MAIN && route.header.kind == RouteType::Unicast);
+
+        let mut wanted = Vec::new();
+        if self.record.multicast {
+            wanted.push((multicast_range(), None));
+        }
+        if let Some(dns) = self.record.dns {
+            wanted.push((Cidr::of(dns.into(), 32), None));
+        }
+        wanted.extend(self.record.routes.iter().map(|(to, via)| (*to, Some(*via))));
+
+        let mut repairs = Vec::new();
+        for (subnet, gateway) in wanted {
+            if !has_route_to(&existing, subnet) {
                 let route = Route::new(subnet, gateway, self.link.header.index);
-                self.there.add_missing_route(route).await?;
-                missed.push(format!("the route {route}"));
+                self.inside.add_missing_route(route).await?;
+                repairs.push(format!("the route {route}"));
             }
         }
-        Ok(missed)
+        Ok(repairs)
     }
 }
 
-fn leads(routes: &[RouteMessage], to: Cidr) -> bool {
+fn has_route_to(routes: &[RouteMessage], to: Cidr) -> bool {
     routes.iter().any(|route| destination_of(route) == to)
 }
 
-/// Whether an interface has all that is in its record.
+/// Returns whether an interface is up and has the addresses, multicast route and resolver route of its record.
 async fn is_configured(
-    there: &Netlink,
+    inside: &Netlink,
     link: &LinkMessage,
     record: &Record,
-    has: &[Cidr],
+    current_addresses: &[Cidr],
 ) -> Result<bool, NetlinkError> {
     let is_up = link.header.flags.contains(LinkFlags::Up);
-    if !is_up || !record.addresses.iter().all(|cidr| has.contains(cidr)) {
+    if !is_up || !record.addresses.iter().all(|cidr| current_addresses.contains(cidr)) {
         return Ok(false);
     }
-    let routes = there.list_routes(MAIN).await?;
-    let multicast = !record.multicast || leads(&routes, multicast_range());
-    Ok(multicast && record.dns.is_none_or(|dns| leads(&routes, Cidr::of(dns.into(), 32))))
+    let routes = inside.list_routes(MAIN).await?;
+    let multicast = !record.multicast || has_route_to(&routes, multicast_range());
+    Ok(multicast && record.dns.is_none_or(|dns| has_route_to(&routes, Cidr::of(dns.into(), 32))))
 }
 
-/// What an interface should have. For one that an earlier release made, that is what it has now.
-async fn recorded(there: &Netlink, link: &LinkMessage) -> Result<Option<Record>, NetlinkError> {
+/// Reads an interface's record. An interface that an earlier release created has none, so its current configuration is
+/// recorded first.
+async fn read_or_create_record(inside: &Netlink, link: &LinkMessage) -> Result<Option<Record>, NetlinkError> {
     let ifname = name_of(link);
-    let (Some(mac), None) = (mac_of(link).filter(|_| is_ours(ifname)), Record::read(link)) else {
-        return Ok(Record::read(link));
+    if let Some(record) = Record::read(link) {
+        return Ok(Some(record));
+    }
+    if !has_weft_name(ifname) {
+        return Ok(None);
+    }
+    let Some(mac) = mac_of(link) else {
+        return Ok(None);
     };
-    let addresses = there.list_addresses(ifname).await?;
+
+    let addresses = inside.list_addresses(ifname).await?;
     if addresses.is_empty() || !link.header.flags.contains(LinkFlags::Up) {
         return Ok(None);
     }
-    let mut routes = there.list_routes(MAIN).await?;
+    let mut routes = inside.list_routes(MAIN).await?;
     routes.retain(|route| link_of(route) == Some(link.header.index));
-    let resolver = |to: Cidr| match to.addr() {
+    let dns = routes.iter().map(destination_of).find_map(|to| match to.addr() {
         IpAddr::V4(addr) if to.prefix() == 32 && addr.is_link_local() => Some(addr),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
-    };
+    });
     let record = Record {
         mac,
         addresses,
-        multicast: leads(&routes, multicast_range()),
-        dns: routes.iter().map(destination_of).find_map(resolver),
+        multicast: has_route_to(&routes, multicast_range()),
+        dns,
         mtu: mtu_of(link).unwrap_or_default(),
         ..Record::default()
     };
-    record.write(there, ifname).await?;
+    record.write(inside, ifname).await?;
     Ok(Some(record))
 }
 
-/// Whether an interface has a name that only weft assigns. Docker appends a number to the name from its plugin.
-fn is_ours(ifname: &str) -> bool {
-    let rest = ifname.strip_prefix(OURS);
+/// Returns whether an interface has a name that only weft assigns. Docker appends a number to the name from its plugin.
+fn has_weft_name(ifname: &str) -> bool {
+    let rest = ifname.strip_prefix(INTERFACE_PREFIX);
     rest.is_some_and(|rest| rest.starts_with('-') || rest.bytes().all(|c| c.is_ascii_digit()))
 }

@@ -1,4 +1,4 @@
-//! Containers of the tests are namespaces with nothing in them.
+//! Tests of attaching and detaching. Each container is an empty network namespace.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -20,7 +20,7 @@ use crate::switch::bridge::{BridgeConfig, enslave_tap, ensure_bridge};
 use crate::testing;
 
 const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
-const DEADLINE: Option<Duration> = Some(Duration::from_secs(5));
+const READ_TIMEOUT: Option<Duration> = Some(Duration::from_secs(5));
 
 fn cidr(text: &str) -> Cidr {
     text.parse().unwrap()
@@ -44,17 +44,17 @@ fn spec(number: u8, addresses: &[&str]) -> AttachSpec {
     }
 }
 
-async fn make_bridge(netlink: &Netlink) {
+async fn create_bridge(netlink: &Netlink) {
     let mac = MacAddr::from_bytes([0x7a, 0, 0, 0, 0, 9]);
     let config = BridgeConfig { name: "weft".to_owned(), mac, mtu: 1376 };
     ensure_bridge(netlink, &config).await.unwrap();
 }
 
-/// The subnets of all routes in a container through its interface.
+/// Returns the destinations of a container's routes through its weft interface.
 async fn routes(ns: &NetNs) -> Vec<Cidr> {
-    let listed = with_netlink(ns, async |_, there| {
-        let index = there.link_index("ethwe").await.unwrap();
-        let routes = there.list_routes(254).await.unwrap();
+    let listed = with_netlink(ns, async |_, inside| {
+        let index = inside.link_index("ethwe").await.unwrap();
+        let routes = inside.list_routes(254).await.unwrap();
         routes.iter().filter(|route| link_of(route) == Some(index)).map(destination_of).collect()
     });
     listed.await.unwrap()
@@ -62,50 +62,50 @@ async fn routes(ns: &NetNs) -> Vec<Cidr> {
 
 fn udp_in(ns: &NetNs, addr: &str) -> UdpSocket {
     let socket = run_in(ns, || UdpSocket::bind(addr)).unwrap().unwrap();
-    socket.set_read_timeout(DEADLINE).unwrap();
+    socket.set_read_timeout(READ_TIMEOUT).unwrap();
     socket
 }
 
 #[test]
 #[ignore = "needs root"]
-fn an_attached_container_has_what_was_asked_for() {
+fn an_attached_container_has_the_requested_addresses_routes_and_mtu() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         let wanted = spec(1, &["10.32.0.1/12", "10.99.0.1/16", "fd00::1/64"]);
         let attached = attach(&ns, &wanted).await.unwrap();
         assert_eq!(attached.host_ifname, "weftpl1");
         let view = InterfaceView { name: "ethwe".to_owned(), mac: attached.mac, addresses: wanted.addresses.clone() };
         assert_eq!(inspect(&ns, "ethwe").await.unwrap(), [view]);
-        let ways = routes(&ns).await;
-        for way in [multicast_range(), Cidr::of(DNS.into(), 32), cidr("10.32.0.0/12")] {
-            assert!(ways.contains(&way), "{way:?} in {ways:?}");
+        let destinations = routes(&ns).await;
+        for destination in [multicast_range(), Cidr::of(DNS.into(), 32), cidr("10.32.0.0/12")] {
+            assert!(destinations.contains(&destination), "{destination:?} in {destinations:?}");
         }
         let port = netlink.link("weftpl1").await.unwrap();
         assert_eq!(mtu_of(&port), Some(1376));
         assert_eq!(master_of(&port), Some(netlink.link_index("weft").await.unwrap()));
-        let inside = with_netlink(&ns, async |_, there| mtu_of(&there.link("ethwe").await.unwrap()));
-        assert_eq!(inside.await.unwrap(), Some(1376));
+        let mtu = with_netlink(&ns, async |_, inside| mtu_of(&inside.link("ethwe").await.unwrap()));
+        assert_eq!(mtu.await.unwrap(), Some(1376));
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn super_frames_are_as_long_as_a_train_if_the_router_sends_them() {
+fn super_frames_are_limited_to_one_train_only_if_requested() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let mut longest = Vec::new();
         for (number, trains) in [(1, true), (2, false)] {
             let ns = NetNs::create().unwrap();
             let wanted = AttachSpec { trains, ..spec(number, &["10.32.0.1/12"]) };
             attach(&ns, &wanted).await.unwrap();
-            let most = with_netlink(&ns, async |_, there| {
-                let link = there.link("ethwe").await.unwrap();
-                attribute!(link.attributes, LinkAttribute::GsoMaxSegs(most) => *most)
+            let max_segments = with_netlink(&ns, async |_, inside| {
+                let link = inside.link("ethwe").await.unwrap();
+                attribute!(link.attributes, LinkAttribute::GsoMaxSegs(max_segments) => *max_segments)
             });
-            longest.push(most.await.unwrap());
+            longest.push(max_segments.await.unwrap());
         }
-        // 48 segments at an MTU of 1376 and what goes around them are 64 KiB. The kernel's own limit is higher.
+        // 48 segments at an MTU of 1376 fill 64 KiB, with their headers. The kernel's own limit is higher.
         assert_eq!(longest[0], Some(48));
         assert!(longest[1] > Some(64), "{longest:?}");
     });
@@ -115,14 +115,16 @@ fn super_frames_are_as_long_as_a_train_if_the_router_sends_them() {
 #[ignore = "needs root"]
 fn containers_reach_each_other_at_once() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
-        let (one, other) = (NetNs::create().unwrap(), NetNs::create().unwrap());
-        attach(&one, &spec(1, &["10.32.0.1/12", "fd00::1/64"])).await.unwrap();
-        attach(&other, &spec(2, &["10.32.0.2/12", "fd00::2/64"])).await.unwrap();
+        create_bridge(&netlink).await;
+        let first_ns = NetNs::create().unwrap();
+        let second_ns = NetNs::create().unwrap();
+        attach(&first_ns, &spec(1, &["10.32.0.1/12", "fd00::1/64"])).await.unwrap();
+        attach(&second_ns, &spec(2, &["10.32.0.2/12", "fd00::2/64"])).await.unwrap();
         let mut buf = [0; 2048];
         for (from, to) in [("10.32.0.1:7000", "10.32.0.2:7000"), ("[fd00::1]:7000", "[fd00::2]:7000")] {
-            let (client, server) = (udp_in(&one, from), udp_in(&other, to));
-            // As long as one frame takes, with IPv6.
+            let client = udp_in(&first_ns, from);
+            let server = udp_in(&second_ns, to);
+            // The longest UDP payload that fits into one frame with IPv6.
             client.send_to(&[7; 1376 - 48], to).unwrap();
             let (len, back) = server.recv_from(&mut buf).unwrap();
             assert_eq!((len, back), (1376 - 48, from.parse().unwrap()));
@@ -136,14 +138,16 @@ fn containers_reach_each_other_at_once() {
 #[ignore = "needs root"]
 fn broadcast_and_multicast_leave_by_the_interface() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
-        let (one, other) = (NetNs::create().unwrap(), NetNs::create().unwrap());
-        attach(&one, &spec(1, &["10.32.0.1/12"])).await.unwrap();
-        attach(&other, &spec(2, &["10.32.0.2/12"])).await.unwrap();
-        let (client, server) = (udp_in(&one, "0.0.0.0:7000"), udp_in(&other, "0.0.0.0:7000"));
+        create_bridge(&netlink).await;
+        let first_ns = NetNs::create().unwrap();
+        let second_ns = NetNs::create().unwrap();
+        attach(&first_ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
+        attach(&second_ns, &spec(2, &["10.32.0.2/12"])).await.unwrap();
+        let client = udp_in(&first_ns, "0.0.0.0:7000");
+        let server = udp_in(&second_ns, "0.0.0.0:7000");
         client.set_broadcast(true).unwrap();
         let group = Ipv4Addr::new(239, 1, 2, 3);
-        run_in(&other, || server.join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED)).unwrap().unwrap();
+        run_in(&second_ns, || server.join_multicast_v4(&group, &Ipv4Addr::UNSPECIFIED)).unwrap().unwrap();
         let mut buf = [0; 64];
         for to in ["10.47.255.255:7000", "239.1.2.3:7000"] {
             client.send_to(b"all", to).unwrap();
@@ -155,13 +159,14 @@ fn broadcast_and_multicast_leave_by_the_interface() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_resolvers_address_is_reached_whatever_the_subnet() {
+fn the_resolver_is_reachable_from_any_subnet() {
     testing::in_namespace(async |netlink, host| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         dns_address(&netlink, &["weft"], DNS, &[cidr("10.32.0.0/12")]).await.unwrap();
         let ns = NetNs::create().unwrap();
         attach(&ns, &spec(1, &["10.33.7.1/24"])).await.unwrap();
-        let (server, client) = (udp_in(&host, "169.254.67.83:53"), udp_in(&ns, "0.0.0.0:7000"));
+        let server = udp_in(&host, "169.254.67.83:53");
+        let client = udp_in(&ns, "0.0.0.0:7000");
         client.send_to(b"who", "169.254.67.83:53").unwrap();
         let mut buf = [0; 64];
         let (_, from) = server.recv_from(&mut buf).unwrap();
@@ -176,7 +181,7 @@ fn the_resolvers_address_is_reached_whatever_the_subnet() {
 #[ignore = "needs root"]
 fn a_second_attach_only_adds_addresses() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         let first = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
         let again = attach(&ns, &spec(2, &["10.32.0.1/12", "10.32.0.2/12"])).await.unwrap();
@@ -191,7 +196,7 @@ fn a_second_attach_only_adds_addresses() {
 #[ignore = "needs root"]
 fn an_ipv6_address_has_the_prefix_it_was_attached_with_last() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         for wanted in ["fd00::1/96", "fd00::1/64", "fd00::1/64", "fd00::1/112"] {
             attach(&ns, &spec(1, &[wanted])).await.unwrap();
@@ -203,15 +208,16 @@ fn an_ipv6_address_has_the_prefix_it_was_attached_with_last() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_interface_goes_with_its_last_address() {
+fn detaching_the_last_address_deletes_the_interface() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
-        let (first, second) = (cidr("10.32.0.1/12"), cidr("10.32.0.2/12"));
+        let first = cidr("10.32.0.1/12");
+        let second = cidr("10.32.0.2/12");
         attach(&ns, &spec(1, &["10.32.0.1/12", "10.32.0.2/12"])).await.unwrap();
         let never = cidr("10.32.0.3/12");
         assert_eq!(detach(&ns, "ethwe", Some(&[first, never])).await.unwrap(), [first]);
-        // The second was in the same subnet, and the routes are the interface's.
+        // The second address of the subnet and the interface's routes survive the removal of the first.
         assert_eq!(inspect(&ns, "ethwe").await.unwrap()[0].addresses, [second]);
         assert!(routes(&ns).await.contains(&Cidr::of(DNS.into(), 32)));
         assert_eq!(detach(&ns, "ethwe", Some(&[second])).await.unwrap(), [second]);
@@ -226,11 +232,12 @@ fn the_interface_goes_with_its_last_address() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_full_bridge_is_named_with_its_limit() {
+fn the_error_for_a_full_bridge_states_the_port_limit() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         for number in 0..1023 {
-            let (port, peer) = (format!("port{number}"), format!("peer{number}"));
+            let port = format!("port{number}");
+            let peer = format!("peer{number}");
             netlink.add_veth(&port, &peer).await.unwrap();
             netlink.set_master(&port, "weft").await.unwrap();
         }
@@ -247,7 +254,7 @@ fn a_failed_attach_leaves_nothing_behind() {
         let ns = NetNs::create().unwrap();
         let error = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap_err();
         assert!(matches!(error, AttachError::NoBridge(_)), "{error}");
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let error = attach(&ns, &spec(1, &["10.32.0.1/12", "ff02::5/64"])).await.unwrap_err();
         assert!(error.to_string().starts_with("cannot add the address ff02::5/64"), "{error}");
         let error = attach(&ns, &AttachSpec { mtu: 70_000, ..spec(1, &[]) }).await.unwrap_err();
@@ -259,9 +266,9 @@ fn a_failed_attach_leaves_nothing_behind() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_failed_second_attach_leaves_the_first() {
+fn a_failed_second_attach_keeps_the_existing_interface() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
         attach(&ns, &spec(1, &["ff02::5/64"])).await.unwrap_err();
@@ -271,25 +278,25 @@ fn a_failed_second_attach_leaves_the_first() {
 
 #[test]
 #[ignore = "needs root"]
-fn interfaces_and_names_of_others_are_not_touched() {
+fn attach_and_detach_leave_foreign_interfaces_alone() {
     testing::in_namespace(async |netlink, host| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         netlink.add_bridge("weftpl1").await.unwrap();
         let error = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap_err();
         assert!(matches!(error, AttachError::HostNameTaken(_)), "{error}");
         for foreign in ["bridge", "veth"] {
-            let made = with_netlink(&ns, async move |_, there| match foreign {
-                "bridge" => there.add_bridge("ethwe").await,
-                _ => there.add_veth("ethwe", "other").await,
+            let created = with_netlink(&ns, async move |_, inside| match foreign {
+                "bridge" => inside.add_bridge("ethwe").await,
+                _ => inside.add_veth("ethwe", "other").await,
             });
-            made.await.unwrap().unwrap();
+            created.await.unwrap().unwrap();
             let error = attach(&ns, &spec(2, &["10.32.0.1/12"])).await.unwrap_err();
             assert!(matches!(error, AttachError::Foreign { .. }), "{error}");
             // As a caller does to undo a failed attach.
             assert_eq!(detach(&ns, "ethwe", None).await.unwrap(), []);
             assert_eq!(inspect(&ns, "ethwe").await.unwrap().len(), 1);
-            with_netlink(&ns, async |_, there| there.del_link("ethwe").await).await.unwrap().unwrap();
+            with_netlink(&ns, async |_, inside| inside.del_link("ethwe").await).await.unwrap().unwrap();
         }
         let error = attach(&host, &spec(2, &["10.32.0.1/12"])).await.unwrap_err();
         assert!(matches!(error, AttachError::HostNetwork), "{error}");
@@ -300,11 +307,11 @@ fn interfaces_and_names_of_others_are_not_touched() {
 #[ignore = "needs root"]
 fn a_container_whose_bridge_went_away_is_plugged_in_again() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         let first = attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
         netlink.del_link("weft").await.unwrap();
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         assert_eq!(attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap(), first);
         let port = netlink.link("weftpl1").await.unwrap();
         assert_eq!(master_of(&port), Some(netlink.link_index("weft").await.unwrap()));
@@ -313,18 +320,19 @@ fn a_container_whose_bridge_went_away_is_plugged_in_again() {
 
 #[test]
 #[ignore = "needs root"]
-fn neighbours_that_knew_the_address_before_are_told() {
+fn a_reused_address_is_announced_to_neighbours() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let watcher = NetNs::create().unwrap();
         attach(&watcher, &spec(1, &["10.32.0.1/12", "fd00::1/64"])).await.unwrap();
         let mut buf = [0; 64];
         for number in 2..5 {
-            // Each comes with the addresses of the one before and a MAC of its own.
+            // Each container has the addresses of the previous one, and a new MAC.
             let ns = NetNs::create().unwrap();
             attach(&ns, &spec(number, &["10.32.0.2/12", "fd00::2/64"])).await.unwrap();
             for (from, to) in [("10.32.0.1:0", "10.32.0.2:7000"), ("[fd00::1]:0", "[fd00::2]:7000")] {
-                let (client, server) = (udp_in(&watcher, from), udp_in(&ns, to));
+                let client = udp_in(&watcher, from);
+                let server = udp_in(&ns, to);
                 client.send_to(b"you", to).unwrap();
                 server.recv(&mut buf).unwrap();
             }
@@ -335,17 +343,17 @@ fn neighbours_that_knew_the_address_before_are_told() {
 
 #[test]
 #[ignore = "needs root"]
-fn where_ipv6_is_switched_off_it_is_switched_on_at_the_interface_that_needs_it() {
+fn disabled_ipv6_is_enabled_only_on_the_interface_that_needs_it() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
-        let is_off = |of: &'static str| {
-            let path = format!("/proc/sys/net/ipv6/conf/{of}/disable_ipv6");
+        let is_off = |link: &'static str| {
+            let path = format!("/proc/sys/net/ipv6/conf/{link}/disable_ipv6");
             run_in(&ns, move || fs::read_to_string(path).unwrap()).unwrap()
         };
         run_in(&ns, || {
-            for of in ["all", "default"] {
-                let path = format!("/proc/sys/net/ipv6/conf/{of}/disable_ipv6");
+            for link in ["all", "default"] {
+                let path = format!("/proc/sys/net/ipv6/conf/{link}/disable_ipv6");
                 fs::write(path, "1").unwrap();
             }
         })
@@ -362,58 +370,59 @@ fn where_ipv6_is_switched_off_it_is_switched_on_at_the_interface_that_needs_it()
 
 #[test]
 #[ignore = "needs root"]
-fn an_attach_given_up_is_undone_by_detach() {
+fn a_cancelled_attach_is_undone_by_detach() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         for micros in (0..8000).step_by(200) {
             let ns = NetNs::create().unwrap();
             let wanted = spec(1, &["10.32.0.1/12", "10.32.0.2/12"]);
-            let begun = attach(&ns, &wanted);
-            let _ = tokio::time::timeout(Duration::from_micros(micros), begun).await;
+            let attaching = attach(&ns, &wanted);
+            let _ = tokio::time::timeout(Duration::from_micros(micros), attaching).await;
             detach(&ns, "ethwe", Some(&wanted.addresses)).await.unwrap();
             assert_eq!(netlink.list_links("weftpl").await.unwrap(), Vec::<String>::new(), "{micros}");
         }
     });
 }
 
-/// The kernel hands over TCP's super-frames whole, checksums left undone, and takes them back like that.
+/// The kernel hands TCP super-frames to a TAP whole and without checksums, and accepts them in the same form.
 #[test]
 #[ignore = "needs root"]
-fn super_frames_cross_whole() {
+fn tcp_super_frames_pass_between_taps_unsegmented() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let far = NetNs::create().unwrap();
-        // Two bridges with a TAP each stand for two hosts; a thread each way for the routers.
-        let (near_tap, far_tap) =
-            (Tap::attach("weft-tap").unwrap(), run_in(&far, || Tap::attach("weft-tap")).unwrap().unwrap());
+        // Two bridges with a TAP each stand for two hosts, and one thread in each direction for the routers.
+        let near_tap = Tap::attach("weft-tap").unwrap();
+        let far_tap = run_in(&far, || Tap::attach("weft-tap")).unwrap().unwrap();
         enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();
-        let (one, other) = (NetNs::create().unwrap(), NetNs::create().unwrap());
-        attach(&one, &spec(1, &["10.32.0.1/12"])).await.unwrap();
-        let there = other.try_clone().unwrap();
+        let first_ns = NetNs::create().unwrap();
+        let second_ns = NetNs::create().unwrap();
+        attach(&first_ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
+        let second_ns_clone = second_ns.try_clone().unwrap();
         run_in(&far, || {
             testing::runtime().block_on(async {
                 let netlink = Netlink::new().unwrap();
-                make_bridge(&netlink).await;
+                create_bridge(&netlink).await;
                 enslave_tap(&netlink, "weft-tap", "weft").await.unwrap();
-                attach(&there, &spec(2, &["10.32.0.2/12"])).await.unwrap();
+                attach(&second_ns_clone, &spec(2, &["10.32.0.2/12"])).await.unwrap();
             });
         })
         .unwrap();
         wait_until_forwarding(&netlink, "weft-tap").await;
-        let listener = run_in(&other, || TcpListener::bind("10.32.0.2:7000")).unwrap().unwrap();
+        let listener = run_in(&second_ns, || TcpListener::bind("10.32.0.2:7000")).unwrap().unwrap();
         let done = AtomicBool::new(false);
         let frames = thread::scope(|scope| {
-            let forth = scope.spawn(|| pass_on(&near_tap, &far_tap, &done));
-            let back = scope.spawn(|| pass_on(&far_tap, &near_tap, &done));
+            let forth = scope.spawn(|| forward_frames(&near_tap, &far_tap, &done));
+            let back = scope.spawn(|| forward_frames(&far_tap, &near_tap, &done));
             let received = scope.spawn(move || {
                 let (mut stream, _) = listener.accept().unwrap();
-                stream.set_read_timeout(DEADLINE).unwrap();
+                stream.set_read_timeout(READ_TIMEOUT).unwrap();
                 let mut bytes = Vec::new();
                 stream.read_to_end(&mut bytes).unwrap();
                 bytes
             });
             let sent: Vec<u8> = (0..2_000_000_u32).map(|n| (n * 7 / 3) as u8).collect();
-            let mut stream = run_in(&one, || TcpStream::connect("10.32.0.2:7000")).unwrap().unwrap();
+            let mut stream = run_in(&first_ns, || TcpStream::connect("10.32.0.2:7000")).unwrap().unwrap();
             stream.write_all(&sent).unwrap();
             drop(stream);
             assert!(received.join().unwrap() == sent);
@@ -425,8 +434,8 @@ fn super_frames_cross_whole() {
     });
 }
 
-/// Passes frames on until it is done, as they are; answers how many IPv4 ones there were.
-fn pass_on(from: &Tap, to: &Tap, done: &AtomicBool) -> usize {
+/// Forwards frames unchanged from one TAP to another until `done` is set. Returns the number of IPv4 frames.
+fn forward_frames(from: &Tap, to: &Tap, done: &AtomicBool) -> usize {
     let mut frames = 0;
     let mut buf = vec![0; 70_000];
     while !done.load(Ordering::Relaxed) {
@@ -445,12 +454,12 @@ fn pass_on(from: &Tap, to: &Tap, done: &AtomicBool) -> usize {
 
 #[test]
 #[ignore = "needs root"]
-fn nothing_in_the_host_answers_for_a_port() {
+fn the_hosts_end_gets_no_ipv6_address() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         attach(&ns, &spec(1, &["10.32.0.1/12"])).await.unwrap();
-        // An address of its own would show here, and with it the host would speak on the network.
+        // With an IPv6 address on the port, the host itself would send frames into the network.
         let addresses = fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap();
         assert!(!addresses.contains("weft"), "{addresses}");
     });
@@ -458,9 +467,9 @@ fn nothing_in_the_host_answers_for_a_port() {
 
 #[test]
 #[ignore = "needs root"]
-fn routes_a_note_and_reflection_come_with_the_interface() {
+fn attach_sets_extra_routes_the_alias_and_hairpin_mode() {
     testing::in_namespace(async |netlink, _| {
-        make_bridge(&netlink).await;
+        create_bridge(&netlink).await;
         let ns = NetNs::create().unwrap();
         let by_neighbour = cidr("198.18.0.0/24");
         let wanted = AttachSpec {
@@ -478,13 +487,13 @@ fn routes_a_note_and_reflection_come_with_the_interface() {
             };
             options.contains(&InfoBridgePort::HairpinMode(true))
         }));
-        // A gateway that is out of reach leaves nothing behind.
-        let other = NetNs::create().unwrap();
+        // An attach with an unreachable next hop leaves nothing behind.
+        let second_ns = NetNs::create().unwrap();
         let nowhere = AttachSpec {
             routes: vec![(by_neighbour, Ipv4Addr::new(192, 0, 2, 1).into())],
             ..spec(2, &["10.32.0.2/12"])
         };
-        assert!(attach(&other, &nowhere).await.is_err());
+        assert!(attach(&second_ns, &nowhere).await.is_err());
         assert!(!netlink.exists("weftpl2").await.unwrap());
     });
 }

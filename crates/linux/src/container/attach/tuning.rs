@@ -11,33 +11,33 @@ use crate::net::addresses::{MAIN, Route};
 use crate::net::netlink::NetlinkResultExt;
 use crate::net::netns::{NetNs, with_netlink};
 
-/// What a route has beyond its subnet and next hop.
+/// The optional attributes of a route, beyond its subnet and next hop.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RouteOptions {
-    /// Its metric.
+    /// The route's metric.
     pub priority: Option<u32>,
-    /// Its table, if not the main one.
+    /// The routing table, if not the main one.
     pub table: Option<u32>,
-    /// The MTU of its path.
+    /// The route's path MTU in bytes.
     pub mtu: Option<u32>,
     /// The segment size that TCP announces.
     pub advmss: Option<u32>,
 }
 
-/// All that is applied once.
+/// The settings that are applied to an interface once, after it is attached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tuning {
     /// The interface's MTU.
     pub mtu: Option<u32>,
-    /// The limit of what the container receives, in bits per second.
+    /// The rate limit for traffic to the container, in bits per second.
     pub ingress_rate: Option<u64>,
-    /// The limit of what it sends.
+    /// The rate limit for traffic from the container, in bits per second.
     pub egress_rate: Option<u64>,
     /// Routes through the interface, each as subnet, next hop and options.
     pub routes: Vec<(Cidr, IpAddr, RouteOptions)>,
 }
 
-/// Tunes an interface, whose end on the host is `port`.
+/// Applies `tuning` to a container's interface, whose end on the host is `port`.
 ///
 /// # Errors
 /// If the namespace cannot be entered, or the kernel refuses.
@@ -45,26 +45,27 @@ pub async fn tune(ns: &NetNs, ifname: &str, port: &str, tuning: Tuning) -> Resul
     if tuning == Tuning::default() {
         return Ok(());
     }
-    let (ifname, port) = (ifname.to_owned(), port.to_owned());
-    with_netlink(ns, async move |host, there| {
+    let ifname = ifname.to_owned();
+    let port = port.to_owned();
+    with_netlink(ns, async move |host, inside| {
         if let Some(mtu) = tuning.mtu {
-            there.set_mtu(&ifname, mtu).await?;
+            inside.set_mtu(&ifname, mtu).await?;
         }
-        for (netlink, end, rate) in [(&host, &port, tuning.ingress_rate), (&there, &ifname, tuning.egress_rate)] {
+        for (netlink, end, rate) in [(&host, &port, tuning.ingress_rate), (&inside, &ifname, tuning.egress_rate)] {
             if let Some(bits) = rate {
                 netlink.limit(end, bits).await?;
             }
         }
-        let index = there.link_index(&ifname).await?;
+
+        let index = inside.link_index(&ifname).await?;
         for (subnet, gateway, options) in tuning.routes {
             let route = Route { table: options.table.unwrap_or(MAIN), ..Route::new(subnet, Some(gateway), index) };
             let metrics = options.mtu.map(RouteMetric::Mtu).into_iter().chain(options.advmss.map(RouteMetric::Advmss));
             let mut message = route.message();
             message.attributes.extend(options.priority.map(RouteAttribute::Priority));
             message.attributes.push(RouteAttribute::Metrics(metrics.collect()));
-            let added = there.handle().route().add(message).execute().await;
-            let added: Result<(), _> = added.to_unless(Errno::EEXIST, || format!("add the route {route}"));
-            added?;
+            let added = inside.handle().route().add(message).execute().await;
+            added.to_unless(Errno::EEXIST, || format!("add the route {route}"))?;
         }
         Ok(())
     })

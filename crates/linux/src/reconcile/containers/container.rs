@@ -1,4 +1,4 @@
-//! One interface of a container: what is known of it, and what is done on a visit to its namespace.
+//! The driver's state for one container interface, and the work that a visit to its namespace does.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -12,10 +12,10 @@ use weft_desired::OtherLink;
 use weft_desired::gateway::replies;
 use weft_desired::service::ReturnRoute;
 
-use super::services::{Client, Services};
+use super::services::{ServiceClient, ServiceTable};
 use super::setting::Setting;
 use crate::Netlink;
-use crate::container::attach::restore::{Place, Restored, remove_lost, restore};
+use crate::container::attach::restore::{Restored, Target, remove_orphaned, restore};
 use crate::container::attach::{AttachError, AttachSpec, attach, other_links};
 use crate::container::big_tcp::allows_big_tcp;
 use crate::container::gateway_routes::{self, Routes};
@@ -31,23 +31,24 @@ use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
 use crate::reconcile::links::Switches;
 
-/// The trouble of a container that cannot be visited.
-pub(super) const NOT_FOUND: &str = "its network namespace is not found";
+/// The error for a container whose namespace cannot be found.
+pub(super) const NAMESPACE_NOT_FOUND: &str = "its network namespace is not found";
 
 /// The host's end of a container's interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Port {
     pub(super) index: u32,
-    /// The bridge that it belongs to, and the index of the one that it is plugged into.
+    /// The bridge that the port belongs to, according to its link group.
     pub(super) bridge: Option<String>,
+    /// The index of the bridge that the port is plugged into.
     pub(super) master: Option<u32>,
     pub(super) allows_big_tcp: bool,
     /// The id of the other end's namespace, and its index there.
-    far: Option<(i32, u32)>,
-    /// How often the other end came up or went down.
+    peer: Option<(i32, u32)>,
+    /// The number of times that the other end came up or went down.
     carrier_changes: Option<u32>,
-    /// The note written when the container was attached.
-    pub(super) note: String,
+    /// The alias that was set when the container was attached, which identifies the container.
+    pub(super) alias: String,
 }
 
 impl Port {
@@ -58,50 +59,54 @@ impl Port {
             bridge: bridges.find(|name| group_of(name) == group_at(link)).cloned(),
             master: master_of(link),
             allows_big_tcp: allows_big_tcp(link),
-            far: peer_namespace_of(link).zip(peer_of(link)),
+            peer: peer_namespace_of(link).zip(peer_of(link)),
             carrier_changes: attribute!(link.attributes, LinkAttribute::CarrierChanges(count) => *count),
-            note: note_at(link).unwrap_or_default().to_owned(),
+            alias: note_at(link).unwrap_or_default().to_owned(),
         }
     }
 }
 
-/// What to check on a visit, beside the settings that are due.
+/// The checks to make on a visit to a container, beside the settings that are due.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Visit {
     pub(super) interface: bool,
     pub(super) other_links: bool,
 }
 
-/// What is known of a container's interface.
+/// The driver's state for one container interface.
 pub(super) struct Container {
     pub(super) port: Port,
     pub(super) location: Option<Location>,
-    /// Its interfaces to other networks, as of the last check.
+    /// The container's interfaces to other networks, as of the last check.
     pub(super) other_links: Vec<OtherLink>,
     pub(super) routes: Setting<Routes>,
     pub(super) return_routes: Setting<BTreeSet<ReturnRoute>>,
-    pub(super) services: Setting<Arc<Services>>,
-    /// Since when something is wrong with the interface, and what, as a complete warning.
-    trouble: Option<(Instant, String)>,
-    /// Whether the kernel refused its table of services at the last attempt.
+    pub(super) services: Setting<Arc<ServiceTable>>,
+    /// The time since which the interface has had an error, and the complete warning for it.
+    error: Option<(Instant, String)>,
+    /// True if the kernel refused the container's table of services at the last attempt.
     pub(super) is_table_refused: bool,
-    /// How full its table of tracked flows was at the last visit.
+    /// The usage of the container's connection tracking table at the last visit.
     pub(super) tracking: Usage,
-    /// Since when nobody has redirected its queries for Docker's resolver, though the plugin process should.
-    unredirected: Option<Instant>,
-    /// When its namespace was entered last; `None` for a new container, whose attach may be waiting.
-    pub(super) entered: Option<Instant>,
-    /// When its link was first seen, and since when it is missing.
-    appeared: Instant,
-    missing: Option<Instant>,
-    /// The time of the last check, and [`Port::carrier_changes`] at that time.
-    checked: (Instant, Option<u32>),
-    /// The interface as it was when nothing was missing; `None` if weft did not make it.
-    whole: Option<Restored>,
-    /// Whether its link was made again, and the new one has not been seen yet.
+    /// The time since which the container's queries to Docker's resolver have not been redirected, though the plugin
+    /// process should do so.
+    unredirected_since: Option<Instant>,
+    /// The time of the last visit; `None` for a new container, whose attach may be waiting.
+    pub(super) entered_at: Option<Instant>,
+    /// The time at which the port was first seen.
+    appeared_at: Instant,
+    /// The time since which the port has been missing.
+    missing_since: Option<Instant>,
+    /// The time of the last check of the interface.
+    checked_at: Instant,
+    /// The value of [`Port::carrier_changes`] at the last check.
+    checked_carrier_changes: Option<u32>,
+    /// The interface's configuration after the last successful check; `None` if weft did not create it.
+    intact: Option<Restored>,
+    /// True if the link was recreated, and the new one has not been seen yet.
     is_reattached: bool,
     backoff: RepairBackoff,
-    client: Client,
+    client: ServiceClient,
     replies: TableWriter,
 }
 
@@ -113,78 +118,76 @@ impl Container {
             routes: Setting::new(port.index),
             return_routes: Setting::new(port.index),
             services: Setting::new(port.index),
-            trouble: None,
+            error: None,
             is_table_refused: false,
             tracking: Usage::default(),
-            unredirected: None,
-            entered: None,
-            appeared: Instant::now(),
-            missing: None,
-            checked: (Instant::now(), port.carrier_changes),
-            whole: None,
+            unredirected_since: None,
+            entered_at: None,
+            appeared_at: Instant::now(),
+            missing_since: None,
+            checked_at: Instant::now(),
+            checked_carrier_changes: port.carrier_changes,
+            intact: None,
             is_reattached: false,
             backoff: RepairBackoff::default(),
-            client: Client::new(),
+            client: ServiceClient::new(),
             replies: TableWriter::new(replies::TABLE),
             port,
         }
     }
 
-    /// Notes what the host's end is now.
-    pub(super) fn follow(&mut self, port: Option<Port>) {
+    /// Records the current state of the host's end; `None` if it is missing.
+    pub(super) fn update_port(&mut self, port: Option<Port>) {
         let Some(port) = port else {
-            if self.missing.is_none() {
-                self.missing = Some(Instant::now());
-                self.trouble = None;
+            if self.missing_since.is_none() {
+                self.missing_since = Some(Instant::now());
+                self.error = None;
             }
             return;
         };
-        self.missing = None;
+        self.missing_since = None;
         // A pair that is being deleted has no other end.
-        if port.index == self.port.index && port.far.is_none() && self.whole.is_some() {
+        if port.index == self.port.index && port.peer.is_none() && self.intact.is_some() {
             return;
         }
-        if (port.index, port.far) != (self.port.index, self.port.far) {
+        if (port.index, port.peer) != (self.port.index, self.port.peer) {
             // The name is the same, but unless the link was restored, the namespace may be another.
             *self = Self {
-                location: self.location.take().filter(|_| self.is_reattached),
+                location: if self.is_reattached { self.location.take() } else { None },
                 other_links: std::mem::take(&mut self.other_links),
-                whole: self.whole.take(),
+                intact: self.intact.take(),
                 backoff: std::mem::take(&mut self.backoff),
                 ..Self::new(port)
             };
         } else if port != self.port {
-            if self.appeared.elapsed() < ATTACHING {
-                self.checked.1 = port.carrier_changes;
+            if self.appeared_at.elapsed() < ATTACH_GRACE_PERIOD {
+                self.checked_carrier_changes = port.carrier_changes;
             }
             self.port = port;
-            self.routes.hasten();
-            self.return_routes.hasten();
-            self.services.hasten();
+            self.routes.make_due();
+            self.return_routes.make_due();
+            self.services.make_due();
         }
     }
 
     pub(super) fn is_present(&self) -> bool {
-        self.missing.is_none()
+        self.missing_since.is_none()
     }
 
-    /// Whether its link is there, or went so recently that another of the same name may be about to replace it.
+    /// Returns whether the link exists, or vanished so recently that another of the same name may be about to replace
+    /// it.
     pub(super) fn counts_as_present(&self) -> bool {
-        self.missing.is_none_or(|since| since.elapsed() < REPLACING)
+        self.missing_since.is_none_or(|since| since.elapsed() < LINK_REPLACEMENT_GRACE_PERIOD)
     }
 
-    pub(super) fn is_restorable(&self) -> bool {
-        self.whole.is_some()
+    /// Returns whether the link would be recreated if it were deleted, or may be about to be replaced.
+    pub(super) fn may_return(&self) -> bool {
+        self.intact.is_some() || !self.is_present() && self.counts_as_present()
     }
 
-    /// Whether its link would be made again if it were deleted, or may be about to be replaced.
-    pub(super) fn may_be_back(&self) -> bool {
-        self.is_restorable() || !self.is_present() && self.counts_as_present()
-    }
-
-    /// Whether it has just started, so that its engine may still be adding interfaces.
+    /// Returns whether the container has just started, so that its engine may still be adding interfaces.
     pub(super) fn is_starting(&self) -> bool {
-        STARTING.contains(&self.appeared.elapsed())
+        STARTUP_WINDOW.contains(&self.appeared_at.elapsed())
     }
 
     pub(super) fn has_due_settings(&self) -> bool {
@@ -196,27 +199,31 @@ impl Container {
     }
 
     pub(super) fn namespace_id(&self) -> Option<i32> {
-        self.port.far.filter(|_| self.is_present()).map(|(id, _)| id)
+        if self.is_present() { self.port.peer.map(|(id, _)| id) } else { None }
     }
 
-    /// Its place among the interfaces to check, if it is due: those whose link changed, then in a round the others by age.
+    /// Returns a sort key if the interface is due for a check. Interfaces whose carrier changed come first; in a round,
+    /// the others follow, least recently checked first.
     pub(super) fn check_order(&self, is_round: bool) -> Option<(bool, Instant)> {
-        let is_quiet = self.port.carrier_changes == self.checked.1;
-        let is_due = !is_quiet || is_round && self.checked.0.elapsed() >= REST;
-        (is_due && self.is_present()).then_some((is_quiet, self.checked.0))
+        let is_quiet = self.port.carrier_changes == self.checked_carrier_changes;
+        let is_due = !is_quiet || is_round && self.checked_at.elapsed() >= MIN_INTERFACE_CHECK_INTERVAL;
+        if is_due && self.is_present() { Some((is_quiet, self.checked_at)) } else { None }
     }
 
-    /// When something is due that does not wait for a round.
+    /// Returns the earliest deadline that does not wait for a round: a retry, or the end of the wait for a replacement
+    /// link.
     pub(super) fn next_attempt(&self) -> Option<Instant> {
-        match self.missing {
-            Some(since) => self.counts_as_present().then(|| since + REPLACING),
-            None => {
-                [self.routes.retry(), self.return_routes.retry(), self.services.retry()].into_iter().flatten().min()
-            }
+        match self.missing_since {
+            Some(since) if self.counts_as_present() => Some(since + LINK_REPLACEMENT_GRACE_PERIOD),
+            Some(_) => None,
+            None => [self.routes.retry_at(), self.return_routes.retry_at(), self.services.retry_at()]
+                .into_iter()
+                .flatten()
+                .min(),
         }
     }
 
-    /// Enters its namespace, and does what is due.
+    /// Enters the container's namespace, writes the settings that are due, and makes the checks that `visit` asks for.
     pub(super) async fn visit(
         &mut self,
         tour: &Tour,
@@ -226,192 +233,226 @@ impl Container {
         batches: &Batches,
     ) {
         if visit.interface {
-            self.checked = (Instant::now(), self.port.carrier_changes);
+            self.checked_at = Instant::now();
+            self.checked_carrier_changes = self.port.carrier_changes;
         }
         let Some(ns) = self.location.as_ref().and_then(Location::open) else {
-            return self.fail_settings(NOT_FOUND);
+            self.fail_settings(NAMESPACE_NOT_FOUND);
+            return;
         };
         if let Err(error) = tour.enter(&ns) {
             if visit.interface {
-                self.lacks(&error.to_string());
+                self.set_error(&error.to_string());
             }
-            return self.fail_settings(&error.to_string());
+            self.fail_settings(&error.to_string());
+            return;
         }
-        self.entered = Some(Instant::now());
+
+        self.entered_at = Some(Instant::now());
         self.tracking = Usage::read();
         if let Some(services) = self.services.due().cloned() {
             let written = self.client.write(&services, batches);
             self.is_table_refused = written.is_err();
             let is_empty = services.table.is_none() && written != Ok(true);
-            self.services.note(written.map(drop).map_err(|error| error.to_string()), is_empty);
+            self.services.record_attempt(written.map(drop).map_err(|error| error.to_string()), is_empty);
         }
         if !visit.other_links && !self.has_due_routes() {
             return;
         }
-        let there = match Netlink::new() {
-            Ok(there) => there,
-            Err(error) => return self.fail_settings(&error.to_string()),
+
+        let inside = match Netlink::new() {
+            Ok(inside) => inside,
+            Err(error) => {
+                self.fail_settings(&error.to_string());
+                return;
+            }
         };
         if visit.interface {
-            self.check_interface(&tour.host, &there, name, config.mtu).await;
-            let is_sandbox = SandboxNote::parse(&self.port.note).is_some_and(|note| note.has_ipv4());
-            let is_missing = config.has_docker_names && is_sandbox && !docker_queries::are_redirected();
-            self.unredirected = is_missing.then(|| self.unredirected.unwrap_or_else(Instant::now));
+            self.check_interface(&tour.host, &inside, name, config.mtu).await;
+            let is_sandbox = SandboxNote::parse(&self.port.alias).is_some_and(|note| note.has_ipv4());
+            if config.has_docker_names && is_sandbox && !docker_queries::are_redirected() {
+                self.unredirected_since.get_or_insert_with(Instant::now);
+            } else {
+                self.unredirected_since = None;
+            }
         }
         if visit.other_links {
-            if let Ok(links) = other_links(&tour.host, &tour.home, &there).await {
+            if let Ok(links) = other_links(&tour.host, &tour.home, &inside).await {
                 self.other_links = links;
             }
         }
+        self.write_routes(&inside, batches).await;
+    }
+
+    /// Writes the return routes and the routes through gateways, if they are due.
+    async fn write_routes(&mut self, inside: &Netlink, batches: &Batches) {
         if let Some(desired) = self.return_routes.due() {
-            let written = return_routes::replace(&there, desired).await;
-            self.return_routes.note(written.map_err(|error| error.to_string()), desired.is_empty());
+            let written = return_routes::replace(inside, desired).await;
+            self.return_routes.record_attempt(written.map_err(|error| error.to_string()), desired.is_empty());
         }
         if let Some(desired) = self.routes.due() {
-            let written = match gateway_routes::replace(&there, desired).await {
+            let written = match gateway_routes::replace(inside, desired).await {
                 Ok(needs_marks) => {
                     let table = needs_marks.then(|| Arc::new(replies::table()));
                     self.replies.sync_shared(table.as_ref(), batches).map(drop).map_err(|error| error.to_string())
                 }
                 Err(error) => Err(error.to_string()),
             };
-            self.routes.note(written, desired.is_empty());
+            self.routes.record_attempt(written, desired.is_empty());
         }
     }
 
-    /// Notes that the settings that are due cannot be written.
-    pub(super) fn fail_settings(&mut self, why: &str) {
+    /// Records a failed attempt for each setting that is due.
+    pub(super) fn fail_settings(&mut self, message: &str) {
         if let Some(routes) = self.routes.due() {
-            self.routes.note(Err(why.to_owned()), routes.is_empty());
+            self.routes.record_attempt(Err(message.to_owned()), routes.is_empty());
         }
         if let Some(routes) = self.return_routes.due() {
-            self.return_routes.note(Err(why.to_owned()), routes.is_empty());
+            self.return_routes.record_attempt(Err(message.to_owned()), routes.is_empty());
         }
         if let Some(services) = self.services.due() {
-            self.services.note(Err(why.to_owned()), services.table.is_none());
+            self.services.record_attempt(Err(message.to_owned()), services.table.is_none());
         }
     }
 
-    /// What is wrong with its connection tracking, as complete warnings.
+    /// Returns complete warnings about the container's connection tracking.
     pub(super) fn tracking_warnings(&self) -> impl Iterator<Item = String> {
-        let full = self.tracking.warning(&format!("the container {}", self.port.note));
+        let full = self.tracking.warning(&format!("the container {}", self.port.alias));
         let unlisted = self.client.lacks_netlink.then(|| SweepError::NoNetlink.to_string());
         full.into_iter().chain(unlisted)
     }
 
-    /// The warning for a container on a Docker network that has lacked weft's names for longer than a plugin takes to start.
+    /// Returns a warning if this container is on a Docker network and has lacked weft's names for longer than a plugin
+    /// takes to start.
     pub(super) fn names_warning(&self) -> Option<String> {
-        let since = self.unredirected.filter(|_| self.is_present())?;
-        if self.checked.0.saturating_duration_since(since) < PLUGIN_START {
+        let since = self.unredirected_since?;
+        if !self.is_present() || self.checked_at.saturating_duration_since(since) < PLUGIN_START_TIMEOUT {
             return None;
         }
-        let address = SandboxNote::parse(&self.port.note)?.addresses.first()?.addr();
+        let address = SandboxNote::parse(&self.port.alias)?.addresses.first()?.addr();
         Some(format!(
             "the Docker container with the address {address} does not resolve the names of other hosts, because `weft plugin` does not get its queries: the router's log says why"
         ))
     }
 
-    /// Has its tracked flows follow the table of services that was written.
+    /// Deletes the container's tracked flows that contradict its new table of services.
     pub(super) fn sweep_flows(&mut self, tour: &Tour) {
-        let ns = self.location.as_ref().filter(|_| !self.client.is_swept()).and_then(Location::open);
+        if self.client.is_swept() {
+            return;
+        }
+        let ns = self.location.as_ref().and_then(Location::open);
         if ns.is_some_and(|ns| tour.enter(&ns).is_ok()) {
             self.client.sweep();
         }
     }
 
-    async fn check_interface(&mut self, host: &Netlink, there: &Netlink, name: &str, mtu: u32) {
-        let (Some(_), Some((_, index))) = (&self.port.bridge, self.port.far) else {
+    async fn check_interface(&mut self, host: &Netlink, inside: &Netlink, name: &str, mtu: u32) {
+        if self.port.bridge.is_none() {
+            return;
+        }
+        let Some((_, index)) = self.port.peer else {
             return;
         };
         let now = std::time::Instant::now();
         if self.backoff.wait(name, now).is_some() {
-            return self.lacks("it is being changed repeatedly");
+            self.set_error("it is being changed repeatedly");
+            return;
         }
         let port = name.to_owned();
-        match restore(host, there, &Place { port, index, mtu }).await {
+        match restore(host, inside, &Target { port, index, mtu }).await {
             Ok(restored) => {
-                self.trouble = None;
-                if let Some(restored) = restored.as_ref().filter(|it| !it.missed.is_empty()) {
-                    self.backoff.note(name, now);
-                    info!(container = self.port.note, "restored: {}", restored.missed.join(", "));
-                    // Routes go with the addresses that they lead from.
-                    self.routes.hasten();
-                    self.return_routes.hasten();
+                self.error = None;
+                if let Some(restored) = restored.as_ref().filter(|restored| !restored.repairs.is_empty()) {
+                    self.backoff.record(name, now);
+                    info!(container = self.port.alias, "restored: {}", restored.repairs.join(", "));
+                    // The kernel deletes routes together with the addresses that they depend on.
+                    self.routes.make_due();
+                    self.return_routes.make_due();
                 }
-                // One that was deleted just now is made again from what it was.
-                if restored.is_some() || matches!(there.link_at(index).await, Ok(Some(_))) {
-                    self.whole = restored;
+                // If the interface was deleted just now, keep its old configuration to recreate it from.
+                if restored.is_some() || matches!(inside.link_at(index).await, Ok(Some(_))) {
+                    self.intact = restored;
                 }
             }
             Err(error) => {
-                self.backoff.note(name, now);
-                self.lacks(&error.to_string());
+                self.backoff.record(name, now);
+                self.set_error(&error.to_string());
             }
         }
     }
 
-    /// Recreates its link if that was deleted or moved while it `is_bound`; returns whether to keep tracking it.
-    pub(super) async fn keep_link(&mut self, name: &str, is_bound: bool, mtu: u32) -> bool {
-        let Some(since) = self.missing.filter(|_| !self.counts_as_present()) else {
+    /// Recreates the link if it was deleted or moved while the peer still lists the port (`is_desired`). Returns
+    /// whether to keep tracking the container.
+    pub(super) async fn restore_link(&mut self, name: &str, is_desired: bool, mtu: u32) -> bool {
+        let Some(since) = self.missing_since else {
             return true;
         };
-        // With the container its link goes, too.
-        let ns = self.location.as_ref().and_then(Location::open);
-        let (Some(whole), Some(bridge), Some(ns), true) = (self.whole.clone(), self.port.bridge.clone(), ns, is_bound)
-        else {
-            return false;
-        };
-        self.lacks("its link was deleted");
-        let now = std::time::Instant::now();
-        if since.elapsed() < DETACHING || self.backoff.wait(name, now).is_some() {
+        if self.counts_as_present() {
             return true;
         }
+        if !is_desired {
+            return false;
+        }
+        // If the namespace is gone, the link ended with its container.
+        let Some(ns) = self.location.as_ref().and_then(Location::open) else {
+            return false;
+        };
+        let (Some(intact), Some(bridge)) = (self.intact.clone(), self.port.bridge.clone()) else {
+            return false;
+        };
+
+        self.set_error("its link was deleted");
+        let now = std::time::Instant::now();
+        if since.elapsed() < DETACH_GRACE_PERIOD || self.backoff.wait(name, now).is_some() {
+            return true;
+        }
+
         let spec = AttachSpec {
             bridge,
             host_ifname: name.to_owned(),
-            ifname: whole.ifname,
-            mac: whole.record.mac,
-            addresses: whole.record.addresses,
+            ifname: intact.ifname,
+            mac: intact.record.mac,
+            addresses: intact.record.addresses,
             mtu,
-            trains: whole.trains,
-            multicast_route: whole.record.multicast,
-            dns: whole.record.dns,
-            bandwidth: whole.record.rate,
-            routes: whole.record.routes,
-            note: self.port.note.clone(),
-            reflect: whole.record.reflect,
+            trains: intact.trains,
+            multicast_route: intact.record.multicast,
+            dns: intact.record.dns,
+            bandwidth: intact.record.rate,
+            routes: intact.record.routes,
+            note: self.port.alias.clone(),
+            reflect: intact.record.reflect,
         };
-        self.backoff.note(name, now);
+        self.backoff.record(name, now);
         match attach_again(&ns, &spec).await {
             Ok(true) => {
                 info!(container = spec.note, "restored: the interface {}", spec.ifname);
                 self.is_reattached = true;
             }
             Ok(false) => return false,
-            Err(error) => self.lacks(&error.to_string()),
+            Err(error) => self.set_error(&error.to_string()),
         }
         true
     }
 
-    fn lacks(&mut self, why: &str) {
-        let ifname = self.whole.as_ref().map_or("interface", |whole| &whole.ifname);
-        let note = &self.port.note;
-        let warning = format!("the {ifname} of the container {note} is not as it should be: {why}");
-        let since = self.trouble.take().map_or_else(Instant::now, |(since, _)| since);
-        self.trouble = Some((since, warning));
+    fn set_error(&mut self, message: &str) {
+        let ifname = self.intact.as_ref().map_or("interface", |intact| &intact.ifname);
+        let alias = &self.port.alias;
+        let warning = format!("the {ifname} of the container {alias} is not as it should be: {message}");
+        let since = self.error.take().map_or_else(Instant::now, |(since, _)| since);
+        self.error = Some((since, warning));
     }
 
-    /// What has been wrong with its interface for longer than a detach or the end of a container could explain: both take
-    /// the interface apart before the router is told.
-    pub(super) fn trouble(&self) -> Option<&str> {
-        let (since, warning) = self.trouble.as_ref()?;
-        (since.elapsed() >= DETACHING).then_some(warning)
+    /// Returns the warning for the interface once it has lasted longer than a detach or the end of a container could
+    /// explain: both take the interface apart before the router learns of them.
+    pub(super) fn error(&self) -> Option<&str> {
+        let (since, warning) = self.error.as_ref()?;
+        (since.elapsed() >= DETACH_GRACE_PERIOD).then_some(warning)
     }
 }
 
-/// Attaches, unless the container has another interface of this name by now.
+/// Attaches a container again and returns true, unless it has another interface of this name by now.
 async fn attach_again(ns: &NetNs, spec: &AttachSpec) -> Result<bool, AttachError> {
-    let is_free = remove_lost(ns, &spec.ifname).await?;
+    let is_free = remove_orphaned(ns, &spec.ifname).await?;
     if is_free {
         attach(ns, spec).await?;
     }
@@ -419,14 +460,15 @@ async fn attach_again(ns: &NetNs, spec: &AttachSpec) -> Result<bool, AttachError
 }
 
 /// The shortest time between two checks of an interface whose link has not changed.
-const REST: Duration = Duration::from_secs(2);
-/// The age until which changes of a link are the work of whoever makes it.
-const ATTACHING: Duration = Duration::from_millis(300);
-/// The age at which a container is searched for other networks in every round; earlier, that would delay its start.
-const STARTING: Range<Duration> = Duration::from_millis(500)..Duration::from_secs(3);
-/// How long a plugin process may take to start again and to find all containers.
-const PLUGIN_START: Duration = Duration::from_secs(10);
-/// How long it takes to replace a link by one of the same name.
-const REPLACING: Duration = Duration::from_millis(100);
-/// How long the peer may still list a detached container after its interface is gone.
-const DETACHING: Duration = Duration::from_secs(2);
+const MIN_INTERFACE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The age of a link until which its changes are attributed to the attach that creates it.
+const ATTACH_GRACE_PERIOD: Duration = Duration::from_millis(300);
+/// The range of ages in which a container is searched for other networks in every round. Searching earlier would delay
+/// its start.
+const STARTUP_WINDOW: Range<Duration> = Duration::from_millis(500)..Duration::from_secs(3);
+/// The time that a plugin process may take to restart and to find all containers.
+const PLUGIN_START_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that replacing a link by another of the same name may take.
+const LINK_REPLACEMENT_GRACE_PERIOD: Duration = Duration::from_millis(100);
+/// The time for which the peer may still list a detached container after its interface is gone.
+const DETACH_GRACE_PERIOD: Duration = Duration::from_secs(2);

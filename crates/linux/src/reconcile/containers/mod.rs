@@ -1,11 +1,11 @@
 //! This host's containers: which of their ports exist, and what is inside their network namespaces.
 //!
-//! The kernel does not report changes in there. Only the host's end shows when the other end went down or was deleted.
-//! Such a container is checked at once, all others in turn, a few a second.
+//! The kernel does not report changes inside those namespaces. Only the host's end shows when the other end went down
+//! or was deleted. Such a container is checked at once, all others in turn, a few each second.
 //!
 //! ```text
 //!   the host's ends ──▶ what is due ──▶ one thread visits those namespaces: interface, other links, routes, services
-//!          └─ missing, though the peer counts on it ──▶ attach, as it was
+//!          └─ missing, though the peer lists it ──▶ attach again as before
 //! ```
 
 mod container;
@@ -23,8 +23,7 @@ use weft_desired::service::ReturnRoute;
 use weft_desired::{self as desired, OtherLink, Ports, Report, Subject, Tracker, Trouble, Versioned};
 use weft_wire::Network;
 
-use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
-
+use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
 use super::links::Switches;
 use super::{Context, KernelConfig};
 use crate::Netlink;
@@ -34,76 +33,86 @@ use crate::firewall::nftables::Batches;
 use crate::net::link_cache::LinkCache;
 use crate::net::links::name_of;
 use crate::net::netns::Tour;
-use crate::switch::fdb::{self, Known};
-use container::{Container, Port, Visit};
-use services::{Services, Tables};
+use crate::switch::fdb::{self, EntryKind};
+use container::{Container, NAMESPACE_NOT_FOUND, Port, Visit};
+use services::{ServiceTable, ServiceTables};
 
-/// The part for containers.
+/// The part of the driver that maintains containers' interfaces, routes and tables of services.
 pub(super) struct Containers {
     config: Arc<KernelConfig>,
     netlink: Netlink,
     reports: Reports,
     switches: watch::Receiver<Versioned<Switches>>,
     cache: LinkCache,
-    /// By the names of their ports.
-    known: BTreeMap<String, Container>,
-    tables: Tables,
+    /// The tracked container interfaces, by the names of their ports.
+    containers: BTreeMap<String, Container>,
+    tables: ServiceTables,
     next_round: Instant,
     reported_ports: Ports,
     reported_links: BTreeMap<String, Vec<OtherLink>>,
-    /// The share of tracked flows that was reported last, in percent.
+    /// The usage of the fullest container's connection tracking table that was reported last, in percent.
     reported_tracking: u8,
 }
 
-/// What one namespace should hold. If it has several ports, the first stands for all.
+/// The desired state of one container namespace. If it has several ports, the first stands for all.
 #[derive(Default)]
 struct Namespace<'a> {
     ports: Vec<&'a str>,
     routes: Option<Routes>,
     return_routes: Option<BTreeSet<ReturnRoute>>,
     networks: BTreeSet<Network>,
-    services: Option<Arc<Services>>,
+    services: Option<Arc<ServiceTable>>,
 }
 
 impl Reconcile for Containers {
     type Spec = desired::Containers;
-    const PACE: Pace = Pace { settle: Duration::from_millis(20), ..Pace::every(LIST_INTERVAL) };
+    const PACE: Pace = Pace { settle: Duration::from_millis(20), ..Pace::every(PORT_LIST_INTERVAL) };
 
     async fn reconcile(&mut self, spec: &Versioned<Self::Spec>) -> Outcome {
-        let is_listed = match self.cache.refresh(&self.netlink).await {
-            Ok(is_listed) => is_listed,
-            // An attach must not be told that its container is ready.
+        let has_listed_all = match self.cache.refresh(&self.netlink).await {
+            Ok(has_listed_all) => has_listed_all,
+            // Defer the version: a waiting attach must not conclude that its container is ready.
             Err(error) => {
                 debug!(%error, "cannot list the containers' veth interfaces");
-                return Outcome { next: Some(Instant::now() + ROUND), is_deferred: true, ..Outcome::default() };
+                return Outcome {
+                    next: Some(Instant::now() + CHECK_ROUND_INTERVAL),
+                    is_deferred: true,
+                    ..Outcome::default()
+                };
             }
         };
-        self.follow_ports(spec).await;
+
+        self.update_ports(spec).await;
         let namespaces = self.namespaces(spec);
         let visits = self.plan(&namespaces);
         self.locate(&visits).await;
         let mut is_unfinished = self.visit(&visits);
         if let Some(rules) = &spec.services {
-            is_unfinished |=
-                self.known.values().any(|container| container.is_table_refused) && self.tables.close_refused(rules);
-        }
-        for (name, _) in visits.iter().filter(|(_, visit)| visit.interface) {
-            self.keep_mac(name, spec).await;
-        }
-        for (name, mut container) in std::mem::take(&mut self.known) {
-            let is_bound = spec.ports.contains_key(&name);
-            if container.keep_link(&name, is_bound, self.config.mtu).await {
-                self.known.insert(name, container);
+            if self.containers.values().any(|container| container.is_table_refused) {
+                is_unfinished |= self.tables.close_refused(rules);
             }
         }
-        self.report(spec.version(), is_listed).await;
-        let urgent = self.known.values().filter_map(Container::next_attempt);
-        let round = (!self.known.is_empty()).then_some(self.next_round);
-        Outcome {
-            trouble: self.trouble(&namespaces),
-            next: urgent.chain(round).chain(is_unfinished.then(Instant::now)).min(),
-            is_deferred: false,
+
+        for (name, _) in visits.iter().filter(|(_, visit)| visit.interface) {
+            self.ensure_fdb_entry(name, spec).await;
         }
+        for (name, mut container) in std::mem::take(&mut self.containers) {
+            let is_desired = spec.ports.contains_key(&name);
+            if container.restore_link(&name, is_desired, self.config.mtu).await {
+                self.containers.insert(name, container);
+            }
+        }
+
+        self.report(spec.version(), has_listed_all).await;
+
+        let mut deadlines: Vec<Instant> = self.containers.values().filter_map(Container::next_attempt).collect();
+        if !self.containers.is_empty() {
+            deadlines.push(self.next_round);
+        }
+        if is_unfinished {
+            deadlines.push(Instant::now());
+        }
+        Outcome { errors: self.errors(&namespaces), next: deadlines.into_iter().min(), is_deferred: false }
     }
 
     async fn disturbed(&mut self) {
@@ -121,9 +130,9 @@ impl Containers {
             netlink,
             reports,
             switches,
-            cache: LinkCache::new(0, LIST_INTERVAL),
-            known: BTreeMap::new(),
-            tables: Tables::default(),
+            cache: LinkCache::new(0, PORT_LIST_INTERVAL),
+            containers: BTreeMap::new(),
+            tables: ServiceTables::default(),
             next_round: Instant::now(),
             reported_ports: Ports::default(),
             reported_links: BTreeMap::new(),
@@ -131,48 +140,53 @@ impl Containers {
         }
     }
 
-    /// Notes which ports came, changed and went.
-    async fn follow_ports(&mut self, spec: &desired::Containers) {
+    /// Updates the tracked containers with the ports that appeared, changed or vanished.
+    async fn update_ports(&mut self, spec: &desired::Containers) {
         let switches = self.switches.borrow().clone();
         let links = self.cache.links().filter(|link| self.config.is_port(link));
         let mut ports: BTreeMap<&str, Port> = links.map(|link| (name_of(link), Port::of(link, &switches))).collect();
+
         let mut replugged = Vec::new();
-        for (name, container) in &mut self.known {
+        for (name, container) in &mut self.containers {
             let port = ports.remove(name.as_str());
             if port.as_ref().is_some_and(|port| port.master != container.port.master) {
                 replugged.push(name.clone());
             }
-            container.follow(port);
+            container.update_port(port);
         }
         for (name, port) in ports {
             let mut container = Container::new(port);
-            // Those of an earlier run are not waited for.
-            container.entered = (self.reported_ports.version == 0).then(Instant::now);
-            self.known.insert(name.to_owned(), container);
+            // No attach is waiting for a container of an earlier run, so it is not visited first.
+            if self.reported_ports.version == 0 {
+                container.entered_at = Some(Instant::now());
+            }
+            self.containers.insert(name.to_owned(), container);
         }
         for name in replugged {
-            self.keep_mac(&name, spec).await;
+            self.ensure_fdb_entry(&name, spec).await;
         }
     }
 
-    /// Ties a container's MAC to its port, as attaching does: a replugged port and one of an earlier release lack that.
-    async fn keep_mac(&self, name: &str, spec: &desired::Containers) {
-        let bridge = self.known.get(name).and_then(|known| known.port.bridge.as_ref());
+    /// Adds a static bridge entry for a container's MAC, as attaching does. A replugged port lacks one, and so does a
+    /// port of an earlier release.
+    async fn ensure_fdb_entry(&self, name: &str, spec: &desired::Containers) {
+        let bridge = self.containers.get(name).and_then(|container| container.port.bridge.as_ref());
         let (Some(bridge), Some(port)) = (bridge, spec.ports.get(name)) else {
             return;
         };
-        if let Ok(None | Some(Known::Learned(_))) = fdb::fdb_find(&self.netlink, bridge, port.mac).await {
+        if let Ok(None | Some(EntryKind::Learned(_))) = fdb::fdb_find(&self.netlink, bridge, port.mac).await {
             if let Err(error) = fdb::fdb_keep(&self.netlink, port.mac, name).await {
                 debug!(mac = %port.mac, %error, "frames for a silent container are flooded");
             }
         }
     }
 
-    /// What the namespaces behind the desired ports should hold, by their first ports.
+    /// Returns the desired state of each container namespace, by the name of its first port.
     fn namespaces<'a>(&mut self, spec: &'a desired::Containers) -> BTreeMap<&'a str, Namespace<'a>> {
-        let (mut first_ports, mut all) = (BTreeMap::new(), BTreeMap::<_, Namespace>::new());
+        let mut first_ports = BTreeMap::new();
+        let mut all = BTreeMap::<_, Namespace>::new();
         for (name, port) in &spec.ports {
-            let id = self.known.get(name).and_then(Container::namespace_id);
+            let id = self.containers.get(name).and_then(Container::namespace_id);
             let first = id.map_or(name, |id| *first_ports.entry(id).or_insert(name));
             let namespace = all.entry(first.as_str()).or_default();
             namespace.ports.push(name);
@@ -193,27 +207,29 @@ impl Containers {
         all
     }
 
-    /// What is due in which containers.
+    /// Passes the desired settings to the containers, and returns the visits that are due, by port name.
     fn plan(&mut self, namespaces: &BTreeMap<&str, Namespace>) -> BTreeMap<String, Visit> {
         let is_round = self.next_round <= Instant::now();
         if is_round {
-            self.next_round = Instant::now() + ROUND;
+            self.next_round = Instant::now() + CHECK_ROUND_INTERVAL;
         }
+
         let mut checks: Vec<_> = self
-            .known
+            .containers
             .iter()
             .filter_map(|(name, container)| Some((container.check_order(is_round)?, name.clone())))
             .collect();
         checks.sort_unstable();
-        checks.truncate(CHECKS_AT_ONCE);
+        checks.truncate(MAX_CHECKS_PER_RUN);
+
         let mut starting = 0;
         let mut visits = BTreeMap::new();
-        for (name, container) in &mut self.known {
+        for (name, container) in &mut self.containers {
             let namespace = namespaces.get(name.as_str());
             container.routes.set(namespace.and_then(|ns| ns.routes.as_ref()));
             container.return_routes.set(namespace.and_then(|ns| ns.return_routes.as_ref()));
             container.services.set(namespace.and_then(|ns| ns.services.as_ref()));
-            let is_starting = is_round && starting < CHECKS_AT_ONCE && container.is_starting();
+            let is_starting = is_round && starting < MAX_CHECKS_PER_RUN && container.is_starting();
             starting += usize::from(is_starting);
             let interface = checks.iter().any(|(_, due)| due == name);
             let visit = Visit { interface, other_links: interface || is_starting };
@@ -224,27 +240,33 @@ impl Containers {
         visits
     }
 
-    /// Finds the namespaces to visit that are not known, or not where they were.
+    /// Finds the namespaces of the containers to visit whose location is unknown or out of date.
     async fn locate(&mut self, visits: &BTreeMap<String, Visit>) {
         let mut is_needed = false;
-        for (name, container) in &mut self.known {
+        for (name, container) in &mut self.containers {
             if visits.contains_key(name) && container.location.as_ref().and_then(Location::open).is_none() {
-                (container.location, is_needed) = (None, true);
+                container.location = None;
+                is_needed = true;
                 // The kernel does not announce that the other end has moved.
                 self.cache.invalidate(container.port.index);
             }
         }
-        // One search finds all that are not known yet.
-        let unknown = self.known.values().filter(|container| is_needed && container.location.is_none());
+        if !is_needed {
+            return;
+        }
+
+        // One search finds all containers without a location.
+        let unknown = self.containers.values().filter(|container| container.location.is_none());
         let ids: BTreeSet<i32> = unknown.filter_map(Container::namespace_id).collect();
         if ids.is_empty() {
             return;
         }
-        let taken = self.known.values().filter_map(|container| Some(container.location.as_ref()?.path.as_path()));
-        let found = locate(&self.netlink, ids, &taken.collect()).await;
-        let found = found.inspect_err(|error| debug!(%error, "cannot find this host's containers"));
-        let found = found.unwrap_or_default();
-        for container in self.known.values_mut() {
+        let taken = self.containers.values().filter_map(|container| Some(container.location.as_ref()?.path.as_path()));
+        let found = locate(&self.netlink, ids, &taken.collect())
+            .await
+            .inspect_err(|error| debug!(%error, "cannot find this host's containers"))
+            .unwrap_or_default();
+        for container in self.containers.values_mut() {
             if let Some(location) = container.namespace_id().and_then(|id| found.get(&id)) {
                 container.location = Some(location.clone());
             }
@@ -253,24 +275,29 @@ impl Containers {
 
     /// Visits new containers, then the others in turn until the time slice ends; returns whether any have to wait.
     fn visit(&mut self, visits: &BTreeMap<String, Visit>) -> bool {
-        let mut due: Vec<_> =
-            self.known.iter_mut().filter_map(|(name, container)| Some((name, container, *visits.get(name)?))).collect();
+        let mut due: Vec<_> = self
+            .containers
+            .iter_mut()
+            .filter_map(|(name, container)| Some((name, container, *visits.get(name)?)))
+            .collect();
         if due.is_empty() {
             return false;
         }
-        due.sort_by_key(|(_, container, _)| container.entered);
+        due.sort_by_key(|(_, container, _)| container.entered_at);
+
         let config = &self.config;
-        let until = Instant::now() + TIME_SLICE;
+        let deadline = Instant::now() + VISIT_TIME_SLICE;
         let toured = Tour::run(async |tour| {
-            let (batches, mut is_cut_short) = (Batches::default(), false);
+            let batches = Batches::default();
+            let mut is_cut_short = false;
             for (name, container, visit) in &mut due {
-                is_cut_short = container.entered.is_some() && until <= Instant::now();
+                is_cut_short = container.entered_at.is_some() && deadline <= Instant::now();
                 if is_cut_short {
                     break;
                 }
                 container.visit(tour, name, *visit, config, &batches).await;
             }
-            // Only now, because closing any socket right after a transaction takes milliseconds.
+            // Close the sockets only now, because closing one right after a transaction takes milliseconds.
             drop(batches);
             for (_, container, _) in &mut due {
                 container.sweep_flows(tour);
@@ -285,27 +312,24 @@ impl Containers {
         })
     }
 
-    /// Reports ports, other links and tracking if they changed; ports also after each list, by which the peer ends attaches that
-    /// never made one.
-    async fn report(&mut self, version: u64, is_listed: bool) {
-        let names = |has: fn(&Container) -> bool| {
-            let those = self.known.iter().filter(|(_, container)| has(container));
-            those.map(|(name, _)| name.clone()).collect()
-        };
-        let attached = self.known.values().filter(|container| container.is_present() || container.may_be_back());
+    /// Reports the ports, other links and tracking usage if they changed. Ports are also reported after each full
+    /// listing of links, by which the peer expires attaches that never created a port.
+    async fn report(&mut self, version: u64, has_listed_all: bool) {
+        let attached = self.containers.values().filter(|container| container.is_present() || container.may_return());
         let ports = Ports {
             version,
-            containers: attached.map(|container| container.port.note.clone()).collect(),
-            present: names(Container::is_present),
-            restorable: names(Container::may_be_back),
-            big_tcp: names(|container| container.is_present() && container.port.allows_big_tcp),
+            containers: attached.map(|container| container.port.alias.clone()).collect(),
+            present: self.port_names(Container::is_present),
+            restorable: self.port_names(Container::may_return),
+            big_tcp: self.port_names(|container| container.is_present() && container.port.allows_big_tcp),
         };
-        if is_listed || ports != self.reported_ports {
+        if has_listed_all || ports != self.reported_ports {
             self.reported_ports = ports.clone();
             self.reports.send(Report::Ports(ports)).await;
         }
+
         let links: BTreeMap<_, _> = self
-            .known
+            .containers
             .iter()
             .filter(|(_, container)| !container.other_links.is_empty())
             .map(|(name, container)| (name.clone(), container.other_links.clone()))
@@ -314,49 +338,71 @@ impl Containers {
             self.reported_links = links.clone();
             self.reports.send(Report::OtherLinks(links)).await;
         }
-        let fullest = self.known.values().map(|known| known.tracking.percent).max().unwrap_or(0);
-        if std::mem::replace(&mut self.reported_tracking, fullest) != fullest {
+
+        let fullest = self.containers.values().map(|container| container.tracking.percent).max().unwrap_or(0);
+        if self.reported_tracking != fullest {
+            self.reported_tracking = fullest;
             self.reports.send(Report::Tracking(Tracker::Containers, fullest)).await;
         }
     }
 
-    fn trouble(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<Trouble> {
-        let interfaces = self.known.values().filter_map(Container::trouble);
-        let mut troubles: Vec<_> = interfaces.map(|why| trouble(Subject::Host, &why)).collect();
-        let without_names = self.known.values().filter_map(Container::names_warning).take(MAX_NAMED);
-        troubles.extend(without_names.map(|why| trouble(Subject::Host, &why)));
-        let tracking: BTreeSet<_> = self.known.values().flat_map(Container::tracking_warnings).collect();
-        troubles.extend(tracking.iter().map(|why| trouble(Subject::Tracking, why)));
-        troubles.extend(self.tables.troubles());
-        for (first, namespace) in namespaces {
-            let (routes, services) = match self.known.get(*first).filter(|known| known.is_present()) {
-                Some(known) => (known.routes.trouble(), known.services.trouble()),
-                None => (Some(container::NOT_FOUND), Some(container::NOT_FOUND)),
-            };
-            let routes = routes.filter(|_| namespace.routes.iter().any(|routes| !routes.is_empty()));
-            let services = services.filter(|_| namespace.services.iter().any(|built| built.table.is_some()));
-            let unanswered = self.known.get(*first).and_then(|known| known.return_routes.trouble());
-            if let Some(why) = unanswered.filter(|_| namespace.return_routes.iter().any(|routes| !routes.is_empty())) {
-                let why = format!("the container behind {first} cannot answer the clients of published ports: {why}");
-                troubles.push(trouble(Subject::Host, &why));
-            }
-            for port in &namespace.ports {
-                troubles.extend(routes.map(|why| trouble(Subject::Routes((*port).to_owned()), &why)));
-                troubles.extend(services.map(|why| trouble(Subject::Services((*port).to_owned()), &why)));
+    /// Returns the port names of the containers that satisfy a condition.
+    fn port_names(&self, condition: fn(&Container) -> bool) -> BTreeSet<String> {
+        self.containers.iter().filter(|(_, container)| condition(container)).map(|(name, _)| name.clone()).collect()
+    }
+
+    fn errors(&self, namespaces: &BTreeMap<&str, Namespace>) -> Vec<Trouble> {
+        let interfaces = self.containers.values().filter_map(Container::error);
+        let mut errors: Vec<_> = interfaces.map(|message| error_for(Subject::Host, &message)).collect();
+        let without_names = self.containers.values().filter_map(Container::names_warning).take(MAX_NAME_WARNINGS);
+        errors.extend(without_names.map(|message| error_for(Subject::Host, &message)));
+        let tracking: BTreeSet<_> = self.containers.values().flat_map(Container::tracking_warnings).collect();
+        errors.extend(tracking.iter().map(|message| error_for(Subject::Tracking, message)));
+        errors.extend(self.tables.errors());
+        for (first_port, namespace) in namespaces {
+            errors.extend(self.setting_errors(first_port, namespace));
+        }
+        errors
+    }
+
+    /// Returns the errors for the routes and services that a namespace lacks. Empty settings cause none.
+    fn setting_errors(&self, first_port: &str, namespace: &Namespace) -> Vec<Trouble> {
+        let mut errors = Vec::new();
+        let container = self.containers.get(first_port);
+        if namespace.return_routes.as_ref().is_some_and(|routes| !routes.is_empty()) {
+            if let Some(error) = container.and_then(|container| container.return_routes.error()) {
+                let message =
+                    format!("the container behind {first_port} cannot answer the clients of published ports: {error}");
+                errors.push(error_for(Subject::Host, &message));
             }
         }
-        troubles
+
+        let (routes_error, services_error) = match container.filter(|container| container.is_present()) {
+            Some(container) => (container.routes.error(), container.services.error()),
+            None => (Some(NAMESPACE_NOT_FOUND), Some(NAMESPACE_NOT_FOUND)),
+        };
+        let needs_routes = namespace.routes.as_ref().is_some_and(|routes| !routes.is_empty());
+        let needs_services = namespace.services.as_ref().is_some_and(|services| services.table.is_some());
+        for port in &namespace.ports {
+            if needs_routes {
+                errors.extend(routes_error.map(|error| error_for(Subject::Routes((*port).to_owned()), &error)));
+            }
+            if needs_services {
+                errors.extend(services_error.map(|error| error_for(Subject::Services((*port).to_owned()), &error)));
+            }
+        }
+        errors
     }
 }
 
 /// The time between two rounds of routine checks.
-const ROUND: Duration = Duration::from_secs(1);
-/// How long containers are visited before new ones get their turn. A change of services reaches hundreds in that time;
-/// reading or writing a whole table of hundreds of services takes some 20 ms in each.
-const TIME_SLICE: Duration = Duration::from_secs(2);
-/// The most interfaces that are checked in one run: a check takes a millisecond or two.
-const CHECKS_AT_ONCE: usize = 8;
-/// How often all links are listed.
-const LIST_INTERVAL: Duration = Duration::from_secs(10);
-/// How many containers without names are warned of. They have one cause.
-const MAX_NAMED: usize = 4;
+const CHECK_ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for which containers are visited before new ones get their turn. A change of services reaches hundreds in
+/// that time; reading or writing a whole table of hundreds of services takes some 20 ms in each.
+const VISIT_TIME_SLICE: Duration = Duration::from_secs(2);
+/// The maximum number of interfaces that are checked in one run: a check takes a millisecond or two.
+const MAX_CHECKS_PER_RUN: usize = 8;
+/// The interval at which all links are listed.
+const PORT_LIST_INTERVAL: Duration = Duration::from_secs(10);
+/// The maximum number of warnings about containers that lack weft's names, since they all have the same cause.
+const MAX_NAME_WARNINGS: usize = 4;

@@ -1,12 +1,12 @@
 //! The routes by which a host reaches containers from the inner addresses of its gateways.
 //!
-//! They have their own table, so the host keeps its way to other machines with addresses in the containers' subnet:
+//! These routes have their own table, so the host can still reach other machines in the containers' subnet:
 //!
 //! ```text
 //!   marked by the table of gateways     to the bridge
 //!   from an inner address               to the bridge: the reverse path filter asks this for ARP
 //!   else                                the host's own routes
-//!   if it has none                      to the bridge: the kernel needs a route before it makes a packet to mark
+//!   if it has none                      to the bridge: the kernel needs a route before it builds a packet to mark
 //! ```
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use crate::net::addresses::{Route, destination_of, table_of};
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
 
-/// Replaces the routes and rules by those for these inner addresses.
+/// Replaces the routes and routing rules with those that these inner addresses need.
 pub(super) async fn replace(netlink: &Netlink, bridge: &str, addresses: &BTreeSet<Cidr>) -> Result<(), NetlinkError> {
     let mut missing: BTreeSet<_> = addresses.iter().map(|inner| inner.subnet()).collect();
     for is_ipv4 in [true, false] {
@@ -51,9 +51,9 @@ pub(super) async fn replace(netlink: &Netlink, bridge: &str, addresses: &BTreeSe
     routing_rules::replace(netlink, LAST_PRIORITY..=LAST_PRIORITY, last).await
 }
 
-/// The routing table: the one after that of the resolver.
+/// The number of the routing table: the one after the resolver's.
 const TABLE: u32 = 6784;
-/// Before weft's other rules, and so before those for detours.
+/// The priority of the rules for marked packets and inner addresses: before the rules for detours.
 const FIRST_PRIORITY: u32 = 6782;
-/// After the kernel's rules for the tables `main` and `default`.
+/// The priority of the fallback rule: after the kernel's rules for the tables `main` and `default`.
 const LAST_PRIORITY: u32 = 67_820;

@@ -1,4 +1,4 @@
-//! Whether machines on the host's links answer. The kernel does the asking, by ARP or neighbour discovery.
+//! Checks whether machines on the host's links answer. The kernel sends the probes, by ARP or neighbour discovery.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,61 +11,68 @@ use tokio::time::Instant;
 
 use crate::Netlink;
 
-/// An address on the link of this number.
+/// A link index, and an address on that link.
 pub(super) type Neighbour = (u32, IpAddr);
 
-/// How long a neighbour has to answer: the kernel asks twice in that time.
-const PATIENCE: Duration = Duration::from_millis(1500);
+/// The time after which a neighbour that does not answer counts as silent. The kernel probes twice in that time.
+const NEIGHBOUR_SILENT_AFTER: Duration = Duration::from_millis(1500);
 
-/// What is known of a neighbour.
+/// The result of probing a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Presence {
     Answers,
-    /// It is being asked, or the link resolves no addresses.
+    /// The probe is still running, or the link resolves no addresses.
     Unknown,
     Silent,
 }
 
-/// The neighbours that were asked for in this round and in the last, with when they fell silent.
+/// The neighbours that were probed in this round and in the previous one, each with its result and the time since which
+/// it has not answered.
 #[derive(Debug, Default)]
 pub(super) struct Neighbours {
-    asked: BTreeMap<Neighbour, (Presence, Option<Instant>)>,
-    before: BTreeMap<Neighbour, (Presence, Option<Instant>)>,
+    current: BTreeMap<Neighbour, (Presence, Option<Instant>)>,
+    previous: BTreeMap<Neighbour, (Presence, Option<Instant>)>,
 }
 
 impl Neighbours {
-    pub(super) fn begin_round(&mut self) {
-        self.before = std::mem::take(&mut self.asked);
+    pub(super) fn start_round(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
     }
 
-    /// What has come of asking for a neighbour in the rounds so far; has the kernel ask again.
-    pub(super) async fn ask(&mut self, netlink: &Netlink, neighbour: Neighbour) -> Presence {
-        if let Some((presence, _)) = self.asked.get(&neighbour) {
+    /// Returns the result of the earlier rounds' probes of a neighbour, and makes the kernel probe it again. A second
+    /// call in the same round only repeats the result.
+    pub(super) async fn probe(&mut self, netlink: &Netlink, neighbour: Neighbour) -> Presence {
+        if let Some((presence, _)) = self.current.get(&neighbour) {
             return *presence;
         }
-        let before = self.before.get(&neighbour);
+        let previous = self.previous.get(&neighbour);
         let mut message = message(neighbour);
         let state = match netlink.request(RouteNetlinkMessage::GetNeighbour(message.clone()), 0).await {
             Ok(Some(RouteNetlinkMessage::NewNeighbour(found))) => found.header.state,
             _ => NeighbourState::None,
         };
-        let found = if [NeighbourState::Permanent, NeighbourState::Noarp].contains(&state) {
-            self.asked.insert(neighbour, (Presence::Unknown, None));
+        if [NeighbourState::Permanent, NeighbourState::Noarp].contains(&state) {
+            self.current.insert(neighbour, (Presence::Unknown, None));
             return Presence::Unknown;
-        } else if [NeighbourState::None, NeighbourState::Incomplete, NeighbourState::Failed].contains(&state) {
+        }
+
+        let is_unresolved = [NeighbourState::None, NeighbourState::Incomplete, NeighbourState::Failed].contains(&state);
+        let (presence, silent_since) = if is_unresolved {
             message.header.flags = NeighbourFlags::Use;
-            let since = before.and_then(|(_, since)| *since).unwrap_or_else(Instant::now);
-            (if since.elapsed() < PATIENCE { Presence::Unknown } else { Presence::Silent }, Some(since))
+            let since = previous.and_then(|(_, since)| *since).unwrap_or_else(Instant::now);
+            let presence = if since.elapsed() < NEIGHBOUR_SILENT_AFTER { Presence::Unknown } else { Presence::Silent };
+            (presence, Some(since))
         } else {
             // The entry stays usable meanwhile. By itself the kernel would trust it for half a minute.
             message.header.state = NeighbourState::Probe;
-            let has_answered = before.is_some() && state == NeighbourState::Reachable;
-            (if has_answered { Presence::Answers } else { Presence::Unknown }, None)
+            let has_answered = previous.is_some() && state == NeighbourState::Reachable;
+            let presence = if has_answered { Presence::Answers } else { Presence::Unknown };
+            (presence, None)
         };
         // If the entry has changed meanwhile, the next round sees that.
         let _ = netlink.request(RouteNetlinkMessage::NewNeighbour(message), NLM_F_CREATE | NLM_F_ACK).await;
-        self.asked.insert(neighbour, found);
-        found.0
+        self.current.insert(neighbour, (presence, silent_since));
+        presence
     }
 }
 

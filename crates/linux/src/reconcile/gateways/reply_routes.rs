@@ -1,6 +1,7 @@
-//! Has the replies of published ports leave by the uplink that the host's own replies would take.
+//! Makes the replies of published ports leave by the uplink that the host's own replies would take.
 //!
-//! [`uplinks`] says how. The host's routing rules are read in each round, since nobody tells weft of them.
+//! [`uplinks`] explains the method. The host's routing rules are read in each round, since this part is not notified of
+//! changes to them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +19,7 @@ use crate::net::links::name_of;
 use crate::net::routing_rules::{self, Rule};
 use crate::{Netlink, NetlinkError};
 
-/// Why some replies may leave by the wrong uplink.
+/// An error because of which some replies of published ports may leave by the wrong uplink.
 #[derive(Debug, Error)]
 pub(super) enum ReplyRoutesError {
     #[error(transparent)]
@@ -29,12 +30,12 @@ pub(super) enum ReplyRoutesError {
     TooManyTables,
 }
 
-/// The table and the routing rules for replies.
+/// The nftables table and the routing rules that choose the uplink for replies of published ports.
 pub(super) struct ReplyRoutes {
     writer: TableWriter,
-    /// Whether the host may have any of them.
+    /// True if the host may have the table or any of the rules.
     are_written: bool,
-    /// The uplinks whose reverse path filter sees marks because of them.
+    /// The uplinks on which this part has enabled `src_valid_mark`.
     marked_links: BTreeSet<String>,
 }
 
@@ -43,7 +44,7 @@ impl ReplyRoutes {
         Self { writer: TableWriter::new(uplinks::TABLE), are_written: true, marked_links: BTreeSet::new() }
     }
 
-    /// Follows the host's rules, for the backends in these subnets.
+    /// Mirrors the host's source-based routing rules for the replies of backends in these subnets.
     pub(super) async fn reconcile(
         &mut self,
         netlink: &Netlink,
@@ -60,6 +61,7 @@ impl ReplyRoutes {
             return Ok(());
         }
         self.are_written = true;
+
         let tables: BTreeSet<u32> = by_source.iter().map(|(_, table)| *table).collect();
         let mut sources = Vec::new();
         let mut rules = BTreeSet::new();
@@ -77,14 +79,15 @@ impl ReplyRoutes {
                 table: *table,
                 ..Rule::default()
             };
-            // Clients on the host's own links, such as Docker's containers, stay where they are.
+            // Replies to clients on the host's own links, such as Docker's containers, still use the main table.
             rules.insert(Rule { priority: PRIORITY, table: MAIN, skips_default: true, ..rule.clone() });
             rules.insert(rule);
         }
+
         replace_rules(netlink, rules).await?;
         let table = (!sources.is_empty()).then(|| Arc::new(uplinks::table(&sources, subnets)));
         self.writer.sync(table.as_ref())?;
-        self.show_marks(netlink, &sources).await?;
+        self.enable_src_valid_mark(netlink, &sources).await?;
         self.are_written = !sources.is_empty();
         if tables.len() > uplinks::marks().count() {
             return Err(ReplyRoutesError::TooManyTables);
@@ -93,23 +96,26 @@ impl ReplyRoutes {
     }
 
     /// Lets a strict reverse path filter on the uplinks see the marks. It would drop the clients' packets otherwise.
-    async fn show_marks(&mut self, netlink: &Netlink, sources: &[(Cidr, u32)]) -> Result<(), NetlinkError> {
-        let mut strict = BTreeSet::new();
+    async fn enable_src_valid_mark(&mut self, netlink: &Netlink, sources: &[(Cidr, u32)]) -> Result<(), NetlinkError> {
+        let mut strict_links = BTreeSet::new();
         for address in netlink.host_addresses().await? {
             let addr = address.cidr.addr();
             if addr.is_ipv4() && sources.iter().any(|(source, _)| source.contains(addr)) {
-                let link = netlink.link_at(address.index).await?;
-                strict
-                    .extend(link.map(|link| name_of(&link).to_owned()).filter(|name| setting(name, "rp_filter") == 1));
+                let Some(link) = netlink.link_at(address.index).await? else { continue };
+                if effective_setting(name_of(&link), "rp_filter") == 1 {
+                    strict_links.insert(name_of(&link).to_owned());
+                }
             }
         }
-        for link in strict.iter().filter(|link| setting(link, "src_valid_mark") == 0) {
+
+        for link in strict_links.iter().filter(|link| effective_setting(link, "src_valid_mark") == 0) {
             let mut settings = InetDevConf::default();
             settings.src_vmark = 1;
             netlink.set_ipv4(link, settings, || format!("let the reverse path filter of {link} see marks")).await?;
             self.marked_links.insert(link.clone());
         }
-        let unneeded: Vec<String> = self.marked_links.difference(&strict).cloned().collect();
+
+        let unneeded: Vec<String> = self.marked_links.difference(&strict_links).cloned().collect();
         for link in unneeded {
             self.marked_links.remove(&link);
             // The netlink library sends no setting whose value is zero. The link may be gone, or the file read-only.
@@ -119,12 +125,13 @@ impl ReplyRoutes {
     }
 }
 
-/// Replaces the routing rules for replies.
+/// Replaces the routing rules for replies of published ports.
 pub(super) async fn replace_rules(netlink: &Netlink, rules: BTreeSet<Rule>) -> Result<(), NetlinkError> {
     routing_rules::replace(netlink, PRIORITY..=PRIORITY + 1, rules).await
 }
 
-/// The subnet and the table of a rule that selects by the source address alone, unless it is weft's or leads to `main`.
+/// Returns the subnet and the table of a rule that selects by the source address alone, unless it is weft's or leads to
+/// `main`.
 fn source_and_table(rule: &RuleMessage) -> Option<(Cidr, u32)> {
     let mut source = None;
     let mut table = None;
@@ -144,13 +151,13 @@ fn source_and_table(rule: &RuleMessage) -> Option<(Cidr, u32)> {
     source.zip(table).filter(|(_, table)| is_plain && !IGNORED_TABLES.contains(table))
 }
 
-/// The IPv4 setting that counts for a link: the greater of its own and that for all links.
-fn setting(link: &str, name: &str) -> u8 {
+/// Reads the IPv4 setting that applies to a link: the greater of its own value and that for all links.
+fn effective_setting(link: &str, name: &str) -> u8 {
     let values = [link, "all"].map(|scope| fs::read_to_string(format!("/proc/sys/net/ipv4/conf/{scope}/{name}")));
     values.into_iter().filter_map(|text| text.ok()?.trim().parse().ok()).max().unwrap_or(0)
 }
 
 /// The priority of the first rule: before all others of weft's, so that a gateway's detour does not take a reply.
 const PRIORITY: u32 = 6780;
-/// `main`, and the tables of weft's resolver and gateways.
+/// The tables whose rules are not mirrored: `main`, and the tables of weft's resolver and gateways.
 const IGNORED_TABLES: [u32; 3] = [MAIN, 6783, 6784];

@@ -10,40 +10,40 @@ use weft_wire::MacAddr;
 use super::{Switch, Switches};
 use crate::net::links::{group_at, group_of, is_kind, mac_of, master_of, name_of};
 use crate::reconcile::KernelConfig;
-use crate::switch::bridge::{is_as, is_container_port, is_router_port};
-use crate::switch::bridge_link::{ends, listed};
+use crate::switch::bridge::{BridgeConfig, is_configured_bridge, is_container_port, is_router_port};
+use crate::switch::bridge_link::{self, read_list};
 use crate::switch::ownership::is_marked;
 
-/// What is on the host, beside what should be.
+/// A snapshot of the host's links and addresses, together with their desired state.
 pub(super) struct Comparison<'a> {
     pub(super) config: &'a KernelConfig,
     pub(super) switches: &'a Switches,
-    /// By name.
+    /// The host's links, by name.
     pub(super) links: BTreeMap<&'a str, &'a LinkMessage>,
-    /// With the numbers of their links.
+    /// The host's addresses, each with the index of its link.
     pub(super) addresses: Vec<(u32, Cidr)>,
 }
 
-/// The names of links of ours by their numbers, as they were when all was well, with their MACs: the number of a link that
-/// is gone may be another's next.
-pub(super) type Names = BTreeMap<u32, (String, Option<MacAddr>)>;
+/// The name and MAC that each of weft's links had when it was last seen under that name, by link index. The MAC is
+/// needed because another link may get the index of a deleted one.
+pub(super) type KnownLinks = BTreeMap<u32, (String, Option<MacAddr>)>;
 
-/// One difference. The variants are in the order of repair.
+/// A difference between the host's links and their desired state. The variants are in the order of repair.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
-    /// A link has another name than we gave it.
+    /// One of weft's links was renamed: its name is `from` and should be `to`.
     Renamed { from: String, to: String },
-    /// A bridge is missing, or not set as it should be.
+    /// A bridge is missing, down or misconfigured.
     Bridge { bridge: String },
-    /// There is no TAP device. The router opens it anew.
+    /// The TAP device is missing. Only the router can recreate it.
     NoTap { tap: String },
-    /// The router's port is not one, or not set as it should be.
+    /// The TAP is not a port of its bridge, or is down or misconfigured.
     Tap { tap: String, bridge: String },
-    /// The VXLAN is no port of its bridge.
+    /// The VXLAN is not a port of its bridge.
     Vxlan { device: String, bridge: String },
-    /// A container's end does not say yet where it belongs.
+    /// A container's port does not have its bridge's link group yet.
     Unmarked { end: String, index: u32, bridge: String },
-    /// A container's end is not plugged in, or down.
+    /// A container's port is not plugged into its bridge, or is down or misconfigured.
     End { end: String, bridge: String },
     /// Another bridge is not joined to ours any more.
     BridgeLink { bridge: String, other: String },
@@ -54,7 +54,7 @@ pub(super) enum Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Renamed { from, to } => write!(f, "the link {to} is called {from}"),
+            Self::Renamed { from, to } => write!(f, "the link {to} was renamed to {from}"),
             Self::Bridge { bridge } => {
                 write!(f, "the bridge {bridge} is missing, down or changed")
             }
@@ -68,7 +68,7 @@ impl fmt::Display for Fault {
                 write!(f, "the link {device} is not a port of {bridge}")
             }
             Self::Unmarked { end, bridge, .. } => {
-                write!(f, "the link {end} does not say that it belongs to {bridge}")
+                write!(f, "the link {end} is not marked as belonging to {bridge}")
             }
             Self::End { end, bridge } => {
                 write!(f, "a container's link {end} is down, changed or not a port of {bridge}")
@@ -88,44 +88,51 @@ impl Comparison<'_> {
         self.links.get(name).copied()
     }
 
-    /// Everything that differs from what is desired.
-    pub(super) fn faults(&self, names: &Names) -> Vec<Fault> {
+    /// Returns all differences from the desired state, in the order of repair.
+    pub(super) fn faults(&self, names: &KnownLinks) -> Vec<Fault> {
         let mut faults = self.renamed(names);
         for switch in self.switches.values() {
-            self.compare(switch, &mut faults);
+            self.compare_switch(switch, &mut faults);
         }
-        let (device, bridge) = (&self.config.vxlan, &self.config.links.bridge);
-        let at = self.link(bridge).map(|link| link.header.index);
-        let strays = |link| is_kind(link, &InfoKind::Vxlan) && is_marked(link) && master_of(link) != at;
-        if at.is_some() && self.link(device).is_some_and(strays) {
-            let (device, bridge) = (device.clone(), bridge.clone());
-            faults.push(Fault::Vxlan { device, bridge });
-        }
-        for other in listed(&self.config.bridge_links) {
-            if self.is_apart(bridge, &other) {
-                let bridge = bridge.clone();
-                faults.push(Fault::BridgeLink { bridge, other });
+
+        let device = &self.config.vxlan;
+        let bridge = &self.config.links.bridge;
+        if let (Some(vxlan), Some(bridge_link)) = (self.link(device), self.link(bridge)) {
+            if is_kind(vxlan, &InfoKind::Vxlan)
+                && is_marked(vxlan)
+                && master_of(vxlan) != Some(bridge_link.header.index)
+            {
+                faults.push(Fault::Vxlan { device: device.clone(), bridge: bridge.clone() });
             }
         }
-        self.ends(names, &mut faults);
+        for other in read_list(&self.config.bridge_links) {
+            if self.is_disconnected(bridge, &other) {
+                faults.push(Fault::BridgeLink { bridge: bridge.clone(), other });
+            }
+        }
+        self.compare_container_ports(names, &mut faults);
         faults.sort_unstable();
         faults
     }
 
-    /// Whether both bridges exist but the connection between them is incomplete.
-    fn is_apart(&self, bridge: &str, other: &str) -> bool {
-        let [near, far] = ends(other);
-        let pairs = [(near, bridge), (far, other)].map(|(end, bridge)| {
-            let bridge = self.link(bridge)?.header.index;
-            let is_port =
-                |end: &LinkMessage| master_of(end) == Some(bridge) && end.header.flags.contains(LinkFlags::Up);
-            Some(self.link(&end).is_some_and(is_port))
-        });
-        pairs.iter().all(Option::is_some) && pairs.contains(&Some(false))
+    /// Returns whether both bridges exist but the connection between them is incomplete.
+    fn is_disconnected(&self, bridge: &str, other: &str) -> bool {
+        let (Some(our_bridge), Some(other_bridge)) = (self.link(bridge), self.link(other)) else {
+            return false;
+        };
+        let [near, far] = bridge_link::ends(other);
+        !self.is_active_port(&near, our_bridge) || !self.is_active_port(&far, other_bridge)
     }
 
-    /// Links of ours under other names, unless something else has theirs.
-    fn renamed(&self, names: &Names) -> Vec<Fault> {
+    /// Returns whether the link with this name is up and is a port of `bridge`.
+    fn is_active_port(&self, name: &str, bridge: &LinkMessage) -> bool {
+        self.link(name).is_some_and(|link| {
+            master_of(link) == Some(bridge.header.index) && link.header.flags.contains(LinkFlags::Up)
+        })
+    }
+
+    /// Finds weft's links that were renamed, unless another link has taken the original name.
+    fn renamed(&self, names: &KnownLinks) -> Vec<Fault> {
         let mut found = Vec::new();
         for link in self.links.values() {
             let Some((to, mac)) = names.get(&link.header.index) else {
@@ -133,85 +140,84 @@ impl Comparison<'_> {
             };
             let from = name_of(link);
             if from != to && *mac == mac_of(link) && self.link(to).is_none() {
-                let (from, to) = (from.to_owned(), to.clone());
-                found.push(Fault::Renamed { from, to });
+                found.push(Fault::Renamed { from: from.to_owned(), to: to.clone() });
             }
         }
         found
     }
 
-    fn compare(&self, switch: &Switch, faults: &mut Vec<Fault>) {
-        let (bridge, tap) = (switch.bridge.name.clone(), switch.tap.clone());
-        let found = self.link(&bridge);
-        if !found.is_some_and(|link| is_as(link, &switch.bridge)) {
-            let bridge = bridge.clone();
-            faults.push(Fault::Bridge { bridge });
+    fn compare_switch(&self, switch: &Switch, faults: &mut Vec<Fault>) {
+        let bridge = &switch.bridge.name;
+        let bridge_link = self.link(bridge);
+        if !bridge_link.is_some_and(|link| is_configured_bridge(link, &switch.bridge)) {
+            faults.push(Fault::Bridge { bridge: bridge.clone() });
         }
-        let index = found.map(|link| link.header.index);
-        match self.link(&tap) {
-            None => faults.push(Fault::NoTap { tap }),
-            Some(link) if index.is_some_and(|index| is_router_port(link, index)) => {}
-            Some(_) => {
-                let bridge = bridge.clone();
-                faults.push(Fault::Tap { tap, bridge });
-            }
+
+        let bridge_index = bridge_link.map(|link| link.header.index);
+        match self.link(&switch.tap) {
+            None => faults.push(Fault::NoTap { tap: switch.tap.clone() }),
+            Some(link) if bridge_index.is_some_and(|index| is_router_port(link, index)) => {}
+            Some(_) => faults.push(Fault::Tap { tap: switch.tap.clone(), bridge: bridge.clone() }),
         }
+
         for cidr in switch.addresses().into_values() {
-            if !self.addresses.iter().any(|(at, has)| Some(*at) == index && *has == cidr) {
+            if !self.addresses.iter().any(|(index, address)| Some(*index) == bridge_index && *address == cidr) {
                 faults.push(Fault::Address(bridge.clone(), cidr));
             }
         }
     }
 
-    /// Containers' ends say by their group which bridge they belong to. One that does not say is where it is
-    /// found; one that was not there at the last look may still be in the making.
-    fn ends(&self, names: &Names, faults: &mut Vec<Fault>) {
-        let bridges = self.switches.values().map(|switch| {
-            let (name, mtu) = (&switch.bridge.name, switch.bridge.mtu);
-            let index = self.link(name).map(|link| link.header.index);
-            (name, group_of(name), index, mtu)
-        });
-        let bridges: Vec<(&String, u32, Option<u32>, u32)> = bridges.collect();
+    /// Finds the faults of containers' ports. A port's link group says which bridge it belongs to; a port without such
+    /// a group belongs to the bridge that it is plugged into. A port that was not there at the last check is not
+    /// repaired, since its attach may still be running.
+    fn compare_container_ports(&self, names: &KnownLinks, faults: &mut Vec<Fault>) {
+        let bridges: Vec<(&BridgeConfig, Option<u32>)> = self
+            .switches
+            .values()
+            .map(|switch| (&switch.bridge, self.link(&switch.bridge.name).map(|link| link.header.index)))
+            .collect();
         for link in self.links.values().filter(|link| self.config.is_port(link)) {
-            let (end, master) = (name_of(link).to_owned(), master_of(link));
-            let of_group = bridges.iter().find(|(_, g, ..)| *g == group_at(link));
-            let is_there = |index: &Option<u32>| index.is_some() && *index == master;
-            let at = bridges.iter().find(|(_, _, index, _)| is_there(index));
-            match (of_group, at) {
-                (Some((bridge, _, index, mtu)), _) => {
-                    let is_well = index.is_some_and(|index| is_container_port(link, index, *mtu));
-                    if !is_well && names.contains_key(&link.header.index) {
-                        let bridge = (*bridge).clone();
-                        faults.push(Fault::End { end, bridge });
-                    }
+            let end = name_of(link).to_owned();
+            let by_group = bridges.iter().find(|(bridge, _)| group_of(&bridge.name) == group_at(link));
+            let by_master = bridges.iter().find(|(_, index)| index.is_some() && *index == master_of(link));
+            if let Some((bridge, index)) = by_group {
+                let is_configured = index.is_some_and(|index| is_container_port(link, index, bridge.mtu));
+                if !is_configured && names.contains_key(&link.header.index) {
+                    faults.push(Fault::End { end, bridge: bridge.name.clone() });
                 }
-                (None, Some((bridge, ..))) => {
-                    let (index, bridge) = (link.header.index, (*bridge).clone());
-                    faults.push(Fault::Unmarked { end, index, bridge });
-                }
-                (None, None) => {}
+            } else if let Some((bridge, _)) = by_master {
+                faults.push(Fault::Unmarked { end, index: link.header.index, bridge: bridge.name.clone() });
             }
         }
     }
 
-    /// The names of our links by number. What has another name is remembered by the one it had, and a bridge that
-    /// is gone until there is one again.
-    pub(super) fn names(&self, before: &Names) -> Names {
-        let ours = |link: &&&LinkMessage| {
-            let name = name_of(link);
-            let of_switch = |switch: &Switch| switch.bridge.name == name || switch.tap == name;
-            name == self.config.vxlan || self.config.is_port(link) || self.switches.values().any(of_switch)
-        };
-        let known = self.links.values().filter_map(|link| {
+    /// Returns the updated names of weft's links. A renamed link is remembered by its former name, and a deleted bridge
+    /// is remembered until it exists again.
+    pub(super) fn names(&self, previous: &KnownLinks) -> KnownLinks {
+        let mut names = KnownLinks::new();
+        for (index, (name, mac)) in previous {
+            let is_deleted_bridge =
+                self.switches.values().any(|switch| switch.bridge.name == *name) && self.link(name).is_none();
+            if is_deleted_bridge {
+                names.insert(*index, (name.clone(), *mac));
+            }
+        }
+        for link in self.links.values() {
             let index = link.header.index;
-            Some((index, before.get(&index)?.clone()))
-        });
-        let gone = before.iter().filter(|(_, (name, _))| {
-            self.switches.values().any(|switch| switch.bridge.name == *name) && self.link(name).is_none()
-        });
-        let known = known.chain(gone.map(|(index, name)| (*index, name.clone())));
-        let now = self.links.values().filter(ours);
-        let now = now.map(|link| (link.header.index, (name_of(link).to_owned(), mac_of(link))));
-        known.chain(now).collect()
+            if self.is_managed(link) {
+                names.insert(index, (name_of(link).to_owned(), mac_of(link)));
+            } else if let Some(known) = previous.get(&index) {
+                names.insert(index, known.clone());
+            }
+        }
+        names
+    }
+
+    /// Returns whether a link has the name of one of weft's bridges, TAPs or container ports, or of its VXLAN.
+    fn is_managed(&self, link: &LinkMessage) -> bool {
+        let name = name_of(link);
+        name == self.config.vxlan
+            || self.config.is_port(link)
+            || self.switches.values().any(|switch| switch.bridge.name == name || switch.tap == name)
     }
 }

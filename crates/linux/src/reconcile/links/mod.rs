@@ -1,11 +1,11 @@
 //! The bridges and TAPs of this host's networks, and the host's addresses on them.
 //!
-//! Links are made when their network is first desired and removed when it no longer is. In between, [`repair`] undoes
-//! what other programs do to them. They carry a note that marks them as weft's, so that other links are left alone and
-//! `weft reset` finds ours.
+//! Links are created when their network is first desired and removed when it no longer is. In between, [`repair`]
+//! undoes what other programs do to them. They have an alias that marks them as weft's, so that other links are left
+//! alone and `weft reset` finds ours.
 
-mod cards;
 mod faults;
+mod interfaces;
 mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use weft_api::Cidr;
 use weft_desired::{self as desired, LinkNames, Report, Subject, Trouble, Versioned};
 use weft_wire::NetworkKey;
 
-use super::driver::{Outcome, Pace, Reconcile, Reports, trouble};
+use super::driver::{Outcome, Pace, Reconcile, Reports, error_for};
 use super::{Context, KernelConfig, StartError, Taps, publish};
 use crate::sockets::tap::{Tap, TapError};
 use crate::switch::bridge::{self, BridgeConfig};
@@ -40,22 +40,22 @@ pub(super) struct Switch {
     pub(super) bridge: BridgeConfig,
     /// The router's port on the bridge.
     pub(super) tap: String,
-    /// What is written at both, so that they are known to be weft's.
-    note: String,
-    /// The host's own addresses. Of two that differ only in their prefixes, the later one counts.
+    /// The alias of the bridge and the TAP, which marks them as weft's.
+    alias: String,
+    /// The host's own addresses. Of two that differ only in their prefixes, the later one wins.
     exposed: Vec<Cidr>,
-    /// How often the bridge may have lost its entries for remote MACs.
+    /// The number of repairs after which the bridge may have lost its entries for remote MACs.
     pub(super) resets: u64,
 }
 
 impl Switch {
-    /// The links of a network under these names.
+    /// Describes the links of a network that have these names.
     pub(super) fn new(config: &KernelConfig, key: &NetworkKey, names: &LinkNames) -> Self {
         let default = &config.links.bridge;
         Self {
             bridge: BridgeConfig { name: names.bridge.clone(), mac: config.mac, mtu: config.mtu },
             tap: names.tap.clone(),
-            note: if *key == NetworkKey::Default {
+            alias: if *key == NetworkKey::Default {
                 bridge::note(default)
             } else {
                 format!("{}{key}", bridge::note_of(default))
@@ -74,52 +74,59 @@ impl Switch {
     ) -> Result<Arc<Tap>, StartError> {
         ownership::refuse_foreign(netlink, &self.bridge, &self.tap).await?;
         bridge::ensure_bridge(netlink, &self.bridge).await?;
-        netlink.set_note(&self.bridge.name, &self.note).await?;
-        let is_busy = |error: &_| matches!(error, TapError::Busy(_));
+        netlink.set_note(&self.bridge.name, &self.alias).await?;
+
         let tap = match inherited {
             Some(tap) if tap.name() == self.tap && tap.queues().len() == queues.get() => tap,
-            unfit => {
-                if let Some(tap) = unfit {
+            unusable => {
+                if let Some(tap) = unusable {
                     netlink.del_link(tap.name()).await?;
                 }
-                Arc::new(retry_while_busy(is_busy, || Tap::with_queues(&self.tap, queues)).await?)
+                Arc::new(
+                    retry_while_busy(
+                        |error| matches!(error, TapError::Busy(_)),
+                        || Tap::with_queues(&self.tap, queues),
+                    )
+                    .await?,
+                )
             }
         };
-        netlink.set_note(&self.tap, &self.note).await?;
+        netlink.set_note(&self.tap, &self.alias).await?;
         bridge::enslave_tap(netlink, &self.tap, &self.bridge.name).await?;
         Ok(tap)
     }
 
-    /// The addresses that the bridge should have, each with one prefix length.
+    /// Returns the addresses that the bridge should have, each with one prefix length.
     fn addresses(&self) -> BTreeMap<IpAddr, Cidr> {
-        let exposed = self.exposed.iter();
-        exposed.map(|cidr| (cidr.addr(), *cidr)).collect()
+        self.exposed.iter().map(|cidr| (cidr.addr(), *cidr)).collect()
     }
 }
 
-/// The part for links.
+/// The part of the driver that maintains bridges, TAPs and the host's addresses on them.
 pub(super) struct Links {
     config: Arc<KernelConfig>,
     netlink: Netlink,
     reports: Reports,
     ranges: watch::Receiver<Versioned<Vec<Cidr>>>,
     switches: Switches,
-    /// The same, for the parts that work on the bridges.
+    /// The channel that publishes `switches` to the parts that work on the bridges.
     published: watch::Sender<Versioned<Switches>>,
-    /// Invariant: after the first run, it has a TAP for each network beside the default one, and no other.
+    /// The open TAPs. Invariant: after the first run, there is one for each network except the default one, and no
+    /// other.
     taps: watch::Sender<Taps>,
-    /// The networks whose links cannot be made, with the reason and the time of the next attempt.
+    /// The networks whose links cannot be created, with the reason and the time of the next attempt.
     failed: BTreeMap<NetworkKey, (String, Instant)>,
     /// Warnings about links that could not be removed, by their names.
-    unremoved: BTreeMap<String, String>,
+    removal_errors: BTreeMap<String, String>,
     repairs: Repairs,
-    /// The version of the last run, and the host's addresses as last reported.
+    /// The version of the desired state at the last run; 0 before the first.
     version: u64,
+    /// The host's addresses as last reported.
     addresses: Option<Vec<Cidr>>,
 }
 
 impl Links {
-    /// The default network's links are up already.
+    /// Creates the part. The default network's links must be up already.
     pub(super) fn new(
         Context { config, netlink, reports }: Context,
         ranges: watch::Receiver<Versioned<Vec<Cidr>>>,
@@ -137,42 +144,47 @@ impl Links {
             published,
             taps,
             failed: BTreeMap::new(),
-            unremoved: BTreeMap::new(),
+            removal_errors: BTreeMap::new(),
             version: 0,
             addresses: None,
         }
     }
 
-    /// Removes and makes the links of networks.
+    /// Removes the links of networks that are no longer desired, and creates those of new ones.
     async fn set_networks(&mut self, networks: &BTreeMap<NetworkKey, Vec<LinkNames>>) {
-        let is_gone = |key: &&NetworkKey| **key != NetworkKey::Default && !networks.contains_key(key);
-        let gone: Vec<NetworkKey> = self.switches.keys().filter(is_gone).cloned().collect();
-        for key in gone {
+        let removed: Vec<NetworkKey> = self
+            .switches
+            .keys()
+            .filter(|key| **key != NetworkKey::Default && !networks.contains_key(key))
+            .cloned()
+            .collect();
+        for key in removed {
             self.taps.send_modify(|taps| drop(taps.remove(&key)));
             if let Some(switch) = self.switches.remove(&key) {
                 self.remove(&switch).await;
             }
         }
+
         self.failed.retain(|key, (_, retry)| networks.contains_key(key) && Instant::now() < *retry);
         for (key, candidates) in networks {
             if self.switches.contains_key(key) || self.failed.contains_key(key) {
                 continue;
             }
             let joined = self.join(key, candidates).await;
-            if let Err(why) = &joined {
-                let retry = Instant::now() + JOIN_RETRY;
-                self.failed.insert(key.clone(), (why.clone(), retry));
+            if let Err(message) = &joined {
+                let retry = Instant::now() + NETWORK_JOIN_RETRY_DELAY;
+                self.failed.insert(key.clone(), (message.clone(), retry));
             }
             self.reports.send(Report::Network(key.clone(), joined)).await;
         }
         self.taps.send_modify(|taps| taps.retain(|key, _| self.switches.contains_key(key)));
     }
 
-    /// Brings a network up. After an error, what was made is removed again.
+    /// Brings a network up. After an error, the links that were created are removed again.
     async fn join(&mut self, key: &NetworkKey, candidates: &[LinkNames]) -> Result<LinkNames, String> {
         let names = match candidates {
             [saved] => saved,
-            _ => self.free_names(key, candidates).await?,
+            _ => self.first_free_names(key, candidates).await?,
         };
         let switch = Switch::new(&self.config, key, names);
         let inherited = self.taps.borrow().get(key).cloned();
@@ -189,35 +201,42 @@ impl Links {
         }
     }
 
-    /// The first names that no links have but the network's own.
-    async fn free_names<'a>(&self, key: &NetworkKey, candidates: &'a [LinkNames]) -> Result<&'a LinkNames, String> {
+    /// Returns the first candidate names that are unused, or used only by this network's own links.
+    async fn first_free_names<'a>(
+        &self,
+        key: &NetworkKey,
+        candidates: &'a [LinkNames],
+    ) -> Result<&'a LinkNames, String> {
         for names in candidates {
-            let own = Switch::new(&self.config, key, names).note;
+            let own_alias = Switch::new(&self.config, key, names).alias;
             let mut is_free = true;
             for link in [&names.bridge, &names.tap] {
-                let note = self.netlink.note(link).await;
-                let note = note.map_err(|e| format!("cannot look at the links of this host: {e}"))?;
-                is_free &= note.is_none_or(|note| note == own);
+                let alias = self
+                    .netlink
+                    .note(link)
+                    .await
+                    .map_err(|error| format!("cannot read the links of this host: {error}"))?;
+                is_free &= alias.is_none_or(|alias| alias == own_alias);
             }
             if is_free {
                 return Ok(names);
             }
         }
-        let first = candidates.first().and_then(|c| c.bridge.rsplit_once('-'));
+        let first = candidates.first().and_then(|names| names.bridge.rsplit_once('-'));
         let prefix = first.map_or("weft", |(prefix, _)| prefix);
         Err(format!(
-            "there are links already with each name that the network {key} may have here, such as {prefix}-…: remove those that nobody uses"
+            "all link names that the network {key} can use on this host are taken: remove unused links named {prefix}-…"
         ))
     }
 
-    /// Deletes those of a network's links that weft made, whatever is attached to them.
+    /// Deletes a network's TAP and bridge if weft created them, even if containers are attached.
     async fn remove(&mut self, switch: &Switch) {
         for link in [&switch.tap, &switch.bridge.name] {
             if let Err(error) = ownership::remove(&self.netlink, link).await {
-                let why = format!("the link {link} is no longer needed, but cannot be removed: {error}");
-                self.unremoved.insert(link.clone(), why);
+                let message = format!("the link {link} is no longer needed, but cannot be removed: {error}");
+                self.removal_errors.insert(link.clone(), message);
             } else {
-                self.unremoved.remove(link);
+                self.removal_errors.remove(link);
             }
         }
     }
@@ -227,69 +246,74 @@ impl Links {
         let Some(switch) = self.switches.get_mut(&NetworkKey::Default) else {
             return Vec::new();
         };
-        let (netlink, bridge) = (&self.netlink, &switch.bridge.name);
-        let mut troubles = Vec::new();
+        let netlink = &self.netlink;
+        let bridge = &switch.bridge.name;
+        let mut errors = Vec::new();
         for cidr in desired {
             if switch.exposed.contains(cidr) {
                 continue;
             }
-            let add = bridge::add_address(netlink, bridge, *cidr);
+
             let ranges = self.ranges.borrow().clone();
             if self.version == 0 {
                 // An earlier run has accepted it. If it cannot be added now, it is repaired like one that was removed.
-                if let Err(error) = add.await {
+                if let Err(error) = bridge::add_address(netlink, bridge, *cidr).await {
                     debug!(%cidr, %error, "the host's exposed addresses are not restored yet");
                 }
-            } else if let Err(why) = refuse_shadowing(netlink, bridge, *cidr, &ranges).await {
-                troubles.push(trouble(Subject::Exposed, &why));
+            } else if let Err(message) = refuse_shadowing(netlink, bridge, *cidr, &ranges).await {
+                errors.push(error_for(Subject::Exposed, &message));
                 continue;
-            } else if let Err(error) = add.await {
-                troubles.push(trouble(Subject::Exposed, &error));
+            } else if let Err(error) = bridge::add_address(netlink, bridge, *cidr).await {
+                errors.push(error_for(Subject::Exposed, &error));
                 continue;
             }
             switch.exposed.push(*cidr);
         }
-        let (stay, gone): (Vec<Cidr>, Vec<Cidr>) = switch.exposed.iter().partition(|cidr| desired.contains(cidr));
-        switch.exposed = stay;
-        for cidr in gone {
+
+        let (kept, removed): (Vec<Cidr>, Vec<Cidr>) = switch.exposed.iter().partition(|cidr| desired.contains(cidr));
+        switch.exposed = kept;
+        for cidr in removed {
             if switch.addresses().contains_key(&cidr.addr()) {
                 continue;
             }
             if let Err(error) = bridge::remove_address(netlink, bridge, cidr.addr()).await {
-                troubles.push(trouble(Subject::Exposed, &error));
+                errors.push(error_for(Subject::Exposed, &error));
                 switch.exposed.push(cidr);
             }
         }
-        troubles
+        errors
     }
 }
 
 impl Reconcile for Links {
     type Spec = desired::Links;
-    const PACE: Pace = Pace { settle: Duration::from_millis(300), ..Pace::every(repair::MAX_AGE) };
+    const PACE: Pace = Pace { settle: Duration::from_millis(300), ..Pace::every(repair::LINK_CHECK_INTERVAL) };
 
     async fn reconcile(&mut self, spec: &Versioned<desired::Links>) -> Outcome {
         if spec.version() != self.version {
             self.failed.clear();
         }
         self.set_networks(&spec.networks).await;
-        let mut outcome = Outcome::of(self.failed.values().map(|(why, _)| why).chain(self.unremoved.values()));
-        outcome.trouble.extend(self.set_exposed(&spec.exposed).await);
+        let mut outcome =
+            Outcome::with_errors(self.failed.values().map(|(message, _)| message).chain(self.removal_errors.values()));
+        outcome.errors.extend(self.set_exposed(&spec.exposed).await);
         self.version = spec.version();
+
         match self.repairs.run(&mut self.switches).await {
-            Ok(troubles) => outcome.trouble.extend(troubles),
+            Ok(errors) => outcome.errors.extend(errors),
             Err(error) => {
-                let why = format!("this host's links cannot be checked: {error}");
-                outcome.trouble.push(trouble(Subject::Host, &why));
+                let message = format!("this host's links cannot be checked: {error}");
+                outcome.errors.push(error_for(Subject::Host, &message));
             }
         }
         publish(&self.published, self.switches.clone());
+
         match host_addresses(&self.netlink).await {
             Ok(addresses) if self.addresses.as_ref() == Some(&addresses) => {}
             Ok(addresses) => {
                 self.addresses = Some(addresses.clone());
                 self.reports.send(Report::Addresses(addresses)).await;
-                self.report_cards().await;
+                self.report_interfaces().await;
             }
             Err(error) => debug!(%error, "the host's addresses cannot be read"),
         }
@@ -305,10 +329,9 @@ impl Reconcile for Links {
 /// through a gateway has a warning already.
 async fn refuse_shadowing(netlink: &Netlink, bridge: &str, cidr: Cidr, ranges: &[Cidr]) -> Result<(), String> {
     let addr = cidr.addr();
-    let is_ours = ranges.iter().any(|range| range.contains(addr));
-    let routes = routes_to(netlink, addr, bridge).await;
-    let routes = routes.map_err(|error| error.to_string())?;
-    match routes.iter().find(|route| route.on_link || !is_ours) {
+    let is_in_weft_range = ranges.iter().any(|range| range.contains(addr));
+    let routes = routes_to(netlink, addr, bridge).await.map_err(|error| error.to_string())?;
+    match routes.iter().find(|route| route.on_link || !is_in_weft_range) {
         Some(route) => Err(format!(
             "{addr} belongs to the host's own network {route}, which it could not reach any more: choose an address of another subnet"
         )),
@@ -316,12 +339,12 @@ async fn refuse_shadowing(netlink: &Netlink, bridge: &str, cidr: Cidr, ranges: &
     }
 }
 
-/// The addresses that lead to this host.
+/// Returns the addresses that lead to this host.
 pub(super) async fn host_addresses(netlink: &Netlink) -> Result<Vec<Cidr>, NetlinkError> {
     netlink.addresses_except(IPVS_LINK).await
 }
 
-/// Where kube-proxy puts the addresses of all Services, which lead to pods and not to this host.
+/// The link on which kube-proxy puts the addresses of all Services. They lead to pods and not to this host.
 const IPVS_LINK: &str = "kube-ipvs0";
-/// The pause between two attempts to bring a network up, each of which makes and removes links.
-const JOIN_RETRY: Duration = Duration::from_secs(30);
+/// The pause between two attempts to bring a network up, each of which creates and removes links.
+const NETWORK_JOIN_RETRY_DELAY: Duration = Duration::from_secs(30);

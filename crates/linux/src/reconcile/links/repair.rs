@@ -2,11 +2,11 @@
 //!
 //! ```text
 //!   links, addresses ──▶ faults ──▶ repair the first kind, and compare again
-//!                           └─────▶ trouble, as long as there is any
+//!                           └─────▶ errors, for those that remain
 //! ```
 //!
 //! The host's end of a container's interface has its bridge written in its link group. So it can be connected again
-//! even after the bridge and the router that made it are gone.
+//! even after the bridge and the router that created it are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -14,34 +14,33 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV4_ROUTE, RTMGRP_IPV4_RULE, RTMGRP_IPV6_IFADDR, RTMGRP_IPV6_ROUTE};
-use rtnetlink::packet_route::link::LinkMessage;
 use tracing::{debug, info};
 use weft_api::Cidr;
 use weft_desired::{Subject, Trouble};
 
-use super::faults::{Comparison, Fault, Names};
+use super::faults::{Comparison, Fault, KnownLinks};
 use super::{Switch, Switches};
 use crate::net::link_cache::LinkCache;
 use crate::net::link_local;
 use crate::net::links::{group_of, name_of};
 use crate::reconcile::KernelConfig;
 use crate::reconcile::backoff::RepairBackoff;
-use crate::reconcile::driver::trouble;
+use crate::reconcile::driver::error_for;
 use crate::switch::bridge::{
     BridgeError, add_address, enslave_tap, ensure_bridge, open_port, set_container_port, set_router_port,
 };
 use crate::switch::bridge_link;
 use crate::{Netlink, NetlinkError};
 
-/// What is remembered between two rounds of repairs.
+/// The state of link repairs that is kept between two runs.
 pub(super) struct Repairs {
     config: Arc<KernelConfig>,
     netlink: Netlink,
     cache: LinkCache,
-    names: Names,
+    names: KnownLinks,
     backoff: RepairBackoff,
     /// The kernel's last error for each repair that failed.
-    refusals: BTreeMap<String, String>,
+    repair_errors: BTreeMap<String, String>,
 }
 
 impl Repairs {
@@ -49,10 +48,10 @@ impl Repairs {
         Self {
             config,
             netlink,
-            cache: LinkCache::new(GROUPS, MAX_AGE),
-            names: Names::new(),
+            cache: LinkCache::new(NETLINK_GROUPS, LINK_CHECK_INTERVAL),
+            names: KnownLinks::new(),
             backoff: RepairBackoff::default(),
-            refusals: BTreeMap::new(),
+            repair_errors: BTreeMap::new(),
         }
     }
 
@@ -61,7 +60,7 @@ impl Repairs {
         self.cache.changed().await;
     }
 
-    /// Compares and repairs until nothing more can be repaired now; returns what is still wrong.
+    /// Compares and repairs until nothing more can be repaired now; returns the remaining faults as errors.
     pub(super) async fn run(&mut self, switches: &mut Switches) -> Result<Vec<Trouble>, NetlinkError> {
         let mut tried = BTreeSet::new();
         let faults = loop {
@@ -84,59 +83,66 @@ impl Repairs {
                 }
             }
         };
+
         self.repair_routes(switches).await;
         self.repair_link_local(switches).await?;
-        let things: BTreeSet<String> = faults.iter().map(Fault::to_string).collect();
-        self.refusals.retain(|thing, _| things.contains(thing));
-        let troubles = faults.iter().map(|fault| {
+
+        let descriptions: BTreeSet<String> = faults.iter().map(Fault::to_string).collect();
+        self.repair_errors.retain(|description, _| descriptions.contains(description));
+        let errors = faults.iter().map(|fault| {
             let subject = if matches!(fault, Fault::Address(..)) { Subject::Exposed } else { Subject::Host };
-            trouble(subject, &self.explain(fault))
+            error_for(subject, &self.explain(fault))
         });
-        Ok(troubles.collect())
+        Ok(errors.collect())
     }
 
+    /// Returns the warning for a fault that remains, with the reason why it was not repaired.
     fn explain(&self, fault: &Fault) -> String {
-        let thing = fault.to_string();
-        if let Some(refusal) = self.refusals.get(&thing) {
-            return format!("{thing}, and cannot be repaired: {refusal}");
+        let description = fault.to_string();
+        if let Some(error) = self.repair_errors.get(&description) {
+            return format!("{description}, and cannot be repaired: {error}");
         }
-        match self.backoff.wait(&thing, Instant::now()) {
-            None => thing,
+        match self.backoff.wait(&description, Instant::now()) {
+            None => description,
             Some(_) => format!(
-                "{thing}, repeatedly: another program on this host changes it; make it leave weft's links alone (`nmcli device set LINK managed no`, or `Unmanaged=yes` in a .network file)"
+                "{description}, repeatedly: another program on this host changes it; make it leave weft's links alone (`nmcli device set LINK managed no`, or `Unmanaged=yes` in a .network file)"
             ),
         }
     }
 
     async fn repair(&mut self, fault: &Fault, switches: &mut Switches) {
-        let (thing, now) = (fault.to_string(), Instant::now());
-        if matches!(fault, Fault::NoTap { .. }) || self.backoff.wait(&thing, now).is_some() {
+        let description = fault.to_string();
+        let now = Instant::now();
+        if matches!(fault, Fault::NoTap { .. }) || self.backoff.wait(&description, now).is_some() {
             return;
         }
-        let repaired = self.correct(fault, switches).await;
-        // That is no repair: every container's end is marked once.
+        let repaired = self.try_repair(fault, switches).await;
+        // Marking is routine and not a repair: every container's port is marked once.
         if let Fault::Unmarked { index, .. } = fault {
-            return self.cache.invalidate(*index);
+            self.cache.invalidate(*index);
+            return;
         }
         self.cache.invalidate_all();
-        self.backoff.note(&thing, now);
+        self.backoff.record(&description, now);
         match repaired {
             Ok(()) => {
-                info!("repaired: {thing}");
-                self.refusals.remove(&thing);
+                info!("repaired: {description}");
+                self.repair_errors.remove(&description);
             }
-            Err(error) => drop(self.refusals.insert(thing, error.to_string())),
+            Err(error) => {
+                self.repair_errors.insert(description, error.to_string());
+            }
         }
     }
 
-    async fn correct(&self, fault: &Fault, switches: &mut Switches) -> Result<(), BridgeError> {
+    async fn try_repair(&self, fault: &Fault, switches: &mut Switches) -> Result<(), BridgeError> {
         let netlink = &self.netlink;
         match fault {
             Fault::NoTap { .. } => {}
             Fault::Renamed { from, to } => netlink.rename(from, to).await?,
             Fault::Bridge { bridge } => {
                 if let Some(switch) = switch_of(switches, bridge) {
-                    self.correct_bridge(switch).await?;
+                    self.repair_bridge(switch).await?;
                 }
             }
             Fault::Tap { tap, bridge } => {
@@ -144,7 +150,7 @@ impl Repairs {
                 open_port(netlink, tap).await?;
                 if let Some(switch) = switch_of(switches, bridge) {
                     switch.resets += 1;
-                    netlink.set_note(tap, &switch.note).await?;
+                    netlink.set_note(tap, &switch.alias).await?;
                 }
             }
             Fault::Vxlan { device, bridge } => {
@@ -162,27 +168,28 @@ impl Repairs {
                 netlink.set_up(end).await?;
                 open_port(netlink, end).await?;
             }
-            Fault::BridgeLink { bridge, other } => bridge_link::plug(netlink, bridge, other).await?,
+            Fault::BridgeLink { bridge, other } => bridge_link::create_pair(netlink, bridge, other).await?,
             Fault::Address(bridge, cidr) => add_address(netlink, bridge, *cidr).await?,
         }
         Ok(())
     }
 
-    /// Has the host's addresses lead to their subnets again: the kernel makes those routes with the addresses, and not
-    /// a second time. There is no list of routes that would show it, since a host may have a million.
+    /// Restores the routes to the subnets of the host's exposed addresses: the kernel creates them only once, with the
+    /// addresses. Each is added without listing the routes first, since a host may have a million.
     async fn repair_routes(&mut self, switches: &Switches) {
         for switch in switches.values() {
             let bridge = &switch.bridge.name;
             for cidr in switch.addresses().into_values() {
-                let (thing, now) = (format!("no route to {cidr}"), Instant::now());
-                if self.backoff.wait(&thing, now).is_some() {
+                let description = format!("no route to {cidr}");
+                let now = Instant::now();
+                if self.backoff.wait(&description, now).is_some() {
                     continue;
                 }
                 match self.netlink.add_subnet_route(bridge, cidr).await {
                     Ok(false) => {}
                     Ok(true) => {
-                        info!("repaired: {thing}");
-                        self.backoff.note(&thing, now);
+                        info!("repaired: {description}");
+                        self.backoff.record(&description, now);
                     }
                     Err(error) => debug!(%error, "a route is missing"),
                 }
@@ -190,14 +197,18 @@ impl Repairs {
         }
     }
 
-    /// Has each bridge's link-local address follow its other IPv6 addresses, whoever added or removed those.
+    /// Gives each bridge a link-local address exactly while it has other IPv6 addresses, whoever added or removed
+    /// those.
     async fn repair_link_local(&mut self, switches: &Switches) -> Result<(), NetlinkError> {
         let addresses = self.netlink.host_addresses().await?;
-        let is_bridge = |link: &&LinkMessage| switches.values().any(|switch| switch.bridge.name == name_of(link));
-        for link in self.cache.links().filter(is_bridge) {
-            let (bridge, now) = (name_of(link), Instant::now());
-            let thing = format!("the link-local address of {bridge}");
-            if self.backoff.wait(&thing, now).is_some() {
+        for link in self.cache.links() {
+            let bridge = name_of(link);
+            if !switches.values().any(|switch| switch.bridge.name == bridge) {
+                continue;
+            }
+            let now = Instant::now();
+            let description = format!("the link-local address of {bridge}");
+            if self.backoff.wait(&description, now).is_some() {
                 continue;
             }
             let repaired = if !link_local::is_reconciled(link, &addresses) {
@@ -209,24 +220,24 @@ impl Repairs {
             };
             match repaired {
                 Ok(false) => continue,
-                Ok(true) => info!("repaired: {thing}"),
-                Err(error) => debug!(%error, "cannot repair {thing}"),
+                Ok(true) => info!("repaired: {description}"),
+                Err(error) => debug!(%error, "cannot repair {description}"),
             }
-            self.backoff.note(&thing, now);
+            self.backoff.record(&description, now);
         }
         Ok(())
     }
 
-    /// A recreated bridge gets its old index, so that sockets bound to it receive again.
-    async fn correct_bridge(&self, switch: &Switch) -> Result<(), BridgeError> {
+    /// Recreates or reconfigures a bridge. A recreated bridge gets its old index, so that sockets bound to it receive
+    /// again.
+    async fn repair_bridge(&self, switch: &Switch) -> Result<(), BridgeError> {
         let name = &switch.bridge.name;
         if !self.netlink.exists(name).await? {
-            let before = self.names.iter().find(|(_, (known, _))| known == name);
-            let index = before.map(|(index, _)| *index);
+            let index = self.names.iter().find(|(_, (known, _))| known == name).map(|(index, _)| *index);
             self.netlink.add_bridge_again(name, index).await?;
         }
         ensure_bridge(&self.netlink, &switch.bridge).await?;
-        self.netlink.set_note(name, &switch.note).await?;
+        self.netlink.set_note(name, &switch.alias).await?;
         Ok(())
     }
 }
@@ -235,7 +246,9 @@ fn switch_of<'a>(switches: &'a mut Switches, bridge: &str) -> Option<&'a mut Swi
     switches.values_mut().find(|switch| switch.bridge.name == bridge)
 }
 
-/// The group of neighbours is left out: it tells of every MAC that a bridge learns.
-const GROUPS: i32 = RTMGRP_IPV4_IFADDR | RTMGRP_IPV4_ROUTE | RTMGRP_IPV4_RULE | RTMGRP_IPV6_IFADDR | RTMGRP_IPV6_ROUTE;
+/// The netlink groups that trigger a check, beside that of links. The neighbour group is left out, because it reports
+/// every MAC that a bridge learns.
+const NETLINK_GROUPS: i32 =
+    RTMGRP_IPV4_IFADDR | RTMGRP_IPV4_ROUTE | RTMGRP_IPV4_RULE | RTMGRP_IPV6_IFADDR | RTMGRP_IPV6_ROUTE;
 /// The longest time between two checks of all links.
-pub(super) const MAX_AGE: Duration = Duration::from_secs(3);
+pub(super) const LINK_CHECK_INTERVAL: Duration = Duration::from_secs(3);

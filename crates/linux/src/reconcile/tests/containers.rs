@@ -1,4 +1,4 @@
-//! Containers get back their interfaces, and get their routes and services.
+//! Tests that containers' ports are reported, their interfaces are restored, and their tables of services are written.
 
 use weft_desired::{ContainerPort, ServiceRules, Subject};
 
@@ -7,7 +7,7 @@ use super::*;
 use crate::container::attach::by_engine::{expect_addresses, expect_routes};
 use crate::container::attach::{AttachSpec, attach};
 
-async fn bind(host: &mut Host, ports: &[impl ToString], services: Option<ServiceRules>) -> Vec<Trouble> {
+async fn set_ports(host: &mut Host, ports: &[impl ToString], services: Option<ServiceRules>) -> Vec<Trouble> {
     let port = ContainerPort {
         return_routes: None,
         network: Some(weft_wire::Network::DEFAULT),
@@ -19,7 +19,7 @@ async fn bind(host: &mut Host, ports: &[impl ToString], services: Option<Service
     host.apply(Part::Containers, |all| all.containers.set(containers)).await
 }
 
-async fn plug(netlink: &Netlink, port: &str) -> Guest {
+async fn plug_guest(netlink: &Netlink, port: &str) -> Guest {
     let guest = Guest::new();
     netlink.add_veth(port, "guest").await.unwrap();
     netlink.set_ns("guest", &guest.ns).await.unwrap();
@@ -31,13 +31,13 @@ async fn plug(netlink: &Netlink, port: &str) -> Guest {
 fn ports_are_reported_as_they_come_and_go() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
-        bind(&mut host, &[END], None).await;
+        set_ports(&mut host, &[CONTAINER_PORT], None).await;
         assert_eq!(host.ports(), Ports { version: 1, ..Ports::default() });
-        netlink.add_veth(END, "other").await.unwrap();
-        until("there", async || host.ports().present.iter().eq([END])).await;
-        netlink.del_link(END).await.unwrap();
-        // A new link of this name that is registered now must not be taken for made.
-        bind(&mut host, &[END, "weftplnext"], None).await;
+        netlink.add_veth(CONTAINER_PORT, "other").await.unwrap();
+        until("there", async || host.ports().present.iter().eq([CONTAINER_PORT])).await;
+        netlink.del_link(CONTAINER_PORT).await.unwrap();
+        // A link of this name that is registered now must not be reported as created.
+        set_ports(&mut host, &[CONTAINER_PORT, "weftplnext"], None).await;
         assert!(host.ports().present.is_empty());
         until("gone", async || host.ports().restorable.is_empty()).await;
     });
@@ -45,68 +45,76 @@ fn ports_are_reported_as_they_come_and_go() {
 
 #[test]
 #[ignore = "needs root"]
-fn each_container_has_the_table_of_services_and_gets_it_back() {
+fn a_containers_table_of_services_is_written_updated_and_restored() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
-        let early = bind(&mut host, &[END], Some(services(81, true))).await;
-        assert_eq!(early[0].subject, Subject::Services(END.to_owned()));
-        let guest = plug(&netlink, END).await;
-        until("found", async || host.trouble(Part::Containers).is_empty()).await;
-        let has = |port: u16| guest.sh("nft list ruleset").contains(&format!("dport {port}"));
-        assert!(has(81));
-        assert_eq!(bind(&mut host, &[END], Some(services(82, true))).await, []);
-        assert!(has(82) && !has(81));
+        let early = set_ports(&mut host, &[CONTAINER_PORT], Some(services(81, true))).await;
+        assert_eq!(early[0].subject, Subject::Services(CONTAINER_PORT.to_owned()));
+        let guest = plug_guest(&netlink, CONTAINER_PORT).await;
+        until("found", async || host.errors(Part::Containers).is_empty()).await;
+        let has_rule_for = |port: u16| guest.sh("nft list ruleset").contains(&format!("dport {port}"));
+        assert!(has_rule_for(81));
+        assert_eq!(set_ports(&mut host, &[CONTAINER_PORT], Some(services(82, true))).await, []);
+        assert!(has_rule_for(82) && !has_rule_for(81));
         guest.sh("nft flush ruleset");
-        until("it has them again", async || has(82)).await;
+        until("it has them again", async || has_rule_for(82)).await;
 
         drop(host);
         let mut host = Host::start().await;
-        assert_eq!(bind(&mut host, &[END], Some(services(83, false))).await, []);
-        assert!(has(82), "a run that has not caught up leaves the table");
+        assert_eq!(set_ports(&mut host, &[CONTAINER_PORT], Some(services(83, false))).await, []);
+        assert!(has_rule_for(82), "a run that has not caught up leaves the table");
         let none = ServiceRules { is_complete: true, ..ServiceRules::default() };
-        assert_eq!(bind(&mut host, &[END], Some(none)).await, []);
+        assert_eq!(set_ports(&mut host, &[CONTAINER_PORT], Some(none)).await, []);
         assert_eq!(guest.sh("nft list ruleset"), "");
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_container_that_takes_the_port_name_of_another_gets_the_table() {
+fn a_container_that_reuses_a_port_name_gets_the_table_of_services() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
-        let _first = plug(&netlink, END).await;
-        assert_eq!(bind(&mut host, &[END], Some(services(81, true))).await, []);
-        netlink.del_link(END).await.unwrap();
-        let second = plug(&netlink, END).await;
+        let _first = plug_guest(&netlink, CONTAINER_PORT).await;
+        assert_eq!(set_ports(&mut host, &[CONTAINER_PORT], Some(services(81, true))).await, []);
+        netlink.del_link(CONTAINER_PORT).await.unwrap();
+        let second = plug_guest(&netlink, CONTAINER_PORT).await;
         until("written", async || second.sh("nft list ruleset").contains("dport 81")).await;
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_link_that_a_slow_detach_has_deleted_is_no_trouble() {
+fn a_link_that_a_slow_detach_has_deleted_causes_no_error() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         let guest = Guest::new();
         attach(&guest.ns, &full_spec()).await.unwrap();
-        bind(&mut host, &[END], None).await;
+        set_ports(&mut host, &[CONTAINER_PORT], None).await;
         until("checked", async || !host.ports().restorable.is_empty()).await;
-        netlink.del_link(END).await.unwrap();
+        netlink.del_link(CONTAINER_PORT).await.unwrap();
         until("gone", async || host.ports().present.is_empty()).await;
         // Longer than a link takes to be replaced, and shorter than a detach may take.
         sleep(Duration::from_millis(300)).await;
-        bind(&mut host, &[] as &[&str], None).await;
+        set_ports(&mut host, &[] as &[&str], None).await;
         let reports = host.reports.lock().unwrap();
-        let is_trouble = |report: &&Report| matches!(report, Report::Applied(applied) if !applied.trouble.is_empty());
-        assert_eq!(reports.iter().find(is_trouble), None);
+        let with_errors =
+            reports.iter().find(|report| matches!(report, Report::Applied(applied) if !applied.trouble.is_empty()));
+        assert_eq!(with_errors, None);
     });
 }
 
-/// An interface with everything that can be restored.
+/// Removes the numbers of links and queues from a line of `ip` or `tc`, since they change when a link is recreated.
+fn without_indexes(line: &str) -> String {
+    let line = line.split_once(": ").map_or(line, |(_, rest)| rest);
+    let (start, rest) = line.split_once("@if").unwrap_or((line, ""));
+    format!("{start}{}", rest.trim_start_matches(char::is_numeric))
+}
+
+/// Returns the spec of an interface that has addresses, routes and a rate limit to restore.
 fn full_spec() -> AttachSpec {
     AttachSpec {
         bridge: BRIDGE.to_owned(),
-        host_ifname: END.to_owned(),
+        host_ifname: CONTAINER_PORT.to_owned(),
         ifname: "ethwe".to_owned(),
         mac: MacAddr::from_bytes([2, 0, 0, 0, 0, 1]),
         addresses: vec!["10.32.0.1/12".parse().unwrap(), "fd00::1/64".parse().unwrap()],
@@ -123,46 +131,39 @@ fn full_spec() -> AttachSpec {
 
 #[test]
 #[ignore = "needs root"]
-fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
+fn a_containers_interface_is_restored_and_its_own_addresses_are_kept() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         let guest = Guest::new();
         attach(&guest.ns, &full_spec()).await.unwrap();
-        bind(&mut host, &[END], None).await;
-        let sh = |line: &str| guest.sh(line);
-        let shown = || {
-            let lines = sh(
+        set_ports(&mut host, &[CONTAINER_PORT], None).await;
+        let snapshot = || {
+            let output = guest.sh(
                 "ip -o addr show dev ethwe scope global; ip route; ip -6 route; ip -o link show dev ethwe; tc qdisc show dev ethwe",
             );
-            // Without the numbers of links and queues, which are others when they are made anew.
-            let line = |line: &str| {
-                let line = line.split_once(": ").map_or(line, |(_, rest)| rest);
-                let (begin, rest) = line.split_once("@if").unwrap_or((line, ""));
-                format!("{begin}{}", rest.trim_start_matches(char::is_numeric))
-            };
-            let mut lines: Vec<String> = lines.lines().map(line).collect();
+            let mut lines: Vec<String> = output.lines().map(without_indexes).collect();
             lines.retain(|line| !line.contains("fe80"));
             lines.sort();
             lines.join("\n")
         };
-        let before = shown();
+        let before = snapshot();
         assert!(before.contains("rate 80Mbit") && before.contains("224.0.0.0/4"), "{before}");
-        let again = async |harm: &str| {
-            let back = async {
-                while shown() != before || host.ports().restorable.is_empty() {
+        let wait_until_restored = async |damage: &str| {
+            let restored = async {
+                while snapshot() != before || host.ports().restorable.is_empty() {
                     sleep(Duration::from_millis(50)).await;
                 }
             };
-            let done = timeout(Duration::from_secs(20), back).await;
+            let result = timeout(Duration::from_secs(20), restored).await;
             assert!(
-                done.is_ok(),
-                "after {harm}: {} instead of {before}; {:?}",
-                shown(),
-                host.trouble(Part::Containers)
+                result.is_ok(),
+                "after {damage}: {} instead of {before}; {:?}",
+                snapshot(),
+                host.errors(Part::Containers)
             );
         };
-        again("nothing").await;
-        for harm in [
+        wait_until_restored("nothing").await;
+        for damage in [
             "ip link set ethwe down; ip link set ethwe up",
             "ip link set ethwe down",
             "ip addr flush dev ethwe",
@@ -171,86 +172,85 @@ fn a_container_gets_back_what_it_was_given_and_keeps_the_rest() {
             "tc qdisc del dev ethwe root",
             "ip link del ethwe",
         ] {
-            sh(harm);
-            again(harm).await;
+            guest.sh(damage);
+            wait_until_restored(damage).await;
         }
         let elsewhere = NetNs::create().unwrap();
-        netlink.set_ns(END, &elsewhere).await.unwrap();
-        again("its other end was moved").await;
-        while netlink.note(END).await.unwrap().as_deref() != Some("netns:c1") {
+        netlink.set_ns(CONTAINER_PORT, &elsewhere).await.unwrap();
+        wait_until_restored("its other end was moved").await;
+        while netlink.note(CONTAINER_PORT).await.unwrap().as_deref() != Some("netns:c1") {
             sleep(Duration::from_millis(50)).await;
         }
-        // What it gave itself stays, and what it is detached from does not come back.
-        sh("ip addr add 192.0.2.1/24 dev ethwe; ip addr flush to 10.32.0.1 dev ethwe");
-        while !sh("ip -o addr show dev ethwe").contains("10.32.0.1/12") {
+        // An address that the container added itself stays, and a detached interface is not restored.
+        guest.sh("ip addr add 192.0.2.1/24 dev ethwe; ip addr flush to 10.32.0.1 dev ethwe");
+        while !guest.sh("ip -o addr show dev ethwe").contains("10.32.0.1/12") {
             sleep(Duration::from_millis(50)).await;
         }
-        assert!(sh("ip -o addr show dev ethwe").contains("192.0.2.1/24"));
+        assert!(guest.sh("ip -o addr show dev ethwe").contains("192.0.2.1/24"));
         crate::container::attach::detach(&guest.ns, "ethwe", None).await.unwrap();
-        bind(&mut host, &[END; 0], None).await;
+        set_ports(&mut host, &[CONTAINER_PORT; 0], None).await;
         while !host.ports().restorable.is_empty() {
             sleep(Duration::from_millis(50)).await;
         }
-        assert!(!netlink.exists(END).await.unwrap());
+        assert!(!netlink.exists(CONTAINER_PORT).await.unwrap());
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn an_interface_that_docker_configured_gets_it_back_but_not_before() {
+fn a_docker_interface_is_restored_only_after_docker_has_configured_it() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         let guest = Guest::new();
         let ns = &guest.ns;
-        // As the plugin does.
-        let (mac, dns) = (MacAddr::from_bytes([2, 0, 0, 0, 0, 1]), [169, 254, 67, 83].into());
-        netlink.add_veth(END, "guest").await.unwrap();
-        netlink.set_note(END, "sandbox 10.32.0.1/12").await.unwrap();
-        netlink.set_master(END, BRIDGE).await.unwrap();
-        netlink.set_up(END).await.unwrap();
+        // Create the interface as the Docker plugin does.
+        let mac = MacAddr::from_bytes([2, 0, 0, 0, 0, 1]);
+        let dns = [169, 254, 67, 83].into();
+        netlink.add_veth(CONTAINER_PORT, "guest").await.unwrap();
+        netlink.set_note(CONTAINER_PORT, "sandbox 10.32.0.1/12").await.unwrap();
+        netlink.set_master(CONTAINER_PORT, BRIDGE).await.unwrap();
+        netlink.set_up(CONTAINER_PORT).await.unwrap();
         let addresses = ["10.32.0.1/12".parse().unwrap()];
         expect_addresses(&netlink, "guest", mac, 1376, &addresses).await.unwrap();
         expect_routes(&netlink, "guest", true, Some(dns)).await.unwrap();
-        bind(&mut host, &[END], None).await;
+        set_ports(&mut host, &[CONTAINER_PORT], None).await;
         netlink.set_ns("guest", ns).await.unwrap();
-        let sh = |line: &str| guest.sh(line);
-        // What is added before dockerd does makes that fail.
-        sh(
+        // weft must add nothing yet: dockerd fails if a route that it adds exists already.
+        guest.sh(
             "ip link set guest name ethwe0 address 02:00:00:00:00:01; ip addr add 10.32.0.1/12 brd + dev ethwe0; ip link set ethwe0 up",
         );
         sleep(Duration::from_secs(4)).await;
-        let missing = sh("ip route show 224.0.0.0/4; ip route show 169.254.67.83");
+        let missing = guest.sh("ip route show 224.0.0.0/4; ip route show 169.254.67.83");
         assert_eq!(missing, "");
-        sh("ip route add 224.0.0.0/4 dev ethwe0; ip route add 169.254.67.83 dev ethwe0");
-        let shown = || {
-            let lines = sh(
+        guest.sh("ip route add 224.0.0.0/4 dev ethwe0; ip route add 169.254.67.83 dev ethwe0");
+        let snapshot = || {
+            let output = guest.sh(
                 "ip -o -4 addr show dev ethwe0; ip route | sed 's/proto [a-z]* //'; ip -o link show ethwe0 | grep -o 'ether [^ ]*'",
             );
-            let lines = lines.lines();
-            let lines = lines.map(|line| line.split_once(": ").map_or(line, |(_, rest)| rest));
-            let mut lines: Vec<String> = lines.map(str::to_owned).collect();
+            let mut lines: Vec<String> =
+                output.lines().map(|line| line.split_once(": ").map_or(line, |(_, rest)| rest).to_owned()).collect();
             lines.sort();
             lines.join("\n")
         };
-        let before = shown();
+        let before = snapshot();
         assert!(before.contains("224.0.0.0/4") && before.contains("10.32.0.1/12"), "{before}");
-        for harm in [
+        for damage in [
             "true",
             "ip addr flush dev ethwe0",
             "ip route flush dev ethwe0",
             "ip link set ethwe0 down",
             "ip link del ethwe0",
         ] {
-            sh(harm);
-            let back = async {
-                while shown() != before || host.ports().restorable.is_empty() {
+            guest.sh(damage);
+            let restored = async {
+                while snapshot() != before || host.ports().restorable.is_empty() {
                     sleep(Duration::from_millis(50)).await;
                 }
             };
-            let done = timeout(Duration::from_secs(20), back).await;
-            assert!(done.is_ok(), "after {harm}: {}", shown());
+            let result = timeout(Duration::from_secs(20), restored).await;
+            assert!(result.is_ok(), "after {damage}: {}", snapshot());
         }
-        while netlink.note(END).await.unwrap().as_deref() != Some("sandbox 10.32.0.1/12") {
+        while netlink.note(CONTAINER_PORT).await.unwrap().as_deref() != Some("sandbox 10.32.0.1/12") {
             sleep(Duration::from_millis(50)).await;
         }
     });

@@ -1,4 +1,5 @@
-//! The rules in the host's packet filter come back, and those of an exposed host come and go.
+//! Tests that weft's rules in the host's packet filter are restored, and that those of an exposed host are added and
+//! removed.
 
 use std::net::UdpSocket;
 
@@ -6,7 +7,7 @@ use weft_desired::{Exposed, HostFilter, Masqueraded};
 
 use super::*;
 
-fn bridged_frames_are_filtered() {
+fn filter_bridged_frames() {
     sh("sysctl -q -w net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1");
 }
 
@@ -25,6 +26,12 @@ fn exposed(cidr: &str) -> Exposed {
     }
 }
 
+fn bind_udp(guest: &Guest, addr: &str) -> UdpSocket {
+    let socket = run_in(&guest.ns, || UdpSocket::bind(addr)).unwrap().unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    socket
+}
+
 async fn filtering_host() -> Host {
     let mut host = Host::start().await;
     set(&mut host, None).await;
@@ -33,32 +40,31 @@ async fn filtering_host() -> Host {
 
 #[test]
 #[ignore = "needs root"]
-fn what_is_flushed_is_put_back() {
+fn flushed_forward_rules_are_restored() {
     for tool in ["iptables-legacy", "iptables-nft"] {
         in_namespace(async |_, _| {
-            bridged_frames_are_filtered();
+            filter_bridged_frames();
             let host = filtering_host().await;
             for _ in 0..2 {
-                // The filter comes, or is emptied, while the driver is there.
+                // The filter is first created, and then flushed, while the driver runs.
                 sh(&format!("{tool} -P FORWARD DROP; {tool} -F FORWARD"));
-                let back = async {
+                let restored = async {
                     while !sh(&format!("{tool} -S FORWARD")).contains("--comment weft") {
                         sleep(Duration::from_millis(50)).await;
                     }
                 };
-                let back = timeout(Duration::from_secs(5), back).await;
-                assert!(back.is_ok(), "{tool}: not put back");
+                assert!(timeout(Duration::from_secs(5), restored).await.is_ok(), "{tool}: not put back");
             }
-            assert_eq!(host.trouble(Part::Filter), []);
+            assert_eq!(host.errors(Part::Filter), []);
         });
     }
 }
 
 #[test]
 #[ignore = "needs root"]
-fn of_many_rules_that_were_added_in_vain_one_stays() {
+fn duplicate_accept_rules_are_reduced_to_one() {
     in_namespace(async |_, _| {
-        bridged_frames_are_filtered();
+        filter_bridged_frames();
         let ours = "DOCKER-USER -i weft -o weft -m comment --comment weft -j ACCEPT";
         sh(&format!(
             "iptables-nft -P FORWARD DROP; iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER
@@ -79,12 +85,12 @@ fn of_many_rules_that_were_added_in_vain_one_stays() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_rules_of_an_exposed_host_come_back_and_go() {
+fn the_rules_of_an_exposed_host_are_restored_and_removed_when_it_is_unexposed() {
     in_namespace(async |_, _| {
-        bridged_frames_are_filtered();
+        filter_bridged_frames();
         sh("iptables-nft -P FORWARD DROP; sysctl -w net.ipv4.ip_forward=0");
         let mut host = filtering_host().await;
-        let hidden = sh("nft -s list ruleset");
+        let unexposed = sh("nft -s list ruleset");
         set(&mut host, Some(exposed("10.99.0.1/16"))).await;
         set(&mut host, Some(exposed("10.32.0.9/12"))).await;
         assert!(!sh("nft list ruleset").contains("10.99"));
@@ -95,7 +101,7 @@ fn the_rules_of_an_exposed_host_come_back_and_go() {
         sh("nft delete table inet weft_expose");
         until("back", async || sh("nft list ruleset").contains("masquerade")).await;
         set(&mut host, None).await;
-        assert_eq!(sh("nft -s list ruleset"), hidden);
+        assert_eq!(sh("nft -s list ruleset"), unexposed);
         assert_eq!(sh(forwarding), "0\n0\n");
     });
 }
@@ -127,7 +133,7 @@ fn forwarding_that_others_have_enabled_is_neither_guarded_nor_disabled() {
 
 #[test]
 #[ignore = "needs root"]
-fn the_table_of_a_saved_rule_set_goes_from_a_host_that_is_not_exposed() {
+fn a_leftover_expose_table_is_removed_from_a_host_that_is_not_exposed() {
     in_namespace(async |_, _| {
         sh("nft add table inet weft_expose");
         let _host = filtering_host().await;
@@ -135,14 +141,15 @@ fn the_table_of_a_saved_rule_set_goes_from_a_host_that_is_not_exposed() {
     });
 }
 
-/// world (192.0.2.2) — host (192.0.2.1, 10.32.0.1) — container (10.32.0.2, no default route).
+/// The topology is: world (192.0.2.2) — host (192.0.2.1, 10.32.0.1) — container (10.32.0.2, no default route).
 #[test]
 #[ignore = "needs root"]
-fn an_exposed_host_forwards_under_its_own_address() {
+fn an_exposed_host_masquerades_the_packets_that_it_forwards_to_containers() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
-        let (world, container) = (Guest::new(), Guest::new());
-        for (link, guest, addr) in [("eth0", &world, "192.0.2.2/24"), (END, &container, "10.32.0.2/12")] {
+        let world = Guest::new();
+        let container = Guest::new();
+        for (link, guest, addr) in [("eth0", &world, "192.0.2.2/24"), (CONTAINER_PORT, &container, "10.32.0.2/12")] {
             netlink.add_veth(link, "far").await.unwrap();
             netlink.set_ns("far", &guest.ns).await.unwrap();
             guest.sh(&format!("ip addr add {addr} dev far; ip link set far up"));
@@ -151,12 +158,9 @@ fn an_exposed_host_forwards_under_its_own_address() {
         world.sh("ip route add 10.32.0.0/12 via 192.0.2.1");
         assert_eq!(host.expose(&["10.32.0.1/12"]).await, []);
         set(&mut host, Some(exposed("10.32.0.1/12"))).await;
-        let bind = |guest: &Guest, addr: &str| {
-            let socket = run_in(&guest.ns, || UdpSocket::bind(addr)).unwrap().unwrap();
-            socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-            socket
-        };
-        let (server, client) = (bind(&container, "10.32.0.2:7000"), bind(&world, "192.0.2.2:7000"));
+
+        let server = bind_udp(&container, "10.32.0.2:7000");
+        let client = bind_udp(&world, "192.0.2.2:7000");
         client.send_to(b"there", "10.32.0.2:7000").unwrap();
         let mut buf = [0; 16];
         let (_, from) = server.recv_from(&mut buf).unwrap();

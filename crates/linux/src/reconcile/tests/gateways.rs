@@ -1,4 +1,4 @@
-//! A gateway's addresses come, stay while they are wanted, and go by themselves.
+//! Tests that a gateway's addresses are added, renewed while the host is active, and expire otherwise.
 
 use std::net::IpAddr;
 
@@ -19,50 +19,62 @@ async fn set(host: &mut Host, is_active: bool) {
         probes: true,
         users: Vec::new(),
     };
-    // The table of the guard, without which no gateway is opened.
+    // No gateway is opened until the table with the forwarding guard exists.
     sh("nft add table inet weft_expose");
     let applied = host.apply(Part::Gateways, |all| all.gateways.set(vec![instance]));
     assert_eq!(applied.await, []);
 }
 
-fn says(host: &Host, text: &str) -> bool {
+/// Runs `ip` with these arguments and returns its stdout, whether or not it succeeds.
+fn ip(arguments: &str) -> String {
+    let output = Command::new("ip").args(arguments.split(' ')).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn has_error(host: &Host, text: &str) -> bool {
     host.gateway("out").unwrap().trouble.is_some_and(|why| why.to_string().contains(text))
 }
 
 #[test]
 #[ignore = "needs root"]
-fn addresses_are_there_while_the_gateway_is_carried() {
+fn a_host_has_a_gateways_addresses_only_while_it_is_active() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         set(&mut host, true).await;
-        until("no route", async || says(&host, "has no default route")).await;
+        until("no route", async || has_error(&host, "has no default route")).await;
         netlink.add_veth("eth0", "far").await.unwrap();
         netlink.set_up("eth0").await.unwrap();
         let own = "192.0.2.1".parse().unwrap();
         netlink.add_address("eth0", Cidr::of(own, 24)).await.unwrap();
         let default = "0.0.0.0/0".parse().unwrap();
         netlink.add_route(default, None, "eth0").await.unwrap();
-        until("no carrier", async || says(&host, "eth0 is down")).await;
+        until("no carrier", async || has_error(&host, "eth0 is down")).await;
         netlink.set_up("far").await.unwrap();
-        let has = async |link: &str, address: &str| {
+        let has_address = async |link: &str, address: &str| {
             let all = netlink.list_addresses(link).await.unwrap();
             all.iter().any(|cidr| cidr.to_string() == address)
         };
-        let both = async || has("weft", "10.32.0.9/12").await && has("eth0", "192.0.2.7/32").await;
-        until("carried", both).await;
-        // Whoever takes one away is corrected.
+        let has_both = async || has_address("weft", "10.32.0.9/12").await && has_address("eth0", "192.0.2.7/32").await;
+        until("active", has_both).await;
+        // A deleted address is restored.
         let inner = "10.32.0.9".parse().unwrap();
         netlink.del_address("weft", Cidr::of(inner, 12)).await.unwrap();
-        until("back", both).await;
+        until("back", has_both).await;
         until("known", async || host.gateway("out").is_some_and(|found| found.has_address)).await;
         set(&mut host, false).await;
-        until("given up", async || !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await).await;
+        until("given up", async || {
+            !has_address("weft", "10.32.0.9/12").await && !has_address("eth0", "192.0.2.7/32").await
+        })
+        .await;
         set(&mut host, true).await;
-        until("carried again", both).await;
+        until("active again", has_both).await;
         // As when the router dies.
         drop(host);
-        until("expired", async || !has("weft", "10.32.0.9/12").await && !has("eth0", "192.0.2.7/32").await).await;
-        assert!(has("eth0", "192.0.2.1/24").await);
+        until("expired", async || {
+            !has_address("weft", "10.32.0.9/12").await && !has_address("eth0", "192.0.2.7/32").await
+        })
+        .await;
+        assert!(has_address("eth0", "192.0.2.1/24").await);
     });
 }
 
@@ -71,7 +83,7 @@ fn addresses_are_there_while_the_gateway_is_carried() {
 fn the_route_to_containers_leaves_the_main_table_and_outlasts_a_restart() {
     in_namespace(async |_, _| {
         let mut host = Host::start().await;
-        // The gateway's addresses as release 0.2.0 has left them.
+        // The gateway's addresses as release 0.2.0 leaves them.
         sh("ip link add eth0 up type veth peer name far; ip link set far up; ip address add 192.0.2.1/24 dev eth0
             ip route add default dev eth0
             ip address add 10.32.0.9/12 dev weft valid_lft 8 preferred_lft 0
@@ -89,7 +101,7 @@ fn the_route_to_containers_leaves_the_main_table_and_outlasts_a_restart() {
 
 #[test]
 #[ignore = "needs root"]
-fn an_address_of_the_host_itself_is_left_alone() {
+fn a_gateway_with_the_hosts_own_address_is_refused() {
     in_namespace(async |netlink, _| {
         let mut host = Host::start().await;
         netlink.add_bridge("eth0").await.unwrap();
@@ -97,35 +109,33 @@ fn an_address_of_the_host_itself_is_left_alone() {
         let own = "192.0.2.7".parse().unwrap();
         netlink.add_address("eth0", Cidr::of(own, 24)).await.unwrap();
         set(&mut host, true).await;
-        assert!(says(&host, "is this host's own address"));
+        assert!(has_error(&host, "is this host's own address"));
         let all = netlink.host_addresses().await.unwrap();
-        let has = all.iter().find(|has| has.cidr.addr() == own).unwrap();
-        assert_eq!((has.cidr.prefix(), has.valid), (24, None));
+        let address = all.iter().find(|address| address.cidr.addr() == own).unwrap();
+        assert_eq!((address.cidr.prefix(), address.valid), (24, None));
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn neighbours_believe_an_announcement() {
+fn an_announcement_updates_the_neighbour_cache() {
     in_namespace(async |netlink, _| {
         netlink.add_veth("a", "b").await.unwrap();
         for link in ["a", "b"] {
             netlink.set_up(link).await.unwrap();
         }
-        let (index, sender) = (netlink.link_index("a").await.unwrap(), PacketSender::new().unwrap());
+        let index = netlink.link_index("a").await.unwrap();
+        let sender = PacketSender::new().unwrap();
         for (addr, own) in [("10.9.0.1", "10.9.0.2/24"), ("fd09::1", "fd09::2/64")] {
             let addr: IpAddr = addr.parse().unwrap();
             netlink.add_address("b", own.parse().unwrap()).await.unwrap();
-            let [old, new] = [1, 2].map(|n| MacAddr::from_bytes([2, 0, 0, 0, 0, n]));
-            let ip = |words: &str| {
-                let words = words.split(' ');
-                let done = std::process::Command::new("ip").args(words).output();
-                String::from_utf8(done.unwrap().stdout).unwrap()
-            };
+            let old = MacAddr::from_bytes([2, 0, 0, 0, 0, 1]);
+            let new = MacAddr::from_bytes([2, 0, 0, 0, 0, 2]);
+
             ip(&format!("neigh replace {addr} lladdr {old} dev b nud stale"));
-            let until = Instant::now() + Duration::from_secs(10);
+            let deadline = Instant::now() + Duration::from_secs(10);
             while !ip("neigh show dev b").contains(&format!("{addr} lladdr {new}")) {
-                assert!(Instant::now() < until, "{addr}");
+                assert!(Instant::now() < deadline, "{addr}");
                 sender.send(index, &announcement(new, addr)).unwrap();
                 sleep(Duration::from_millis(20)).await;
             }

@@ -1,56 +1,58 @@
-//! Everything somebody can do to our links in a namespace of its own, and that it is well again after.
+//! Tests that weft's links are repaired after other programs change them, and that other links are left alone.
 
 use rtnetlink::packet_route::link::LinkFlags;
 use weft_desired::Subject;
 
 use super::*;
 use crate::net::links::{group_at, group_of};
-use crate::switch::bridge::{is_as, is_container_port, is_router_port};
+use crate::switch::bridge::{is_configured_bridge, is_container_port, is_router_port};
 use crate::switch::bridge_link;
 use crate::switch::fdb::fdb_dump_extern;
 
-/// Long enough for a repair that should not happen.
-const QUIET: Duration = Duration::from_secs(1);
+/// The time to wait for a repair that should not happen.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
 
 async fn exposed_host() -> Host {
     let mut host = Host::start().await;
     assert_eq!(host.expose(&["10.32.0.9/12"]).await, []);
-    host.kernel.place(NetworkKey::Default, FAR, AT_ROUTER);
-    well(&host, "the start").await;
+    host.kernel.place(NetworkKey::Default, REMOTE_MAC, AT_ROUTER);
+    wait_until_repaired(&host, "the start").await;
     host
 }
 
 /// Waits until the bridge, the TAP, a container's end if there is one, the address and the remote MAC are as desired.
-async fn well(host: &Host, after: &str) {
+async fn wait_until_repaired(host: &Host, after: &str) {
     let netlink = host.kernel.netlink();
     let config = Switch::new(&host.config, &NetworkKey::Default, &host.config.links).bridge;
-    let is_well = async || {
-        let (bridge, tap) = (netlink.link(BRIDGE).await?, netlink.link(TAP).await?);
-        let (index, end) = (bridge.header.index, netlink.find_link(END).await?);
+    let is_repaired = async || {
+        let bridge = netlink.link(BRIDGE).await?;
+        let tap = netlink.link(TAP).await?;
+        let index = bridge.header.index;
+        let end = netlink.find_link(CONTAINER_PORT).await?;
         let addresses = netlink.list_addresses(BRIDGE).await?;
         Ok::<_, NetlinkError>(
-            is_as(&bridge, &config)
+            is_configured_bridge(&bridge, &config)
                 && !bridge.header.flags.contains(LinkFlags::Noarp)
                 && is_router_port(&tap, index)
                 && end.is_none_or(|end| is_container_port(&end, index, 1376))
                 && addresses.contains(&"10.32.0.9/12".parse().unwrap())
-                && fdb_dump_extern(&netlink, TAP).await? == [FAR]
+                && fdb_dump_extern(&netlink, TAP).await? == [REMOTE_MAC]
                 && !netlink.exists("stray").await?
-                && host.trouble(Part::Links).is_empty(),
+                && host.errors(Part::Links).is_empty(),
         )
     };
-    until(after, async || is_well().await.unwrap_or(false)).await;
+    until(after, async || is_repaired().await.unwrap_or(false)).await;
 }
 
 #[test]
 #[ignore = "needs root"]
-fn whatever_is_done_to_our_links_is_put_right() {
+fn changes_to_bridge_tap_and_container_ports_are_repaired() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
-        netlink.add_veth(END, "inside").await.unwrap();
-        netlink.set_master(END, BRIDGE).await.unwrap();
-        netlink.set_up(END).await.unwrap();
-        until("marked", async || group_at(&netlink.link(END).await.unwrap()) == group_of(BRIDGE)).await;
+        netlink.add_veth(CONTAINER_PORT, "inside").await.unwrap();
+        netlink.set_master(CONTAINER_PORT, BRIDGE).await.unwrap();
+        netlink.set_up(CONTAINER_PORT).await.unwrap();
+        until("marked", async || group_at(&netlink.link(CONTAINER_PORT).await.unwrap()) == group_of(BRIDGE)).await;
         let index = netlink.link_index(BRIDGE).await.unwrap();
         for line in [
             "ip link del weft",
@@ -74,17 +76,17 @@ fn whatever_is_done_to_our_links_is_put_right() {
             "ip link add other type bridge; ip link set weftpl1 master other; ip link set weft-tap master other",
         ] {
             sh(line);
-            well(&host, line).await;
-            // Sockets that are bound to the bridge, by its number, go on hearing.
+            wait_until_repaired(&host, line).await;
+            // The bridge keeps its index, so sockets that are bound to it keep receiving.
             assert_eq!(netlink.link_index(BRIDGE).await.unwrap(), index, "{line}");
-            assert!(netlink.exists(END).await.unwrap(), "{line}");
+            assert!(netlink.exists(CONTAINER_PORT).await.unwrap(), "{line}");
         }
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn the_hosts_addresses_lead_to_their_subnets_again() {
+fn deleted_routes_to_exposed_subnets_are_restored() {
     in_namespace(async |_, _| {
         let mut host = Host::start().await;
         assert_eq!(host.expose(&["10.32.0.9/12", "fd00::9/64", "10.99.0.1/32"]).await, []);
@@ -105,7 +107,7 @@ fn the_hosts_addresses_lead_to_their_subnets_again() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
+fn a_bridge_has_a_link_local_address_while_it_has_another_ipv6_address() {
     in_namespace(async |netlink, _| {
         let _host = exposed_host().await;
         let own = "fe80::7801:2ff:fe03:405";
@@ -116,9 +118,11 @@ fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
         ] {
             sh(line);
             let link_local = async || {
-                let all = netlink.host_addresses().await.unwrap().into_iter();
-                let all = all.map(|has| has.cidr.addr().to_string());
-                all.filter(|addr| addr.starts_with("fe80")).collect::<Vec<_>>()
+                let all = netlink.host_addresses().await.unwrap();
+                all.iter()
+                    .map(|address| address.cidr.addr().to_string())
+                    .filter(|addr| addr.starts_with("fe80"))
+                    .collect::<Vec<_>>()
             };
             until(line, async || link_local().await == expected).await;
         }
@@ -127,20 +131,20 @@ fn a_bridge_has_a_link_local_address_as_long_as_it_has_another_of_ipv6() {
 
 #[test]
 #[ignore = "needs root"]
-fn what_cannot_be_put_right_is_said_until_it_is_well() {
+fn a_missing_tap_is_reported_until_it_is_recreated() {
     in_namespace(async |netlink, _| {
         let mut host = exposed_host().await;
         host.tap = None;
         netlink.del_link(TAP).await.unwrap();
-        until("said", async || host.trouble(Part::Links).iter().any(|it| it.why.contains(TAP))).await;
+        until("reported", async || host.errors(Part::Links).iter().any(|error| error.why.contains(TAP))).await;
         let _tap = Tap::attach(TAP).unwrap();
-        well(&host, "the TAP is there again").await;
+        wait_until_repaired(&host, "the TAP is there again").await;
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn what_weft_has_no_need_of_is_left_as_it_is() {
+fn repairs_leave_foreign_addresses_and_ports_alone() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
         let theirs = "192.0.2.1/24".parse().unwrap();
@@ -148,61 +152,60 @@ fn what_weft_has_no_need_of_is_left_as_it_is() {
         netlink.add_veth("theirs", "far").await.unwrap();
         netlink.set_master("theirs", BRIDGE).await.unwrap();
         netlink.set_down(BRIDGE).await.unwrap();
-        well(&host, "the bridge was down").await;
-        let has = netlink.list_addresses(BRIDGE).await.unwrap();
-        assert!(has.contains(&theirs), "{has:?}");
+        wait_until_repaired(&host, "the bridge was down").await;
+        let addresses = netlink.list_addresses(BRIDGE).await.unwrap();
+        assert!(addresses.contains(&theirs), "{addresses:?}");
         let port = netlink.link("theirs").await.unwrap();
         assert_eq!(group_at(&port), 0);
-        // Nothing is brought back that nobody wants any more.
+        // Nothing is repaired after the driver has stopped.
         drop(host);
-        sleep(QUIET).await;
+        sleep(QUIET_PERIOD).await;
         netlink.del_link(BRIDGE).await.unwrap();
-        sleep(QUIET).await;
+        sleep(QUIET_PERIOD).await;
         assert!(!netlink.exists(BRIDGE).await.unwrap());
     });
 }
 
-/// The kernel gives a link that comes from another namespace the number it had there, if that is free.
+/// The kernel gives a link that comes from another namespace the index that it had there, if that is free.
 #[test]
 #[ignore = "needs root"]
-fn a_link_with_the_number_of_a_deleted_one_keeps_its_name() {
+fn a_foreign_link_with_the_index_of_the_deleted_bridge_is_not_renamed() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
         let index = netlink.link(BRIDGE).await.unwrap().header.index;
         netlink.del_link(BRIDGE).await.unwrap();
-        let other = netlink.add_bridge_again("other", Some(index));
-        other.await.unwrap();
-        well(&host, "another link with its number").await;
+        netlink.add_bridge_again("other", Some(index)).await.unwrap();
+        wait_until_repaired(&host, "another link with its number").await;
         assert!(netlink.exists("other").await.unwrap());
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn bridges_that_were_joined_stay_so_until_they_are_parted() {
+fn the_link_to_a_joined_bridge_is_repaired_until_it_is_disconnected() {
     in_namespace(async |netlink, _| {
         let host = exposed_host().await;
         let list = host.config.bridge_links.clone();
         netlink.add_bridge("docker0").await.unwrap();
         bridge_link::join(&netlink, &list, (BRIDGE, "docker0")).await.unwrap();
-        for harm in [
+        for damage in [
             "ip link del weftjndocker0",
             "ip link set weftjfdocker0 down",
             "ip link del docker0; ip link add docker0 type bridge",
         ] {
-            sh(harm);
+            sh(damage);
             let is_up_at = |end, bridge| sh(&format!("ip -o link show up master {bridge}")).contains(end);
-            until(harm, async || is_up_at("weftjndocker0@", BRIDGE) && is_up_at("weftjfdocker0@", "docker0")).await;
+            until(damage, async || is_up_at("weftjndocker0@", BRIDGE) && is_up_at("weftjfdocker0@", "docker0")).await;
         }
         assert!(bridge_link::part(&netlink, &list, "docker0").await.unwrap());
-        sleep(QUIET).await;
+        sleep(QUIET_PERIOD).await;
         assert!(netlink.list_ports("docker0").await.unwrap().is_empty());
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn an_exposed_address_comes_and_goes_unless_it_shadows_a_route() {
+fn an_exposed_address_is_added_and_removed_unless_it_shadows_a_route() {
     in_namespace(async |netlink, _| {
         let mut host = exposed_host().await;
         sh("ip link add eth0 up type bridge; ip addr add 192.0.2.1/24 dev eth0");
@@ -234,17 +237,17 @@ fn a_network_takes_the_first_free_names_and_gets_the_macs_placed_before() {
         let names =
             ["weft-1", "weft-2"].map(|bridge| LinkNames { bridge: bridge.to_owned(), tap: format!("{bridge}t") });
         netlink.add_bridge("weft-1").await.unwrap();
-        host.kernel.place(key.clone(), FAR, AT_ROUTER);
+        host.kernel.place(key.clone(), REMOTE_MAC, AT_ROUTER);
         let mut links = weft_desired::Links::default();
         links.networks.insert(key.clone(), names.to_vec());
         assert_eq!(host.apply(Part::Links, |all| all.links.set(links)).await, []);
         let up = Report::Network(key.clone(), Ok(names[1].clone()));
         assert!(host.reports.lock().unwrap().contains(&up));
         assert!(host.kernel.taps().keys().eq([&key]));
-        until("placed", async || fdb_dump_extern(&netlink, "weft-2t").await.unwrap() == [FAR]).await;
-        host.kernel.find_ports(vec![(key.clone(), FAR)]);
-        let answer = Report::Learned(key, FAR, None);
-        until("answered", async || host.reports.lock().unwrap().contains(&answer)).await;
+        until("placed", async || fdb_dump_extern(&netlink, "weft-2t").await.unwrap() == [REMOTE_MAC]).await;
+        host.kernel.find_ports(vec![(key.clone(), REMOTE_MAC)]);
+        let expected = Report::Learned(key, REMOTE_MAC, None);
+        until("answered", async || host.reports.lock().unwrap().contains(&expected)).await;
 
         let none = weft_desired::Links::default();
         assert_eq!(host.apply(Part::Links, |all| all.links.set(none)).await, []);
@@ -255,16 +258,17 @@ fn a_network_takes_the_first_free_names_and_gets_the_macs_placed_before() {
 
 #[test]
 #[ignore = "needs root"]
-fn entries_of_an_earlier_run_stay_for_a_while_and_flushed_ones_come_back() {
+fn fdb_entries_of_an_earlier_run_expire_and_flushed_ones_are_restored() {
     in_namespace(async |netlink, _| {
         drop(exposed_host().await);
-        let (host, begun) = (Host::start().await, Instant::now());
+        let host = Host::start().await;
+        let started = Instant::now();
         let other = MacAddr::from_bytes([2, 0, 0, 0, 0, 8]);
         host.kernel.place(NetworkKey::Default, other, AT_ROUTER);
-        let has = async |macs: &[MacAddr]| fdb_dump_extern(&netlink, TAP).await.unwrap() == macs;
-        until("both", async || has(&[FAR, other]).await).await;
+        let has_entries = async |macs: &[MacAddr]| fdb_dump_extern(&netlink, TAP).await.unwrap() == macs;
+        until("both", async || has_entries(&[REMOTE_MAC, other]).await).await;
         crate::switch::fdb::fdb_del(&netlink, other, TAP).await.unwrap();
-        until("only the confirmed one", async || has(&[other]).await).await;
-        assert!(begun.elapsed() > Duration::from_secs(5));
+        until("only the confirmed one", async || has_entries(&[other]).await).await;
+        assert!(started.elapsed() > Duration::from_secs(5));
     });
 }

@@ -1,4 +1,4 @@
-//! The driver as a whole, each test in a network namespace of its own.
+//! Tests of the driver as a whole, each test in a network namespace of its own.
 
 mod containers;
 mod fast_datapath;
@@ -20,8 +20,8 @@ use crate::testing::in_namespace;
 
 const BRIDGE: &str = "weft";
 const TAP: &str = "weft-tap";
-const END: &str = "weftpl1";
-const FAR: MacAddr = MacAddr::from_bytes([0x02, 0, 0, 0, 0, 7]);
+const CONTAINER_PORT: &str = "weftpl1";
+const REMOTE_MAC: MacAddr = MacAddr::from_bytes([0x02, 0, 0, 0, 0, 7]);
 const AT_ROUTER: Placement = Placement::Router { is_pinned: false, may_adopt: true };
 
 /// A driver, with the peer's side played by the test.
@@ -35,7 +35,7 @@ struct Host {
 }
 
 impl Host {
-    /// Starts one whose links are maintained.
+    /// Starts a driver, and waits until it maintains its links.
     async fn start() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let config = KernelConfig {
@@ -70,13 +70,16 @@ impl Host {
         host
     }
 
-    /// Changes the desired state, and returns the trouble with which the part is applied.
+    /// Changes the desired state, waits until the part has applied it, and returns the part's errors.
     async fn apply(&mut self, part: Part, change: impl FnOnce(&mut Desired)) -> Vec<Trouble> {
         change(&mut self.desired);
         self.kernel.set(&self.desired);
-        let is_applied = |applied: Applied| applied.version == self.desired.version(part);
-        until("applied", async || self.applied(part).is_some_and(is_applied)).await;
-        self.trouble(part)
+
+        until("applied", async || {
+            self.applied(part).is_some_and(|applied| applied.version == self.desired.version(part))
+        })
+        .await;
+        self.errors(part)
     }
 
     async fn expose(&mut self, cidrs: &[&str]) -> Vec<Trouble> {
@@ -87,7 +90,7 @@ impl Host {
         self.apply(Part::Links, |all| all.links.set(links)).await
     }
 
-    /// The last report of a kind.
+    /// Returns the result of `pick` for the latest report that it accepts.
     fn last<T>(&self, pick: impl Fn(&Report) -> Option<T>) -> Option<T> {
         self.reports.lock().unwrap().iter().rev().find_map(pick)
     }
@@ -97,11 +100,11 @@ impl Host {
             let Report::Applied(applied) = report else {
                 return None;
             };
-            (applied.part == part).then(|| applied.clone())
+            if applied.part == part { Some(applied.clone()) } else { None }
         })
     }
 
-    fn trouble(&self, part: Part) -> Vec<Trouble> {
+    fn errors(&self, part: Part) -> Vec<Trouble> {
         self.applied(part).unwrap().trouble
     }
 
@@ -125,6 +128,7 @@ impl Host {
     }
 }
 
+/// Polls a condition until it holds, and fails after 30 seconds.
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !holds().await {
@@ -133,14 +137,15 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// Runs a line that must succeed, and returns what it printed.
+/// Runs a shell command that must succeed, and returns its stdout.
 fn sh(line: &str) -> String {
     let output = Command::new("sh").args(["-ec", line]).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// A network namespace with a process in it, by which it is found. It ends with the test, whatever becomes of that.
+/// A stand-in for a container: a network namespace with a process in it, by which the driver finds it. The process is
+/// killed on drop.
 struct Guest {
     ns: NetNs,
     process: Child,
@@ -153,10 +158,10 @@ impl Guest {
         Self { process: process.unwrap().unwrap(), ns }
     }
 
-    /// What a line prints in there, whether or not it succeeds.
+    /// Runs a shell command in the namespace and returns its stdout, whether or not it succeeds.
     fn sh(&self, line: &str) -> String {
-        let done = run_in(&self.ns, || Command::new("sh").args(["-ec", line]).output());
-        String::from_utf8(done.unwrap().unwrap().stdout).unwrap()
+        let output = run_in(&self.ns, || Command::new("sh").args(["-ec", line]).output());
+        String::from_utf8(output.unwrap().unwrap().stdout).unwrap()
     }
 }
 

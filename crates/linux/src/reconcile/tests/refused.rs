@@ -1,13 +1,14 @@
-//! An object that the kernel refuses is closed and named, and all others are written.
+//! Tests that an object which the kernel refuses is closed and reported, and that all others are written.
 
 use weft_desired::nft::{Chain, Family, Field, Rule, Table};
 use weft_desired::{Subject, Versioned};
 
 use super::*;
 use crate::reconcile::driver::Reconcile;
-use crate::reconcile::flows::Rewritten;
+use crate::reconcile::flows::TranslationChanged;
 
-/// Objects that are each a chain with one rule of so many matches. The kernel takes 64 of them in a rule.
+/// Test rules whose objects are a chain's name and the number of matches in its one rule. The kernel accepts at most
+/// 64.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Matches(Vec<Arc<(String, u16)>>);
 
@@ -47,7 +48,7 @@ impl Rules for Matches {
 fn only_the_objects_that_the_kernel_refuses_are_closed() {
     in_namespace(async |_, _| {
         let folder = tempfile::tempdir().unwrap();
-        let mut part = HostTable::new(Rewritten::default(), folder.path().join("timeout"));
+        let mut part = HostTable::new(TranslationChanged::default(), folder.path().join("timeout"));
         let mut rules = Versioned::<Matches>::default();
         for too_large in [&[][..], &[3, 17], &[17], &[]] {
             let objects = (0..20).map(|number| {
@@ -56,9 +57,9 @@ fn only_the_objects_that_the_kernel_refuses_are_closed() {
             });
             rules.set(Matches(objects.collect()));
             let outcome = part.reconcile(&rules).await;
-            let named: Vec<_> = outcome.trouble.into_iter().map(|trouble| trouble.subject).collect();
+            let subjects: Vec<_> = outcome.errors.into_iter().map(|error| error.subject).collect();
             let names: Vec<_> = too_large.iter().map(|number| format!("object{number:02}")).collect();
-            assert_eq!(named, Vec::from_iter(names.iter().cloned().map(Subject::Object)));
+            assert_eq!(subjects, Vec::from_iter(names.iter().cloned().map(Subject::Object)));
             let written = sh("nft list ruleset");
             assert_eq!(written.matches("chain object").count(), 20 - names.len());
             assert!(!names.iter().any(|name| written.contains(name)), "{written}");

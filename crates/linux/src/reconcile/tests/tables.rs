@@ -1,11 +1,11 @@
-//! A table of the host follows its versions, comes back, and waits for a new run to catch up.
+//! Tests that a table of the host is updated and restored, and is kept until a new run has caught up.
 
 use weft_desired::ServiceRules;
 use weft_desired::policy::Container;
 
 use super::*;
 
-/// One service at this port, with one backend.
+/// Returns rules with one service on this port, which has one backend.
 pub(super) fn services(port: u16, is_complete: bool) -> ServiceRules {
     let spec = serde_json::json!({
         "name": "web",
@@ -27,7 +27,7 @@ pub(super) fn services(port: u16, is_complete: bool) -> ServiceRules {
     }
 }
 
-fn has(port: u16) -> bool {
+fn has_rule_for(port: u16) -> bool {
     sh("nft list ruleset").contains(&format!("dport {port}"))
 }
 
@@ -37,16 +37,16 @@ async fn set(host: &mut Host, rules: ServiceRules) {
 
 #[test]
 #[ignore = "needs root"]
-fn what_is_desired_is_there_and_comes_back() {
+fn a_host_table_is_updated_and_restored_after_deletion() {
     in_namespace(async |_, _| {
         let mut host = Host::start().await;
         for port in [81, 82] {
             set(&mut host, services(port, false)).await;
-            assert!(has(port) && !has(port - 1));
+            assert!(has_rule_for(port) && !has_rule_for(port - 1));
         }
-        for harm in ["delete", "flush"] {
-            sh(&format!("nft {harm} table {}", service::TABLE));
-            until(harm, async || has(82)).await;
+        for damage in ["delete", "flush"] {
+            sh(&format!("nft {damage} table {}", service::TABLE));
+            until(damage, async || has_rule_for(82)).await;
         }
         set(&mut host, ServiceRules::default()).await;
         assert_eq!(sh("nft list ruleset"), "");
@@ -62,10 +62,10 @@ fn the_table_of_an_earlier_run_stays_until_the_new_one_has_caught_up() {
         host.desired.services.set(services(82, false));
         host.kernel.set(&host.desired);
         sleep(Duration::from_millis(500)).await;
-        assert!(has(81));
+        assert!(has_rule_for(81));
         assert_eq!(host.applied(Part::Services), None);
         set(&mut host, services(82, true)).await;
-        assert!(has(82) && !has(81));
+        assert!(has_rule_for(82) && !has_rule_for(81));
         drop(host);
         remove_tables().unwrap();
         assert_eq!(sh("nft list ruleset"), "");

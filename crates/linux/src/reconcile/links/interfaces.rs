@@ -1,0 +1,55 @@
+//! Classifies the host's addresses by network interface: underlay addresses, which other hosts may reach, and overlay
+//! addresses, which are on weft's own bridges.
+
+use std::net::IpAddr;
+
+use tracing::debug;
+use weft_desired::{Cards, Report};
+
+use super::{IPVS_LINK, Links};
+use crate::NetlinkError;
+use crate::net::links::name_of;
+
+/// The name prefixes of the links that container engines and hypervisors create for their guests. Every host has the
+/// same addresses there.
+const PRIVATE_LINK_PREFIXES: [&str; 8] = ["docker", "br-", "podman", "cni", "virbr", "lxcbr", "lxdbr", "weave"];
+
+impl Links {
+    /// Reports the host's underlay and overlay addresses to the peer. After an error, the next run tries again.
+    pub(super) async fn report_interfaces(&mut self) {
+        match self.classify_addresses().await {
+            Ok(addresses) => self.reports.send(Report::Cards(addresses)).await,
+            Err(error) => {
+                debug!(%error, "the links of the host's addresses cannot be read");
+                self.addresses = None;
+            }
+        }
+    }
+
+    async fn classify_addresses(&self) -> Result<Cards, NetlinkError> {
+        let ipvs = self.netlink.link_index(IPVS_LINK).await.ok();
+        let mut addresses = Cards::default();
+        for (index, cidr) in self.netlink.addresses_by_link().await? {
+            if Some(index) == ipvs {
+                continue;
+            }
+            let Some(link) = self.netlink.link_at(index).await? else {
+                continue;
+            };
+            let name = name_of(&link);
+            if self.switches.values().any(|switch| switch.bridge.name == name) {
+                addresses.overlay.push(cidr.addr());
+            } else if is_routable(cidr.addr()) && !PRIVATE_LINK_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+                addresses.underlay.push(cidr.addr());
+            }
+        }
+        Ok(addresses)
+    }
+}
+
+fn is_routable(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local(),
+        IpAddr::V6(v6) => !v6.is_loopback(),
+    }
+}
