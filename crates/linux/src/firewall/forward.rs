@@ -34,38 +34,40 @@ use std::collections::BTreeSet;
 use std::io;
 use std::process::{Command, Output};
 
+use crate::firewall::nftables;
+
 pub use error::ForwardError;
 pub(crate) use reverse_path::check as check_reverse_path;
-use xtables::{Family, Kind};
+use xtables::{Backend, Family};
 
-/// The result of a check.
+/// The result of making sure that the host's packet filters accept a bridge's traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forwarding {
-    /// Bridged frames meet no filter that drops.
+    /// Bridged frames pass through no filter that may drop them.
     NotFiltered,
-    /// The rules were there.
+    /// The accept rules were already present.
     Accepted,
-    /// A rule was missing and is there now.
+    /// An accept rule was missing and has been added.
     NowAccepted,
 }
 
-/// Which forwarded frames the filters must accept.
+/// A class of forwarded traffic for which weft adds one accept rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Pass {
+enum Traffic {
     /// Frames from one port of the bridge to another.
     Across,
-    /// What comes from the bridge.
+    /// All traffic that comes from the bridge.
     From,
-    /// All that goes to the bridge. Only chains of the family `bridge` get this rule. Release 0.2.0 put it into the
-    /// others too, where it admits every neighbour that has a route, so it is removed there.
+    /// All traffic that goes to the bridge. Only chains of the family `bridge` get this rule. Release 0.2.0 put it into
+    /// other chains too, where it admits every neighbour that has a route, so it is removed there.
     To,
-    /// What goes to the bridge as part of an established flow.
+    /// Traffic that goes to the bridge as part of an established flow.
     Replies,
-    /// What goes to the bridge because its destination was translated.
+    /// Traffic that goes to the bridge because its destination was translated.
     Translated,
 }
 
-impl Pass {
+impl Traffic {
     const ALL: [Self; 5] = [Self::Across, Self::From, Self::To, Self::Replies, Self::Translated];
     /// The rules that an exposed host needs.
     const ROUTED: [Self; 3] = [Self::From, Self::Replies, Self::Translated];
@@ -75,120 +77,126 @@ impl Pass {
 /// host `is_exposed` there, also accepts weft's own routed flows.
 ///
 /// # Errors
-/// [`ForwardError`]; whether frames pass depends on the host's other rules then.
+/// [`ForwardError`]; the host's other rules then decide whether frames pass.
 pub fn accept(bridge: &str, is_exposed: bool) -> Result<Forwarding, ForwardError> {
-    let all = passes(&xtables::FAMILIES, is_exposed);
-    if all.is_empty() {
-        return nft::accept(bridge, &all, &[]);
+    let all_classes = required_classes(&xtables::FAMILIES, is_exposed);
+    if all_classes.is_empty() {
+        return nft::accept(bridge, &all_classes, &[]);
     }
     let filters = xtables::all();
-    if filters.is_empty() && !nft::is_there() {
+    if filters.is_empty() && !nftables::is_available() {
         return Err(ForwardError::NoTool);
     }
+
     // If one filter fails, still update the others.
-    let (mut found, mut legible) = (Ok(Forwarding::NotFiltered), Vec::new());
+    let mut result = Ok(Forwarding::NotFiltered);
+    let mut handled_by_iptables = Vec::new();
     for filter in filters {
-        let passes = passes(&[filter.family], is_exposed);
-        if filter.is_in_use() && !passes.is_empty() {
+        let classes = required_classes(&[filter.family], is_exposed);
+        if filter.is_in_use() && !classes.is_empty() {
             match filter.forward_rules() {
-                Ok(rules) => found = both(found, filter.accept(bridge, &passes, &rules)),
-                // Somebody has put rules there that iptables cannot read.
-                Err(_) if filter.kind == Kind::Nft && nft::is_there() => continue,
-                Err(error) => found = both(found, Err(error)),
+                Ok(rules) => result = both(result, filter.accept(bridge, &classes, &rules)),
+                // The chain has rules that iptables cannot read, so it is changed through nftables below.
+                Err(_) if filter.backend == Backend::Nft && nftables::is_available() => continue,
+                Err(error) => result = both(result, Err(error)),
             }
         }
-        legible.push(filter);
+        handled_by_iptables.push(filter);
     }
-    both(nft::accept(bridge, &all, &legible), found)
+    both(nft::accept(bridge, &all_classes, &handled_by_iptables), result)
 }
 
-/// The rules that a filter of these families needs.
-fn passes(families: &[Family], is_exposed: bool) -> Vec<Pass> {
-    let mut passes = Vec::new();
+/// Returns the classes of traffic that a filter for these IP versions must accept.
+fn required_classes(families: &[Family], is_exposed: bool) -> Vec<Traffic> {
+    let mut classes = Vec::new();
     if families.iter().any(|family| family.is_filtered()) {
-        passes.push(Pass::Across);
+        classes.push(Traffic::Across);
     }
     if is_exposed {
-        passes.extend(Pass::ROUTED);
+        classes.extend(Traffic::ROUTED);
     }
-    passes
+    classes
 }
 
-/// Removes the rules of a bridge. Does nothing if there are none.
+/// Removes weft's accept rules for a bridge. Does nothing if there are none.
 pub fn remove(bridge: &str) {
-    remove_passes(bridge, &Pass::ALL);
+    remove_rules(bridge, &Traffic::ALL);
 }
 
-/// Removes those of them that only an exposed host needs.
+/// Removes the accept rules for a bridge that only an exposed host needs.
 pub(crate) fn remove_exposed(bridge: &str) {
-    remove_passes(bridge, &[Pass::From, Pass::To, Pass::Replies, Pass::Translated]);
+    remove_rules(bridge, &[Traffic::From, Traffic::To, Traffic::Replies, Traffic::Translated]);
 }
 
-fn remove_passes(bridge: &str, passes: &[Pass]) {
+fn remove_rules(bridge: &str, classes: &[Traffic]) {
     for filter in xtables::all() {
-        filter.remove(bridge, passes);
+        filter.remove(bridge, classes);
     }
-    nft::remove(bridge, passes);
+    nft::remove(bridge, classes);
 }
 
 /// Removes all but one copy of each rule, of which an earlier release may have added many.
 pub(crate) fn remove_duplicates(bridge: &str) {
-    nft::thin_out(bridge);
+    nft::remove_duplicates(bridge);
 }
 
-/// The bridges that rules of ours name, whether or not they are there.
+/// Returns the bridges that weft's accept rules name, whether or not those bridges exist.
 pub fn bridges() -> BTreeSet<String> {
-    // `-i weft …`: the bridge's name follows the first keyword.
-    let named = |rule: String| {
-        let mut words = rule.split_whitespace();
-        words.find(|word| matches!(*word, "-i" | "-o"))?;
-        Some(words.next()?.trim_matches('"').to_owned())
-    };
-    let filters = xtables::all();
-    let rules = filters.iter().flat_map(xtables::Filter::ours);
-    rules.filter_map(named).chain(nft::bridges()).collect()
+    let mut bridges = BTreeSet::new();
+    for filter in xtables::all() {
+        bridges.extend(filter.own_rules().iter().filter_map(|rule| bridge_in_rule(rule)));
+    }
+    bridges.extend(nft::bridges());
+    bridges
+}
+
+/// Returns the interface name after the first `-i` or `-o` in an iptables rule.
+fn bridge_in_rule(rule: &str) -> Option<String> {
+    let mut words = rule.split_whitespace();
+    words.find(|word| matches!(*word, "-i" | "-o"))?;
+    Some(words.next()?.trim_matches('"').to_owned())
 }
 
 /// Combines two results: the first error, or else the greater change.
 pub(crate) fn both(
-    one: Result<Forwarding, ForwardError>,
-    other: Result<Forwarding, ForwardError>,
+    first: Result<Forwarding, ForwardError>,
+    second: Result<Forwarding, ForwardError>,
 ) -> Result<Forwarding, ForwardError> {
-    Ok(one?.max(other?))
+    Ok(first?.max(second?))
 }
 
-/// Runs a tool; none if there is no such tool.
+/// Runs a tool and returns its output; `None` if the tool is not installed.
 fn run(tool: &str, arguments: &[&str]) -> Result<Option<Output>, ForwardError> {
     // An ordinary user's PATH, which `su` keeps, lacks /usr/sbin.
     for program in [tool.to_owned(), format!("/usr/sbin/{tool}")] {
         match Command::new(&program).args(arguments).output() {
             Ok(output) => return Ok(Some(output)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(refused(tool, &error)),
+            Err(error) => return Err(tool_error(tool, &error)),
         }
     }
     Ok(None)
 }
 
-/// What a tool printed, if it succeeded.
-fn printed(tool: &str, output: &Output) -> Result<String, ForwardError> {
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(refused(tool, &first_line(&output.stderr))),
+/// Returns a tool's standard output if it succeeded, or an error with the first line of its standard error.
+fn stdout_of(tool: &str, output: &Output) -> Result<String, ForwardError> {
+    if !output.status.success() {
+        return Err(tool_error(tool, &first_line(&output.stderr)));
     }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The first line of a tool's error output; the rest is rarely useful.
+/// Returns the first line of a tool's error output; the rest is rarely useful.
 fn first_line(stderr: &[u8]) -> String {
     let text = String::from_utf8_lossy(stderr);
-    text.lines().next().unwrap_or("nothing said").trim().to_owned()
+    text.lines().next().unwrap_or("it failed without an error message").trim().to_owned()
 }
 
-fn refused(tool: &str, said: &impl ToString) -> ForwardError {
-    ForwardError::Refused { tool: tool.to_owned(), said: said.to_string() }
+fn tool_error(tool: &str, reason: &impl ToString) -> ForwardError {
+    ForwardError::Refused { tool: tool.to_owned(), reason: reason.to_string() }
 }
 
-/// The comment on our rules.
+/// The comment by which weft recognises its own rules.
 const COMMENT: &str = "weft";
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! ```text
 //!   writer ─▶ listing ──────────▶ socket      what the kernel holds, read only if another program may have changed it
 //!          ─▶ batch ─▶ rule ─▶ message        the difference, as one transaction
-//!          ─▶ watch                           the kernel's notices of other programs' changes
+//!          ─▶ watch                           the kernel's notifications of other programs' changes
 //! ```
 //!
 //! The numbers of attributes and flags are those of `linux/netfilter/nf_tables.h`, without the prefix `NFTA_` or `NFT_`.
@@ -27,28 +27,29 @@ use weft_desired::nft::{Element, TableId};
 
 pub use error::Error;
 use socket::Socket;
+pub(crate) use watch::NFTABLES_GROUP;
 pub use writer::{Batches, Synced, TableWriter, validate};
 
-/// Whether the kernel has nftables, and lets this process use it.
+/// Returns whether the kernel has nftables, and lets this process use it.
 pub fn is_available() -> bool {
     Socket::open().and_then(|socket| listing::generation(&socket)).is_ok()
 }
 
-/// Whether a table is there; false if that cannot be told.
+/// Returns whether a table exists; false if the kernel cannot be queried.
 pub fn exists(table: TableId) -> bool {
     let flags = Socket::open().and_then(|socket| listing::table_flags(&socket, table));
     flags.is_ok_and(|flags| flags.is_some())
 }
 
-/// Deletes a table, if it is there.
+/// Deletes a table, if it exists.
 ///
 /// # Errors
-/// The kernel refused; then the table is as it was.
+/// The kernel refused; the table is unchanged.
 pub fn delete_table(table: TableId) -> Result<(), Error> {
     TableWriter::new(table).sync(None).map(drop)
 }
 
-/// The elements of a named set; none if there is no such set.
+/// Returns the elements of a named set; empty if there is no such set.
 ///
 /// # Errors
 /// The kernel refused to list them.

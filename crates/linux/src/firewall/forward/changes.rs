@@ -17,24 +17,28 @@ use weft_desired::nft::Ip;
 
 use super::ip_forwarding::{self, ALL, EnabledBy, enabled_by};
 use super::xtables::{FAMILIES, Family};
+use crate::firewall::nftables::NFTABLES_GROUP;
 use crate::net::notices::Notices;
 
-/// What others do to the packet filter of this network namespace.
+/// Detects changes that other programs make to the packet filter of this network namespace.
 #[derive(Debug)]
 pub(crate) struct Changes {
-    /// Silent where the kernel has no nftables.
-    told: Notices,
-    noted: Fingerprint,
-    /// The kernel's notices of links that come and go, and of changes to their forwarding.
+    /// The notifications of nftables changes; silent if the kernel has no nftables.
+    nftables: Notices,
+    /// The polled state at the last snapshot.
+    snapshot: Fingerprint,
+    /// The kernel's notifications of added and deleted links, and of changes to their forwarding.
     netconf: Notices,
-    /// Only noted on an exposed host; no rule of another depends on it.
-    noted_routing: Option<Routing>,
+    /// The forwarding settings at the last snapshot. `None` unless the host is exposed, since no other host's rules
+    /// depend on them.
+    routing_snapshot: Option<Routing>,
 }
 
-/// What is polled: of each family, whether it sees bridged frames, and the size of its legacy filter.
+/// The state that is polled. For each IP version: whether its filter sees bridged frames, and the entry count and size
+/// of its legacy filter.
 type Fingerprint = [(bool, Option<(u32, u32)>); 2];
 
-/// The host's links, and who has enabled forwarding.
+/// The host's links, and who has enabled IP forwarding on the host and on each link.
 #[derive(Debug, PartialEq, Eq)]
 struct Routing {
     host: [EnabledBy; 2],
@@ -42,38 +46,38 @@ struct Routing {
 }
 
 impl Changes {
-    /// Begins to listen.
+    /// Subscribes to the kernel's notifications of nftables and forwarding changes.
     pub(crate) fn watch() -> Self {
         Self {
-            told: listen(SockProtocol::NetlinkNetFilter, NFTABLES_GROUP),
-            noted: Fingerprint::default(),
+            nftables: listen(SockProtocol::NetlinkNetFilter, NFTABLES_GROUP),
+            snapshot: Fingerprint::default(),
             netconf: listen(SockProtocol::NetlinkRoute, NETCONF_GROUPS),
-            noted_routing: None,
+            routing_snapshot: None,
         }
     }
 
-    /// Notes the present state, against which changes are detected from now on.
+    /// Takes a snapshot of the current state, against which later changes are detected.
     pub(crate) fn note(&mut self, is_exposed: bool) {
-        self.told.drain();
-        self.noted = fingerprint();
+        self.nftables.drain();
+        self.snapshot = fingerprint();
         self.netconf.drain();
-        self.noted_routing = is_exposed.then(Routing::read);
+        self.routing_snapshot = if is_exposed { Some(Routing::read()) } else { None };
     }
 
-    /// Waits for a change since then.
+    /// Waits until the state may differ from the last snapshot.
     pub(crate) async fn next(&mut self) {
         loop {
             tokio::select! {
-                () = self.told.next() => return,
-                () = self.netconf.next(), if self.noted_routing.is_some() => {
+                () = self.nftables.next() => return,
+                () = self.netconf.next(), if self.routing_snapshot.is_some() => {
                     self.netconf.drain();
-                    if self.noted_routing != Some(Routing::read()) {
+                    if self.routing_snapshot != Some(Routing::read()) {
                         return;
                     }
                 }
-                () = sleep(POLL_INTERVAL) => {}
+                () = sleep(FIREWALL_POLL_INTERVAL) => {}
             }
-            if fingerprint() != self.noted {
+            if fingerprint() != self.snapshot {
                 return;
             }
         }
@@ -82,9 +86,8 @@ impl Changes {
 
 impl Routing {
     fn read() -> Self {
-        let links = ip_forwarding::links(Ip::V4).into_iter();
-        // An engine makes such a link for each container, which is no reason to read the packet filter again.
-        let links = links.filter(|link| !link.starts_with("veth"));
+        // A container engine creates a veth for each container, which is no reason to read the packet filter again.
+        let links = ip_forwarding::links(Ip::V4).into_iter().filter(|link| !link.starts_with("veth"));
         Self {
             host: Ip::ALL.map(|ip| enabled_by(ip, ALL)),
             links: links.map(|link| (enabled_by(Ip::V4, &link), link)).collect(),
@@ -94,19 +97,18 @@ impl Routing {
 
 fn listen(protocol: SockProtocol, groups: u32) -> Notices {
     Notices::listen(protocol, groups)
-        .inspect_err(|error| debug!(%error, ?protocol, "changes on the host are detected late"))
+        .inspect_err(|error| debug!(%error, ?protocol, "cannot subscribe to notifications, so changes on the host are detected late"))
         .unwrap_or_default()
 }
 
 fn fingerprint() -> Fingerprint {
     FAMILIES.map(|family| {
-        let legacy = family.has_legacy_filter();
-        let size = legacy.then(|| legacy_size(family)).flatten();
+        let size = if family.has_legacy_filter() { legacy_size(family) } else { None };
         (family.is_filtered(), size)
     })
 }
 
-/// What the kernel tells of a legacy table (`struct ipt_getinfo`, the same for IPv6).
+/// The kernel's summary of a legacy iptables table (`struct ipt_getinfo`, the same for IPv6).
 #[derive(Default)]
 #[repr(C)]
 struct TableInfo {
@@ -118,7 +120,7 @@ struct TableInfo {
     size: u32,
 }
 
-/// The legacy filter's entry count and size in bytes. Call this only if the filter is in use: the query would create
+/// Returns the legacy filter's entry count and size in bytes. Call this only if the filter is in use: the query would create
 /// it.
 fn legacy_size(family: Family) -> Option<(u32, u32)> {
     let (any, level) = match family {
@@ -130,18 +132,17 @@ fn legacy_size(family: Family) -> Option<(u32, u32)> {
     info.name[..6].copy_from_slice(b"filter");
     let mut length = libc::socklen_t::try_from(size_of::<TableInfo>()).ok()?;
     // SAFETY: the descriptor is open, `info` is writable for `length` bytes and lives through the call.
-    let asked = unsafe {
+    let result = unsafe {
         let info = (&raw mut info).cast();
         libc::getsockopt(socket.as_raw_fd(), level, GET_INFO, info, &raw mut length)
     };
-    (asked == 0).then_some((info.entries, info.size))
+    (result == 0).then_some((info.entries, info.size))
 }
 
-/// `IPT_SO_GET_INFO` and `IP6T_SO_GET_INFO`.
+/// The socket option that reads a [`TableInfo`]: `IPT_SO_GET_INFO` and `IP6T_SO_GET_INFO`.
 const GET_INFO: libc::c_int = 64;
-/// The bit of `NFNLGRP_NFTABLES`, which is group 7.
-const NFTABLES_GROUP: u32 = 1 << 6;
 /// The bits of `RTNLGRP_IPV4_NETCONF` and `RTNLGRP_IPV6_NETCONF`, which are groups 24 and 25.
 const NETCONF_GROUPS: u32 = 0b11 << 23;
-/// How often the legacy filter and the kernel's settings are polled.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which the legacy filter and the bridge netfilter settings are polled, since neither sends
+/// notifications. It bounds how long a flushed rule goes unnoticed.
+const FIREWALL_POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -22,7 +22,7 @@ use weft_desired::tables::interlock::PORT_PREFIX;
 use crate::net::links::{is_kind, name_of};
 use crate::{Netlink, NetlinkError};
 
-/// Who has enabled forwarding.
+/// The party that has enabled IP forwarding, as the value of the sysctl shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EnabledBy {
     Nobody,
@@ -30,7 +30,7 @@ pub(crate) enum EnabledBy {
     Others,
 }
 
-/// Enables IPv4 forwarding on each link that lacks it, unless others have decided for the whole host.
+/// Enables IPv4 forwarding on each link that lacks it, unless another program has enabled it for the whole host.
 ///
 /// # Errors
 /// A setting cannot be written.
@@ -80,7 +80,8 @@ pub fn disable() -> io::Result<()> {
     Ok(())
 }
 
-/// What the guard of an exposed host is built from. It covers each IP version that weft or its CNI plugin may enable.
+/// Collects the links and bridges for the firewall rules that guard an exposed host's forwarding. The guard covers each
+/// IP version that weft or its CNI plugin may enable.
 pub(crate) async fn guard(netlink: &Netlink, exposed: &Exposed) -> Result<ForwardingGuard, NetlinkError> {
     let mut guard = ForwardingGuard::default();
     if enabled_by(Ip::V4, ALL) != EnabledBy::Others {
@@ -108,7 +109,8 @@ pub(crate) async fn guard(netlink: &Netlink, exposed: &Exposed) -> Result<Forwar
     Ok(guard)
 }
 
-/// Who has enabled forwarding on a link, or with [`ALL`] on the host. A setting that cannot be read is left alone.
+/// Returns who has enabled forwarding on a link, or with [`ALL`] on the host. A setting that cannot be read counts as
+/// [`EnabledBy::Others`], so that it is left alone.
 pub(crate) fn enabled_by(ip: Ip, link: &str) -> EnabledBy {
     match read(ip, link, FORWARDING).as_deref() {
         Some("0") => EnabledBy::Nobody,
@@ -117,9 +119,10 @@ pub(crate) fn enabled_by(ip: Ip, link: &str) -> EnabledBy {
     }
 }
 
-/// The links by which packets may arrive to be routed. Those of containers are only ports of a bridge.
+/// Returns the links on which packets may arrive to be routed. Containers' links are left out, since they are only
+/// bridge ports.
 pub(crate) fn links(ip: Ip) -> Vec<String> {
-    let entries = fs::read_dir(folder(ip)).into_iter().flatten().flatten();
+    let entries = fs::read_dir(sysctl_dir(ip)).into_iter().flatten().flatten();
     entries
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| ![ALL, DEFAULT, "lo"].contains(&name.as_str()))
@@ -137,34 +140,34 @@ pub(crate) fn route_loopback(link: &str, is_on: bool) -> io::Result<()> {
 }
 
 fn read(ip: Ip, link: &str, setting: &str) -> Option<String> {
-    let value = fs::read_to_string(format!("{}/{link}/{setting}", folder(ip))).ok()?;
+    let value = fs::read_to_string(format!("{}/{link}/{setting}", sysctl_dir(ip))).ok()?;
     Some(value.trim().to_owned())
 }
 
 fn write(ip: Ip, link: &str, setting: &str, value: &str) -> io::Result<()> {
-    let path = format!("{}/{link}/{setting}", folder(ip));
+    let path = format!("{}/{link}/{setting}", sysctl_dir(ip));
     match fs::write(&path, value) {
-        // The link has gone meanwhile.
+        // The link has been deleted meanwhile.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(io::Error::new(error.kind(), format!("{path}: {error}"))),
         Ok(()) => Ok(()),
     }
 }
 
-/// The folder with the settings of each link, of [`ALL`] and of [`DEFAULT`].
-const fn folder(ip: Ip) -> &'static str {
+/// Returns the directory with the settings of each link, of [`ALL`] and of [`DEFAULT`].
+const fn sysctl_dir(ip: Ip) -> &'static str {
     match ip {
         Ip::V4 => "/proc/sys/net/ipv4/conf",
         Ip::V6 => "/proc/sys/net/ipv6/conf",
     }
 }
 
-/// Stands for the whole host in the place of a link's name.
+/// The name that stands for the whole host in place of a link's name.
 pub(crate) const ALL: &str = "all";
-/// Stands for the links that are yet to be made.
+/// The name that stands for links that are yet to be created.
 const DEFAULT: &str = "default";
 const FORWARDING: &str = "forwarding";
-/// Enables IPv6 forwarding on one link, from Linux 6.17 on.
+/// The setting that enables IPv6 forwarding on one link, from Linux 6.17 on.
 const FORCE_FORWARDING: &str = "force_forwarding";
 const ACCEPT_RA: &str = "accept_ra";
 const ROUTE_LOCALNET: &str = "route_localnet";

@@ -10,88 +10,97 @@ use std::collections::BTreeSet;
 
 use weft_desired::nft::{Family, Field, Hook, Rule, Test, Verdict};
 
-use super::placement::{Role, place};
-use super::xtables::{self, Filter, Kind};
-use super::{COMMENT, ForwardError, Forwarding, Pass, firewalld};
+use super::placement::{Role, valid_positions};
+use super::xtables::{self, Backend, Filter};
+use super::{COMMENT, ForwardError, Forwarding, Traffic, firewalld};
 use crate::firewall::nftables::foreign::{Chain, ListedRule, Position, Term, chains};
-pub(super) use crate::firewall::nftables::is_available as is_there;
 
-/// What is accepted in chains of the family `bridge`.
-const BRIDGED: &[Pass] = &[Pass::From, Pass::To];
-/// The ports that it is accepted for.
-const PORTS: &str = "weft*";
+/// The classes of traffic that are accepted in chains of the family `bridge`.
+const BRIDGED: &[Traffic] = &[Traffic::From, Traffic::To];
+/// The name pattern of weft's bridge ports, which rules in chains of the family `bridge` match on.
+const PORT_PATTERN: &str = "weft*";
 
-/// Inserts missing rules wherever traffic could be dropped. Chains of iptables are left to iptables if it is among
-/// these filters.
-pub(super) fn accept(bridge: &str, passes: &[Pass], others: &[Filter]) -> Result<Forwarding, ForwardError> {
-    let mut found = Forwarding::NotFiltered;
+/// Inserts missing rules into every chain that could drop traffic. Chains that belong to one of `iptables_filters` are
+/// left to iptables.
+pub(super) fn accept(
+    bridge: &str,
+    classes: &[Traffic],
+    iptables_filters: &[Filter],
+) -> Result<Forwarding, ForwardError> {
+    let mut result = Forwarding::NotFiltered;
     for chain in chains(Hook::Forward)? {
-        let passes = if chain.family == Family::Bridge { BRIDGED } else { passes };
-        if passes.is_empty() || others.iter().any(|filter| belongs_to(&chain, filter)) {
+        let classes = if chain.family == Family::Bridge { BRIDGED } else { classes };
+        if classes.is_empty() || iptables_filters.iter().any(|filter| belongs_to(&chain, filter)) {
             continue;
         }
         let rules = chain.rules()?;
         if !chain.drops && !rules.last().is_some_and(drops_all) {
             continue;
         }
-        for pass in passes {
-            found = found.max(keep(&chain, &rules, bridge, *pass)?);
+        for class in classes {
+            result = result.max(ensure_rule(&chain, &rules, bridge, *class)?);
         }
         if chain.family != Family::Bridge {
-            chain.delete(copies(&rules, bridge, Pass::To).map(|(_, rule)| rule.handle))?;
+            chain.delete(copies(&rules, bridge, Traffic::To).map(|(_, rule)| rule.handle))?;
         }
     }
-    Ok(found)
+    Ok(result)
 }
 
-/// Keeps one of our rules in its place in a chain with these rules.
-fn keep(chain: &Chain, rules: &[ListedRule], bridge: &str, pass: Pass) -> Result<Forwarding, ForwardError> {
-    let copies: Vec<_> = copies(rules, links(chain, bridge), pass).collect();
-    // firewalld rejects in the chains of its zones, so the top is all that stands for its trusted zone.
-    let is_first = pass == Pass::Across
+/// Ensures that a chain with these rules has weft's rule for one class of traffic, at a valid position.
+fn ensure_rule(chain: &Chain, rules: &[ListedRule], bridge: &str, class: Traffic) -> Result<Forwarding, ForwardError> {
+    let copies: Vec<_> = copies(rules, interface_pattern(chain, bridge), class).collect();
+    // firewalld rejects in the chains of its zones, so only a rule at the top has the effect of its trusted zone.
+    let belongs_at_top = class == Traffic::Across
         || chain.family == Family::Bridge
-        || (pass == Pass::From && chain.table == firewalld::TABLE);
-    if is_first {
+        || (class == Traffic::From && chain.table == firewalld::TABLE);
+    if belongs_at_top {
         if !copies.is_empty() {
             return Ok(Forwarding::Accepted);
         }
-        return insert(chain, bridge, pass, Position::First);
+        return insert(chain, bridge, class, Position::First);
     }
+
     let roles: Vec<Role> = rules.iter().map(|rule| role(chain, rule)).collect();
-    let place = place(&roles);
-    if matches!(copies[..], [(only, _)] if place.contains(&only)) {
+    let positions = valid_positions(&roles);
+    if matches!(copies[..], [(only, _)] if positions.contains(&only)) {
         return Ok(Forwarding::Accepted);
     }
-    if pass != Pass::From && is_kept_by_iptables(chain, rules) {
+    if class != Traffic::From && is_managed_by_iptables(chain, rules) {
         return Err(ForwardError::NoTool);
     }
-    let position = rules.get(place.end).map_or(Position::Last, |next| Position::Before(next.handle));
-    let inserted = insert(chain, bridge, pass, position)?;
+    let position = rules.get(positions.end).map_or(Position::Last, |next| Position::Before(next.handle));
+    let inserted = insert(chain, bridge, class, position)?;
     chain.delete(copies.iter().map(|(_, rule)| rule.handle))?;
     Ok(inserted)
 }
 
-/// The copies of one of our rules, each with its position.
-fn copies<'a>(rules: &'a [ListedRule], links: &'a str, pass: Pass) -> impl Iterator<Item = (usize, &'a ListedRule)> {
-    rules.iter().enumerate().filter(move |(_, rule)| is_ours(rule, links, pass))
+/// Returns the copies of one of weft's rules, each with its position.
+fn copies<'a>(
+    rules: &'a [ListedRule],
+    pattern: &'a str,
+    class: Traffic,
+) -> impl Iterator<Item = (usize, &'a ListedRule)> {
+    rules.iter().enumerate().filter(move |(_, rule)| is_ours(rule, pattern, class))
 }
 
-/// Whether some iptables that weft cannot run keeps this chain. It would refuse the whole table from the moment that a
-/// rule has nftables' own match on tracked flows. iptables gives each rule a counter.
-fn is_kept_by_iptables(chain: &Chain, rules: &[ListedRule]) -> bool {
+/// Returns whether this chain is managed by an iptables that weft cannot run. That iptables would refuse the whole
+/// table as soon as a rule had nftables' native conntrack match. Its rules are recognised by their counters.
+fn is_managed_by_iptables(chain: &Chain, rules: &[ListedRule]) -> bool {
     matches!(chain.family, Family::Ip | Family::Ip6)
         && (&*chain.table, &*chain.name) == (xtables::TABLE, xtables::FORWARD)
         && rules.iter().any(|rule| rule.terms.contains(&Term::Counter))
         && xtables::all().is_empty()
 }
 
-/// The role of a rule in a chain; that of an unconditional jump follows from the chain that it leads to.
+/// Returns the role of a rule in a chain; that of an unconditional jump follows from the chain that it leads to.
 fn role(chain: &Chain, rule: &ListedRule) -> Role {
-    let (Some(Term::Verdict(Verdict::Jump(name) | Verdict::Goto(name))), true) =
-        (rule.terms.last(), is_unconditional(rule))
-    else {
+    let Some(Term::Verdict(Verdict::Jump(name) | Verdict::Goto(name))) = rule.terms.last() else {
         return own_role(rule);
     };
+    if !is_unconditional(rule) {
+        return own_role(rule);
+    }
     let target = Chain { name: name.clone(), ..chain.clone() };
     match target.rules() {
         // The operator may fill an empty chain at any moment.
@@ -100,6 +109,7 @@ fn role(chain: &Chain, rule: &ListedRule) -> Role {
     }
 }
 
+/// Returns the role of a rule without following jumps.
 fn own_role(rule: &ListedRule) -> Role {
     if rule.comment.as_deref() == Some(COMMENT) {
         Role::Neutral
@@ -112,22 +122,22 @@ fn own_role(rule: &ListedRule) -> Role {
     }
 }
 
-/// Takes every such rule out.
-pub(super) fn remove(bridge: &str, passes: &[Pass]) {
+/// Removes all copies of the rules that accept these classes of a bridge's traffic, from every forward chain.
+pub(super) fn remove(bridge: &str, classes: &[Traffic]) {
     for chain in chains(Hook::Forward).unwrap_or_default() {
         if chain.table == firewalld::TABLE {
-            firewalld::forget(bridge);
+            firewalld::remove_from_zone(bridge);
         }
-        let passes = if chain.family != Family::Bridge {
-            passes
-        } else if passes.contains(&Pass::Across) {
+        let classes = if chain.family != Family::Bridge {
+            classes
+        } else if classes.contains(&Traffic::Across) {
             BRIDGED
         } else {
             continue;
         };
         for rule in chain.rules().unwrap_or_default() {
-            if passes.iter().any(|pass| is_ours(&rule, links(&chain, bridge), *pass)) {
-                // One that went meanwhile need not be deleted.
+            if classes.iter().any(|class| is_ours(&rule, interface_pattern(&chain, bridge), *class)) {
+                // The rule may have been deleted meanwhile.
                 let _ = chain.delete([rule.handle]);
             }
         }
@@ -135,7 +145,7 @@ pub(super) fn remove(bridge: &str, passes: &[Pass]) {
 }
 
 /// Removes duplicates of a bridge's iptables rules: release 0.1.0 added one every second if it could not list them.
-pub(super) fn thin_out(bridge: &str) {
+pub(super) fn remove_duplicates(bridge: &str) {
     for family in xtables::FAMILIES {
         let chain = Chain {
             family: family.in_nftables(),
@@ -147,80 +157,82 @@ pub(super) fn thin_out(bridge: &str) {
         for rule in &mut rules {
             rule.terms.retain(|term| *term != Term::Comment);
         }
-        for pass in [Pass::Across, Pass::From, Pass::To] {
-            let mut ours = matches(bridge, pass);
+        for class in [Traffic::Across, Traffic::From, Traffic::To] {
+            let mut ours = matches(bridge, class);
             ours.extend([Term::Counter, Term::Verdict(Verdict::Accept)]);
             let surplus = rules.iter().filter(|rule| rule.terms == ours).skip(1);
-            // If one was deleted meanwhile, the others stay until the next start.
+            // If one of the duplicates was deleted meanwhile, the others stay until the next start.
             let _ = chain.delete(surplus.map(|rule| rule.handle));
         }
     }
 }
 
-/// The bridges that our rules name.
+/// Returns the bridges that weft's nftables rules name.
 pub(super) fn bridges() -> BTreeSet<String> {
     let chains = chains(Hook::Forward).unwrap_or_default();
-    let rules = chains.iter().flat_map(Chain::rules).flatten();
-    let named = rules.filter_map(|rule| {
-        let (Term::Iifname(name) | Term::Oifname(name)) = rule.terms.first()? else {
-            return None;
+    let mut bridges = BTreeSet::new();
+    for rule in chains.iter().flat_map(Chain::rules).flatten() {
+        let Some(Term::Iifname(name) | Term::Oifname(name)) = rule.terms.first() else {
+            continue;
         };
-        Pass::ALL.into_iter().any(|pass| is_ours(&rule, name, pass)).then(|| name.clone())
-    });
-    named.filter(|name| name != PORTS).collect()
+        if name != PORT_PATTERN && Traffic::ALL.into_iter().any(|class| is_ours(&rule, name, class)) {
+            bridges.insert(name.clone());
+        }
+    }
+    bridges
 }
 
-/// Whether iptables made this chain.
+/// Returns whether a chain is the `FORWARD` chain of this iptables filter.
 fn belongs_to(chain: &Chain, filter: &Filter) -> bool {
-    filter.kind == Kind::Nft
+    filter.backend == Backend::Nft
         && chain.family == filter.family.in_nftables()
         && (&*chain.table, &*chain.name) == (xtables::TABLE, xtables::FORWARD)
 }
 
-/// The links that our rules for a bridge name in this chain.
-fn links<'a>(chain: &Chain, bridge: &'a str) -> &'a str {
-    if chain.family == Family::Bridge { PORTS } else { bridge }
+/// Returns the interface name or pattern that weft's rules for a bridge match on in this chain.
+fn interface_pattern<'a>(chain: &Chain, bridge: &'a str) -> &'a str {
+    if chain.family == Family::Bridge { PORT_PATTERN } else { bridge }
 }
 
-/// The matches of one of our rules, as the kernel lists them.
-fn matches(links: &str, pass: Pass) -> Vec<Term> {
-    let from = Term::Iifname(links.to_owned());
-    let to = Term::Oifname(links.to_owned());
-    match pass {
-        Pass::Across => vec![from, to],
-        Pass::From => vec![from],
-        Pass::To => vec![to],
-        Pass::Replies => vec![to, Term::CtState],
-        Pass::Translated => vec![to, Term::CtStatus],
+/// Returns the matches of one of weft's rules, as the kernel lists them.
+fn matches(pattern: &str, class: Traffic) -> Vec<Term> {
+    let from = Term::Iifname(pattern.to_owned());
+    let to = Term::Oifname(pattern.to_owned());
+    match class {
+        Traffic::Across => vec![from, to],
+        Traffic::From => vec![from],
+        Traffic::To => vec![to],
+        Traffic::Replies => vec![to, Term::CtState],
+        Traffic::Translated => vec![to, Term::CtStatus],
     }
 }
 
-fn is_ours(rule: &ListedRule, links: &str, pass: Pass) -> bool {
+fn is_ours(rule: &ListedRule, pattern: &str, class: Traffic) -> bool {
     rule.comment.as_deref() == Some(COMMENT)
-        && rule.terms.split_last() == Some((&Term::Verdict(Verdict::Accept), &matches(links, pass)))
+        && rule.terms.split_last() == Some((&Term::Verdict(Verdict::Accept), &matches(pattern, class)))
 }
 
-fn rule(links: &str, pass: Pass) -> Rule {
-    let is_ours = match links.strip_suffix('*') {
+fn rule(pattern: &str, class: Traffic) -> Rule {
+    let name_test = match pattern.strip_suffix('*') {
         Some(prefix) => Test::StartsWith(prefix.to_owned()),
-        None => Test::Equal(links.into()),
+        None => Test::Equal(pattern.into()),
     };
-    let from = Rule::new().is(Field::Iifname, is_ours.clone());
-    let to = Rule::new().is(Field::Oifname, is_ours.clone());
-    let matched = match pass {
-        Pass::Across => from.is(Field::Oifname, is_ours),
-        Pass::From => from,
-        Pass::To => to,
-        Pass::Replies => to.ct_established(),
-        Pass::Translated => to.ct_dnat(),
+    let from = Rule::new().is(Field::Iifname, name_test.clone());
+    let to = Rule::new().is(Field::Oifname, name_test.clone());
+    let matched = match class {
+        Traffic::Across => from.is(Field::Oifname, name_test),
+        Traffic::From => from,
+        Traffic::To => to,
+        Traffic::Replies => to.ct_established(),
+        Traffic::Translated => to.ct_dnat(),
     };
     matched.accept()
 }
 
-fn insert(chain: &Chain, bridge: &str, pass: Pass, position: Position) -> Result<Forwarding, ForwardError> {
-    match chain.insert(&rule(links(chain, bridge), pass), position, COMMENT) {
+fn insert(chain: &Chain, bridge: &str, class: Traffic, position: Position) -> Result<Forwarding, ForwardError> {
+    match chain.insert(&rule(interface_pattern(chain, bridge), class), position, COMMENT) {
         Ok(()) => Ok(Forwarding::NowAccepted),
-        // It may let nobody else into its table.
+        // firewalld may own its table, so that no other program can change it.
         Err(refusal) if chain.table == firewalld::TABLE => {
             if firewalld::trusts(&chain.rules_of_table()?, bridge) {
                 Ok(Forwarding::Accepted)
@@ -232,12 +244,13 @@ fn insert(chain: &Chain, bridge: &str, pass: Pass, position: Position) -> Result
     }
 }
 
-/// Whether a rule drops or rejects unconditionally.
+/// Returns whether a rule drops or rejects unconditionally.
 fn drops_all(rule: &ListedRule) -> bool {
     matches!(rule.terms.last(), Some(Term::Reject | Term::Verdict(Verdict::Drop))) && is_unconditional(rule)
 }
 
-/// Whether every packet gets to a rule's last term. `nft` puts a match on the protocol before some kinds of `reject`.
+/// Returns whether every packet reaches a rule's last term. The protocol match that `nft` puts before some kinds of
+/// `reject` is not counted as a condition.
 fn is_unconditional(rule: &ListedRule) -> bool {
     let Some((last, before)) = rule.terms.split_last() else {
         return false;
@@ -256,7 +269,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn only_a_rule_without_conditions_drops_all() {
+    fn only_an_unconditional_drop_or_reject_counts_as_dropping_everything() {
         in_namespace(async |_, _| {
             for (rule, drops) in [
                 ("drop", true),
@@ -274,7 +287,7 @@ mod tests {
                 );
                 assert!(Command::new("nft").arg(script).status().unwrap().success(), "{rule}");
                 let [chain] = &chains(Hook::Forward).unwrap()[..] else {
-                    panic!("not one chain");
+                    panic!("expected exactly one chain");
                 };
                 assert_eq!(drops_all(&chain.rules().unwrap()[0]), drops, "{rule}");
             }

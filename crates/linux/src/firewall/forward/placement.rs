@@ -1,5 +1,5 @@
-//! Where weft's rules for routed traffic belong in another program's chain: after all rules about particular packets,
-//! and before those that log and drop the rest.
+//! Finds the position of weft's rules for routed traffic in another program's chain: after all rules about particular
+//! packets, and before those that log and drop the rest.
 //!
 //! ```text
 //!   -j DOCKER-USER
@@ -11,21 +11,21 @@
 
 use std::ops::Range;
 
-/// What a rule does, as far as the place of ours depends on it.
+/// The effect of a rule, as far as it decides where weft's rules belong in the same chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
-    /// It is one of ours, or leads to an empty chain.
+    /// The rule is one of weft's, or jumps to an empty chain.
     Neutral,
-    /// It only logs.
+    /// The rule only logs or counts.
     Logs,
-    /// It drops or rejects every packet, as a chain's policy may.
+    /// The rule drops or rejects every packet, as a chain's policy may.
     DropsAll,
-    /// It decides about some packets, or may do so.
+    /// The rule accepts or drops some packets, or may do so.
     Decides,
 }
 
 impl Role {
-    /// The role of an unconditional jump to a chain with these rules.
+    /// Returns the role of an unconditional jump to a chain with these rules.
     pub(super) fn of_jump(target: impl IntoIterator<Item = Self>) -> Self {
         let mut role = Self::Neutral;
         for rule in target {
@@ -39,10 +39,10 @@ impl Role {
     }
 }
 
-/// The positions in a chain at which a rule of ours is in its place. A new one is inserted at the end of the range.
-pub(super) fn place(chain: &[Role]) -> Range<usize> {
-    let mut reached = chain.split(|role| *role == Role::DropsAll);
-    let reached = reached.next().unwrap_or_default();
+/// Returns the positions in a chain at which one of weft's rules is correctly placed. A new rule is inserted at the end
+/// of the range.
+pub(super) fn valid_positions(chain: &[Role]) -> Range<usize> {
+    let reached = chain.split(|role| *role == Role::DropsAll).next().unwrap_or_default();
     let last_decision = reached.iter().rposition(|role| *role == Role::Decides);
     let start = last_decision.map_or(0, |position| position + 1);
     let rest = reached.iter().skip(start);
@@ -55,15 +55,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_is_after_every_decision_and_before_the_catch_all() {
-        assert_eq!(place(&[]), 0..0);
-        assert_eq!(place(&[Neutral, Decides]), 2..2);
-        assert_eq!(place(&[Logs, Decides, Neutral, Logs, Neutral]), 2..3);
-        assert_eq!(place(&[Decides, DropsAll, Decides, Neutral]), 1..1);
+    fn rules_belong_after_every_decision_and_before_the_catch_all() {
+        assert_eq!(valid_positions(&[]), 0..0);
+        assert_eq!(valid_positions(&[Neutral, Decides]), 2..2);
+        assert_eq!(valid_positions(&[Logs, Decides, Neutral, Logs, Neutral]), 2..3);
+        assert_eq!(valid_positions(&[Decides, DropsAll, Decides, Neutral]), 1..1);
     }
 
     #[test]
-    fn a_jump_does_what_its_chain_does_to_every_packet() {
+    fn an_unconditional_jump_takes_the_role_of_its_target_chain() {
         assert_eq!(Role::of_jump([]), Neutral);
         assert_eq!(Role::of_jump([Logs]), Logs);
         assert_eq!(Role::of_jump([Logs, DropsAll]), DropsAll);

@@ -12,39 +12,38 @@ use super::xtables::Family;
 use super::{ForwardError, Forwarding, firewalld};
 use crate::firewall::nftables::foreign::{ListedRule, Term, chains};
 
-/// Looks for such a rule.
+/// Checks whether firewalld's IPv6 reverse path filter would drop traffic between containers.
 ///
 /// # Errors
-/// [`ForwardError::ReversePath`] if it drops what crosses these bridges.
+/// [`ForwardError::ReversePath`] if the filter drops packets that cross these bridges.
 pub(crate) fn check(bridges: &BTreeSet<String>) -> Result<Forwarding, ForwardError> {
     let routes = fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap_or_default();
-    let is_known = bridges.iter().any(|bridge| is_routed(&routes, bridge));
-    if is_known || !Family::V6.is_filtered() {
+    let has_route = bridges.iter().any(|bridge| is_routed(&routes, bridge));
+    if has_route || !Family::V6.is_filtered() {
         return Ok(Forwarding::NotFiltered);
     }
-    let chains = chains(Hook::Prerouting)?;
-    let chains = chains.iter().filter(|chain| chain.table == firewalld::TABLE);
-    for chain in chains {
-        if chain.rules()?.iter().any(wants_way_back) {
+    for chain in chains(Hook::Prerouting)? {
+        if chain.table == firewalld::TABLE && chain.rules()?.iter().any(is_reverse_path_filter) {
             return Err(ForwardError::ReversePath);
         }
     }
     Ok(Forwarding::NotFiltered)
 }
 
-/// `meta nfproto ipv6 fib saddr . mark . iif oif missing drop`
-fn wants_way_back(rule: &ListedRule) -> bool {
+/// Returns whether a rule is a reverse path filter, like `meta nfproto ipv6 fib saddr . mark . iif oif missing drop`.
+fn is_reverse_path_filter(rule: &ListedRule) -> bool {
     rule.terms.ends_with(&[Term::NoReversePath, Term::Verdict(Verdict::Drop)])
 }
 
-/// Whether a route leads to containers at a bridge, by the kernel's list: destination and prefix length first, the link
-/// last. Every link has routes for link-local addresses and multicast.
+/// Returns whether the host has an IPv6 route to the containers on a bridge. `routes` is the text of
+/// `/proc/net/ipv6_route`, whose lines start with the destination and end with the link. Link-local and multicast
+/// routes are ignored, since every link has them.
 fn is_routed(routes: &str, bridge: &str) -> bool {
-    let mut to_bridge = routes.lines().filter_map(|line| {
-        let line = line.trim_end().strip_suffix(bridge)?;
-        line.ends_with(' ').then_some(line)
-    });
-    to_bridge.any(|line| !line.starts_with("fe80") && !line.starts_with("ff"))
+    let link_column = format!(" {bridge}");
+    routes
+        .lines()
+        .filter(|line| line.trim_end().ends_with(&link_column))
+        .any(|line| !line.starts_with("fe80") && !line.starts_with("ff"))
 }
 
 #[cfg(test)]
@@ -52,8 +51,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_to_the_containers_is_told_from_those_of_every_link() {
-        let line = |to: &str, link: &str| format!("{to}{:0>28} 40 0 00 0 00000100 1 0 1 {link:>8}\n", 0);
+    fn link_local_multicast_and_other_links_routes_are_not_routes_to_containers() {
+        fn line(to: &str, link: &str) -> String {
+            format!("{to}{:0>28} 40 0 00 0 00000100 1 0 1 {link:>8}\n", 0)
+        }
         let usual = line("fe80", "weft") + &line("ff00", "weft") + &line("fd00", "eth0");
         assert!(!is_routed(&usual, "weft"));
         assert!(is_routed(&(usual.clone() + &line("fd00", "weft")), "weft"));

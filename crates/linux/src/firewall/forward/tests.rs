@@ -1,4 +1,5 @@
-//! Each kind of filter in a namespace of its own: put in, put back, taken out, others' rules left alone.
+//! Tests each kind of filter in its own namespace: weft's rules are added, restored and removed, and other programs'
+//! rules are left alone.
 
 use std::process::Command;
 use std::time::Duration;
@@ -6,14 +7,14 @@ use std::time::Duration;
 use super::*;
 use crate::testing::in_namespace;
 
-/// Runs a line that must succeed; what it printed comes back.
+/// Runs a shell command that must succeed, and returns its standard output.
 fn sh(line: &str) -> String {
     let output = Command::new("sh").args(["-c", line]).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn bridged_frames_are_filtered() {
+fn enable_bridge_filtering() {
     sh("sysctl -q -w net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1");
 }
 
@@ -21,38 +22,38 @@ fn names(bridges: [&str; 2]) -> BTreeSet<String> {
     bridges.map(str::to_owned).into()
 }
 
-fn found(bridge: &str) -> Forwarding {
+fn accept_bridged(bridge: &str) -> Forwarding {
     accept(bridge, false).unwrap()
 }
 
 #[test]
 #[ignore = "needs root"]
-fn without_a_filter_that_drops_there_is_no_rule() {
+fn no_rule_is_added_if_no_filter_can_drop_bridged_frames() {
     in_namespace(async |_, _| {
-        bridged_frames_are_filtered();
-        assert_eq!(found("weft"), Forwarding::NotFiltered);
+        enable_bridge_filtering();
+        assert_eq!(accept_bridged("weft"), Forwarding::NotFiltered);
         assert_eq!(sh("nft list ruleset"), "");
         sh("nft add table inet t; nft 'add chain inet t c { type filter hook forward priority 0; policy accept; }'");
         let before = sh("nft -a list ruleset");
-        assert_eq!(found("weft"), Forwarding::NotFiltered);
+        assert_eq!(accept_bridged("weft"), Forwarding::NotFiltered);
         assert_eq!(sh("nft -a list ruleset"), before);
         sh("sysctl -q -w net.bridge.bridge-nf-call-iptables=0 net.bridge.bridge-nf-call-ip6tables=0");
         sh("iptables-nft -P FORWARD DROP");
-        assert_eq!(found("weft"), Forwarding::NotFiltered);
+        assert_eq!(accept_bridged("weft"), Forwarding::NotFiltered);
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn both_kinds_of_iptables_get_the_rule_where_docker_wants_it() {
+fn legacy_and_nft_iptables_get_the_accept_rule_in_forward_or_docker_user() {
     for tool in ["iptables-legacy", "iptables-nft", "ip6tables-legacy", "ip6tables-nft"] {
         in_namespace(async |_, _| {
-            bridged_frames_are_filtered();
+            enable_bridge_filtering();
             sh(&format!("{tool} -P FORWARD DROP; {tool} -A FORWARD -i eth7 -j ACCEPT"));
             let before = sh(&format!("{tool}-save | grep -v '^#'"));
-            assert_eq!(found("weft"), Forwarding::NowAccepted, "{tool}");
-            assert_eq!(found("weft"), Forwarding::Accepted, "{tool}");
-            assert_eq!(found("other"), Forwarding::NowAccepted, "{tool}");
+            assert_eq!(accept_bridged("weft"), Forwarding::NowAccepted, "{tool}");
+            assert_eq!(accept_bridged("weft"), Forwarding::Accepted, "{tool}");
+            assert_eq!(accept_bridged("other"), Forwarding::NowAccepted, "{tool}");
             let rules = sh(&format!("{tool} -S FORWARD"));
             assert_eq!(rules.matches("--comment weft").count(), 2, "{tool}: {rules}");
             assert_eq!(bridges(), names(["other", "weft"]), "{tool}");
@@ -60,11 +61,11 @@ fn both_kinds_of_iptables_get_the_rule_where_docker_wants_it() {
 
             // As when Docker starts.
             sh(&format!("{tool} -N DOCKER-USER; {tool} -A DOCKER-USER -j RETURN; {tool} -I FORWARD -j DOCKER-USER"));
-            assert_eq!(found("weft"), Forwarding::NowAccepted, "{tool}");
+            assert_eq!(accept_bridged("weft"), Forwarding::NowAccepted, "{tool}");
             let rules = sh(&format!("{tool} -S DOCKER-USER"));
             let ours = "-A DOCKER-USER -i weft -o weft -m comment --comment weft -j ACCEPT";
             assert_eq!(rules.lines().nth(1), Some(ours), "{tool}");
-            assert_eq!(found("weft"), Forwarding::Accepted, "{tool}");
+            assert_eq!(accept_bridged("weft"), Forwarding::Accepted, "{tool}");
             remove("weft");
             sh(&format!("{tool} -D FORWARD -j DOCKER-USER; {tool} -F DOCKER-USER; {tool} -X DOCKER-USER"));
             assert_eq!(sh(&format!("{tool}-save | grep -v '^#'")), before);
@@ -140,29 +141,29 @@ fn nftables_accepts_routed_traffic_after_the_operators_rules() {
 
 #[test]
 #[ignore = "needs root"]
-fn rules_that_iptables_cannot_read_are_no_reason_to_add_ours_again() {
+fn accept_rules_are_not_duplicated_in_a_chain_that_iptables_cannot_list() {
     in_namespace(async |_, _| {
-        bridged_frames_are_filtered();
+        enable_bridge_filtering();
         sh("iptables-nft -P FORWARD DROP; iptables-nft -N DOCKER-USER; iptables-nft -A FORWARD -j DOCKER-USER");
-        let foreign = |chain| {
+        fn add_native_rule(chain: &str) {
             sh(&format!("nft insert rule ip filter {chain} iifname eth0 ct state new log prefix x counter"));
-        };
-        foreign("DOCKER-USER");
-        let ours = |chain| {
-            let rules = sh(&format!("nft list chain ip filter {chain}"));
-            rules.matches("oifname \"weft\"").count()
-        };
-        assert_eq!(found("weft"), Forwarding::NowAccepted);
-        assert_eq!(found("weft"), Forwarding::Accepted);
-        assert_eq!((ours("DOCKER-USER"), ours("FORWARD")), (1, 0));
+        }
+        fn count_ours(chain: &str) -> usize {
+            sh(&format!("nft list chain ip filter {chain}")).matches("oifname \"weft\"").count()
+        }
 
-        // Here not even the policy can be told.
-        foreign("FORWARD");
-        assert_eq!(found("weft"), Forwarding::NowAccepted);
-        assert_eq!(found("weft"), Forwarding::Accepted);
-        assert_eq!(ours("FORWARD"), 1);
+        add_native_rule("DOCKER-USER");
+        assert_eq!(accept_bridged("weft"), Forwarding::NowAccepted);
+        assert_eq!(accept_bridged("weft"), Forwarding::Accepted);
+        assert_eq!((count_ours("DOCKER-USER"), count_ours("FORWARD")), (1, 0));
+
+        // With such a rule in FORWARD, iptables cannot even list the policy.
+        add_native_rule("FORWARD");
+        assert_eq!(accept_bridged("weft"), Forwarding::NowAccepted);
+        assert_eq!(accept_bridged("weft"), Forwarding::Accepted);
+        assert_eq!(count_ours("FORWARD"), 1);
         remove("weft");
-        assert_eq!((ours("DOCKER-USER"), ours("FORWARD")), (0, 0));
+        assert_eq!((count_ours("DOCKER-USER"), count_ours("FORWARD")), (0, 0));
     });
 }
 
@@ -170,7 +171,7 @@ fn rules_that_iptables_cannot_read_are_no_reason_to_add_ours_again() {
 #[ignore = "needs root"]
 fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
     in_namespace(async |_, _| {
-        bridged_frames_are_filtered();
+        enable_bridge_filtering();
         for (family, table, policy, last) in [
             ("inet", "people", "drop", "tcp dport 22 accept"),
             ("ip", "firewalld", "accept", "counter reject"),
@@ -184,8 +185,8 @@ fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
             ));
         }
         let before = sh("nft list ruleset");
-        assert_eq!(found("weft"), Forwarding::NowAccepted);
-        assert_eq!(found("weft"), Forwarding::Accepted);
+        assert_eq!(accept_bridged("weft"), Forwarding::NowAccepted);
+        assert_eq!(accept_bridged("weft"), Forwarding::Accepted);
         let rules = sh("nft list ruleset");
         let ours = "iifname \"weft\" oifname \"weft\" accept comment \"weft\"";
         assert_eq!(rules.matches(ours).count(), 2, "{rules}");
@@ -194,7 +195,7 @@ fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
             assert_eq!(rules.matches(&bridged).count(), 1, "{rules}");
         }
         assert!(!sh("nft list table inet harmless").contains("weft"));
-        assert_eq!(found("other"), Forwarding::NowAccepted);
+        assert_eq!(accept_bridged("other"), Forwarding::NowAccepted);
         assert_eq!(bridges(), names(["other", "weft"]));
         remove("weft");
         remove("other");
@@ -204,11 +205,11 @@ fn chains_of_nftables_that_drop_get_the_rule_and_others_do_not() {
 
 #[test]
 #[ignore = "needs root"]
-fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
+fn a_table_owned_by_firewalld_gives_an_error_until_the_bridge_is_trusted() {
     in_namespace(async |_, _| {
-        bridged_frames_are_filtered();
+        enable_bridge_filtering();
         let chain = "add chain inet firewalld c { type filter hook forward priority 0; policy drop; }";
-        // A table is its owner's alone as long as the owner's socket is open.
+        // No other program can change an owned table while the owner's socket is open.
         let mut owner = Command::new("nft")
             .arg("-i")
             .stdin(std::process::Stdio::piped())
@@ -218,17 +219,17 @@ fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
         let mut input = owner.stdin.take().unwrap();
         let lines = format!("add table inet firewalld {{ flags owner; }}\n{chain}\n");
         std::io::Write::write_all(&mut input, lines.as_bytes()).unwrap();
-        let there = async {
+        let chain_appears = async {
             while !sh("nft list chains").contains("policy drop") {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let there = tokio::time::timeout(Duration::from_secs(5), there).await;
-        assert!(there.is_ok(), "the owner's chain is not there");
+        let result = tokio::time::timeout(Duration::from_secs(5), chain_appears).await;
+        assert!(result.is_ok(), "the owner's chain did not appear");
         let error = accept("weft", false).unwrap_err();
         assert!(error.to_string().contains("--add-interface=weft"), "{error}");
 
-        // What to do was done, and nobody here can ask firewalld.
+        // The operator has followed the advice. firewalld cannot be queried here, so weft must see that in its rules.
         let zones = "add chain inet firewalld filter_FWD_trusted\nadd chain inet firewalld zones\n\
             add rule inet firewalld zones iifname \"weft\" goto filter_FWD_trusted\n";
         std::io::Write::write_all(&mut input, zones.as_bytes()).unwrap();
@@ -237,8 +238,8 @@ fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let trusted = tokio::time::timeout(Duration::from_secs(5), trusted).await;
-        assert!(trusted.is_ok(), "the zone is not seen");
+        let result = tokio::time::timeout(Duration::from_secs(5), trusted).await;
+        assert!(result.is_ok(), "the trusted zone was not detected");
         assert!(accept("other", false).is_err());
         drop(input);
         owner.wait().unwrap();
@@ -247,20 +248,20 @@ fn firewalld_that_keeps_others_out_is_told_of_with_what_to_do() {
 
 #[test]
 #[ignore = "needs root"]
-fn ipv6_packets_that_firewalld_takes_for_forged_are_told_of() {
+fn firewallds_ipv6_reverse_path_filter_is_reported_until_the_bridge_has_a_route() {
     in_namespace(async |netlink, _| {
-        bridged_frames_are_filtered();
+        enable_bridge_filtering();
         sh(
             "nft add table inet firewalld; nft 'add chain inet firewalld p { type filter hook prerouting priority 10; }'",
         );
-        let check = || reverse_path::check(&names(["other", "weft"]));
-        assert_eq!(check(), Ok(Forwarding::NotFiltered));
+        let bridges = names(["other", "weft"]);
+        assert_eq!(reverse_path::check(&bridges), Ok(Forwarding::NotFiltered));
         sh("nft add rule inet firewalld p meta nfproto ipv6 fib saddr . mark . iif oif missing drop");
-        assert_eq!(check(), Err(ForwardError::ReversePath));
+        assert_eq!(reverse_path::check(&bridges), Err(ForwardError::ReversePath));
         netlink.add_bridge("weft").await.unwrap();
         netlink.set_up("weft").await.unwrap();
-        assert_eq!(check(), Err(ForwardError::ReversePath));
+        assert_eq!(reverse_path::check(&bridges), Err(ForwardError::ReversePath));
         sh("ip address add fd00::1/64 dev weft nodad");
-        assert_eq!(check(), Ok(Forwarding::NotFiltered));
+        assert_eq!(reverse_path::check(&bridges), Ok(Forwarding::NotFiltered));
     });
 }

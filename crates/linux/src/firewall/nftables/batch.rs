@@ -13,7 +13,7 @@ use super::rule::{ANONYMOUS_SET, compile, fingerprint};
 use super::socket::{Refusal, Socket};
 use super::values::{Declaration, encode, encode_key, write_value, write_verdict};
 
-/// The table's name has this number in the messages of all objects.
+/// The attribute with the table's name, which has this number in the messages of all objects.
 pub(super) const TABLE: u16 = 1;
 pub(super) const TABLE_FLAGS: u16 = 2;
 pub(super) const TABLE_F_OWNER: u32 = 2;
@@ -27,7 +27,7 @@ pub(super) const RULE_HANDLE: u16 = 3;
 pub(super) const RULE_EXPRESSIONS: u16 = 4;
 const RULE_POSITION: u16 = 6;
 pub(super) const RULE_USERDATA: u16 = 7;
-/// A set's name has this number in the messages of elements too.
+/// The attribute with a set's name, which has this number in the messages of elements too.
 pub(super) const SET_NAME: u16 = 2;
 const SET_ID: u16 = 10;
 pub(super) const LIST_ELEMENTS: u16 = 3;
@@ -35,20 +35,23 @@ const LIST_SET_ID: u16 = 4;
 pub(super) const ELEMENT_KEY: u16 = 1;
 pub(super) const ELEMENT_DATA: u16 = 2;
 
-/// So many elements with the longest keys and chain names still fit into one attribute.
+/// The maximum number of set elements in one request. This many fit into one attribute (64 KiB) even with the longest
+/// keys and chain names.
 const ELEMENTS_PER_REQUEST: usize = 128;
 
-/// When a change takes place if not all fit into one transaction. Packets notice only the switch.
+/// The step in which a request is committed if a batch does not fit into one transaction. Only [`Phase::Switch`]
+/// affects packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
-    /// Adds what nothing leads to yet.
+    /// Adds objects that nothing refers to yet.
     Prepare,
+    /// Makes all changes that packets can notice, in one transaction.
     Switch,
-    /// Deletes what nothing leads to any more.
+    /// Deletes objects that nothing refers to any more.
     CleanUp,
 }
 
-/// Where a new rule goes in its chain.
+/// The position of a new rule in its chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Position {
     First,
@@ -57,7 +60,7 @@ pub(crate) enum Position {
     Last,
 }
 
-/// What a request is about, to explain its refusal.
+/// The object that a request changes, kept to explain a refusal.
 #[derive(Debug)]
 enum Subject {
     Table { is_owned: bool },
@@ -66,17 +69,24 @@ enum Subject {
     Set(Name),
 }
 
-/// Requests for one table.
+impl Subject {
+    fn uses(&self, feature: &Feature) -> bool {
+        matches!(self, Self::Rule(_, features) if features.contains(feature))
+    }
+}
+
+/// The encoded requests that change one table.
 #[derive(Debug)]
 pub(super) struct Batch {
     family: Family,
     table: String,
     messages: Messages,
     subjects: Vec<Subject>,
-    /// Runs of requests that must share a transaction, each by its phase and bytes.
+    /// The runs of requests that must share a transaction, each with its phase and its byte range in `messages`.
     groups: Vec<(Phase, Range<usize>)>,
     next_set_id: u32,
-    /// Whether it deletes something whose name it uses again, which only one transaction can do unnoticed.
+    /// True if the batch deletes an object and uses its name again. Packets would notice that unless it happens in one
+    /// transaction.
     reuses_names: bool,
 }
 
@@ -97,7 +107,7 @@ impl Batch {
         self.subjects.is_empty()
     }
 
-    /// Deletes the table, whether or not it is there.
+    /// Deletes the table, whether or not it exists.
     pub(super) fn delete_table(&mut self) {
         self.reuses_names = true;
         self.request(libc::NFT_MSG_NEWTABLE, CREATE, Subject::Table { is_owned: false }, |_| {});
@@ -111,26 +121,39 @@ impl Batch {
         self.end_group(Phase::Prepare);
     }
 
+    /// Appends the requests for these changes, each in its phase.
     pub(super) fn apply(&mut self, changes: &[Change<'_>]) -> Result<(), Cause> {
-        // The chains and the sets that come and go, each with whether packets enter it by a hook.
-        let (mut new_chains, mut new_sets) = (BTreeSet::new(), BTreeSet::new());
-        let (mut old_chains, mut old_sets) = (BTreeSet::new(), BTreeSet::new());
+        let mut new_chains = BTreeSet::new();
+        let mut new_sets = BTreeSet::new();
+        let mut old_chains = BTreeSet::new();
+        let mut old_sets = BTreeSet::new();
+        // The added or deleted chains that packets enter by a hook.
         let mut hooked = BTreeSet::new();
         for change in changes {
             match change {
-                Change::AddChain(name, base) | Change::DeleteChain(name, base) => {
-                    let is_added = matches!(change, Change::AddChain(..));
-                    if is_added { &mut new_chains } else { &mut old_chains }.insert(*name);
-                    hooked.extend(base.map(|_| *name));
+                Change::AddChain(name, base) => {
+                    new_chains.insert(*name);
+                    if base.is_some() {
+                        hooked.insert(*name);
+                    }
                 }
-                Change::AddSet(name, _) => new_sets.extend([*name]),
-                Change::DeleteSet(name, _) => old_sets.extend([*name]),
+                Change::DeleteChain(name, base) => {
+                    old_chains.insert(*name);
+                    if base.is_some() {
+                        hooked.insert(*name);
+                    }
+                }
+                Change::AddSet(name, _) => {
+                    new_sets.insert(*name);
+                }
+                Change::DeleteSet(name, _) => {
+                    old_sets.insert(*name);
+                }
                 Change::FlushChain(_) | Change::AddRules(..) | Change::AddElements(..) | Change::DeleteElements(..) => {
                 }
             }
         }
         self.reuses_names |= !new_chains.is_disjoint(&old_chains) || !new_sets.is_disjoint(&old_sets);
-        let phase = |is_unnoticed: bool, phase| if is_unnoticed { phase } else { Phase::Switch };
 
         for change in changes {
             match change {
@@ -138,20 +161,15 @@ impl Batch {
                     self.request(libc::NFT_MSG_DELRULE, 0, Subject::Chain(Name::clone(name), None), |out| {
                         out.text(RULE_CHAIN, name);
                     });
-                    self.end_group(phase(old_chains.contains(name) && !hooked.contains(name), Phase::CleanUp));
+                    let is_unreachable = old_chains.contains(name) && !hooked.contains(name);
+                    self.end_group(if is_unreachable { Phase::CleanUp } else { Phase::Switch });
                 }
                 Change::DeleteElements(name, set, keys) => {
                     let elements: Vec<_> = keys.iter().map(|key| (*key, &None)).collect();
-                    self.elements(libc::NFT_MSG_DELSETELEM, (name, None), set, &elements, Some(Phase::Switch))?;
+                    self.change_elements(libc::NFT_MSG_DELSETELEM, (name, None), set, &elements, Some(Phase::Switch))?;
                 }
                 Change::DeleteSet(name, set) => {
-                    // Older kernels release the chains of a deleted map only after the transaction.
-                    let flush = (set.data == Some(Type::Verdict)).then_some(libc::NFT_MSG_DELSETELEM);
-                    for kind in flush.into_iter().chain([libc::NFT_MSG_DELSET]) {
-                        self.request(kind, 0, Subject::Set(Name::clone(name)), |out| {
-                            out.text(SET_NAME, name);
-                        });
-                    }
+                    self.delete_set(name, set);
                     self.end_group(Phase::CleanUp);
                 }
                 Change::DeleteChain(name, _) => {
@@ -162,21 +180,22 @@ impl Batch {
                 }
                 Change::AddChain(name, base) => {
                     self.add_chain(name, *base);
-                    self.end_group(phase(base.is_none(), Phase::Prepare));
+                    self.end_group(if base.is_none() { Phase::Prepare } else { Phase::Switch });
                 }
                 Change::AddSet(name, set) => {
                     self.add_set(name, set, &Declaration::of(set));
                     self.end_group(Phase::Prepare);
                 }
                 Change::AddRules(name, rules) => {
+                    let is_unreachable = new_chains.contains(name) && !hooked.contains(name);
                     for rule in *rules {
                         self.add_rule(name, rule, Position::Last, &fingerprint(rule))?;
-                        self.end_group(phase(new_chains.contains(name) && !hooked.contains(name), Phase::Prepare));
+                        self.end_group(if is_unreachable { Phase::Prepare } else { Phase::Switch });
                     }
                 }
                 Change::AddElements(name, set, elements) => {
-                    let phase = phase(new_sets.contains(name), Phase::Prepare);
-                    self.elements(libc::NFT_MSG_NEWSETELEM, (name, None), set, elements, Some(phase))?;
+                    let phase = if new_sets.contains(name) { Phase::Prepare } else { Phase::Switch };
+                    self.change_elements(libc::NFT_MSG_NEWSETELEM, (name, None), set, elements, Some(phase))?;
                 }
             }
         }
@@ -195,7 +214,7 @@ impl Batch {
             let name = Name::from(ANONYMOUS_SET);
             let id = self.add_set(&name, set, &Declaration::anonymous(set));
             let elements: Vec<_> = set.elements.iter().collect();
-            self.elements(libc::NFT_MSG_NEWSETELEM, (&name, Some(id)), set, &elements, None)?;
+            self.change_elements(libc::NFT_MSG_NEWSETELEM, (&name, Some(id)), set, &elements, None)?;
         }
         if u16::try_from(compiled.expressions.len() + 4).is_err() {
             return Err(Cause::Invalid(format!("a rule of the chain {chain} has too many matches")));
@@ -239,8 +258,20 @@ impl Batch {
         id
     }
 
+    fn delete_set(&mut self, name: &Name, set: &Set) {
+        // Older kernels release the chains of a deleted map only after the transaction, so empty the map first.
+        if set.data == Some(Type::Verdict) {
+            self.request(libc::NFT_MSG_DELSETELEM, 0, Subject::Set(name.clone()), |out| {
+                out.text(SET_NAME, name);
+            });
+        }
+        self.request(libc::NFT_MSG_DELSET, 0, Subject::Set(name.clone()), |out| {
+            out.text(SET_NAME, name);
+        });
+    }
+
     /// Adds or deletes elements. With a phase, each request is a group of its own.
-    fn elements(
+    fn change_elements(
         &mut self,
         kind: i32,
         (name, id): (&Name, Option<u32>),
@@ -249,10 +280,10 @@ impl Batch {
         phase: Option<Phase>,
     ) -> Result<(), Cause> {
         let flags = if kind == libc::NFT_MSG_NEWSETELEM { CREATE } else { 0 };
-        for some in elements.chunks(ELEMENTS_PER_REQUEST) {
+        for chunk in elements.chunks(ELEMENTS_PER_REQUEST) {
             let mut list = Vec::new();
-            for (key, data) in some {
-                Writer(&mut list).encoded(1, &element(set, key, data.as_ref())?);
+            for (key, data) in chunk {
+                Writer(&mut list).encoded(1, &encode_element(set, key, data.as_ref())?);
             }
             self.request(kind, flags, Subject::Set(name.clone()), |out| {
                 out.text(SET_NAME, name).encoded(LIST_ELEMENTS, &list);
@@ -278,12 +309,12 @@ impl Batch {
         self.groups.push((phase, start..self.messages.bytes.len()));
     }
 
-    /// Carries the requests out, and returns the number of transactions: one, unless the socket has no room for that.
+    /// Commits the requests, and returns the number of transactions: one, unless they exceed the socket's send buffer.
     pub(super) fn commit(&self, socket: &Socket) -> Result<u32, Cause> {
         self.commit_within(socket, socket.reserve(self.messages.bytes.len()))
     }
 
-    /// Asks whether the kernel would carry the requests out as one transaction.
+    /// Checks that the kernel would accept the requests as one transaction, without changing anything.
     pub(super) fn validate(&self, socket: &Socket) -> Result<(), Cause> {
         let all = &self.messages.bytes;
         if socket.reserve(all.len()) < all.len() {
@@ -292,40 +323,62 @@ impl Batch {
         socket.validate(all).map_err(|refusal| self.explain(refusal))
     }
 
-    pub(super) fn commit_within(&self, socket: &Socket, room: usize) -> Result<u32, Cause> {
-        let commit = |requests: &[u8]| socket.commit(requests).map_err(|refusal| self.explain(refusal));
+    /// Commits the requests in transactions of at most `capacity` bytes, and returns the number of transactions.
+    pub(super) fn commit_within(&self, socket: &Socket, capacity: usize) -> Result<u32, Cause> {
         let all = &self.messages.bytes;
-        if all.len() <= room {
-            return commit(all).map(|()| 1);
+        if all.len() <= capacity {
+            self.commit_requests(socket, all)?;
+            return Ok(1);
         }
-        let of = |wanted| {
-            let groups = self.groups.iter().filter(move |(phase, _)| *phase == wanted);
-            groups.map(|(_, bytes)| &all[bytes.clone()])
-        };
-        let switch = of(Phase::Switch).collect::<Vec<_>>().concat();
-        let pieces: Vec<&[u8]> = of(Phase::Prepare).chain([&switch[..]]).chain(of(Phase::CleanUp)).collect();
-        if self.reuses_names || pieces.iter().any(|piece| piece.len() > room) {
+
+        let switch = self.groups_of(Phase::Switch).concat();
+        let mut pieces = self.groups_of(Phase::Prepare);
+        pieces.push(&switch);
+        pieces.extend(self.groups_of(Phase::CleanUp));
+        if self.reuses_names || pieces.iter().any(|piece| piece.len() > capacity) {
             return Err(Cause::TooLarge(all.len()));
         }
-        let (mut transaction, mut count) = (Vec::new(), 1);
+
+        let mut transaction = Vec::new();
+        let mut count = 1;
         for piece in pieces {
-            if transaction.len() + piece.len() > room {
-                commit(&transaction)?;
+            if transaction.len() + piece.len() > capacity {
+                self.commit_requests(socket, &transaction)?;
                 transaction.clear();
                 count += 1;
             }
             transaction.extend_from_slice(piece);
         }
-        commit(&transaction).map(|()| count)
+        self.commit_requests(socket, &transaction)?;
+        Ok(count)
     }
 
+    fn commit_requests(&self, socket: &Socket, requests: &[u8]) -> Result<(), Cause> {
+        socket.commit(requests).map_err(|refusal| self.explain(refusal))
+    }
+
+    /// Returns the encoded requests of each group in this phase.
+    fn groups_of(&self, phase: Phase) -> Vec<&[u8]> {
+        self.groups
+            .iter()
+            .filter(|(group_phase, _)| *group_phase == phase)
+            .map(|(_, range)| &self.messages.bytes[range.clone()])
+            .collect()
+    }
+
+    /// Translates the kernel's refusal of a request into its likely cause, such as a missing kernel module.
     pub(super) fn explain(&self, Refusal { errno, request }: Refusal) -> Cause {
-        let (earlier, rest) = self.subjects.split_at((request as usize).saturating_sub(1).min(self.subjects.len()));
-        let subject = rest.first().filter(|_| request > 0);
+        if errno == Errno::EPERM {
+            return Cause::Forbidden;
+        }
+
+        // Requests are numbered from 1; 0 stands for the whole transaction.
+        let index = (request as usize).saturating_sub(1).min(self.subjects.len());
+        let (earlier, rest) = self.subjects.split_at(index);
+        let subject = if request > 0 { rest.first() } else { None };
         let is_lacking = matches!(errno, Errno::ENOENT | Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT);
         let family = Feature::of_family(self.family);
-        let what = match subject {
-            _ if errno == Errno::EPERM => return Cause::Forbidden,
+        let object = match subject {
             Some(Subject::Table { is_owned: true }) if is_lacking || errno == Errno::EINVAL => {
                 return Cause::TooOld("tables with an owner (Linux 5.12)".to_owned());
             }
@@ -334,11 +387,9 @@ impl Batch {
                 return Cause::Missing(vec![if base.kind == ChainType::Nat { Feature::NAT_CHAIN } else { family }]);
             }
             Some(Subject::Rule(chain, features)) => {
-                // What an earlier rule used is there.
-                let is_present = |feature: &Feature| {
-                    earlier.iter().any(|subject| matches!(subject, Subject::Rule(_, used) if used.contains(feature)))
-                };
-                let mut missing: Vec<_> = features.iter().copied().filter(|feature| !is_present(feature)).collect();
+                // The kernel evidently has the features that an earlier rule used.
+                let mut missing = features.clone();
+                missing.retain(|feature| !earlier.iter().any(|subject| subject.uses(feature)));
                 missing.dedup();
                 if errno == Errno::ENOENT && !missing.is_empty() {
                     return Cause::Missing(missing);
@@ -349,7 +400,7 @@ impl Batch {
             Some(Subject::Set(name)) => format!("the set {name}"),
             Some(Subject::Table { .. }) | None => "the table".to_owned(),
         };
-        if errno == Errno::EOPNOTSUPP { Cause::TooOld(what) } else { Cause::Refused(what, errno) }
+        if errno == Errno::EOPNOTSUPP { Cause::TooOld(object) } else { Cause::Refused(object, errno) }
     }
 }
 
@@ -361,8 +412,8 @@ pub(super) const fn chain_type(kind: ChainType) -> &'static str {
     }
 }
 
-/// The attributes of an element.
-fn element(set: &Set, key: &Key, data: Option<&Data>) -> Result<Vec<u8>, Cause> {
+/// Encodes the attributes of a set element.
+fn encode_element(set: &Set, key: &Key, data: Option<&Data>) -> Result<Vec<u8>, Cause> {
     let mut bytes = Vec::new();
     let out = &mut Writer(&mut bytes);
     write_value(out, ELEMENT_KEY, &encode_key(&set.key, key)?);

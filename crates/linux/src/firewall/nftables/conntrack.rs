@@ -25,23 +25,35 @@ const TUPLE_REPLY: u16 = 2;
 const STATUS: u16 = 3;
 const PROTOINFO: u16 = 4;
 const ZONE: u16 = 18;
+const TUPLE_IP: u16 = 1;
+const TUPLE_PROTO: u16 = 2;
+const IP_V4_SRC: u16 = 1;
+const IP_V4_DST: u16 = 2;
+const IP_V6_SRC: u16 = 3;
+const IP_V6_DST: u16 = 4;
+const PROTO_NUM: u16 = 1;
+const PROTO_SRC_PORT: u16 = 2;
+const PROTO_DST_PORT: u16 = 3;
+const PROTOINFO_TCP: u16 = 1;
+const PROTOINFO_TCP_STATE: u16 = 1;
+const STATS_GLOBAL_ENTRIES: u16 = 1;
 const SEEN_REPLY: u32 = 2;
-/// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`.
-const ENDED: [u8; 2] = [7, 8];
+/// The states of a TCP connection that has ended: `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`.
+const CLOSED_TCP_STATES: [u8; 2] = [7, 8];
 
-const SETTINGS: &str = "/proc/sys/net/netfilter";
-const HALF_CLOSED: &str = "nf_conntrack_tcp_timeout_close_wait";
-/// How long a TCP connection that one end has closed is tracked without a packet, in seconds. The kernel's minute is too
-/// short for a client that has sent its request and waits.
+const SYSCTL_DIR: &str = "/proc/sys/net/netfilter";
+const HALF_CLOSED_SYSCTL: &str = "nf_conntrack_tcp_timeout_close_wait";
+/// The time in seconds for which an idle TCP connection is tracked after one end has closed it. The kernel's default of
+/// one minute is too short for a client that has sent its request and waits.
 const HALF_CLOSED_TIMEOUT: u64 = 3600;
-/// How full a table is when weft warns of it.
-const WARNING_PERCENT: u8 = 90;
+/// The usage of the connection tracking table, in percent, from which weft warns that it is nearly full.
+const CONNTRACK_WARNING_PERCENT: u8 = 90;
 
-/// Why tracked flows cannot be compared with the present rules.
+/// The reason why stale flows could not be found or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SweepError {
     #[error(
-        "UDP flows do not follow changes of services and gateways: that needs {}, which this kernel lacks: install its modules, or boot a kernel that has it",
+        "changes of services and gateways are not applied to existing UDP flows: that needs {}, which this kernel lacks: install its modules, or boot a kernel that has it",
         Feature::CONNTRACK_NETLINK
     )]
     NoNetlink,
@@ -49,7 +61,7 @@ pub(crate) enum SweepError {
     Refused(#[from] Errno),
 }
 
-/// How full the table of tracked flows is. The limit is the same for all namespaces, but each counts its own flows.
+/// The usage of the connection tracking table. The limit is the same for all namespaces, but each counts its own flows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
     /// The share of the limit that is in use, in percent.
@@ -58,113 +70,139 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// That of this namespace; nothing is in use without connection tracking.
+    /// Reads the usage in this namespace, which is zero without connection tracking.
     pub(crate) fn read() -> Self {
-        let count = setting("nf_conntrack_count").unwrap_or(0);
-        let limit = setting("nf_conntrack_max").unwrap_or(0);
+        let count = read_sysctl("nf_conntrack_count").unwrap_or(0);
+        let limit = read_sysctl("nf_conntrack_max").unwrap_or(0);
         let percent = (count * 100).checked_div(limit).unwrap_or(0);
         Self { percent: percent.min(100) as u8, limit }
     }
 
-    /// The warning about the host or container that `tracker` names, if its table is nearly full.
+    /// Returns a warning if the table is nearly full. `tracker` names the host or container that it belongs to.
     pub(crate) fn warning(self, tracker: &str) -> Option<String> {
+        if self.percent < CONNTRACK_WARNING_PERCENT {
+            return None;
+        }
         let limit = self.limit;
-        (self.percent >= WARNING_PERCENT).then(|| {
-            format!(
-                "{tracker} tracks at least {WARNING_PERCENT} % of the {limit} flows that the kernel allows, and loses new ones at that limit: run `sysctl -w net.netfilter.nf_conntrack_max={}` on the host",
-                limit * 2
-            )
-        })
+        Some(format!(
+            "{tracker} tracks at least {CONNTRACK_WARNING_PERCENT} % of the {limit} flows that the kernel allows, and loses new ones at that limit: run `sysctl -w net.netfilter.nf_conntrack_max={}` on the host",
+            limit * 2
+        ))
     }
 }
 
-/// Shows each tracked flow to `is_stale`, and deletes those for which it holds.
+/// Deletes each tracked flow for which `is_stale` returns true.
 ///
 /// # Errors
-/// The kernel refuses, or cannot list the flows that it tracks. One without connection tracking has no flows.
+/// The kernel refuses, or cannot list the flows that it tracks. A kernel without connection tracking is no error.
 pub(crate) fn sweep(mut is_stale: impl FnMut(&Flow) -> bool) -> Result<(), SweepError> {
     let socket = Socket::open()?;
-    // All namespaces share one table, which a listing walks for milliseconds however few of its flows are this one's.
-    match socket.ask(&request(GET_STATS, ACK, None)) {
-        Ok(stats) if stats.messages().any(|it| it.attributes().number(1) == Some(0)) => {
-            return Ok(());
+    // All namespaces share one table, and listing it takes milliseconds however few flows this namespace has. So check
+    // the count first.
+    match socket.query(&request(GET_STATS, ACK, None)) {
+        Ok(stats) => {
+            if stats.messages().any(|message| message.attributes().number(STATS_GLOBAL_ENTRIES) == Some(0)) {
+                return Ok(());
+            }
         }
         Err(errno) if lacks_nftables(errno) => {
-            return setting("nf_conntrack_count").map_or(Ok(()), |_| Err(SweepError::NoNetlink));
+            let tracks_flows = read_sysctl("nf_conntrack_count").is_some();
+            return if tracks_flows { Err(SweepError::NoNetlink) } else { Ok(()) };
         }
-        stats => stats?,
-    };
-    let mut holds = |message: Message<'_>| read(message.attributes()).is_some_and(|flow| is_stale(&flow));
+        Err(errno) => return Err(errno.into()),
+    }
+
     let mut outcome = Ok(());
-    // A host may track millions, so none is kept. The listing occupies a socket of its own meanwhile.
+    // A host may track millions of flows, so they are not collected. The listing occupies a second socket meanwhile.
     Socket::open()?.list(&request(GET, DUMP, None), |listed| {
-        let ask = |kind| socket.ask(&request(kind, ACK, Some(listed)));
-        // A connection may have been answered since it was listed.
-        if holds(listed) && ask(GET).is_ok_and(|now| now.messages().any(&mut holds)) {
-            match ask(DELETE) {
-                Ok(_) | Err(Errno::ENOENT) => {}
-                Err(errno) => outcome = Err(errno.into()),
-            }
+        if !read_flow(listed).is_some_and(|flow| is_stale(&flow)) {
+            return;
+        }
+        // Read the flow again: a connection may have been answered since it was listed.
+        let Ok(current) = socket.query(&request(GET, ACK, Some(listed))) else {
+            return;
+        };
+        if !current.messages().filter_map(read_flow).any(|flow| is_stale(&flow)) {
+            return;
+        }
+        match socket.query(&request(DELETE, ACK, Some(listed))) {
+            Ok(_) | Err(Errno::ENOENT) => {}
+            Err(errno) => outcome = Err(errno.into()),
         }
     })?;
     outcome
 }
 
-/// A request about one flow, or about all.
+/// Builds a request about one listed flow, or about all flows if `flow` is `None`.
 fn request(kind: u16, flags: u16, flow: Option<Message<'_>>) -> Messages {
     let mut request = Messages::default();
     request.message(kind, flags, flow.map_or(0, Message::family), |out| {
-        for (kind, value) in flow.into_iter().flat_map(|flow| flow.attributes().iter()) {
-            match kind {
-                TUPLE_ORIG => out.encoded(kind, value.0),
-                ZONE => out.bytes(kind, value.0),
-                _ => continue,
-            };
+        let Some(flow) = flow else {
+            return;
+        };
+        for (attribute, value) in flow.attributes().iter() {
+            if attribute == TUPLE_ORIG {
+                out.encoded(attribute, value.0);
+            } else if attribute == ZONE {
+                out.bytes(attribute, value.0);
+            }
         }
     });
     request
 }
 
-/// Raises the timeout of half-closed connections, where that may be done, and returns what it was before.
+/// Raises the timeout of half-closed TCP connections, and returns its previous value in seconds. Returns `None` if it
+/// is already long enough or cannot be changed.
 pub(crate) fn raise_half_closed_timeout() -> Option<u64> {
-    let before = setting(HALF_CLOSED).filter(|seconds| *seconds < HALF_CLOSED_TIMEOUT)?;
+    let before = read_sysctl(HALF_CLOSED_SYSCTL).filter(|seconds| *seconds < HALF_CLOSED_TIMEOUT)?;
     // In a pod `/proc/sys` is read-only, and kube-proxy raises it.
-    fs::write(Path::new(SETTINGS).join(HALF_CLOSED), HALF_CLOSED_TIMEOUT.to_string()).ok()?;
+    fs::write(Path::new(SYSCTL_DIR).join(HALF_CLOSED_SYSCTL), HALF_CLOSED_TIMEOUT.to_string()).ok()?;
     Some(before)
 }
 
-/// Sets that timeout back, unless somebody else has changed it since.
+/// Restores the timeout of half-closed TCP connections, unless another program has changed it since it was raised.
 pub(crate) fn restore_half_closed_timeout(before: u64) {
-    if setting(HALF_CLOSED) == Some(HALF_CLOSED_TIMEOUT) {
+    if read_sysctl(HALF_CLOSED_SYSCTL) == Some(HALF_CLOSED_TIMEOUT) {
         // A timeout that stays long only keeps some flows tracked.
-        let _ = fs::write(Path::new(SETTINGS).join(HALF_CLOSED), before.to_string());
+        let _ = fs::write(Path::new(SYSCTL_DIR).join(HALF_CLOSED_SYSCTL), before.to_string());
     }
 }
 
-fn setting(name: &str) -> Option<u64> {
-    let text = fs::read_to_string(Path::new(SETTINGS).join(name)).ok()?;
+fn read_sysctl(name: &str) -> Option<u64> {
+    let text = fs::read_to_string(Path::new(SYSCTL_DIR).join(name)).ok()?;
     text.trim().parse().ok()
 }
 
-fn read(flow: Attributes<'_>) -> Option<Flow> {
-    let (client, asked) = ends(flow.get(TUPLE_ORIG))?;
-    let (server, seen_as) = ends(flow.get(TUPLE_REPLY))?;
-    let protocol = *flow.get(TUPLE_ORIG).get(2).get(1).0.first()?;
-    let stage = match flow.get(PROTOINFO).get(1).get(1).0.first() {
-        _ if protocol != TCP || flow.number(STATUS)? & SEEN_REPLY == 0 => Stage::Movable,
-        Some(state) if ENDED.contains(state) => Stage::Closed,
-        _ => Stage::Open,
+fn read_flow(message: Message<'_>) -> Option<Flow> {
+    let flow = message.attributes();
+    let (client, asked) = endpoints(flow.get(TUPLE_ORIG))?;
+    let (server, seen_as) = endpoints(flow.get(TUPLE_REPLY))?;
+    let protocol = *flow.get(TUPLE_ORIG).get(TUPLE_PROTO).get(PROTO_NUM).0.first()?;
+    let tcp_state = flow.get(PROTOINFO).get(PROTOINFO_TCP).get(PROTOINFO_TCP_STATE).0.first();
+    let stage = if protocol != TCP || flow.number(STATUS)? & SEEN_REPLY == 0 {
+        Stage::Movable
+    } else if tcp_state.is_some_and(|state| CLOSED_TCP_STATES.contains(state)) {
+        Stage::Closed
+    } else {
+        Stage::Open
     };
     Some(Flow { protocol, client: client.ip(), asked, server, seen_as: seen_as.ip(), stage })
 }
 
-/// The source and the destination in a tuple, with the port 0 if its protocol has none.
-fn ends(tuple: Attributes<'_>) -> Option<(SocketAddr, SocketAddr)> {
-    let (addresses, ports) = (tuple.get(1), tuple.get(2));
-    let end = |v4, v6, port| {
-        let v4 = <[u8; 4]>::try_from(addresses.get(v4).0).map(IpAddr::from);
-        let addr = v4.or(<[u8; 16]>::try_from(addresses.get(v6).0).map(IpAddr::from)).ok()?;
-        Some(SocketAddr::new(addr, ports.get(port).0.try_into().map_or(0, u16::from_be_bytes)))
+/// Returns the source and the destination in a tuple. The ports are 0 if its protocol has none.
+fn endpoints(tuple: Attributes<'_>) -> Option<(SocketAddr, SocketAddr)> {
+    let source = endpoint(tuple, IP_V4_SRC, IP_V6_SRC, PROTO_SRC_PORT)?;
+    let destination = endpoint(tuple, IP_V4_DST, IP_V6_DST, PROTO_DST_PORT)?;
+    Some((source, destination))
+}
+
+/// Reads one end of a tuple from the attributes with these numbers.
+fn endpoint(tuple: Attributes<'_>, v4_attribute: u16, v6_attribute: u16, port_attribute: u16) -> Option<SocketAddr> {
+    let addresses = tuple.get(TUPLE_IP);
+    let addr = match <[u8; 4]>::try_from(addresses.get(v4_attribute).0) {
+        Ok(octets) => IpAddr::from(octets),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(addresses.get(v6_attribute).0).ok()?),
     };
-    end(1, 3, 2).zip(end(2, 4, 3))
+    let port = tuple.get(TUPLE_PROTO).get(port_attribute).0.try_into().map_or(0, u16::from_be_bytes);
+    Some(SocketAddr::new(addr, port))
 }

@@ -1,11 +1,11 @@
-//! Why a table is not as desired, and what the kernel lacks for it.
+//! Errors in reading or writing an nftables table, and the kernel features that they can name as missing.
 
 use std::fmt;
 
 use nix::errno::Errno;
 use weft_desired::nft::Family;
 
-/// Why a table could not be read or written. Earlier rules still apply.
+/// An error in reading or writing an nftables table. The table's earlier rules still apply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the nftables table {table} {cause}")]
 pub struct Error {
@@ -18,7 +18,7 @@ impl Error {
         Self { table: table.to_string(), cause }
     }
 
-    /// The error of a request that only reads.
+    /// Creates the error for a request that only reads.
     pub(super) fn unreadable(table: impl fmt::Display, errno: Errno) -> Self {
         let cause = if lacks_nftables(errno) {
             Cause::Missing(vec![Feature::NFTABLES])
@@ -30,13 +30,14 @@ impl Error {
         Self::new(table, cause)
     }
 
-    /// Whether this kernel cannot hold such a table, so that only another table is worth trying.
+    /// Returns whether this kernel lacks a feature that the table needs, so that only a different table is worth
+    /// trying.
     pub fn is_unsupported(&self) -> bool {
         matches!(self.cause, Cause::Missing(_) | Cause::TooOld(_))
     }
 }
 
-/// Whether this is how a kernel without nftables answers: without netfilter's netlink, or without the subsystem.
+/// Returns whether an error means that the kernel has no nftables: it lacks netfilter's netlink, or the subsystem.
 pub(super) fn lacks_nftables(errno: Errno) -> bool {
     matches!(errno, Errno::EPROTONOSUPPORT | Errno::EAFNOSUPPORT | Errno::EINVAL | Errno::EOPNOTSUPP)
 }
@@ -65,7 +66,7 @@ fn any_of(features: &[Feature]) -> String {
     features.iter().map(Feature::to_string).collect::<Vec<_>>().join(" or ")
 }
 
-/// An optional part of the kernel: its option without `CONFIG_`, and its module.
+/// An optional part of the kernel, given by its build option without `CONFIG_` and by its module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Feature(&'static str, &'static str);
 
@@ -83,7 +84,8 @@ impl Feature {
         }
     }
 
-    /// What an expression of this name needs in a table of the family `inet`; `None` if nftables always has it.
+    /// Returns the kernel feature that an expression of this name needs in a table of the family `inet`; `None` if
+    /// nftables always has it.
     pub(super) fn of_expression(name: &str) -> Option<Self> {
         Some(match name {
             "counter" => Self("NFT_COUNTER", "nft_counter"),

@@ -5,22 +5,22 @@ use std::iter;
 use nix::libc;
 use weft_desired::nft::Family;
 
-/// Bytes of `nlmsghdr`.
-const HEADER: usize = 16;
-/// Bytes of the `nfgenmsg` that follows it.
-const GENERAL: usize = 4;
+/// The length of `struct nlmsghdr` in bytes.
+const HEADER_LEN: usize = 16;
+/// The length of `struct nfgenmsg`, which follows the netlink header, in bytes.
+const NFGENMSG_LEN: usize = 4;
 
 pub(super) const ACK: u16 = libc::NLM_F_ACK as u16;
 pub(super) const DUMP: u16 = libc::NLM_F_DUMP as u16;
 pub(super) const CREATE: u16 = libc::NLM_F_CREATE as u16;
 pub(super) const APPEND: u16 = libc::NLM_F_APPEND as u16;
 
-/// The type of the message that `libc` names `NFT_MSG_…`.
+/// Returns the netlink message type for one of libc's `NFT_MSG_…` constants.
 pub(super) const fn nft(message: libc::c_int) -> u16 {
     ((libc::NFNL_SUBSYS_NFTABLES << 8) | message) as u16
 }
 
-/// The number of a family (`NFPROTO_…`).
+/// Returns the kernel's number for a family (`NFPROTO_…`).
 pub(super) const fn family_number(family: Family) -> u8 {
     (match family {
         Family::Ip => libc::NFPROTO_IPV4,
@@ -30,7 +30,7 @@ pub(super) const fn family_number(family: Family) -> u8 {
     }) as u8
 }
 
-/// Requests as they are sent, numbered from 1.
+/// A buffer of encoded requests, with sequence numbers from 1.
 #[derive(Debug, Default)]
 pub(super) struct Messages {
     pub(super) bytes: Vec<u8>,
@@ -49,25 +49,25 @@ impl Messages {
     }
 }
 
-/// The messages that begin and end a transaction; their number is 0.
-pub(super) fn batch_marks() -> [Vec<u8>; 2] {
-    let general = [0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8];
-    [libc::NFNL_MSG_BATCH_BEGIN, libc::NFNL_MSG_BATCH_END].map(|kind| header(kind as u16, 0, 0, general))
+/// Returns the messages that begin and end a transaction. Their sequence number is 0.
+pub(super) fn batch_delimiters() -> [Vec<u8>; 2] {
+    let nfgenmsg = [0, 0, 0, libc::NFNL_SUBSYS_NFTABLES as u8];
+    [libc::NFNL_MSG_BATCH_BEGIN, libc::NFNL_MSG_BATCH_END].map(|kind| header(kind as u16, 0, 0, nfgenmsg))
 }
 
-fn header(kind: u16, flags: u16, sequence: u32, general: [u8; GENERAL]) -> Vec<u8> {
+fn header(kind: u16, flags: u16, sequence: u32, nfgenmsg: [u8; NFGENMSG_LEN]) -> Vec<u8> {
     [
-        &((HEADER + GENERAL) as u32).to_ne_bytes()[..],
+        &((HEADER_LEN + NFGENMSG_LEN) as u32).to_ne_bytes()[..],
         &kind.to_ne_bytes(),
         &(flags | libc::NLM_F_REQUEST as u16).to_ne_bytes(),
         &sequence.to_ne_bytes(),
         &[0; 4],
-        &general,
+        &nfgenmsg,
     ]
     .concat()
 }
 
-/// Appends attributes. Each must stay below 64 KiB.
+/// Appends netlink attributes to a buffer. Each attribute must stay below 64 KiB.
 #[derive(Debug)]
 pub(super) struct Writer<'a>(pub(super) &'a mut Vec<u8>);
 
@@ -88,7 +88,7 @@ impl Writer<'_> {
         self.attribute(kind | libc::NLA_F_NESTED as u16, body)
     }
 
-    /// A nested attribute whose content is encoded already.
+    /// Appends a nested attribute whose content is already encoded.
     pub(super) fn encoded(&mut self, kind: u16, attributes: &[u8]) -> &mut Self {
         self.bytes(kind | libc::NLA_F_NESTED as u16, attributes)
     }
@@ -111,13 +111,13 @@ pub(super) struct Message<'a> {
     pub(super) kind: u16,
     pub(super) flags: u16,
     pub(super) sequence: u32,
-    /// In a notice, the socket that asked for the change.
+    /// The netlink port id; in a notification, that of the socket that requested the change.
     pub(super) port: u32,
     payload: &'a [u8],
 }
 
 impl<'a> Message<'a> {
-    /// The messages of a datagram; the last may be cut short.
+    /// Returns the messages in a datagram. The last may be truncated.
     pub(super) fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = Self> {
         iter::from_fn(move || {
             let length = u32::from_ne_bytes(array(bytes, 0)?) as usize;
@@ -126,14 +126,14 @@ impl<'a> Message<'a> {
                 flags: u16::from_ne_bytes(array(bytes, 6)?),
                 sequence: u32::from_ne_bytes(array(bytes, 8)?),
                 port: u32::from_ne_bytes(array(bytes, 12)?),
-                payload: bytes.get(HEADER..length.min(bytes.len()))?,
+                payload: bytes.get(HEADER_LEN..length.min(bytes.len()))?,
             };
             bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
             Some(message)
         })
     }
 
-    /// The error number, or 0, of a message that ends an answer.
+    /// Returns the error number of a message that ends a reply, or 0 for success; `None` for any other message.
     pub(super) fn status(self) -> Option<i32> {
         let is_last = matches!(self.kind.into(), libc::NLMSG_ERROR | libc::NLMSG_DONE);
         is_last.then(|| array(self.payload, 0).map_or(0, i32::from_ne_bytes).saturating_neg())
@@ -144,7 +144,7 @@ impl<'a> Message<'a> {
     }
 
     pub(super) fn attributes(self) -> Attributes<'a> {
-        Attributes(self.payload.get(GENERAL..).unwrap_or_default())
+        Attributes(self.payload.get(NFGENMSG_LEN..).unwrap_or_default())
     }
 }
 
@@ -153,7 +153,7 @@ impl<'a> Message<'a> {
 pub(super) struct Attributes<'a>(pub(super) &'a [u8]);
 
 impl<'a> Attributes<'a> {
-    /// Each attribute's type and content.
+    /// Returns each attribute's type and content.
     pub(super) fn iter(self) -> impl Iterator<Item = (u16, Self)> {
         let mut bytes = self.0;
         iter::from_fn(move || {
@@ -183,12 +183,12 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// The text before the first zero.
+/// Returns the text before the first zero byte.
 pub(super) fn text(bytes: &[u8]) -> String {
     let text = bytes.split(|byte| *byte == 0).next().unwrap_or_default();
     String::from_utf8_lossy(text).into_owned()
 }
 
-fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
-    bytes.get(at..)?.first_chunk().copied()
+fn array<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
 }

@@ -1,6 +1,6 @@
 //! Compiles a rule to the kernel's expressions.
 //!
-//! They are the ones that `nft --debug=netlink` shows for the same rule, so that every version of `nft` can print it.
+//! The expressions are those that `nft --debug=netlink` shows for the rule, so every version of `nft` can print it.
 //! Each expression numbers its attributes from 1, in the order of its `enum nft_…_attributes`.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -12,13 +12,13 @@ use super::error::{Cause, Feature};
 use super::message::Writer;
 use super::values::{encode, is_in_host_order, length, write_value, write_verdict};
 
-/// The name from which the kernel makes that of an anonymous set.
+/// The template from which the kernel generates the name of an anonymous set.
 pub(super) const ANONYMOUS_SET: &str = "__set%d";
 
 const VERDICT_REGISTER: u32 = libc::NFT_REG_VERDICT as u32;
 /// The first of the registers of 32 bits; a longer value runs on into the next ones.
 const REGISTER: u32 = libc::NFT_REG32_00 as u32;
-/// The first register behind an IPv6 address in [`REGISTER`].
+/// The first register after an IPv6 address in [`REGISTER`].
 const PORT_REGISTER: u32 = REGISTER + 4;
 
 pub(super) const FIB_SADDR: u32 = 1;
@@ -34,28 +34,29 @@ const CT_DST_IP6: u32 = 22;
 const CT_ORIGINAL: u8 = 0;
 const CT_REPLY: u8 = 1;
 const NAT_RANGE_PROTO_SPECIFIED: u32 = 2;
-/// Without a seed the kernel would choose one for each rule.
+/// The seed of the source address hash: weft's port number. Without a seed the kernel would choose one for each rule.
 const HASH_SEED: u32 = 6783;
 
-/// A rule as the kernel takes it.
+/// A rule compiled to the kernel's expressions.
 #[derive(Debug)]
-pub(super) struct Compiled {
+pub(super) struct CompiledRule {
     family: Family,
     /// The encoded list of expressions.
     pub(super) expressions: Vec<u8>,
-    /// The anonymous sets that must be added before it, with ids from `first_id` on.
+    /// The anonymous sets that must be added before the rule, with ids from `first_id` on.
     pub(super) sets: Vec<Set>,
     first_id: u32,
-    /// The optional parts of the kernel that it uses.
+    /// The optional parts of the kernel that the rule uses.
     pub(super) features: Vec<Feature>,
-    /// What the matches so far have established about the packet.
+    /// The packet's ethertype, if the matches so far have established it.
     ether_type: Option<u16>,
+    /// The packet's transport protocol, if the matches so far have established it.
     transport: Option<u8>,
 }
 
 /// Compiles a rule for a table of this family. Its anonymous sets are numbered from `first_id`.
-pub(super) fn compile(rule: &Rule, family: Family, first_id: u32) -> Result<Compiled, Cause> {
-    let mut compiled = Compiled {
+pub(super) fn compile(rule: &Rule, family: Family, first_id: u32) -> Result<CompiledRule, Cause> {
+    let mut compiled = CompiledRule {
         family,
         expressions: Vec::new(),
         sets: Vec::new(),
@@ -70,15 +71,15 @@ pub(super) fn compile(rule: &Rule, family: Family, first_id: u32) -> Result<Comp
     Ok(compiled)
 }
 
-/// The user data by which a rule is recognised in a listing: a note of a type that `nft` ignores, with a hash. Another
-/// release may compile the rule differently, so it has other fingerprints.
+/// Returns the user data by which a rule is recognised in a listing: a hash, in an entry of a type that `nft` ignores.
+/// The hash includes weft's version, since another release may compile the rule differently.
 pub(super) fn fingerprint(rule: &Rule) -> Vec<u8> {
     let mut hasher = DefaultHasher::new();
     (env!("CARGO_PKG_VERSION"), rule).hash(&mut hasher);
     [&[b'w', 8][..], &hasher.finish().to_ne_bytes()].concat()
 }
 
-impl Compiled {
+impl CompiledRule {
     fn step(&mut self, step: &Step) -> Result<(), Cause> {
         match step {
             Step::Ip(ip) => self.require_ip(*ip),
@@ -89,7 +90,9 @@ impl Compiled {
             }
             Step::Record { key, set, refreshes, counts } => {
                 self.load(key);
-                self.features.extend(Feature::of_expression("counter").filter(|_| *counts));
+                if *counts {
+                    self.features.extend(Feature::of_expression("counter"));
+                }
                 self.expression("dynset", |out| {
                     out.text(1, set).number(3, u32::from(*refreshes)).number(4, REGISTER);
                     if *counts {
@@ -100,11 +103,11 @@ impl Compiled {
                 });
             }
             Step::Assign(field, source) => {
-                self.source(field.kind(), source)?;
+                self.load_source(field.kind(), source)?;
                 if *field == Field::Priority {
-                    self.numbers("meta", &[(2, libc::NFT_META_PRIORITY as u32), (3, REGISTER)]);
+                    self.numeric_expression("meta", &[(2, libc::NFT_META_PRIORITY as u32), (3, REGISTER)]);
                 } else if *field == Field::Mark {
-                    self.numbers("meta", &[(2, libc::NFT_META_MARK as u32), (3, REGISTER)]);
+                    self.numeric_expression("meta", &[(2, libc::NFT_META_MARK as u32), (3, REGISTER)]);
                 } else {
                     return Err(Cause::Invalid(format!("{field:?} cannot be set")));
                 }
@@ -112,25 +115,31 @@ impl Compiled {
             Step::MarkBits { mask, value } => {
                 self.load(&[Field::Mark]);
                 self.bitwise(&(!mask).to_ne_bytes(), &value.to_ne_bytes());
-                self.numbers("meta", &[(2, libc::NFT_META_MARK as u32), (3, REGISTER)]);
+                self.numeric_expression("meta", &[(2, libc::NFT_META_MARK as u32), (3, REGISTER)]);
             }
             Step::Vmap(field, map) => self.map(*field, map, Type::Verdict, VERDICT_REGISTER),
-            Step::Counter => self.numbers("counter", &[]),
-            Step::Notrack => self.numbers("notrack", &[]),
-            Step::Masquerade => self.numbers("masq", &[]),
+            Step::Counter => self.numeric_expression("counter", &[]),
+            Step::Notrack => self.numeric_expression("notrack", &[]),
+            Step::Masquerade => self.numeric_expression("masq", &[]),
             Step::Snat(addr) => {
                 let ip = Ip::of(*addr);
-                self.source(Type::Addr(ip), &(*addr).into())?;
-                self.numbers("nat", &[(1, libc::NFT_NAT_SNAT as u32), (2, nfproto(ip).into()), (3, REGISTER)]);
+                self.load_source(Type::Addr(ip), &(*addr).into())?;
+                self.numeric_expression(
+                    "nat",
+                    &[(1, libc::NFT_NAT_SNAT as u32), (2, nfproto(ip).into()), (3, REGISTER)],
+                );
             }
             Step::KeepSource(ip) => {
                 self.load(&[Field::Saddr(*ip)]);
-                self.numbers("nat", &[(1, libc::NFT_NAT_SNAT as u32), (2, nfproto(*ip).into()), (3, REGISTER)]);
+                self.numeric_expression(
+                    "nat",
+                    &[(1, libc::NFT_NAT_SNAT as u32), (2, nfproto(*ip).into()), (3, REGISTER)],
+                );
             }
             Step::Dnat { ip, addr, port } => {
-                self.source(Type::Addr(*ip), addr)?;
+                self.load_source(Type::Addr(*ip), addr)?;
                 self.immediate(PORT_REGISTER, &port.to_be_bytes());
-                self.numbers(
+                self.numeric_expression(
                     "nat",
                     &[
                         (1, libc::NFT_NAT_DNAT as u32),
@@ -160,8 +169,10 @@ impl Compiled {
         match test {
             Test::Equal(value) => {
                 self.compare(operator, &encode(kind, value)?);
-                if let (Field::L4proto, Value::Number(number), false) = (field, value, is_negated) {
-                    self.transport = u8::try_from(*number).ok();
+                if field == Field::L4proto && !is_negated {
+                    if let Value::Number(number) = value {
+                        self.transport = u8::try_from(*number).ok();
+                    }
                 }
             }
             // Only as many bytes are compared as are given.
@@ -180,7 +191,7 @@ impl Compiled {
                 self.compare(operator, &encode(kind, &(*value).into())?);
             }
             Test::OneOf(values) => {
-                let set = self.anonymous(Set::new([kind]).with_keys(values.iter().cloned()));
+                let set = self.add_anonymous_set(Set::new([kind]).with_keys(values.iter().cloned()));
                 self.lookup(set, None, is_negated);
             }
         }
@@ -188,13 +199,15 @@ impl Compiled {
     }
 
     fn range(&mut self, kind: Type, first: u32, last: u32, is_negated: bool) -> Result<(), Cause> {
-        // The kernel compares bytes, so the highest must come first.
+        // The kernel compares bytes, so the most significant byte must come first.
         if is_in_host_order(kind) {
             let hton = libc::NFT_BYTEORDER_HTON as u32;
-            self.numbers("byteorder", &[(1, REGISTER), (2, REGISTER), (3, hton), (4, 4), (5, 4)]);
+            self.numeric_expression("byteorder", &[(1, REGISTER), (2, REGISTER), (3, hton), (4, 4), (5, 4)]);
         }
-        let bound = |number: u32| encode(Type::Bytes(length(kind) as u8), &number.into());
-        let (from, to) = (bound(first)?, bound(last)?);
+        let big_endian = Type::Bytes(length(kind) as u8);
+        let from = encode(big_endian, &first.into())?;
+        let to = encode(big_endian, &last.into())?;
+
         if is_negated {
             self.expression("range", |out| {
                 write_value(out.number(1, REGISTER).number(2, libc::NFT_RANGE_NEQ as u32), 3, &from);
@@ -228,74 +241,89 @@ impl Compiled {
         const LINK: i32 = libc::NFT_PAYLOAD_LL_HEADER;
         const NETWORK: i32 = libc::NFT_PAYLOAD_NETWORK_HEADER;
         const TRANSPORT: i32 = libc::NFT_PAYLOAD_TRANSPORT_HEADER;
-        let length = length(field.kind());
-        let payload = |base: i32, offset| ("payload", vec![(2, base as u32), (3, offset), (4, length as u32)]);
-        let keyed = |name, key: i32| (name, vec![(2, key as u32)]);
-        let fib = |result, flags| ("fib", vec![(2, result), (3, flags)]);
-        let (name, mut attributes) = match field {
-            Field::Iifname => keyed("meta", libc::NFT_META_IIFNAME),
-            Field::Oifname => keyed("meta", libc::NFT_META_OIFNAME),
-            Field::Iif => keyed("meta", libc::NFT_META_IIF),
-            Field::L4proto => keyed("meta", libc::NFT_META_L4PROTO),
-            Field::Priority => keyed("meta", libc::NFT_META_PRIORITY),
-            Field::Skuid => keyed("meta", libc::NFT_META_SKUID),
-            Field::EtherDaddr => payload(LINK, 0),
-            Field::EtherSaddr => payload(LINK, 6),
-            Field::EtherType => payload(LINK, 12),
-            Field::VlanTag => payload(LINK, 14),
-            Field::ArpSaddrEther => payload(NETWORK, 8),
-            Field::ArpSaddrIp => payload(NETWORK, 14),
-            Field::IpFragOff => payload(NETWORK, 6),
-            Field::Saddr(Ip::V4) => payload(NETWORK, 12),
-            Field::Daddr(Ip::V4) => payload(NETWORK, 16),
-            Field::Saddr(Ip::V6) => payload(NETWORK, 8),
-            Field::Daddr(Ip::V6) => payload(NETWORK, 24),
-            Field::Sport | Field::IcmpType | Field::Icmpv6Type => payload(TRANSPORT, 0),
-            Field::Dport => payload(TRANSPORT, 2),
-            Field::NdTarget => payload(TRANSPORT, 8),
-            Field::TcpFlags => payload(TRANSPORT, 13),
-            Field::CtState => keyed("ct", libc::NFT_CT_STATE),
-            Field::CtStatus => keyed("ct", libc::NFT_CT_STATUS),
-            Field::CtDirection => keyed("ct", libc::NFT_CT_DIRECTION),
-            Field::OriginalSaddr(Ip::V4) => return self.tuple(register, CT_ORIGINAL, CT_SRC_IP),
-            Field::OriginalSaddr(Ip::V6) => return self.tuple(register, CT_ORIGINAL, CT_SRC_IP6),
-            Field::OriginalDaddr(Ip::V4) => return self.tuple(register, CT_ORIGINAL, CT_DST_IP),
-            Field::OriginalDaddr(Ip::V6) => return self.tuple(register, CT_ORIGINAL, CT_DST_IP6),
-            Field::ReplySaddr(Ip::V4) => return self.tuple(register, CT_REPLY, CT_SRC_IP),
-            Field::ReplySaddr(Ip::V6) => return self.tuple(register, CT_REPLY, CT_SRC_IP6),
-            Field::ReplyDaddr(Ip::V4) => return self.tuple(register, CT_REPLY, CT_DST_IP),
-            Field::ReplyDaddr(Ip::V6) => return self.tuple(register, CT_REPLY, CT_DST_IP6),
-            Field::OriginalDport => {
-                return self.tuple(register, CT_ORIGINAL, libc::NFT_CT_PROTO_DST as u32);
+        match field {
+            Field::Iifname => self.load_meta(register, libc::NFT_META_IIFNAME),
+            Field::Oifname => self.load_meta(register, libc::NFT_META_OIFNAME),
+            Field::Iif => self.load_meta(register, libc::NFT_META_IIF),
+            Field::L4proto => self.load_meta(register, libc::NFT_META_L4PROTO),
+            Field::Priority => self.load_meta(register, libc::NFT_META_PRIORITY),
+            Field::Skuid => self.load_meta(register, libc::NFT_META_SKUID),
+            Field::Mark => self.load_meta(register, libc::NFT_META_MARK),
+            Field::EtherDaddr => self.load_payload(register, field, LINK, 0),
+            Field::EtherSaddr => self.load_payload(register, field, LINK, 6),
+            Field::EtherType => self.load_payload(register, field, LINK, 12),
+            Field::VlanTag => self.load_payload(register, field, LINK, 14),
+            Field::ArpSaddrEther => self.load_payload(register, field, NETWORK, 8),
+            Field::ArpSaddrIp => self.load_payload(register, field, NETWORK, 14),
+            Field::IpFragOff => self.load_payload(register, field, NETWORK, 6),
+            Field::Saddr(Ip::V4) => self.load_payload(register, field, NETWORK, 12),
+            Field::Daddr(Ip::V4) => self.load_payload(register, field, NETWORK, 16),
+            Field::Saddr(Ip::V6) => self.load_payload(register, field, NETWORK, 8),
+            Field::Daddr(Ip::V6) => self.load_payload(register, field, NETWORK, 24),
+            Field::Sport | Field::IcmpType | Field::Icmpv6Type => self.load_payload(register, field, TRANSPORT, 0),
+            Field::Dport => self.load_payload(register, field, TRANSPORT, 2),
+            Field::NdTarget => self.load_payload(register, field, TRANSPORT, 8),
+            Field::TcpFlags => self.load_payload(register, field, TRANSPORT, 13),
+            Field::CtState => self.load_ct(register, libc::NFT_CT_STATE),
+            Field::CtStatus => self.load_ct(register, libc::NFT_CT_STATUS),
+            Field::CtDirection => self.load_ct(register, libc::NFT_CT_DIRECTION),
+            Field::OriginalSaddr(Ip::V4) => self.load_tuple(register, CT_ORIGINAL, CT_SRC_IP),
+            Field::OriginalSaddr(Ip::V6) => self.load_tuple(register, CT_ORIGINAL, CT_SRC_IP6),
+            Field::OriginalDaddr(Ip::V4) => self.load_tuple(register, CT_ORIGINAL, CT_DST_IP),
+            Field::OriginalDaddr(Ip::V6) => self.load_tuple(register, CT_ORIGINAL, CT_DST_IP6),
+            Field::ReplySaddr(Ip::V4) => self.load_tuple(register, CT_REPLY, CT_SRC_IP),
+            Field::ReplySaddr(Ip::V6) => self.load_tuple(register, CT_REPLY, CT_SRC_IP6),
+            Field::ReplyDaddr(Ip::V4) => self.load_tuple(register, CT_REPLY, CT_DST_IP),
+            Field::ReplyDaddr(Ip::V6) => self.load_tuple(register, CT_REPLY, CT_DST_IP6),
+            Field::OriginalDport => self.load_tuple(register, CT_ORIGINAL, libc::NFT_CT_PROTO_DST as u32),
+            Field::SaddrType => self.load_fib(register, FIB_RESULT_ADDRTYPE, FIB_SADDR),
+            Field::DaddrType => self.load_fib(register, FIB_RESULT_ADDRTYPE, FIB_DADDR),
+            Field::ReversePath => self.load_fib(register, FIB_RESULT_OIF, FIB_SADDR | FIB_IIF | FIB_PRESENT),
+            Field::Random(modulus) => {
+                self.numeric_expression("numgen", &[(2, modulus), (3, libc::NFT_NG_RANDOM as u32), (1, register)]);
             }
-            Field::Mark => keyed("meta", libc::NFT_META_MARK),
-            Field::SaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_SADDR),
-            Field::DaddrType => fib(FIB_RESULT_ADDRTYPE, FIB_DADDR),
-            Field::ReversePath => fib(FIB_RESULT_OIF, FIB_SADDR | FIB_IIF | FIB_PRESENT),
-            Field::Random(modulus) => ("numgen", vec![(2, modulus), (3, libc::NFT_NG_RANDOM as u32)]),
             Field::SaddrHash(ip, modulus) => {
                 self.load_into(register, Field::Saddr(ip));
-                let hashed = self::length(Type::Addr(ip)) as u32;
-                ("hash", vec![(2, register), (3, hashed), (4, modulus), (5, HASH_SEED)])
+                let addr_len = length(Type::Addr(ip)) as u32;
+                self.numeric_expression(
+                    "hash",
+                    &[(2, register), (3, addr_len), (4, modulus), (5, HASH_SEED), (1, register)],
+                );
             }
-            Field::Ip6FragOff => {
-                return self.expression("exthdr", |out| {
-                    out.number(1, register).bytes(2, &[libc::IPPROTO_FRAGMENT as u8]).number(3, 2).number(4, 2);
-                });
-            }
-            Field::Zero(_) => return self.immediate(register, &vec![0; length]),
-        };
-        attributes.push((1, register));
-        self.numbers(name, &attributes);
+            Field::Ip6FragOff => self.expression("exthdr", |out| {
+                out.number(1, register).bytes(2, &[libc::IPPROTO_FRAGMENT as u8]).number(3, 2).number(4, 2);
+            }),
+            Field::Zero(_) => self.immediate(register, &vec![0; length(field.kind())]),
+        }
     }
 
-    /// Loads an address or a port of the packet's connection, as its packets of one direction have it.
-    fn tuple(&mut self, register: u32, direction: u8, key: u32) {
+    fn load_meta(&mut self, register: u32, key: i32) {
+        self.numeric_expression("meta", &[(2, key as u32), (1, register)]);
+    }
+
+    /// Loads a field from an offset in one of the packet's headers.
+    fn load_payload(&mut self, register: u32, field: Field, header: i32, offset: u32) {
+        let len = length(field.kind()) as u32;
+        self.numeric_expression("payload", &[(2, header as u32), (3, offset), (4, len), (1, register)]);
+    }
+
+    fn load_ct(&mut self, register: u32, key: i32) {
+        self.numeric_expression("ct", &[(2, key as u32), (1, register)]);
+    }
+
+    /// Loads the result of a route lookup for the packet.
+    fn load_fib(&mut self, register: u32, result: u32, flags: u32) {
+        self.numeric_expression("fib", &[(2, result), (3, flags), (1, register)]);
+    }
+
+    /// Loads an address or a port of the packet's connection, from its tuple for one direction.
+    fn load_tuple(&mut self, register: u32, direction: u8, key: u32) {
         self.expression("ct", |out| {
             out.number(1, register).number(2, key).bytes(3, &[direction]);
         });
     }
 
+    /// Appends the protocol matches that must precede loading a field, such as TCP before the TCP flags.
     #[expect(clippy::wildcard_enum_match_arm, reason = "most fields imply nothing")]
     fn require_protocols(&mut self, field: Field) {
         match field {
@@ -323,8 +351,8 @@ impl Compiled {
         }
         match (self.family, ip) {
             (Family::Ip, Ip::V4) | (Family::Ip6, Ip::V6) => {}
-            (Family::Bridge, _) => self.meta_is(libc::NFT_META_PROTOCOL, &ether_type(ip).to_be_bytes()),
-            (Family::Ip | Family::Ip6 | Family::Inet, _) => self.meta_is(libc::NFT_META_NFPROTO, &[nfproto(ip)]),
+            (Family::Bridge, _) => self.match_meta(libc::NFT_META_PROTOCOL, &ether_type(ip).to_be_bytes()),
+            (Family::Ip | Family::Ip6 | Family::Inet, _) => self.match_meta(libc::NFT_META_NFPROTO, &[nfproto(ip)]),
         }
     }
 
@@ -346,12 +374,12 @@ impl Compiled {
 
     fn require_transport(&mut self, wanted: u8) {
         if self.transport.replace(wanted) != Some(wanted) {
-            self.meta_is(libc::NFT_META_L4PROTO, &[wanted]);
+            self.match_meta(libc::NFT_META_L4PROTO, &[wanted]);
         }
     }
 
     /// Puts a value of this type into [`REGISTER`].
-    fn source(&mut self, kind: Type, source: &Source) -> Result<(), Cause> {
+    fn load_source(&mut self, kind: Type, source: &Source) -> Result<(), Cause> {
         match source {
             Source::Value(value) => self.immediate(REGISTER, &encode(kind, value)?),
             Source::Map(field, map) => self.map(*field, map, kind, REGISTER),
@@ -359,6 +387,7 @@ impl Compiled {
         Ok(())
     }
 
+    /// Looks a field up in a map, and puts the result into the register `into`.
     fn map(&mut self, field: Field, map: &Map, data: Type, into: u32) {
         self.load(&[field]);
         let map = match map {
@@ -368,14 +397,14 @@ impl Compiled {
                 for (key, data) in elements {
                     map.insert_data([key.clone()], Data::clone(data));
                 }
-                self.anonymous(map)
+                self.add_anonymous_set(map)
             }
         };
         self.lookup(map, Some(into), false);
     }
 
     /// Adds an anonymous set, and returns the name and id by which the rule finds it.
-    fn anonymous(&mut self, set: Set) -> (&'static str, Option<u32>) {
+    fn add_anonymous_set(&mut self, set: Set) -> (&'static str, Option<u32>) {
         let id = self.first_id + self.sets.len() as u32;
         self.sets.push(set);
         (ANONYMOUS_SET, Some(id))
@@ -392,8 +421,8 @@ impl Compiled {
         });
     }
 
-    fn meta_is(&mut self, key: i32, value: &[u8]) {
-        self.numbers("meta", &[(1, REGISTER), (2, key as u32)]);
+    fn match_meta(&mut self, key: i32, value: &[u8]) {
+        self.numeric_expression("meta", &[(1, REGISTER), (2, key as u32)]);
         self.compare(libc::NFT_CMP_EQ, value);
     }
 
@@ -425,7 +454,7 @@ impl Compiled {
     }
 
     /// Appends an expression whose attributes are all numbers.
-    fn numbers(&mut self, name: &str, attributes: &[(u16, u32)]) {
+    fn numeric_expression(&mut self, name: &str, attributes: &[(u16, u32)]) {
         self.expression(name, |out| {
             for (attribute, number) in attributes {
                 out.number(*attribute, *number);

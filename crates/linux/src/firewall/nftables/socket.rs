@@ -1,6 +1,6 @@
 //! A netlink socket to the packet filter.
 //!
-//! The kernel has dealt with a request when `send` returns, so nothing here waits for an answer.
+//! The kernel has dealt with a request when `send` returns, so nothing here waits for a reply.
 
 use std::io::IoSlice;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -12,20 +12,20 @@ use nix::sys::socket::{
     sendmsg, setsockopt, socket, sockopt,
 };
 
-use super::message::{Message, Messages, batch_marks};
+use super::message::{Message, Messages, batch_delimiters};
 
-/// More than the kernel puts into one datagram of a listing.
-const DATAGRAM: usize = 40 * 1024;
-/// What a transaction takes of the send buffer beside its requests.
-const OVERHEAD: usize = 128;
-/// How often a listing is begun before changes by other programs make it fail.
-const LISTING_ATTEMPTS: usize = 16;
+/// The size of the receive buffer: more than the kernel puts into one datagram of a listing.
+const MAX_DATAGRAM_LEN: usize = 40 * 1024;
+/// The bytes of the send buffer that a transaction needs in addition to its requests.
+const TRANSACTION_OVERHEAD: usize = 128;
+/// The number of times that a listing is tried while other programs' changes keep interrupting it.
+const MAX_LISTING_ATTEMPTS: usize = 16;
 
-/// A socket in the network namespace in which it was opened.
+/// A netfilter netlink socket, bound to the network namespace in which it was opened.
 #[derive(Debug)]
 pub(super) struct Socket(OwnedFd);
 
-/// Why a transaction changed nothing.
+/// The kernel's refusal of a transaction, which therefore changed nothing.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Refusal {
     pub(super) errno: Errno,
@@ -33,17 +33,30 @@ pub(super) struct Refusal {
     pub(super) request: u32,
 }
 
-/// The kernel's answer to a request.
-#[derive(Debug, Default)]
-pub(super) struct Answer(Vec<u8>);
+impl Refusal {
+    fn of_transaction(errno: Errno) -> Self {
+        Self { errno, request: 0 }
+    }
 
-impl Answer {
+    fn from_message(message: Message<'_>) -> Option<Self> {
+        match message.status()? {
+            0 => None,
+            status => Some(Self { errno: Errno::from_raw(status), request: message.sequence }),
+        }
+    }
+}
+
+/// The kernel's reply to a request.
+#[derive(Debug, Default)]
+pub(super) struct Reply(Vec<u8>);
+
+impl Reply {
     pub(super) fn messages(&self) -> impl Iterator<Item = Message<'_>> {
         contents(&self.0)
     }
 }
 
-/// The messages that are not a status.
+/// Returns the messages in `bytes` other than status messages.
 fn contents(bytes: &[u8]) -> impl Iterator<Item = Message<'_>> {
     Message::all(bytes).filter(|message| message.status().is_none())
 }
@@ -53,7 +66,7 @@ impl Socket {
         Self::subscribed(0)
     }
 
-    /// A socket that receives the notices of some groups, each a bit.
+    /// Opens a socket that receives the notifications of some multicast groups. `groups` has one bit for each group.
     pub(super) fn subscribed(groups: u32) -> Result<Self, Errno> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = socket(AddressFamily::Netlink, SockType::Raw, flags, SockProtocol::NetlinkNetFilter)?;
@@ -61,30 +74,31 @@ impl Socket {
         Ok(Self(fd))
     }
 
-    /// The number by which notices name this socket.
+    /// Returns the netlink port id by which notifications identify this socket.
     pub(super) fn port(&self) -> Option<u32> {
         getsockname::<NetlinkAddr>(self.0.as_raw_fd()).ok().map(|addr| addr.pid())
     }
 
-    /// Sends one request, which asks for a listing or an acknowledgement, and returns the whole answer.
-    pub(super) fn ask(&self, request: &Messages) -> Result<Answer, Errno> {
-        for _ in 0..LISTING_ATTEMPTS {
-            let mut answer = Answer::default();
-            self.exchange(request, |datagram| answer.0.extend_from_slice(datagram))?;
-            let is_torn = Message::all(&answer.0).any(|message| message.flags & libc::NLM_F_DUMP_INTR as u16 != 0);
-            if !is_torn {
-                return Ok(answer);
+    /// Sends one request, which asks for a listing or an acknowledgement, and returns the whole reply.
+    pub(super) fn query(&self, request: &Messages) -> Result<Reply, Errno> {
+        for _ in 0..MAX_LISTING_ATTEMPTS {
+            let mut reply = Reply::default();
+            self.exchange(request, |datagram| reply.0.extend_from_slice(datagram))?;
+            let was_interrupted =
+                Message::all(&reply.0).any(|message| message.flags & libc::NLM_F_DUMP_INTR as u16 != 0);
+            if !was_interrupted {
+                return Ok(reply);
             }
         }
         Err(Errno::EBUSY)
     }
 
-    /// Asks for a listing that may be too long to hold, and passes on each message as it comes.
+    /// Requests a listing that may be too long to hold in memory, and calls `each` for every message as it arrives.
     pub(super) fn list(&self, request: &Messages, mut each: impl FnMut(Message<'_>)) -> Result<(), Errno> {
         self.exchange(request, |datagram| contents(datagram).for_each(&mut each))
     }
 
-    /// Sends one request, and passes on each datagram of the answer. The last status in them is the outcome.
+    /// Sends one request, and calls `each` for every datagram of the reply. The last status in them is the result.
     fn exchange(&self, request: &Messages, mut each: impl FnMut(&[u8])) -> Result<(), Errno> {
         self.send(&[IoSlice::new(&request.bytes)])?;
         let mut status = Errno::EPROTO as i32;
@@ -99,50 +113,57 @@ impl Socket {
         }
     }
 
-    /// Makes room for a transaction of this many bytes, and returns how many fit. Only the host's root may exceed
-    /// `net.core.wmem_max`.
+    /// Enlarges the send buffer for a transaction of this many bytes, and returns how many bytes fit. Only the host's
+    /// root may exceed `net.core.wmem_max`.
     pub(super) fn reserve(&self, bytes: usize) -> usize {
-        let room = || getsockopt(&self.0, sockopt::SndBuf).unwrap_or(0).saturating_sub(OVERHEAD);
-        let wanted = bytes + OVERHEAD;
-        if room() < bytes && setsockopt(&self.0, sockopt::SndBufForce, &wanted).is_err() {
-            // The result shows in the room.
+        let wanted = bytes + TRANSACTION_OVERHEAD;
+        if self.capacity() < bytes && setsockopt(&self.0, sockopt::SndBufForce, &wanted).is_err() {
+            // A failure shows in the returned capacity.
             let _ = setsockopt(&self.0, sockopt::SndBuf, &wanted);
         }
-        room()
+        self.capacity()
     }
 
-    /// Carries out these requests as one transaction.
+    /// Returns the number of bytes of requests that fit into one transaction.
+    fn capacity(&self) -> usize {
+        getsockopt(&self.0, sockopt::SndBuf).unwrap_or(0).saturating_sub(TRANSACTION_OVERHEAD)
+    }
+
+    /// Commits these requests as one transaction.
     pub(super) fn commit(&self, requests: &[u8]) -> Result<(), Refusal> {
-        let [begin, end] = batch_marks();
+        let [begin, end] = batch_delimiters();
         self.transact(&[&begin, requests, &end].map(IoSlice::new))
     }
 
-    /// Has the kernel validate these requests, and change nothing: it rolls back a transaction that has no end.
+    /// Validates these requests without changing anything: the kernel rolls back a transaction that has no end message.
     pub(super) fn validate(&self, requests: &[u8]) -> Result<(), Refusal> {
-        let [begin, _] = batch_marks();
+        let [begin, _] = batch_delimiters();
         self.transact(&[&begin, requests].map(IoSlice::new))
     }
 
     fn transact(&self, parts: &[IoSlice<'_>]) -> Result<(), Refusal> {
-        let whole = |errno| Refusal { errno, request: 0 };
-        self.send(parts).map_err(whole)?;
-        // The kernel answers only what it refuses.
-        let mut first = None;
+        self.send(parts).map_err(Refusal::of_transaction)?;
+
+        // The kernel replies only to the requests that it refuses.
+        let mut first_refusal = None;
         let received = self.receive(|datagram| {
-            first = first.or(Message::all(datagram).find_map(|message| {
-                let errno = Errno::from_raw(message.status().filter(|status| *status != 0)?);
-                Some(Refusal { errno, request: message.sequence })
-            }));
+            if first_refusal.is_none() {
+                first_refusal = Message::all(datagram).find_map(Refusal::from_message);
+            }
         });
-        first.map_or(received.map_err(whole), Err)
+        match first_refusal {
+            Some(refusal) => Err(refusal),
+            None => received.map_err(Refusal::of_transaction),
+        }
     }
 
-    /// Passes on each datagram that waits.
+    /// Calls `each` for every pending datagram.
     ///
     /// # Errors
-    /// `ENOBUFS` if others were lost, after those that were not.
+    /// `ENOBUFS` if datagrams were lost. The remaining ones have been passed to `each` by then.
     pub(super) fn receive(&self, mut each: impl FnMut(&[u8])) -> Result<(), Errno> {
-        let (mut datagram, mut outcome) = (vec![0; DATAGRAM], Ok(()));
+        let mut datagram = vec![0; MAX_DATAGRAM_LEN];
+        let mut outcome = Ok(());
         loop {
             match recv(self.0.as_raw_fd(), &mut datagram, MsgFlags::empty()) {
                 Ok(length) => each(&datagram[..length]),

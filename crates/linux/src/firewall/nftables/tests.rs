@@ -1,4 +1,4 @@
-//! The backend against the kernel, with the `nft` program as an observer and as the other program.
+//! Tests against the kernel's nftables. The `nft` program inspects the results and makes outside changes.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::process::Command;
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use tokio::time::timeout;
+use weft_api::Cidr;
 use weft_desired::nft::Field::*;
 use weft_desired::nft::{Chain, Family, Hook, Ip, Map, Rule, Set, Source, Table, Test, Type, Value, Verdict, diff};
 use weft_desired::tables::{interlock, vxlan_guard};
@@ -19,10 +20,18 @@ use crate::testing::in_namespace;
 
 const ID: TableId = TableId::new(Family::Inet, "weft_test");
 
-fn nft(words: &str) -> String {
-    let output = Command::new("nft").args(["-n", words]).output().unwrap();
-    assert!(output.status.success(), "{words}: {output:?}");
+fn nft(command: &str) -> String {
+    let output = Command::new("nft").args(["-n", command]).output().unwrap();
+    assert!(output.status.success(), "{command}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
+}
+
+fn sh(script: &str) {
+    assert!(Command::new("sh").args(["-ec", script]).status().unwrap().success(), "{script}");
+}
+
+fn subnet(text: &str) -> Cidr {
+    text.parse().unwrap()
 }
 
 fn generation() -> u32 {
@@ -33,7 +42,7 @@ fn addr(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-/// Records who sends UDP, and sends each of these ports to a chain that drops.
+/// Builds a table that records the senders of UDP datagrams, and sends each of these ports to a chain that drops.
 fn blocking(ports: impl IntoIterator<Item = u16>) -> Arc<Table> {
     let mut table = Table::new(ID);
     let mut map = Set::map([Type::Port], Type::Verdict);
@@ -52,6 +61,7 @@ fn blocking(ports: impl IntoIterator<Item = u16>) -> Arc<Table> {
     Arc::new(table)
 }
 
+/// Returns whether a UDP datagram to this port on the loopback link gets through.
 fn passes(port: u16) -> bool {
     // A child that another test forks holds the last socket until it executes its program.
     let deadline = Instant::now() + Duration::from_secs(10);
@@ -66,12 +76,13 @@ fn passes(port: u16) -> bool {
     socket.recv(&mut [0]).is_ok()
 }
 
+/// Returns the keys in the dynamic set `seen`, each with its packet count.
 fn seen() -> Vec<(Vec<Value>, u64)> {
     let elements = elements(ID, "seen").unwrap();
     elements.into_iter().map(|element| (element.key, element.packets)).collect()
 }
 
-/// The handle of the first rule in a chain, which changes when that is written again.
+/// Returns the handle of the first rule in a chain, which changes when the chain is rewritten.
 fn first_handle(chain: &str) -> u64 {
     let chain = foreign::Chain { family: ID.family, table: ID.name.to_owned(), name: chain.into(), drops: false };
     chain.rules().unwrap()[0].handle
@@ -85,7 +96,8 @@ fn a_change_writes_only_the_difference() {
         assert_eq!(writer.sync(None), Ok(Synced::Unchanged));
         assert_eq!(writer.sync(Some(&blocking([81, 82]))), Ok(Synced::Updated));
         assert!(exists(ID) && !passes(81) && !passes(82) && passes(83));
-        let (handles, before) = (["input", "port_81"].map(first_handle), generation());
+        let handles = ["input", "port_81"].map(first_handle);
+        let before = generation();
         assert_eq!(writer.sync(Some(&blocking([81, 82]))), Ok(Synced::Unchanged));
         assert_eq!(writer.sync(Some(&blocking([81, 83]))), Ok(Synced::Updated));
         assert_eq!((["input", "port_81"].map(first_handle), generation()), (handles, before + 1));
@@ -98,9 +110,10 @@ fn a_change_writes_only_the_difference() {
 #[test]
 #[ignore = "needs root"]
 fn every_kind_of_tampering_is_noticed_and_repaired() {
-    for new in [TableWriter::new, TableWriter::watching] {
+    for new_writer in [TableWriter::new, TableWriter::watching] {
         in_namespace(async |_, _| {
-            let (mut writer, table) = (new(ID), blocking([81]));
+            let mut writer = new_writer(ID);
+            let table = blocking([81]);
             writer.sync(Some(&table)).unwrap();
             for tampering in [
                 "flush ruleset",
@@ -127,10 +140,10 @@ fn every_kind_of_tampering_is_noticed_and_repaired() {
 
 #[test]
 #[ignore = "needs root"]
-fn only_another_programs_change_of_the_table_disturbs() {
+fn only_another_programs_change_to_the_watched_table_wakes_the_writer() {
     in_namespace(async |_, _| {
         let mut writer = TableWriter::watching(ID);
-        // The notices of so large a table overflow the socket.
+        // The notifications of so large a table overflow the socket.
         writer.sync(Some(&blocking(1..=4096))).unwrap();
         nft("add table inet unrelated; add table ip weft_test");
         assert!(timeout(Duration::from_millis(200), writer.disturbed()).await.is_err());
@@ -141,7 +154,7 @@ fn only_another_programs_change_of_the_table_disturbs() {
 
 #[test]
 #[ignore = "needs root"]
-fn what_packets_recorded_outlasts_a_table_of_the_nft_program() {
+fn taking_over_a_table_written_by_nft_keeps_its_dynamic_set_elements() {
     in_namespace(async |_, _| {
         nft("table inet weft_test {
             set seen { type ipv4_addr . inet_service; flags dynamic,timeout; timeout 10m; size 100; }
@@ -161,12 +174,13 @@ fn what_packets_recorded_outlasts_a_table_of_the_nft_program() {
 #[ignore = "needs root"]
 fn an_element_of_a_dynamic_set_is_added_once() {
     in_namespace(async |_, _| {
-        let table = |names: &[&str]| {
+        fn table(names: &[&str]) -> Arc<Table> {
             let mut table = Table::new(ID);
             let set = Set::dynamic([Type::Ifname], Duration::from_secs(600), 10);
             table.add_set("fresh", set.with_keys(names.iter().copied()));
             Arc::new(table)
-        };
+        }
+
         let mut writer = TableWriter::new(ID);
         writer.sync(Some(&table(&["a"]))).unwrap();
         nft("delete element inet weft_test fresh { a }");
@@ -179,11 +193,13 @@ fn an_element_of_a_dynamic_set_is_added_once() {
 
 #[test]
 #[ignore = "needs root"]
-fn an_owned_table_resists_a_flush_and_ends_with_its_writer() {
+fn an_owned_table_survives_a_flush_and_is_deleted_with_its_writer() {
     in_namespace(async |_, _| {
-        let (mut writer, table) = (TableWriter::watching(interlock::TABLE), Arc::new(interlock::table()));
+        let mut writer = TableWriter::watching(interlock::TABLE);
+        let table = Arc::new(interlock::table());
         if let Err(error) = writer.sync(Some(&table)) {
-            return assert!(error.is_unsupported() && error.to_string().contains("Linux 5.12"), "{error}");
+            assert!(error.is_unsupported() && error.to_string().contains("Linux 5.12"), "{error}");
+            return;
         }
         nft("flush ruleset");
         assert_eq!(writer.sync(Some(&table)), Ok(Synced::Unchanged));
@@ -204,7 +220,7 @@ fn an_owned_table_resists_a_flush_and_ends_with_its_writer() {
 
 #[test]
 #[ignore = "needs root"]
-fn namespaces_in_different_states_share_a_round() {
+fn shared_batches_update_namespaces_that_hold_different_tables() {
     in_namespace(async |_, _| {
         let mut all: Vec<_> = (0..3).map(|_| (NetNs::create().unwrap(), TableWriter::new(ID))).collect();
         for (count, table) in [(2, blocking([81])), (3, blocking([82]))] {
@@ -244,7 +260,7 @@ fn a_refused_table_leaves_the_old_one() {
     in_namespace(async |_, _| {
         let mut writer = TableWriter::new(ID);
         writer.sync(Some(&blocking([81]))).unwrap();
-        for (rule, said) in [
+        for (rule, expected) in [
             (Rule::new().goto("nowhere"), "a rule of the chain broken"),
             (Rule::new().eq(Iifname, "a-name-that-is-too-long"), "not of the type Ifname"),
             (Rule::new().eq(Dport, 70_000_u32), "not of the type Port"),
@@ -252,28 +268,28 @@ fn a_refused_table_leaves_the_old_one() {
             let mut table = Table::clone(&blocking([82]));
             table.add_chain("broken", Chain::new([rule]));
             let error = writer.sync(Some(&Arc::new(table))).unwrap_err();
-            assert!(error.to_string().contains(said) && !error.is_unsupported(), "{error}");
+            assert!(error.to_string().contains(expected) && !error.is_unsupported(), "{error}");
             assert!(!passes(81) && passes(82));
         }
     });
 }
 
 #[test]
-fn what_the_kernel_lacks_is_named() {
+fn a_refusal_names_the_missing_kernel_option_and_module() {
     let mut table = Table::new(ID);
     let rules = [Rule::new().ct_new().accept(), Rule::new().ct_dnat().ne(SaddrType, 2_u32).masquerade()];
     table.add_chain("nat", Chain::nat(Hook::Postrouting, 100, rules));
     let mut batch = Batch::new(Family::Bridge, ID.name);
     batch.add_table(false);
     batch.apply(&diff(&Table::new(ID), &table)).unwrap();
-    for (request, errno, named) in [
+    for (request, errno, expected) in [
         (1, Errno::EOPNOTSUPP, "needs CONFIG_NF_TABLES_BRIDGE (module nf_tables),"),
         (2, Errno::ENOENT, "needs CONFIG_NFT_NAT (module nft_chain_nat),"),
         (3, Errno::ENOENT, "needs CONFIG_NFT_CT (module nft_ct),"),
         (4, Errno::ENOENT, "needs CONFIG_NFT_FIB_INET (module nft_fib_inet) or CONFIG_NFT_MASQ"),
     ] {
         let error = Error::new(ID, batch.explain(Refusal { errno, request }));
-        assert!(error.is_unsupported() && error.to_string().contains(named), "{error}");
+        assert!(error.is_unsupported() && error.to_string().contains(expected), "{error}");
     }
 }
 
@@ -301,20 +317,22 @@ fn some_variant_of_the_vxlan_guard_loads_and_the_last_always_does() {
 #[ignore = "needs root"]
 fn a_reverse_path_check_stops_an_admitted_address_on_another_link() {
     in_namespace(async |netlink, _| {
-        let ip = |words: &str| assert!(Command::new("sh").args(["-ec", words]).status().unwrap().success(), "{words}");
-        let (far, peer) = (NetNs::create().unwrap(), Ipv4Addr::new(192, 0, 2, 2));
+        let far = NetNs::create().unwrap();
+        let peer = Ipv4Addr::new(192, 0, 2, 2);
         netlink.add_veth("near", "far").await.unwrap();
         netlink.set_ns("far", &far).await.unwrap();
         netlink.add_veth("other", "end").await.unwrap();
-        ip("sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.near.rp_filter=0
+        sh("sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.near.rp_filter=0
             ip link set near address 02:00:00:00:00:01 up; ip link set other up; ip link set end up
             ip address add 192.0.2.1/24 dev near");
         let sender = run_in(&far, || {
-            ip("ip link set far up; ip address add 192.0.2.2/24 dev far
+            sh("ip link set far up; ip address add 192.0.2.2/24 dev far
                 ip neighbour add 192.0.2.1 lladdr 02:00:00:00:00:01 dev far");
             UdpSocket::bind((peer, 0)).unwrap()
-        });
-        let (sender, port) = (sender.unwrap(), UdpSocket::bind("192.0.2.1:6784").unwrap());
+        })
+        .unwrap();
+        let receiver = UdpSocket::bind("192.0.2.1:6784").unwrap();
+
         let mut writer = TableWriter::new(vxlan_guard::TABLE);
         let mut checked = 0;
         for variant in vxlan_guard::Variant::all().filter(|variant| variant.check != vxlan_guard::Check::Address) {
@@ -322,11 +340,11 @@ fn a_reverse_path_check_stops_an_admitted_address_on_another_link() {
             if writer.sync(Some(&Arc::new(vxlan_guard::table(6784, &[peer].into(), variant)))).is_err() {
                 continue;
             }
-            for (link, is_passed, within) in [("other", false, 200), ("near", true, 10_000)] {
-                ip(&format!("ip route replace {peer} dev {link}"));
-                port.set_read_timeout(Some(Duration::from_millis(within))).unwrap();
+            for (link, is_passed, timeout_ms) in [("other", false, 200), ("near", true, 10_000)] {
+                sh(&format!("ip route replace {peer} dev {link}"));
+                receiver.set_read_timeout(Some(Duration::from_millis(timeout_ms))).unwrap();
                 sender.send_to(b"x", "192.0.2.1:6784").unwrap();
-                assert_eq!(port.recv(&mut [0]).is_ok(), is_passed, "{variant:?}, {link}");
+                assert_eq!(receiver.recv(&mut [0]).is_ok(), is_passed, "{variant:?}, {link}");
             }
             checked += 1;
         }
@@ -334,78 +352,90 @@ fn a_reverse_path_check_stops_an_admitted_address_on_another_link() {
     });
 }
 
-/// Rules with every field and statement, each as `nft` takes it.
+/// Returns a source that picks one of two values at random.
+fn random(values: [Value; 2]) -> Source {
+    Source::Map(Random(2), Map::inline([0_u32, 1].into_iter().zip(values)))
+}
+
+/// Returns rules that use every field and statement, each with the same rule in the syntax of `nft`.
 fn samples(family: Family) -> Vec<(Rule, &'static str)> {
-    let (rule, v4, v6) = (Rule::new, Ip::V4, Ip::V6);
-    let subnet = |text: &str| text.parse().unwrap();
-    let random = |data: [Value; 2]| Source::Map(Random(2), Map::inline([0_u32, 1].into_iter().zip(data)));
     if family == Family::Bridge {
         return vec![
-            (rule().starts_with(Iifname, "weft").ne(Oifname, "a").ret(), "iifname \"weft*\" oifname != a return"),
-            (rule().not_in_set([Iifname, EtherSaddr], "own"), "iifname . ether saddr != @own"),
-            (rule().in_set([Oifname, EtherDaddr], "own"), "oifname . ether daddr @own"),
-            (rule().in_set([Iifname, ArpSaddrEther], "own"), "iifname . arp saddr ether @own"),
-            (rule().eq(ArpSaddrIp, addr("10.0.0.1")), "arp saddr ip 10.0.0.1"),
-            (rule().none_of(EtherType, [0x0800_u16, 0x86dd]), "ether type != { ip, ip6 }"),
-            (rule().masked_eq(VlanTag, 0xfff, 0), "@ll,112,16 & 0xfff == 0"),
-            (rule().in_subnet(Saddr, subnet("10.32.0.9/12")), "ip saddr 10.32.0.0/12"),
-            (rule().not_in_subnet(Daddr, subnet("fd00::/64")), "ip6 daddr != fd00::/64"),
-            (rule().ip(v6).counter(), "meta protocol ip6 counter"),
-            (rule().later_fragment(v4), "ip frag-off & 0x1fff != 0"),
-            (rule().later_fragment(v6), "frag frag-off != 0"),
-            (rule().tcp_not_opening(), "tcp flags & (syn | ack) != syn"),
-            (rule().one_of(IcmpType, [0_u8, 3]), "icmp type { 0, 3 }"),
-            (rule().ne(Icmpv6Type, 128_u8), "icmpv6 type != 128"),
-            (rule().eq(NdTarget, addr("::1")), "@th,64,128 1"),
-            (rule().in_range(Skuid, 0..=u32::MAX), "meta skuid >= 0"),
-            (rule().in_range(Sport, 0..=9_u16).in_range(Dport, 9..=u16::MAX), "th sport <= 9 th dport >= 9"),
-            (rule().udp().in_range(Dport, 3..=9_u16), "udp dport 3-9"),
-            (rule().is_not(Dport, Test::Range(3..=9)), "th dport != 3-9"),
-            (rule().eq(Priority, 0x1_0002_u32).set(Priority, 0_u32), "meta priority 1:2 meta priority set 0"),
+            (Rule::new().starts_with(Iifname, "weft").ne(Oifname, "a").ret(), "iifname \"weft*\" oifname != a return"),
+            (Rule::new().not_in_set([Iifname, EtherSaddr], "own"), "iifname . ether saddr != @own"),
+            (Rule::new().in_set([Oifname, EtherDaddr], "own"), "oifname . ether daddr @own"),
+            (Rule::new().in_set([Iifname, ArpSaddrEther], "own"), "iifname . arp saddr ether @own"),
+            (Rule::new().eq(ArpSaddrIp, addr("10.0.0.1")), "arp saddr ip 10.0.0.1"),
+            (Rule::new().none_of(EtherType, [0x0800_u16, 0x86dd]), "ether type != { ip, ip6 }"),
+            (Rule::new().masked_eq(VlanTag, 0xfff, 0), "@ll,112,16 & 0xfff == 0"),
+            (Rule::new().in_subnet(Saddr, subnet("10.32.0.9/12")), "ip saddr 10.32.0.0/12"),
+            (Rule::new().not_in_subnet(Daddr, subnet("fd00::/64")), "ip6 daddr != fd00::/64"),
+            (Rule::new().ip(Ip::V6).counter(), "meta protocol ip6 counter"),
+            (Rule::new().later_fragment(Ip::V4), "ip frag-off & 0x1fff != 0"),
+            (Rule::new().later_fragment(Ip::V6), "frag frag-off != 0"),
+            (Rule::new().tcp_not_opening(), "tcp flags & (syn | ack) != syn"),
+            (Rule::new().one_of(IcmpType, [0_u8, 3]), "icmp type { 0, 3 }"),
+            (Rule::new().ne(Icmpv6Type, 128_u8), "icmpv6 type != 128"),
+            (Rule::new().eq(NdTarget, addr("::1")), "@th,64,128 1"),
+            (Rule::new().in_range(Skuid, 0..=u32::MAX), "meta skuid >= 0"),
+            (Rule::new().in_range(Sport, 0..=9_u16).in_range(Dport, 9..=u16::MAX), "th sport <= 9 th dport >= 9"),
+            (Rule::new().udp().in_range(Dport, 3..=9_u16), "udp dport 3-9"),
+            (Rule::new().is_not(Dport, Test::Range(3..=9)), "th dport != 3-9"),
+            (Rule::new().eq(Priority, 0x1_0002_u32).set(Priority, 0_u32), "meta priority 1:2 meta priority set 0"),
             (
-                rule().set(Priority, Source::Map(Oifname, Map::named("classes"))),
+                Rule::new().set(Priority, Source::Map(Oifname, Map::named("classes"))),
                 "meta priority set oifname map @classes",
             ),
-            (rule().update_counting("seen", [Saddr(v4), Zero(Type::Port)]), "update @seen { ip saddr . 0 counter }"),
-            (rule().add_to("seen", [Daddr(v4), Dport]), "add @seen { ip daddr . th dport }"),
+            (
+                Rule::new().update_counting("seen", [Saddr(Ip::V4), Zero(Type::Port)]),
+                "update @seen { ip saddr . 0 counter }",
+            ),
+            (Rule::new().add_to("seen", [Daddr(Ip::V4), Dport]), "add @seen { ip daddr . th dport }"),
         ];
     }
     vec![
-        (rule().ct_new().ct_established().ct_dnat(), "ct state new ct state established,related ct status dnat"),
-        (rule().ne(SaddrType, 2_u32).eq(DaddrType, 1_u32), "fib saddr type != local fib daddr type unicast"),
-        (rule().eq(ReversePath, 0_u32).notrack(), "fib saddr . iif oif missing notrack"),
-        (rule().eq(Iif, 1_u32).masquerade(), "iif lo masquerade"),
-        (rule().snat(addr("fd00::1")), "snat ip6 to fd00::1"),
-        (rule().udp().dnat(v4, addr("10.0.0.1"), 53), "meta l4proto udp dnat ip to 10.0.0.1:53"),
+        (Rule::new().ct_new().ct_established().ct_dnat(), "ct state new ct state established,related ct status dnat"),
+        (Rule::new().ne(SaddrType, 2_u32).eq(DaddrType, 1_u32), "fib saddr type != local fib daddr type unicast"),
+        (Rule::new().eq(ReversePath, 0_u32).notrack(), "fib saddr . iif oif missing notrack"),
+        (Rule::new().eq(Iif, 1_u32).masquerade(), "iif lo masquerade"),
+        (Rule::new().snat(addr("fd00::1")), "snat ip6 to fd00::1"),
+        (Rule::new().udp().dnat(Ip::V4, addr("10.0.0.1"), 53), "meta l4proto udp dnat ip to 10.0.0.1:53"),
         (
-            rule().tcp().dnat(v6, random(["::1", "::2"].map(|text| addr(text).into())), 80),
+            Rule::new().tcp().dnat(Ip::V6, random(["::1", "::2"].map(|text| addr(text).into())), 80),
             "meta l4proto tcp dnat ip6 to numgen random mod 2 map { 0 : ::1, 1 : ::2 } : 80",
         ),
         (
-            rule().set(Mark, random([7_u32.into(), 8_u32.into()])),
+            Rule::new().set(Mark, random([7_u32.into(), 8_u32.into()])),
             "meta mark set numgen random mod 2 map { 0 : 7, 1 : 8 }",
         ),
         (
-            rule().udp().dnat(v4, Source::Map(SaddrHash(v4, 1), Map::inline([(0_u32, addr("10.0.0.1"))])), 53),
+            Rule::new().udp().dnat(
+                Ip::V4,
+                Source::Map(SaddrHash(Ip::V4, 1), Map::inline([(0_u32, addr("10.0.0.1"))])),
+                53,
+            ),
             "meta l4proto udp dnat ip to jhash ip saddr mod 1 seed 6783 map { 0 : 10.0.0.1 } : 53",
         ),
-        (rule().keep_source(v6), "snat ip6 to ip6 saddr"),
-        (rule().ip(v4).eq(ReplySaddr(v4), addr("10.0.0.1")), "meta nfproto ipv4 ct reply ip saddr 10.0.0.1"),
-        (rule().vmap(Mark, Map::inline([(1_u32, Verdict::Drop)])), "meta mark vmap { 1 : drop }"),
-        (rule().ct_invalid().ct_reply().eq(Iif, 0_u32), "ct state invalid ct direction reply iif 0"),
+        (Rule::new().keep_source(Ip::V6), "snat ip6 to ip6 saddr"),
         (
-            rule().tcp().ip(v4).eq(OriginalDport, 80_u16).not_in_subnet(OriginalDaddr, subnet("10.0.0.0/8")),
+            Rule::new().ip(Ip::V4).eq(ReplySaddr(Ip::V4), addr("10.0.0.1")),
+            "meta nfproto ipv4 ct reply ip saddr 10.0.0.1",
+        ),
+        (Rule::new().vmap(Mark, Map::inline([(1_u32, Verdict::Drop)])), "meta mark vmap { 1 : drop }"),
+        (Rule::new().ct_invalid().ct_reply().eq(Iif, 0_u32), "ct state invalid ct direction reply iif 0"),
+        (
+            Rule::new().tcp().ip(Ip::V4).eq(OriginalDport, 80_u16).not_in_subnet(OriginalDaddr, subnet("10.0.0.0/8")),
             "meta l4proto tcp meta nfproto ipv4 ct original proto-dst 80 ct original ip daddr != 10.0.0.0/8",
         ),
-        (rule().eq(OriginalDaddr(v6), addr("::1")), "ct original ip6 daddr ::1"),
-        (rule().reject_with_reset(), "reject with tcp reset"),
-        (rule().reject(), "reject"),
+        (Rule::new().eq(OriginalDaddr(Ip::V6), addr("::1")), "ct original ip6 daddr ::1"),
+        (Rule::new().reject_with_reset(), "reject with tcp reset"),
+        (Rule::new().reject(), "reject"),
     ]
 }
 
 #[test]
 #[ignore = "needs root"]
-fn rules_are_listed_like_those_that_nft_makes() {
+fn compiled_rules_are_listed_exactly_like_rules_created_by_nft() {
     for family in [Family::Bridge, Family::Inet] {
         in_namespace(async |_, _| {
             let (rules, lines): (Vec<_>, Vec<_>) = samples(family).into_iter().unzip();

@@ -24,17 +24,22 @@ const SET_TIMEOUT: u16 = 11;
 const SET_USERDATA: u16 = 13;
 const SET_DESC_SIZE: u16 = 1;
 
+// The types of entries in a set's user data, from libnftnl's `udata.h`.
+const USERDATA_KEY_BYTE_ORDER: u8 = 0;
+const USERDATA_DATA_BYTE_ORDER: u8 = 1;
+
 const ANONYMOUS: u32 = 0x1;
 const CONSTANT: u32 = 0x2;
 const MAP: u32 = 0x8;
 const DYNAMIC: u32 = 0x10 | 0x20;
-/// Only some versions of `nft` set it, and without intervals it means nothing.
+/// The flag of a set with concatenated keys. It is ignored when sets are compared: only some versions of `nft` set it,
+/// and without intervals it means nothing.
 const CONCAT: u32 = 0x80;
 
-/// The bits that each part takes in the number of a concatenation's type.
+/// The number of bits that each part takes in the type number of a concatenation.
 const TYPE_BITS: u32 = 6;
 
-/// The number by which `nft` knows a type, and its bytes.
+/// Returns the number by which `nft` knows a type, and the type's length in bytes.
 const fn layout(kind: Type) -> (u32, usize) {
     match kind {
         Type::Integer => (4, 4),
@@ -116,7 +121,7 @@ fn decode(kind: Type, bytes: &[u8]) -> Option<Value> {
     })
 }
 
-/// The bytes of a key. In a concatenation each part fills whole registers.
+/// Encodes the key of a set element. In a concatenation, each part is padded to whole registers.
 pub(super) fn encode_key(types: &[Type], key: &[Value]) -> Result<Vec<u8>, Cause> {
     if types.len() != key.len() {
         return Err(Cause::Invalid(format!("{key:?} is not of the type {types:?}")));
@@ -133,12 +138,12 @@ pub(super) fn encode_key(types: &[Type], key: &[Value]) -> Result<Vec<u8>, Cause
 
 pub(super) fn decode_key(types: &[Type], key: Attributes<'_>) -> Option<Key> {
     let mut bytes = read_value(key);
-    let parts = types.iter().map(|kind| {
-        let value = decode(*kind, bytes);
+    let mut parts = Vec::new();
+    for kind in types {
+        parts.push(decode(*kind, bytes)?);
         bytes = bytes.get(length(*kind).next_multiple_of(4)..).unwrap_or_default();
-        value
-    });
-    parts.collect()
+    }
+    Some(parts)
 }
 
 pub(super) fn decode_data(kind: Type, data: Attributes<'_>) -> Option<Data> {
@@ -189,7 +194,7 @@ pub(super) fn read_verdict(data: Attributes<'_>) -> Option<Verdict> {
     })
 }
 
-/// How a set is declared.
+/// The declaration of a set as the kernel holds it: its flags, types and limits, without its elements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Declaration {
     flags: u32,
@@ -198,7 +203,7 @@ pub(super) struct Declaration {
     data_type: Option<u32>,
     timeout_ms: Option<u64>,
     size: Option<u32>,
-    /// Notes for `nft`.
+    /// The user data, which the kernel stores for `nft` without interpreting it.
     userdata: Vec<u8>,
 }
 
@@ -208,13 +213,19 @@ impl Declaration {
             [kind] => (length(kind), byte_order(kind)),
             _ => (set.key.iter().map(|kind| length(*kind).next_multiple_of(4)).sum(), 0),
         };
-        // The byte orders of key and data are all that `nft` needs to print a set. Its other notes differ between
+        // The byte orders of key and data are all that `nft` needs to print a set. Its other entries differ between
         // versions, and older ones crash on those of newer ones.
-        let note = |kind: u8, order: u32| [&[kind, 4][..], &order.to_ne_bytes()].concat();
-        let mut userdata = note(0, key_order);
-        userdata.extend(set.data.into_iter().flat_map(|kind| note(1, byte_order(kind))));
+        let mut userdata = byte_order_entry(USERDATA_KEY_BYTE_ORDER, key_order);
+        let mut flags = 0;
+        if let Some(kind) = set.data {
+            userdata.extend(byte_order_entry(USERDATA_DATA_BYTE_ORDER, byte_order(kind)));
+            flags |= MAP;
+        }
+        if set.dynamic.is_some() {
+            flags |= DYNAMIC;
+        }
         Self {
-            flags: set.data.map_or(0, |_| MAP) | set.dynamic.map_or(0, |_| DYNAMIC),
+            flags,
             key_type: set.key.iter().fold(0, |all, kind| (all << TYPE_BITS) | layout(*kind).0),
             key_length: key_length as u32,
             data_type: set.data.map(|kind| layout(kind).0),
@@ -224,7 +235,7 @@ impl Declaration {
         }
     }
 
-    /// The declaration of a set that belongs to one rule.
+    /// Returns the declaration of an anonymous set, which belongs to one rule.
     pub(super) fn anonymous(set: &Set) -> Self {
         let named = Self::of(set);
         Self { flags: named.flags | ANONYMOUS | CONSTANT, size: Some(set.elements.len() as u32), ..named }
@@ -269,8 +280,9 @@ impl Declaration {
         self.flags & DYNAMIC != 0
     }
 
-    /// Whether the kernel's set can stay as this one. A dynamic set stays whoever made it, for its elements' sake.
-    pub(super) fn serves_as(&self, set: &Set) -> bool {
+    /// Returns whether the kernel's set with this declaration can be kept for `set`. The user data of a dynamic set is
+    /// ignored, so that its elements survive even if another program created it.
+    pub(super) fn is_compatible_with(&self, set: &Set) -> bool {
         let mut wanted = Self::of(set);
         if self.is_dynamic() {
             wanted.userdata.clone_from(&self.userdata);
@@ -278,10 +290,16 @@ impl Declaration {
         *self == wanted
     }
 
-    /// The types of the key's parts; `None` if one is not among weft's.
+    /// Returns the types of the key's parts; `None` if weft does not use one of them.
     pub(super) fn key(&self) -> Option<Vec<Type>> {
-        let parts = (0..u32::BITS.div_ceil(TYPE_BITS)).rev().map(|at| self.key_type >> (at * TYPE_BITS));
-        parts.filter(|rest| *rest != 0).map(|rest| named_type(rest % (1 << TYPE_BITS))).collect()
+        let mut types = Vec::new();
+        for position in (0..u32::BITS.div_ceil(TYPE_BITS)).rev() {
+            let shifted = self.key_type >> (position * TYPE_BITS);
+            if shifted != 0 {
+                types.push(named_type(shifted % (1 << TYPE_BITS))?);
+            }
+        }
+        Some(types)
     }
 
     pub(super) fn data(&self) -> Option<Type> {
@@ -293,7 +311,12 @@ fn named_type(number: u32) -> Option<Type> {
     NAMED_TYPES.into_iter().find(|kind| layout(*kind).0 == number)
 }
 
-/// `enum byteorder` of `nft`.
+/// Encodes a byte order as an entry of a set's user data: type, length and value.
+fn byte_order_entry(entry_type: u8, order: u32) -> Vec<u8> {
+    [&[entry_type, 4][..], &order.to_ne_bytes()].concat()
+}
+
+/// Returns a type's byte order as a value of `enum byteorder` in `nft`.
 const fn byte_order(kind: Type) -> u32 {
     if matches!(kind, Type::Verdict) {
         0

@@ -1,4 +1,4 @@
-//! Tells from the kernel's notices whether another program has touched a table.
+//! Detects from the kernel's notifications whether another program has changed a table.
 #![expect(unsafe_code, reason = "waiting for a descriptor")]
 
 use std::future::pending;
@@ -15,7 +15,7 @@ use super::message::{Message, family_number, nft};
 use super::socket::Socket;
 
 /// The bit of `NFNLGRP_NFTABLES`, which is group 7.
-const NFTABLES_GROUP: u32 = 1 << 6;
+pub(crate) const NFTABLES_GROUP: u32 = 1 << 6;
 
 /// A subscription to the changes of one table.
 #[derive(Debug)]
@@ -30,21 +30,21 @@ impl Watch {
         Ok(Self { socket: Socket::subscribed(NFTABLES_GROUP)?, table, is_touched: false })
     }
 
-    /// Whether the table may have changed since the last call.
+    /// Returns whether the table may have changed since the last call.
     pub(super) fn take(&mut self) -> bool {
         self.read_all();
         mem::take(&mut self.is_touched)
     }
 
-    /// Discards the notices of what `writer` has just committed. A large transaction overflows the socket, which loses
-    /// nothing if it `was_alone`.
+    /// Discards the notifications of what `writer` has just committed. A large transaction overflows the socket; that
+    /// counts as a change unless `was_alone` confirms that no other transaction took place.
     pub(super) fn skip_own(&mut self, writer: &Socket, was_alone: impl FnOnce() -> bool) {
         if self.read(writer.port()).is_err() && !was_alone() {
             self.is_touched = true;
         }
     }
 
-    /// Waits until [`Self::take`] would say yes.
+    /// Waits until [`Self::take`] would return true.
     pub(super) async fn touched(&mut self) {
         // SAFETY: the socket is borrowed, and so open, for as long as it is registered.
         let Ok(registered) = (unsafe { AsyncFd::register(self.socket.as_fd().as_raw_fd()) }) else {
@@ -65,14 +65,14 @@ impl Watch {
         }
     }
 
-    /// Reads the notices that wait; fails if some were lost.
+    /// Reads the pending notifications, ignoring those caused by `own_port`. Fails if some were lost.
     fn read(&mut self, own_port: Option<u32>) -> Result<(), Errno> {
         self.socket.receive(|datagram| {
-            self.is_touched |= Message::all(datagram).any(|notice| {
-                notice.kind != nft(libc::NFT_MSG_NEWGEN)
-                    && Some(notice.port) != own_port
-                    && notice.family() == family_number(self.table.family)
-                    && notice.attributes().text(TABLE) == self.table.name
+            self.is_touched |= Message::all(datagram).any(|notification| {
+                notification.kind != nft(libc::NFT_MSG_NEWGEN)
+                    && Some(notification.port) != own_port
+                    && notification.family() == family_number(self.table.family)
+                    && notification.attributes().text(TABLE) == self.table.name
             });
         })
     }
