@@ -1,15 +1,15 @@
 //! weft's interface to Linux: the bridge, its TAP port, container interfaces, network namespaces, the UDP socket that
 //! carries frames, and the firewall.
 //!
-//! It talks to the kernel through netlink ([`Netlink`], asynchronous), files and system calls; only filters written
-//! with iptables need a tool. This crate knows nothing of peers, sessions or rings: higher layers make the decisions. Each error
-//! says what was refused and how to fix it.
+//! This crate talks to the kernel through netlink ([`Netlink`], asynchronous), files and system calls; only iptables
+//! and firewalld need external tools. It knows nothing of peers, sessions or rings: higher layers make the decisions.
+//! Each error says what was refused and how to fix it.
 //!
 //! Each of these modules uses only those below it:
 //!
-//! * [`reconcile`]: keeps the kernel as the peer desires.
-//! * [`resolver_address`]: where containers send DNS queries.
-//! * [`container`]: containers' interfaces, and what is behind them.
+//! * [`reconcile`]: keeps the kernel in the state that the peer desires.
+//! * [`resolver_address`]: the address to which containers send DNS queries.
+//! * [`container`]: containers' interfaces, routes and namespaces.
 //! * [`switch`]: the bridge and its other ports.
 //! * [`firewall`]: weft's nftables tables, and its rules in those of other programs.
 //! * [`sockets`]: the TAP device and the sockets that carry frames.

@@ -1,5 +1,5 @@
-//! Where containers send DNS queries: to the resolver's own [`station`] or, if none can be created, to an address on
-//! the host's bridges, with routes for the replies.
+//! The address to which containers send DNS queries. It is in a namespace of the resolver's own (a [`station`]) or, if
+//! none can be created, on the host's bridges, with routes for the replies.
 
 pub mod redirected;
 pub mod station;
@@ -21,14 +21,14 @@ use crate::net::netlink::{NetlinkResultExt, attribute};
 use crate::switch::bridge::BridgeError;
 use crate::{Netlink, NetlinkError};
 
-/// Puts the resolver's address on the bridges, and has what is sent from it to the pools leave by them,
-/// whatever the host's own routes say of them. The host needs no address in a pool.
+/// Adds the resolver's address to the bridges, and routes packets from that address to the pools through those bridges,
+/// regardless of the host's own routes. The host needs no address in a pool.
 ///
-/// Containers of any pool may be at any bridge, so each pool's route leads through all: by which one an
-/// answer leaves, the socket says that it is sent from.
+/// Containers of any pool may be on any bridge, so each pool's route leads through all of them. The socket that sends a
+/// reply selects the bridge.
 ///
 /// # Errors
-/// [`BridgeError::PoolFamily`] for an IPv6 pool, or what the kernel refused.
+/// [`BridgeError::PoolFamily`] for an IPv6 pool, or the kernel's error.
 pub async fn dns_address(
     netlink: &Netlink,
     bridges: &[&str],
@@ -38,30 +38,36 @@ pub async fn dns_address(
     if let Some(pool) = pools.iter().find(|pool| pool.addr().is_ipv6()) {
         return Err(BridgeError::PoolFamily { addr, pool: pool.addr() });
     }
-    let subnets: Vec<_> = pools.iter().map(|pool| pool.subnet()).collect();
-    let mut through = Vec::new();
+    let resolver = Cidr::of(addr.into(), 32);
+
+    let mut bridge_indices = Vec::new();
     for bridge in bridges {
-        through.push(netlink.link_index(bridge).await?);
-        netlink.add_address(bridge, Cidr::of(addr.into(), 32)).await?;
+        bridge_indices.push(netlink.link_index(bridge).await?);
+        netlink.add_address(bridge, resolver).await?;
     }
+
+    let subnets: Vec<_> = pools.iter().map(|pool| pool.subnet()).collect();
     for route in netlink.list_routes(DNS_TABLE).await? {
         if !subnets.contains(&destination_of(&route)) {
             netlink.del_route(route).await?;
         }
     }
-    for subnet in pools {
-        netlink.replace_routes(*subnet, &through, DNS_TABLE).await?;
+    for pool in pools {
+        netlink.replace_multipath_route(*pool, &bridge_indices, DNS_TABLE).await?;
     }
-    let (ours, others): (Vec<_>, Vec<_>) =
-        dns_rules(netlink).await?.into_iter().partition(|rule| source_of(rule) == Some(Cidr::of(addr.into(), 32)));
-    for rule in others.into_iter().chain(ours.iter().skip(1).cloned()) {
+
+    let (matching, stale): (Vec<_>, Vec<_>) =
+        dns_rules(netlink).await?.into_iter().partition(|rule| source_of(rule) == Some(resolver));
+    let duplicates = matching.iter().skip(1).cloned();
+    for rule in stale.into_iter().chain(duplicates) {
         netlink.del_rule(rule).await?;
     }
-    if ours.is_empty() {
+    if matching.is_empty() {
         add_rule(netlink, addr).await?;
     }
+
     for bridge in bridges {
-        // Containers may remember the MAC of a station, or of a bridge that was there before.
+        // Containers may remember the MAC of a station, or of an earlier bridge.
         if let Some(mac) = mac_of(&netlink.link(bridge).await?) {
             netlink.announce(bridge, mac).await?;
         }
@@ -69,36 +75,38 @@ pub async fn dns_address(
     Ok(())
 }
 
-/// Whether everything that [`dns_address`] sets up is in place. This is cheaper, and causes no spurious address or
-/// route notifications.
+/// Returns whether the resolver's address, its routing rule and its routes are all present. Checking is cheaper than
+/// setting them up again, and causes no spurious address or route notifications.
 pub async fn is_in_place(
     netlink: &Netlink,
     bridges: &[&str],
     addr: Ipv4Addr,
     pools: &[Cidr],
 ) -> Result<bool, NetlinkError> {
+    let resolver = Cidr::of(addr.into(), 32);
     for bridge in bridges {
-        let there = netlink.list_addresses(bridge).await?;
-        if !there.contains(&Cidr::of(addr.into(), 32)) {
+        if !netlink.list_addresses(bridge).await?.contains(&resolver) {
             return Ok(false);
         }
     }
-    let mut rules = dns_rules(netlink).await?.into_iter();
+    let rules = dns_rules(netlink).await?;
     let routes = netlink.list_routes(DNS_TABLE).await?;
-    Ok(rules.any(|rule| source_of(&rule) == Some(Cidr::of(addr.into(), 32))) && routes.len() == pools.len())
+    let has_rule = rules.iter().any(|rule| source_of(rule) == Some(resolver));
+    Ok(has_rule && routes.len() == pools.len())
 }
 
 /// Removes all host-side configuration for a resolver. Succeeds if there is none.
 pub async fn remove_dns_address(netlink: &Netlink, bridge: &str, addr: Ipv4Addr) -> Result<(), NetlinkError> {
     for table in [UNTRACKED, REDIRECTED] {
         if let Err(error) = nftables::delete_table(table) {
-            debug!(%error, "no rules for the resolver are removed");
+            debug!(%error, "cannot remove an nftables table of the resolver");
         }
     }
     clear(netlink, &[bridge], addr).await
 }
 
-/// Takes back what [`dns_address`] did on these bridges, for this address and for the one before it.
+/// Removes the resolver's routing rules and routes, and removes from these bridges both `addr` and any earlier resolver
+/// address that a rule still names.
 pub async fn clear(netlink: &Netlink, bridges: &[&str], addr: Ipv4Addr) -> Result<(), NetlinkError> {
     let mut addresses = BTreeSet::from([Cidr::of(addr.into(), 32)]);
     for rule in dns_rules(netlink).await? {
@@ -119,6 +127,7 @@ pub async fn clear(netlink: &Netlink, bridges: &[&str], addr: Ipv4Addr) -> Resul
     Ok(())
 }
 
+/// Returns the routing rules that send the resolver's replies to [`DNS_TABLE`].
 async fn dns_rules(netlink: &Netlink) -> Result<Vec<RuleMessage>, NetlinkError> {
     let mut rules = netlink.routing_rules(true).await?;
     rules.retain(|rule| {
@@ -146,9 +155,9 @@ fn source_of(rule: &RuleMessage) -> Option<Cidr> {
     Some(Cidr::of(addr?, rule.header.src_len))
 }
 
-/// The routing table and rule priority for the resolver's replies: weft's port number, which makes it recognisable in
-/// `ip rule`.
+/// The routing table for the resolver's replies. Its number is weft's port, which makes it recognisable in `ip rule`.
 const DNS_TABLE: u32 = 6783;
+/// The priority of the routing rule that selects [`DNS_TABLE`]; weft's port too.
 const DNS_PRIORITY: u32 = 6783;
 
 #[cfg(test)]
@@ -171,7 +180,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn the_resolvers_address_is_there_once_however_often_it_is_put() {
+    fn adding_and_removing_the_resolvers_address_are_idempotent() {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
             for range in ["10.32.0.0/12", "10.32.0.0/12", "10.99.1.7/16"] {
@@ -193,23 +202,24 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn the_resolver_answers_to_every_pool_that_there_is() {
+    fn reply_routes_match_the_current_pools() {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
-            let (first, second) = (pool("10.32.0.0/12"), pool("172.30.0.0/24"));
+            let first = pool("10.32.0.0/12");
+            let second = pool("172.30.0.0/24");
             for pools in [&[first][..], &[first, second], &[second], &[]] {
                 dns_address(&netlink, &["weft"], DNS, pools).await.unwrap();
                 let routes = netlink.list_routes(DNS_TABLE).await.unwrap();
-                let mut found: Vec<_> = routes.iter().map(destination_of).collect();
-                found.sort_unstable();
-                assert_eq!(found, pools);
+                let mut destinations: Vec<_> = routes.iter().map(destination_of).collect();
+                destinations.sort_unstable();
+                assert_eq!(destinations, pools);
             }
         });
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn the_rule_follows_the_resolvers_address() {
+    fn a_new_resolver_address_replaces_the_routing_rule() {
         testing::in_namespace(async |netlink, _| {
             ensure_bridge(&netlink, &config(1376)).await.unwrap();
             let range = &[pool("10.32.0.0/12")];

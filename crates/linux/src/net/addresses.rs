@@ -23,48 +23,50 @@ impl Netlink {
     /// is replaced, so an address appears once per link.
     ///
     /// # Errors
-    /// If there is no such link.
+    /// There is no such link.
     pub async fn add_address(&self, name: &str, cidr: Cidr) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
-        let has = self.addresses_of(index).await?;
-        let has = has.iter().filter_map(cidr_of);
-        for other in has.filter(|other| other.addr() == cidr.addr() && *other != cidr) {
-            self.keep_secondary_addresses(name).await?;
-            self.del_address(name, other).await?;
+        let messages = self.addresses_of(index).await?;
+        for existing in messages.iter().filter_map(cidr_of) {
+            if existing.addr() == cidr.addr() && existing != cidr {
+                self.keep_secondary_addresses(name).await?;
+                self.del_address(name, existing).await?;
+            }
         }
-        self.put_address((index, name), cidr, None).await
+        self.put_address(index, name, cidr, None).await
     }
 
-    /// Adds an address that expires unless it is renewed. It brings no route to its subnet, and the host does not choose
-    /// such an IPv6 address by itself.
+    /// Adds an address that expires unless it is renewed. The kernel adds no route to its subnet, and does not choose
+    /// such an IPv6 address as a source by itself.
     ///
     /// # Errors
-    /// If there is no such link.
+    /// There is no such link.
     pub async fn add_temporary_address(&self, name: &str, cidr: Cidr, lifetime: Duration) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         // An address that is a subnet of its own has no secondaries, and its link may be the host's uplink.
         if cidr.addr().is_ipv4() && cidr.prefix() < 32 {
             self.keep_secondary_addresses(name).await?;
         }
-        let mut times = CacheInfo::default();
-        times.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
-        let times = AddressAttribute::CacheInfo(times);
-        self.put_address((index, name), cidr, Some(times)).await
+        let mut lifetimes = CacheInfo::default();
+        lifetimes.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
+        let lifetimes = AddressAttribute::CacheInfo(lifetimes);
+        self.put_address(index, name, cidr, Some(lifetimes)).await
     }
 
     async fn put_address(
         &self,
-        (index, name): (u32, &str),
+        index: u32,
+        name: &str,
         cidr: Cidr,
-        times: Option<AddressAttribute>,
+        lifetimes: Option<AddressAttribute>,
     ) -> Result<(), NetlinkError> {
         let mut request = self.handle().address().add(index, cidr.addr(), cidr.prefix()).replace();
         // Skip duplicate address detection: the ring guarantees uniqueness, and DAD would leave the address unusable
         // for a second.
         let mut flags = AddressFlags::empty();
         flags.set(AddressFlags::Nodad, cidr.addr().is_ipv6());
-        flags.set(AddressFlags::Noprefixroute, times.is_some());
-        let attributes = [AddressAttribute::Flags(flags)].into_iter().chain(times);
+        flags.set(AddressFlags::Noprefixroute, lifetimes.is_some());
+        let attributes = [AddressAttribute::Flags(flags)].into_iter().chain(lifetimes);
         request.message_mut().attributes.extend(attributes);
         let added = request.execute().await;
         added.to(|| format!("add the address {cidr} to {name}"))
@@ -93,32 +95,36 @@ impl Netlink {
         deleted.to_unless(Errno::EADDRNOTAVAIL, || format!("delete the address {cidr} from {name}"))
     }
 
-    /// The addresses of a link with their prefixes, without those IPv6 gives itself (`fe80::/10`).
+    /// Returns the addresses of a link with their prefixes, except IPv6 link-local addresses (`fe80::/10`).
     pub async fn list_addresses(&self, name: &str) -> Result<Vec<Cidr>, NetlinkError> {
         let index = self.link_index(name).await?;
         let messages = self.addresses_of(index).await?;
-        Ok(messages.iter().filter_map(cidr_of).filter(is_given).collect())
+        Ok(messages.iter().filter_map(cidr_of).filter(is_not_ipv6_link_local).collect())
     }
 
-    /// The same, excluding temporary addresses such as a gateway's.
+    /// Returns the permanent addresses of a link, except IPv6 link-local addresses. Temporary addresses, such as a
+    /// gateway's, are left out.
     pub async fn lasting_addresses(&self, name: &str) -> Result<Vec<Cidr>, NetlinkError> {
         let index = self.link_index(name).await?;
-        let all = self.host_addresses().await?.into_iter();
-        let lasting = all.filter(|has| has.index == index && has.valid.is_none());
-        let lasting = lasting.map(|has| has.cidr);
-        Ok(lasting.filter(is_given).collect())
+        let addresses = self.host_addresses().await?;
+        Ok(addresses
+            .into_iter()
+            .filter(|address| address.index == index && address.valid.is_none())
+            .map(|address| address.cidr)
+            .filter(is_not_ipv6_link_local)
+            .collect())
     }
 
-    /// The addresses of all links with their prefixes, without those IPv6 gives itself.
+    /// Returns the addresses of all links with their prefixes, except IPv6 link-local addresses.
     pub async fn all_addresses(&self) -> Result<Vec<Cidr>, NetlinkError> {
         let all = self.addresses_by_link().await?.into_iter();
         Ok(all.map(|(_, cidr)| cidr).collect())
     }
 
-    /// The addresses of all links but this one, which need not exist.
+    /// Returns the addresses of all links other than `link`, which need not exist.
     ///
     /// # Errors
-    /// If the kernel does not list them.
+    /// The kernel refuses to list the addresses.
     pub async fn addresses_except(&self, link: &str) -> Result<Vec<Cidr>, NetlinkError> {
         let all = self.addresses_by_link().await?.into_iter();
         let except = self.link_index(link).await.ok();
@@ -126,34 +132,24 @@ impl Netlink {
         Ok(others.map(|(_, cidr)| cidr).collect())
     }
 
-    /// All addresses, each with the number of its link.
+    /// Returns all addresses except IPv6 link-local ones, each with the index of its link.
     pub(crate) async fn addresses_by_link(&self) -> Result<Vec<(u32, Cidr)>, NetlinkError> {
-        let all = self.host_addresses().await?.into_iter();
-        let all = all.map(|has| (has.index, has.cidr));
-        Ok(all.filter(|(_, cidr)| is_given(cidr)).collect())
+        let addresses = self.host_addresses().await?;
+        Ok(addresses
+            .into_iter()
+            .filter(|address| is_not_ipv6_link_local(&address.cidr))
+            .map(|address| (address.index, address.cidr))
+            .collect())
     }
 
-    /// All addresses of this host, with their remaining lifetimes.
+    /// Returns all addresses of this host, with their remaining lifetimes.
     pub(crate) async fn host_addresses(&self) -> Result<Vec<HostAddress>, NetlinkError> {
-        let messages = self.dump(|ask| ask.address().get().execute());
-        let messages = messages.await.to(|| "list addresses".to_owned())?;
-        let address = |message: &AddressMessage| {
-            let cidr = cidr_of(message)?;
-            let times = attribute!(message.attributes, AddressAttribute::CacheInfo(times) => *times);
-            let valid = times.map_or(u32::MAX, |times| times.ifa_valid);
-            let flags = attribute!(message.attributes, AddressAttribute::Flags(flags) => *flags);
-            Some(HostAddress {
-                has_route: !flags.is_some_and(|flags| flags.contains(AddressFlags::Noprefixroute)),
-                index: message.header.index,
-                cidr,
-                valid: (valid != u32::MAX).then(|| Duration::from_secs(valid.into())),
-            })
-        };
-        Ok(messages.iter().filter_map(address).collect())
+        let messages = self.dump(|handle| handle.address().get().execute()).await.to(|| "list addresses".to_owned())?;
+        Ok(messages.iter().filter_map(HostAddress::from_message).collect())
     }
 
     async fn addresses_of(&self, index: u32) -> Result<Vec<AddressMessage>, NetlinkError> {
-        self.dump(|ask| ask.address().get().set_link_index_filter(index).execute())
+        self.dump(|handle| handle.address().get().set_link_index_filter(index).execute())
             .await
             .to(|| "list addresses".to_owned())
     }
@@ -161,7 +157,7 @@ impl Netlink {
     /// Routes a subnet through a link, via a gateway if one is given. Replaces any route to the same subnet.
     ///
     /// # Errors
-    /// If there is no such link, or the gateway cannot be reached through it.
+    /// There is no such link, or the gateway cannot be reached through it.
     pub async fn add_route(&self, subnet: Cidr, gateway: Option<IpAddr>, name: &str) -> Result<(), NetlinkError> {
         let index = self.link_index(name).await?;
         self.replace_route(Route::new(subnet, gateway, index)).await
@@ -173,18 +169,21 @@ impl Netlink {
     }
 
     /// Routes a subnet through any of several links.
-    pub(crate) async fn replace_routes(&self, subnet: Cidr, through: &[u32], table: u32) -> Result<(), NetlinkError> {
-        let Some((&index, others)) = through.split_first() else {
+    pub(crate) async fn replace_multipath_route(
+        &self,
+        subnet: Cidr,
+        links: &[u32],
+        table: u32,
+    ) -> Result<(), NetlinkError> {
+        let Some((&index, others)) = links.split_first() else {
             return Ok(());
         };
         let route = Route { subnet, gateway: None, index, table };
         let mut message = route.message();
         if !others.is_empty() {
-            let hop = |index: &u32| RouteNextHopBuilder::new_ipv4().interface(*index).build();
-            let hops = RouteAttribute::MultiPath(through.iter().map(hop).collect());
-            let is_link = |part: &RouteAttribute| matches!(part, RouteAttribute::Oif(_));
-            message.attributes.retain(|part| !is_link(part));
-            message.attributes.push(hops);
+            let hops = links.iter().map(|index| RouteNextHopBuilder::new_ipv4().interface(*index).build()).collect();
+            message.attributes.retain(|attribute| !matches!(attribute, RouteAttribute::Oif(_)));
+            message.attributes.push(RouteAttribute::MultiPath(hops));
         }
         let request = self.handle().route().add(message).replace();
         request.execute().await.to(|| format!("add the route {route}"))
@@ -196,7 +195,8 @@ impl Netlink {
         request.execute().await.to_unless(Errno::EEXIST, || format!("add the route {route}"))
     }
 
-    /// Adds the route to an address's subnet that the kernel makes with the address, if it is missing; says whether it was.
+    /// Restores the route to an address's subnet, which the kernel normally adds with the address. Returns whether the
+    /// route was missing.
     pub(crate) async fn add_subnet_route(&self, name: &str, cidr: Cidr) -> Result<bool, NetlinkError> {
         let route = Route::new(cidr, None, self.link_index(name).await?);
         let mut message = route.message();
@@ -207,37 +207,33 @@ impl Netlink {
             IpAddr::V4(_) => RouteAttribute::PrefSource(RouteAddress::from(cidr.addr())),
             IpAddr::V6(_) => RouteAttribute::Priority(IPV6_SUBNET_METRIC),
         });
-        let added = self.handle().route().add(message).execute().await;
-        let added = added.map(|()| true);
+        let added = self.handle().route().add(message).execute().await.map(|()| true);
         added.to_unless(Errno::EEXIST, || format!("add the route {route}"))
     }
 
-    /// All routes of a family, of every table.
+    /// Returns the IPv4 or IPv6 routes of all routing tables.
     pub(crate) async fn all_routes(&self, is_ipv4: bool) -> Result<Vec<RouteMessage>, NetlinkError> {
-        let wanted = match is_ipv4 {
-            true => RouteMessageBuilder::<Ipv4Addr>::new().build(),
-            false => RouteMessageBuilder::<Ipv6Addr>::new().build(),
+        let wanted = if is_ipv4 {
+            RouteMessageBuilder::<Ipv4Addr>::new().build()
+        } else {
+            RouteMessageBuilder::<Ipv6Addr>::new().build()
         };
-        let routes = self.dump(|ask| ask.route().get(wanted).execute());
+        let routes = self.dump(|handle| handle.route().get(wanted).execute());
         routes.await.to(|| "list the routes".to_owned())
     }
 
-    /// All unicast IPv4 routes of a table.
+    /// Returns all unicast IPv4 routes of a routing table.
     pub(crate) async fn list_routes(&self, table: u32) -> Result<Vec<RouteMessage>, NetlinkError> {
         let mut routes = self.all_routes(true).await?;
         routes.retain(|route| table_of(route) == table && route.header.kind == RouteType::Unicast);
         Ok(routes)
     }
 
-    /// All routing rules of a family, in the order they are asked in.
+    /// Returns the IPv4 or IPv6 routing rules, in the order in which the kernel evaluates them.
     pub(crate) async fn routing_rules(&self, is_ipv4: bool) -> Result<Vec<RuleMessage>, NetlinkError> {
-        let family = match is_ipv4 {
-            true => IpVersion::V4,
-            false => IpVersion::V6,
-        };
-        let rules = self.dump(|ask| ask.rule().get(family).execute());
-        let action = || "list the routing rules".to_owned();
-        or_none(rules.await.to(action))
+        let family = if is_ipv4 { IpVersion::V4 } else { IpVersion::V6 };
+        let rules = self.dump(|handle| handle.rule().get(family).execute()).await;
+        empty_if_unsupported(rules.to(|| "list the routing rules".to_owned()))
     }
 
     pub(crate) async fn del_rule(&self, rule: RuleMessage) -> Result<(), NetlinkError> {
@@ -251,11 +247,11 @@ impl Netlink {
     }
 }
 
-/// A kernel without `CONFIG_IP_MULTIPLE_TABLES` has no rules.
-fn or_none(rules: Result<Vec<RuleMessage>, NetlinkError>) -> Result<Vec<RuleMessage>, NetlinkError> {
-    let unknown = [Errno::EOPNOTSUPP, Errno::EAFNOSUPPORT].map(Some);
+/// Turns the error of a kernel without routing rules (`CONFIG_IP_MULTIPLE_TABLES`) into an empty list.
+fn empty_if_unsupported(rules: Result<Vec<RuleMessage>, NetlinkError>) -> Result<Vec<RuleMessage>, NetlinkError> {
+    let unsupported = [Errno::EOPNOTSUPP, Errno::EAFNOSUPPORT].map(Some);
     match rules {
-        Err(error) if unknown.contains(&error.errno()) => Ok(Vec::new()),
+        Err(error) if unsupported.contains(&error.errno()) => Ok(Vec::new()),
         rules => rules,
     }
 }
@@ -263,13 +259,26 @@ fn or_none(rules: Result<Vec<RuleMessage>, NetlinkError>) -> Result<Vec<RuleMess
 /// An address of this host.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct HostAddress {
-    /// The number of its link.
+    /// The index of the link that has the address.
     pub(crate) index: u32,
     pub(crate) cidr: Cidr,
-    /// Whether it brings a route to its subnet.
+    /// True if the kernel adds a route to the address's subnet.
     pub(crate) has_route: bool,
-    /// Remaining lifetime; `None` if permanent.
+    /// The address's remaining lifetime; `None` if it is permanent.
     pub(crate) valid: Option<Duration>,
+}
+
+impl HostAddress {
+    fn from_message(message: &AddressMessage) -> Option<Self> {
+        let cidr = cidr_of(message)?;
+        let flags = attribute!(message.attributes, AddressAttribute::Flags(flags) => *flags);
+        let valid = match attribute!(message.attributes, AddressAttribute::CacheInfo(info) => info.ifa_valid) {
+            None | Some(u32::MAX) => None,
+            Some(seconds) => Some(Duration::from_secs(seconds.into())),
+        };
+        let has_route = !flags.is_some_and(|flags| flags.contains(AddressFlags::Noprefixroute));
+        Some(Self { index: message.header.index, cidr, has_route, valid })
+    }
 }
 
 /// A route to a subnet.
@@ -277,7 +286,7 @@ pub(crate) struct HostAddress {
 pub(crate) struct Route {
     pub(crate) subnet: Cidr,
     pub(crate) gateway: Option<IpAddr>,
-    /// The number of the link.
+    /// The index of the outgoing link.
     pub(crate) index: u32,
     pub(crate) table: u32,
 }
@@ -286,7 +295,7 @@ pub(crate) struct Route {
 pub(crate) const MAIN: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
 impl Route {
-    /// A route in the main table.
+    /// Creates a route for the main table.
     pub(crate) fn new(subnet: Cidr, gateway: Option<IpAddr>, index: u32) -> Self {
         Self { subnet, gateway, index, table: MAIN }
     }
@@ -322,41 +331,40 @@ impl std::fmt::Display for Route {
     }
 }
 
-/// The metric of the routes that the kernel makes with IPv6 addresses (`IP6_RT_PRIO_ADDRCONF`).
+/// The metric of the routes that the kernel adds with IPv6 addresses (`IP6_RT_PRIO_ADDRCONF`).
 const IPV6_SUBNET_METRIC: u32 = 256;
 
-/// Whether an address was given to a link, and is not one that IPv6 gives every link (`fe80::/10`).
-fn is_given(cidr: &Cidr) -> bool {
+/// Returns false for the link-local addresses (`fe80::/10`) that IPv6 gives every link, and true for all others.
+fn is_not_ipv6_link_local(cidr: &Cidr) -> bool {
     match cidr.addr() {
         IpAddr::V4(_) => true,
         IpAddr::V6(addr) => !addr.is_unicast_link_local(),
     }
 }
 
-/// The subnet a route leads to, of either family.
+/// Returns the subnet that a route leads to, of either family.
 pub(crate) fn destination_of(route: &RouteMessage) -> Cidr {
-    let to = attribute!(route.attributes, RouteAttribute::Destination(to) => to.clone());
-    let to = match to {
+    let destination = match attribute!(route.attributes, RouteAttribute::Destination(addr) => addr.clone()) {
         Some(RouteAddress::Inet(addr)) => addr.into(),
         Some(RouteAddress::Inet6(addr)) => addr.into(),
-        // A default route says no destination.
+        // A default route has no destination attribute.
         _ if route.header.address_family == AddressFamily::Inet6 => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
-    Cidr::of(to, route.header.destination_prefix_length)
+    Cidr::of(destination, route.header.destination_prefix_length)
 }
 
-/// The link a route leads through, by number; `None` if it has several.
+/// Returns the index of a route's outgoing link; `None` if it has several.
 pub(crate) fn link_of(route: &RouteMessage) -> Option<u32> {
     attribute!(route.attributes, RouteAttribute::Oif(index) => *index)
 }
 
 pub(crate) fn table_of(route: &RouteMessage) -> u32 {
-    let long = attribute!(route.attributes, RouteAttribute::Table(table) => *table);
-    long.unwrap_or(route.header.table.into())
+    let attribute_value = attribute!(route.attributes, RouteAttribute::Table(table) => *table);
+    attribute_value.unwrap_or(route.header.table.into())
 }
 
-/// A link's address and prefix; on a point-to-point link, that of the local end.
+/// Returns the address and prefix in a message; on a point-to-point link, that of the local end.
 fn cidr_of(message: &AddressMessage) -> Option<Cidr> {
     let local = attribute!(message.attributes, AddressAttribute::Local(addr) => *addr);
     let address = attribute!(message.attributes, AddressAttribute::Address(addr) => *addr);
@@ -370,7 +378,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn addresses_come_and_go_alone() {
+    fn adding_or_deleting_an_address_leaves_the_others_alone() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
             netlink.keep_secondary_addresses("weft").await.unwrap();
@@ -381,7 +389,7 @@ mod tests {
                 netlink.add_address("weft", cidr).await.unwrap();
             }
             assert_eq!(netlink.list_addresses("weft").await.unwrap(), [first, second, third]);
-            // The second is in the subnet of the first, and would go with it by default.
+            // The second is in the subnet of the first, and by default would be deleted with it.
             netlink.del_address("weft", first).await.unwrap();
             netlink.del_address("weft", first).await.unwrap();
             assert_eq!(netlink.list_addresses("weft").await.unwrap(), [second, third]);
@@ -390,7 +398,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn routes_are_replaced_not_doubled() {
+    fn adding_a_route_twice_leaves_one_route() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
             netlink.set_up("weft").await.unwrap();
@@ -407,18 +415,17 @@ mod tests {
     }
 
     #[test]
-    fn a_kernel_that_cannot_have_rules_has_none() {
-        let refused = |errno| {
-            let action = "list the routing rules".to_owned();
-            or_none(Err(NetlinkError::Refused { action, errno }))
-        };
-        assert_eq!(refused(Errno::EOPNOTSUPP).unwrap(), []);
-        assert!(refused(Errno::EPERM).is_err());
+    fn a_kernel_without_policy_routing_lists_no_rules() {
+        fn refused(errno: Errno) -> Result<Vec<RuleMessage>, NetlinkError> {
+            Err(NetlinkError::Refused { action: "list the routing rules".to_owned(), errno })
+        }
+        assert_eq!(empty_if_unsupported(refused(Errno::EOPNOTSUPP)).unwrap(), []);
+        assert!(empty_if_unsupported(refused(Errno::EPERM)).is_err());
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn a_gateway_must_be_reachable() {
+    fn a_route_through_an_unreachable_gateway_is_refused() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("weft").await.unwrap();
             netlink.set_up("weft").await.unwrap();

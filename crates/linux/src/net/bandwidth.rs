@@ -22,24 +22,25 @@ impl Netlink {
             TcAttribute::Options(options.into_iter().map(TcOption::Other).collect()),
         ];
         let message = RouteNetlinkMessage::NewQueueDiscipline(message);
-        let request = self.request(message, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE);
-        let action = || format!("limit the rate of {name} (is the kernel module sch_tbf available?)");
-        request.await.to(action).map(drop)
+        self.request(message, NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE)
+            .await
+            .to(|| format!("limit the rate of {name} (is the kernel module sch_tbf available?)"))?;
+        Ok(())
     }
 
-    /// A link's egress limit in bits per second; `None` if unlimited.
+    /// Returns a link's egress limit in bits per second; `None` if unlimited.
     pub(crate) async fn rate(&self, name: &str) -> Result<Option<u64>, NetlinkError> {
         let message = RouteNetlinkMessage::GetQueueDiscipline(self.root_queue(name).await?);
         // Without `NLM_F_ECHO` the reply goes to every listener except us.
         match self.request(message, NLM_F_ACK | NLM_F_ECHO).await {
-            Ok(Some(RouteNetlinkMessage::NewQueueDiscipline(found))) => Ok(rate_of(&found).map(|bytes| bytes * 8)),
+            Ok(Some(RouteNetlinkMessage::NewQueueDiscipline(qdisc))) => Ok(rate_of(&qdisc).map(|bytes| bytes * 8)),
             // The kernel reports nothing about a link without a queue of its own.
             Ok(_) | Err(rtnetlink::Error::NetlinkError(_)) => Ok(None),
-            Err(error) => Err(error).to(|| format!("ask for the rate of {name}")),
+            Err(error) => Err(error).to(|| format!("read the rate limit of {name}")),
         }
     }
 
-    /// A message about the root queue of a link.
+    /// Returns a message that addresses the root queueing discipline of a link.
     async fn root_queue(&self, name: &str) -> Result<TcMessage, NetlinkError> {
         let mut message = TcMessage::default();
         message.header.index = i32::try_from(self.link_index(name).await?).unwrap_or_default();
@@ -48,50 +49,62 @@ impl Netlink {
     }
 }
 
-/// The rate of a token bucket filter, in bytes a second; none if it is another kind of queue.
-fn rate_of(found: &TcMessage) -> Option<u64> {
-    let kind = attribute!(found.attributes, TcAttribute::Kind(kind) => kind.as_str())?;
-    let options = attribute!(found.attributes, TcAttribute::Options(options) => options)?;
+/// Returns the rate of a token bucket filter in bytes per second; `None` for another kind of queueing discipline.
+fn rate_of(qdisc: &TcMessage) -> Option<u64> {
+    let kind = attribute!(qdisc.attributes, TcAttribute::Kind(kind) => kind.as_str())?;
+    if kind != "tbf" {
+        return None;
+    }
+    let options = attribute!(qdisc.attributes, TcAttribute::Options(options) => options)?;
     // For this kind, the options arrive as one unparsed blob.
-    let whole = options.first().filter(|_| kind == "tbf")?;
-    let mut bytes = vec![0; whole.value_len()];
-    whole.emit_value(&mut bytes);
+    let blob = options.first()?;
+    let mut bytes = vec![0; blob.value_len()];
+    blob.emit_value(&mut bytes);
+
     let mut rate = None;
-    for part in NlasIterator::new(&bytes) {
-        let part = part.ok()?;
-        let (kind, value) = (part.kind(), part.value());
-        if kind == RATE64 {
+    for option in NlasIterator::new(&bytes) {
+        let option = option.ok()?;
+        let value = option.value();
+        if option.kind() == TCA_TBF_RATE64 {
             return Some(u64::from_ne_bytes(value.try_into().ok()?));
         }
-        if kind == PARAMETERS {
+        if option.kind() == TCA_TBF_PARMS {
             rate = Some(u32::from_ne_bytes(value.get(8..12)?.try_into().ok()?));
         }
     }
     rate.map(u64::from)
 }
 
-/// The attributes of `tc_tbf_qopt` for a rate in bytes a second.
+/// Returns the attributes of a token bucket filter for a rate in bytes per second.
 fn options(rate: u64) -> Vec<DefaultNla> {
-    let most = |bytes: u64| u32::try_from(bytes).unwrap_or(u32::MAX);
-    // The burst must hold one GSO super-frame, and at high rates all that arrives between two timer ticks.
-    let burst = most((rate / 50).max(128 << 10));
-    let queue = most(u64::from(burst) + rate / 20);
-    // `tc_ratespec`: all but the rate is left at Ethernet's.
-    let parameters =
-        [&[0, ETHERNET, 0, 0, 0, 0, 0, 0][..], &most(rate).to_ne_bytes(), &[0; 12], &queue.to_ne_bytes(), &[0; 8]];
+    // The burst must hold one GSO super-frame, and at high rates all that arrives between two timer ticks (20 ms).
+    let burst = saturating_u32((rate / 50).max(128 << 10));
+    // The queue holds the burst and 50 ms of traffic.
+    let queue = saturating_u32(u64::from(burst) + rate / 20);
+    // `struct tc_tbf_qopt`, in which only the link layer, the rate and the queue's limit are set.
+    let parameters = [
+        &[0, TC_LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0][..],
+        &saturating_u32(rate).to_ne_bytes(),
+        &[0; 12],
+        &queue.to_ne_bytes(),
+        &[0; 8],
+    ];
     vec![
-        DefaultNla::new(PARAMETERS, parameters.concat()),
-        DefaultNla::new(RATE64, rate.to_ne_bytes().to_vec()),
-        DefaultNla::new(BURST, burst.to_ne_bytes().to_vec()),
+        DefaultNla::new(TCA_TBF_PARMS, parameters.concat()),
+        DefaultNla::new(TCA_TBF_RATE64, rate.to_ne_bytes().to_vec()),
+        DefaultNla::new(TCA_TBF_BURST, burst.to_ne_bytes().to_vec()),
     ]
 }
 
-/// `TC_LINKLAYER_ETHERNET`.
-const ETHERNET: u8 = 1;
-/// `TCA_TBF_PARMS`, `TCA_TBF_RATE64` and `TCA_TBF_BURST`.
-const PARAMETERS: u16 = 1;
-const RATE64: u16 = 4;
-const BURST: u16 = 6;
+fn saturating_u32(bytes: u64) -> u32 {
+    u32::try_from(bytes).unwrap_or(u32::MAX)
+}
+
+// Numbers from linux/pkt_sched.h.
+const TC_LINKLAYER_ETHERNET: u8 = 1;
+const TCA_TBF_PARMS: u16 = 1;
+const TCA_TBF_RATE64: u16 = 4;
+const TCA_TBF_BURST: u16 = 6;
 
 #[cfg(test)]
 mod tests {
@@ -101,14 +114,14 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_link_has_the_rate_it_was_given_last() {
+    fn a_new_rate_limit_replaces_the_previous_one() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("one", "other").await.unwrap();
             for (bits, shown) in [(8_000_000, "8Mbit"), (100_000_000_000, "100Gbit")] {
                 netlink.limit("one", bits).await.unwrap();
                 assert_eq!(netlink.rate("one").await.unwrap(), Some(bits));
-                let listed = Command::new("tc").args(["qdisc", "show", "dev", "one"]).output();
-                let listed = String::from_utf8(listed.unwrap().stdout).unwrap();
+                let output = Command::new("tc").args(["qdisc", "show", "dev", "one"]).output().unwrap();
+                let listed = String::from_utf8(output.stdout).unwrap();
                 assert!(listed.contains("tbf") && listed.contains(&format!("rate {shown}")), "{listed}");
             }
             assert_eq!(netlink.rate("other").await.unwrap(), None);

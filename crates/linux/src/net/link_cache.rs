@@ -1,4 +1,5 @@
-//! A copy of the host's links that follows the kernel's notices, so that a change costs one query instead of a list.
+//! A cache of the host's links that is updated from the kernel's notifications, so that a change costs one query
+//! instead of a dump of all links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,32 +17,33 @@ use crate::{Netlink, NetlinkError};
 pub(crate) struct LinkCache {
     links: BTreeMap<u32, LinkMessage>,
     notices: Notices,
+    /// The indices of the links that the next refresh must read again.
     stale: BTreeSet<u32>,
-    /// When all links were listed; `None` if that is due.
-    listed: Option<Instant>,
-    /// How often they are listed anyway, since the kernel does not announce every change.
+    /// The time of the last dump of all links; `None` if a dump is due.
+    dumped_at: Option<Instant>,
+    /// The interval at which all links are dumped anyway, since the kernel does not announce every change.
     max_age: Duration,
 }
 
 impl LinkCache {
-    /// Listens to notices of links, and to those of these further `RTMGRP_…` groups.
+    /// Creates an empty cache that subscribes to link notifications and to these further `RTMGRP_…` groups.
     pub(crate) fn new(groups: i32, max_age: Duration) -> Self {
         let notices = Notices::listen(SockProtocol::NetlinkRoute, (groups | RTMGRP_LINK) as u32)
-            .inspect_err(|error| debug!(%error, "changes of links are detected late"))
+            .inspect_err(|error| debug!(%error, "cannot subscribe to link notifications, so changes are detected late"))
             .unwrap_or_default();
-        Self { links: BTreeMap::new(), notices, stale: BTreeSet::new(), listed: None, max_age }
+        Self { links: BTreeMap::new(), notices, stale: BTreeSet::new(), dumped_at: None, max_age }
     }
 
-    /// Brings the copy up to date; returns whether that took a list of all links.
+    /// Brings the cache up to date. Returns whether that took a dump of all links.
     pub(crate) async fn refresh(&mut self, netlink: &Netlink) -> Result<bool, NetlinkError> {
-        let is_complete = self.notices.read(|notice| self.stale.extend(link_of(notice)));
+        let is_complete = self.notices.read(|notification| self.stale.extend(link_of(notification)));
         let stale = std::mem::take(&mut self.stale);
-        // It stays unset after an error.
-        let listed = self.listed.take().filter(|at| at.elapsed() < self.max_age);
-        if listed.is_none() || !is_complete {
+        // Taking the time makes a dump due if this refresh fails.
+        let dumped_at = self.dumped_at.take().filter(|at| at.elapsed() < self.max_age);
+        if dumped_at.is_none() || !is_complete {
             let links = netlink.all_links().await?.into_iter();
             self.links = links.map(|link| (link.header.index, link)).collect();
-            self.listed = Some(Instant::now());
+            self.dumped_at = Some(Instant::now());
             return Ok(true);
         }
         for index in stale {
@@ -50,35 +52,36 @@ impl LinkCache {
                 None => self.links.remove(&index),
             };
         }
-        self.listed = listed;
+        self.dumped_at = dumped_at;
         Ok(false)
     }
 
-    /// The links as of the last refresh.
+    /// Returns the links as of the last refresh.
     pub(crate) fn links(&self) -> impl Iterator<Item = &LinkMessage> {
         self.links.values()
     }
 
-    /// Has the next refresh read this link.
+    /// Makes the next refresh read this link again.
     pub(crate) fn invalidate(&mut self, index: u32) {
         self.stale.insert(index);
     }
 
-    /// Has the next refresh read all links.
+    /// Makes the next refresh read all links again.
     pub(crate) fn invalidate_all(&mut self) {
-        self.listed = None;
+        self.dumped_at = None;
     }
 
-    /// Waits for a notice since the last refresh.
+    /// Waits until a notification has arrived since the last refresh.
     pub(crate) async fn changed(&self) {
         self.notices.next().await;
     }
 }
 
-/// The index of the link that a notice is about, if it is about one: `ifi_index`, behind `nlmsghdr`.
-fn link_of(notice: &[u8]) -> Option<u32> {
-    let kind = u16::from_ne_bytes(notice.get(4..6)?.try_into().ok()?);
-    let index = u32::from_ne_bytes(notice.get(20..24)?.try_into().ok()?);
+/// Returns the index of the link that a notification is about (`ifi_index`, after `nlmsghdr`); `None` if it is not
+/// about a link.
+fn link_of(notification: &[u8]) -> Option<u32> {
+    let kind = u16::from_ne_bytes(notification.get(4..6)?.try_into().ok()?);
+    let index = u32::from_ne_bytes(notification.get(20..24)?.try_into().ok()?);
     matches!(kind, RTM_NEWLINK | RTM_DELLINK).then_some(index)
 }
 
@@ -90,7 +93,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn changes_show_without_a_list_unless_notices_were_lost() {
+    fn a_refresh_dumps_all_links_again_only_after_lost_notifications() {
         in_namespace(async |netlink, _| {
             let mut cache = LinkCache::new(0, Duration::from_secs(3600));
             assert!(cache.refresh(&netlink).await.unwrap());

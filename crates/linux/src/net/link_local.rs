@@ -21,43 +21,49 @@ pub(crate) const PREFIX: u8 = 64;
 pub(crate) async fn reconcile(netlink: &Netlink, bridge: &str) -> Result<(), NetlinkError> {
     let link = netlink.link(bridge).await?;
     let addresses = netlink.host_addresses().await?;
-    let (wanted, present) = (wanted(&link, &addresses), present(&link, &addresses));
-    for addr in present.iter().filter(|addr| Some(**addr) != wanted) {
-        netlink.del_address(bridge, Cidr::of((*addr).into(), PREFIX)).await?;
+    let wanted = wanted(&link, &addresses);
+    let present = generated_addresses(&link, &addresses);
+
+    for addr in &present {
+        if Some(*addr) != wanted {
+            netlink.del_address(bridge, Cidr::of((*addr).into(), PREFIX)).await?;
+        }
     }
-    match wanted.filter(|addr| !present.contains(addr)) {
-        Some(addr) => netlink.add_address(bridge, Cidr::of(addr.into(), PREFIX)).await,
-        None => Ok(()),
+    match wanted {
+        Some(addr) if !present.contains(&addr) => netlink.add_address(bridge, Cidr::of(addr.into(), PREFIX)).await,
+        Some(_) | None => Ok(()),
     }
 }
 
-/// Whether [`reconcile`] would change nothing. `addresses` are those of all links.
+/// Returns whether [`reconcile`] would change nothing. `addresses` are those of all links.
 pub(crate) fn is_reconciled(bridge: &LinkMessage, addresses: &[HostAddress]) -> bool {
-    present(bridge, addresses) == wanted(bridge, addresses).as_slice()
+    generated_addresses(bridge, addresses) == wanted(bridge, addresses).as_slice()
 }
 
-/// The link-local address that a bridge needs, if it has another IPv6 address.
+/// Returns the link-local address that a bridge needs, if it has another IPv6 address.
 pub(crate) fn wanted(bridge: &LinkMessage, addresses: &[HostAddress]) -> Option<Ipv6Addr> {
-    let is_needed = ipv6_of(bridge, addresses).any(|addr| !addr.is_unicast_link_local());
-    mac_of(bridge).filter(|_| is_needed).map(of_mac)
+    let is_needed = ipv6_addresses_of(bridge, addresses).any(|addr| !addr.is_unicast_link_local());
+    if is_needed { mac_of(bridge).map(eui64_address) } else { None }
 }
 
-/// The link-local addresses made from any MAC, since the bridge's changes with the peer's name. Others are the user's.
-fn present(bridge: &LinkMessage, addresses: &[HostAddress]) -> Vec<Ipv6Addr> {
-    let is_ours = |addr: &Ipv6Addr| addr.is_unicast_link_local() && matches!(addr.octets(), [.., 0xff, 0xfe, _, _, _]);
-    ipv6_of(bridge, addresses).filter(is_ours).collect()
+/// Returns the bridge's link-local addresses that are derived from a MAC. Any MAC qualifies, since the bridge's MAC
+/// changes with the peer's name. Other link-local addresses belong to the user.
+fn generated_addresses(bridge: &LinkMessage, addresses: &[HostAddress]) -> Vec<Ipv6Addr> {
+    ipv6_addresses_of(bridge, addresses)
+        .filter(|addr| addr.is_unicast_link_local() && matches!(addr.octets(), [.., 0xff, 0xfe, _, _, _]))
+        .collect()
 }
 
-fn ipv6_of(bridge: &LinkMessage, addresses: &[HostAddress]) -> impl Iterator<Item = Ipv6Addr> {
-    let own = addresses.iter().filter(|has| has.index == bridge.header.index);
-    own.filter_map(|has| match has.cidr.addr() {
+fn ipv6_addresses_of(bridge: &LinkMessage, addresses: &[HostAddress]) -> impl Iterator<Item = Ipv6Addr> {
+    let on_bridge = addresses.iter().filter(|address| address.index == bridge.header.index);
+    on_bridge.filter_map(|address| match address.cidr.addr() {
         IpAddr::V4(_) => None,
         IpAddr::V6(addr) => Some(addr),
     })
 }
 
-/// The address with the modified EUI-64 identifier of a MAC (RFC 4291, appendix A).
-fn of_mac(mac: MacAddr) -> Ipv6Addr {
+/// Returns the link-local address with the modified EUI-64 identifier of a MAC (RFC 4291, appendix A).
+fn eui64_address(mac: MacAddr) -> Ipv6Addr {
     let [a, b, c, d, e, f] = mac.to_bytes();
     Ipv6Addr::from([0xfe, 0x80, 0, 0, 0, 0, 0, 0, a ^ 2, b, c, 0xff, 0xfe, d, e, f])
 }

@@ -1,4 +1,4 @@
-//! Links: bridges, veth pairs, and what is set on any of them.
+//! Links: bridges, veth pairs, and the settings that all links have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, AsRawFd};
@@ -21,10 +21,10 @@ use crate::net::netns::NetNs;
 use crate::{Netlink, NetlinkError};
 
 impl Netlink {
-    /// Makes a bridge that sends multicast everywhere and runs no spanning tree. It is down.
+    /// Creates a bridge that floods multicast to all ports and runs no spanning tree. The bridge starts down.
     ///
     /// # Errors
-    /// If there is a link of this name, or bridges cannot be made.
+    /// A link of this name exists, or the kernel cannot create bridges.
     pub async fn add_bridge(&self, name: &str) -> Result<(), NetlinkError> {
         let bridge = LinkMessageBuilder::<LinkBridge>::new(checked(name)?).mcast_snooping(false).build();
         let added = self.handle().link().add(bridge).execute().await;
@@ -43,14 +43,14 @@ impl Netlink {
         self.add_bridge(name).await
     }
 
-    /// Makes a veth pair: what is sent into one end comes out of the other. Both are down.
+    /// Creates a veth pair: frames sent into one end come out of the other. Both ends start down.
     ///
     /// # Errors
-    /// If there is a link of one of these names, or veth pairs cannot be made.
-    pub async fn add_veth(&self, one: &str, other: &str) -> Result<(), NetlinkError> {
-        let pair = LinkVeth::new(checked(one)?, checked(other)?).build();
+    /// A link with one of these names exists, or the kernel cannot create veth pairs.
+    pub async fn add_veth(&self, name: &str, peer: &str) -> Result<(), NetlinkError> {
+        let pair = LinkVeth::new(checked(name)?, checked(peer)?).build();
         let added = self.handle().link().add(pair).execute().await;
-        added.to(|| format!("add the veth pair {one} and {other}"))
+        added.to(|| format!("add the veth pair {name} and {peer}"))
     }
 
     /// Deletes a link; deleting one end of a veth pair deletes both. Succeeds if there is no such link.
@@ -65,7 +65,7 @@ impl Netlink {
     /// Moves a link into another namespace, where it is down and without addresses.
     ///
     /// # Errors
-    /// If there is no such link here, or one of the same name there.
+    /// There is no such link, or the other namespace has a link of the same name.
     pub async fn set_ns(&self, name: &str, ns: &NetNs) -> Result<(), NetlinkError> {
         let fd = ns.as_fd().as_raw_fd();
         let change = change(name)?.setns_by_fd(fd);
@@ -84,21 +84,25 @@ impl Netlink {
         self.apply(change, || format!("take the link {name} down")).await
     }
 
-    /// Records a container end's bridge in its link group, so that it can be reconnected.
+    /// Sets a link's group. The group of a container's host end identifies its bridge, so that it can be reconnected.
     pub(crate) async fn set_group(&self, name: &str, group: u32) -> Result<(), NetlinkError> {
         let group = LinkAttribute::Group(group);
         let change = change(name)?.append_extra_attribute(group);
         self.apply(change, || format!("set the group of the link {name}")).await
     }
 
-    /// Assigns containers' host ends to bridges, by name. The driver then moves them.
+    /// Assigns containers' host ends to bridges by setting their link groups. `bridges` maps the name of a host end to
+    /// the name of its bridge. The reconciler then moves the ends.
     ///
     /// # Errors
-    /// If the kernel does not list its links, or refuses.
+    /// The kernel refuses to list or change the links.
     pub async fn assign_ends(&self, bridges: &BTreeMap<&str, &str>) -> Result<(), NetlinkError> {
         for link in self.all_links().await? {
-            let group = bridges.get(name_of(&link)).map(|bridge| group_of(bridge));
-            if let Some(group) = group.filter(|group| *group != group_at(&link)) {
+            let Some(bridge) = bridges.get(name_of(&link)) else {
+                continue;
+            };
+            let group = group_of(bridge);
+            if group != group_at(&link) {
                 self.set_group(name_of(&link), group).await?;
             }
         }
@@ -112,126 +116,121 @@ impl Netlink {
         self.apply(change, || format!("make the link {name} a port of {bridge}")).await
     }
 
-    /// The names of all ports of a bridge.
+    /// Returns the names of all ports of a bridge.
     pub async fn list_ports(&self, bridge: &str) -> Result<BTreeSet<String>, NetlinkError> {
         let bridge = self.link_index(bridge).await?;
         self.names_of(|link| master_of(link) == Some(bridge)).await
     }
 
-    /// Gives a link another name. Before Linux 6.2 one that is up goes down for a moment.
+    /// Renames a link. Before Linux 6.2, a link that is up goes down for a moment.
     ///
     /// # Errors
-    /// If there is no such link, or one of the new name.
+    /// There is no such link, or the new name is taken.
     pub async fn rename(&self, name: &str, new: &str) -> Result<(), NetlinkError> {
-        let rename = async || {
-            let change = LinkUnspec::new_with_index(self.link_index(name).await?);
-            let change = change.name(checked(new)?).build();
-            let renamed = self.handle().link().set(change).execute().await;
-            renamed.to(|| format!("rename the link {name} to {new}"))
-        };
-        match rename().await {
+        match self.set_name(name, new).await {
             Err(error) if error.errno() == Some(Errno::EBUSY) => {
                 self.set_down(name).await?;
-                rename().await?;
+                self.set_name(name, new).await?;
                 self.set_up(new).await
             }
-            done => done,
+            result => result,
         }
     }
 
-    /// Sets a link's MAC, one of its own.
-    ///
-    /// # Errors
-    /// If there is no such link, or it cannot have this one.
-    pub async fn set_mac(&self, name: &str, mac: MacAddr) -> Result<(), NetlinkError> {
-        let changed = change(name)?.address(mac.to_bytes().to_vec());
-        self.apply(changed, || format!("set the MAC of {name}")).await
+    async fn set_name(&self, name: &str, new: &str) -> Result<(), NetlinkError> {
+        let index = self.link_index(name).await?;
+        let change = LinkUnspec::new_with_index(index).name(checked(new)?).build();
+        self.handle().link().set(change).execute().await.to(|| format!("rename the link {name} to {new}"))
     }
 
-    /// Sets the longest frame, in bytes without the Ethernet header, that a link sends.
+    /// Sets a link's MAC address.
     ///
     /// # Errors
-    /// If there is no such link, or it cannot have this MTU.
+    /// There is no such link, or the kernel rejects the address.
+    pub async fn set_mac(&self, name: &str, mac: MacAddr) -> Result<(), NetlinkError> {
+        let change = change(name)?.address(mac.to_bytes().to_vec());
+        self.apply(change, || format!("set the MAC of {name}")).await
+    }
+
+    /// Sets a link's MTU: the length of the longest frame that it sends, in bytes without the Ethernet header.
+    ///
+    /// # Errors
+    /// There is no such link, or it does not support this MTU.
     pub async fn set_mtu(&self, name: &str, mtu: u32) -> Result<(), NetlinkError> {
         let change = change(name)?.mtu(mtu);
         self.apply(change, || format!("set the MTU of {name} to {mtu}")).await
     }
 
-    /// Writes a note at a link, of at most 255 bytes; the kernel keeps it and does nothing with it.
+    /// Sets a link's alias, a text of at most 255 bytes that the kernel stores without interpreting it.
     ///
     /// # Errors
-    /// If there is no such link, or the note is too long.
-    pub async fn set_note(&self, name: &str, note: &str) -> Result<(), NetlinkError> {
-        let attribute = LinkAttribute::IfAlias(note.to_owned());
+    /// There is no such link, or the alias is too long.
+    pub async fn set_note(&self, name: &str, alias: &str) -> Result<(), NetlinkError> {
+        let attribute = LinkAttribute::IfAlias(alias.to_owned());
         let change = change(name)?.append_extra_attribute(attribute);
-        self.apply(change, || format!("write a note at the link {name}")).await
+        self.apply(change, || format!("set the alias of the link {name}")).await
     }
 
     /// Enables hairpin mode on a port: a backend that connects to its own service may receive its own request.
     ///
     /// # Errors
-    /// If there is no such link, or it is no port of a bridge.
+    /// There is no such link, or it is not a bridge port.
     pub async fn reflect(&self, port: &str) -> Result<(), NetlinkError> {
         let options = LinkBridgePort::new(self.link_index(port).await?).hairpin(true);
-        let action = || format!("switch on hairpin mode of the bridge port {port}");
-        self.set_port(options, action).await
+        self.set_port(options, || format!("switch on hairpin mode of the bridge port {port}")).await
     }
 
-    /// Sets what a message says of a port of a bridge.
+    /// Applies the bridge port options in `port`.
     pub(crate) async fn set_port(
         &self,
         port: LinkMessageBuilder<LinkBridgePort>,
         action: impl FnOnce() -> String,
     ) -> Result<(), NetlinkError> {
-        let set = self.handle().link().set_port(port.build());
-        set.execute().await.to(action)
+        self.handle().link().set_port(port.build()).execute().await.to(action)
     }
 
-    /// A link's MTU in bytes.
+    /// Returns a link's MTU in bytes.
     ///
     /// # Errors
-    /// If there is no such link.
+    /// There is no such link.
     pub async fn mtu(&self, name: &str) -> Result<u32, NetlinkError> {
         Ok(mtu_of(&self.link(name).await?).unwrap_or_default())
     }
 
-    /// The note at a link, empty if there is none; `None` if there is no such link.
+    /// Returns a link's alias, which is empty if none is set; `None` if there is no such link.
     pub async fn note(&self, name: &str) -> Result<Option<String>, NetlinkError> {
         let link = self.find_link(name).await?;
         Ok(link.map(|link| note_at(&link).unwrap_or_default().to_owned()))
     }
 
-    /// The names of all links whose notes begin like this.
+    /// Returns the names of all links whose alias starts with `prefix`.
     pub async fn list_noted(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
-        let is_noted = |link: &LinkMessage| note_at(link).is_some_and(|note| note.starts_with(prefix));
-        self.names_of(is_noted).await
+        self.names_of(|link| note_at(link).is_some_and(|alias| alias.starts_with(prefix))).await
     }
 
-    /// The notes at all links whose names begin like this.
+    /// Returns the aliases of all links whose name starts with `prefix`.
     pub async fn list_notes(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
         let links = self.all_links().await?;
-        let links = links.iter().filter(|link| name_of(link).starts_with(prefix));
-        Ok(links.filter_map(note_at).map(str::to_owned).collect())
+        let matching = links.iter().filter(|link| name_of(link).starts_with(prefix));
+        Ok(matching.filter_map(note_at).map(str::to_owned).collect())
     }
 
-    /// Keeps the kernel from giving a link IPv6 addresses of its own accord. A kernel without IPv6
-    /// has none to give.
+    /// Stops the kernel from generating IPv6 addresses for a link. Succeeds on a kernel without IPv6.
     pub async fn set_no_own_addresses(&self, name: &str) -> Result<(), NetlinkError> {
         let mode = AfSpecInet6::AddrGenMode(In6AddrGenMode::None);
         let attribute = LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(vec![mode])]);
         let change = change(name)?.append_extra_attribute(attribute);
-        let action = || format!("turn automatic IPv6 addresses of {name} off");
-        match self.apply(change, action).await {
+        match self.apply(change, || format!("turn automatic IPv6 addresses of {name} off")).await {
             Err(error) if error.errno() == Some(Errno::EAFNOSUPPORT) => Ok(()),
-            set => set,
+            result => result,
         }
     }
 
-    /// Lets the other IPv4 addresses of a link stay when the first of a subnet is deleted.
+    /// Sets `promote_secondaries` on a link, so that deleting its first IPv4 address in a subnet keeps the others.
     pub(crate) async fn keep_secondary_addresses(&self, name: &str) -> Result<(), NetlinkError> {
         let mut conf = InetDevConf::default();
         conf.promote_secondaries = 1;
-        self.set_ipv4(name, conf, || format!("make the addresses of {name} independent")).await
+        self.set_ipv4(name, conf, || format!("set promote_secondaries on {name}")).await
     }
 
     /// Applies the non-zero IPv4 settings in `conf` to a link.
@@ -247,25 +246,24 @@ impl Netlink {
         self.apply(change, action).await
     }
 
-    /// The index of a link.
+    /// Returns the interface index of a link.
     pub async fn link_index(&self, name: &str) -> Result<u32, NetlinkError> {
         self.link(name).await.map(|link| link.header.index)
     }
 
-    /// Whether there is a link of this name.
+    /// Returns whether there is a link of this name.
     pub async fn exists(&self, name: &str) -> Result<bool, NetlinkError> {
         self.find_link(name).await.map(|link| link.is_some())
     }
 
-    /// The names of all links that begin like this, in order.
+    /// Returns the sorted names of all links whose name starts with `prefix`.
     pub async fn list_links(&self, prefix: &str) -> Result<Vec<String>, NetlinkError> {
-        let has_prefix = |link: &LinkMessage| name_of(link).starts_with(prefix);
-        let mut names: Vec<String> = self.names_of(has_prefix).await?;
+        let mut names: Vec<String> = self.names_of(|link| name_of(link).starts_with(prefix)).await?;
         names.sort_unstable();
         Ok(names)
     }
 
-    /// The names of the links that are `wanted`.
+    /// Returns the names of the links for which `wanted` is true.
     async fn names_of<C: FromIterator<String>>(
         &self,
         wanted: impl Fn(&LinkMessage) -> bool,
@@ -274,27 +272,27 @@ impl Netlink {
         Ok(links.map(|link| name_of(&link).to_owned()).collect())
     }
 
-    /// The id by which this namespace refers to another, if it has one.
+    /// Returns the id by which this namespace refers to another, if it has one.
     pub(crate) async fn namespace_id(&self, ns: &NetNs) -> Result<Option<i32>, NetlinkError> {
-        let mut question = NsidMessage::default();
-        let fd = NsidAttribute::Fd(ns.as_fd().as_raw_fd() as u32);
-        question.attributes.push(fd);
-        let request = self.request(RouteNetlinkMessage::GetNsId(question), 0);
-        let action = || "ask for the number of a network namespace".to_owned();
-        let Some(RouteNetlinkMessage::NewNsId(answer)) = request.await.to(action)? else {
+        let mut query = NsidMessage::default();
+        query.attributes.push(NsidAttribute::Fd(ns.as_fd().as_raw_fd() as u32));
+        let reply = self
+            .request(RouteNetlinkMessage::GetNsId(query), 0)
+            .await
+            .to(|| "read the id of a network namespace".to_owned())?;
+        let Some(RouteNetlinkMessage::NewNsId(reply)) = reply else {
             return Ok(None);
         };
-        let id = attribute!(answer.attributes, NsidAttribute::Id(id) => *id);
-        // -1 if it has none.
+        let id = attribute!(reply.attributes, NsidAttribute::Id(id) => *id);
+        // The kernel reports -1 for a namespace without an id.
         Ok(id.filter(|id| *id >= 0))
     }
 
     pub(crate) async fn all_links(&self) -> Result<Vec<LinkMessage>, NetlinkError> {
-        let links = self.dump(|ask| {
+        let links = self.dump(|handle| {
             // Nothing reads the counters, and parsing them takes time.
             let mask = vec![LinkExtentMask::SkipStats];
-            let all = ask.link().get();
-            all.set_filter_mask(AddressFamily::Unspec, mask).execute()
+            handle.link().get().set_filter_mask(AddressFamily::Unspec, mask).execute()
         });
         links.await.to(|| "list the links".to_owned())
     }
@@ -310,14 +308,14 @@ impl Netlink {
         found.to_unless(Errno::ENODEV, || format!("look for the link {name}"))
     }
 
-    /// The link with this index, if there is one.
+    /// Returns the link with this index, if there is one.
     pub(crate) async fn link_at(&self, index: u32) -> Result<Option<LinkMessage>, NetlinkError> {
         let request = self.handle().link().get().match_index(index);
         let found = request.execute().try_next().await;
         found.to_unless(Errno::ENODEV, || format!("look for the link {index}"))
     }
 
-    /// Makes a [`change`] of an existing link.
+    /// Applies a [`change`] to an existing link.
     pub(crate) async fn apply(
         &self,
         change: LinkMessageBuilder<LinkUnspec>,
@@ -325,118 +323,127 @@ impl Netlink {
     ) -> Result<(), NetlinkError> {
         let change = change.build();
         let name = name_of(&change).to_owned();
-        let set = self.handle().link().set(change).execute().await;
-        match set.to(action) {
+        match self.handle().link().set(change).execute().await.to(action) {
             Err(error) if error.errno() == Some(Errno::ENODEV) => Err(NetlinkError::NoLink(name)),
-            set => set,
+            result => result,
         }
     }
 }
 
-/// Begins a change of a link, which the kernel finds by its name.
+/// Starts building a request that changes the link of this name.
 pub(crate) fn change(name: &str) -> Result<LinkMessageBuilder<LinkUnspec>, NetlinkError> {
     Ok(LinkUnspec::new_with_name(checked(name)?))
 }
 
-/// A name as the kernel would take it (`dev_valid_name`, and room for its final zero).
+/// Returns `name` if the kernel would accept it for a link: it passes `dev_valid_name` and leaves room for the final
+/// zero.
 pub(crate) fn checked(name: &str) -> Result<&str, NetlinkError> {
-    let length = (1..=MAX_NAME).contains(&name.len());
-    let bytes = name.bytes().all(|b| !b.is_ascii_whitespace() && !matches!(b, b'/' | b':' | 0));
-    if length && bytes && name != "." && name != ".." { Ok(name) } else { Err(NetlinkError::BadName(name.to_owned())) }
+    let has_valid_length = (1..=MAX_LINK_NAME_LEN).contains(&name.len());
+    let has_valid_bytes = name.bytes().all(|byte| !byte.is_ascii_whitespace() && !matches!(byte, b'/' | b':' | 0));
+    if has_valid_length && has_valid_bytes && name != "." && name != ".." {
+        Ok(name)
+    } else {
+        Err(NetlinkError::BadName(name.to_owned()))
+    }
 }
 
+/// Returns a link's alias, if it has one.
 pub(crate) fn note_at(link: &LinkMessage) -> Option<&str> {
-    attribute!(link.attributes, LinkAttribute::IfAlias(note) => note.as_str())
+    attribute!(link.attributes, LinkAttribute::IfAlias(alias) => alias.as_str())
 }
 
-/// The name of a link, empty if it says none.
+/// Returns a link's name; empty if the message contains none.
 pub(crate) fn name_of(link: &LinkMessage) -> &str {
     let name = attribute!(link.attributes, LinkAttribute::IfName(name) => name.as_str());
     name.unwrap_or_default()
 }
 
-/// The MAC of a link, if it has one.
+/// Returns the MAC of a link, if it has one.
 pub(crate) fn mac_of(link: &LinkMessage) -> Option<MacAddr> {
     let bytes = attribute!(link.attributes, LinkAttribute::Address(bytes) => bytes.as_slice());
     Some(MacAddr::from_bytes(bytes?.try_into().ok()?))
 }
 
-/// The bridge a link is a port of, by number.
+/// Returns the index of the bridge that a link is a port of.
 pub(crate) fn master_of(link: &LinkMessage) -> Option<u32> {
     attribute!(link.attributes, LinkAttribute::Controller(index) => *index)
 }
 
-/// The group of a link: 0 unless somebody gave it one.
+/// Returns a link's group, which is 0 unless one was set.
 pub(crate) fn group_at(link: &LinkMessage) -> u32 {
     attribute!(link.attributes, LinkAttribute::Group(group) => *group).unwrap_or_default()
 }
 
-/// The group of all containers' ends at a bridge (FNV-1a, 32 bits). The kernel keeps it at the link and does
-/// nothing with it, so it outlives both the bridge and the router.
+/// Returns the link group for the containers' host ends on a bridge: the 32-bit FNV-1a hash of its name. The kernel
+/// stores a group with the link without interpreting it, so it outlives both the bridge and the router.
 pub(crate) fn group_of(bridge: &str) -> u32 {
-    let mix = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    bridge.bytes().fold(0x811c_9dc5, mix)
+    const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+    const FNV_PRIME: u32 = 0x0100_0193;
+    bridge.bytes().fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME))
 }
 
-/// The far end of a veth, by its number in its own namespace.
+/// Returns the index that the other end of a veth pair has in its own namespace.
 pub(crate) fn peer_of(link: &LinkMessage) -> Option<u32> {
     attribute!(link.attributes, LinkAttribute::Link(index) => *index)
 }
 
-/// The namespace of the far end of a veth, by its number in this one; `None` if it is this one.
+/// Returns the id of the namespace that holds the other end of a veth pair; `None` if that is this namespace.
 pub(crate) fn peer_namespace_of(link: &LinkMessage) -> Option<i32> {
     attribute!(link.attributes, LinkAttribute::LinkNetNsId(id) => *id)
 }
 
-/// Whether the kernel gives a link no IPv6 addresses of its own accord. One without IPv6 has none to give.
+/// Returns whether the kernel generates no IPv6 addresses for a link, which includes a link without IPv6.
 pub(crate) fn has_no_own_addresses(link: &LinkMessage) -> bool {
     let families = attribute!(link.attributes, LinkAttribute::AfSpecUnspec(families) => families);
-    let inet6 = families.and_then(|f| attribute!(f, AfSpecUnspec::Inet6(inet6) => inet6));
-    let mode = inet6.and_then(|i| attribute!(i, AfSpecInet6::AddrGenMode(mode) => *mode));
+    let inet6 = families.and_then(|families| attribute!(families, AfSpecUnspec::Inet6(inet6) => inet6));
+    let mode = inet6.and_then(|settings| attribute!(settings, AfSpecInet6::AddrGenMode(mode) => *mode));
     mode.is_none_or(|mode| mode == In6AddrGenMode::None)
 }
 
-/// The MTU of a link.
+/// Returns a link's MTU in bytes.
 pub(crate) fn mtu_of(link: &LinkMessage) -> Option<u32> {
     attribute!(link.attributes, LinkAttribute::Mtu(mtu) => *mtu)
 }
 
-/// What is particular to the kind of a link.
+/// Returns the attributes that are specific to a link's kind (`IFLA_LINKINFO`).
 pub(crate) fn info_of(link: &LinkMessage) -> &[LinkInfo] {
     let info = attribute!(link.attributes, LinkAttribute::LinkInfo(info) => info.as_slice());
     info.unwrap_or_default()
 }
 
-/// Whether a link is of this kind.
+/// Returns whether a link is of this kind, such as a bridge or a veth.
 pub(crate) fn is_kind(link: &LinkMessage, kind: &InfoKind) -> bool {
-    let mut info = info_of(link).iter();
-    info.any(|info| matches!(info, LinkInfo::Kind(found) if found == kind))
+    info_of(link).iter().any(|info| matches!(info, LinkInfo::Kind(found) if found == kind))
 }
 
 /// Waits until the bridge forwards frames from a port, which happens shortly after the port comes up. Gives up after a
 /// quarter of a second.
 pub(crate) async fn wait_until_forwarding(netlink: &Netlink, port: &str) {
     let forwarding = InfoBridgePort::State(BridgePortState::Forwarding);
-    for _ in 0..125 {
+    for _ in 0..PORT_FORWARDING_POLLS {
         match netlink.link(port).await {
-            Ok(link) if !has_port_option(&link, &forwarding) => tokio::time::sleep(Duration::from_millis(2)).await,
+            Ok(link) if !has_port_option(&link, &forwarding) => tokio::time::sleep(PORT_FORWARDING_POLL_INTERVAL).await,
             Ok(_) | Err(_) => return,
         }
     }
 }
 
-/// The settings of a link as a bridge port; none if it is not one.
+/// Returns a link's bridge port options; `None` if it is not a bridge port.
 pub(crate) fn port_options(link: &LinkMessage) -> Option<&Vec<InfoBridgePort>> {
     attribute!(info_of(link), LinkInfo::PortData(InfoPortData::BridgePort(options)) => options)
 }
 
-/// Whether a link is a bridge port with this setting.
+/// Returns whether a link is a bridge port with this setting.
 pub(crate) fn has_port_option(link: &LinkMessage, option: &InfoBridgePort) -> bool {
     port_options(link).is_some_and(|options| options.contains(option))
 }
 
-/// `IFNAMSIZ` in linux/if.h, less the final zero.
-const MAX_NAME: usize = 15;
+/// The pause between two checks of a new bridge port. It is short because the port is usually ready almost at once.
+const PORT_FORWARDING_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The number of checks after which [`wait_until_forwarding`] gives up: a quarter of a second in all.
+const PORT_FORWARDING_POLLS: u32 = 125;
+/// The maximum length of a link's name in bytes: `IFNAMSIZ` in linux/if.h, less the final zero.
+const MAX_LINK_NAME_LEN: usize = 15;
 
 #[cfg(test)]
 mod tests {
@@ -444,7 +451,7 @@ mod tests {
     use crate::testing;
 
     #[test]
-    fn names_no_link_can_have_are_refused_before_the_kernel_is_asked() {
+    fn invalid_link_names_are_refused_without_a_kernel_request() {
         for name in ["", ".", "..", "a b", "a/b", "a:b", "sixteen-bytes-is"] {
             assert!(matches!(checked(name), Err(NetlinkError::BadName(_))), "{name:?}");
         }
@@ -453,7 +460,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn links_are_made_changed_and_removed() {
+    fn links_are_created_changed_and_deleted() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("lan").await.unwrap();
             netlink.add_veth("a", "b").await.unwrap();
@@ -493,7 +500,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn notes_stay_at_their_links() {
+    fn aliases_are_stored_per_link_and_limited_to_255_bytes() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_veth("a1", "b1").await.unwrap();
             netlink.set_note("a1", "10.32.0.1/12").await.unwrap();
@@ -506,7 +513,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn a_missing_link_is_named() {
+    fn the_error_for_a_missing_link_contains_its_name() {
         testing::in_namespace(async |netlink, _| {
             let error = netlink.set_up("none-such").await.unwrap_err();
             assert_eq!(error.to_string(), "there is no link \"none-such\"");

@@ -1,7 +1,8 @@
 //! Network namespaces, and the links, addresses, routes and routing rules in them.
 //!
-//! [`netns`] names namespaces and runs code in them. `netlink` is the socket to the kernel's tables, and the other
-//! files add the requests of one subject each to [`Netlink`](crate::Netlink). `notices` tells when those tables change.
+//! [`netns`] opens namespaces and runs code in them. `netlink` is the socket to the kernel's tables, and the other
+//! files add the requests of one subject each to [`Netlink`](crate::Netlink). `notices` reports when those tables
+//! change.
 
 pub(crate) mod addresses;
 mod bandwidth;

@@ -15,15 +15,15 @@ use tokio::sync::Mutex;
 
 /// A netlink socket. Clones share it; it closes with the last one.
 ///
-/// What is asked of a link by its name fails with [`NetlinkError::NoLink`] if there is none.
+/// A request that names a link fails with [`NetlinkError::NoLink`] if there is no such link.
 #[derive(Debug, Clone)]
 pub struct Netlink {
     handle: rtnetlink::Handle,
-    /// Held during a dump: the kernel refuses a second one on the same socket with `EBUSY`.
+    /// A lock held during a dump, because the kernel refuses a second dump on the same socket with `EBUSY`.
     dumping: Arc<Mutex<()>>,
 }
 
-/// Why a netlink request failed.
+/// The reason why a netlink request failed.
 #[derive(Debug, Error)]
 pub enum NetlinkError {
     /// The socket cannot be opened.
@@ -32,23 +32,23 @@ pub enum NetlinkError {
     /// No link has this name.
     #[error("there is no link {0:?}")]
     NoLink(String),
-    /// No link can have this name.
-    #[error("{0:?} cannot name a link: 1 to 15 bytes, without space, slash or colon")]
+    /// The name is not valid for a link.
+    #[error("{0:?} cannot name a link: use 1 to 15 bytes, without space, slash or colon")]
     BadName(String),
-    /// The kernel refused.
+    /// The kernel refused the request.
     #[error("cannot {action}: {}{}", .errno.desc(), remedy(*.errno))]
     Refused {
-        /// What was asked.
+        /// The attempted action, worded to follow "cannot".
         action: String,
-        /// Its answer.
+        /// The kernel's error number.
         errno: Errno,
     },
     /// The kernel's reply was missing or not understood.
     #[error("cannot {action}: {source}")]
-    Answer {
-        /// What was asked.
+    BadReply {
+        /// The attempted action, worded to follow "cannot".
         action: String,
-        /// What came back.
+        /// The netlink library's error.
         source: rtnetlink::Error,
     },
 }
@@ -67,7 +67,8 @@ impl Netlink {
         &self.handle
     }
 
-    /// All entries of one of the kernel's tables, which `request` asks for when it is this dump's turn.
+    /// Returns all entries of one of the kernel's tables. `request` is called once no other dump is running on this
+    /// socket.
     pub(crate) async fn dump<S: TryStream>(
         &self,
         request: impl FnOnce(&rtnetlink::Handle) -> S,
@@ -76,8 +77,8 @@ impl Netlink {
         request(&self.handle).try_collect().await
     }
 
-    /// Sends a request that `rtnetlink` has no builder for. Returns the kernel's first answer, or none if it only
-    /// acknowledges the request.
+    /// Sends a request that `rtnetlink` has no builder for. Returns the kernel's first reply, or `None` if the kernel
+    /// only acknowledges the request.
     pub(crate) async fn request(
         &self,
         message: RouteNetlinkMessage,
@@ -85,11 +86,11 @@ impl Netlink {
     ) -> Result<Option<RouteNetlinkMessage>, rtnetlink::Error> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
-        let mut answers = self.handle.clone().request(request)?;
-        while let Some(answer) = answers.next().await {
-            if let NetlinkPayload::InnerMessage(message) = answer.payload {
+        let mut replies = self.handle.clone().request(request)?;
+        while let Some(reply) = replies.next().await {
+            if let NetlinkPayload::InnerMessage(message) = reply.payload {
                 return Ok(Some(message));
-            } else if let NetlinkPayload::Error(error) = answer.payload {
+            } else if let NetlinkPayload::Error(error) = reply.payload {
                 return Err(rtnetlink::Error::NetlinkError(error));
             }
         }
@@ -98,12 +99,12 @@ impl Netlink {
 }
 
 impl NetlinkError {
-    /// The kernel's answer, if it gave one.
+    /// Returns the kernel's error number, if there is one.
     pub fn errno(&self) -> Option<Errno> {
         match self {
             Self::Refused { errno, .. } => Some(*errno),
             Self::NoLink(_) => Some(Errno::ENODEV),
-            Self::Open(_) | Self::BadName(_) | Self::Answer { .. } => None,
+            Self::Open(_) | Self::BadName(_) | Self::BadReply { .. } => None,
         }
     }
 }
@@ -113,32 +114,32 @@ pub(crate) trait NetlinkResultExt<T> {
     /// Adds the action to an error.
     fn to(self, action: impl FnOnce() -> String) -> Result<T, NetlinkError>;
 
-    /// The same, but the error `fine` counts as success, with an empty answer.
-    fn to_unless(self, fine: Errno, action: impl FnOnce() -> String) -> Result<T, NetlinkError>
+    /// Adds the action to an error, but turns the error `ignored` into success with a default value.
+    fn to_unless(self, ignored: Errno, action: impl FnOnce() -> String) -> Result<T, NetlinkError>
     where
         T: Default;
 }
 
 impl<T> NetlinkResultExt<T> for Result<T, rtnetlink::Error> {
     fn to(self, action: impl FnOnce() -> String) -> Result<T, NetlinkError> {
-        self.map_err(|source| match (errno(&source), action()) {
-            (Some(errno), action) => NetlinkError::Refused { action, errno },
-            (None, action) => NetlinkError::Answer { action, source },
+        self.map_err(|source| match errno(&source) {
+            Some(errno) => NetlinkError::Refused { action: action(), errno },
+            None => NetlinkError::BadReply { action: action(), source },
         })
     }
 
-    fn to_unless(self, fine: Errno, action: impl FnOnce() -> String) -> Result<T, NetlinkError>
+    fn to_unless(self, ignored: Errno, action: impl FnOnce() -> String) -> Result<T, NetlinkError>
     where
         T: Default,
     {
         match self {
-            Err(error) if errno(&error) == Some(fine) => Ok(T::default()),
+            Err(error) if errno(&error) == Some(ignored) => Ok(T::default()),
             other => other.to(action),
         }
     }
 }
 
-/// The first of a message's attributes that is of a kind, or what of it is asked for.
+/// Finds the first attribute of a netlink message that matches a pattern, and evaluates to `Some(value)` for it.
 macro_rules! attribute {
     ($attributes:expr, $pattern:pat => $value:expr) => {
         $attributes.iter().find_map(|attribute| if let $pattern = attribute { Some($value) } else { None })
@@ -153,6 +154,7 @@ fn errno(error: &rtnetlink::Error) -> Option<Errno> {
     message.code.map(|code| Errno::from_raw(code.get().wrapping_neg()))
 }
 
+/// Returns the advice that is appended to the message of an error; empty if there is none.
 fn remedy(errno: Errno) -> &'static str {
     if errno == Errno::EPERM {
         "; weft needs the capability CAP_NET_ADMIN: run it as root, or its container with `--cap-add NET_ADMIN`"
@@ -184,11 +186,11 @@ mod tests {
     #[ignore = "needs root"]
     fn tasks_that_share_a_socket_list_tables_at_the_same_time() {
         testing::in_namespace(async |netlink, _| {
-            // More than one read takes.
+            // So many links that the dump takes several reads.
             for number in 0..100 {
                 netlink.add_bridge(&format!("b{number}")).await.unwrap();
             }
-            // It asks after the first request is sent, and before the answer is read.
+            // The second dump starts after the first request is sent, and before its reply is read.
             let other = netlink.clone();
             let second = async { tokio::spawn(async move { other.all_routes(true).await }).await };
             let (links, routes) = tokio::join!(netlink.all_links(), second);
@@ -202,13 +204,13 @@ mod tests {
     fn a_socket_stays_in_the_namespace_it_was_opened_in() {
         testing::in_namespace(async |inside, _| {
             inside.add_bridge("weft").await.unwrap();
-            let ours = std::thread::spawn(|| {
-                // A thread has the namespace of the one that started it.
+            let thread = std::thread::spawn(|| {
+                // A thread inherits the namespace of the thread that started it.
                 let runtime = testing::runtime();
                 runtime.block_on(async { Netlink::new().unwrap().exists("weft").await.unwrap() })
             });
-            assert!(ours.join().unwrap());
-            assert!(!testing::outside(async |outside| outside.exists("weft").await.unwrap()));
+            assert!(thread.join().unwrap());
+            assert!(!testing::in_empty_namespace(async |outside| outside.exists("weft").await.unwrap()));
         });
     }
 }

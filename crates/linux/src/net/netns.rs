@@ -1,4 +1,4 @@
-//! Network namespaces: naming them, and doing things in them.
+//! Network namespaces: opening them, and running code in them.
 //!
 //! The namespace of a thread is changed only on threads started for the purpose, which end
 //! afterwards: a runtime's worker that came back with another namespace would silently act in the
@@ -17,18 +17,19 @@ use nix::sched::{CloneFlags, setns, unshare};
 use thiserror::Error;
 use tokio::sync::oneshot;
 
+use crate::system::{executor, files};
 use crate::{Netlink, NetlinkError};
 
-/// A network namespace held open: it lives at least as long as this.
+/// An open network namespace. The namespace lives at least as long as this handle.
 #[derive(Debug)]
 pub struct NetNs(File);
 
 impl NetNs {
-    /// The namespace at a path, as `ip netns add` and container engines leave them.
+    /// Opens the namespace at a path, such as one that `ip netns add` or a container engine has created.
     ///
     /// # Errors
-    /// `NotFound` if nothing is there, `InvalidInput` if it is something else than a network
-    /// namespace, or what opening it said.
+    /// `NotFound` if the path does not exist, `InvalidInput` if it is not a network namespace, or any other error from
+    /// opening it.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
         // SAFETY: the descriptor is open, and the request takes no argument.
@@ -41,24 +42,24 @@ impl NetNs {
         }
     }
 
-    /// The namespace a process is in.
+    /// Opens the network namespace of a process.
     ///
     /// # Errors
-    /// `NotFound` if there is no such process, `PermissionDenied` if it is not ours to look into.
+    /// `NotFound` if there is no such process, `PermissionDenied` if this process may not inspect it.
     pub fn of_pid(pid: u32) -> io::Result<Self> {
         Self::open(Path::new(&format!("/proc/{pid}/ns/net")))
     }
 
-    /// The namespace of this thread.
+    /// Opens the network namespace of the calling thread.
     pub fn current() -> io::Result<Self> {
         Self::open(Path::new("/proc/thread-self/ns/net"))
     }
 
-    /// A fresh namespace with nothing in it but a loopback link that is down. It has no name, so it
-    /// is gone when nobody holds it any more.
+    /// Creates a namespace that contains only a loopback link, which is down. The namespace has no name, so it
+    /// disappears with its last user.
     ///
     /// # Errors
-    /// `PermissionDenied` if we may not make namespaces.
+    /// `PermissionDenied` if this process may not create namespaces.
     pub fn create() -> io::Result<Self> {
         on_thread(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;
@@ -66,7 +67,7 @@ impl NetNs {
         })?
     }
 
-    /// Whether both are one and the same.
+    /// Returns whether both handles refer to the same namespace.
     pub fn is_same(&self, other: &Self) -> bool {
         match (self.0.metadata(), other.0.metadata()) {
             (Ok(a), Ok(b)) => (a.dev(), a.ino()) == (b.dev(), b.ino()),
@@ -74,20 +75,20 @@ impl NetNs {
         }
     }
 
-    /// The number the kernel knows it by.
+    /// Returns the inode number that identifies the namespace in the kernel.
     pub fn inode(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.ino())
     }
 
-    /// Takes an advisory lock on the namespace, which lasts as long as the file that is returned; none if somebody else
-    /// has it.
+    /// Takes an advisory lock on the namespace, which lasts as long as the returned file. Returns `None` if somebody
+    /// else holds the lock.
     pub fn try_lock(&self) -> io::Result<Option<File>> {
         // A lock belongs to an open file, which a clone would share.
         let file = File::open(format!("/proc/self/fd/{}", self.0.as_raw_fd()))?;
-        Ok(crate::system::files::try_lock(&file)?.then_some(file))
+        if files::try_lock(&file)? { Ok(Some(file)) } else { Ok(None) }
     }
 
-    /// Another handle to the same namespace.
+    /// Returns another handle to the same namespace.
     pub fn try_clone(&self) -> io::Result<Self> {
         self.0.try_clone().map(Self)
     }
@@ -103,42 +104,46 @@ impl AsFd for NetNs {
     }
 }
 
-/// Runs something in a namespace, on a thread of its own, and waits for it. Sockets it opens belong
-/// to that namespace for good; processes it starts begin there.
+/// Runs `f` in a namespace, on a new thread, and waits for it. Sockets that `f` opens stay in that namespace, and
+/// processes that it spawns start there.
 ///
 /// # Errors
-/// If the thread cannot be started or may not enter.
+/// The thread cannot be started, or may not enter the namespace.
 pub fn run_in<T: Send>(ns: &NetNs, f: impl FnOnce() -> T + Send) -> io::Result<T> {
-    on_thread(|| ns.enter().map(|()| f()))?
+    on_thread(|| {
+        ns.enter()?;
+        Ok(f())
+    })?
 }
 
+/// Runs `f` on a new thread and waits for its result. A panic in `f` is propagated.
 fn on_thread<T: Send>(f: impl FnOnce() -> T + Send) -> io::Result<T> {
-    /// Not generic, so that starting a thread is compiled once instead of for each caller.
+    /// Starts and joins the thread. It is not generic, so that it is compiled once instead of for each caller.
     fn run(f: Box<dyn FnOnce() + Send + '_>) -> io::Result<()> {
         thread::scope(|scope| {
             let thread = thread::Builder::new().name("weft-netns".to_owned());
-            let ended = thread.spawn_scoped(scope, f)?.join();
-            ended.map_err(|panic| std::panic::resume_unwind(panic))
+            let joined = thread.spawn_scoped(scope, f)?.join();
+            joined.map_err(|panic| std::panic::resume_unwind(panic))
         })
     }
-    let mut done = None;
-    run(Box::new(|| done = Some(f())))?;
-    done.ok_or_else(|| io::Error::other(EnterError::BrokeOff))
+    let mut result = None;
+    run(Box::new(|| result = Some(f())))?;
+    result.ok_or_else(|| io::Error::other(EnterError::BrokeOff))
 }
 
-/// Why work in a namespace did not run.
+/// The reason why code could not be run in a network namespace.
 #[derive(Debug, Error)]
 pub enum EnterError {
-    /// No thread, or no runtime on it.
+    /// The thread or its tokio runtime could not be started.
     #[error("cannot start a thread for another network namespace: {0}")]
     Thread(#[source] io::Error),
     /// The namespace cannot be entered.
     #[error("cannot enter the network namespace: {0}{hint}", hint = remedy(.0))]
     Enter(#[source] io::Error),
-    /// A netlink socket cannot be opened there.
+    /// A netlink socket cannot be opened in one of the namespaces.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
-    /// It ended without a result.
+    /// The operation stopped without a result.
     #[error("the operation in the network namespace was aborted")]
     BrokeOff,
 }
@@ -151,31 +156,32 @@ fn remedy(error: &io::Error) -> &'static str {
     }
 }
 
-/// Runs something with one netlink socket in this thread's namespace and one in `ns`, on a thread
-/// that has changed to `ns`. Once begun it runs to its end, even if the caller stops waiting.
+/// Runs `f` on a new thread that has entered `ns`. Its arguments are a netlink socket in the caller's namespace and one
+/// in `ns`. Once started, `f` runs to completion even if the caller stops waiting.
 ///
 /// # Errors
-/// If the thread, the namespace or a socket cannot be had.
+/// The thread cannot be started, the namespace cannot be entered, or a socket cannot be opened.
 pub async fn with_netlink<T, F>(ns: &NetNs, f: F) -> Result<T, EnterError>
 where
     F: AsyncFnOnce(Netlink, Netlink) -> T + Send + 'static,
     T: Send + 'static,
 {
     let ns = ns.try_clone().map_err(EnterError::Thread)?;
-    let (done, result) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     thread::Builder::new()
         .name("weft-netns".to_owned())
         .spawn(move || {
-            // Nobody waits any more if this cannot be sent.
-            let _ = done.send(in_both(&ns, f));
+            // Sending fails only if the caller has stopped waiting.
+            let _ = sender.send(enter_and_run(&ns, f));
         })
         .map_err(EnterError::Thread)?;
-    result.await.unwrap_or(Err(EnterError::BrokeOff))
+    receiver.await.unwrap_or(Err(EnterError::BrokeOff))
 }
 
-/// The new thread begins in the namespace of the one that started it.
-fn in_both<T>(ns: &NetNs, f: impl AsyncFnOnce(Netlink, Netlink) -> T) -> Result<T, EnterError> {
-    let runtime = crate::system::executor::new().map_err(EnterError::Thread)?;
+/// Opens a netlink socket in this thread's namespace, which it inherited from its parent, then enters `ns`, opens a
+/// second one, and runs `f` with both.
+fn enter_and_run<T>(ns: &NetNs, f: impl AsyncFnOnce(Netlink, Netlink) -> T) -> Result<T, EnterError> {
+    let runtime = executor::new().map_err(EnterError::Thread)?;
     runtime.block_on(async {
         let here = Netlink::new()?;
         ns.enter().map_err(EnterError::Enter)?;
@@ -184,30 +190,28 @@ fn in_both<T>(ns: &NetNs, f: impl AsyncFnOnce(Netlink, Netlink) -> T) -> Result<
     })
 }
 
-/// A thread that visits one namespace after another.
+/// A thread that enters one network namespace after another.
 pub(crate) struct Tour {
-    /// The namespace in which it began, and a socket there.
+    /// The namespace in which the thread started.
     pub(crate) home: NetNs,
+    /// A netlink socket in the namespace in which the thread started.
     pub(crate) host: Netlink,
-    /// Keeps it on its thread.
+    /// A marker that keeps this value from being sent to another thread.
     thread: PhantomData<*const ()>,
 }
 
 impl Tour {
-    /// Runs something on a thread of its own, with a runtime, and blocks until it is done.
+    /// Runs `f` on a new thread with its own runtime, and blocks until it has finished.
     pub(crate) fn run<T: Send>(f: impl AsyncFnOnce(&Self) -> T + Send) -> Result<T, EnterError> {
-        let toured = on_thread(|| {
-            let toured = crate::system::executor::block_on(async {
-                let tour = Self {
-                    home: NetNs::current().map_err(EnterError::Enter)?,
-                    host: Netlink::new()?,
-                    thread: PhantomData,
-                };
-                Ok(f(&tour).await)
-            });
-            toured.map_err(EnterError::Thread)?
-        });
-        toured.map_err(EnterError::Thread)?
+        on_thread(|| {
+            let runtime = executor::new().map_err(EnterError::Thread)?;
+            runtime.block_on(async {
+                let home = NetNs::current().map_err(EnterError::Enter)?;
+                let visitor = Self { home, host: Netlink::new()?, thread: PhantomData };
+                Ok(f(&visitor).await)
+            })
+        })
+        .map_err(EnterError::Thread)?
     }
 
     /// Moves the thread into a namespace.
@@ -217,7 +221,7 @@ impl Tour {
 }
 
 nix::ioctl_none! {
-    /// The kind of a namespace as the flag that makes one, by linux/nsfs.h.
+    /// Returns the type of a namespace as its `CLONE_NEW…` flag (`NS_GET_NSTYPE` in linux/nsfs.h).
     ns_get_nstype, 0xb7, 3
 }
 
@@ -227,7 +231,7 @@ mod tests {
     use crate::testing;
 
     #[test]
-    fn other_things_than_network_namespaces_are_refused() {
+    fn opening_anything_but_a_network_namespace_fails() {
         for path in ["/proc/self/ns/uts", "/proc/self/status", "/"] {
             let error = NetNs::open(Path::new(path)).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{path}");
@@ -253,7 +257,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn work_in_another_namespace_leaves_the_caller_where_it_was() {
+    fn run_in_leaves_the_callers_namespace_unchanged() {
         let before = NetNs::current().unwrap();
         let other = NetNs::create().unwrap();
         let there = run_in(&other, || NetNs::current().unwrap()).unwrap();
@@ -263,7 +267,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn both_namespaces_are_at_hand_and_told_apart() {
+    fn with_netlink_passes_one_socket_for_each_namespace() {
         testing::in_namespace(async |outer, _| {
             outer.add_bridge("here").await.unwrap();
             let other = NetNs::create().unwrap();

@@ -1,7 +1,7 @@
 //! Change notifications from the kernel.
 //!
-//! A notification only says where to look; the state is read afterwards. So after a socket overflow it is enough to
-//! look everywhere.
+//! A notification only says which object changed; its state is read afterwards. So after a socket overflow it is enough
+//! to read all objects again.
 #![expect(unsafe_code, reason = "waiting for a descriptor")]
 
 use std::io;
@@ -18,7 +18,7 @@ use tokio::io::unix::AsyncFd;
 pub(crate) struct Notices(Option<AsyncFd<OwnedFd>>);
 
 impl Notices {
-    /// Listens to some groups of a netlink protocol, each a bit.
+    /// Subscribes to multicast groups of a netlink protocol. `groups` has one bit for each group.
     pub(crate) fn listen(protocol: SockProtocol, groups: u32) -> io::Result<Self> {
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
         let socket = socket(AddressFamily::Netlink, SockType::Raw, flags, protocol)?;
@@ -36,15 +36,16 @@ impl Notices {
     /// Passes the beginning of each pending notification to `each`. Returns whether none was lost.
     pub(crate) fn read(&self, mut each: impl FnMut(&[u8])) -> bool {
         let Some(socket) = &self.0 else { return false };
-        // Else the next wait would end at once.
+        // Clear the readiness, or the next wait would return at once.
         if let Some(Ok(mut ready)) = socket.readable().now_or_never() {
             ready.clear_ready();
         }
-        let (mut bytes, mut is_complete) = ([0; 64], true);
+        let mut bytes = [0; 64];
+        let mut is_complete = true;
         loop {
             match recv(socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
                 Ok(len) => each(bytes.get(..len).unwrap_or_default()),
-                // Messages were lost, after which there may be more.
+                // Some notifications were lost, but later ones may still be queued.
                 Err(Errno::ENOBUFS) => is_complete = false,
                 Err(Errno::EINTR) => {}
                 Err(_) => return is_complete,

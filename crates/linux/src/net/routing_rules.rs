@@ -1,4 +1,4 @@
-//! Routing rules (`ip rule`). weft's are those of certain priorities.
+//! Routing rules (`ip rule`). weft recognises its own rules by their priorities.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,31 +12,32 @@ use weft_api::Cidr;
 use crate::net::netlink::{NetlinkResultExt, attribute};
 use crate::{Netlink, NetlinkError};
 
-/// A rule that has the packets that it matches looked up in a table.
+/// A routing rule, which selects the routing table for the packets that it matches.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rule {
     pub(crate) priority: u32,
     pub(crate) is_ipv4: bool,
     pub(crate) from: Option<IpAddr>,
-    /// A subnet other than that of all addresses.
+    /// The destination subnet to match; never the subnet of all addresses.
     pub(crate) to: Option<Cidr>,
     pub(crate) iif: Option<String>,
-    /// A transport protocol and a source port.
+    /// The transport protocol and source port to match.
     pub(crate) source_port: Option<(u8, u16)>,
     pub(crate) mark: Option<u32>,
-    /// The bits of the mark that count, unless all do.
+    /// The bits of the mark that are compared; `None` for all bits.
     pub(crate) mark_mask: Option<u32>,
     pub(crate) table: u32,
-    /// Whether the table's default route is passed over.
+    /// True if the table's default route is ignored (`suppress_prefixlength 0`).
     pub(crate) skips_default: bool,
 }
 
-/// Replaces the rules of these priorities.
+/// Makes `rules` the only routing rules with these priorities. Rules that exist already are left untouched.
 pub(crate) async fn replace(
     netlink: &Netlink,
     priorities: RangeInclusive<u32>,
-    mut missing: BTreeSet<Rule>,
+    rules: BTreeSet<Rule>,
 ) -> Result<(), NetlinkError> {
+    let mut missing = rules;
     for is_ipv4 in [true, false] {
         for message in netlink.routing_rules(is_ipv4).await? {
             let rule = Rule::read(&message);
@@ -55,28 +56,29 @@ pub(crate) async fn replace(
 
 impl Rule {
     fn read(message: &RuleMessage) -> Self {
-        let all = &message.attributes;
+        let attributes = &message.attributes;
         Self {
-            priority: attribute!(all, RuleAttribute::Priority(priority) => *priority).unwrap_or(0),
+            priority: attribute!(attributes, RuleAttribute::Priority(priority) => *priority).unwrap_or(0),
             is_ipv4: message.header.family == AddressFamily::Inet,
-            from: attribute!(all, RuleAttribute::Source(addr) => *addr),
-            to: attribute!(all, RuleAttribute::Destination(addr) => Cidr::of(*addr, message.header.dst_len)),
-            iif: attribute!(all, RuleAttribute::Iifname(name) => name.clone()),
-            source_port: attribute!(all, RuleAttribute::IpProtocol(protocol) => u8::from(*protocol))
-                .zip(attribute!(all, RuleAttribute::SourcePortRange(ports) => ports.start)),
-            mark: attribute!(all, RuleAttribute::FwMark(mark) => *mark),
-            mark_mask: attribute!(all, RuleAttribute::FwMask(mask) => *mask).filter(|mask| *mask != u32::MAX),
-            table: attribute!(all, RuleAttribute::Table(table) => *table).unwrap_or(0),
-            skips_default: all.contains(&RuleAttribute::SuppressPrefixLen(0)),
+            from: attribute!(attributes, RuleAttribute::Source(addr) => *addr),
+            to: attribute!(attributes, RuleAttribute::Destination(addr) => Cidr::of(*addr, message.header.dst_len)),
+            iif: attribute!(attributes, RuleAttribute::Iifname(name) => name.clone()),
+            source_port: attribute!(attributes, RuleAttribute::IpProtocol(protocol) => u8::from(*protocol))
+                .zip(attribute!(attributes, RuleAttribute::SourcePortRange(ports) => ports.start)),
+            mark: attribute!(attributes, RuleAttribute::FwMark(mark) => *mark),
+            mark_mask: attribute!(attributes, RuleAttribute::FwMask(mask) => *mask).filter(|mask| *mask != u32::MAX),
+            table: attribute!(attributes, RuleAttribute::Table(table) => *table).unwrap_or(0),
+            skips_default: attributes.contains(&RuleAttribute::SuppressPrefixLen(0)),
         }
     }
 
     fn message(self) -> RuleMessage {
         let mut message = RuleMessage::default();
-        let (family, whole) = if self.is_ipv4 { (AddressFamily::Inet, 32) } else { (AddressFamily::Inet6, 128) };
-        message.header.family = family;
+        message.header.family = if self.is_ipv4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
         message.header.action = RuleAction::ToTable;
-        message.header.src_len = self.from.map_or(0, |_| whole);
+        if self.from.is_some() {
+            message.header.src_len = if self.is_ipv4 { 32 } else { 128 };
+        }
         message.header.dst_len = self.to.map_or(0, Cidr::prefix);
         let attributes = [
             Some(RuleAttribute::Priority(self.priority)),

@@ -1,6 +1,6 @@
 //! Redirects DNS queries for other addresses of this host to the resolver's own address.
 //!
-//! [`redirected`] says why.
+//! The documentation of [`redirected`] gives the reason.
 //!
 //! Only queries to bridge addresses are redirected. A client of another address, for example on the host's LAN, passes
 //! the host's input rules but might not pass its forwarding rules.
@@ -17,27 +17,27 @@ use crate::firewall::forward::ip_forwarding::{ALL, EnabledBy, enabled_by};
 use crate::net::links::is_kind;
 use crate::{Netlink, NetlinkError};
 
-/// The rules, as they are kept.
+/// Maintains the nftables rules that redirect DNS queries to the resolver.
 #[derive(Debug)]
 pub struct Redirection(ResolverTable);
 
 impl Redirection {
-    /// Begins without any.
+    /// Creates a redirection that has no rules yet.
     pub fn start() -> Self {
-        let harm = "containers that ask for names at another address of this host may get no answers";
-        Self(ResolverTable::new(REDIRECTED, harm))
+        let consequence = "containers that send DNS queries to another address of this host may get no answers";
+        Self(ResolverTable::new(REDIRECTED, consequence))
     }
 
-    /// Redirects queries for those of these addresses that are on bridges to the resolver at `to`. Call this
+    /// Redirects queries to the resolver at `to`, for each of `listen_addresses` that is on a bridge. Call this
     /// periodically, since addresses and settings may change.
-    pub async fn keep(&mut self, netlink: &Netlink, to: Ipv4Addr, asked: &[SocketAddr]) {
+    pub async fn keep(&mut self, netlink: &Netlink, to: Ipv4Addr, listen_addresses: &[SocketAddr]) {
         let is_router = enabled_by(Ip::V4, ALL) == EnabledBy::Others;
-        match at_bridges(netlink, asked).await {
-            Ok(asked) if is_router => self.0.sync(redirected(to, &asked)).await,
-            // Nothing would arrive there.
+        match filter_on_bridges(netlink, listen_addresses).await {
+            Ok(on_bridges) if is_router => self.0.sync(redirected(to, &on_bridges)).await,
+            // Without IP forwarding, redirected queries would not reach the resolver.
             Ok(_) => self.0.sync(None).await,
             Err(error) => {
-                debug!(%error, "the rules for other addresses of the resolver stay as they are");
+                debug!(%error, "cannot update the rules that redirect DNS queries; the old rules stay");
             }
         }
     }
@@ -47,26 +47,32 @@ impl Redirection {
         self.0.disturbed().await;
     }
 
-    /// Takes the rules back.
+    /// Removes the redirection rules.
     pub async fn end(mut self) {
         self.0.sync(None).await;
     }
 }
 
-/// Those of these addresses that a bridge of this host has.
-async fn at_bridges(netlink: &Netlink, asked: &[SocketAddr]) -> Result<Vec<SocketAddr>, NetlinkError> {
-    if asked.is_empty() {
+/// Returns the subset of `listen_addresses` that is assigned to a bridge of this host.
+async fn filter_on_bridges(
+    netlink: &Netlink,
+    listen_addresses: &[SocketAddr],
+) -> Result<Vec<SocketAddr>, NetlinkError> {
+    if listen_addresses.is_empty() {
         return Ok(Vec::new());
     }
     let links = netlink.all_links().await?;
-    let bridges = links.iter().filter(|link| is_kind(link, &InfoKind::Bridge));
-    let bridges: Vec<u32> = bridges.map(|link| link.header.index).collect();
+    let bridges: Vec<u32> =
+        links.iter().filter(|link| is_kind(link, &InfoKind::Bridge)).map(|link| link.header.index).collect();
     let addresses = netlink.addresses_by_link().await?;
-    let is_there = |at: &&SocketAddr| {
-        let mut addresses = addresses.iter();
-        addresses.any(|(link, cidr)| cidr.addr() == at.ip() && bridges.contains(link))
-    };
-    Ok(asked.iter().filter(is_there).copied().collect())
+
+    let mut on_bridges = Vec::new();
+    for candidate in listen_addresses {
+        if addresses.iter().any(|(link, cidr)| cidr.addr() == candidate.ip() && bridges.contains(link)) {
+            on_bridges.push(*candidate);
+        }
+    }
+    Ok(on_bridges)
 }
 
 #[cfg(test)]
@@ -78,7 +84,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn only_what_is_asked_at_bridges_is_sent_on() {
+    fn only_queries_to_bridge_addresses_are_redirected() {
         testing::in_namespace(async |netlink, _| {
             netlink.add_bridge("docker0").await.unwrap();
             netlink.add_veth("eth0", "lan").await.unwrap();
@@ -86,10 +92,10 @@ mod tests {
                 let addr = addr.parse().unwrap();
                 netlink.add_address(link, Cidr::of(addr, 24)).await.unwrap();
             }
-            let asked = ["172.17.0.1:53", "192.168.1.5:53", "10.0.0.1:53"];
-            let asked: [SocketAddr; 3] = asked.map(|at| at.parse().unwrap());
-            let sent_on = at_bridges(&netlink, &asked).await.unwrap();
-            assert_eq!(sent_on, [asked[0]]);
+            let listen_addresses: [SocketAddr; 3] =
+                ["172.17.0.1:53", "192.168.1.5:53", "10.0.0.1:53"].map(|text| text.parse().unwrap());
+            let selected = filter_on_bridges(&netlink, &listen_addresses).await.unwrap();
+            assert_eq!(selected, [listen_addresses[0]]);
         });
     }
 }

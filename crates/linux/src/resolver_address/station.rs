@@ -1,10 +1,10 @@
-//! The resolver as a host of its own: a network namespace with one link in it, which leads to a bridge or to
-//! the host.
+//! Stations, which make the resolver a host of its own. A station is a network namespace with one link, which leads to
+//! a bridge or to the host.
 //!
 //! ```text
-//!   containers ── bridge ── weftdns1 ══ eth0: 169.254.67.83 ── sockets
-//!   host, and whom it forwards ─ weftdns0 ══ eth0: 169.254.67.83 ── sockets
-//!                     of the host ↑  ↑ of the resolver alone
+//!   containers ───── bridge ───── weftdns1 ══ eth0: 169.254.67.83 ── sockets
+//!   host and forwarded clients ── weftdns0 ══ eth0: 169.254.67.83 ── sockets
+//!                         host's namespace ↑↑ station's namespace
 //! ```
 //! So the host's firewall, DNS servers, addresses and routes do not interfere, and two networks may share a subnet,
 //! since each has its own namespace. Settings inherited from the host (`rp_filter`, `arp_ignore`, `arp_filter`) are
@@ -24,22 +24,22 @@ use thiserror::Error;
 use weft_api::Cidr;
 use weft_wire::MacAddr;
 
-use crate::net::links::{mtu_of, wait_until_forwarding};
+use crate::net::links::{change, mtu_of, wait_until_forwarding};
 use crate::net::netns::{EnterError, NetNs, with_netlink};
 use crate::switch::bridge::{is_port, set_router_port};
 use crate::switch::fdb::fdb_pin;
 use crate::{Netlink, NetlinkError};
 
-/// Who is to reach a station.
+/// The clients that a station serves, which decides where its link leads.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
-    /// The host, and those whose packets it forwards, such as containers on Docker's own bridge.
+    /// The host, and the clients whose packets it forwards, such as containers on Docker's own bridge.
     Host,
-    /// What is plugged into this bridge.
+    /// The containers on the bridge of this name.
     Bridge(String),
 }
 
-/// A station's link, as the host sees it.
+/// A network namespace for the resolver's sockets, represented by the host's end of its link.
 #[derive(Debug)]
 pub struct Station {
     side: Side,
@@ -48,93 +48,97 @@ pub struct Station {
     index: u32,
 }
 
-/// Why there is no station.
+/// The reason why a station could not be created.
 #[derive(Debug, Error)]
 pub enum StationError {
-    /// No namespace, or no way into it.
-    #[error("cannot make a network namespace: {0}")]
+    /// A network namespace could not be created or opened.
+    #[error("cannot create a network namespace: {0}")]
     Namespace(#[source] io::Error),
-    /// There is one, but nothing can be done in it.
+    /// The new namespace could not be entered.
     #[error(transparent)]
     Enter(#[from] EnterError),
-    /// The kernel refused something.
+    /// The kernel refused a netlink request.
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
 }
 
-/// Whether this process may create stations, tested by creating a namespace.
+/// Returns whether this process may create stations, which it tests by creating a namespace.
 pub fn is_possible() -> bool {
     NetNs::create().is_ok()
 }
 
 impl Station {
-    /// Makes a station with this address and MAC. `listen` opens its sockets, which keep it alive: it is gone
-    /// with the last of them. To be called in the host's network namespace.
+    /// Creates a station with this address and MAC. `listen` runs inside it and opens its sockets; the station
+    /// disappears when the last of them is closed. Call this in the host's network namespace.
     ///
     /// # Errors
-    /// [`StationError`]; nothing is left of it then.
+    /// [`StationError`]; nothing is left behind in that case.
     pub async fn open<T: Send + 'static>(
         side: Side,
         addr: Ipv4Addr,
         mac: MacAddr,
         listen: impl FnOnce() -> T + Send + 'static,
     ) -> Result<(Self, T), StationError> {
-        let host = NetNs::current().map_err(StationError::Namespace)?;
-        let own = NetNs::create().map_err(StationError::Namespace)?;
-        with_netlink(&own, async move |here, there| {
-            let link = free_name(&here).await?;
-            there.add_veth(INSIDE, &link).await?;
-            there.set_mac(INSIDE, mac).await?;
-            there.set_no_own_addresses(INSIDE).await?;
-            there.set_ns(&link, &host).await?;
-            here.set_no_own_addresses(&link).await?;
+        let host_ns = NetNs::current().map_err(StationError::Namespace)?;
+        let station_ns = NetNs::create().map_err(StationError::Namespace)?;
+        with_netlink(&station_ns, async move |host, inside| {
+            let link = unused_link_name(&host).await?;
+            inside.add_veth(INNER_END, &link).await?;
+            inside.set_mac(INNER_END, mac).await?;
+            inside.set_no_own_addresses(INNER_END).await?;
+            inside.set_ns(&link, &host_ns).await?;
+            host.set_no_own_addresses(&link).await?;
             match &side {
-                Side::Host => lead_to_host(&here, &link, &there, addr, mac).await?,
-                Side::Bridge(bridge) => plug_in(&here, &link, &there, bridge, mac).await?,
+                Side::Host => connect_to_host(&host, &link, &inside, addr, mac).await?,
+                Side::Bridge(bridge) => connect_to_bridge(&host, &link, &inside, bridge, mac).await?,
             }
-            here.set_up(&link).await?;
-            // Everybody is in this subnet: with `arp_ignore=2` the kernel answers nobody else.
-            there.add_address(INSIDE, Cidr::of(addr.into(), 0)).await?;
-            there.set_up(INSIDE).await?;
+            host.set_up(&link).await?;
+
+            // Prefix 0 puts every client into the subnet: with `arp_ignore=2` the kernel answers no others.
+            inside.add_address(INNER_END, Cidr::of(addr.into(), 0)).await?;
+            inside.set_up(INNER_END).await?;
             let everywhere = Cidr::of(Ipv4Addr::UNSPECIFIED.into(), 0);
-            there.add_route(everywhere, None, INSIDE).await?;
+            inside.add_route(everywhere, None, INNER_END).await?;
+
             let sockets = listen();
             if side == Side::Host {
-                here.add_route(Cidr::of(addr.into(), 32), None, &link).await?;
+                host.add_route(Cidr::of(addr.into(), 32), None, &link).await?;
             } else {
-                wait_until_forwarding(&here, &link).await;
+                wait_until_forwarding(&host, &link).await;
                 // Containers may remember another MAC, that of a router of another version.
-                there.announce(INSIDE, mac).await?;
+                inside.announce(INNER_END, mac).await?;
             }
-            let index = here.link_index(&link).await?;
+            let index = host.link_index(&link).await?;
             let station = Self { side, addr, link, index };
             Ok((station, sockets))
         })
         .await?
     }
 
-    /// The station behind this link, whose sockets a predecessor has passed on. Unless they `are_wanted`, and its
-    /// MTU is still the bridge's, it is removed to make room for a new one.
+    /// Takes over the station behind `link`, whose sockets the previous router has handed over. If the sockets are not
+    /// wanted, or the station's MTU differs from its bridge's, deletes the link to make room for a new station and
+    /// returns `None`.
     pub async fn inherit(netlink: &Netlink, link: &str, side: Side, addr: Ipv4Addr, are_wanted: bool) -> Option<Self> {
-        let found = netlink.link(link).await.ok()?;
-        let fits = match &side {
+        let host_end = netlink.link(link).await.ok()?;
+        let mtu_matches = match &side {
             Side::Host => true,
-            Side::Bridge(bridge) => netlink.link(bridge).await.is_ok_and(|bridge| mtu_of(&bridge) == mtu_of(&found)),
+            Side::Bridge(bridge) => netlink.link(bridge).await.is_ok_and(|bridge| mtu_of(&bridge) == mtu_of(&host_end)),
         };
-        if !fits || !are_wanted {
-            // Otherwise it goes with the predecessor.
+        if !mtu_matches || !are_wanted {
+            // If this fails, the link disappears when the previous router exits.
             let _ = netlink.del_link(link).await;
             return None;
         }
-        Some(Self { side, addr, link: link.to_owned(), index: found.header.index })
+        Some(Self { side, addr, link: link.to_owned(), index: host_end.header.index })
     }
 
-    /// The name of the host's end of its link.
+    /// Returns the name of the host's end of the station's link.
     pub fn link(&self) -> &str {
         &self.link
     }
 
-    /// Whether those on its side still reach it, as far as the host's part goes.
+    /// Returns whether clients can still reach the station, judging by the host's end of its link and the host's
+    /// routes.
     pub async fn is_reachable(&self, netlink: &Netlink) -> bool {
         let Ok(link) = netlink.link(&self.link).await else {
             return false;
@@ -144,69 +148,76 @@ impl Station {
             return false;
         }
         match &self.side {
-            Side::Host => source_towards(self.addr).is_ok_and(|source| source == host_beside(self.addr)),
+            Side::Host => source_towards(self.addr).is_ok_and(|source| source == host_end_address(self.addr)),
             Side::Bridge(bridge) => {
-                let bridge = netlink.link_index(bridge).await;
-                bridge.is_ok_and(|bridge| is_port(&link, bridge, false))
+                netlink.link_index(bridge).await.is_ok_and(|bridge_index| is_port(&link, bridge_index, false))
             }
         }
     }
 }
 
-/// Both ends have one MAC and ask for no other, so that neither needs the other's answer: whatever is sent to
-/// any address is taken by the other end.
-async fn lead_to_host(
-    here: &Netlink,
+/// Connects a station to the host. Both ends of the link get the same MAC and do not use ARP, so each end accepts
+/// whatever the other sends, to any address.
+async fn connect_to_host(
+    host: &Netlink,
     link: &str,
-    there: &Netlink,
+    inside: &Netlink,
     addr: Ipv4Addr,
     mac: MacAddr,
 ) -> Result<(), NetlinkError> {
-    here.set_mac(link, mac).await?;
-    for (netlink, name) in [(here, link), (there, INSIDE)] {
-        let quiet = crate::net::links::change(name)?.arp(false);
-        let action = || format!("have {name} ask for no MACs");
-        netlink.apply(quiet, action).await?;
+    host.set_mac(link, mac).await?;
+    for (netlink, name) in [(host, link), (inside, INNER_END)] {
+        let no_arp = change(name)?.arp(false);
+        netlink.apply(no_arp, || format!("turn ARP off on {name}")).await?;
     }
-    here.add_address(link, Cidr::of(host_beside(addr).into(), 32)).await
+    host.add_address(link, Cidr::of(host_end_address(addr).into(), 32)).await
 }
 
-/// The MTU is the bridge's: a longer frame would not reach its other ports.
-async fn plug_in(here: &Netlink, link: &str, there: &Netlink, bridge: &str, mac: MacAddr) -> Result<(), NetlinkError> {
-    if let Some(mtu) = mtu_of(&here.link(bridge).await?) {
-        here.set_mtu(link, mtu).await?;
-        there.set_mtu(INSIDE, mtu).await?;
+/// Connects a station to a bridge. The link gets the bridge's MTU, since a longer frame would not reach the other
+/// ports.
+async fn connect_to_bridge(
+    host: &Netlink,
+    link: &str,
+    inside: &Netlink,
+    bridge: &str,
+    mac: MacAddr,
+) -> Result<(), NetlinkError> {
+    if let Some(mtu) = mtu_of(&host.link(bridge).await?) {
+        host.set_mtu(link, mtu).await?;
+        inside.set_mtu(INNER_END, mtu).await?;
     }
-    here.set_master(link, bridge).await?;
-    set_router_port(here, link, true).await?;
-    // An entry that ages would have queries flooded to all hosts, one that moves could be taken over.
-    fdb_pin(here, mac, link).await
+    host.set_master(link, bridge).await?;
+    set_router_port(host, link, true).await?;
+    // If the MAC's entry aged out, queries would be flooded to all hosts; if it could move, a container could take it.
+    fdb_pin(host, mac, link).await
 }
 
-async fn free_name(netlink: &Netlink) -> Result<String, NetlinkError> {
-    let taken = netlink.list_links(PREFIX).await?;
-    let mut names = (0..=taken.len()).map(|number| format!("{PREFIX}{number}"));
-    let free = names.find(|name| !taken.contains(name));
-    Ok(free.unwrap_or_default())
+async fn unused_link_name(netlink: &Netlink) -> Result<String, NetlinkError> {
+    let taken = netlink.list_links(HOST_END_PREFIX).await?;
+    let unused =
+        (0..=taken.len()).map(|number| format!("{HOST_END_PREFIX}{number}")).find(|name| !taken.contains(name));
+    Ok(unused.unwrap_or_default())
 }
 
-/// The address that the host would send from. Asking sends nothing.
+/// Returns the source address that the host would use to reach `addr`. No packet is sent.
 fn source_towards(addr: Ipv4Addr) -> io::Result<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((addr, 53))?;
     Ok(socket.local_addr()?.ip())
 }
 
-/// The host's address towards a station with this one: a host may have no other IPv4 address.
-fn host_beside(addr: Ipv4Addr) -> Ipv4Addr {
-    let [usual, other] = [82, 84].map(|last| Ipv4Addr::new(169, 254, 67, last));
-    if addr == usual { other } else { usual }
+/// Returns the address for the host's end of the link to a station at `addr`. That end needs one because the host may
+/// have no other IPv4 address.
+fn host_end_address(addr: Ipv4Addr) -> Ipv4Addr {
+    let usual = Ipv4Addr::new(169, 254, 67, 82);
+    let fallback = Ipv4Addr::new(169, 254, 67, 84);
+    if addr == usual { fallback } else { usual }
 }
 
-/// What the host's ends of the links are called, with a number behind.
-const PREFIX: &str = "weftdns";
-/// A station's own end.
-const INSIDE: &str = "eth0";
+/// The name of the host's end of a station's link, to which a number is appended.
+const HOST_END_PREFIX: &str = "weftdns";
+/// The name of the link's end inside the station.
+const INNER_END: &str = "eth0";
 
 #[cfg(test)]
 mod tests {
@@ -221,8 +232,8 @@ mod tests {
     const CONTAINER: Ipv4Addr = Ipv4Addr::new(10, 32, 0, 5);
     const MAC: MacAddr = MacAddr::from_bytes([0x3a, 1, 2, 3, 4, 5]);
 
-    /// A bridge with a container on it, all in one namespace.
-    async fn bridge(netlink: &Netlink) {
+    /// Creates a bridge with a container's interface on it, all in one namespace.
+    async fn add_bridge_with_container(netlink: &Netlink) {
         netlink.add_bridge("weft").await.unwrap();
         netlink.set_mtu("weft", 1376).await.unwrap();
         netlink.add_veth("port", "ethwe").await.unwrap();
@@ -234,7 +245,7 @@ mod tests {
         netlink.add_address("ethwe", Cidr::of(container, 12)).await.unwrap();
     }
 
-    /// Settings that hosts are hardened with, and a new namespace may take over from its host.
+    /// Applies the settings of a hardened host, which a new namespace may inherit, and binds the DNS port.
     fn listen() -> UdpSocket {
         for (setting, value) in [("arp_ignore", "2"), ("arp_filter", "1"), ("rp_filter", "1")] {
             fs::write(format!("/proc/sys/net/ipv4/conf/all/{setting}"), value).unwrap();
@@ -242,35 +253,34 @@ mod tests {
         UdpSocket::bind((DNS, 53)).unwrap()
     }
 
-    fn talk(server: &UdpSocket, client: &UdpSocket) {
+    fn assert_round_trip(server: &UdpSocket, client: &UdpSocket) {
         for socket in [server, client] {
             let timeout = Some(Duration::from_secs(10));
             socket.set_read_timeout(timeout).unwrap();
         }
         client.send_to(b"who", (DNS, 53)).unwrap();
-        let (_, asker) = server.recv_from(&mut [0; 9]).unwrap();
-        server.send_to(b"me", asker).unwrap();
+        let (_, client_addr) = server.recv_from(&mut [0; 9]).unwrap();
+        server.send_to(b"me", client_addr).unwrap();
         let (_, from) = client.recv_from(&mut [0; 9]).unwrap();
         assert_eq!(from, (DNS, 53).into());
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn containers_at_the_bridge_reach_their_station_until_it_is_cut_off() {
+    fn a_station_is_reachable_until_its_bridge_port_is_changed_or_deleted() {
         testing::in_namespace(async |netlink, _| {
-            bridge(&netlink).await;
+            add_bridge_with_container(&netlink).await;
             netlink.add_route(Cidr::of(DNS.into(), 32), None, "ethwe").await.unwrap();
             let side = Side::Bridge("weft".to_owned());
-            let opened = Station::open(side, DNS, MAC, listen).await;
-            let (station, server) = opened.unwrap();
-            talk(&server, &UdpSocket::bind((CONTAINER, 0)).unwrap());
+            let (station, server) = Station::open(side, DNS, MAC, listen).await.unwrap();
+            assert_round_trip(&server, &UdpSocket::bind((CONTAINER, 0)).unwrap());
             assert_eq!(mtu_of(&netlink.link(&station.link).await.unwrap()), Some(1376));
             assert!(station.is_reachable(&netlink).await);
-            for (harm, is_harm) in [("state 0", true), ("state 3", false), ("flood off", true)] {
-                let words = format!("link set dev {} {harm}", station.link);
-                let done = Command::new("bridge").args(words.split(' ')).status();
-                assert!(done.unwrap().success(), "{harm}");
-                assert_eq!(!station.is_reachable(&netlink).await, is_harm, "{harm}");
+            for (port_setting, cuts_off) in [("state 0", true), ("state 3", false), ("flood off", true)] {
+                let arguments = format!("link set dev {} {port_setting}", station.link);
+                let status = Command::new("bridge").args(arguments.split(' ')).status();
+                assert!(status.unwrap().success(), "{port_setting}");
+                assert_eq!(!station.is_reachable(&netlink).await, cuts_off, "{port_setting}");
             }
             netlink.del_link(&station.link).await.unwrap();
             assert!(!station.is_reachable(&netlink).await);
@@ -283,7 +293,7 @@ mod tests {
         testing::in_namespace(async |netlink, _| {
             let (station, server) = Station::open(Side::Host, DNS, MAC, listen).await.unwrap();
             let client = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
-            talk(&server, &client);
+            assert_round_trip(&server, &client);
             assert!(station.is_reachable(&netlink).await);
             for route in netlink.list_routes(254).await.unwrap() {
                 netlink.del_route(route).await.unwrap();

@@ -9,35 +9,41 @@ use weft_desired::nft::{Table, TableId};
 
 use crate::firewall::nftables::{Error, TableWriter};
 
-/// A table that most hosts can do without, so that a failure is only logged.
+/// A table that most hosts can do without, so a failure to write it is only logged.
 #[derive(Debug)]
 pub(super) struct ResolverTable {
     id: TableId,
-    /// What may be wrong without it.
-    harm: &'static str,
-    /// `None` until the first run.
+    /// The start of the warning: what may go wrong without the table.
+    consequence: &'static str,
+    /// The table's writer; `None` until the first sync.
     writer: Option<TableWriter>,
-    logged: Option<Error>,
+    /// The error of the last sync, kept so that the same error is logged only once.
+    last_error: Option<Error>,
 }
 
 impl ResolverTable {
-    pub(super) const fn new(id: TableId, harm: &'static str) -> Self {
-        Self { id, harm, writer: None, logged: None }
+    pub(super) const fn new(id: TableId, consequence: &'static str) -> Self {
+        Self { id, consequence, writer: None, last_error: None }
     }
 
-    /// Makes the kernel hold this table, or none.
+    /// Writes `table` to the kernel, or deletes the table if it is `None`.
     pub(super) async fn sync(&mut self, table: Option<Table>) {
         let mut writer = self.writer.take().unwrap_or_else(|| TableWriter::watching(self.id));
-        let run = spawn_blocking(move || (writer.sync(table.map(Arc::new).as_ref()), writer));
-        let Ok((synced, writer)) = run.await else {
+        let task = spawn_blocking(move || {
+            let result = writer.sync(table.map(Arc::new).as_ref());
+            (result, writer)
+        });
+        let Ok((result, writer)) = task.await else {
             return;
         };
         self.writer = Some(writer);
-        let error = synced.err();
-        if let Some(error) = error.as_ref().filter(|_| error != self.logged) {
-            warn!("{}: {error}", self.harm);
+
+        if let Err(error) = &result {
+            if self.last_error.as_ref() != Some(error) {
+                warn!("{}: {error}", self.consequence);
+            }
         }
-        self.logged = error;
+        self.last_error = result.err();
     }
 
     /// Waits until another program may have changed the table.

@@ -1,6 +1,7 @@
 //! Exempts traffic between containers and their resolver from the host's NAT.
 //!
-//! That is needed only while bridged frames traverse the host's packet filter; [`untracked`] says why.
+//! The exemption is needed only while bridged frames traverse the host's packet filter. The documentation of
+//! [`untracked`] gives the reason.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +11,7 @@ use weft_desired::tables::resolver::{UNTRACKED, untracked};
 
 use super::table::ResolverTable;
 
-/// The table that exempts the resolver's traffic.
+/// The nftables table that exempts the resolver's traffic from connection tracking.
 #[derive(Debug)]
 pub struct Untracked {
     addr: Ipv4Addr,
@@ -18,15 +19,16 @@ pub struct Untracked {
 }
 
 impl Untracked {
-    /// Begins, for a resolver with this address that is at no bridge yet.
+    /// Prepares the table for a resolver at `addr` that is on no bridge yet. Nothing is written.
     pub fn start(addr: Ipv4Addr) -> Self {
-        let harm = "containers whose addresses this host translates may get no DNS answers";
-        Self { addr, table: ResolverTable::new(UNTRACKED, harm) }
+        let consequence = "containers whose addresses this host translates may get no DNS answers";
+        Self { addr, table: ResolverTable::new(UNTRACKED, consequence) }
     }
 
     /// Sets the bridges that the resolver is on. Call this periodically, since bridge filtering may be enabled later.
     pub async fn set(&mut self, bridges: &BTreeSet<String>) {
-        self.table.sync(untracked(self.addr, bridges).filter(|_| is_filtered())).await;
+        let table = if bridged_frames_are_filtered() { untracked(self.addr, bridges) } else { None };
+        self.table.sync(table).await;
     }
 
     /// Waits until another program may have changed the table, so that it should be set again.
@@ -35,8 +37,8 @@ impl Untracked {
     }
 }
 
-/// Whether the kernel shows bridged frames to the packet filter.
-fn is_filtered() -> bool {
+/// Returns whether the kernel passes bridged frames through the packet filter.
+fn bridged_frames_are_filtered() -> bool {
     let setting = fs::read("/proc/sys/net/bridge/bridge-nf-call-iptables");
     setting.is_ok_and(|value| value.trim_ascii() != b"0")
 }

@@ -1,4 +1,4 @@
-//! The descriptors through which frames come and go. All calls are synchronous, for plain threads.
+//! The descriptors through which frames are sent and received. All calls are synchronous, for plain threads.
 //!
 //! * [`tap`]: the router's port on the bridge.
 //! * [`udp`]: the socket to other peers; [`datagrams`]: many datagrams in one system call.

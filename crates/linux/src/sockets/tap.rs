@@ -1,25 +1,24 @@
-//! The router's end of its port on the bridge: frames out of the kernel, frames into it.
+//! The router's end of its port on the bridge: a TAP device, through which it reads and writes frames.
 //!
 //! Each frame is preceded by a header that describes pending offload work in either direction: a checksum to fill in,
 //! or a super-frame to segment. This lets 64 KiB from a container pass in one call. This crate does not interpret the
 //! header.
 //!
-//! Synchronous, for the plain threads of the data plane. The device is *persistent*: it stays when
-//! the router ends, so that the bridge keeps its port, its entries and its MTU over a restart; while
-//! nobody is attached it has no carrier and nothing queues up.
+//! All calls are synchronous, for the plain threads of the data plane. The device is *persistent*: it stays when the
+//! router exits, so that the bridge keeps its port, its entries and its MTU over a restart. While no process is
+//! attached, the device has no carrier and nothing queues up.
 //!
 //! Deleting the device is final: readers get an error ([`is_gone`]) and reattach ([`Tap::attach_again`]), which takes
 //! effect for all threads.
 //!
 //! With several queues the kernel picks one by the hash of a frame's flow, so a flow stays in order.
 //!
-//! Invariant: one router at a time. A device somebody else is attached to is another router's.
+//! Invariant: only one router uses a device at a time. A device that another process is attached to is left alone.
 
 mod device;
 mod queue;
 
 use std::io::{self, IoSlice, Write};
-use std::iter;
 use std::num::NonZeroUsize;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Once;
@@ -31,25 +30,25 @@ use tracing::info;
 use device::{KINDS, MULTI_QUEUE, SINGLE_QUEUE, TUN, open_first};
 pub use queue::Queue;
 
-/// Bytes before each frame (`struct virtio_net_hdr`).
+/// The length of the offload header that precedes each frame (`struct virtio_net_hdr`).
 pub const HEADER_LEN: usize = 10;
 
 /// An attached TAP device. One thread may read each queue while any number of others send.
 #[derive(Debug)]
 pub struct Tap {
     name: String,
-    /// At least one.
+    /// The queues that frames are read from; at least one.
     queues: Vec<Queue>,
-    /// Where frames are written to if there are several queues. The kernel would move a flow to the queue that its
-    /// answers are written to, unless that is detached.
+    /// The queue that frames are written to if there are several. The kernel would move a flow to the queue that its
+    /// replies are written to, unless that queue is detached.
     detached: Option<Queue>,
     segments_udp: bool,
 }
 
-/// Why there is no TAP device.
+/// The reason why attaching to a TAP device failed.
 #[derive(Debug, Error)]
 pub enum TapError {
-    /// Somebody is attached to it.
+    /// Another process is attached to the device.
     #[error(
         "the TAP device {0} is in use: another weft router is running with it; stop that one, or choose another name with --tap"
     )]
@@ -59,25 +58,25 @@ pub enum TapError {
         "cannot open {TUN}: {0}; run weft as root, and load the driver with `modprobe tun`; in a container, start it with `--device {TUN}`"
     )]
     NoDriver(#[source] io::Error),
-    /// We may not make or attach to devices.
+    /// This process may not create devices or attach to them.
     #[error(
         "cannot attach to the TAP device {name}: {source}; weft needs the capability CAP_NET_ADMIN: run it as root, or its container with `--cap-add NET_ADMIN`"
     )]
     Forbidden {
-        /// The device.
+        /// The name of the device.
         name: String,
-        /// How it failed.
+        /// The kernel's error.
         source: io::Error,
     },
-    /// There is a link of this name that is no TAP device.
+    /// There is a link of this name that is not a TAP device.
     #[error("there is a link {0} that is not a TAP device: remove it, or choose another name with --tap")]
     NotATap(String),
-    /// It failed otherwise.
+    /// Attaching failed for another reason.
     #[error("cannot attach to the TAP device {name}: {source}")]
     Attach {
-        /// The device.
+        /// The name of the device.
         name: String,
-        /// How it failed.
+        /// The kernel's error.
         source: io::Error,
     },
 }
@@ -86,25 +85,28 @@ impl Tap {
     /// Attaches to a device with one queue, as [`Tap::with_queues`] does.
     ///
     /// # Errors
-    /// As there.
+    /// The same errors as [`Tap::with_queues`].
     pub fn attach(name: &str) -> Result<Self, TapError> {
         Self::with_queues(name, NonZeroUsize::MIN)
     }
 
-    /// Attaches to a device of this network namespace. If there is none, or one of another kind (one queue or
-    /// several, no Ethernet), it is created anew, and then has yet to become a port of the bridge.
+    /// Attaches to a device of this network namespace. If there is none, or it has the wrong kind (single-queue,
+    /// multi-queue or TUN), a new one is created, which the caller must make a port of the bridge.
     ///
     /// # Errors
-    /// There is no driver, rights are missing, or the name is taken by another router or another kind of link.
+    /// There is no driver, `CAP_NET_ADMIN` is missing, or the name is taken by another router or another kind of link.
     pub fn with_queues(name: &str, queues: NonZeroUsize) -> Result<Self, TapError> {
         Self::open(name, queues.get()).map_err(|error| explain(name, error))
     }
 
-    /// The device behind the [`Tap::descriptors`] of another process; `None` if it is gone. No frame is read.
+    /// Takes over a device from the [`Tap::descriptors`] of another process, without reading a frame. Returns `None` if
+    /// the device has been deleted.
     pub fn inherit(descriptors: Vec<OwnedFd>) -> Option<Self> {
-        let queues = descriptors.into_iter().map(|fd| Queue::inherited(fd.into()).ok());
-        let mut queues: Vec<Queue> = queues.collect::<Option<_>>()?;
-        let detached = (queues.len() > 1).then(|| queues.pop()).flatten();
+        let mut queues = Vec::new();
+        for descriptor in descriptors {
+            queues.push(Queue::inherited(descriptor.into()).ok()?);
+        }
+        let detached = if queues.len() > 1 { queues.pop() } else { None };
         let first = &queues.first()?.file;
         Some(Self {
             name: device::name(first).ok()?,
@@ -114,12 +116,12 @@ impl Tap {
         })
     }
 
-    /// All that is open of the device.
+    /// Returns all open descriptors of the device: the queues that are read, then the detached queue if there is one.
     pub fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         self.queues.iter().chain(&self.detached).map(AsFd::as_fd)
     }
 
-    /// The name of the device.
+    /// Returns the device's interface name.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -135,17 +137,17 @@ impl Tap {
         };
         device::set_persistent(&first, true)?;
         let segments_udp = device::set_offloads(&first)?;
-        let further = || device::open(name, kind).map(Queue::new);
-        let queues = iter::once(Ok(Queue::new(first))).chain(iter::repeat_with(further));
-        let tap = Self {
-            name: name.to_owned(),
-            queues: queues.take(count).collect::<io::Result<_>>()?,
-            detached: (count > 1).then(further).transpose()?,
-            segments_udp,
-        };
+
+        let mut queues = vec![Queue::new(first)];
+        for _ in 1..count {
+            queues.push(Queue::new(device::open(name, kind)?));
+        }
+        let detached = if count > 1 { Some(Queue::new(device::open(name, kind)?)) } else { None };
+        let tap = Self { name: name.to_owned(), queues, detached, segments_udp };
         if let Some(queue) = &tap.detached {
             device::detach(&queue.file)?;
         }
+
         if tap.queue().has_nowait() {
             return Ok(tap);
         }
@@ -160,68 +162,74 @@ impl Tap {
     /// empty. Attaching does this automatically if needed.
     ///
     /// # Errors
-    /// The kernel does not make it non-blocking.
+    /// The kernel refuses to make a descriptor non-blocking.
     pub fn older_way(mut self) -> io::Result<Self> {
         self.queues.iter_mut().try_for_each(Queue::use_poll)?;
         Ok(self)
     }
 
-    /// Attaches to the device of the same name after this one was removed ([`is_gone`]); if there is none, it is
-    /// created, and then has yet to become a port of the bridge. All threads that have this TAP have the new
-    /// device from here on.
+    /// Attaches to the device of the same name after this one was deleted ([`is_gone`]). If there is none, it is
+    /// created, and the caller must make it a port of the bridge. All threads that share this `Tap` use the new device
+    /// afterwards.
     ///
     /// # Errors
-    /// As [`Tap::with_queues`].
+    /// The same errors as [`Tap::with_queues`].
     pub fn attach_again(&self) -> Result<(), TapError> {
-        let replaced = Self::open(&self.name, self.queues.len()).and_then(|new| {
-            let old = self.queues.iter().chain(&self.detached);
-            let new = new.queues.into_iter().chain(new.detached);
-            old.zip(new).try_for_each(|(old, new)| old.replace(new))
-        });
-        replaced.map_err(|error| explain(&self.name, error))
+        self.reopen().map_err(|error| explain(&self.name, error))
     }
 
-    /// The first queue, and the only one unless more were asked for.
+    fn reopen(&self) -> io::Result<()> {
+        let reopened = Self::open(&self.name, self.queues.len())?;
+        let old_queues = self.queues.iter().chain(&self.detached);
+        let new_queues = reopened.queues.into_iter().chain(reopened.detached);
+        for (old, new) in old_queues.zip(new_queues) {
+            old.replace(new)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the first queue, which is the only one unless more were requested.
     pub fn queue(&self) -> &Queue {
         &self.queues[0]
     }
 
-    /// All queues. Each must be read, or the flows hashed to it stall.
+    /// Returns all readable queues. Each must be read, or the flows hashed to it stall.
     pub fn queues(&self) -> &[Queue] {
         &self.queues
     }
 
-    /// Hands a frame to the bridge. Never waits.
+    /// Sends a frame to the bridge. Never blocks.
     ///
     /// # Errors
-    /// If the device is down or gone, has no room, or the header does not fit the frame.
+    /// The device is down or deleted, its buffer is full, or the header does not match the frame.
     pub fn send(&self, header: &[u8; HEADER_LEN], frame: &[u8]) -> io::Result<()> {
         self.send_vectored([header, frame])
     }
 
-    /// As [`Tap::send`], for a header and a frame that are the concatenation of these parts.
+    /// Sends a header and a frame, given as the concatenation of these parts, to the bridge. Never blocks.
     ///
     /// # Errors
-    /// As there. A frame of more than 64 KiB also fails before Linux 6.6, and when memory is fragmented.
+    /// The same errors as [`Tap::send`]. A frame of more than 64 KiB also fails before Linux 6.6, and when memory is
+    /// fragmented.
     pub fn send_vectored<const N: usize>(&self, parts: [&[u8]; N]) -> io::Result<()> {
         let parts = parts.map(IoSlice::new);
         let queue = self.detached.as_ref().unwrap_or(self.queue());
         (&queue.file).write_vectored(&parts).map(drop)
     }
 
-    /// Whether the kernel segments super-frames of UDP datagrams that are sent to it (since Linux 6.2).
+    /// Returns whether the kernel segments super-frames of UDP datagrams that are sent to it (since Linux 6.2).
     pub fn segments_udp(&self) -> bool {
         self.segments_udp
     }
 }
 
-/// Whether reading a TAP failed because somebody removed the device. It does not come back by itself.
+/// Returns whether reading a TAP failed because the device was deleted. The device does not come back by itself.
 pub fn is_gone(error: &io::Error) -> bool {
     error.raw_os_error() == Some(EBADFD)
 }
 
-/// Removes a device of whatever kind that nobody is attached to: it ends with its last descriptor unless it is
-/// persistent.
+/// Deletes a TUN or TAP device that no process is attached to. It attaches and clears the persistent flag, so that the
+/// device disappears with the last descriptor.
 fn remove(name: &str) -> io::Result<()> {
     for kind in KINDS {
         match open_first(name, kind) {
@@ -232,6 +240,7 @@ fn remove(name: &str) -> io::Result<()> {
     Ok(())
 }
 
+/// Turns an error from attaching into the [`TapError`] that names its cause and remedy.
 fn explain(name: &str, source: io::Error) -> TapError {
     if let Err(error) = device::driver() {
         return TapError::NoDriver(error);

@@ -20,59 +20,60 @@ use tracing::info;
 /// forge them. The unspecified address of either family binds both.
 ///
 /// # Errors
-/// `AddrInUse` if the port is taken, or what binding said.
+/// `AddrInUse` if the port is taken, or any other error from creating or binding the socket.
 pub fn bind_udp(addr: SocketAddr) -> io::Result<UdpSocket> {
     bind_shared(addr, false)
 }
 
-/// As [`bind_udp`]. If the port `is_shared` (`SO_REUSEPORT`), other sockets that say so may have it too.
+/// Binds a UDP socket like [`bind_udp`]. If `is_shared`, sets `SO_REUSEPORT`, so that other sockets with that option
+/// can bind the same port.
 ///
 /// # Errors
-/// As there.
+/// The same errors as [`bind_udp`].
 pub fn bind_shared(addr: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
     if !addr.ip().is_unspecified() {
         return bind(addr, is_shared);
     }
-    let both = SocketAddr::from((Ipv6Addr::UNSPECIFIED, addr.port()));
-    bind(both, is_shared).or_else(|error| match error.raw_os_error() {
-        // No IPv6 in this kernel, or switched off.
-        Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL) => {
+    match bind(SocketAddr::from((Ipv6Addr::UNSPECIFIED, addr.port())), is_shared) {
+        // The kernel has no IPv6, or it is disabled.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL)) => {
             bind(SocketAddr::from(([0, 0, 0, 0], addr.port())), is_shared)
         }
-        Some(_) | None => Err(error),
-    })
+        result => result,
+    }
 }
 
-/// Binds one more socket to the address of another (`SO_REUSEPORT`). The kernel spreads senders over them by address
-/// and port. The first was bound without that option, so the port is shared with no program that had it before.
+/// Binds one more socket to the address of `first` (`SO_REUSEPORT`). The kernel spreads senders over the sockets by
+/// address and port. `first` was bound without that option, so the port is not shared with a program that had it
+/// before.
 ///
 /// # Errors
-/// What binding said.
+/// The socket cannot be created or bound.
 pub fn bind_beside(first: &UdpSocket) -> io::Result<UdpSocket> {
     SockRef::from(first).set_reuse_port(true)?;
     bind(first.local_addr()?, true)
 }
 
-/// Binds a socket to the address of another, at a port that the kernel chooses, for sending only.
+/// Binds a send-only socket for a lane, to the IP address of `main` and a port that the kernel chooses.
 ///
 /// # Errors
-/// What binding said.
+/// The socket cannot be created or bound.
 pub fn bind_lane(main: &UdpSocket) -> io::Result<UdpSocket> {
     let socket = bind(SocketAddr::new(main.local_addr()?.ip(), 0), false)?;
-    // Nobody reads it, so the kernel is to keep nothing for it.
+    // The socket is never read, so the kernel should buffer as little as possible for it.
     SockRef::from(&socket).set_recv_buffer_size(0)?;
     Ok(socket)
 }
 
 fn bind(addr: SocketAddr, is_shared: bool) -> io::Result<UdpSocket> {
-    let socket = unbound(addr)?;
+    let socket = create_socket(addr)?;
     socket.set_reuse_port(is_shared)?;
     socket.bind(&SockAddr::from(addr))?;
     Ok(socket.into())
 }
 
-/// A socket with all its options, for this address.
-fn unbound(addr: SocketAddr) -> io::Result<Socket> {
+/// Creates an unbound socket for this address, with all options set.
+fn create_socket(addr: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM.cloexec(), None)?;
     if addr.is_ipv6() {
         socket.set_only_v6(!addr.ip().is_unspecified())?;
@@ -80,18 +81,18 @@ fn unbound(addr: SocketAddr) -> io::Result<Socket> {
     }
     // On an IPv6 socket this is for the IPv4 datagrams it sends.
     set_option(socket.as_fd(), libc::SOL_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
-    // Without the right to force it, the system's limit is what we get.
-    if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVES).is_err() {
-        socket.set_recv_buffer_size(RECEIVES)?;
+    // Without `CAP_NET_ADMIN`, the system's limits cap the buffer sizes.
+    if setsockopt(&socket, sockopt::RcvBufForce, &UDP_RECEIVE_BUFFER_SIZE).is_err() {
+        socket.set_recv_buffer_size(UDP_RECEIVE_BUFFER_SIZE)?;
     }
-    if setsockopt(&socket, sockopt::SndBufForce, &SENDS).is_err() {
-        socket.set_send_buffer_size(SENDS)?;
+    if setsockopt(&socket, sockopt::SndBufForce, &UDP_SEND_BUFFER_SIZE).is_err() {
+        socket.set_send_buffer_size(UDP_SEND_BUFFER_SIZE)?;
     }
-    // Several datagrams in one call, where the kernel can (since Linux 5.0); without, each comes alone.
+    // UDP GRO (since Linux 5.0) delivers several datagrams as one train; without it, each arrives separately.
     if let Err(error) = set_option(socket.as_fd(), libc::SOL_UDP, libc::UDP_GRO, 1) {
         info!(%error, "this kernel does not coalesce datagrams: each is received by itself");
     }
-    // Which of our addresses a datagram was sent to: answers go from there.
+    // Report each datagram's destination address, so that replies can be sent from it.
     let (level, option) = match addr {
         SocketAddr::V4(_) => (libc::SOL_IP, libc::IP_PKTINFO),
         SocketAddr::V6(_) => (libc::SOL_IPV6, libc::IPV6_RECVPKTINFO),
@@ -100,14 +101,14 @@ fn unbound(addr: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Sends a datagram, or fails with `WouldBlock` instead of waiting for room. The address may be of
-/// either family if the socket is for both.
+/// Sends a datagram, or fails with `WouldBlock` instead of waiting for buffer space. A dual-stack socket accepts an
+/// address of either family.
 pub fn send_now(socket: &UdpSocket, datagram: &[u8], to: SocketAddr) -> io::Result<usize> {
-    // The kernel takes an IPv4 address on a socket for both families as it is.
+    // The kernel accepts a plain IPv4 address on a dual-stack socket.
     SockRef::from(socket).send_to_with_flags(datagram, &SockAddr::from(to), libc::MSG_DONTWAIT)
 }
 
-/// Whether the kernel has refused a datagram because a link of this host does not carry its length.
+/// Returns whether the kernel has refused a datagram because it exceeds the MTU of a link of this host.
 pub fn is_too_long(error: &io::Error) -> bool {
     error.raw_os_error() == Some(libc::EMSGSIZE)
 }
@@ -116,7 +117,7 @@ pub fn is_too_long(error: &io::Error) -> bool {
 pub fn canonical(addr: SocketAddr) -> SocketAddr {
     match addr.ip().to_canonical() {
         IpAddr::V4(ip) => SocketAddr::from((ip, addr.port())),
-        // With its scope, which a link-local address needs.
+        // Keep the scope id, which a link-local address needs.
         IpAddr::V6(_) => addr,
     }
 }
@@ -126,16 +127,18 @@ pub(crate) fn set_option(socket: BorrowedFd<'_>, level: i32, option: i32, value:
     let len = size_of_val(&value) as libc::socklen_t;
     // SAFETY: the descriptor is open, and pointer and length are those of an integer that outlives
     // the call, which only reads it.
-    let done = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), len) };
-    Errno::result(done)?;
+    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), len) };
+    Errno::result(result)?;
     Ok(())
 }
 
-/// Some 10 ms at 6.4 Gbit/s: as long as a busy machine may keep the receiving thread waiting. It holds what four TCP
-/// streams, whose windows end at 3 MB by Linux's defaults, have on the way; with half of it they lose some.
-const RECEIVES: usize = 8 << 20;
-/// What a link that is busy may keep waiting; what is sent waits nowhere else.
-const SENDS: usize = 4 << 20;
+/// The size of the socket's receive buffer: about 10 ms at 6.4 Gbit/s, which is as long as a busy machine may keep the
+/// receiving thread waiting. It holds the data in flight of four TCP streams, whose windows are limited to 3 MB by
+/// Linux's defaults; with half the size they lose packets.
+const UDP_RECEIVE_BUFFER_SIZE: usize = 8 << 20;
+/// The size of the socket's send buffer, which bounds the backlog at a busy link. Outgoing datagrams are queued nowhere
+/// else.
+const UDP_SEND_BUFFER_SIZE: usize = 4 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -150,7 +153,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn the_unspecified_address_is_for_both_families() {
+    fn a_socket_on_the_unspecified_address_serves_ipv4_and_ipv6() {
         testing::in_namespace(async |_, _| {
             for any in ["0.0.0.0:0", "[::]:0"] {
                 let socket = bind_udp(addr(any)).unwrap();
@@ -174,7 +177,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn sockets_beside_each_other_share_the_senders_and_keep_the_port() {
+    fn sockets_on_one_port_share_the_senders_and_exclude_other_binds() {
         testing::in_namespace(async |_, _| {
             let first = bind_udp(addr("0.0.0.0:6783")).unwrap();
             let second = bind_beside(&first).unwrap();
@@ -183,7 +186,7 @@ mod tests {
                 sender.send_to(b"x", "127.0.0.1:6783").unwrap();
             }
             for socket in [&first, &second] {
-                let timeout = std::time::Duration::from_secs(5);
+                let timeout = Duration::from_secs(5);
                 socket.set_read_timeout(Some(timeout)).unwrap();
                 socket.recv(&mut [0]).unwrap();
             }
@@ -207,7 +210,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn without_ipv6_there_is_ipv4() {
+    fn binding_serves_ipv4_when_ipv6_is_disabled() {
         testing::in_namespace(async |_, _| {
             std::fs::write("/proc/sys/net/ipv6/conf/all/disable_ipv6", "1").unwrap();
             let socket = bind_udp(addr("0.0.0.0:0")).unwrap();
@@ -221,7 +224,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn datagrams_longer_than_the_link_carries_are_refused() {
+    fn datagrams_longer_than_the_mtu_are_refused() {
         testing::in_namespace(async |netlink, _| {
             netlink.set_mtu("lo", 1400).await.unwrap();
             for (any, to) in [("0.0.0.0:0", "127.0.0.1"), ("[::]:0", "::1")] {
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn routers_on_the_way_may_not_fragment_either() {
+    fn sockets_forbid_fragmentation_on_the_path() {
         for (any, level, option) in [
             ("127.0.0.1:0", libc::SOL_IP, libc::IP_MTU_DISCOVER),
             ("[::]:0", libc::SOL_IP, libc::IP_MTU_DISCOVER),
@@ -247,23 +250,23 @@ mod tests {
             let mut value = -1_i32;
             let mut len = size_of_val(&value) as libc::socklen_t;
             // SAFETY: the descriptor is open, and the pointers are to integers that outlive the call.
-            let done =
+            let result =
                 unsafe { libc::getsockopt(socket.as_raw_fd(), level, option, (&raw mut value).cast(), &raw mut len) };
-            assert_eq!((done, value), (0, libc::IP_PMTUDISC_PROBE), "{any}");
+            assert_eq!((result, value), (0, libc::IP_PMTUDISC_PROBE), "{any}");
         }
     }
 
     #[test]
     #[ignore = "needs root"]
-    fn buffers_hold_a_burst() {
+    fn root_gets_the_full_socket_buffer_sizes() {
         let socket = bind_udp(addr("127.0.0.1:0")).unwrap();
-        // The kernel doubles what is asked for, for its own needs.
-        assert_eq!(SockRef::from(&socket).recv_buffer_size().unwrap(), 2 * RECEIVES);
-        assert_eq!(SockRef::from(&socket).send_buffer_size().unwrap(), 2 * SENDS);
+        // The kernel doubles the requested size, for its bookkeeping.
+        assert_eq!(SockRef::from(&socket).recv_buffer_size().unwrap(), 2 * UDP_RECEIVE_BUFFER_SIZE);
+        assert_eq!(SockRef::from(&socket).send_buffer_size().unwrap(), 2 * UDP_SEND_BUFFER_SIZE);
     }
 
     #[test]
-    fn addresses_are_told_in_their_own_family() {
+    fn only_ipv4_mapped_addresses_are_converted_to_ipv4() {
         assert_eq!(canonical(addr("[::ffff:192.0.2.1]:6783")), addr("192.0.2.1:6783"));
         assert_eq!(canonical(addr("[2001:db8::1]:6783")), addr("[2001:db8::1]:6783"));
         assert_eq!(canonical(addr("[fe80::1%3]:6783")), addr("[fe80::1%3]:6783"));

@@ -2,7 +2,7 @@
 //!
 //! A thread that changes the set of descriptors that another one serves interrupts its wait with a [`Waker`].
 //!
-//! Invariant: a wake is never lost and never waits; several before the wait ends count as one.
+//! Invariant: a wake-up is never lost and never blocks; several before the wait ends count as one.
 
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -11,35 +11,35 @@ use std::time::Instant;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
-/// Ends a wait from another thread.
+/// A handle with which another thread can end a [`Wait`].
 #[derive(Debug)]
 pub struct Waker {
-    near: UnixStream,
-    far: UnixStream,
+    write_end: UnixStream,
+    read_end: UnixStream,
 }
 
 impl Waker {
-    /// One that nobody has used.
+    /// Creates a waker with no wake-up pending.
     pub fn new() -> io::Result<Self> {
-        let (near, far) = UnixStream::pair()?;
-        near.set_nonblocking(true)?;
-        far.set_nonblocking(true)?;
-        Ok(Self { near, far })
+        let (write_end, read_end) = UnixStream::pair()?;
+        write_end.set_nonblocking(true)?;
+        read_end.set_nonblocking(true)?;
+        Ok(Self { write_end, read_end })
     }
 
-    /// Ends the wait, or the next one if nobody waits.
+    /// Ends the current wait, or the next one if no thread is waiting.
     pub fn wake(&self) {
-        // No room left means that enough wakes are there already.
-        let _ = (&self.near).write(&[0]);
+        // If the socket's buffer is full, a wake-up is already pending.
+        let _ = (&self.write_end).write(&[0]);
     }
 
     fn clear(&self) {
         let mut buffer = [0; 64];
-        while (&self.far).read(&mut buffer).is_ok_and(|len| len > 0) {}
+        while (&self.read_end).read(&mut buffer).is_ok_and(|len| len > 0) {}
     }
 }
 
-/// Descriptors to wait for.
+/// A set of descriptors to wait for with `poll`.
 #[derive(Debug)]
 pub struct Wait<'a> {
     /// The descriptors, and then the waker's if there is one.
@@ -48,7 +48,7 @@ pub struct Wait<'a> {
 }
 
 impl<'a> Wait<'a> {
-    /// Waits for these descriptors to be readable.
+    /// Creates a set that waits for any of these descriptors to become readable.
     pub fn new(readable: impl Iterator<Item = BorrowedFd<'a>>) -> Self {
         Self { polled: readable.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect(), waker: None }
     }
@@ -56,27 +56,33 @@ impl<'a> Wait<'a> {
     /// Lets another thread end each wait with this waker.
     #[must_use]
     pub fn or_woken(mut self, waker: &'a Waker) -> Self {
-        self.polled.push(PollFd::new(waker.far.as_fd(), PollFlags::POLLIN));
+        self.polled.push(PollFd::new(waker.read_end.as_fd(), PollFlags::POLLIN));
         self.waker = Some(waker);
         self
     }
 
-    /// Also waits for those to be writable that are marked here, in order.
-    pub fn or_writable(&mut self, marks: impl Iterator<Item = bool>) {
-        for (polled, _) in self.polled.iter_mut().zip(marks).filter(|(_, mark)| *mark) {
-            polled.set_events(PollFlags::POLLIN | PollFlags::POLLOUT);
+    /// Also waits for some descriptors to become writable. `wants_write` has one flag for each descriptor, in order.
+    pub fn or_writable(&mut self, wants_write: impl Iterator<Item = bool>) {
+        for (polled, wants_write) in self.polled.iter_mut().zip(wants_write) {
+            if wants_write {
+                polled.set_events(PollFlags::POLLIN | PollFlags::POLLOUT);
+            }
         }
     }
 
     /// Waits until a descriptor is ready or broken, or until the deadline, if any. Returns whether the waker ended the
     /// wait.
     pub fn wait(&mut self, until: Option<Instant>) -> bool {
-        let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-        // In whole milliseconds, and one more, so that the time is over then.
-        let left = left.map(|left| PollTimeout::try_from(left.as_millis() + 1));
-        let at_most = left.map_or(PollTimeout::NONE, |left| left.unwrap_or(PollTimeout::MAX));
+        let timeout = match until {
+            Some(deadline) => {
+                let remaining = deadline.saturating_duration_since(Instant::now());
+                // Round up to whole milliseconds, so that the deadline has passed when `poll` returns.
+                PollTimeout::try_from(remaining.as_millis() + 1).unwrap_or(PollTimeout::MAX)
+            }
+            None => PollTimeout::NONE,
+        };
         // Treat an interruption as nothing being ready.
-        let _ = poll(&mut self.polled, at_most);
+        let _ = poll(&mut self.polled, timeout);
         match self.waker {
             Some(waker) if self.polled.last().is_some_and(is_ready) => {
                 waker.clear();
@@ -91,13 +97,13 @@ impl<'a> Wait<'a> {
         poll(&mut self.polled, PollTimeout::ZERO).is_ok_and(|count| count > 0)
     }
 
-    /// Whether each descriptor, in order, is ready.
+    /// Returns for each descriptor, in order, whether the last wait or check found it ready.
     pub fn ready(&self) -> impl Iterator<Item = bool> {
         let count = self.polled.len() - usize::from(self.waker.is_some());
         self.polled.iter().take(count).map(is_ready)
     }
 
-    /// Whether the descriptor at this position is ready.
+    /// Returns whether the last wait or check found the descriptor at this position ready.
     pub fn is_ready(&self, position: usize) -> bool {
         self.polled.get(position).is_some_and(is_ready)
     }
@@ -117,14 +123,14 @@ mod tests {
     use weft_wire::MacAddr;
 
     #[test]
-    fn a_wake_ends_the_wait_once() {
+    fn a_waker_ends_both_a_later_wait_and_a_running_one() {
         let waker = Waker::new().unwrap();
         waker.wake();
         waker.wake();
-        let mut taps = Wait::new([].into_iter()).or_woken(&waker);
-        assert!(taps.wait(None));
+        let mut wait = Wait::new([].into_iter()).or_woken(&waker);
+        assert!(wait.wait(None));
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(move || taps.wait(None));
+            let waiting = scope.spawn(move || wait.wait(None));
             waker.wake();
             assert!(waiting.join().unwrap());
         });
@@ -132,7 +138,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn only_the_tap_with_a_frame_is_ready_and_one_that_is_gone_says_so() {
+    fn a_tap_is_ready_only_if_it_has_a_frame_or_was_deleted() {
         testing::in_namespace(async |netlink, _| {
             let config =
                 BridgeConfig { name: "weft".to_owned(), mac: MacAddr::from_bytes([0x7a, 0, 0, 0, 0, 9]), mtu: 1376 };
@@ -144,19 +150,19 @@ mod tests {
             netlink.set_up("container").await.unwrap();
             wait_until_forwarding(&netlink, "container").await;
             wait_until_forwarding(&netlink, "weft-tap").await;
-            let frame = [[0xff; 6], [2, 0, 0, 0, 0, 1]].concat();
-            let frame = [frame, vec![0x88, 0xb5], vec![0; 46]].concat();
+
+            let frame = [&[0xff; 6][..], &[2, 0, 0, 0, 0, 1], &[0x88, 0xb5], &[0; 46]].concat();
             container.send(&[0; HEADER_LEN], &frame).unwrap();
             let waker = Waker::new().unwrap();
-            let mut taps = Wait::new([&quiet, &port].map(|tap| tap.queue().as_fd()).into_iter()).or_woken(&waker);
-            assert!(!taps.wait(None));
-            assert_eq!(taps.ready().collect::<Vec<_>>(), [false, true]);
+            let mut wait = Wait::new([&quiet, &port].map(|tap| tap.queue().as_fd()).into_iter()).or_woken(&waker);
+            assert!(!wait.wait(None));
+            assert_eq!(wait.ready().collect::<Vec<_>>(), [false, true]);
 
             let mut buffer = [0; 2048];
             while port.queue().recv_now(&mut buffer).unwrap().is_some() {}
             netlink.del_link("quiet").await.unwrap();
-            assert!(!taps.wait(None));
-            assert_eq!(taps.ready().collect::<Vec<_>>(), [true, false]);
+            assert!(!wait.wait(None));
+            assert_eq!(wait.ready().collect::<Vec<_>>(), [true, false]);
             assert!(quiet.queue().recv_now(&mut buffer).is_err());
         });
     }

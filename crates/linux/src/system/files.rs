@@ -15,22 +15,23 @@ pub const MAX_SETTINGS: u64 = 1 << 20;
 /// The size limit of a file that grows with containers or objects, such as the state, in bytes.
 pub const MAX_RECORDS: u64 = 128 << 20;
 
-/// Reads a whole file of at most `limit` bytes. It may be a pipe or a device that never ends.
+/// Reads a whole file of at most `limit` bytes. The file may be a pipe, or a device that never ends.
 pub fn read(path: impl AsRef<Path>, limit: u64) -> io::Result<Vec<u8>> {
     read_from(File::open(path)?, limit)
 }
 
-/// Reads an input to its end, or fails with [`io::ErrorKind::FileTooLarge`] after `limit` bytes, a number of MiB.
+/// Reads an input to its end, or fails with [`io::ErrorKind::FileTooLarge`] if it has more than `limit` bytes. The
+/// error message gives the limit in whole MiB.
 pub fn read_from(input: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if input.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
-        let why = format!("it is longer than {} MiB: check that it is the right file", limit >> 20);
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+        let message = format!("it is longer than {} MiB: check that it is the right file", limit >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)
 }
 
-/// Deletes a file, if it is there.
+/// Deletes a file, if it exists.
 pub fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -38,7 +39,7 @@ pub fn remove_if_present(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether [`replace`] waits for the disk.
+/// The choice of whether [`replace`] waits until the new content is on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// The content is on disk before it gets its name, so a power cut leaves the old file or the new one.
@@ -47,17 +48,18 @@ pub enum Durability {
     Unsynced,
 }
 
-/// Replaces a file atomically. The new one is created as `fresh` with `mode`, less the umask, and `fill` writes it.
+/// Replaces a file atomically. The new file is created at the path `temporary` with `mode`, less the umask, and `fill`
+/// writes it.
 pub fn replace(
     path: &Path,
-    fresh: &Path,
+    temporary: &Path,
     mode: u32,
     durability: Durability,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
     // The file is closed before it is renamed, because a program cannot be run while it is open for writing.
-    replace_entry(path, fresh, |fresh| {
-        let mut file = File::options().write(true).create_new(true).mode(mode).open(fresh)?;
+    replace_entry(path, temporary, |temporary| {
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(temporary)?;
         fill(&mut file)?;
         match durability {
             Durability::Synced => file.sync_all(),
@@ -68,32 +70,37 @@ pub fn replace(
 
 /// Replaces a unix socket atomically, so that callers always find one. Without a `mode`, the umask decides who may
 /// connect. Returns the listener and the metadata of its file. Call this within a tokio runtime.
-pub fn replace_socket(path: &Path, fresh: &Path, mode: Option<u32>) -> io::Result<(UnixListener, Metadata)> {
-    replace_entry(path, fresh, |fresh| {
-        let listener = UnixListener::bind(fresh)?;
+pub fn replace_socket(path: &Path, temporary: &Path, mode: Option<u32>) -> io::Result<(UnixListener, Metadata)> {
+    replace_entry(path, temporary, |temporary| {
+        let listener = UnixListener::bind(temporary)?;
         if let Some(mode) = mode {
-            fs::set_permissions(fresh, Permissions::from_mode(mode))?;
+            fs::set_permissions(temporary, Permissions::from_mode(mode))?;
         }
-        Ok((listener, fs::symlink_metadata(fresh)?))
+        Ok((listener, fs::symlink_metadata(temporary)?))
     })
 }
 
-/// Replaces a directory entry of any kind atomically: `create` makes it as `fresh`, in the same directory, and it is
-/// then renamed. After a failure `path` is as it was, and `fresh` is gone.
-pub fn replace_entry<T>(path: &Path, fresh: &Path, create: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-    // A crash may have left one, with another mode or owner.
-    remove_if_present(fresh)?;
-    let replaced = create(fresh).and_then(|created| fs::rename(fresh, path).map(|()| created));
-    replaced.inspect_err(|_| drop(fs::remove_file(fresh)))
+/// Replaces a directory entry of any kind atomically: `create` creates it at the path `temporary`, in the same
+/// directory, and it is then renamed. After a failure `path` is unchanged, and `temporary` is removed.
+pub fn replace_entry<T>(path: &Path, temporary: &Path, create: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    // A crash may have left a temporary entry, with another mode or owner.
+    remove_if_present(temporary)?;
+    let replaced = create(temporary).and_then(|created| fs::rename(temporary, path).map(|()| created));
+    if replaced.is_err() {
+        let _ = fs::remove_file(temporary);
+    }
+    replaced
 }
 
-/// Gives a file this content and mode, or leaves it as it was, as on a full disk.
+/// Writes a file atomically with this content and mode. After a failure, such as a full disk, the old file is
+/// unchanged.
 pub fn write(path: &Path, mode: u32, mut content: impl Read) -> io::Result<()> {
-    // Two pods may write at once, with the same process id. No engine takes a file with this ending for a network.
+    // The name contains the time because two pods with the same process id may write at once. No container engine
+    // mistakes a file with this extension for a network configuration.
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let fresh = path.with_extension(format!("{}.weft-new", now.as_nanos()));
+    let temporary = path.with_extension(format!("{}.weft-new", now.as_nanos()));
     // Nobody else may open it before it has its mode.
-    replace(path, &fresh, 0o600, Durability::Synced, |file| {
+    replace(path, &temporary, 0o600, Durability::Synced, |file| {
         file.set_permissions(Permissions::from_mode(mode))?;
         io::copy(&mut content, file).map(drop)
     })
@@ -132,23 +139,23 @@ mod tests {
     #[test]
     fn a_file_left_by_a_crash_does_not_pass_on_its_mode() {
         let dir = tempfile::tempdir().unwrap();
-        let [path, fresh] = ["state", "fresh"].map(|name| dir.path().join(name));
-        write(&fresh, 0o644, b"left".as_slice()).unwrap();
-        replace(&path, &fresh, 0o600, Durability::Unsynced, |_| Ok(())).unwrap();
+        let [path, temporary] = ["state", "temporary"].map(|name| dir.path().join(name));
+        write(&temporary, 0o644, b"left".as_slice()).unwrap();
+        replace(&path, &temporary, 0o600, Durability::Unsynced, |_| Ok(())).unwrap();
         let replaced = fs::metadata(&path).unwrap();
         assert_eq!((replaced.len(), replaced.permissions().mode() & 0o777), (0, 0o600));
     }
 
     #[tokio::test]
-    async fn callers_reach_the_socket_that_has_replaced_another() {
+    async fn clients_connect_to_the_new_socket_after_a_replacement() {
         let dir = tempfile::tempdir().unwrap();
-        let [path, fresh] = ["api.sock", "fresh"].map(|name| dir.path().join(name));
-        let _old = replace_socket(&path, &fresh, None).unwrap();
-        let (new, file) = replace_socket(&path, &fresh, Some(0o600)).unwrap();
+        let [path, temporary] = ["api.sock", "temporary"].map(|name| dir.path().join(name));
+        let _old = replace_socket(&path, &temporary, None).unwrap();
+        let (new, file) = replace_socket(&path, &temporary, Some(0o600)).unwrap();
         assert_eq!(file.permissions().mode() & 0o777, 0o600);
         let _caller = std::os::unix::net::UnixStream::connect(&path).unwrap();
         new.accept().await.unwrap();
-        assert!(!fresh.exists());
+        assert!(!temporary.exists());
     }
 
     #[test]

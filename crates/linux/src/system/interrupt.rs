@@ -11,17 +11,18 @@ use std::thread::JoinHandle;
 use nix::libc;
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 
-/// Ignored by default, and sent by the kernel only to those who ask for it.
+/// The signal that interrupts a thread. `SIGURG` is ignored by default, and the kernel sends it only to processes that
+/// ask for it.
 const SIGNAL: Signal = Signal::SIGURG;
 
-/// Makes the system call in which a thread waits fail with `EINTR`. One that begins just afterwards is not affected, so
-/// repeat it until the thread has reacted.
+/// Makes the system call in which a thread waits fail with `EINTR`. A call that starts just afterwards is not affected,
+/// so repeat the interruption until the thread has reacted.
 ///
 /// # Errors
 /// The signal's handler cannot be installed.
 pub fn interrupt<T>(thread: &JoinHandle<T>) -> io::Result<()> {
     extern "C" fn nothing(_: libc::c_int) {}
-    // Without `SA_RESTART`.
+    // Without `SA_RESTART`, so that the kernel does not resume the system call.
     let action = SigAction::new(SigHandler::Handler(nothing), SaFlags::empty(), SigSet::empty());
     // SAFETY: the handler does nothing, and weft has no other use for the signal.
     unsafe { sigaction(SIGNAL, &action) }?;

@@ -1,10 +1,10 @@
 //! This process and its host, apart from the network. Nothing here uses another module of the crate.
 //!
 //! * [`files`]: deleting, replacing and locking files; [`process`]: `/proc`; [`host_lookup`]: host names.
-//! * [`capability`], [`priority`], [`allocator`]: what this process may do, and how it uses processors and memory.
+//! * [`capability`], [`priority`], [`allocator`]: this process's privileges, and its use of processors and memory.
 //! * [`executor`]: a thread's tokio runtime; [`interrupt`]: wakes a thread that waits in a system call.
 //! * [`descriptors`]: passes open files to a successor.
-//! * [`busy_resources`]: waits for what an exiting router still holds.
+//! * [`busy_resources`]: waits for resources that an exiting router still holds.
 //! * [`sandbox`], [`mounts`]: processes in namespaces of their own, for `weft lab`.
 
 pub mod allocator;

@@ -1,21 +1,26 @@
-//! What `/proc` says of processes.
+//! Processes: their entries in `/proc`, signals, and this process's name and limits.
 
-use std::fs;
+use std::ffi::CStr;
 use std::str::FromStr;
+use std::{fs, io};
 
-/// The ids of all processes; none if `/proc` cannot be read.
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::{self, Signal};
+use nix::unistd::Pid;
+
+/// Returns the ids of all processes; none if `/proc` cannot be read.
 pub fn pids() -> impl Iterator<Item = u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// Whether there is such a process, and it has not exited.
+/// Returns whether a process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat_field::<char>(&stat, 3).is_some_and(|state| state != 'Z')
 }
 
-/// A field of `/proc/PID/stat` by its number in proc_pid_stat(5), from 3 on. Field 2 is the program's name in
+/// Parses a field of `/proc/PID/stat` by its number in proc_pid_stat(5), from 3 on. Field 2 is the program's name in
 /// parentheses, which may hold any character.
 pub fn stat_field<T: FromStr>(stat: &str, number: usize) -> Option<T> {
     let (_, after_name) = stat.rsplit_once(')')?;
@@ -23,42 +28,46 @@ pub fn stat_field<T: FromStr>(stat: &str, number: usize) -> Option<T> {
     fields.nth(number.checked_sub(3)?)?.parse().ok()
 }
 
-/// The number of a signal that is written as engines take it, such as `3`, `QUIT`, `SIGQUIT` or `SIGRTMIN+3`.
+/// Parses a signal in the forms that container engines accept, such as `3`, `QUIT`, `SIGQUIT` or `SIGRTMIN+3`.
 pub fn signal_number(text: &str) -> Option<i32> {
-    /// As the C library numbers it.
+    /// The number of the first real-time signal in the C library.
     const RTMIN: i32 = 34;
     let text = text.to_ascii_uppercase();
     let name = text.strip_prefix("SIG").unwrap_or(&text);
-    let named = || format!("SIG{name}").parse::<nix::sys::signal::Signal>().ok().map(|signal| signal as i32);
-    let realtime = || name.strip_prefix("RTMIN+")?.parse::<u8>().ok().map(|offset| RTMIN + i32::from(offset));
-    name.parse().ok().or_else(named).or_else(realtime)
+    if let Ok(number) = name.parse() {
+        return Some(number);
+    }
+    if let Ok(signal) = format!("SIG{name}").parse::<Signal>() {
+        return Some(signal as i32);
+    }
+    let offset: u8 = name.strip_prefix("RTMIN+")?.parse().ok()?;
+    Some(RTMIN + i32::from(offset))
 }
 
 /// Sets the name by which `ps` and `pgrep` know this process. Call it on the main thread; later threads inherit it.
 ///
 /// # Errors
 /// The kernel refuses.
-pub fn set_name(name: &std::ffi::CStr) -> std::io::Result<()> {
+pub fn set_name(name: &CStr) -> io::Result<()> {
     Ok(nix::sys::prctl::set_name(name)?)
 }
 
-/// Ends a process at once.
+/// Kills a process with `SIGKILL`.
 ///
 /// # Errors
-/// There is none, or it is another user's.
-pub fn kill(pid: u32) -> std::io::Result<()> {
-    let pid = nix::unistd::Pid::from_raw(i32::try_from(pid).map_err(std::io::Error::other)?);
-    Ok(nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGKILL)?)
+/// There is no such process, or it belongs to another user.
+pub fn kill(pid: u32) -> io::Result<()> {
+    let pid = Pid::from_raw(i32::try_from(pid).map_err(io::Error::other)?);
+    Ok(signal::kill(pid, Signal::SIGKILL)?)
 }
 
-/// Lets this process open as many files as its hard limit allows. Engines and shells set a soft one of 1,024.
+/// Lets this process open as many files as its hard limit allows. Engines and shells set a soft limit of 1,024.
 ///
 /// # Errors
 /// The kernel refuses.
-pub fn raise_file_limit() -> std::io::Result<()> {
-    use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
-    let (_, hard) = getrlimit(RLIMIT_NOFILE)?;
-    Ok(setrlimit(RLIMIT_NOFILE, hard, hard)?)
+pub fn raise_file_limit() -> io::Result<()> {
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?)
 }
 
 #[cfg(test)]
@@ -66,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_are_read_as_engines_write_them() {
+    fn signals_are_parsed_by_number_and_by_name() {
         for text in ["3", "QUIT", "SIGQUIT", "sigquit"] {
             assert_eq!(signal_number(text), Some(3), "{text}");
         }

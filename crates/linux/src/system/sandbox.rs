@@ -1,13 +1,12 @@
-//! Processes in namespaces of their own: what `weft lab` emulates hosts with.
+//! Processes in namespaces of their own, with which `weft lab` emulates hosts.
 //!
-//! A process makes or joins namespaces by itself, right after its start and while it has a single
-//! thread, and starts its children afterwards; nothing here forks. A new pid namespace holds the
-//! *children* of the process that made it, so a caller that wants to live in one starts itself
-//! again. In a new user namespace the caller is root over all that it makes there, and nobody
-//! outside.
+//! A process creates or joins namespaces by itself, right after its start and while it has a single thread, and starts
+//! its children afterwards; nothing here forks. A new pid namespace holds the *children* of the process that created
+//! it, so a caller that wants to run in one starts itself again. In a new user namespace the caller is root over
+//! everything that it creates there, and has no privileges outside.
 //!
-//! Invariant: mounts made here are never seen by the mount namespace we came from
-//! (whoever makes them cuts them off first).
+//! Invariant: mounts made in a new mount namespace are never visible in the original one, because the caller turns off
+//! mount propagation first.
 #![allow(unsafe_code)]
 
 use std::convert::Infallible;
@@ -25,21 +24,21 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getegid, geteuid, sethostname, setsid};
 use thiserror::Error;
 
-use crate::system::capability::{SYS_ADMIN, holds};
+use crate::system::capability::{SYS_ADMIN, has_capability};
 
 weft_wire::labelled! {
     /// A kind of namespace, in the order to join them: the user namespace gives the right to join the rest.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum Namespace {
-        /// Who is root.
+        /// User and group ids, and capabilities.
         User = "user",
-        /// Links, addresses, routes, sockets.
+        /// Links, addresses, routes and sockets.
         Network = "network",
-        /// Host name.
+        /// The host name (the UTS namespace).
         Hostname = "host name",
-        /// Process numbers; holds the children of whoever makes or joins it.
+        /// Process ids. The namespace holds the children of the process that creates or joins it.
         Process = "process",
-        /// Mounts.
+        /// The mounted file systems.
         Mount = "mount",
     }
 }
@@ -55,6 +54,7 @@ impl Namespace {
         }
     }
 
+    /// Returns the name of the namespace's file in `/proc/PID/ns`.
     const fn file(self) -> &'static str {
         match self {
             Self::User => "user",
@@ -66,56 +66,57 @@ impl Namespace {
     }
 }
 
-/// Why a namespace cannot be made or joined, or a mount not be made.
+/// The reason why a namespace could not be created, joined or set up.
 #[derive(Debug, Error)]
 pub enum SandboxError {
-    /// The system does not let us make namespaces.
+    /// The system does not allow this process to create namespaces.
     #[error(
-        "this system does not let us make namespaces ({0}){remedy}",
+        "this system does not allow weft to create namespaces ({0}){remedy}",
         remedy = remedy(io::ErrorKind::PermissionDenied)
     )]
     Forbidden(Errno),
-    /// There are as many as the system allows.
+    /// The system's limit on the number of namespaces is reached.
     #[error(
         "there are too many namespaces already ({0}): raise `sysctl user.max_user_namespaces`, \
          `user.max_net_namespaces` and `user.max_mnt_namespaces`"
     )]
     TooMany(Errno),
-    /// Making them failed otherwise.
-    #[error("cannot make namespaces: {0}")]
+    /// Creating the namespaces failed for another reason.
+    #[error("cannot create namespaces: {0}")]
     Unshare(Errno),
     /// A namespace of a process cannot be joined.
     #[error("cannot join the {kind} namespace of process {pid}: {source}")]
     Join {
         /// The kind of namespace.
         kind: Namespace,
-        /// Whose.
+        /// The process whose namespace was to be joined.
         pid: u32,
-        /// How it failed.
+        /// The kernel's error.
         source: io::Error,
     },
-    /// A file of the kernel could not be written.
+    /// A file in `/proc` could not be written.
     #[error("cannot write {path}: {source}")]
     Write {
-        /// The file.
+        /// The path of the file.
         path: &'static str,
-        /// How it failed.
+        /// The kernel's error.
         source: io::Error,
     },
     /// The host name was refused.
     #[error("cannot set the host name {name:?}: {source}")]
     Hostname {
-        /// The name.
+        /// The host name that was refused.
         name: String,
-        /// How it failed.
+        /// The kernel's error.
         source: io::Error,
     },
 }
 
-/// Some systems refuse to make namespaces, others only to do anything in them.
+/// Returns the advice that is appended to a permission error. Some systems refuse to create namespaces, while others
+/// refuse only the operations inside them.
 pub(crate) fn remedy(kind: io::ErrorKind) -> &'static str {
     if kind == io::ErrorKind::PermissionDenied {
-        "; run as root, or let everybody have namespaces: `sysctl kernel.unprivileged_userns_clone=1` \
+        "; run as root, or allow all users to create namespaces: `sysctl kernel.unprivileged_userns_clone=1` \
          (Debian), `sysctl kernel.apparmor_restrict_unprivileged_userns=0` (Ubuntu); \
          in a container, start it with --privileged"
     } else {
@@ -131,11 +132,12 @@ pub(crate) fn remedy(kind: io::ErrorKind) -> &'static str {
 /// # Errors
 /// [`SandboxError::Forbidden`] and [`SandboxError::TooMany`] say what to change on the system.
 pub fn make_namespaces(kinds: &[Namespace]) -> Result<(), SandboxError> {
-    let (user, group) = (geteuid(), getegid());
+    let user = geteuid();
+    let group = getegid();
     let flags: CloneFlags = kinds.iter().map(|kind| kind.flag()).collect();
     unshare(flags).map_err(unshare_error)?;
     if kinds.contains(&Namespace::User) {
-        // The order is the kernel's: groups are mapped only once they can no longer be changed.
+        // The kernel requires this order: groups can be mapped only after `setgroups` has been denied.
         write("/proc/self/setgroups", "deny")?;
         write("/proc/self/uid_map", &format!("0 {user} 1"))?;
         write("/proc/self/gid_map", &format!("0 {group} 1"))?;
@@ -163,7 +165,7 @@ fn write(path: &'static str, text: &str) -> Result<(), SandboxError> {
     })
 }
 
-/// The namespaces of another process, held open: they stay joinable whatever becomes of it.
+/// The namespaces of another process, held open so that they can be joined even after it has exited.
 #[derive(Debug)]
 pub struct NamespacesOf {
     pid: u32,
@@ -174,58 +176,64 @@ impl NamespacesOf {
     /// Opens all namespaces of a process.
     ///
     /// # Errors
-    /// [`SandboxError::Join`] if the process is gone or is not ours to look into.
+    /// [`SandboxError::Join`] if the process has exited, or this process may not inspect it.
     pub fn open(pid: u32) -> Result<Self, SandboxError> {
-        let open = |kind: Namespace| {
+        let mut files = Vec::new();
+        for kind in Namespace::ALL {
             let path = format!("/proc/{pid}/ns/{}", kind.file());
             let file = File::open(path).map_err(|source| SandboxError::Join { kind, pid, source })?;
-            Ok((kind, OwnedFd::from(file)))
-        };
-        let files = Namespace::ALL.into_iter().map(open).collect::<Result<_, SandboxError>>()?;
+            files.push((kind, OwnedFd::from(file)));
+        }
         Ok(Self { pid, files })
     }
 
-    /// Moves this process into them (for [`Namespace::Process`]: its children). Those we are in
-    /// already are passed over.
+    /// Moves this process (for [`Namespace::Process`]: its children) into the namespaces. Namespaces that it is already
+    /// in are skipped.
     ///
     /// # Errors
     /// [`SandboxError::Join`] if one of them cannot be joined.
     pub fn join(&self) -> Result<(), SandboxError> {
-        let ours = |kind: Namespace| fs::metadata(format!("/proc/self/ns/{}", kind.file()));
-        let wrong = |kind, source| SandboxError::Join { kind, pid: self.pid, source };
         let mut to_join = Vec::new();
         for (kind, file) in &self.files {
-            let theirs =
-                fs::metadata(format!("/proc/self/fd/{}", file.as_raw_fd())).map_err(|source| wrong(*kind, source))?;
-            let ours = ours(*kind).map_err(|source| wrong(*kind, source))?;
-            if (ours.dev(), ours.ino()) != (theirs.dev(), theirs.ino()) {
+            if !is_current(*kind, file).map_err(|source| self.join_error(*kind, source))? {
                 to_join.push((*kind, file));
             }
         }
         for (kind, file) in to_join {
-            setns(file.as_fd(), kind.flag()).map_err(|errno| wrong(kind, errno.into()))?;
+            setns(file.as_fd(), kind.flag()).map_err(|errno| self.join_error(kind, errno.into()))?;
         }
         Ok(())
     }
+
+    fn join_error(&self, kind: Namespace, source: io::Error) -> SandboxError {
+        SandboxError::Join { kind, pid: self.pid, source }
+    }
 }
 
-/// Names this host.
+/// Returns whether `file` is the namespace of this kind that this process is in.
+fn is_current(kind: Namespace, file: &OwnedFd) -> io::Result<bool> {
+    let theirs = fs::metadata(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    let ours = fs::metadata(format!("/proc/self/ns/{}", kind.file()))?;
+    Ok((ours.dev(), ours.ino()) == (theirs.dev(), theirs.ino()))
+}
+
+/// Sets the host name in this process's UTS namespace.
 pub fn set_hostname(name: &str) -> Result<(), SandboxError> {
     sethostname(name).map_err(|errno| SandboxError::Hostname { name: name.to_owned(), source: errno.into() })
 }
 
-/// Leaves the terminal and its signals.
+/// Starts a new session, which detaches this process from its terminal and the terminal's signals.
 ///
 /// # Errors
-/// If we lead a process group already.
+/// This process already leads a process group.
 pub fn leave_terminal() -> io::Result<()> {
     setsid().map(drop).map_err(io::Error::from)
 }
 
-/// Ends a process at once. One that is gone already is no error.
+/// Kills a process with `SIGKILL`. Succeeds if the process has already exited.
 ///
 /// # Errors
-/// If it is not ours to end.
+/// This process may not signal it.
 pub fn kill_now(pid: u32) -> io::Result<()> {
     match kill(to_pid(pid)?, Signal::SIGKILL) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
@@ -234,14 +242,17 @@ pub fn kill_now(pid: u32) -> io::Result<()> {
 }
 
 fn to_pid(pid: u32) -> io::Result<Pid> {
-    // 0 and the negative numbers name groups of processes.
-    i32::try_from(pid).ok().filter(|pid| *pid > 0).map(Pid::from_raw).ok_or_else(|| io::Error::from(Errno::ESRCH))
+    match i32::try_from(pid) {
+        Ok(pid) if pid > 0 => Ok(Pid::from_raw(pid)),
+        // Zero and negative numbers would address process groups.
+        Ok(_) | Err(_) => Err(Errno::ESRCH.into()),
+    }
 }
 
 /// Acts as PID 1: reaps children and orphans forever.
 ///
 /// # Errors
-/// If the kernel refuses to hold back signals; it does not end otherwise.
+/// The kernel refuses to block signals or to wait for them. The function never returns otherwise.
 pub fn reap_for_ever() -> io::Result<Infallible> {
     // Block signals before the first check, or a child that exits between check and wait would be missed.
     let signals = Signals::hold()?;
@@ -251,24 +262,24 @@ pub fn reap_for_ever() -> io::Result<Infallible> {
     }
 }
 
-/// What [`Signals::next`] reports.
+/// A signal that [`Signals::next`] has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caught {
-    /// A child ended.
+    /// A child process exited (SIGCHLD).
     Child,
-    /// Ctrl-C or Ctrl-\: the terminal sends it to the child as well.
+    /// The user pressed Ctrl-C or Ctrl-\. The terminal sends that signal to the child as well.
     Keyboard,
     /// Termination was requested (SIGTERM), or the terminal is gone (SIGHUP).
     End(i32),
 }
 
-/// Signals that are blocked and received one by one. Children inherit the signal mask, so start them with
-/// [`with_open_signals`].
+/// A set of signals that are blocked and received one by one. Child processes inherit the signal mask, so it must be
+/// cleared when they are started.
 #[derive(Debug)]
 pub struct Signals(SigSet);
 
 impl Signals {
-    /// Blocks the signals in this thread.
+    /// Blocks SIGCHLD, SIGINT, SIGQUIT, SIGTERM and SIGHUP in this thread.
     pub fn hold() -> io::Result<Self> {
         let set =
             SigSet::from_iter([Signal::SIGCHLD, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGHUP]);
@@ -276,7 +287,7 @@ impl Signals {
         Ok(Self(set))
     }
 
-    /// Waits for the next one.
+    /// Waits for the next blocked signal.
     pub fn next(&self) -> io::Result<Caught> {
         let signal = self.0.wait()?;
         if signal == Signal::SIGCHLD {
@@ -291,31 +302,34 @@ impl Signals {
 
 /// Makes the command start with no signals blocked, whatever its parent blocks.
 pub fn with_open_signals(command: &mut Command) -> &mut Command {
-    let open = || SigSet::empty().thread_set_mask().map_err(io::Error::from);
+    fn unblock_all() -> io::Result<()> {
+        Ok(SigSet::empty().thread_set_mask()?)
+    }
     // SAFETY: between fork and exec only one system call is made, sigprocmask, which is safe there;
     // nothing is allocated and no lock is taken.
-    unsafe { command.pre_exec(open) }
+    unsafe { command.pre_exec(unblock_all) }
 }
 
-/// The number of the signal that asks a process to end.
+/// The number of the signal that asks a process to exit (SIGTERM).
 pub const TERMINATE: i32 = Signal::SIGTERM as i32;
 
 /// Sends a signal by its number.
 ///
 /// # Errors
-/// If the number is none or the process is gone or not ours.
+/// The number is not a signal, the process has exited, or this process may not signal it.
 pub fn send_signal(pid: u32, signal: i32) -> io::Result<()> {
     kill(to_pid(pid)?, Signal::try_from(signal)?).map_err(io::Error::from)
 }
 
-/// The effective user id.
+/// Returns the effective user id of this process.
 pub fn user_id() -> u32 {
     geteuid().as_raw()
 }
 
-/// Whether we hold the right to make namespaces and mounts without a user namespace.
+/// Returns whether this thread has `CAP_SYS_ADMIN`, with which it can create namespaces and mounts without a user
+/// namespace.
 pub fn has_sys_admin() -> bool {
-    holds(SYS_ADMIN)
+    has_capability(SYS_ADMIN)
 }
 
 #[cfg(test)]
@@ -323,39 +337,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn children_begin_with_open_signals() {
-        let mask = |open: bool| {
+    fn children_start_with_no_signal_blocked_if_requested() {
+        fn child_mask(unblock: bool) -> String {
             let mut command = Command::new("grep");
             command.args(["SigBlk", "/proc/self/status"]);
-            if open {
+            if unblock {
                 with_open_signals(&mut command);
             }
             String::from_utf8(command.output().unwrap().stdout).unwrap()
-        };
-        std::thread::spawn(move || {
+        }
+        std::thread::spawn(|| {
             let _signals = Signals::hold().unwrap();
-            assert!(mask(true).ends_with("\t0000000000000000\n"), "{}", mask(true));
-            assert_ne!(mask(false), mask(true), "nothing is held back");
+            let unblocked = child_mask(true);
+            assert!(unblocked.ends_with("\t0000000000000000\n"), "{unblocked}");
+            assert_ne!(child_mask(false), unblocked, "no signal is blocked");
         })
         .join()
         .unwrap();
     }
 
     #[test]
-    fn what_a_system_may_forbid_comes_with_the_remedy() {
+    fn namespace_errors_name_the_sysctl_to_change() {
         assert!(unshare_error(Errno::EPERM).to_string().contains("kernel.unprivileged_userns_clone=1"));
         assert!(unshare_error(Errno::ENOSPC).to_string().contains("user.max_user_namespaces"));
     }
 
     #[test]
-    fn groups_of_processes_are_never_killed() {
+    fn process_groups_are_never_signalled() {
         assert!(kill_now(0).is_err());
         assert!(kill_now(u32::MAX).is_err());
         assert!(send_signal(0, 15).is_err());
     }
 
     #[test]
-    fn namespaces_of_ourselves_are_joined_by_doing_nothing() {
+    fn joining_our_own_namespaces_succeeds() {
         NamespacesOf::open(std::process::id()).unwrap().join().unwrap();
     }
 

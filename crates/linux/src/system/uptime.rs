@@ -1,12 +1,12 @@
-//! How long this host has been up.
+//! The time since this host booted.
 
 use std::time::Duration;
 
 use nix::time::{ClockId, clock_gettime};
 
-/// The time since the host's start, times of sleep included: CLOCK_BOOTTIME, which nobody can set.
+/// Returns the time since the host booted, including time spent suspended (`CLOCK_BOOTTIME`, which nobody can set).
 ///
-/// Zero if the kernel has no such clock, which Linux has had since 2.6.39.
+/// The result is zero if the kernel has no such clock, which Linux has had since 2.6.39.
 pub fn uptime() -> Duration {
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Duration::from)
 }
@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_only_grows() {
+    fn uptime_is_positive_and_never_decreases() {
         let first = uptime();
         assert!(first > Duration::ZERO);
         assert!(uptime() >= first);

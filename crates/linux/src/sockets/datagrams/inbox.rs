@@ -10,63 +10,69 @@ use std::ptr;
 use nix::libc;
 use socket2::{SockAddr, SockAddrStorage};
 
-use super::Control;
+use super::ControlBuffer;
 use crate::sockets::udp::canonical;
 use crate::system::allocator::untouched_buffer;
 
-/// Batches per call if the kernel does not coalesce, so that each is one datagram: as many as a sender sends together.
-const MAX_SINGLE: usize = 64;
-/// Batches per call otherwise.
-const MAX_COUPLED: usize = 4;
-/// The longest batch, with room to spare.
-const ROOM: usize = 65_536 + 256;
+/// The maximum number of trains per call while the kernel does not coalesce, so that each is one datagram. It is as
+/// many datagrams as a sender sends together.
+const MAX_SINGLE_DATAGRAMS: usize = 64;
+/// The maximum number of trains per call while the kernel coalesces; small, so that few buffers become resident.
+const MAX_COALESCED_TRAINS: usize = 4;
+/// The size of the buffer for one train: the longest IP packet, and some spare bytes.
+const TRAIN_BUFFER_SIZE: usize = 65_536 + 256;
 
-/// What was received.
+/// The length and addresses of one received train of datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Received {
-    /// Bytes of all datagrams together.
+    /// The total length of the train's datagrams in bytes.
     pub len: usize,
-    /// Length of each but the last, which may be shorter.
+    /// The length of each datagram but the last, which may be shorter.
     pub size: usize,
-    /// Who sent them.
+    /// The sender's address and port.
     pub from: SocketAddr,
-    /// To which of our addresses.
+    /// The local address that the datagrams were sent to, if the kernel reported it.
     pub to: Option<IpAddr>,
 }
 
 /// Receives datagrams from a socket and holds them until the next call.
 ///
-/// Each batch has its own maximum-size buffer. Little of that becomes resident (at most 4 MB): single datagrams touch
-/// only the start of their buffer, and only a few coalesced batches are read at once.
+/// Each train has its own maximum-size buffer. Little of that becomes resident (at most 4 MB): single datagrams touch
+/// only the start of their buffer, and only a few coalesced trains are read at once.
 pub struct Inbox {
-    room: Box<[u8]>,
-    places: Box<[Place]>,
+    buffers: Box<[u8]>,
+    slots: Box<[Slot]>,
     messages: Box<[libc::mmsghdr]>,
     received: Vec<Received>,
-    /// Trains to take in the next call.
-    most: usize,
+    /// The maximum number of trains to receive in the next call.
+    max_trains: usize,
 }
 
-/// The kernel's metadata for a batch, and the location of its bytes.
+/// The kernel's metadata for a train, and the location of its bytes.
 #[derive(Clone)]
-struct Place {
+struct Slot {
     sender: libc::sockaddr_storage,
-    control: Control,
-    part: libc::iovec,
+    control: ControlBuffer,
+    iovec: libc::iovec,
 }
 
 impl Default for Inbox {
     fn default() -> Self {
-        // SAFETY: all zeroes is an empty address and an empty message.
-        let (sender, message) = unsafe { (MaybeUninit::zeroed().assume_init(), MaybeUninit::zeroed().assume_init()) };
-        let place =
-            Place { sender, control: Control::default(), part: libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 } };
+        // SAFETY: all zeroes is an empty address.
+        let sender: libc::sockaddr_storage = unsafe { MaybeUninit::zeroed().assume_init() };
+        // SAFETY: all zeroes is an empty message.
+        let message: libc::mmsghdr = unsafe { MaybeUninit::zeroed().assume_init() };
+        let slot = Slot {
+            sender,
+            control: ControlBuffer::default(),
+            iovec: libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 },
+        };
         Self {
-            room: untouched_buffer(MAX_SINGLE * ROOM),
-            places: vec![place; MAX_SINGLE].into(),
-            messages: vec![message; MAX_SINGLE].into(),
-            received: Vec::with_capacity(MAX_SINGLE),
-            most: MAX_COUPLED,
+            buffers: untouched_buffer(MAX_SINGLE_DATAGRAMS * TRAIN_BUFFER_SIZE),
+            slots: vec![slot; MAX_SINGLE_DATAGRAMS].into(),
+            messages: vec![message; MAX_SINGLE_DATAGRAMS].into(),
+            received: Vec::with_capacity(MAX_SINGLE_DATAGRAMS),
+            max_trains: MAX_COALESCED_TRAINS,
         }
     }
 }
@@ -79,79 +85,83 @@ impl Inbox {
     /// The kernel's error, which may concern an earlier, undelivered datagram.
     pub fn receive(&mut self, socket: &UdpSocket, wait: bool) -> io::Result<()> {
         self.received.clear();
-        self.make_room();
-        let flags = match wait {
-            true => libc::MSG_WAITFORONE,
-            false => libc::MSG_DONTWAIT,
-        };
+        self.prepare_buffers();
+        let flags = if wait { libc::MSG_WAITFORONE } else { libc::MSG_DONTWAIT };
         // SAFETY: the descriptor is open, there are at least as many messages as the count passed, and their buffers
         // have the stated lengths and outlive the call.
         let count = unsafe {
-            libc::recvmmsg(socket.as_raw_fd(), self.messages.as_mut_ptr(), self.most as _, flags as _, ptr::null_mut())
+            libc::recvmmsg(
+                socket.as_raw_fd(),
+                self.messages.as_mut_ptr(),
+                self.max_trains as _,
+                flags as _,
+                ptr::null_mut(),
+            )
         };
         let Ok(count) = usize::try_from(count) else {
             let error = io::Error::last_os_error();
-            let nothing_there = [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted];
-            return match nothing_there.contains(&error.kind()) {
-                true => Ok(()),
-                false => Err(error),
-            };
+            if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) {
+                return Ok(());
+            }
+            return Err(error);
         };
-        for (message, place) in self.messages.iter().zip(&self.places).take(count) {
-            self.received.push(read(message, place)?);
+
+        for (message, slot) in self.messages.iter().zip(&self.slots).take(count) {
+            self.received.push(read_metadata(message, slot)?);
         }
-        if self.received.iter().any(|train| train.size < train.len) {
-            self.most = MAX_COUPLED;
-        } else if count == self.most {
-            self.most = MAX_SINGLE;
+        let is_coalesced = self.received.iter().any(|train| train.size < train.len);
+        if is_coalesced {
+            self.max_trains = MAX_COALESCED_TRAINS;
+        } else if count == self.max_trains {
+            self.max_trains = MAX_SINGLE_DATAGRAMS;
         }
         Ok(())
     }
 
-    /// Prepares the buffers for the next batches.
-    fn make_room(&mut self) {
-        let rooms = self.room.chunks_exact_mut(ROOM);
-        let places = rooms.zip(&mut self.places).take(self.most);
-        for ((room, place), message) in places.zip(&mut self.messages) {
-            place.part.iov_base = room.as_mut_ptr().cast();
-            place.part.iov_len = room.len();
+    /// Prepares the buffers for the next trains.
+    fn prepare_buffers(&mut self) {
+        let buffers = self.buffers.chunks_exact_mut(TRAIN_BUFFER_SIZE);
+        let slots = buffers.zip(&mut self.slots).take(self.max_trains);
+        for ((buffer, slot), message) in slots.zip(&mut self.messages) {
+            slot.iovec.iov_base = buffer.as_mut_ptr().cast();
+            slot.iovec.iov_len = buffer.len();
             let message = &mut message.msg_hdr;
-            message.msg_name = (&raw mut place.sender).cast();
+            message.msg_name = (&raw mut slot.sender).cast();
             message.msg_namelen = size_of::<libc::sockaddr_storage>() as _;
-            message.msg_iov = &raw mut place.part;
+            message.msg_iov = &raw mut slot.iovec;
             message.msg_iovlen = 1;
-            message.msg_control = (&raw mut place.control).cast();
-            message.msg_controllen = size_of::<Control>() as _;
+            message.msg_control = (&raw mut slot.control).cast();
+            message.msg_controllen = size_of::<ControlBuffer>() as _;
         }
     }
 
-    /// The received batches in order of arrival, each with its consecutive datagrams.
+    /// Returns the received trains in order of arrival, each with its consecutive datagrams.
     pub fn trains(&mut self) -> impl ExactSizeIterator<Item = (Received, &mut [u8])> {
-        let rooms = self.room.chunks_exact_mut(ROOM);
-        let trains = self.received.iter().zip(rooms);
-        trains.map(|(train, room)| (*train, room.get_mut(..train.len).unwrap_or_default()))
+        let buffers = self.buffers.chunks_exact_mut(TRAIN_BUFFER_SIZE);
+        let trains = self.received.iter().zip(buffers);
+        trains.map(|(train, buffer)| (*train, buffer.get_mut(..train.len).unwrap_or_default()))
     }
 }
 
-/// Reads the metadata of a received batch.
-fn read(message: &libc::mmsghdr, place: &Place) -> io::Result<Received> {
+/// Reads the metadata of a received train.
+fn read_metadata(message: &libc::mmsghdr, slot: &Slot) -> io::Result<Received> {
     let mut sender = SockAddrStorage::zeroed();
-    // SAFETY: it is room for such an address, and the kernel has written one of this length.
-    let from = unsafe {
-        *sender.view_as() = place.sender;
+    // SAFETY: the storage has space for such an address, and the kernel has written one of this length.
+    let sender_addr = unsafe {
+        *sender.view_as() = slot.sender;
         SockAddr::new(sender, message.msg_hdr.msg_namelen)
     };
-    let from = from.as_socket().ok_or(io::ErrorKind::InvalidData)?;
+    let from = sender_addr.as_socket().ok_or(io::ErrorKind::InvalidData)?;
     let len = message.msg_len as usize;
     let mut received = Received { len, size: len, from: canonical(from), to: None };
-    note_control(&message.msg_hdr, &mut received);
+    read_control_messages(&message.msg_hdr, &mut received);
     Ok(received)
 }
 
-/// Reads the control messages: the length of each datagram in a batch, and the destination address.
-fn note_control(message: &libc::msghdr, received: &mut Received) {
-    // SAFETY: the message is one the kernel has filled in, its control buffer still there; the library's
-    // functions stay inside of it, and what is read is as long as the kernel writes it for its kind.
+/// Reads the control messages: the length of each datagram in a train, and the destination address.
+fn read_control_messages(message: &libc::msghdr, received: &mut Received) {
+    // SAFETY: the message is one that the kernel has filled in, and its control buffer still exists. The `CMSG_…`
+    // functions stay inside that buffer, and each value that is read is as long as the kernel writes it for its type.
     unsafe {
         let mut entry = libc::CMSG_FIRSTHDR(message);
         while let Some(header) = entry.as_ref() {
@@ -159,8 +169,11 @@ fn note_control(message: &libc::msghdr, received: &mut Received) {
             match (header.cmsg_level, header.cmsg_type) {
                 (libc::SOL_UDP, libc::UDP_GRO) => {
                     let size = data.cast::<libc::c_int>().read_unaligned();
-                    let size = usize::try_from(size).ok().filter(|size| *size > 0);
-                    received.size = size.unwrap_or(received.len);
+
+                    received.size = match usize::try_from(size) {
+                        Ok(0) | Err(_) => received.len,
+                        Ok(size) => size,
+                    };
                 }
                 (libc::SOL_IP, libc::IP_PKTINFO) => {
                     let info = data.cast::<libc::in_pktinfo>().read_unaligned();

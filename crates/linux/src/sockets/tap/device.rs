@@ -1,4 +1,4 @@
-//! The requests of the TUN/TAP driver (linux/if_tun.h).
+//! The ioctl requests of the TUN/TAP driver (linux/if_tun.h).
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -11,23 +11,23 @@ use nix::libc::{self, c_int};
 
 use super::HEADER_LEN;
 
-/// Where the driver is opened.
+/// The device file of the TUN/TAP driver.
 pub(super) const TUN: &str = "/dev/net/tun";
-/// A device with Ethernet frames, each behind a `virtio_net_hdr`.
+/// The flags of a single-queue device for Ethernet frames, each preceded by a `virtio_net_hdr`.
 pub(super) const SINGLE_QUEUE: c_int = libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR;
-/// The same, with a queue for each descriptor.
+/// The flags of a device like [`SINGLE_QUEUE`], but with a queue for each descriptor.
 pub(super) const MULTI_QUEUE: c_int = SINGLE_QUEUE | libc::IFF_MULTI_QUEUE;
-/// A device can only be attached to with the one of these that it was created with.
+/// The flags of each kind of device. Attaching succeeds only with the kind that the device was created with.
 pub(super) const KINDS: [c_int; 4] = [SINGLE_QUEUE, MULTI_QUEUE, libc::IFF_TUN, libc::IFF_TUN | libc::IFF_MULTI_QUEUE];
 
-/// While the device's queue is full, frames wait in its qdisc instead of being dropped, and there they count against
-/// their senders' socket buffers. A kernel that does not know this flag ignores it.
+/// The flag that makes frames wait in the device's qdisc while its queue is full, instead of being dropped. There they
+/// count against their senders' socket buffers. A kernel that does not know this flag ignores it.
 pub(super) const IFF_BACKPRESSURE: c_int = 0x80;
 
 /// Checksum offload, and segmentation offload of TCP over IPv4 and IPv6, with ECN.
-const TCP: u32 = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
+const TCP_OFFLOADS: u32 = libc::TUN_F_CSUM | libc::TUN_F_TSO4 | libc::TUN_F_TSO6 | libc::TUN_F_TSO_ECN;
 /// Segmentation offload of UDP.
-const UDP: u32 = libc::TUN_F_USO4 | libc::TUN_F_USO6;
+const UDP_OFFLOADS: u32 = libc::TUN_F_USO4 | libc::TUN_F_USO6;
 
 /// Opens the driver.
 pub(super) fn driver() -> io::Result<File> {
@@ -41,37 +41,41 @@ pub(super) fn open(name: &str, flags: c_int) -> io::Result<File> {
     Ok(file)
 }
 
-/// As [`open`], but fails with `EBUSY` if somebody else is attached, as the driver itself does only for a single queue.
+/// Attaches to a device like [`open`], but fails with `EBUSY` if another process is attached. The driver itself checks
+/// that only for a single-queue device.
 pub(super) fn open_first(name: &str, kind: c_int) -> io::Result<File> {
-    // Only the first to attach sets the device's flags. So whoever can set and clear one that has no meaning is first.
-    let open_with = |unused_flag| {
-        let file = open(name, kind | unused_flag)?;
-        match flags(&file)? & libc::IFF_ONE_QUEUE == unused_flag {
-            true => Ok(file),
-            false => Err(io::Error::from(Errno::EBUSY)),
-        }
-    };
+    // Only the first to attach sets the device's flags, so being able to set and clear a flag proves being first.
     if kind & libc::IFF_MULTI_QUEUE != 0 {
-        open_with(libc::IFF_ONE_QUEUE)?;
+        open_with_marker(name, kind, libc::IFF_ONE_QUEUE)?;
     }
-    open_with(0)
+    open_with_marker(name, kind, 0)
 }
 
-/// The flags that a device has.
+/// Attaches to a device and sets or clears its obsolete flag `IFF_ONE_QUEUE`, as `marker` says. Fails with `EBUSY` if
+/// the device's flag differs afterwards.
+fn open_with_marker(name: &str, kind: c_int, marker: c_int) -> io::Result<File> {
+    let file = open(name, kind | marker)?;
+    if flags(&file)? & libc::IFF_ONE_QUEUE != marker {
+        return Err(Errno::EBUSY.into());
+    }
+    Ok(file)
+}
+
+/// Returns the flags of the device that `file` is attached to.
 pub(super) fn flags(file: &File) -> io::Result<c_int> {
     let ifreq = request(file, libc::TUNGETIFF, "", 0)?;
     // SAFETY: this request uses the union as flags only.
     Ok(unsafe { ifreq.ifr_ifru.ifru_flags }.into())
 }
 
-/// The name that a device has.
+/// Returns the name of the device that `file` is attached to.
 pub(super) fn name(file: &File) -> io::Result<String> {
-    let name = request(file, libc::TUNGETIFF, "", 0)?.ifr_name.map(|byte| byte as u8);
-    let name = name.split(|byte| *byte == 0).next().unwrap_or_default();
+    let padded = request(file, libc::TUNGETIFF, "", 0)?.ifr_name.map(|byte| byte as u8);
+    let name = padded.split(|byte| *byte == 0).next().unwrap_or_default();
     Ok(String::from_utf8_lossy(name).into_owned())
 }
 
-/// Has the kernel put no frames into this queue. It can still be written to.
+/// Stops the kernel from putting frames into this queue. The queue can still be written to.
 pub(super) fn detach(file: &File) -> io::Result<()> {
     request(file, libc::TUNSETQUEUE, "", libc::IFF_DETACH_QUEUE).map(drop)
 }
@@ -87,23 +91,26 @@ pub(super) fn set_offloads(file: &File) -> io::Result<bool> {
     let len = HEADER_LEN as c_int;
     // SAFETY: the descriptor is open, and the pointer is to an integer that outlives the call, which only reads it.
     Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), libc::TUNSETVNETHDRSZ, &raw const len) })?;
-    let offload = |offloads| set(file, libc::TUNSETOFFLOAD, offloads);
-    match offload(TCP | UDP) {
-        Ok(()) => Ok(true),
-        Err(_) => offload(TCP).or_else(|_| offload(0)).map(|()| false),
+
+    if set(file, libc::TUNSETOFFLOAD, TCP_OFFLOADS | UDP_OFFLOADS).is_ok() {
+        return Ok(true);
     }
+    if set(file, libc::TUNSETOFFLOAD, TCP_OFFLOADS).is_err() {
+        set(file, libc::TUNSETOFFLOAD, 0)?;
+    }
+    Ok(false)
 }
 
-/// Makes a request that takes a number.
-fn set(file: &File, what: libc::Ioctl, value: u32) -> io::Result<()> {
+/// Sends an ioctl request that takes a number.
+fn set(file: &File, command: libc::Ioctl, value: u32) -> io::Result<()> {
     let value = libc::c_ulong::from(value);
     // SAFETY: the descriptor is open, and these requests take their argument by value.
-    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), what, value) })?;
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), command, value) })?;
     Ok(())
 }
 
-/// Makes a request that takes a `struct ifreq`; returns what the kernel left in it.
-fn request(file: &File, what: libc::Ioctl, name: &str, flags: c_int) -> io::Result<libc::ifreq> {
+/// Sends an ioctl request that takes a `struct ifreq`; returns the structure as the kernel left it.
+fn request(file: &File, command: libc::Ioctl, name: &str, flags: c_int) -> io::Result<libc::ifreq> {
     if name.len() >= libc::IFNAMSIZ {
         return Err(Errno::ENAMETOOLONG.into());
     }
@@ -114,6 +121,6 @@ fn request(file: &File, what: libc::Ioctl, name: &str, flags: c_int) -> io::Resu
     }
     ifreq.ifr_ifru.ifru_flags = flags as libc::c_short;
     // SAFETY: the descriptor is open, and the pointer is to a structure that outlives the call.
-    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), what, &raw mut ifreq) })?;
+    Errno::result(unsafe { libc::ioctl(file.as_raw_fd(), command, &raw mut ifreq) })?;
     Ok(ifreq)
 }

@@ -1,5 +1,6 @@
-//! Frames through real TAP devices.
+//! Tests of attaching to real TAP devices and passing frames through them.
 
+use std::iter;
 use std::net::UdpSocket;
 use std::sync::mpsc;
 use std::thread;
@@ -13,7 +14,7 @@ use super::*;
 use crate::Netlink;
 use crate::testing;
 
-/// Waits until a device that was let go is free. A process that another test is starting holds a copy of our
+/// Retries until a released device is free. A process that another test is starting holds a copy of our
 /// descriptor until it executes its program, so that takes a moment.
 fn retry_while_busy<T>(attach: impl Fn() -> Result<T, TapError>) -> T {
     let deadline = Instant::now() + Duration::from_secs(5);
@@ -26,7 +27,7 @@ fn retry_while_busy<T>(attach: impl Fn() -> Result<T, TapError>) -> T {
     }
 }
 
-fn attach_again(queues: usize) -> Tap {
+fn attach_when_free(queues: usize) -> Tap {
     retry_while_busy(|| Tap::with_queues("weft-tap", queues.try_into().unwrap()))
 }
 
@@ -40,10 +41,10 @@ fn frame(tail: &[u8]) -> Vec<u8> {
 
 #[test]
 #[ignore = "needs root"]
-fn a_device_in_use_is_another_routers() {
+fn attaching_to_a_device_in_use_fails_as_busy() {
     for (first, second) in [(1, 1), (1, 3), (3, 1), (3, 3)] {
         testing::in_namespace(async move |netlink, _| {
-            let tap = attach_again(first);
+            let tap = attach_when_free(first);
             let error = Tap::with_queues("weft-tap", second.try_into().unwrap()).unwrap_err();
             assert!(matches!(error, TapError::Busy(_)), "{error}");
             assert!(error.to_string().contains("--tap"), "{error}");
@@ -61,22 +62,22 @@ fn the_device_outlives_the_router_and_is_attached_to_again() {
         let index = netlink.link_index("weft-tap").await.unwrap();
         drop(tap);
         assert!(netlink.exists("weft-tap").await.unwrap());
-        let _tap = attach_again(1);
+        let _tap = attach_when_free(1);
         assert_eq!(netlink.link_index("weft-tap").await.unwrap(), index);
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_device_of_another_kind_is_made_anew() {
-    for (queues, ours) in [(1, SINGLE_QUEUE), (3, MULTI_QUEUE)] {
+fn a_tun_or_tap_device_of_the_wrong_kind_is_recreated() {
+    for (queues, wanted_kind) in [(1, SINGLE_QUEUE), (3, MULTI_QUEUE)] {
         for kind in KINDS {
             testing::in_namespace(async move |netlink, _| {
                 leave_behind(kind);
                 let index = netlink.link_index("weft-tap").await.unwrap();
-                let _tap = attach_again(queues);
+                let _tap = attach_when_free(queues);
                 let is_kept = netlink.link_index("weft-tap").await.unwrap() == index;
-                assert_eq!(is_kept, kind == ours, "{kind:#x} for {queues} queues");
+                assert_eq!(is_kept, kind == wanted_kind, "{kind:#x} for {queues} queues");
             });
         }
     }
@@ -84,12 +85,12 @@ fn a_device_of_another_kind_is_made_anew() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_device_left_without_headers_has_them_after_attaching() {
-    for (queues, ours) in [(1, SINGLE_QUEUE), (3, MULTI_QUEUE)] {
+fn attaching_enables_offload_headers_on_an_existing_device() {
+    for (queues, wanted_kind) in [(1, SINGLE_QUEUE), (3, MULTI_QUEUE)] {
         testing::in_namespace(async move |_, _| {
-            leave_behind(ours & !nix::libc::IFF_VNET_HDR);
-            let tap = attach_again(queues);
-            assert_eq!(device::flags(&tap.queue().file).unwrap() & ours, ours);
+            leave_behind(wanted_kind & !nix::libc::IFF_VNET_HDR);
+            let tap = attach_when_free(queues);
+            assert_eq!(device::flags(&tap.queue().file).unwrap() & wanted_kind, wanted_kind);
         });
     }
 }
@@ -101,7 +102,7 @@ fn leave_behind(kind: i32) {
 
 #[test]
 #[ignore = "needs root"]
-fn another_kind_of_link_is_not_touched() {
+fn a_bridge_with_the_taps_name_is_refused_and_kept() {
     testing::in_namespace(async |netlink, _| {
         netlink.add_bridge("weft-tap").await.unwrap();
         let error = Tap::attach("weft-tap").unwrap_err();
@@ -110,8 +111,8 @@ fn another_kind_of_link_is_not_touched() {
     });
 }
 
-/// Makes TAPs the ports of a bridge.
-async fn plug_in(netlink: &Netlink, links: &[&str]) {
+/// Makes these links ports of the bridge `lan`, and waits until it forwards their frames.
+async fn connect_to_lan(netlink: &Netlink, links: &[&str]) {
     for link in links {
         netlink.set_no_own_addresses(link).await.unwrap();
         netlink.set_master(link, "lan").await.unwrap();
@@ -120,7 +121,7 @@ async fn plug_in(netlink: &Netlink, links: &[&str]) {
     }
 }
 
-async fn lan(netlink: &Netlink) {
+async fn add_lan_bridge(netlink: &Netlink) {
     netlink.add_bridge("lan").await.unwrap();
     netlink.set_no_own_addresses("lan").await.unwrap();
     netlink.set_up("lan").await.unwrap();
@@ -128,26 +129,26 @@ async fn lan(netlink: &Netlink) {
 
 #[test]
 #[ignore = "needs root"]
-fn frames_pass_both_ways_however_they_are_read() {
-    for older in [false, true] {
+fn frames_pass_in_both_directions_with_blocking_and_polled_reads() {
+    for is_polled in [false, true] {
         testing::in_namespace(async |netlink, _| {
             let [one, other] = ["one", "other"].map(|name| {
                 let tap = Tap::attach(name).unwrap();
-                if older { tap.older_way().unwrap() } else { tap }
+                if is_polled { tap.older_way().unwrap() } else { tap }
             });
-            lan(&netlink).await;
-            plug_in(&netlink, &["one", "other"]).await;
+            add_lan_bridge(&netlink).await;
+            connect_to_lan(&netlink, &["one", "other"]).await;
             let mut buf = [0; 128];
             for (from, to) in [(&one, &other), (&other, &one)] {
                 assert_eq!(to.queue().recv_now(&mut buf).unwrap(), None);
                 let sent = frame(b"hello");
-                let receiving = thread::scope(|scope| {
-                    // Whether it waits already or not, it gets the frame.
+                let len = thread::scope(|scope| {
+                    // The reader gets the frame whether or not it is already waiting.
                     let waiting = scope.spawn(|| to.queue().recv(&mut buf).unwrap());
                     from.send(&[0; HEADER_LEN], &sent).unwrap();
                     waiting.join().unwrap()
                 });
-                assert_eq!(&buf[HEADER_LEN..receiving], sent);
+                assert_eq!(&buf[HEADER_LEN..len], sent);
                 assert_eq!(to.queue().recv_now(&mut buf).unwrap(), None);
             }
         });
@@ -156,11 +157,11 @@ fn frames_pass_both_ways_however_they_are_read() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_full_queue_holds_its_sender_back_if_the_kernel_can() {
+fn a_full_queue_blocks_the_sender_if_the_kernel_has_backpressure() {
     const MORE_THAN_FIT: usize = 3000;
     testing::in_namespace(async |netlink, _| {
         let probe = device::open("probe", SINGLE_QUEUE | IFF_BACKPRESSURE).unwrap();
-        let kernel_can = device::flags(&probe).unwrap() & IFF_BACKPRESSURE != 0;
+        let has_backpressure = device::flags(&probe).unwrap() & IFF_BACKPRESSURE != 0;
         let tap = Tap::attach("tap").unwrap();
         netlink.set_no_own_addresses("tap").await.unwrap();
         netlink.set_up("tap").await.unwrap();
@@ -169,24 +170,28 @@ fn a_full_queue_holds_its_sender_back_if_the_kernel_can() {
         let socket = UdpSocket::bind((own, 0)).unwrap();
         socket.set_broadcast(true).unwrap();
         socket.set_nonblocking(true).unwrap();
-        let small_buffer = socket2::SockRef::from(&socket).set_send_buffer_size(50_000);
-        small_buffer.unwrap();
+        socket2::SockRef::from(&socket).set_send_buffer_size(50_000).unwrap();
+
         let sends = iter::repeat_with(|| socket.send_to(b"hello", "10.0.0.255:9"));
         let sent = sends.take(MORE_THAN_FIT).map_while(Result::ok).count();
-        assert_eq!(sent < MORE_THAN_FIT, kernel_can, "{sent} were sent");
-        if kernel_can {
+        assert_eq!(sent < MORE_THAN_FIT, has_backpressure, "{sent} were sent");
+        if has_backpressure {
             let deadline = Instant::now() + Duration::from_secs(5);
-            let reads = iter::repeat_with(|| tap.queue().recv_now(&mut [0; 128]).unwrap());
-            let reads = reads.take_while(|_| Instant::now() < deadline);
-            assert_eq!(reads.flatten().take(sent).count(), sent);
+            let mut received = 0;
+            while received < sent && Instant::now() < deadline {
+                if tap.queue().recv_now(&mut [0; 128]).unwrap().is_some() {
+                    received += 1;
+                }
+            }
+            assert_eq!(received, sent);
         }
     });
 }
 
-/// A UDP datagram between two ports of two addresses, or its answer.
-fn datagram(port: u8, is_answer: bool) -> Vec<u8> {
-    let (from, to) = if is_answer { (2, 1) } else { (1, 2) };
-    let (source, destination) = if is_answer { (53, port) } else { (port, 53) };
+/// Builds a frame with a UDP datagram from `port` to port 53, or with the reply to it.
+fn datagram(port: u8, is_reply: bool) -> Vec<u8> {
+    let (from, to) = if is_reply { (2, 1) } else { (1, 2) };
+    let (source, destination) = if is_reply { (53, port) } else { (port, 53) };
     let ethernet = [2, 0, 0, 0, 0, to, 2, 0, 0, 0, 0, from, 8, 0];
     let mut ip = [0x45, 0, 0, 28, 0, 0, 0, 0, 64, 17, 0, 0, 10, 0, 0, from, 10, 0, 0, to];
     // A bridge that filters looks at the checksum.
@@ -194,43 +199,49 @@ fn datagram(port: u8, is_answer: bool) -> Vec<u8> {
     [&ethernet[..], &ip, &[0, source, 0, destination, 0, 8, 0, 0]].concat()
 }
 
+/// Sends a datagram from `port` through `sender`, and returns the index of the queue of `receiver` that gets it.
+fn queue_of_flow(sender: &Tap, receiver: &Tap, port: u8) -> usize {
+    sender.send(&[0; HEADER_LEN], &datagram(port, false)).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(5);
+    loop {
+        let position = receiver.queues().iter().position(|queue| queue.recv_now(&mut [0; 128]).unwrap().is_some());
+        assert!(Instant::now() < deadline, "no queue received the datagram in time");
+        if let Some(position) = position {
+            return position;
+        }
+    }
+}
+
 #[test]
 #[ignore = "needs root"]
 fn flows_are_spread_over_the_queues_and_stay_there_when_they_are_answered() {
     testing::in_namespace(async |netlink, _| {
-        let (tap, other) = (attach_again(3), Tap::attach("other").unwrap());
-        lan(&netlink).await;
+        let tap = attach_when_free(3);
+        let other = Tap::attach("other").unwrap();
+        add_lan_bridge(&netlink).await;
         for _ in ["as attached first", "as attached again"] {
-            plug_in(&netlink, &["weft-tap", "other"]).await;
-            let queue_of = |port| {
-                other.send(&[0; HEADER_LEN], &datagram(port, false)).unwrap();
-                let has_it = |queue: &Queue| queue.recv_now(&mut [0; 128]).unwrap().is_some();
-                let deadline = Instant::now() + Duration::from_secs(5);
-                let looks = iter::repeat_with(|| tap.queues().iter().position(has_it));
-                let mut looks = looks.take_while(|_| Instant::now() < deadline);
-                looks.find_map(|found| found).unwrap()
-            };
-            let before: Vec<_> = (100..200).map(queue_of).collect();
+            connect_to_lan(&netlink, &["weft-tap", "other"]).await;
+            let before: Vec<_> = (100..200).map(|port| queue_of_flow(&other, &tap, port)).collect();
             assert!((0..3).all(|queue| before.contains(&queue)), "{before:?}");
             for port in 100..200 {
                 tap.send(&[0; HEADER_LEN], &datagram(port, true)).unwrap();
                 other.queue().recv(&mut [0; 128]).unwrap();
             }
-            assert_eq!((100..200).map(queue_of).collect::<Vec<_>>(), before);
+            assert_eq!((100..200).map(|port| queue_of_flow(&other, &tap, port)).collect::<Vec<_>>(), before);
             netlink.del_link("weft-tap").await.unwrap();
             retry_while_busy(|| tap.attach_again());
         }
     });
 }
 
-/// Calls of `read` that this thread has made, by what the kernel counts. To ask costs some, too, always as many.
-fn reads() -> u32 {
+/// Returns the kernel's count of this thread's `read` calls. Reading the count adds a constant number of calls.
+fn read_calls() -> u32 {
     let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
     let mut reads = counts.lines().filter_map(|line| line.strip_prefix("syscr: "));
     reads.next().unwrap().parse().unwrap()
 }
 
-/// Whether a thread of ours waits for something.
+/// Returns whether a thread of this process is sleeping in a system call.
 fn is_asleep(thread: Pid) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/self/task/{thread}/stat")).unwrap();
     stat.rsplit_once(") ").unwrap().1.starts_with('S')
@@ -238,20 +249,21 @@ fn is_asleep(thread: Pid) -> bool {
 
 #[test]
 #[ignore = "needs root"]
-fn the_older_way_waits_for_a_frame_and_reads_once() {
+fn a_polled_queue_waits_for_a_frame_and_then_reads_once() {
     testing::in_namespace(async |netlink, _| {
         let [one, other] = ["one", "other"].map(|name| Tap::attach(name).unwrap().older_way().unwrap());
-        lan(&netlink).await;
-        plug_in(&netlink, &["one", "other"]).await;
-        let (tell, told) = mpsc::channel();
+        add_lan_bridge(&netlink).await;
+        connect_to_lan(&netlink, &["one", "other"]).await;
+        let (id_sender, id_receiver) = mpsc::channel();
         thread::scope(|scope| {
             let waiting = scope.spawn(|| {
-                let (first, second) = (reads(), reads());
-                tell.send(gettid()).unwrap();
+                let first = read_calls();
+                let second = read_calls();
+                id_sender.send(gettid()).unwrap();
                 other.queue().recv(&mut [0; 128]).unwrap();
-                reads() - second - (second - first)
+                read_calls() - second - (second - first)
             });
-            let reader = told.recv().unwrap();
+            let reader = id_receiver.recv().unwrap();
             while !is_asleep(reader) {
                 thread::yield_now();
             }
@@ -263,28 +275,30 @@ fn the_older_way_waits_for_a_frame_and_reads_once() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_device_that_was_removed_is_attached_to_again_for_all_who_have_it() {
-    for older in [false, true] {
+fn reattaching_recreates_a_deleted_device_behind_the_same_handle() {
+    for is_polled in [false, true] {
         testing::in_namespace(async |netlink, _| {
             let tap = Tap::attach("weft-tap").unwrap();
-            let tap = if older { tap.older_way().unwrap() } else { tap };
+            let tap = if is_polled { tap.older_way().unwrap() } else { tap };
             let other = Tap::attach("other").unwrap();
-            lan(&netlink).await;
-            plug_in(&netlink, &["weft-tap", "other"]).await;
+            add_lan_bridge(&netlink).await;
+            connect_to_lan(&netlink, &["weft-tap", "other"]).await;
             netlink.del_link("weft-tap").await.unwrap();
             let mut buf = [0; 128];
-            let gone = |error: io::Error| assert!(is_gone(&error), "{error}");
-            gone(tap.queue().recv_now(&mut buf).unwrap_err());
-            gone(tap.queue().recv(&mut buf).unwrap_err());
+            let error = tap.queue().recv_now(&mut buf).unwrap_err();
+            assert!(is_gone(&error), "{error}");
+            let error = tap.queue().recv(&mut buf).unwrap_err();
+            assert!(is_gone(&error), "{error}");
+
             tap.attach_again().unwrap();
-            plug_in(&netlink, &["weft-tap"]).await;
+            connect_to_lan(&netlink, &["weft-tap"]).await;
             assert_eq!(tap.queue().recv_now(&mut buf).unwrap(), None);
             for (from, to) in [(&tap, &other), (&other, &tap)] {
                 from.send(&[0; HEADER_LEN], &frame(b"again")).unwrap();
                 let len = to.queue().recv(&mut buf).unwrap();
                 assert_eq!(&buf[HEADER_LEN..len], frame(b"again"));
             }
-            // It stays when nobody is attached, as the first did.
+            // The new device is persistent too.
             drop(tap);
             assert!(netlink.exists("weft-tap").await.unwrap());
         });
@@ -293,9 +307,9 @@ fn a_device_that_was_removed_is_attached_to_again_for_all_who_have_it() {
 
 #[test]
 #[ignore = "needs root"]
-fn without_the_driver_the_remedy_is_told() {
+fn the_error_for_a_missing_driver_suggests_modprobe() {
     testing::in_namespace(async |_, _| {
-        // Mounts of this thread alone, over a file system whose devices are none.
+        // Hide the driver's device file from this thread only.
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
         crate::system::mounts::cut_off().unwrap();
         crate::system::mounts::mount_tmpfs(std::path::Path::new("/dev/net")).unwrap();
@@ -316,7 +330,7 @@ fn sending_into_a_device_that_is_down_is_refused() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_device_removed_under_us_is_an_error_not_a_wait() {
+fn reading_a_deleted_device_fails_instead_of_blocking() {
     testing::in_namespace(async |netlink, _| {
         let tap = Tap::attach("weft-tap").unwrap();
         netlink.del_link("weft-tap").await.unwrap();
@@ -327,12 +341,12 @@ fn a_device_removed_under_us_is_an_error_not_a_wait() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_device_removed_ends_the_wait_for_it() {
+fn deleting_the_device_wakes_a_blocked_reader() {
     testing::in_namespace(async |netlink, _| {
         let tap = Tap::attach("weft-tap").unwrap();
         netlink.set_up("weft-tap").await.unwrap();
         let reader = thread::spawn(move || {
-            // Frames the kernel sends of its own accord come before the end.
+            // Skip the frames that the kernel itself sends before the device is deleted.
             while tap.queue().recv(&mut [0; 2048]).is_ok() {}
         });
         netlink.del_link("weft-tap").await.unwrap();
