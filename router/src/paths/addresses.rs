@@ -1,4 +1,4 @@
-//! Where a neighbour's paths come from: the addresses that are named for it, and those that it is heard from.
+//! The sources of a neighbour's paths: the addresses that are named for it, and those that its heartbeats come from.
 //!
 //! Invariant: a path moves only with the *newest* authentic request, so that neither a replayed nor an overtaken one moves
 //! it back.
@@ -17,51 +17,53 @@ use crate::probes::path_mtu::PathMtu;
 /// The addresses that gossip and targets name for a neighbour, the likeliest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Addresses {
-    /// Where it may listen, by TCP and UDP.
+    /// The addresses at which the neighbour may listen, by TCP and UDP.
     pub(crate) listening: Vec<SocketAddr>,
-    /// Where others see its datagrams come from.
+    /// The addresses from which other peers see the neighbour's datagrams come.
     pub(crate) datagrams: Vec<SocketAddr>,
 }
 
 impl Paths {
     /// Sets the addresses that are named for the neighbour. The path in use stays, whatever they are.
     pub(crate) fn set_addresses(&mut self, mut addresses: Addresses, now: Instant) {
-        keep_distinct(&mut addresses.listening, MAX_LISTENING);
-        keep_distinct(&mut addresses.datagrams, MAX_DATAGRAMS);
+        keep_distinct(&mut addresses.listening, MAX_LISTENING_ADDRESSES);
+        keep_distinct(&mut addresses.datagrams, MAX_OBSERVED_ADDRESSES);
         self.addresses = addresses;
-        self.follow_addresses(now);
+        self.apply_addresses(now);
         self.update(now);
     }
 
-    /// The neighbour has opened a data stream from this address.
+    /// Adds a path for a data stream that the neighbour has opened from this address.
     pub(crate) fn handle_accepted(&mut self, id: ConnId, from: SocketAddr, now: Instant) {
         self.learn(Path::new(from, Source::Learned, Transport::Tcp(Stream::open(id, now)), now));
         self.update(now);
     }
 
-    /// The neighbour has probed a path.
+    /// Handles a heartbeat request of the neighbour, which may reveal a new path or a changed address.
     pub(super) fn handle_request(&mut self, via: Via, request: Heartbeat, now: Instant) {
         let is_chosen = !request.trial && self.newest_request.is_none_or(|newest| request.stamp > newest);
         if is_chosen {
             self.newest_request = Some(request.stamp);
         }
+
         if let Via::Udp(from) = via {
             let is_new = self.all().all(|path| path.via() != Some(via));
             if is_new && is_chosen {
-                self.follow_move(from, now);
+                self.apply_address_change(from, now);
             } else if is_new && request.trial {
-                let path = self.udp_path(from, Source::Learned, now);
+                let path = self.new_udp_path(from, Source::Learned, now);
                 self.learn(path);
             }
         }
+
         let chosen_before = self.all().filter(|path| path.chosen_at.is_some()).max_by_key(|path| path.chosen_at);
         let has_switched = is_chosen && chosen_before.is_some_and(|path| path.via() != Some(via));
         let path = match via {
             Via::Udp(_) => self.all_mut().find(|path| path.via() == Some(via)),
-            Via::Stream(id) => self.with_stream(id),
+            Via::Stream(id) => self.path_of_stream(id),
         };
         if let Some(path) = path {
-            note_request(path, request, is_chosen, now);
+            record_request(path, request, is_chosen, now);
         }
         if has_switched && self.in_use.via() != Some(via) {
             // The neighbour may have noticed a failure before us.
@@ -72,38 +74,39 @@ impl Paths {
     /// Forgets the learned paths whose streams are closed, and those that have been silent for long.
     pub(super) fn forget_learned(&mut self, now: Instant) {
         self.others.retain(|path| {
-            let is_gone =
-                path.via().is_none() || (!path.liveness.is_alive() && now >= path.heard_at + LEARNED_LIFETIME);
+            let is_gone = path.via().is_none()
+                || (!path.liveness.is_alive() && now >= path.last_request_at + LEARNED_PATH_LIFETIME);
             path.source != Source::Learned || !is_gone
         });
     }
 
-    /// A path by UDP about which nothing is known.
-    pub(super) fn udp_path(&mut self, address: SocketAddr, source: Source, now: Instant) -> Path {
-        self.probe_numbers = self.probe_numbers.wrapping_add(PROBE_NUMBERS);
-        Path::new(address, source, Transport::Udp(PathMtu::new(self.mtu, self.probe_numbers, now)), now)
+    /// Creates an unprobed UDP path, with its own range of probe numbers.
+    pub(super) fn new_udp_path(&mut self, address: SocketAddr, source: Source, now: Instant) -> Path {
+        self.first_probe_number = self.first_probe_number.wrapping_add(PROBE_NUMBERS_PER_PATH);
+        Path::new(address, source, Transport::Udp(PathMtu::new(self.mtu, self.first_probe_number, now)), now)
     }
 
     /// Adds and removes paths, so that they match the named addresses.
-    fn follow_addresses(&mut self, now: Instant) {
+    fn apply_addresses(&mut self, now: Instant) {
         let Addresses { listening, datagrams } = self.addresses.clone();
         for path in self.others.iter_mut().filter(|path| path.source == Source::Named) {
             if !listening.contains(&path.address) && !datagrams.contains(&path.address) {
-                // What works is kept for as long as it does.
+                // An address that is no longer named is kept for as long as it works.
                 path.source = Source::Learned;
-                path.heard_at = now;
+                path.last_request_at = now;
                 self.actions.extend(close_stream(path));
             }
         }
-        self.others.retain(|path| path.source != Source::Learned || path.is_tcp() || path.liveness.is_tried());
+        self.others.retain(|path| path.source != Source::Learned || path.is_tcp() || path.liveness.was_probed());
+
         for &address in listening.iter().chain(&datagrams) {
-            if !self.name(address, false) {
-                let path = self.udp_path(address, Source::Named, now);
+            if !self.mark_named(address, false) {
+                let path = self.new_udp_path(address, Source::Named, now);
                 self.others.push(path);
             }
         }
         for address in listening {
-            if !self.name(address, true) {
+            if !self.mark_named(address, true) {
                 self.others.push(Path::new(address, Source::Named, Transport::Tcp(Stream::closed(now)), now));
             }
         }
@@ -111,7 +114,7 @@ impl Paths {
     }
 
     /// Marks the path to an address as named; returns false if there is none.
-    fn name(&mut self, address: SocketAddr, is_tcp: bool) -> bool {
+    fn mark_named(&mut self, address: SocketAddr, is_tcp: bool) -> bool {
         let Some(path) = self.all_mut().find(|path| path.address == address && path.is_tcp() == is_tcp) else {
             return false;
         };
@@ -121,9 +124,9 @@ impl Paths {
         true
     }
 
-    /// The neighbour's path in use leads to a new address, as when a NAT changes its port. It would have tried any other
-    /// path first, so this is the same one, and frames follow at once.
-    fn follow_move(&mut self, to: SocketAddr, now: Instant) {
+    /// Moves the neighbour's chosen UDP path to a new address, as when a NAT changes its port. The neighbour would have
+    /// tried any other path first, so this is the same path, and frames follow at once.
+    fn apply_address_change(&mut self, to: SocketAddr, now: Instant) {
         let by_udp = self.all_mut().filter(|path| !path.is_tcp());
         let Some(path) = by_udp.max_by_key(|path| (path.chosen_at, path.is_preferred())) else {
             return;
@@ -135,7 +138,7 @@ impl Paths {
         if let Some(mtu) = path.mtu_mut() {
             mtu.begin(now);
         }
-        self.follow_addresses(now);
+        self.apply_addresses(now);
     }
 
     fn learn(&mut self, path: Path) {
@@ -143,14 +146,14 @@ impl Paths {
         self.limit_learned();
     }
 
-    /// Drops learned paths beyond the limit, those first that were heard from longest ago.
+    /// Drops learned paths beyond the limit, starting with those whose last request is oldest.
     fn limit_learned(&mut self) {
         loop {
             let learned = self.others.iter().enumerate().filter(|(_, path)| path.source == Source::Learned);
-            if learned.clone().count() <= MAX_LEARNED {
+            if learned.clone().count() <= MAX_LEARNED_PATHS {
                 return;
             }
-            if let Some((oldest, _)) = learned.min_by_key(|(_, path)| path.heard_at) {
+            if let Some((oldest, _)) = learned.min_by_key(|(_, path)| path.last_request_at) {
                 let mut path = self.others.remove(oldest);
                 self.actions.extend(close_stream(&mut path));
             }
@@ -158,41 +161,43 @@ impl Paths {
     }
 }
 
-fn note_request(path: &mut Path, request: Heartbeat, is_chosen: bool, now: Instant) {
-    let is_watched = now < path.heard_at + WATCHED_INTERVAL;
+fn record_request(path: &mut Path, request: Heartbeat, is_chosen: bool, now: Instant) {
+    let is_being_measured = now < path.last_request_at + MAX_MEASURING_INTERVAL;
     if let Some(stream) = path.stream_mut() {
         stream.handle_heartbeat();
-        if !request.trial || is_watched {
+        if !request.trial || is_being_measured {
             stream.needed_at = now;
         }
     }
-    path.heard_at = now;
+    path.last_request_at = now;
     if is_chosen {
         path.chosen_at = Some(now);
     }
     if !path.liveness.is_alive() {
-        // The way back has just been opened, if there is a NAT on it.
+        // If there is a NAT on the path, the request has just opened it for our heartbeats.
         path.liveness.hurry(now);
     }
 }
 
-fn keep_distinct(addresses: &mut Vec<SocketAddr>, most: usize) {
+fn keep_distinct(addresses: &mut Vec<SocketAddr>, max_count: usize) {
     let mut distinct = Vec::new();
     for address in addresses.drain(..) {
-        if distinct.len() < most && !distinct.contains(&address) {
+        if distinct.len() < max_count && !distinct.contains(&address) {
             distinct.push(address);
         }
     }
     *addresses = distinct;
 }
 
-/// The most addresses of each kind, and the most learned paths.
-const MAX_LISTENING: usize = 8;
-const MAX_DATAGRAMS: usize = 4;
-const MAX_LEARNED: usize = 6;
-/// How long a learned path is kept while it does not answer and the neighbour does not probe it.
-const LEARNED_LIFETIME: Duration = Duration::from_secs(5 * 60);
-/// A neighbour whose requests follow each other so closely is measuring the path.
-const WATCHED_INTERVAL: Duration = Duration::from_secs(1);
-/// How far apart the numbers of the size probes of two paths begin. One path needs years to use so many.
-const PROBE_NUMBERS: u32 = 1 << 26;
+/// The most listening addresses that are tried for one neighbour.
+const MAX_LISTENING_ADDRESSES: usize = 8;
+/// The most addresses that are tried for one neighbour because other peers see its datagrams come from them.
+const MAX_OBSERVED_ADDRESSES: usize = 4;
+/// The most learned paths to one neighbour, apart from the path in use.
+const MAX_LEARNED_PATHS: usize = 6;
+/// The time for which a learned path is kept while it does not answer and the neighbour does not probe it.
+const LEARNED_PATH_LIFETIME: Duration = Duration::from_secs(5 * 60);
+/// A neighbour whose requests follow each other within this time is measuring the path.
+const MAX_MEASURING_INTERVAL: Duration = Duration::from_secs(1);
+/// The distance between the first MTU probe numbers of two paths. One path needs years to use so many numbers.
+const PROBE_NUMBERS_PER_PATH: u32 = 1 << 26;

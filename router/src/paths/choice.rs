@@ -1,8 +1,10 @@
-//! Which path frames take, and why each of the others does not get them.
+//! Chooses the path that frames take, and ranks the other paths against it.
 //!
 //! * While the path in use works, frames leave it only for one that is measured, is not held down, and costs at least
-//!   [`MARGIN`] less. The preferred path need only cost no more. Verdicts stand still on a steady path, so the choice does.
-//! * When the path in use fails, they take the cheapest that answers.
+//!   [`PATH_SWITCH_MARGIN`] less. The preferred path need only cost no more. Verdicts do not change on a steady
+//!   path, so neither does the choice.
+//! * When the path in use fails, they take the cheapest that answers. That is how they fall back to TCP when UDP is
+//!   blocked: see `UDP_BLOCKED_AFTER_HEARTBEATS` in [`crate::probes::liveness`].
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,44 +13,45 @@ use super::path::{Path, Source};
 use super::{Action, Paths};
 use crate::probes::quality::Loss;
 
-/// How much less a path must cost than the one in use, in milliseconds: more than a verdict on delay may be wrong by.
-const MARGIN: u16 = 10;
+/// The amount by which a path must cost less than the one in use, in milliseconds: more than a verdict on delay may be
+/// wrong by.
+const PATH_SWITCH_MARGIN: u16 = 10;
 
-/// How a path compares with the one in use.
+/// The status of a path in comparison with the path in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rank {
-    /// Frames take it.
+    /// Frames take the path.
     InUse,
-    /// Frames are about to take it.
+    /// The path is better than the one in use, and frames are about to take it.
     Better,
-    /// It works, and costs more, or too little less.
+    /// The path works, but is not enough cheaper than the one in use.
     NotBetter,
-    /// It may be better, and is being measured.
+    /// The path may be better, and is being measured.
     OnTrial,
-    /// It is better, but frames have left it not long ago. They may return at this time.
+    /// The path is better, but frames have left it recently. They may return at this time.
     HeldDown(Instant),
-    /// It drops long datagrams.
+    /// The path drops long datagrams.
     Blocked,
-    /// It does not answer.
+    /// The path does not answer heartbeats.
     Silent,
-    /// It is not probed, since it could not be better.
+    /// The path is not probed, since it could not be better.
     NotTried,
-    /// It is not probed, since the neighbour's release knows one path at a time.
+    /// The path is not probed, since the neighbour's release supports only one path at a time.
     OldRelease,
-    /// It is UDP, and an operator has forced TCP.
+    /// The path is UDP, and an operator has forced TCP.
     Forbidden,
 }
 
-/// One path to a neighbour, for people.
+/// The status of one path to a neighbour, as shown to operators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PathStatus {
     /// The neighbour's address.
     pub address: SocketAddr,
-    /// Whether it is a data stream.
+    /// True if the path is a data stream, false if it is UDP.
     pub is_tcp: bool,
-    /// How it compares with the one in use.
+    /// The result of comparing the path with the one in use.
     pub rank: Rank,
-    /// Its measurements, while it works.
+    /// The path's measurements, while it works.
     pub measured: Option<Measured>,
 }
 
@@ -57,66 +60,70 @@ pub struct PathStatus {
 pub struct Measured {
     /// The smoothed round trip.
     pub rtt: Duration,
-    /// How many heartbeats it loses.
+    /// The level of heartbeat loss on the path.
     pub loss: Loss,
-    /// The largest packet that fits one datagram; none for TCP.
+    /// The size of the largest packet that fits one datagram; `None` for TCP.
     pub mtu: Option<u16>,
-    /// Its cost in milliseconds.
+    /// The path's cost in milliseconds.
     pub cost: u16,
 }
 
 impl Paths {
-    /// All paths, the one in use first.
+    /// Returns the status of all paths, the one in use first.
     pub(crate) fn statuses(&self, now: Instant) -> Vec<PathStatus> {
-        let others = self.others.iter().filter(|path| !self.has_other_stream(path));
-        let others = others.map(|path| status(path, self.rank(path, now)));
-        [status(&self.in_use, Rank::InUse)].into_iter().chain(others).collect()
+        let others = self
+            .others
+            .iter()
+            .filter(|path| !self.has_other_stream(path))
+            .map(|path| status(path, self.rank(path, now)));
+        std::iter::once(status(&self.in_use, Rank::InUse)).chain(others).collect()
     }
 
     /// Moves the frames to a better path, if there is one.
     pub(super) fn choose(&mut self, now: Instant) {
-        let is_given_up = self.is_given_up();
+        let must_leave = self.must_leave_path_in_use();
         let candidates = self.others.iter().enumerate().filter(|(_, path)| {
-            if is_given_up { self.can_take_over(path) } else { self.rank(path, now) == Rank::Better }
+            if must_leave { self.can_take_over(path) } else { self.rank(path, now) == Rank::Better }
         });
         let Some((best, _)) = candidates.min_by_key(|(_, path)| (path.cost(), !path.is_preferred())) else {
             return;
         };
-        let has_failed = self.in_use.is_failing() && self.in_use.liveness.rtt().is_some();
-        let left = self.in_use.address.ip();
+
+        let has_failed = self.in_use.is_failing() && self.in_use.liveness.has_answered();
+        let old_address = self.in_use.address.ip();
         self.switch_to(best, now);
-        if has_failed && self.in_use.address.ip() != left {
-            self.actions.push_back(Action::AddressFailed(left));
+        if has_failed && self.in_use.address.ip() != old_address {
+            self.actions.push_back(Action::AddressFailed(old_address));
         }
     }
 
-    /// Whether a path of this cost would win against the one in use.
+    /// Returns whether a path of this cost would win against the one in use.
     pub(super) fn would_win(&self, path: &Path, cost: u16) -> bool {
-        let margin = if path.is_preferred() { 0 } else { MARGIN };
+        let margin = if path.is_preferred() { 0 } else { PATH_SWITCH_MARGIN };
         cost.saturating_add(margin) <= self.in_use.cost()
     }
 
-    /// Whether an operator has ruled a path out.
+    /// Returns whether an operator has ruled a path out.
     pub(super) fn is_forbidden(&self, path: &Path) -> bool {
         self.options.is_some_and(|options| options.is_tcp_only) && !path.is_tcp()
     }
 
-    /// Whether the neighbour lets us try a path while the one in use works. Release 0.2.0 takes every heartbeat for a move,
-    /// and keeps a stream only while UDP fails.
+    /// Returns whether the neighbour lets us probe a path while the one in use works. Release 0.2.0 treats every
+    /// heartbeat as a change of address, and keeps a data stream only while UDP fails.
     pub(super) fn may_try(&self, path: &Path) -> bool {
         self.options.is_some() || (self.in_use.is_tcp() && !path.is_tcp())
     }
 
-    /// Takes the first path by TCP before it works, so that a connection that is forced to TCP sends no datagram at all.
+    /// Selects the first TCP path before it works, so that a connection that is forced to TCP sends no datagram at all.
     pub(super) fn begin_with_tcp(&mut self, now: Instant) {
         if let Some(first) = self.others.iter().position(|path| path.source == Source::First && path.is_tcp()) {
             self.switch_to(first, now);
         }
     }
 
-    /// Whether any path that answers is better than the one in use.
-    fn is_given_up(&self) -> bool {
-        let never_worked = self.in_use.liveness.rtt().is_none() && self.in_use.is_doubtful();
+    /// Returns whether the path in use is failing or forbidden, so that any path that answers is better.
+    fn must_leave_path_in_use(&self) -> bool {
+        let never_worked = !self.in_use.liveness.has_answered() && self.in_use.is_doubtful();
         never_worked || self.in_use.is_failing() || self.is_forbidden(&self.in_use)
     }
 
@@ -131,8 +138,8 @@ impl Paths {
         } else if path.plan.is_resting() {
             if self.may_try(path) { Rank::NotTried } else { Rank::OldRelease }
         } else if !path.liveness.is_alive() {
-            if self.could_win_by_tcp(path) { Rank::Silent } else { Rank::NotBetter }
-        } else if path.is_blocked() {
+            if self.is_still_candidate(path) { Rank::Silent } else { Rank::NotBetter }
+        } else if path.is_black_hole() {
             Rank::Blocked
         } else if !self.may_try(path) || !self.would_win(path, path.cost()) {
             Rank::NotBetter
@@ -148,9 +155,10 @@ impl Paths {
         }
     }
 
-    /// False for a stream that was closed because it had lost its trial.
-    fn could_win_by_tcp(&self, path: &Path) -> bool {
-        !path.is_tcp() || path.liveness.rtt().is_none() || self.would_win(path, path.cost())
+    /// Returns whether a path that is not alive could still win. False for a data stream that was closed because it had
+    /// lost its trial.
+    fn is_still_candidate(&self, path: &Path) -> bool {
+        !path.is_tcp() || !path.liveness.has_answered() || self.would_win(path, path.cost())
     }
 
     fn switch_to(&mut self, other: usize, now: Instant) {
@@ -171,7 +179,8 @@ fn status(path: &Path, rank: Rank) -> PathStatus {
         Rank::Better | Rank::NotBetter | Rank::OnTrial | Rank::HeldDown(_) => true,
         Rank::Blocked | Rank::Silent | Rank::NotTried | Rank::OldRelease | Rank::Forbidden => false,
     };
-    let measured = path.liveness.rtt().filter(|_| is_current).map(|rtt| Measured {
+    let rtt = if is_current { path.liveness.rtt() } else { None };
+    let measured = rtt.map(|rtt| Measured {
         rtt,
         loss: path.liveness.quality.loss(),
         mtu: path.mtu().map(|mtu| mtu.mtu()),

@@ -1,4 +1,4 @@
-//! Paths in a handover. The successor goes on with the path in use, the preferred one and the open streams, and finds
+//! Paths in a handover. The successor keeps the path in use, the preferred one and the open streams, and finds
 //! the others anew.
 
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use crate::ConnId;
 use crate::probes::liveness::{Liveness, State};
 use crate::probes::quality::Quality;
 
-/// One path in a handover.
+/// The state of one path, as it is handed to a successor.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HandedPath {
     source: Source,
@@ -24,9 +24,9 @@ pub(crate) struct HandedPath {
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 enum HandedTransport {
-    /// With the longest datagram that passes.
+    /// A UDP path, with the size of the longest datagram that passes.
     Udp(u16),
-    /// With its stream, if that is open.
+    /// A TCP path, with its data stream if that is open.
     Tcp(Option<ConnId>),
 }
 
@@ -37,17 +37,19 @@ pub(crate) struct HandedLiveness {
     state: State,
     replied_at: Option<Moment>,
     rtt: Option<Duration>,
-    /// Release 0.2.0 calls it `quality`, and could not read our form of it under that name.
+    /// The verdicts on delay and loss. Release 0.2.0 calls the field `quality`, and could not read our form of it under
+    /// that name.
     #[serde(default, alias = "quality")]
     verdicts: Quality,
     /// The stamp of the neighbour's newest request, on whichever path.
     newest_request: Option<u64>,
-    /// Only release 0.2.0 reads this.
+    /// The number of unanswered heartbeats. Always written as zero; only release 0.2.0 reads it.
     unanswered: u32,
 }
 
 impl HandedPath {
-    /// The paths of release 0.2.0, the one in use first: one by UDP, and perhaps a stream.
+    /// Converts the paths that release 0.2.0 hands over: one by UDP, and perhaps a data stream. The path in use comes
+    /// first.
     pub(crate) fn of_release(
         udp: HandedLiveness,
         limit: u16,
@@ -57,12 +59,13 @@ impl HandedPath {
         let mut paths = vec![Self { source: Source::First, transport: HandedTransport::Udp(limit), liveness: udp }];
         if let Some((id, liveness)) = stream {
             let stream = Self { source: Source::Learned, transport: HandedTransport::Tcp(Some(id)), liveness };
-            paths.insert(usize::from(!is_stream_in_use), stream);
+            let position = if is_stream_in_use { 0 } else { 1 };
+            paths.insert(position, stream);
         }
         paths
     }
 
-    /// Its data stream, if it has one.
+    /// Returns the path's data stream, if it has one.
     pub(crate) fn stream(&self) -> Option<ConnId> {
         match self.transport {
             HandedTransport::Udp(_) => None,
@@ -72,34 +75,34 @@ impl HandedPath {
 }
 
 impl Paths {
-    /// The paths that a successor goes on with, the one in use first.
+    /// Returns the paths that a successor keeps, the one in use first.
     pub(crate) fn hand_over(&self, now: Instant) -> Vec<HandedPath> {
-        let others = self.others.iter().filter(|path| path.is_preferred() || path.is_tcp() && path.via().is_some());
-        let paths = [&self.in_use].into_iter().chain(others).map(|path| HandedPath {
+        let others = self.others.iter().filter(|path| path.is_preferred() || (path.is_tcp() && path.via().is_some()));
+        let paths = std::iter::once(&self.in_use).chain(others).map(|path| HandedPath {
             source: path.source,
             transport: match &path.transport {
                 Transport::Udp(mtu) => HandedTransport::Udp(mtu.limit()),
-                Transport::Tcp(stream) => HandedTransport::Tcp(stream.probed()),
+                Transport::Tcp(stream) => HandedTransport::Tcp(stream.ready_id()),
             },
             liveness: self.hand_over_liveness(path, now),
         });
         paths.collect()
     }
 
-    /// The one path by UDP that release 0.2.0 expects in a handover.
+    /// Returns the one UDP path that release 0.2.0 expects in a handover.
     pub(crate) fn hand_over_udp(&self, now: Instant) -> HandedLiveness {
         self.hand_over_liveness(self.udp(), now)
     }
 
-    /// Continues with the paths of a predecessor.
+    /// Restores the paths that the previous process has handed over. Returns `None` if there are none.
     pub(crate) fn resume(start: Start, handed: Vec<HandedPath>, now: Instant) -> Option<Self> {
         let mut paths = Self::new(start, now);
-        let mut resumed: Vec<Path> = handed.into_iter().map(|path| paths.resume_path(path, now)).collect();
+        let resumed: Vec<Path> = handed.into_iter().map(|path| paths.resume_path(path, now)).collect();
         if resumed.iter().any(|path| path.source == Source::First && path.is_tcp()) {
             paths.others.clear();
         }
         paths.replied_at = resumed.iter().filter_map(|path| path.liveness.replied_at()).max().unwrap_or(now);
-        let mut resumed = resumed.drain(..);
+        let mut resumed = resumed.into_iter();
         paths.in_use = resumed.next()?;
         paths.others.extend(resumed);
         paths.plan(now);
@@ -110,9 +113,12 @@ impl Paths {
         let HandedLiveness { remote, state, replied_at, rtt, verdicts, newest_request, .. } = handed.liveness;
         self.newest_request = self.newest_request.max(newest_request);
         let mut path = match handed.transport {
-            HandedTransport::Udp(_) => self.udp_path(remote, handed.source, now),
+            HandedTransport::Udp(_) => self.new_udp_path(remote, handed.source, now),
             HandedTransport::Tcp(id) => {
-                let stream = id.map_or_else(|| Stream::closed(now), |id| Stream::open(id, now));
+                let stream = match id {
+                    Some(id) => Stream::open(id, now),
+                    None => Stream::closed(now),
+                };
                 Path::new(remote, handed.source, Transport::Tcp(stream), now)
             }
         };

@@ -5,10 +5,12 @@
 //! it with detours.
 //!
 //! * `path.rs`, `stream.rs`: one candidate.
-//! * `cost.rs`: what a path costs, and what is published.
-//! * `choice.rs`: which path wins, and why.
-//! * `pacing.rs`, `plan.rs`: how often each is probed.
-//! * `addresses.rs`: where candidates come from.
+//! * `cost.rs`: the cost of a path, and the published cost of a link.
+//! * `choice.rs`: the choice among the paths, including the fallback from UDP to TCP.
+//! * `pacing.rs`, `plan.rs`: the intervals at which each path is probed.
+//! * `addresses.rs`: the sources of candidates.
+//!
+//! UDP counts as blocked after `UDP_BLOCKED_AFTER_HEARTBEATS` unanswered heartbeats; see [`crate::probes::liveness`].
 //!
 //! Invariants: the number of paths is bounded; the preferred path is always among them; frames move to another address
 //! only after it has answered, or when the neighbour's own heartbeats have moved there.
@@ -24,6 +26,7 @@ mod plan;
 mod stream;
 
 use std::collections::VecDeque;
+use std::iter;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -50,35 +53,36 @@ pub(crate) struct Paths {
     addresses: Addresses,
     /// The MTU of the default network.
     mtu: u16,
-    /// Whether the control connection has reached the first address, which shows that it is the neighbour's.
+    /// True if the control connection has reached the first address, which shows that the address is the neighbour's.
     is_direct: bool,
-    /// Whether the neighbour knows data streams.
+    /// True if the neighbour supports data streams.
     has_streams: bool,
-    /// What the operators of both ends have set; `None` unless the neighbour keeps a list of paths too.
+    /// The options that the operators of both ends have set; `None` unless the neighbour keeps a list of paths too.
     options: Option<PathOptions>,
-    /// Whether TCP to the first address has fallen silent, and no stream has answered since.
+    /// True if TCP to the first address has fallen silent, and no data stream has answered since.
     is_tcp_in_doubt: bool,
-    /// How many neighbours this host has.
+    /// The number of neighbours that this host has.
     neighbours: u32,
-    /// Until when frames count as flowing to the neighbour, by this link or by a detour.
+    /// The time until which frames count as flowing to the neighbour, by this link or by a detour.
     frames_until: Option<Instant>,
-    /// When a path last answered; at first, when the list was made.
+    /// The time of the last reply on any path; at first, the time at which the list was created.
     replied_at: Instant,
     /// Heartbeat stamps count microseconds from `epoch`, and never repeat.
     epoch: Instant,
     last_stamp: u64,
     /// The stamp of the neighbour's newest request on its path in use.
     newest_request: Option<u64>,
-    /// The first number for the size probes of the next path.
-    probe_numbers: u32,
+    /// The first number of the MTU probes on the UDP path that was added last.
+    first_probe_number: u32,
     actions: VecDeque<Action>,
 }
 
-/// What a connection starts its paths with.
+/// The addresses and settings from which the first paths of a connection are created.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Start {
-    /// Where the neighbour is presumed to take datagrams, and data streams.
+    /// The address at which the neighbour is presumed to receive datagrams.
     pub(crate) udp: SocketAddr,
+    /// The address at which the neighbour is presumed to accept data streams.
     pub(crate) tcp: SocketAddr,
     pub(crate) mtu: u16,
     pub(crate) is_direct: bool,
@@ -86,21 +90,21 @@ pub(crate) struct Start {
     pub(crate) epoch: Instant,
 }
 
-/// The way that a datagram takes.
+/// The transport by which a datagram is sent or received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Via {
     /// UDP, to or from this address.
     Udp(SocketAddr),
-    /// This data stream.
+    /// The data stream with this connection number.
     Stream(ConnId),
 }
 
-/// What the caller is to do.
+/// An action that [`Paths`] asks its caller to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
     SendHeartbeat(Via, Heartbeat),
     SendProbe(SocketAddr, Probe),
-    /// Get a data stream to this address under way. `is_first` if the connection was made there.
+    /// Open a data stream to this address. `is_first` is true if the connection was made at that address.
     OpenStream {
         to: SocketAddr,
         is_first: bool,
@@ -110,20 +114,21 @@ pub(crate) enum Action {
     AddressFailed(IpAddr),
 }
 
-/// What the data plane sends frames by.
+/// The transport and address over which the data plane sends a neighbour's frames.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Selection {
-    /// The address for UDP, and the longest datagram that passes.
+    /// The neighbour's UDP address.
     pub(crate) remote: SocketAddr,
+    /// The size of the longest datagram that reaches the UDP address.
     pub(crate) limit: u16,
-    /// The data stream that frames take instead.
+    /// The data stream that frames take instead of UDP, if any.
     pub(crate) stream: Option<ConnId>,
-    /// Whether frames take UDP, and it answers.
+    /// True if frames take UDP, and that path answers heartbeats.
     pub(crate) is_udp_alive: bool,
 }
 
 impl Paths {
-    /// A list with the two paths to the address of the connection. Frames begin with UDP.
+    /// Creates a list with the two paths to the address of the connection. Frames begin with UDP.
     pub(crate) fn new(start: Start, now: Instant) -> Self {
         let mut paths = Self {
             in_use: Path::new(start.udp, Source::First, Transport::Udp(PathMtu::new(start.mtu, 0, now)), now),
@@ -140,17 +145,17 @@ impl Paths {
             epoch: start.epoch,
             last_stamp: 0,
             newest_request: None,
-            probe_numbers: 0,
+            first_probe_number: 0,
             actions: VecDeque::new(),
         };
         paths.update(now);
         paths
     }
 
-    /// The neighbour keeps a list of paths too, and the two operators have set these options.
+    /// Applies the options that the two operators have set. Called only if the neighbour keeps a list of paths too.
     pub(crate) fn set_options(&mut self, options: PathOptions, now: Instant) {
         self.options = Some(options);
-        if self.is_forbidden(&self.in_use) && !self.in_use.liveness.is_tried() && !self.has_worked() {
+        if self.is_forbidden(&self.in_use) && !self.in_use.liveness.was_probed() && !self.has_worked() {
             self.begin_with_tcp(now);
         }
         self.update(now);
@@ -178,7 +183,7 @@ impl Paths {
         self.update(now);
     }
 
-    /// Handles the reply to a probe of size.
+    /// Handles the reply to a path MTU probe.
     pub(crate) fn handle_probed(&mut self, answer: Probe, now: Instant) {
         for mtu in self.all_mut().filter_map(Path::mtu_mut) {
             mtu.handle_answer(answer, now);
@@ -186,7 +191,7 @@ impl Paths {
         self.update(now);
     }
 
-    /// The kernel has refused a datagram of this size on the path in use.
+    /// Handles the kernel's refusal of a datagram of this size on the path in use.
     pub(crate) fn handle_too_long(&mut self, size: u16, now: Instant) {
         if let Some(mtu) = self.in_use.mtu_mut() {
             mtu.handle_too_long(size, now);
@@ -194,7 +199,7 @@ impl Paths {
         self.update(now);
     }
 
-    /// Frames have taken the path in use lately.
+    /// Handles the data plane's report on the frames that have recently taken the path in use.
     pub(crate) fn handle_traffic(&mut self, usage: Usage, now: Instant) {
         if let Some(mtu) = self.in_use.mtu_mut() {
             mtu.handle_traffic(!usage.is_unanswered, now);
@@ -204,23 +209,23 @@ impl Paths {
             liveness.doubt(now);
         }
         if usage.is_lossy {
-            liveness.quality.suspect();
+            liveness.quality.suspect_loss();
         }
         if usage.is_busy {
-            liveness.quality.note_busy(now);
+            liveness.quality.mark_busy(now);
         }
         self.handle_demand(now);
     }
 
-    /// Frames were sent to the neighbour lately, by whatever route.
+    /// Records that frames were recently sent to the neighbour, by whatever route, so that the link is not idle.
     pub(crate) fn handle_demand(&mut self, now: Instant) {
-        self.frames_until = Some(now + FRAMES_LINGER);
+        self.frames_until = Some(now + LINK_IDLE_AFTER);
         // The link's cost competes with the detour's, so it must not rest on a size that no longer passes.
         if let Some(mtu) = self.in_use.mtu_mut() {
             mtu.handle_traffic(true, now);
         }
         for mtu in self.all_mut().filter_map(Path::mtu_mut) {
-            mtu.hurry_if_blocked(now);
+            mtu.hurry_if_black_hole(now);
         }
         self.update(now);
     }
@@ -231,7 +236,7 @@ impl Paths {
         self.update(now);
     }
 
-    /// The control connection has fallen silent. Data streams are tried until one shows that TCP still passes.
+    /// Tries data streams until one shows that TCP still passes. Called when the control connection has fallen silent.
     pub(crate) fn doubt_tcp(&mut self, now: Instant) {
         self.is_tcp_in_doubt = self.has_streams;
         self.update(now);
@@ -245,34 +250,41 @@ impl Paths {
         self.update(now);
     }
 
-    /// We dial a data stream with this number. Returns false if there is no path to that address without one.
+    /// Records that the data stream `id` is being dialled. Returns false if no TCP path to that address lacks a stream.
     pub(crate) fn handle_dialling(&mut self, to: SocketAddr, id: ConnId, now: Instant) -> bool {
-        let streams = self.all_mut().filter(|path| path.address == to).filter_map(Path::stream_mut);
-        let is_dialled = streams.filter(|stream| stream.id().is_none()).map(|stream| stream.dial(id, now)).next();
+        let closed_stream = self
+            .all_mut()
+            .filter(|path| path.address == to)
+            .filter_map(Path::stream_mut)
+            .find(|stream| stream.id().is_none());
+        let is_dialled = closed_stream.is_some();
+        if let Some(stream) = closed_stream {
+            stream.dial(id, now);
+        }
         self.update(now);
-        is_dialled.is_some()
+        is_dialled
     }
 
-    /// Bytes of the preamble came over a stream that we have dialled. Returns whether they complete it.
+    /// Counts `len` bytes of the preamble received on a dialled data stream. Returns whether the preamble is complete.
     pub(crate) fn handle_preamble(&mut self, id: ConnId, len: usize) -> bool {
-        self.with_stream(id).and_then(Path::stream_mut).is_some_and(|stream| stream.handle_preamble(len))
+        self.path_of_stream(id).and_then(Path::stream_mut).is_some_and(|stream| stream.handle_preamble(len))
     }
 
-    /// A data stream has ended, or could not be opened.
+    /// Handles a data stream that has ended or could not be opened.
     pub(crate) fn handle_closed(&mut self, id: ConnId, now: Instant) {
-        let action = self.with_stream(id).and_then(close_stream);
+        let action = self.path_of_stream(id).and_then(close_stream);
         self.actions.extend(action);
         self.update(now);
     }
 
-    /// Sends what is due.
+    /// Queues the heartbeats, MTU probes and openings of data streams that are due.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
         self.update(now);
+
         let has_trials = self.options.is_some();
         let mut stamp = self.next_stamp(now);
-        let paths =
-            [(&mut self.in_use, false)].into_iter().chain(self.others.iter_mut().map(|path| (path, has_trials)));
-        for (path, is_trial) in paths {
+        let others = self.others.iter_mut().map(|path| (path, has_trials));
+        for (path, is_trial) in iter::once((&mut self.in_use, false)).chain(others) {
             if heartbeat_at(path, now).is_some_and(|at| at <= now) {
                 self.actions.extend(send_heartbeat(path, stamp, is_trial, now));
                 self.last_stamp = stamp;
@@ -281,14 +293,19 @@ impl Paths {
             self.actions.extend(probe_size(path, now));
             self.actions.extend(open_stream(path, now));
         }
+
         self.update(now);
     }
 
-    /// When [`Self::handle_timeout`] is due, and why.
+    /// Returns when [`Self::handle_timeout`] is due, and why.
     pub(crate) fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let timers = self.all().flat_map(|path| {
-            let size = path.mtu().and_then(PathMtu::poll_timeout).filter(|_| path.plan.probes_size);
-            [(heartbeat_at(path, self.replied_at), "heartbeat"), (size, "path MTU"), (path.plan.open_at, "data stream")]
+            let mtu_probe_at = if path.plan.probes_size { path.mtu().and_then(PathMtu::poll_timeout) } else { None };
+            [
+                (heartbeat_at(path, self.replied_at), "heartbeat"),
+                (mtu_probe_at, "path MTU"),
+                (path.plan.open_at, "data stream"),
+            ]
         });
         timers.filter_map(|(at, why)| Some((at?, why))).min_by_key(|(at, _)| *at)
     }
@@ -297,74 +314,74 @@ impl Paths {
         self.actions.pop_front()
     }
 
-    /// The heartbeats on the path that frames take.
+    /// Returns the heartbeat state of the path in use.
     pub(crate) fn liveness(&self) -> &Liveness {
         &self.in_use.liveness
     }
 
-    /// The address that frames are sent to.
+    /// Returns the address that frames are sent to.
     pub(crate) fn address(&self) -> SocketAddr {
         self.in_use.address
     }
 
-    /// What the data plane is to send frames by.
+    /// Returns the transport and address over which the data plane is to send frames.
     pub(crate) fn selection(&self) -> Selection {
         let udp = self.udp();
         Selection {
             remote: udp.address,
             limit: udp.mtu().map_or(BASE_SIZE, PathMtu::limit),
-            stream: self.in_use.stream().and_then(Stream::probed),
+            stream: self.in_use.stream().and_then(Stream::ready_id),
             is_udp_alive: !self.in_use.is_tcp() && self.in_use.liveness.is_alive(),
         }
     }
 
-    /// The UDP address in use, or else the preferred one, once that has answered.
+    /// Returns the UDP address in use, or else the preferred one, provided that it has ever answered.
     pub(crate) fn proven_udp_address(&self) -> Option<SocketAddr> {
         let udp = self.udp();
-        udp.liveness.rtt().map(|_| udp.address)
+        udp.liveness.has_answered().then_some(udp.address)
     }
 
-    /// The largest packet that frames can hold without being split.
+    /// Returns the size of the largest packet that frames can hold without being split.
     pub(crate) fn mtu(&self) -> u16 {
         self.in_use.mtu().map_or(self.mtu, PathMtu::mtu)
     }
 
-    /// The cost of the path in use, as it is published.
+    /// Returns the cost of the path in use, as it is published.
     pub(crate) fn cost(&self) -> u16 {
         self.in_use.measured_cost()
     }
 
-    /// Whether either end is metered.
+    /// Returns whether either end is metered.
     pub(crate) fn is_metered(&self) -> bool {
         self.options.is_some_and(|options| options.is_metered)
     }
 
-    /// Whether any path has ever answered.
+    /// Returns whether any path has ever answered.
     pub(crate) fn has_worked(&self) -> bool {
-        self.all().any(|path| path.liveness.rtt().is_some())
+        self.all().any(|path| path.liveness.has_answered())
     }
 
-    /// Whether a path has worked, and all are failing now.
+    /// Returns whether a path has worked, and all are failing now.
     pub(crate) fn is_failing(&self) -> bool {
         self.has_worked() && self.in_use.is_failing()
     }
 
-    /// When the neighbour counts as dead if no path answers any more.
+    /// Returns when the neighbour counts as dead unless a path answers before then.
     pub(crate) fn dead_at(&self) -> Instant {
-        self.replied_at + DEAD_TIMEOUT
+        self.replied_at + NEIGHBOUR_DEAD_AFTER
     }
 
-    /// The data streams, from their dials on.
+    /// Returns the numbers of all data streams, including those still being dialled.
     pub(crate) fn streams(&self) -> impl Iterator<Item = ConnId> {
         self.all().filter_map(|path| path.stream()?.id())
     }
 
-    /// What an operator could mend about the path that frames take.
+    /// Returns a fault of the paths that an operator could fix, such as blocked UDP, loss or a lost address.
     pub(crate) fn flaw(&self) -> Option<Reason> {
         let udp = self.udp();
         if self.is_forbidden(udp) {
             None
-        } else if udp.liveness.is_alive() && udp.is_blocked() {
+        } else if udp.liveness.is_alive() && udp.is_black_hole() {
             Some(Reason::LongDatagramsDropped)
         } else if udp.liveness.is_alive() && udp.liveness.quality.loss() != Loss::Tolerable {
             Some(Reason::Lossy)
@@ -375,26 +392,26 @@ impl Paths {
         }
     }
 
-    /// The first address, if it has stopped answering although the neighbour still has it.
+    /// Returns the first address, if it has stopped answering although the neighbour still has it.
     fn lost_address(&self) -> Option<IpAddr> {
         let preferred = self.others.iter().find(|path| path.is_preferred())?;
-        let is_lost = preferred.liveness.rtt().is_some() && !preferred.liveness.is_alive();
+        let is_lost = preferred.liveness.has_answered() && !preferred.liveness.is_alive();
         let is_still_named = self.addresses.listening.iter().any(|named| named.ip() == preferred.address.ip());
         (is_lost && is_still_named).then_some(preferred.address.ip())
     }
 
-    /// The neighbour's port, if TCP is in doubt at an address where UDP works.
+    /// Returns the neighbour's port, if TCP is in doubt at an address where UDP works.
     fn blocked_tcp_port(&self) -> Option<u16> {
-        let first = self.others.iter().find(|path| self.is_tcp_to_prove(path))?;
+        let first = self.others.iter().find(|path| self.is_tcp_check(path))?;
         (first.address.ip() == self.in_use.address.ip()).then_some(first.address.port())
     }
 
-    /// Whether a path is probed only to find out whether TCP passes.
-    fn is_tcp_to_prove(&self, path: &Path) -> bool {
+    /// Returns whether a path is probed only to find out whether TCP passes.
+    fn is_tcp_check(&self, path: &Path) -> bool {
         self.is_tcp_in_doubt && path.is_tcp() && path.source == Source::First
     }
 
-    /// Draws all consequences of a change.
+    /// Closes and forgets unused paths, plans the probes and chooses the path in use. Called after every change.
     fn update(&mut self, now: Instant) {
         self.close_streams(now);
         self.forget_learned(now);
@@ -408,18 +425,19 @@ impl Paths {
 
     /// Closes the streams that are silent, and those that neither end has a use for.
     fn close_streams(&mut self, now: Instant) {
-        // The neighbour shows its use with each heartbeat.
-        let unneeded_after = self.steady_interval(true, now) + STREAM_PATIENCE;
-        let paths = [(&mut self.in_use, true)].into_iter().chain(self.others.iter_mut().map(|path| (path, false)));
-        for (path, is_in_use) in paths {
+        // Each heartbeat of the neighbour shows that it still uses the stream.
+        let unneeded_after = self.steady_interval(true, now) + DATA_STREAM_IDLE_TIMEOUT;
+        let others = self.others.iter_mut().map(|path| (path, false));
+        for (path, is_in_use) in iter::once((&mut self.in_use, true)).chain(others) {
             let Transport::Tcp(stream) = &mut path.transport else {
                 continue;
             };
-            if is_in_use || path.plan.is_watching() {
+            if is_in_use || path.plan.is_measuring() {
                 stream.needed_at = now;
             }
-            let progress = stream.tried_at.max(path.liveness.replied_at());
-            let is_silent = !path.liveness.is_alive() && progress.is_some_and(|at| now >= at + STREAM_PATIENCE);
+            let progress_at = stream.tried_at.max(path.liveness.replied_at());
+            let is_silent =
+                !path.liveness.is_alive() && progress_at.is_some_and(|at| now >= at + DATA_STREAM_IDLE_TIMEOUT);
             if is_silent || now >= stream.needed_at + unneeded_after {
                 self.actions.extend(close_stream(path));
             }
@@ -430,21 +448,23 @@ impl Paths {
         self.frames_until.is_some_and(|until| now < until)
     }
 
-    /// The path in use if that is UDP, or else the preferred one.
+    /// Returns the path in use if it is UDP, or else the preferred path.
     fn udp(&self) -> &Path {
-        let preferred = self.others.iter().find(|path| path.is_preferred());
-        preferred.filter(|_| self.in_use.is_tcp()).unwrap_or(&self.in_use)
+        if !self.in_use.is_tcp() {
+            return &self.in_use;
+        }
+        self.others.iter().find(|path| path.is_preferred()).unwrap_or(&self.in_use)
     }
 
     fn all(&self) -> impl Iterator<Item = &Path> {
-        [&self.in_use].into_iter().chain(&self.others)
+        iter::once(&self.in_use).chain(&self.others)
     }
 
     fn all_mut(&mut self) -> impl Iterator<Item = &mut Path> {
-        [&mut self.in_use].into_iter().chain(&mut self.others)
+        iter::once(&mut self.in_use).chain(&mut self.others)
     }
 
-    fn with_stream(&mut self, id: ConnId) -> Option<&mut Path> {
+    fn path_of_stream(&mut self, id: ConnId) -> Option<&mut Path> {
         self.all_mut().find(|path| path.stream().and_then(Stream::id) == Some(id))
     }
 
@@ -455,7 +475,7 @@ impl Paths {
     }
 }
 
-/// When a path's next heartbeat is due. `past` stands for "at once".
+/// Returns when a path's next heartbeat is due. If it is due at once, returns `past`, which must not be in the future.
 fn heartbeat_at(path: &Path, past: Instant) -> Option<Instant> {
     path.via()?;
     Some(path.liveness.next_probe(path.plan.pace?).unwrap_or(past))
@@ -493,9 +513,9 @@ fn close_stream(path: &mut Path) -> Option<Action> {
     Some(Action::CloseStream(id))
 }
 
-/// For how long after a frame a link does not count as idle.
-const FRAMES_LINGER: Duration = Duration::from_secs(5);
-/// How long a stream is kept without a reply, or without a use.
-const STREAM_PATIENCE: Duration = Duration::from_secs(12);
+/// A link counts as idle once no frame was sent to the neighbour for this long.
+const LINK_IDLE_AFTER: Duration = Duration::from_secs(5);
+/// The time for which a data stream is kept without a reply, or without a use beyond one heartbeat interval.
+const DATA_STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The connection ends after this long without a reply on any path.
-const DEAD_TIMEOUT: Duration = Duration::from_secs(30);
+const NEIGHBOUR_DEAD_AFTER: Duration = Duration::from_secs(30);

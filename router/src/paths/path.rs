@@ -1,4 +1,4 @@
-//! One path to a neighbour: an address and a transport, with what is known of them.
+//! One path to a neighbour: an address and a transport, with their measurements.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use super::plan::{Budget, Plan};
 use super::stream::Stream;
 use crate::probes::liveness::Liveness;
 use crate::probes::path_mtu::PathMtu;
-use crate::probes::quality::{Loss, TOLERANCE};
+use crate::probes::quality::{DELAY_TOLERANCE, Loss};
 use crate::routing::costs::MAX_MEASURED;
 
 /// One candidate for a neighbour's frames.
@@ -24,22 +24,22 @@ pub(super) struct Path {
     pub(super) liveness: Liveness,
     pub(super) plan: Plan,
     pub(super) budget: Budget,
-    /// Keeps frames from returning too soon after they have left it.
+    /// The wait that keeps frames from returning too soon after they have left the path.
     pub(super) hold_down: HoldDown,
-    /// When the neighbour's last request came over it.
-    pub(super) heard_at: Instant,
-    /// When the neighbour last said that its own frames take it.
+    /// The time at which the neighbour's last heartbeat request came over the path.
+    pub(super) last_request_at: Instant,
+    /// The last time at which the neighbour reported that its own frames take the path.
     pub(super) chosen_at: Option<Instant>,
 }
 
-/// How a path became known.
+/// The source from which a path's address is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Source {
-    /// The connection was made at its address.
+    /// The connection was made at the path's address.
     First,
-    /// Gossip or a target names its address.
+    /// Gossip or a target names the path's address.
     Named,
-    /// The neighbour's heartbeats, or its data stream, came from there.
+    /// The neighbour's heartbeats, or its data stream, came from the path's address.
     Learned,
 }
 
@@ -60,7 +60,7 @@ impl Path {
             plan: Plan::default(),
             budget: Budget::new(now),
             hold_down: HoldDown::new(),
-            heard_at: now,
+            last_request_at: now,
             chosen_at: None,
         }
     }
@@ -69,7 +69,7 @@ impl Path {
         self.stream().is_some()
     }
 
-    /// Whether it is the path that wins a tie: UDP to the address that the operator or discovery chose.
+    /// Returns whether this is the path that wins a tie: UDP to the address that the operator or discovery chose.
     pub(super) fn is_preferred(&self) -> bool {
         self.source == Source::First && !self.is_tcp()
     }
@@ -102,64 +102,64 @@ impl Path {
         }
     }
 
-    /// How to send on it; `None` while its stream is not open.
+    /// Returns the transport for sending on the path, or `None` while its data stream is not ready.
     pub(super) fn via(&self) -> Option<Via> {
         match &self.transport {
             Transport::Udp(_) => Some(Via::Udp(self.address)),
-            Transport::Tcp(stream) => stream.probed().map(Via::Stream),
+            Transport::Tcp(stream) => stream.ready_id().map(Via::Stream),
         }
     }
 
-    /// Whether it does not work, or may not.
+    /// Returns whether the path is closed, or has missed enough replies that other paths should be probed.
     pub(super) fn is_doubtful(&self) -> bool {
         self.via().is_none() || self.liveness.is_doubtful()
     }
 
-    /// Whether it does not work, or is about to be lost.
+    /// Returns whether the path is closed, lost or about to be lost.
     pub(super) fn is_failing(&self) -> bool {
         self.via().is_none() || self.liveness.is_failing()
     }
 
-    /// Whether it drops long datagrams, so that only short frames would pass.
-    pub(super) fn is_blocked(&self) -> bool {
-        self.mtu().is_some_and(PathMtu::is_blocked)
+    /// Returns whether the path drops long datagrams, so that only short frames would pass.
+    pub(super) fn is_black_hole(&self) -> bool {
+        self.mtu().is_some_and(PathMtu::is_black_hole)
     }
 
-    /// Whether it was watched for long enough that frames may leave a working path for it.
+    /// Returns whether the path was measured for long enough that frames may leave a working path for it.
     pub(super) fn is_proven(&self) -> bool {
         self.liveness.quality.is_proven() && self.mtu().is_none_or(PathMtu::is_known)
     }
 
-    /// Its cost by the verdicts so far. A delay that has none yet counts as zero.
+    /// Returns the path's cost by the verdicts so far. A delay without a verdict counts as zero.
     pub(super) fn measured_cost(&self) -> u16 {
         self.cost_with(self.liveness.quality.delay().unwrap_or_default())
     }
 
-    /// Its cost, with an estimate of the delay until there is a verdict on that.
+    /// Returns the path's cost, with an estimate of the delay until there is a verdict on that.
     pub(super) fn cost(&self) -> u16 {
         self.cost_with(self.delay())
     }
 
-    /// The least that more samples could make of its cost.
+    /// Returns the lowest cost that further samples could give the path.
     pub(super) fn least_cost(&self) -> u16 {
         price(self.least_delay(), Loss::Tolerable, self.is_tcp())
     }
 
-    /// The least that more samples could make of its delay.
+    /// Returns the lowest delay that further samples could give the path.
     pub(super) fn least_delay(&self) -> Duration {
-        self.delay().min(rounded(self.liveness.last_rtt()))
+        self.delay().min(zero_if_negligible(self.liveness.last_rtt()))
     }
 
     fn delay(&self) -> Duration {
-        self.liveness.quality.delay().unwrap_or_else(|| rounded(self.liveness.rtt()))
+        self.liveness.quality.delay().unwrap_or_else(|| zero_if_negligible(self.liveness.rtt()))
     }
 
     fn cost_with(&self, delay: Duration) -> u16 {
-        if self.is_blocked() { MAX_MEASURED } else { price(delay, self.liveness.quality.loss(), self.is_tcp()) }
+        if self.is_black_hole() { MAX_MEASURED } else { price(delay, self.liveness.quality.loss(), self.is_tcp()) }
     }
 }
 
-/// A round trip as a verdict would have it.
-fn rounded(rtt: Option<Duration>) -> Duration {
-    rtt.filter(|rtt| *rtt > TOLERANCE).unwrap_or_default()
+/// Returns the round-trip time, or zero if it is unknown or within the tolerance, as in a verdict on delay.
+fn zero_if_negligible(rtt: Option<Duration>) -> Duration {
+    rtt.filter(|rtt| *rtt > DELAY_TOLERANCE).unwrap_or_default()
 }

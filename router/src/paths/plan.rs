@@ -1,31 +1,31 @@
-//! What is to be sent on one path, as `pacing.rs` has decided it.
+//! The schedule of probes on one path, as `pacing.rs` has decided it.
 
 use std::time::{Duration, Instant};
 
-use crate::probes::liveness::{Pace, SEARCH_INTERVAL};
+use crate::probes::liveness::{PATH_SEARCH_INTERVAL, Pace};
 
-/// What is to be sent on a path.
+/// The schedule of heartbeats, MTU probes and stream openings on one path.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Plan {
-    /// The pace of its heartbeats; `None` if it gets none.
+    /// The pace of the path's heartbeats; `None` if it gets none.
     pub(super) pace: Option<Pace>,
-    /// Whether its quick samples come out of its budget.
+    /// True if quick samples are charged to the path's [`Budget`].
     pub(super) is_budgeted: bool,
-    /// Whether its limit of size is probed.
+    /// True if path MTU discovery runs on the path.
     pub(super) probes_size: bool,
-    /// When its stream is to be opened.
+    /// The time at which the path's data stream is to be opened.
     pub(super) open_at: Option<Instant>,
 }
 
 impl Plan {
-    /// Whether nothing is sent on the path at all.
+    /// Returns whether nothing is sent on the path at all.
     pub(super) fn is_resting(self) -> bool {
         self.pace.is_none()
     }
 
-    /// Whether the path is measured, and not only kept in view.
-    pub(super) fn is_watching(self) -> bool {
-        self.pace.is_some_and(|pace| pace.alive <= SEARCH_INTERVAL)
+    /// Returns whether heartbeats are frequent enough to measure the path, and not only to keep it on standby.
+    pub(super) fn is_measuring(self) -> bool {
+        self.pace.is_some_and(|pace| pace.alive <= PATH_SEARCH_INTERVAL)
     }
 }
 
@@ -41,14 +41,15 @@ impl Budget {
     }
 
     pub(super) fn spend(&mut self, now: Instant) {
-        self.full_at = self.full_at.max(now) + BUDGET_REFILL;
+        self.full_at = self.full_at.max(now) + IDLE_SAMPLE_REFILL_INTERVAL;
     }
 
-    pub(super) fn is_left(self, now: Instant) -> bool {
-        self.full_at < now + BUDGET_REFILL * BUDGET
+    pub(super) fn has_tokens(self, now: Instant) -> bool {
+        self.full_at < now + IDLE_SAMPLE_REFILL_INTERVAL * IDLE_SAMPLE_BUDGET
     }
 }
 
-/// The quick samples of an idle path: enough at once for a lossy path to recover, and then some 1,400 a day.
-const BUDGET: u32 = 400;
-const BUDGET_REFILL: Duration = Duration::from_secs(60);
+/// The most quick samples that a path of an idle link may take in one burst: enough for a lossy path to recover.
+const IDLE_SAMPLE_BUDGET: u32 = 400;
+/// The time in which the budget of an idle path gains one sample, which gives some 1,400 a day.
+const IDLE_SAMPLE_REFILL_INTERVAL: Duration = Duration::from_secs(60);

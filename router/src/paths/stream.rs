@@ -1,8 +1,8 @@
 //! The [data stream](weft_wire::data_stream) of a path by TCP. It is open only while it is used or measured.
 //!
 //! ```text
-//!   dialling end    Closed ─▶ Dialling ── preamble ──▶ Opened ── first heartbeat ──▶ Probed
-//!   accepting end                        ── opening ──────────────────────────────▶ Probed
+//!   dialling end    Closed ─▶ Dialling ── preamble ──▶ Opened ── first heartbeat ──▶ Ready
+//!   accepting end                        ── opening ──────────────────────────────▶ Ready
 //! ```
 
 use std::time::{Duration, Instant};
@@ -16,46 +16,53 @@ use crate::ConnId;
 #[derive(Debug)]
 pub(super) struct Stream {
     stage: Stage,
-    /// When it was last asked for or opened.
+    /// The last time at which the stream was requested, dialled or accepted.
     pub(super) tried_at: Option<Instant>,
-    /// The pause between attempts while frames flow.
+    /// The pause between attempts to open the stream while frames flow.
     pub(super) retry: Backoff,
-    /// When either end last had a use for it.
+    /// The last time at which either end had a use for the stream.
     pub(super) needed_at: Instant,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Closed,
-    /// So many bytes of the other end's preamble are yet to come.
+    /// The stream is being dialled; holds the number of bytes of the other end's preamble that are yet to come.
     Dialling(ConnId, usize),
-    /// The other end may not have passed it to its data plane yet, so we send nothing.
+    /// The preamble is complete. The other end may not have passed the stream to its data plane yet, so we send
+    /// nothing.
     Opened(ConnId),
-    Probed(ConnId),
+    /// Heartbeats and frames can be sent on the stream.
+    Ready(ConnId),
 }
 
 impl Stream {
     pub(super) fn closed(now: Instant) -> Self {
-        Self { stage: Stage::Closed, tried_at: None, retry: Backoff::doubling(FIRST_RETRY, MAX_RETRY), needed_at: now }
-    }
-
-    /// A stream that heartbeats can take at once.
-    pub(super) fn open(id: ConnId, now: Instant) -> Self {
-        Self { stage: Stage::Probed(id), tried_at: Some(now), ..Self::closed(now) }
-    }
-
-    /// Its number, from the dial on.
-    pub(super) fn id(&self) -> Option<ConnId> {
-        match self.stage {
-            Stage::Closed => None,
-            Stage::Dialling(id, _) | Stage::Opened(id) | Stage::Probed(id) => Some(id),
+        Self {
+            stage: Stage::Closed,
+            tried_at: None,
+            retry: Backoff::doubling(MIN_STREAM_RETRY_INTERVAL, MAX_STREAM_RETRY_INTERVAL),
+            needed_at: now,
         }
     }
 
-    /// Its number, once heartbeats can take it.
-    pub(super) fn probed(&self) -> Option<ConnId> {
+    /// Creates a stream that is ready for heartbeats at once.
+    pub(super) fn open(id: ConnId, now: Instant) -> Self {
+        Self { stage: Stage::Ready(id), tried_at: Some(now), ..Self::closed(now) }
+    }
+
+    /// Returns the stream's connection number, or `None` if the stream is closed.
+    pub(super) fn id(&self) -> Option<ConnId> {
         match self.stage {
-            Stage::Probed(id) => Some(id),
+            Stage::Closed => None,
+            Stage::Dialling(id, _) | Stage::Opened(id) | Stage::Ready(id) => Some(id),
+        }
+    }
+
+    /// Returns the stream's connection number if heartbeats can be sent on it.
+    pub(super) fn ready_id(&self) -> Option<ConnId> {
+        match self.stage {
+            Stage::Ready(id) => Some(id),
             Stage::Closed | Stage::Dialling(..) | Stage::Opened(_) => None,
         }
     }
@@ -66,7 +73,7 @@ impl Stream {
         self.needed_at = now;
     }
 
-    /// Bytes of the other end's preamble came. Returns whether they complete it.
+    /// Counts `len` received bytes of the other end's preamble. Returns whether they complete it.
     pub(super) fn handle_preamble(&mut self, len: usize) -> bool {
         let Stage::Dialling(id, unread) = self.stage else {
             return false;
@@ -76,14 +83,14 @@ impl Stream {
         is_complete
     }
 
-    /// A heartbeat came over it.
+    /// Marks an opened stream as ready, because a heartbeat came over it.
     pub(super) fn handle_heartbeat(&mut self) {
         if let Stage::Opened(id) = self.stage {
-            self.stage = Stage::Probed(id);
+            self.stage = Stage::Ready(id);
         }
     }
 
-    /// Closes it, and returns the number that it had.
+    /// Marks the stream as closed, and returns the connection number that it had.
     pub(super) fn close(&mut self) -> Option<ConnId> {
         let id = self.id();
         self.stage = Stage::Closed;
@@ -91,6 +98,7 @@ impl Stream {
     }
 }
 
-/// The pause between two attempts to open a stream while frames flow: at first, and at most.
-const FIRST_RETRY: Duration = Duration::from_secs(5);
-const MAX_RETRY: Duration = Duration::from_secs(20);
+/// The first pause between two attempts to open a data stream while frames flow.
+const MIN_STREAM_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest pause between two attempts to open a data stream while frames flow.
+const MAX_STREAM_RETRY_INTERVAL: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! Which further [lanes](weft_wire::lane) to a peer are open, so that frames may take them.
+//! Probes the further [lanes](weft_wire::lane) to a peer, to find those that are open for frames.
 //!
 //! A firewall or NAT may pass one flow and no other, and one path of a fabric may fail alone. So all lanes are probed when
 //! the main one begins to work, and after that those that frames want. They open before they are needed because a flow
@@ -17,12 +17,13 @@ use crate::probes::path_mtu::Reachability;
 #[derive(Debug)]
 pub(crate) struct LaneProbes {
     open: Lanes,
-    /// Those that have not replied in this round of probes; none between rounds.
-    asked: Lanes,
-    tries: u8,
+    /// The lanes that have not replied in this round of probes; empty between rounds.
+    unanswered: Lanes,
+    probes_left: u8,
     due: Instant,
-    /// When open lanes may be probed again, and when closed ones.
+    /// The earliest time at which open lanes are probed again.
     confirm_at: Instant,
+    /// The earliest time at which closed lanes are probed again.
     retry_at: Instant,
     retry_interval: Backoff,
 }
@@ -31,12 +32,12 @@ impl LaneProbes {
     pub(crate) fn new(open: Lanes, now: Instant) -> Self {
         Self {
             open,
-            asked: Lanes::NONE,
-            tries: 0,
+            unanswered: Lanes::NONE,
+            probes_left: 0,
             due: now,
             confirm_at: now,
             retry_at: now,
-            retry_interval: Backoff::doubling(FIRST_RETRY, MAX_RETRY),
+            retry_interval: Backoff::doubling(MIN_LANE_RETRY_INTERVAL, MAX_LANE_RETRY_INTERVAL),
         }
     }
 
@@ -44,70 +45,75 @@ impl LaneProbes {
         self.open
     }
 
-    /// Starts over, because the main lane has begun to work, or leads to another address.
+    /// Closes and probes all further lanes, because the main lane has begun to work or leads to another address.
     pub(crate) fn begin(&mut self, now: Instant) {
         *self = Self::new(Lanes::NONE, now);
-        self.ask(Lanes::FURTHER, now);
+        self.start_round(Lanes::FURTHER, now);
     }
 
-    /// Frames were sent whose flows belong on these lanes.
+    /// Probes the lanes that the flows of recent frames belong on, unless they were probed recently.
     pub(crate) fn handle_traffic(&mut self, wanted: Lanes, now: Instant) {
-        if self.asked != Lanes::NONE || now < self.confirm_at {
+        if self.unanswered != Lanes::NONE || now < self.confirm_at {
             return;
         }
         let mut wanted = wanted.without(Lanes::of(Lane::MAIN));
         if now < self.retry_at {
-            wanted = wanted.without(wanted.without(self.open));
+            let closed = wanted.without(self.open);
+            wanted = wanted.without(closed);
         }
-        self.ask(wanted, now);
+        self.start_round(wanted, now);
     }
 
     pub(crate) fn handle_answer(&mut self, lane: Lane) {
-        if self.asked.contains(lane) {
-            self.asked = self.asked.without(Lanes::of(lane));
+        if self.unanswered.contains(lane) {
+            self.unanswered = self.unanswered.without(Lanes::of(lane));
             self.open = self.open.with(Lanes::of(lane));
         }
     }
 
-    /// The lanes that are due for a probe.
+    /// Returns the lanes that are due for a probe, and closes those that have not answered a whole round.
     pub(crate) fn handle_timeout(&mut self, main: Reachability, now: Instant) -> Lanes {
         if self.poll_timeout().is_none_or(|due| now < due) {
             return Lanes::NONE;
         }
         if !main.reliable {
             // The replies are lost anyway, so their absence says nothing.
-            self.asked = Lanes::NONE;
-        } else if self.tries == 0 {
-            self.open = self.open.without(std::mem::take(&mut self.asked));
+            self.unanswered = Lanes::NONE;
+        } else if self.probes_left == 0 {
+            self.open = self.open.without(std::mem::take(&mut self.unanswered));
             self.retry_at = now + self.retry_interval.next_pause();
         } else {
-            if self.tries == TRIES - SUSPICIOUS {
+            if self.probes_left == LANE_CLOSED_AFTER_PROBES - PROBE_ALL_LANES_AFTER_PROBES {
                 // Lanes mostly fail together, and each would otherwise cost a flow its own wait.
-                self.asked = self.asked.with(self.open);
+                self.unanswered = self.unanswered.with(self.open);
             }
-            self.tries -= 1;
-            self.due = now + SPACING.max(main.rtt.unwrap_or_default() / 2);
+            self.probes_left -= 1;
+            self.due = now + LANE_PROBE_INTERVAL.max(main.rtt.unwrap_or_default() / 2);
         }
-        self.asked
+        self.unanswered
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        (self.asked != Lanes::NONE).then_some(self.due)
+        (self.unanswered != Lanes::NONE).then_some(self.due)
     }
 
-    fn ask(&mut self, lanes: Lanes, now: Instant) {
-        (self.asked, self.tries, self.due) = (lanes, TRIES, now);
-        self.confirm_at = now + CONFIRM_INTERVAL;
+    fn start_round(&mut self, lanes: Lanes, now: Instant) {
+        self.unanswered = lanes;
+        self.probes_left = LANE_CLOSED_AFTER_PROBES;
+        self.due = now;
+        self.confirm_at = now + LANE_CONFIRM_INTERVAL;
     }
 }
 
-/// Lost probes after which all open lanes are probed too.
-const SUSPICIOUS: u8 = 2;
-/// Lost probes after which a lane is closed, and the time between them. A lane that is full loses some.
-const TRIES: u8 = 10;
-const SPACING: Duration = Duration::from_millis(200);
-/// How often a lane is probed while frames take it.
-const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
-/// The time until closed lanes are tried again: at first, and at most.
-const FIRST_RETRY: Duration = Duration::from_secs(5);
-const MAX_RETRY: Duration = Duration::from_secs(80);
+/// The number of lost probes on one lane after which all open lanes are probed too.
+const PROBE_ALL_LANES_AFTER_PROBES: u8 = 2;
+/// The number of lost probes after which a lane is closed. It is high because a congested lane loses some.
+const LANE_CLOSED_AFTER_PROBES: u8 = 10;
+/// The interval between the probes of one round, unless half the round-trip time is longer.
+const LANE_PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval at which a lane is probed while frames take it.
+const LANE_CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+/// The time until closed lanes are first probed again. It doubles with each failed round.
+const MIN_LANE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest time until closed lanes are probed again.
+const MAX_LANE_RETRY_INTERVAL: Duration = Duration::from_secs(80);

@@ -1,4 +1,6 @@
-//! What probes show about one path to a peer: whether it works, how well, its MTU and its lanes.
+//! Probes of one path to a peer: its liveness, delay and loss, its MTU and its lanes.
+//!
+//! The limit after which UDP counts as blocked is in [`liveness`].
 
 pub(crate) mod lanes;
 pub(crate) mod liveness;

@@ -13,35 +13,36 @@ use crate::probes::loss::{LossVerdict, Threshold};
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Quality {
-    /// The round trip; zero on a path that is faster than [`TOLERANCE`].
+    /// The verdict on the round-trip time; zero on a path that is faster than [`DELAY_TOLERANCE`].
     delay: Duration,
-    /// Whether there is a verdict on it yet.
+    /// True once there is a verdict on the delay.
     is_measured: bool,
-    /// The last round trips, as far as they all lie beyond the tolerance on the same side; before a verdict, all.
+    /// The latest run of round-trip times that all lie beyond the tolerance on the same side of the verdict. Before the
+    /// first verdict, this holds all samples.
     outliers: Vec<Duration>,
     lossy: LossVerdict,
     heavy: LossVerdict,
-    /// Samples that are still to be taken quickly, whatever they show.
+    /// The number of samples that are still to be taken quickly, whatever they show.
     watched: u8,
-    /// Samples since the path began to work.
+    /// The number of samples since the path began to work.
     samples: u8,
     #[serde(skip)]
     busy_until: Option<Instant>,
 }
 
-/// How many heartbeats a path loses.
+/// The level of heartbeat loss on a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// Up to about 5 %.
+    /// The path loses up to about 5 %.
     Tolerable,
-    /// Enough to slow a TCP stream down.
+    /// The path loses enough to slow a TCP stream down.
     Lossy,
-    /// More than about a fifth: TCP streams hardly move.
+    /// The path loses more than about a fifth, so that TCP streams hardly move.
     Heavy,
 }
 
 impl Quality {
-    /// Takes the round trip of a heartbeat, and whether any before it were lost. Losses in a row count as one, so that a
+    /// Records the round trip of a heartbeat, and whether any before it were lost. Losses in a row count as one, so that a
     /// short outage does not make a path lossy.
     pub(crate) fn sample(&mut self, rtt: Duration, follows_loss: bool, now: Instant) {
         self.watched = self.watched.saturating_sub(1);
@@ -51,33 +52,35 @@ impl Quality {
         self.heavy.sample(follows_loss, Threshold::HEAVY);
     }
 
-    /// The path has stopped working. Its verdicts stay, but it has to prove them again.
+    /// Marks the path as unproven, because it has stopped working or is no longer measured. The verdicts are kept.
     pub(crate) fn interrupt(&mut self) {
         self.samples = 0;
     }
 
-    /// Frames were lost. That may be congestion of their own making, so heartbeats have to confirm it.
-    pub(crate) fn suspect(&mut self) {
-        self.watched = WATCHED;
+    /// Requests quick samples because frames were lost. The frames may have caused congestion themselves, so heartbeats
+    /// have to confirm the loss.
+    pub(crate) fn suspect_loss(&mut self) {
+        self.watched = SAMPLES_AFTER_LOST_FRAMES;
     }
 
-    /// Frames may be filling a queue on the path. A route that fled from its own traffic would flap.
-    pub(crate) fn note_busy(&mut self, now: Instant) {
-        self.busy_until = Some(now + BUSY_FOR);
+    /// Tolerates a longer delay for a while, because frames may be filling a queue on the path. A route that avoided
+    /// its own traffic would flap.
+    pub(crate) fn mark_busy(&mut self, now: Instant) {
+        self.busy_until = Some(now + BUSY_PERIOD);
     }
 
-    /// Whether more samples may change a verdict.
+    /// Returns whether more samples may change a verdict.
     pub(crate) fn is_in_question(&self) -> bool {
-        let losses = self.lossy.is_in_question() || (self.heavy.holds() && self.heavy.is_in_question());
-        losses || self.watched > 0 || !self.outliers.is_empty()
+        let is_loss_in_question = self.lossy.is_in_question() || (self.heavy.holds() && self.heavy.is_in_question());
+        is_loss_in_question || self.watched > 0 || !self.outliers.is_empty()
     }
 
-    /// Whether the path was watched for long enough that frames may leave a working one for it.
+    /// Returns whether the path was measured for long enough that frames may leave a working path for it.
     pub(crate) fn is_proven(&self) -> bool {
         self.samples >= SAMPLES_TO_PROVE && self.is_measured && !self.lossy.is_suspect(Threshold::LOSSY)
     }
 
-    /// The verdict on the round trip, once there is one.
+    /// Returns the verdict on the round-trip time, once there is one.
     pub(crate) fn delay(&self) -> Option<Duration> {
         self.is_measured.then_some(self.delay)
     }
@@ -95,39 +98,45 @@ impl Quality {
     fn sample_delay(&mut self, rtt: Duration, now: Instant) {
         if self.is_measured {
             let is_busy = self.busy_until.is_some_and(|until| now < until);
-            let queue = if is_busy { OWN_QUEUE } else { Duration::ZERO };
-            let delay = self.delay;
-            let (is_above, is_below) = (rtt > delay + TOLERANCE + queue, rtt + TOLERANCE < delay);
-            self.outliers.retain(|other| if *other > delay { is_above } else { is_below });
-            self.outliers.extend((is_above || is_below).then_some(rtt));
+            let queue_delay = if is_busy { MAX_OWN_QUEUE_DELAY } else { Duration::ZERO };
+            let is_above = rtt > self.delay + DELAY_TOLERANCE + queue_delay;
+            let is_below = rtt + DELAY_TOLERANCE < self.delay;
+            self.outliers.retain(|outlier| if *outlier > self.delay { is_above } else { is_below });
+            if is_above || is_below {
+                self.outliers.push(rtt);
+            }
         } else {
             self.outliers.push(rtt);
         }
-        let is_fast = self.outliers.iter().all(|rtt| *rtt <= TOLERANCE);
-        let enough = if is_fast && !self.is_measured { FAST_SAMPLES } else { OUTLIERS_TO_MOVE };
-        if self.outliers.len() >= enough {
+
+        let is_fast = self.outliers.iter().all(|rtt| *rtt <= DELAY_TOLERANCE);
+        let samples_needed = if is_fast && !self.is_measured { FAST_SAMPLES } else { OUTLIERS_TO_MOVE };
+        if self.outliers.len() >= samples_needed {
             self.outliers.sort_unstable();
-            let median = self.outliers.get(enough / 2).copied();
-            self.delay = median.filter(|rtt| *rtt > TOLERANCE).unwrap_or_default();
+            let median = self.outliers.get(samples_needed / 2).copied();
+            self.delay = median.filter(|rtt| *rtt > DELAY_TOLERANCE).unwrap_or_default();
             self.outliers.clear();
             self.is_measured = true;
         }
     }
 }
 
-/// How far a round trip may be from the verdict. The errors of four links stay below the price of a hop.
-pub(crate) const TOLERANCE: Duration = Duration::from_millis(7);
-/// How much longer it may be under load, and for how long after that was seen.
-const OWN_QUEUE: Duration = Duration::from_millis(100);
-const BUSY_FOR: Duration = Duration::from_secs(2);
-/// Outliers in a row that move the verdict to their median. Jitter around it yields so many once in millions.
+/// The most that a round-trip time may differ from the verdict without counting as an outlier. The errors of four links
+/// stay below the cost of a hop.
+pub(crate) const DELAY_TOLERANCE: Duration = Duration::from_millis(7);
+/// The extra round-trip time that is tolerated while the link's own frames may be filling a queue.
+const MAX_OWN_QUEUE_DELAY: Duration = Duration::from_millis(100);
+/// The time for which a path counts as busy after heavy traffic was reported.
+const BUSY_PERIOD: Duration = Duration::from_secs(2);
+/// The number of outliers in a row that move the verdict on delay to their median. Jitter around the verdict yields so
+/// many once in millions of samples.
 const OUTLIERS_TO_MOVE: usize = 32;
-/// Samples that suffice for a new path if they are all within the tolerance of zero.
+/// The number of samples that suffice for a first verdict on delay if all are within the tolerance of zero.
 const FAST_SAMPLES: usize = 4;
-/// Samples in which a loss of 10 % nearly always shows.
+/// The number of samples that prove a path: enough that a loss of 10 % nearly always shows.
 const SAMPLES_TO_PROVE: u8 = 64;
-/// Quick samples that follow lost frames.
-const WATCHED: u8 = 20;
+/// The number of heartbeats that are sent quickly after frames were lost.
+const SAMPLES_AFTER_LOST_FRAMES: u8 = 20;
 
 #[cfg(test)]
 mod tests {
@@ -138,18 +147,18 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// A path that is sampled.
-    struct Sampled {
+    /// A simulated path with random loss and jitter.
+    struct SampledPath {
         quality: Quality,
         rng: ChaCha8Rng,
     }
 
-    impl Sampled {
+    impl SampledPath {
         fn new(seed: u64) -> Self {
             Self { quality: Quality::default(), rng: ChaCha8Rng::seed_from_u64(seed) }
         }
 
-        /// The verdicts after each reply, while the path loses so many round trips in a thousand.
+        /// Yields the verdicts after each reply, while the path loses `loss` round trips in a thousand.
         fn verdicts(&mut self, loss: u32, rtt: u32, jitter: u32) -> impl Iterator<Item = (Option<Duration>, Loss)> {
             let now = crate::clock::start();
             std::iter::repeat_with(move || {
@@ -159,24 +168,24 @@ mod tests {
             })
         }
 
-        /// How many replies it takes until the verdict on loss is this one.
+        /// Returns the number of replies until the verdict on loss is `wanted`.
         fn replies_until(&mut self, wanted: Loss, loss: u32) -> Option<usize> {
             self.verdicts(loss, 1, 0).take(10_000).position(|(_, verdict)| verdict == wanted)
         }
     }
 
     #[test]
-    fn a_path_that_loses_a_fifth_or_a_half_is_known_within_seconds() {
+    fn loss_of_a_fifth_or_a_half_is_detected_within_seconds() {
         for seed in 0..200 {
-            assert!(Sampled::new(seed).replies_until(Loss::Lossy, 200).unwrap() < 240);
-            assert!(Sampled::new(seed).replies_until(Loss::Heavy, 500).unwrap() < 120);
+            assert!(SampledPath::new(seed).replies_until(Loss::Lossy, 200).unwrap() < 240);
+            assert!(SampledPath::new(seed).replies_until(Loss::Heavy, 500).unwrap() < 120);
         }
     }
 
     #[test]
-    fn a_tolerated_loss_earns_no_verdict_and_ends_one() {
+    fn loss_of_three_percent_is_tolerable_even_after_heavy_loss() {
         for seed in 0..20 {
-            let mut path = Sampled::new(seed);
+            let mut path = SampledPath::new(seed);
             assert_eq!(path.replies_until(Loss::Lossy, 30), None);
             path.replies_until(Loss::Heavy, 500).unwrap();
             assert!(path.replies_until(Loss::Tolerable, 30).unwrap() < 2000);
@@ -184,27 +193,32 @@ mod tests {
     }
 
     #[test]
-    fn no_steady_path_makes_its_verdicts_flap() {
+    fn steady_loss_and_jitter_do_not_make_verdicts_flap() {
         for loss in [0, 2, 5, 10, 15, 20, 30, 40, 50, 60, 70, 170, 200, 230, 500] {
             for jitter in [0, 10, 100] {
                 // About an hour of constant watching.
-                let mut all: Vec<_> = Sampled::new(loss.into()).verdicts(loss, 40, jitter).take(50_000).collect();
-                all.dedup();
-                assert!(all.len() <= 8, "{loss} ‰, {jitter} ms: {all:?}");
+                let mut verdicts: Vec<_> =
+                    SampledPath::new(loss.into()).verdicts(loss, 40, jitter).take(50_000).collect();
+                verdicts.dedup();
+                assert!(verdicts.len() <= 8, "{loss} ‰, {jitter} ms: {verdicts:?}");
             }
         }
     }
 
     #[test]
     fn the_delay_follows_the_path_but_not_the_queue_of_its_own_frames() {
-        let (mut quality, now) = (Quality::default(), crate::clock::start());
-        let after = |quality: &mut Quality, rtt: u32| {
-            (0..OUTLIERS_TO_MOVE).for_each(|_| quality.sample(MS * rtt, false, now));
+        fn delay_after(quality: &mut Quality, rtt: u32, now: Instant) -> u128 {
+            for _ in 0..OUTLIERS_TO_MOVE {
+                quality.sample(MS * rtt, false, now);
+            }
             assert!(!quality.is_in_question());
             quality.delay().unwrap().as_millis()
-        };
-        assert_eq!([5, 80, 85, 40, 1].map(|rtt| after(&mut quality, rtt)), [0, 80, 80, 40, 0]);
-        quality.note_busy(now);
-        assert_eq!([90, 200].map(|rtt| after(&mut quality, rtt)), [0, 200]);
+        }
+
+        let mut quality = Quality::default();
+        let now = crate::clock::start();
+        assert_eq!([5, 80, 85, 40, 1].map(|rtt| delay_after(&mut quality, rtt, now)), [0, 80, 80, 40, 0]);
+        quality.mark_busy(now);
+        assert_eq!([90, 200].map(|rtt| delay_after(&mut quality, rtt, now)), [0, 200]);
     }
 }
