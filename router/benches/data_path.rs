@@ -1,4 +1,4 @@
-//! What each step of a frame's way through the router costs by itself: the decision, the seal, segmenting a
+//! Measures each step of a frame's passage through the router by itself: the decision, the seal, segmenting a
 //! super-frame, coalescing frames, fragments. `cargo xtask bench` runs it.
 //!
 //! The super-frame is about what a container sends in bulk at weft's own MTU: 45 segments of TCP over IPv4.
@@ -80,13 +80,13 @@ fn open_chacha(bencher: Bencher<'_, '_>, len: usize) {
     open(bencher, len, Suite::ChaCha20Poly1305);
 }
 
-/// A super-frame, checksums left to the receiver's kernel, which is how it goes between two peers.
+/// Segments a super-frame and leaves the checksums to the receiver's kernel, as between two peers.
 #[divan::bench]
 fn segment_unfinished(bencher: Bencher<'_, '_>) {
     segment(bencher, true);
 }
 
-/// The same with every checksum made, as flooded frames have it.
+/// Segments a super-frame and computes every checksum, as for flooded frames.
 #[divan::bench]
 fn segment_with_checksums(bencher: Bencher<'_, '_>) {
     segment(bencher, false);
@@ -102,7 +102,7 @@ fn coalesce_with_checksums(bencher: Bencher<'_, '_>) {
     coalesce(bencher, false);
 }
 
-/// A full frame in two pieces and whole again.
+/// Splits a full frame into two pieces and reassembles it.
 #[divan::bench]
 fn fragment_and_reassemble(bencher: Bencher<'_, '_>) {
     let message = vec![7; UNICAST_LEN + FRAME];
@@ -113,9 +113,9 @@ fn fragment_and_reassemble(bencher: Bencher<'_, '_>) {
         number = number.wrapping_add(1);
         let split = Split::new(message.len(), 1000).unwrap();
         let mut whole = 0;
-        for (header, at) in split.pieces(number) {
+        for (header, range) in split.pieces(number) {
             let header: FragmentHeader = black_box(header);
-            let joined = reassembly.push(header, &message[at], now).unwrap();
+            let joined = reassembly.push(header, &message[range], now).unwrap();
             whole += joined.map_or(0, |whole| whole.len());
         }
         assert_eq!(whole, message.len());
@@ -128,7 +128,7 @@ fn seal(bencher: Bencher<'_, '_>, len: usize, suite: Suite) {
     bencher.counter(BytesCount::new(len)).bench_local(|| session.seal(black_box(&mut datagram)).unwrap());
 }
 
-/// A packet opens once only, so each round has one of its own; making it is not counted.
+/// Measures opening packets. A packet opens only once, so each round gets its own; sealing it is not measured.
 fn open(bencher: Bencher<'_, '_>, len: usize, suite: Suite) {
     let send = SendSession::new(suite, &[7; 32], ReceiverIndex(1));
     let mut receive = RecvSession::new(suite, &[7; 32]);
@@ -157,7 +157,8 @@ fn segment(bencher: Bencher<'_, '_>, unfinished: bool) {
 fn coalesce(bencher: Bencher<'_, '_>, unfinished: bool) {
     let (header, frame) = super_frame();
     let mut segmenter = Segmenter::new(header, &frame).unwrap();
-    let unfinished = (unfinished && segmenter.leave_unfinished()).then(|| checksum_place(&frame).unwrap());
+    let checksum =
+        if unfinished && segmenter.leave_unfinished() { Some(checksum_place(&frame).unwrap()) } else { None };
     let mut frames = Vec::new();
     while let Some(len) = segmenter.next_len() {
         frames.push(vec![0; len]);
@@ -167,27 +168,27 @@ fn coalesce(bencher: Bencher<'_, '_>, unfinished: bool) {
     bencher.counter(BytesCount::new(frame.len())).bench_local(|| {
         let mut coalesced = 0;
         for frame in &frames {
-            coalescer.push(black_box(frame), unfinished, |m| coalesced += m.frames);
+            coalescer.push(black_box(frame), checksum, |output| coalesced += output.frames);
         }
-        coalescer.flush(|m| coalesced += m.frames);
+        coalescer.flush(|output| coalesced += output.frames);
         assert_eq!(coalesced, frames.len());
     });
 }
 
-/// A message with the smallest frame, and with the longest at weft's own MTU.
+/// The lengths of a message with the smallest frame, and of one with the longest frame at weft's own MTU.
 const LENGTHS: [usize; 2] = [UNICAST_LEN + 60, UNICAST_LEN + FRAME];
-/// Ethernet header and weft's own MTU.
+/// The length of a full frame: the Ethernet header and weft's own MTU.
 const FRAME: usize = 14 + 1376;
 const SEGMENT: usize = FRAME - HEADERS;
 const SEGMENTS: usize = 45;
-/// Ethernet, IPv4, TCP with time stamps.
+/// The length of the headers of Ethernet, IPv4, and TCP with time stamps.
 const HEADERS: usize = TRANSPORT + 32;
 const TRANSPORT: usize = 14 + 20;
 
 const US: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 1]);
 const PEER: PeerName = PeerName::from_bytes([2, 0, 0, 0, 0, 2]);
 
-/// As the kernel hands it over.
+/// Builds a TCP super-frame as the kernel hands it over.
 fn super_frame() -> (VnetHeader, Vec<u8>) {
     let mut frame = vec![2, 0, 0, 0, 1, 2, 2, 0, 0, 0, 1, 1, 8, 0];
     let packet = HEADERS - 14 + SEGMENTS * SEGMENT;
@@ -210,7 +211,7 @@ fn super_frame() -> (VnetHeader, Vec<u8>) {
     (header, frame)
 }
 
-/// A table of a mesh with a thousand containers; the destination of [`super_frame`] is with a peer.
+/// Builds the MAC table of a mesh with a thousand containers; the destination of [`super_frame`] is with a peer.
 fn macs() -> MacView {
     let now = Instant::now();
     let mut table = MacTable::default();

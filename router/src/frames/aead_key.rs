@@ -6,13 +6,13 @@ use std::ops::Deref;
 
 use ring::aead::{Algorithm, LessSafeKey, UnboundKey};
 
-/// The key is boxed, so that moving its owner leaves no copies behind.
+/// An AEAD key that is wiped on drop. It is boxed, so that moving its owner leaves no copies behind.
 pub struct AeadKey(Box<LessSafeKey>);
 
 impl AeadKey {
-    /// For an algorithm with a key of 32 bytes.
+    /// Creates a key for an algorithm whose keys have 32 bytes.
     pub fn new(algorithm: &'static Algorithm, key: &[u8; 32]) -> Self {
-        Self(Box::new(schedule(algorithm, key)))
+        Self(Box::new(expand_key(algorithm, key)))
     }
 }
 
@@ -33,13 +33,13 @@ impl fmt::Debug for AeadKey {
 impl Drop for AeadKey {
     /// Overwrites the key in place with another key of the same cipher, and so of the same size.
     fn drop(&mut self) {
-        *self.0 = schedule(self.0.algorithm(), &[0; 32]);
+        *self.0 = expand_key(self.0.algorithm(), &[0; 32]);
         // Keeps the compiler from optimising the write away.
         black_box(&self.0);
     }
 }
 
-fn schedule(algorithm: &'static Algorithm, key: &[u8; 32]) -> LessSafeKey {
+fn expand_key(algorithm: &'static Algorithm, key: &[u8; 32]) -> LessSafeKey {
     // Fails only for a key of another length.
     #[expect(clippy::expect_used, reason = "both ciphers take a key of 32 bytes")]
     let key = UnboundKey::new(algorithm, key).expect("a key of the right length");

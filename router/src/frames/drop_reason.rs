@@ -1,19 +1,19 @@
-//! Why a frame or a datagram was dropped: one closed list, for logs, metrics and tests alike.
+//! The reasons for dropping a frame or a datagram: one closed list, for logs, metrics and tests alike.
 //!
 //! Nothing on the data path is dropped without one of these. Refused connections are another matter
 //! and have reasons of their own ([`weft_wire::control::RefusalReason`]).
 
 weft_wire::labelled! {
-    /// Why a frame or a datagram was dropped. The labels are for metrics and logs.
+    /// The reason why a frame or a datagram was dropped. The labels are for metrics and logs.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum DropReason {
         /// A datagram is not a weft packet, or its sealed content is not a valid message.
         MalformedPacket = "malformed_packet",
-        /// A packet names a session we do not have: a stale key, or a stranger.
+        /// A packet names a session we do not have: a stale key, or an unknown sender.
         UnknownReceiver = "unknown_receiver",
         /// A packet was received before.
         Replayed = "replayed",
-        /// A packet is so late that it cannot be told from a replayed one.
+        /// A packet is so late that it cannot be distinguished from a replayed one.
         TooOld = "too_old",
         /// A packet failed authentication.
         Forged = "forged",
@@ -61,7 +61,7 @@ weft_wire::labelled! {
 }
 
 impl DropReason {
-    /// The reason's position in [`Self::ALL`], for an array of counters.
+    /// Returns the reason's position in [`Self::ALL`], for an array of counters.
     pub const fn index(self) -> usize {
         self as usize
     }
@@ -75,14 +75,14 @@ mod tests {
 
     #[test]
     fn every_reason_is_listed_at_its_index() {
-        for (at, reason) in DropReason::ALL.into_iter().enumerate() {
-            assert_eq!(reason.index(), at, "{reason:?}");
+        for (index, reason) in DropReason::ALL.into_iter().enumerate() {
+            assert_eq!(reason.index(), index, "{reason:?}");
         }
         assert_eq!(DropReason::TapFull.index() + 1, DropReason::ALL.len(), "the last reason");
     }
 
     #[test]
-    fn labels_differ_and_are_fit_for_metrics() {
+    fn labels_are_unique_and_valid_in_metrics() {
         let labels: BTreeSet<_> = DropReason::ALL.map(DropReason::label).into();
         assert_eq!(labels.len(), DropReason::ALL.len());
         for label in labels {

@@ -1,4 +1,4 @@
-//! Which [lane](weft_wire::lane) a frame belongs on, and the key of each lane.
+//! Assigns frames to [lanes](weft_wire::lane), and derives the key of each lane.
 //!
 //! Each lane has a session of its own, so threads that serve different lanes share no counter, replay window or lock.
 //!
@@ -10,21 +10,25 @@ use weft_wire::lane::Lane;
 
 use crate::frames::offload::flow_hash;
 
-/// The lane for a frame's flow.
+/// Returns the lane for a frame's flow.
 pub fn lane_of(frame: &[u8]) -> Lane {
     flow_hash(frame).map_or(Lane::MAIN, Lane::new)
 }
 
-/// The keys that follow from the one that a neighbour has chosen, in the order of their lanes: that key itself, and
-/// those of the further lanes if the connection has any.
+/// Returns the session keys in the order of their lanes: the key that a neighbour has chosen, and the keys derived from
+/// it for the further lanes if the connection has any.
 pub fn keys(main: SessionKey, has_lanes: bool) -> Vec<SessionKey> {
-    let derive = |lane: Lane| {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, &main.key);
-        let tag = hmac::sign(&secret, &[b"weft lane", &[lane.number()][..]].concat());
-        Some(SessionKey { receiver: main.receiver.on(lane), suite: main.suite, key: tag.as_ref().try_into().ok()? })
-    };
-    let further = Lane::all().skip(1).filter(|_| has_lanes).filter_map(derive);
-    [main.clone()].into_iter().chain(further).collect()
+    let mut keys = vec![main.clone()];
+    if has_lanes {
+        keys.extend(Lane::all().skip(1).filter_map(|lane| derive_key(&main, lane)));
+    }
+    keys
+}
+
+fn derive_key(main: &SessionKey, lane: Lane) -> Option<SessionKey> {
+    let secret = hmac::Key::new(hmac::HMAC_SHA256, &main.key);
+    let tag = hmac::sign(&secret, &[b"weft lane", &[lane.number()][..]].concat());
+    Some(SessionKey { receiver: main.receiver.on(lane), suite: main.suite, key: tag.as_ref().try_into().ok()? })
 }
 
 #[cfg(test)]
@@ -36,7 +40,7 @@ mod tests {
 
     use super::*;
 
-    /// An IPv4 packet from 10.0.0.1 to 10.0.0.2, with this word for its fragment.
+    /// Builds an IPv4 packet from 10.0.0.1 to 10.0.0.2. `fragment` is its field of flags and fragment offset.
     fn frame(protocol: u8, fragment: u16, port: u16, len: usize) -> Vec<u8> {
         let mut frame = vec![len as u8; 38 + len];
         frame[12..15].copy_from_slice(&[8, 0, 0x45]);
@@ -59,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fragments_of_a_datagram_go_with_the_whole_ones() {
+    fn udp_fragments_take_the_same_lane_as_unfragmented_datagrams() {
         let fragments = [(0, 1), (0x2000, 1), (0x20b9, 2), (0x0172, 3)];
         let lanes = fragments.map(|(fragment, port)| lane_of(&frame(17, fragment, port, 100)));
         assert_eq!(BTreeSet::from(lanes).len(), 1);

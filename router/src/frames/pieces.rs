@@ -20,12 +20,12 @@ pub const MAX_GROWTH: usize = (u8::MAX as usize - 1) * HEADER_LEN;
 /// The shortest datagram: a header, and room for the bytes that it displaces.
 const MIN_PIECE: usize = 2 * HEADER_LEN;
 
-/// How one packet is cut.
+/// The division of one sealed packet into datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cut {
-    /// Bytes of the packet, with its header and tag.
+    /// The length of the packet, with its header and tag.
     len: usize,
-    /// Of all its datagrams together.
+    /// The division of the bytes of all datagrams together, including their headers.
     split: Split,
 }
 
@@ -33,14 +33,14 @@ impl Cut {
     /// Cuts a packet of `len` bytes into datagrams of at most `limit` bytes. `None` if it fits one, or would take more
     /// than 255.
     pub fn new(len: usize, limit: usize) -> Option<Self> {
-        let room = limit.checked_sub(HEADER_LEN).filter(|room| *room > 0)?;
-        let count = len.checked_sub(HEADER_LEN)?.div_ceil(room);
+        let capacity = limit.checked_sub(HEADER_LEN).filter(|capacity| *capacity > 0)?;
+        let count = len.checked_sub(HEADER_LEN)?.div_ceil(capacity);
         let split = Split::new(len + count.checked_sub(1)? * HEADER_LEN, limit)?;
         let fits = usize::from(split.last_len()) >= MIN_PIECE;
         fits.then_some(Self { len, split })
     }
 
-    /// Bytes of the packet, with its header and tag.
+    /// Returns the length of the packet, with its header and tag.
     pub fn packet_len(self) -> usize {
         self.len
     }
@@ -53,10 +53,10 @@ impl Cut {
         let (piece, _) = self.split.pieces(number).next()?;
         let first = PieceHeader { receiver, piece };
         let mut end = self.len;
-        for (piece, at) in self.split.pieces(number) {
+        for (piece, range) in self.split.pieces(number) {
             let header = PieceHeader { receiver, piece };
-            let place = buffer.get_mut(at.start..)?.first_chunk_mut()?;
-            let displaced = std::mem::replace(place, header.emit());
+            let header_bytes = buffer.get_mut(range.start..)?.first_chunk_mut()?;
+            let displaced = std::mem::replace(header_bytes, header.emit());
             // The packet's own header follows from any piece's.
             if piece.index > 0 {
                 *buffer.get_mut(end..)?.first_chunk_mut()? = displaced;
@@ -77,17 +77,17 @@ pub struct Pieces<'a> {
 }
 
 impl Pieces<'_> {
-    /// All datagrams, one after another.
+    /// Returns all datagrams, one after another.
     pub fn datagrams(&self) -> &[u8] {
         self.datagrams
     }
 
-    /// Bytes of each but the last.
+    /// Returns the length of each datagram but the last.
     pub fn size(&self) -> usize {
         self.header.first.piece.size.into()
     }
 
-    /// Writes the datagram from which any one of them can be rebuilt. It has [`Pieces::size`] bytes.
+    /// Writes the parity datagram, from which any one lost datagram can be rebuilt. It has [`Pieces::size`] bytes.
     pub fn write_parity(&self, datagram: &mut [u8]) {
         write_parity(self.datagrams, datagram);
         if let Some(head) = datagram.first_chunk_mut() {
@@ -134,14 +134,14 @@ mod tests {
     use super::super::fragment::Reassembly;
     use super::*;
 
-    /// A packet of this length, with room to grow.
+    /// Builds a packet of this length, with room to grow.
     fn packet(len: usize, counter: u64) -> Vec<u8> {
-        let (receiver, counter) = (ReceiverIndex(7), Counter(counter));
+        let header = Header { receiver: ReceiverIndex(7), counter: Counter(counter) };
         let sealed = (HEADER_LEN..len + MAX_GROWTH).map(|n| (n % 251) as u8);
-        Header { receiver, counter }.emit().into_iter().chain(sealed).collect()
+        header.emit().into_iter().chain(sealed).collect()
     }
 
-    /// Its datagrams, their size and their parity.
+    /// Cuts a test packet, and returns its datagrams, their size and their parity.
     fn cut(len: usize, limit: usize, counter: u64) -> (Vec<u8>, usize, Vec<u8>) {
         let mut buffer = packet(len, counter);
         let pieces = Cut::new(len, limit).unwrap().apply(&mut buffer).unwrap();
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_or_takes_too_many_datagrams_is_not_cut() {
+    fn a_packet_that_fits_or_needs_too_many_datagrams_is_not_cut() {
         for (len, limit) in [(1000, 1000), (0, 1000), (16, 1000), (99, 16), (65_000, 200)] {
             assert_eq!(Cut::new(len, limit), None, "{len} bytes in {limit}");
         }
@@ -178,17 +178,18 @@ mod tests {
 
     #[test]
     fn only_all_pieces_of_one_packet_in_order_are_complete() {
-        let (one, size, parity) = cut(3952, 1000, 1);
+        let (datagrams, size, parity) = cut(3952, 1000, 1);
         let (other, ..) = cut(3952, 1000, 2);
-        let [one, other] = [&one, &other].map(|all| all.chunks(size).collect::<Vec<_>>());
-        assert!(complete(&one.concat(), size).is_some());
+        let ours: Vec<_> = datagrams.chunks(size).collect();
+        let other: Vec<_> = other.chunks(size).collect();
+        assert!(complete(&ours.concat(), size).is_some());
         for wrong in [
-            &one[..3],
-            &one[1..],
-            &[one[0], one[2], one[1], one[3]],
-            &[one[0], one[1], other[2], other[3]],
-            &[one[0], one[1], one[2], &parity],
-            &[one[0], one[1], one[2], one[3], other[0]],
+            &ours[..3],
+            &ours[1..],
+            &[ours[0], ours[2], ours[1], ours[3]],
+            &[ours[0], ours[1], other[2], other[3]],
+            &[ours[0], ours[1], ours[2], &parity],
+            &[ours[0], ours[1], ours[2], ours[3], other[0]],
         ] {
             assert_eq!(complete(&wrong.concat(), size), None);
         }
@@ -207,11 +208,11 @@ mod tests {
         #[test]
         fn any_one_datagram_is_rebuilt_from_the_parity(len in 1501_usize..65_600, limit in 520_usize..1500, lost: Index) {
             let (datagrams, size, parity) = cut(len, limit, 1);
-            let mut came: Vec<_> = datagrams.chunks(size).collect();
-            came.remove(lost.index(came.len()));
+            let mut received: Vec<_> = datagrams.chunks(size).collect();
+            received.remove(lost.index(received.len()));
             let now = crate::clock::start();
             let mut reassembly = Reassembly::new(now);
-            for datagram in came {
+            for datagram in received {
                 let header = PieceHeader::parse(datagram).unwrap();
                 prop_assert_eq!(reassembly.push(header.piece, datagram, now), Ok(None));
             }
@@ -221,7 +222,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_no_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..500), size in 0_usize..100, len in 0_usize..500) {
+        fn cutting_and_joining_arbitrary_bytes_does_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..500), size in 0_usize..100, len in 0_usize..500) {
             let _ = (complete(&bytes, size), join(&mut bytes, size));
             let _ = Cut::new(len, size).map(|cut| cut.apply(&mut packet(len, 1)).is_some());
         }

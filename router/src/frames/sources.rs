@@ -1,9 +1,9 @@
-//! Keeps a host from speaking for another's container, in a network with certificates.
+//! Keeps a host from impersonating another host's container, in a network with certificates.
 //!
 //! The source of a unicast frame is proven, by its link or by its tunnel. The origin of a flood is proven only where it
-//! is the neighbour that has sent it. A relayed flood is therefore taken only as far as a forgery would do little harm.
+//! is the neighbour that has sent it. A relayed flood is therefore accepted only as far as a forgery would do little harm.
 //!
-//! MACs and addresses that no host has published are anybody's, as on any Ethernet, so floating addresses work.
+//! MACs and addresses that no host has published are free to use, as on any Ethernet, so floating addresses work.
 
 use weft_wire::ends::{Content, Ends};
 use weft_wire::{Frame, Network, PeerName};
@@ -15,10 +15,10 @@ use super::macs::view::View;
 /// The hop limits that operating systems give their packets. A packet with another one has passed a router.
 const INITIAL_HOP_LIMITS: [u8; 3] = [64, 128, 255];
 
-/// How a flood has come to this host.
+/// The route by which a flooded frame has reached this host.
 #[derive(Debug, Clone, Copy)]
 pub struct Arrival {
-    /// The neighbour that has sent it.
+    /// The neighbour that has sent the frame to this host.
     pub from: PeerName,
     /// The neighbour by which this host reaches the flood's origin.
     pub way_back: Option<PeerName>,
@@ -34,24 +34,25 @@ pub(super) fn check_source(
     if !view.owners.is_enforced() {
         return Ok(());
     }
-    if view.macs.registered_at(network, frame.src()).is_some_and(|at| at != Location::Peer(source)) {
+    if view.macs.registered_at(network, frame.src()).is_some_and(|location| location != Location::Peer(source)) {
         return Err(DropReason::ForeignSource);
     }
     let Some(ends) = Ends::parse(frame) else {
         return Ok(());
     };
-    let is_foreign = |addr| view.owners.is_foreign(network, addr, source);
+    let is_foreign_source = view.owners.is_foreign(network, ends.source, source);
     let is_forged = match ends.content {
-        // A routing container passes on packets of others. A thief can feign that, so only a host without a scope may.
+        // A routing container forwards the packets of others. A compromised host can fake that, so only a host without
+        // a scope may do it.
         Content::Data { hop_limit } => {
-            is_foreign(ends.source) && (INITIAL_HOP_LIMITS.contains(&hop_limit) || view.owners.is_scoped(source))
+            is_foreign_source && (INITIAL_HOP_LIMITS.contains(&hop_limit) || view.owners.is_scoped(source))
         }
-        Content::Resolution { address, .. } => is_foreign(ends.source) || is_foreign(address),
+        Content::Resolution { address, .. } => is_foreign_source || view.owners.is_foreign(network, address, source),
     };
     if is_forged { Err(DropReason::ForeignSource) } else { Ok(()) }
 }
 
-/// Checks a flooded frame that is said to come from the host `origin`.
+/// Checks a flooded frame that claims to come from the host `origin`.
 pub(super) fn check_flood(
     frame: &Frame<'_>,
     network: Network,
@@ -115,13 +116,14 @@ mod tests {
     const VICTIM: u8 = 1;
     const UNSCOPED: u8 = 2;
     const SCOPED: u8 = 3;
-    /// Addresses that no host has published.
+    /// An address that no host has published.
     const FLOATING: u8 = 8;
+    /// The address that is reserved for a gateway.
     const GATEWAY: u8 = 9;
     const ALL: u8 = 255;
 
     #[test]
-    fn a_host_sends_from_its_own_and_from_floating_addresses_and_routes_unless_it_is_scoped() {
+    fn a_foreign_source_address_passes_only_if_routed_by_an_unscoped_host() {
         for (from, mac, source, ttl, passes) in [
             (SCOPED, SCOPED, SCOPED, 64, true),
             (SCOPED, FLOATING, FLOATING, 64, true),
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_relay_passes_on_multicast_and_true_claims_and_nothing_else_in_the_origins_name() {
+    fn a_relayed_flood_passes_only_if_it_is_multicast_or_a_true_arp_claim() {
         for (bytes, from, way_back, passes) in [
             (packet(VICTIM, VICTIM, ALL, 64), SCOPED, SCOPED, true),
             (packet(VICTIM, VICTIM, ALL, 64), SCOPED, VICTIM, false),
@@ -186,22 +188,23 @@ mod tests {
         let reserved = [(address(GATEWAY).into(), [].into())].into();
         claims.set_rights(Rights { is_enforced: true, unscoped, reserved }, &NoRing);
         for n in [VICTIM, UNSCOPED, SCOPED] {
-            let (key, at) = ((NET, MacAddr::from_bytes(mac(n))), Location::Peer(host(n)));
-            claims.set(key, at, &[address(n).into()], &NoRing);
-            table.claim(NET, key.1, at, Kind::Registered, crate::clock::start());
+            let mac = MacAddr::from_bytes(mac(n));
+            let location = Location::Peer(host(n));
+            claims.set((NET, mac), location, &[address(n).into()], &NoRing);
+            table.claim(NET, mac, location, Kind::Registered, crate::clock::start());
         }
         let view =
             View { us: host(0), macs: &table.view(), owners: claims.owners(), dns: [0; 4].into(), conflicts: &[] };
         check(&Frame::new_checked(bytes).unwrap(), &view)
     }
 
-    /// A broadcast frame with an IPv4 header.
+    /// Builds a broadcast frame with an IPv4 header.
     fn packet(from: u8, source: u8, destination: u8, ttl: u8) -> Vec<u8> {
         let header = [8, 0, 0x45, 0, 0, 20, 0, 0, 0, 0, ttl, 17, 0, 0];
         [&[0xff; 6][..], &mac(from), &header, &address(source), &address(destination)].concat()
     }
 
-    /// The victim's MAC says that an address is at a MAC.
+    /// Builds an ARP request from the victim's MAC, which claims that the address `claimed` is at the MAC `at`.
     fn arp(claimed: u8, at: u8) -> Vec<u8> {
         let header = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
         [&[0xff; 6][..], &mac(VICTIM), &header, &mac(at), &address(claimed), &[0; 6], &address(FLOATING)].concat()

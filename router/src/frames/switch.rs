@@ -13,7 +13,7 @@
 //! Invariants: a frame from a peer is never sent to a peer again but along its own route or tree,
 //! so the mesh has no loop even though every bridge floods; nothing crosses that must end at a host
 //! (link-local groups, ARP about the resolver's address). With certificates, `sources` also drops
-//! what a host says in another's name. Everything else passes, IPv6 router advertisements too.
+//! frames in which a host impersonates another. Everything else passes, IPv6 router advertisements too.
 
 use std::time::Instant;
 
@@ -29,39 +29,39 @@ use crate::frames::sources::{self, Arrival};
 /// The action for a frame captured on this host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Captured {
-    /// Send it to this peer, over the next hop to it.
+    /// Send the frame to this peer, over the next hop to it.
     Forward(PeerName),
-    /// Send it to all, along our broadcast tree.
+    /// Send the frame to all peers, along our broadcast tree.
     Flood,
-    /// Drop it.
+    /// Drop the captured frame for this reason.
     Drop(DropReason),
 }
 
 /// The action for a unicast frame received from a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Received {
-    /// Inject it: it is for this host.
+    /// Inject the frame, which is for this host.
     Deliver,
-    /// Send it to the next hop to its destination, with one hop less.
+    /// Send the frame to the next hop to its destination, with one hop less.
     Relay,
-    /// Drop it.
+    /// Drop the received frame for this reason.
     Drop(DropReason),
 }
 
 /// The action for a flooded frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flooded {
-    /// Inject it and send it on along the broadcast tree of its origin, with one hop less.
+    /// Inject the frame and send it on along the broadcast tree of its origin, with one hop less.
     DeliverAndPassOn,
-    /// Inject it; it may not be passed on any more.
+    /// Inject the frame without passing it on, because it has no hops left.
     Deliver,
-    /// Drop it.
+    /// Drop the flooded frame for this reason.
     Drop(DropReason),
 }
 
-/// Decides on a frame read from the TAP of `network`.
+/// Decides whether a frame read from the TAP of `network` is forwarded, flooded or dropped.
 pub fn decide_captured(frame: &Frame<'_>, network: Network, view: &View<'_>) -> Captured {
-    if let Err(reason) = may_cross(frame, view) {
+    if let Err(reason) = check_may_cross(frame, view) {
         return Captured::Drop(reason);
     }
     if in_conflict(frame, view) {
@@ -80,9 +80,9 @@ pub fn decide_captured(frame: &Frame<'_>, network: Network, view: &View<'_>) -> 
     }
 }
 
-/// Decides on a frame that came with this header.
+/// Decides whether a unicast frame from a peer is delivered, relayed or dropped.
 pub fn decide_unicast(header: &UnicastHeader, frame: &Frame<'_>, view: &View<'_>) -> Received {
-    match (decide_route(header, view.us), may_cross(frame, view)) {
+    match (decide_route(header, view.us), check_may_cross(frame, view)) {
         (Received::Drop(DropReason::Looped), _) => Received::Drop(DropReason::Looped),
         (_, Err(reason)) => Received::Drop(reason),
         (Received::Deliver, Ok(())) => match sources::check_source(frame, header.network, header.source, view) {
@@ -93,7 +93,7 @@ pub fn decide_unicast(header: &UnicastHeader, frame: &Frame<'_>, view: &View<'_>
     }
 }
 
-/// Decides by the header alone, which is all that a relay sees of a frame in a tunnel.
+/// Decides on a unicast frame by its header alone, which is all that a relay sees of a frame in a tunnel.
 pub fn decide_route(header: &UnicastHeader, us: PeerName) -> Received {
     if header.source == us {
         Received::Drop(DropReason::Looped)
@@ -106,8 +106,8 @@ pub fn decide_route(header: &UnicastHeader, us: PeerName) -> Received {
     }
 }
 
-/// Decides on a flooded frame that came with this header. The duplicate filter has its number after that,
-/// unless the frame is one that may not cross.
+/// Decides whether a flooded frame is delivered, passed on or dropped. The frame's number is recorded in `duplicates`
+/// only if the frame passes all other checks.
 pub fn decide_flood(
     header: &FloodHeader,
     frame: &Frame<'_>,
@@ -119,13 +119,13 @@ pub fn decide_flood(
     if header.origin == view.us {
         return Flooded::Drop(DropReason::Looped);
     }
-    let checked = may_cross(frame, view);
-    if let Err(reason) =
-        checked.and_then(|()| sources::check_flood(frame, header.network, header.origin, arrival, view))
-    {
+    if let Err(reason) = check_may_cross(frame, view) {
         return Flooded::Drop(reason);
     }
-    if !duplicates.first_time(header.origin, header.number, now) {
+    if let Err(reason) = sources::check_flood(frame, header.network, header.origin, arrival, view) {
+        return Flooded::Drop(reason);
+    }
+    if !duplicates.mark_seen(header.origin, header.number, now) {
         Flooded::Drop(DropReason::DuplicateFlood)
     } else if header.hops == 0 {
         Flooded::Deliver
@@ -134,15 +134,14 @@ pub fn decide_flood(
     }
 }
 
-/// Whether a frame is sent from an address that was taken from its container. Independent rings may
+/// Returns whether a frame is sent from an address that was taken from its container. Independent rings may
 /// have given one address out twice; when they meet, one of the two is cut off.
 fn in_conflict(frame: &Frame<'_>, view: &View<'_>) -> bool {
-    let is_taken = |addr| view.conflicts.binary_search(&addr).is_ok();
-    !view.conflicts.is_empty() && frame.sender().is_some_and(is_taken)
+    !view.conflicts.is_empty() && frame.sender().is_some_and(|addr| view.conflicts.binary_search(&addr).is_ok())
 }
 
-/// Whether a frame may go from host to host at all, in either direction.
-fn may_cross(frame: &Frame<'_>, view: &View<'_>) -> Result<(), DropReason> {
+/// Checks that a frame may go from host to host at all, in either direction.
+fn check_may_cross(frame: &Frame<'_>, view: &View<'_>) -> Result<(), DropReason> {
     if frame.src().is_multicast() {
         return Err(DropReason::MulticastSource);
     }
@@ -157,22 +156,20 @@ fn may_cross(frame: &Frame<'_>, view: &View<'_>) -> Result<(), DropReason> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
     use std::sync::LazyLock;
-    use std::time::Instant;
 
     use weft_wire::MacAddr;
     use weft_wire::message::HOP_LIMIT;
 
     use super::*;
     use crate::frames::macs::owners::Owners;
-    use crate::frames::macs::table::MacTable;
-    use crate::frames::macs::table::MacView;
-    use std::net::Ipv4Addr;
+    use crate::frames::macs::table::{MacTable, MacView};
 
     #[test]
-    fn known_unicast_goes_to_its_peer_and_unknown_to_all() {
+    fn known_unicast_is_forwarded_and_unknown_unicast_is_flooded() {
         let macs = macs();
-        let decide = |dst| decide_captured(&Ether::to(dst).view(), NET, &view(&macs));
+        let decide = |dst| decide_captured(&TestFrame::to(dst).frame(), NET, &view(&macs));
         assert_eq!(decide(REMOTE), Captured::Forward(THEM));
         assert_eq!(decide(mac(99)), Captured::Flood);
         assert_eq!(decide(LOCAL), Captured::Drop(DropReason::LocalDestination));
@@ -182,58 +179,58 @@ mod tests {
     fn a_mac_known_in_one_network_is_unknown_in_another() {
         let macs = macs();
         let other = Network::from_bytes([0, 0, 9]);
-        let decided = decide_captured(&Ether::to(REMOTE).view(), other, &view(&macs));
+        let decided = decide_captured(&TestFrame::to(REMOTE).frame(), other, &view(&macs));
         assert_eq!(decided, Captured::Flood);
     }
 
     #[test]
-    fn broadcast_and_multicast_go_to_all() {
+    fn broadcast_and_multicast_frames_are_flooded() {
         let macs = macs();
         let mdns = MacAddr::from_bytes([1, 0, 0x5e, 0, 0, 0xfb]);
-        // Where IPv6 router advertisements go.
+        // The destination of IPv6 router advertisements.
         let all_nodes = MacAddr::from_bytes([0x33, 0x33, 0, 0, 0, 1]);
         for dst in [MacAddr::BROADCAST, mdns, all_nodes] {
-            let decided = decide_captured(&Ether::to(dst).view(), NET, &view(&macs));
+            let decided = decide_captured(&TestFrame::to(dst).frame(), NET, &view(&macs));
             assert_eq!(decided, Captured::Flood, "{dst}");
         }
     }
 
     #[test]
-    fn link_local_groups_and_group_senders_never_cross() {
-        let lldp = Ether::to(MacAddr::from_bytes([1, 0x80, 0xc2, 0, 0, 0x0e]));
-        never_crosses(&lldp, DropReason::LinkLocalGroup);
-        let mut forged = Ether::to(REMOTE);
+    fn frames_to_link_local_groups_or_from_multicast_macs_are_dropped() {
+        let lldp = TestFrame::to(MacAddr::from_bytes([1, 0x80, 0xc2, 0, 0, 0x0e]));
+        assert_never_crosses(&lldp, DropReason::LinkLocalGroup);
+        let mut forged = TestFrame::to(REMOTE);
         forged.0[6] |= 1;
-        never_crosses(&forged, DropReason::MulticastSource);
+        assert_never_crosses(&forged, DropReason::MulticastSource);
     }
 
     #[test]
-    fn arp_about_the_resolvers_address_never_crosses() {
+    fn arp_about_the_resolvers_address_is_dropped() {
         let container = Ipv4Addr::new(10, 32, 0, 1);
-        never_crosses(&Ether::arp(container, DNS), DropReason::DnsAddress);
-        never_crosses(&Ether::arp(DNS, container), DropReason::DnsAddress);
-        let other = Ether::arp(container, Ipv4Addr::new(10, 32, 0, 2));
+        assert_never_crosses(&TestFrame::arp(container, DNS), DropReason::DnsAddress);
+        assert_never_crosses(&TestFrame::arp(DNS, container), DropReason::DnsAddress);
+        let other = TestFrame::arp(container, Ipv4Addr::new(10, 32, 0, 2));
         let macs = macs();
-        let decided = decide_captured(&other.view(), NET, &view(&macs));
+        let decided = decide_captured(&other.frame(), NET, &view(&macs));
         assert_eq!(decided, Captured::Flood);
     }
 
     #[test]
-    fn what_is_for_us_is_delivered_even_on_its_last_hop() {
+    fn a_frame_for_this_host_is_delivered_even_on_its_last_hop() {
         for hops in [HOP_LIMIT, 0] {
             assert_eq!(unicast(THEM, US, hops), Received::Deliver);
         }
     }
 
     #[test]
-    fn what_is_for_others_is_relayed_while_it_has_hops_left() {
+    fn a_frame_for_another_host_is_relayed_while_it_has_hops_left() {
         assert_eq!(unicast(THEM, OTHER, 1), Received::Relay);
         let dropped = Received::Drop(DropReason::HopLimit);
         assert_eq!(unicast(THEM, OTHER, 0), dropped);
     }
 
     #[test]
-    fn our_own_frames_are_not_taken_back() {
+    fn own_frames_that_loop_back_are_dropped() {
         let looped = Received::Drop(DropReason::Looped);
         assert_eq!(unicast(US, US, 3), looped);
         assert_eq!(unicast(US, OTHER, 3), looped);
@@ -251,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_without_hops_left_ends_here() {
+    fn a_flood_without_hops_left_is_delivered_but_not_passed_on() {
         let mut duplicates = DuplicateFilter::default();
         assert_eq!(flood(THEM, 1, 0, &mut duplicates), Flooded::Deliver);
         let again = Flooded::Drop(DropReason::DuplicateFlood);
@@ -259,36 +256,42 @@ mod tests {
     }
 
     #[test]
-    fn a_container_whose_address_was_taken_is_not_heard() {
-        let macs = macs();
-        let taken = ["10.32.0.7", "10.32.0.9", "fd57::9"].map(|text| text.parse().unwrap());
-        let view = View { conflicts: &taken, ..view(&macs) };
-        let captured = |sender: u8| {
+    fn frames_from_a_conflicting_address_are_dropped() {
+        fn ipv4_from(sender: u8, view: &View<'_>) -> Captured {
             let mut bytes = [REMOTE.to_bytes(), LOCAL.to_bytes()].concat();
             bytes.extend([8, 0, 0x45, 0, 0, 20, 0, 0, 0, 0, 64, 17, 0, 0]);
             bytes.extend([10, 32, 0, sender, 10, 32, 0, 1]);
-            decide_captured(&Frame::new_checked(&bytes).unwrap(), NET, &view)
-        };
-        assert_eq!(captured(9), Captured::Drop(DropReason::AddressConflict));
-        assert_eq!(captured(8), Captured::Forward(THEM));
-        // From fd57::S: echo requests, or an advertisement of it that comes from elsewhere.
-        let captured = |source: u16, kind: u8, about: u16| {
-            let ip = |n| std::net::Ipv6Addr::new(0xfd57, 0, 0, 0, 0, 0, 0, n).octets();
+            decide_captured(&Frame::new_checked(&bytes).unwrap(), NET, view)
+        }
+
+        fn icmpv6_from(source: u16, kind: u8, target: u16, view: &View<'_>) -> Captured {
             let mut bytes = [REMOTE.to_bytes(), LOCAL.to_bytes()].concat();
             bytes.extend([0x86, 0xdd, 0x60, 0, 0, 0, 0, 24, 58, 255]);
-            bytes.extend([ip(source), ip(1)].concat());
+            bytes.extend([ipv6(source), ipv6(1)].concat());
             bytes.extend([kind, 0, 0, 0, 0, 0, 0, 0]);
-            bytes.extend(ip(about));
-            decide_captured(&Frame::new_checked(&bytes).unwrap(), NET, &view)
-        };
-        let silenced = Captured::Drop(DropReason::AddressConflict);
-        for (source, kind, about, decided) in [
-            (9, 128, 1, silenced),
+            bytes.extend(ipv6(target));
+            decide_captured(&Frame::new_checked(&bytes).unwrap(), NET, view)
+        }
+
+        fn ipv6(n: u16) -> [u8; 16] {
+            Ipv6Addr::new(0xfd57, 0, 0, 0, 0, 0, 0, n).octets()
+        }
+
+        let macs = macs();
+        let taken = ["10.32.0.7", "10.32.0.9", "fd57::9"].map(|text| text.parse().unwrap());
+        let view = View { conflicts: &taken, ..view(&macs) };
+        let dropped = Captured::Drop(DropReason::AddressConflict);
+        assert_eq!(ipv4_from(9, &view), dropped);
+        assert_eq!(ipv4_from(8, &view), Captured::Forward(THEM));
+
+        // Echo requests (128) are judged by their source, and neighbour advertisements (136) by their target.
+        for (source, kind, target, expected) in [
+            (9, 128, 1, dropped),
             (8, 128, 9, Captured::Forward(THEM)),
-            (8, 136, 9, silenced),
+            (8, 136, 9, dropped),
             (8, 136, 8, Captured::Forward(THEM)),
         ] {
-            assert_eq!(captured(source, kind, about), decided, "{source} {kind} {about}");
+            assert_eq!(icmpv6_from(source, kind, target, &view), expected, "{source} {kind} {target}");
         }
     }
 
@@ -303,13 +306,11 @@ mod tests {
     static NO_OWNERS: LazyLock<Owners> = LazyLock::new(Owners::default);
 
     fn view(macs: &MacView) -> View<'_> {
-        let (us, dns) = (US, DNS);
-        View { us, macs, owners: &NO_OWNERS, dns, conflicts: &[] }
+        View { us: US, macs, owners: &NO_OWNERS, dns: DNS, conflicts: &[] }
     }
 
     fn macs() -> MacView {
-        #[expect(clippy::disallowed_methods, reason = "an Instant comes from nowhere else")]
-        let now = Instant::now();
+        let now = crate::clock::start();
         let mut table = MacTable::default();
         table.learn(NET, LOCAL, Location::Local, now);
         table.learn(NET, REMOTE, Location::Peer(THEM), now);
@@ -318,20 +319,21 @@ mod tests {
 
     fn unicast(source: PeerName, destination: PeerName, hops: u8) -> Received {
         let header = UnicastHeader { hops, unfinished: false, network: NET, source, destination };
-        decide_unicast(&header, &Ether::to(LOCAL).view(), &view(&macs()))
+        decide_unicast(&header, &TestFrame::to(LOCAL).frame(), &view(&macs()))
     }
 
     fn flood(origin: PeerName, number: u32, hops: u8, duplicates: &mut DuplicateFilter) -> Flooded {
         let header = FloodHeader { hops, network: NET, origin, number };
-        let frame = Ether::to(MacAddr::BROADCAST);
-        decide_flood(&header, &frame.view(), DIRECT, &view(&macs()), duplicates, crate::clock::start())
+        let frame = TestFrame::to(MacAddr::BROADCAST);
+        decide_flood(&header, &frame.frame(), DIRECT, &view(&macs()), duplicates, crate::clock::start())
     }
 
-    /// Captured or received, by whichever way, the frame is dropped for this reason, and a flood
-    /// with its number may still come.
-    fn never_crosses(ether: &Ether, reason: DropReason) {
+    /// Asserts that the frame is dropped for this reason whether it is captured, received or flooded, and that its
+    /// flood number is not marked as seen.
+    fn assert_never_crosses(test_frame: &TestFrame, reason: DropReason) {
         let macs = macs();
-        let (frame, view) = (ether.view(), view(&macs));
+        let frame = test_frame.frame();
+        let view = view(&macs);
         let captured = decide_captured(&frame, NET, &view);
         assert_eq!(captured, Captured::Drop(reason));
         for destination in [US, OTHER] {
@@ -343,12 +345,12 @@ mod tests {
         let mut duplicates = DuplicateFilter::default();
         let flooded = decide_flood(&header, &frame, DIRECT, &view, &mut duplicates, crate::clock::start());
         assert_eq!(flooded, Flooded::Drop(reason));
-        assert!(duplicates.first_time(THEM, 1, crate::clock::start()));
+        assert!(duplicates.mark_seen(THEM, 1, crate::clock::start()));
     }
 
-    struct Ether(Vec<u8>);
+    struct TestFrame(Vec<u8>);
 
-    impl Ether {
+    impl TestFrame {
         fn to(dst: MacAddr) -> Self {
             let mut bytes = dst.to_bytes().to_vec();
             bytes.extend(mac(30).to_bytes());
@@ -367,7 +369,7 @@ mod tests {
             Self(bytes)
         }
 
-        fn view(&self) -> Frame<'_> {
+        fn frame(&self) -> Frame<'_> {
             Frame::new_checked(&self.0).unwrap()
         }
     }

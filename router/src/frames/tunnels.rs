@@ -6,10 +6,10 @@
 //!
 //! Each peer publishes two X25519 keys, which live only in memory. It sends with the older one, to the newer one of the
 //! destination, and from time to time replaces the older by a new one. So the keys in use are known at both ends
-//! whichever hears of a change first, and the first frame waits for no handshake. The cipher is ChaCha20-Poly1305, the
-//! associated data are the frame's header without its hop count, and a key is named by its first bytes.
+//! whichever learns of a change first, and the first frame waits for no handshake. The cipher is ChaCha20-Poly1305, the
+//! associated data are the frame's header without its hop count, and a key is identified by its first bytes.
 //!
-//! Messages take another way than frames, so they have counters and replay windows of their own.
+//! Messages travel apart from frames, so they have counters and replay windows of their own.
 //!
 //! Invariants: a sending key has one counter for all destinations, so no nonce repeats however often a pair's keys are
 //! derived anew. A replay window lasts as long as its receiving key. A successor gets only the newer key, with which
@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rand_core::CryptoRng;
 use ring::aead::{Aad, CHACHA20_POLY1305, Nonce};
-use ring::hkdf::{HKDF_SHA256, Salt};
+use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use serde::{Deserialize, Serialize};
 use weft_wire::PeerName;
 use weft_wire::message::UnicastHeader;
@@ -35,40 +35,40 @@ use super::drop_reason::DropReason;
 use super::session::ReplayWindow;
 use crate::Identity;
 
-/// Bytes before the frame.
+/// The length of the key ids and the counter before a tunnelled frame.
 const PREFIX_LEN: usize = 8;
-/// Bytes that a tunnel adds to a frame.
+/// The number of bytes that a tunnel adds to a frame.
 pub const TUNNEL_OVERHEAD: usize = PREFIX_LEN + TAG_LEN;
 
-/// The most pairs of keys that are kept for one peer. An honest one has three in two hours, and one more at each restart.
-const MAX_SECRETS: usize = 64;
+/// The most pairs of keys that are kept for one peer. An honest peer has three in two hours, and one more at each restart.
+const MAX_SECRETS_PER_PEER: usize = 64;
 
 type PublicKey = [u8; 32];
 
-/// What a peer publishes of its tunnels.
+/// The tunnel keys and capabilities that a peer publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerKeys {
-    /// The key that it sends with, and the next one.
+    /// The key that the peer sends with, and its next key.
     pub keys: [PublicKey; 2],
-    /// Whether its messages take tunnels too. Release 0.2.0 signs them.
+    /// True if the peer's messages take tunnels too. Release 0.2.0 signs them instead.
     pub seals_messages: bool,
 }
 
 /// The tunnels to all peers. A copy is cheap, and shares counters and replay windows.
 #[derive(Debug, Clone, Default)]
 pub struct Tunnels {
-    /// The older first; none without a certificate.
+    /// This host's tunnel keys, the older first; empty without a certificate.
     own: Vec<Arc<OwnKey>>,
     peers: Arc<BTreeMap<PeerName, Tunnel>>,
-    /// Whether we send relayed frames through tunnels.
+    /// True if we send relayed frames through tunnels.
     pub(crate) is_used: bool,
-    /// Whether we take no others.
+    /// True if we refuse relayed frames that come without a tunnel.
     pub(crate) is_required: bool,
 }
 
-/// What a tunnel carries.
+/// The kind of payload that a tunnel carries.
 #[derive(Debug, Clone, Copy)]
-enum Cargo {
+enum PayloadKind {
     Frame,
     Message,
 }
@@ -76,25 +76,25 @@ enum Cargo {
 #[derive(Debug)]
 struct OwnKey {
     pair: Identity,
-    /// The next counter, for each [`Cargo`].
+    /// The next counter, for each [`PayloadKind`].
     next: [AtomicU64; 2],
 }
 
 #[derive(Debug, Clone, Default)]
 struct Tunnel {
-    /// `None` while the peer publishes no keys. A relay could bring the old ones back, so their secrets stay.
+    /// The peer's keys; `None` while it publishes none. A relay could bring the old keys back, so their secrets stay.
     theirs: Option<PeerKeys>,
-    /// Derived at their first use: most peers of a large network never exchange a frame.
+    /// The secrets for each pair of keys, derived at first use: most peers of a large network never exchange a frame.
     secrets: Arc<Mutex<Vec<Arc<Secrets>>>>,
 }
 
-/// What follows from one key of each end.
+/// The cipher keys and replay windows that are derived from one key of each end.
 struct Secrets {
     own: Arc<OwnKey>,
     theirs: PublicKey,
     sending: AeadKey,
     receiving: AeadKey,
-    /// For each [`Cargo`].
+    /// One replay window for each [`PayloadKind`].
     windows: [Mutex<ReplayWindow>; 2],
 }
 
@@ -102,7 +102,7 @@ struct Secrets {
 #[derive(Debug)]
 pub struct Sealer(Arc<Secrets>);
 
-/// How much has come from one key of a peer to the key that a successor gets.
+/// The positions of the replay windows between one key of a peer and the key that a successor gets.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HandedWindows {
     pub(crate) peer: PeerName,
@@ -111,7 +111,7 @@ pub struct HandedWindows {
 }
 
 impl Tunnels {
-    /// The keys to publish.
+    /// Returns the tunnel keys to publish, the older first.
     pub fn public_keys(&self) -> Option<[PublicKey; 2]> {
         let [older, newer] = self.own.as_slice() else {
             return None;
@@ -119,10 +119,10 @@ impl Tunnels {
         Some([*older.pair.public(), *newer.pair.public()])
     }
 
-    /// What a frame for a peer that is not the next hop is sealed with; `None` if it goes without a tunnel.
+    /// Returns the sealer for frames to a peer that is not the next hop, or `None` if they travel without a tunnel.
     ///
     /// # Errors
-    /// It needs a tunnel, and the peer's keys are not known.
+    /// The frames need a tunnel, and the peer's keys are not known.
     pub fn sealer(&self, to: PeerName) -> Result<Option<Sealer>, DropReason> {
         if !self.is_used {
             return Ok(None);
@@ -133,7 +133,7 @@ impl Tunnels {
     /// Checks a frame that the neighbour `from` has sent without a tunnel.
     ///
     /// # Errors
-    /// The neighbour says that it is another peer's, which nothing proves.
+    /// Tunnels are required, and the header names another peer as the source, which nothing proves.
     pub fn check_bare(&self, header: &UnicastHeader, from: PeerName) -> Result<(), DropReason> {
         if self.is_required && header.source != from {
             return Err(DropReason::Forged);
@@ -144,33 +144,35 @@ impl Tunnels {
     /// Opens a frame in place.
     ///
     /// # Errors
-    /// It is not what the header's source has sealed for us, or was received before.
+    /// The frame was not sealed for us by the header's source, or was received before.
     pub fn open<'a>(&self, header: &UnicastHeader, sealed: &'a mut [u8]) -> Result<&'a [u8], DropReason> {
-        self.open_cargo(Cargo::Frame, header.source, &without_hops(header).emit_tunnelled(), sealed)
+        self.open_payload(PayloadKind::Frame, header.source, &without_hops(header).emit_tunnelled(), sealed)
     }
 
-    /// Whether messages to and from a peer take its tunnel.
+    /// Returns whether messages to and from a peer take its tunnel.
     pub(crate) fn carries_messages(&self, peer: PeerName) -> bool {
         let theirs = self.peers.get(&peer).and_then(|tunnel| tunnel.theirs);
         !self.own.is_empty() && theirs.is_some_and(|theirs| theirs.seals_messages)
     }
 
-    /// Seals a message; `None` if the destination's keys are not known or of no use.
+    /// Seals a message; `None` if the destination's keys are unknown or unusable.
     pub(crate) fn seal_message(&self, us: PeerName, to: PeerName, body: &[u8]) -> Option<Vec<u8>> {
-        let mut room = vec![0; body.len() + TUNNEL_OVERHEAD];
+        let mut buffer = vec![0; body.len() + TUNNEL_OVERHEAD];
         let ends = [us.to_bytes(), to.to_bytes()];
         self.sending_secrets(to)?
-            .seal(Cargo::Message, ends.as_flattened(), &mut room, |room| room.copy_from_slice(body))?;
-        Some(room)
+            .seal(PayloadKind::Message, ends.as_flattened(), &mut buffer, |buffer| buffer.copy_from_slice(body))?;
+        Some(buffer)
     }
 
     /// Opens a message; `None` unless `from` has sealed it for us, and it has not come before.
     pub(crate) fn open_message(&self, from: PeerName, us: PeerName, sealed: &[u8]) -> Option<Vec<u8>> {
         let ends = [from.to_bytes(), us.to_bytes()];
-        self.open_cargo(Cargo::Message, from, ends.as_flattened(), &mut sealed.to_vec()).ok().map(<[u8]>::to_vec)
+        let mut buffer = sealed.to_vec();
+        let body = self.open_payload(PayloadKind::Message, from, ends.as_flattened(), &mut buffer).ok()?;
+        Some(body.to_vec())
     }
 
-    /// The replay windows of the key that a successor gets.
+    /// Returns the replay windows of the key that a successor gets.
     pub fn hand_over(&self) -> Vec<HandedWindows> {
         let mut handed = Vec::new();
         for (peer, tunnel) in self.peers.iter() {
@@ -184,11 +186,14 @@ impl Tunnels {
         handed
     }
 
-    /// Refuses from now on what a predecessor has received with the key that it has passed on.
+    /// Restores the replay windows that the previous process has handed over, so that nothing it received is accepted
+    /// again.
     pub fn resume(&self, handed: &[HandedWindows]) {
         for HandedWindows { peer, theirs, next } in handed {
-            let both = self.peers.get(peer).zip(self.own.first());
-            let Some(secrets) = both.and_then(|(tunnel, own)| tunnel.secrets(own, *theirs)) else {
+            let Some((tunnel, own)) = self.peers.get(peer).zip(self.own.first()) else {
+                continue;
+            };
+            let Some(secrets) = tunnel.secrets(own, *theirs) else {
                 continue;
             };
             for (window, next) in secrets.windows.iter().zip(next) {
@@ -206,12 +211,12 @@ impl Tunnels {
         }
     }
 
-    /// Replaces the older key, or makes those that are missing.
+    /// Replaces the older key, or generates the keys that are missing.
     pub(crate) fn rotate(&mut self, rng: &mut impl CryptoRng) {
         self.own.drain(..self.own.len().saturating_sub(1));
         while self.own.len() < 2 {
             let pair = Identity::generate(rng);
-            if self.own.iter().all(|own| name(own.pair.public()) != name(pair.public())) {
+            if self.own.iter().all(|own| key_id(own.pair.public()) != key_id(pair.public())) {
                 self.add_key(pair);
             }
         }
@@ -226,12 +231,12 @@ impl Tunnels {
         self.own.push(Arc::new(OwnKey { pair, next: Default::default() }));
     }
 
-    /// The key for a successor.
+    /// Returns the newer key, which a successor gets because nothing was sent with it.
     pub(crate) fn unused_key(&self) -> Option<&Identity> {
         Some(&self.own.get(1)?.pair)
     }
 
-    /// Whether half of the sending key's counters are used.
+    /// Returns whether half of the sending key's counters are used.
     pub(crate) fn is_worn(&self) -> bool {
         let mut counters = self.own.first().into_iter().flat_map(|own| &own.next);
         counters.any(|next| next.load(Ordering::Relaxed) > u64::from(u32::MAX / 2))
@@ -242,9 +247,9 @@ impl Tunnels {
         tunnel.secrets(self.own.first()?, tunnel.theirs?.keys[1])
     }
 
-    fn open_cargo<'a>(
+    fn open_payload<'a>(
         &self,
-        cargo: Cargo,
+        kind: PayloadKind,
         source: PeerName,
         associated: &[u8],
         sealed: &'a mut [u8],
@@ -253,20 +258,20 @@ impl Tunnels {
         let [s0, s1, r0, r1, counter @ ..]: [u8; PREFIX_LEN] = *prefix;
         let counter = u32::from_be_bytes(counter);
         let secrets = self.peers.get(&source).and_then(|tunnel| {
-            let theirs = tunnel.theirs?.keys.into_iter().find(|key| name(key) == [s0, s1])?;
-            let own = self.own.iter().find(|own| name(own.pair.public()) == [r0, r1])?;
+            let theirs = tunnel.theirs?.keys.into_iter().find(|key| key_id(key) == [s0, s1])?;
+            let own = self.own.iter().find(|own| key_id(own.pair.public()) == [r0, r1])?;
             tunnel.secrets(own, theirs)
         });
         let secrets = secrets.ok_or(DropReason::UnknownReceiver)?;
-        let opened = secrets.receiving.open_in_place(nonce(cargo, counter), Aad::from(associated), sealed);
+        let opened = secrets.receiving.open_in_place(nonce(kind, counter), Aad::from(associated), sealed);
         let content = opened.map_err(|_| DropReason::Forged)?;
-        locked(cargo.of(&secrets.windows)).mark(Counter(counter.into()))?;
+        locked(kind.of(&secrets.windows)).mark(Counter(counter.into()))?;
         Ok(content)
     }
 }
 
-impl Cargo {
-    /// This cargo's one of a pair.
+impl PayloadKind {
+    /// Selects the element for this kind from a pair that has one for frames and one for messages.
     const fn of<T>(self, [frames, messages]: &[T; 2]) -> &T {
         match self {
             Self::Frame => frames,
@@ -278,28 +283,23 @@ impl Cargo {
 impl Tunnel {
     fn secrets(&self, own: &Arc<OwnKey>, theirs: PublicKey) -> Option<Arc<Secrets>> {
         let mut all = locked(&self.secrets);
-        if let Some(known) = all.iter().rfind(|it| Arc::ptr_eq(&it.own, own) && it.theirs == theirs) {
+        if let Some(known) = all.iter().rfind(|secrets| Arc::ptr_eq(&secrets.own, own) && secrets.theirs == theirs) {
             return Some(known.clone());
         }
         let shared = Zeroizing::new(x25519(**own.pair.secret(), theirs));
-        // From a point of small order, everybody would know it.
+        // A public key of small order yields this secret, which everybody knows.
         if *shared == [0; 32] {
             return None;
         }
         let secret = Salt::new(HKDF_SHA256, b"weft tunnel 1").extract(shared.as_slice());
-        let derive = |sender: &PublicKey, receiver: &PublicKey| {
-            let mut key = Zeroizing::new([0; 32]);
-            secret.expand(&[sender, receiver], HKDF_SHA256).ok()?.fill(key.as_mut_slice()).ok()?;
-            Some(AeadKey::new(&CHACHA20_POLY1305, &key))
-        };
-        if all.len() >= MAX_SECRETS {
+        if all.len() >= MAX_SECRETS_PER_PEER {
             all.remove(0);
         }
         all.push(Arc::new(Secrets {
             own: own.clone(),
             theirs,
-            sending: derive(own.pair.public(), &theirs)?,
-            receiving: derive(&theirs, own.pair.public())?,
+            sending: derive_key(&secret, own.pair.public(), &theirs)?,
+            receiving: derive_key(&secret, &theirs, own.pair.public())?,
             windows: Default::default(),
         }));
         all.last().cloned()
@@ -307,27 +307,35 @@ impl Tunnel {
 }
 
 impl Secrets {
-    /// Seals what `write` writes into `room`; `None` if the key is used up.
-    fn seal(&self, cargo: Cargo, associated: &[u8], room: &mut [u8], write: impl FnOnce(&mut [u8])) -> Option<()> {
-        let (prefix, rest) = room.split_first_chunk_mut::<PREFIX_LEN>()?;
+    /// Seals what `write` writes into `buffer`; `None` if the key is used up.
+    fn seal(
+        &self,
+        kind: PayloadKind,
+        associated: &[u8],
+        buffer: &mut [u8],
+        write: impl FnOnce(&mut [u8]),
+    ) -> Option<()> {
+        let (prefix, rest) = buffer.split_first_chunk_mut::<PREFIX_LEN>()?;
         let (content, tag) = rest.split_last_chunk_mut::<TAG_LEN>()?;
         write(content);
-        let counter = u32::try_from(cargo.of(&self.own.next).fetch_add(1, Ordering::Relaxed)).ok()?;
-        let ([s0, s1], [r0, r1]) = (name(self.own.pair.public()), name(&self.theirs));
+        let counter = u32::try_from(kind.of(&self.own.next).fetch_add(1, Ordering::Relaxed)).ok()?;
+        let [s0, s1] = key_id(self.own.pair.public());
+        let [r0, r1] = key_id(&self.theirs);
         let [c0, c1, c2, c3] = counter.to_be_bytes();
         *prefix = [s0, s1, r0, r1, c0, c1, c2, c3];
-        let made = self.sending.seal_in_place_separate_tag(nonce(cargo, counter), Aad::from(associated), content);
-        *tag = made.ok()?.as_ref().try_into().ok()?;
+        let computed_tag =
+            self.sending.seal_in_place_separate_tag(nonce(kind, counter), Aad::from(associated), content);
+        *tag = computed_tag.ok()?.as_ref().try_into().ok()?;
         Some(())
     }
 }
 
 impl Sealer {
-    /// Fills `room`, which is [`TUNNEL_OVERHEAD`] longer than the frame that `write` writes. If the key is used up, it
+    /// Fills `buffer`, which is [`TUNNEL_OVERHEAD`] longer than the frame that `write` writes. If the key is used up, it
     /// holds only zeroes afterwards.
-    pub fn seal(&self, header: &UnicastHeader, room: &mut [u8], write: impl FnOnce(&mut [u8])) {
-        if self.0.seal(Cargo::Frame, &without_hops(header).emit_tunnelled(), room, write).is_none() {
-            room.fill(0);
+    pub fn seal(&self, header: &UnicastHeader, buffer: &mut [u8], write: impl FnOnce(&mut [u8])) {
+        if self.0.seal(PayloadKind::Frame, &without_hops(header).emit_tunnelled(), buffer, write).is_none() {
+            buffer.fill(0);
         }
     }
 }
@@ -338,16 +346,24 @@ impl fmt::Debug for Secrets {
     }
 }
 
-const fn name(key: &PublicKey) -> [u8; 2] {
+/// Derives the cipher key for one direction of a tunnel from the shared secret.
+fn derive_key(secret: &Prk, sender: &PublicKey, receiver: &PublicKey) -> Option<AeadKey> {
+    let mut key = Zeroizing::new([0; 32]);
+    secret.expand(&[sender, receiver], HKDF_SHA256).ok()?.fill(key.as_mut_slice()).ok()?;
+    Some(AeadKey::new(&CHACHA20_POLY1305, &key))
+}
+
+/// Returns the two bytes that identify a key in a tunnelled frame.
+const fn key_id(key: &PublicKey) -> [u8; 2] {
     [key[0], key[1]]
 }
 
-fn nonce(cargo: Cargo, counter: u32) -> Nonce {
+fn nonce(kind: PayloadKind, counter: u32) -> Nonce {
     let [a, b, c, d] = counter.to_be_bytes();
-    Nonce::assume_unique_for_key([cargo as u8, 0, 0, 0, 0, 0, 0, 0, a, b, c, d])
+    Nonce::assume_unique_for_key([kind as u8, 0, 0, 0, 0, 0, 0, 0, a, b, c, d])
 }
 
-/// The header as it is authenticated: relays change the hop count.
+/// Returns the header as it is authenticated, without the hop count: relays change that.
 const fn without_hops(header: &UnicastHeader) -> UnicastHeader {
     UnicastHeader { hops: 0, ..*header }
 }
@@ -381,11 +397,13 @@ mod tests {
         }
     }
 
-    /// Peers 0, 1 and 2, which know each other's keys.
-    fn three() -> ([Tunnels; 3], ChaCha20Rng) {
+    /// Creates the tunnels of peers 0, 1 and 2, which know each other's keys.
+    fn three_peers() -> ([Tunnels; 3], ChaCha20Rng) {
         let mut rng = ChaCha20Rng::seed_from_u64(1);
         let mut all = [(); 3].map(|()| Tunnels { is_used: true, is_required: true, ..Tunnels::default() });
-        all.iter_mut().for_each(|one| one.rotate(&mut rng));
+        for tunnels in &mut all {
+            tunnels.rotate(&mut rng);
+        }
         publish(&mut all);
         (all, rng)
     }
@@ -393,23 +411,27 @@ mod tests {
     fn publish(all: &mut [Tunnels; 3]) {
         for n in 0..3 {
             let keys = all[usize::from(n)].public_keys().map(|keys| PeerKeys { keys, seals_messages: true });
-            all.iter_mut().for_each(|other| other.set_peer(peer(n), keys));
+            for tunnels in all.iter_mut() {
+                tunnels.set_peer(peer(n), keys);
+            }
         }
     }
 
+    fn open(at: &Tunnels, header: UnicastHeader, mut sealed: Vec<u8>) -> Result<Vec<u8>, DropReason> {
+        at.open(&header, &mut sealed).map(<[u8]>::to_vec)
+    }
+
     fn seal(from: &Tunnels, header: &UnicastHeader) -> Vec<u8> {
-        let mut room = vec![0; FRAME.len() + TUNNEL_OVERHEAD];
+        let mut buffer = vec![0; FRAME.len() + TUNNEL_OVERHEAD];
         let sealer = from.sealer(header.destination).unwrap().unwrap();
-        sealer.seal(header, &mut room, |frame| frame.copy_from_slice(FRAME));
-        room
+        sealer.seal(header, &mut buffer, |frame| frame.copy_from_slice(FRAME));
+        buffer
     }
 
     #[test]
-    fn a_relay_can_neither_read_nor_forge_nor_repeat() {
-        let ([source, relay, destination], _) = three();
-        let (header, open) = (header(0, 2), |at: &Tunnels, header, mut sealed: Vec<u8>| {
-            at.open(&header, &mut sealed).map(<[u8]>::to_vec)
-        });
+    fn a_relay_cannot_read_forge_or_replay_a_tunnelled_frame() {
+        let ([source, relay, destination], _) = three_peers();
+        let header = header(0, 2);
         let sealed = seal(&source, &header);
         assert!(!sealed.windows(4).any(|part| FRAME.starts_with(part)));
         assert!(open(&relay, header, sealed.clone()).is_err());
@@ -424,7 +446,7 @@ mod tests {
 
     #[test]
     fn without_the_destinations_keys_nothing_is_sent_and_with_them_no_counter_repeats() {
-        let (mut all, _) = three();
+        let (mut all, _) = three_peers();
         let first = seal(&all[0], &header(0, 2));
         all[0].set_peer(peer(2), None);
         assert_eq!(all[0].sealer(peer(2)).unwrap_err(), DropReason::NoRoute);
@@ -433,36 +455,40 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_taken_again_after_the_source_has_lapsed_or_by_a_successor() {
-        let (mut all, mut rng) = three();
+    fn replays_are_refused_after_keys_are_republished_and_after_a_handover() {
+        let (mut all, mut rng) = three_peers();
         let frame = seal(&all[0], &header(0, 2));
         let message = all[0].seal_message(peer(0), peer(2), b"once").unwrap();
-        let open = |at: &Tunnels| {
+        let open_both = |at: &Tunnels| {
             (at.open(&header(0, 2), &mut frame.clone()).err(), at.open_message(peer(0), peer(2), &message))
         };
-        assert_eq!(open(&all[2]), (None, Some(b"once".to_vec())));
+        assert_eq!(open_both(&all[2]), (None, Some(b"once".to_vec())));
 
         all[2].set_peer(peer(0), None);
         publish(&mut all);
-        assert_eq!(open(&all[2]), (Some(DropReason::Replayed), None));
+        assert_eq!(open_both(&all[2]), (Some(DropReason::Replayed), None));
 
-        let (key, windows) = (all[2].unused_key().unwrap().clone(), all[2].hand_over());
+        let key = all[2].unused_key().unwrap().clone();
+        let windows = all[2].hand_over();
         all[2] = Tunnels::default();
         all[2].add_key(key);
         all[2].rotate(&mut rng);
         let next = seal(&all[0], &header(0, 2));
         publish(&mut all);
         all[2].resume(&windows);
-        assert_eq!(open(&all[2]), (Some(DropReason::Replayed), None));
+        assert_eq!(open_both(&all[2]), (Some(DropReason::Replayed), None));
         assert_eq!(all[2].open(&header(0, 2), &mut next.clone()), Ok(FRAME));
     }
 
     proptest! {
         #[test]
-        fn frames_pass_before_and_after_the_other_end_hears_of_new_keys(steps: [(bool, bool, bool); 4]) {
-            let (mut all, mut rng) = three();
+        fn frames_pass_before_and_after_the_other_end_learns_of_new_keys(steps: [(bool, bool, bool); 4]) {
+            let (mut all, mut rng) = three_peers();
             for (source_changes, destination_changes, is_successor) in steps {
-                for n in [source_changes.then_some(0), destination_changes.then_some(2)].into_iter().flatten() {
+                for (n, changes) in [(0, source_changes), (2, destination_changes)] {
+                    if !changes {
+                        continue;
+                    }
                     if is_successor {
                         let key = all[n].unused_key().unwrap().clone();
                         all[n].own.clear();

@@ -8,9 +8,9 @@
 //! An address claimed by several locations or MACs has no holder: the request is forwarded, and the
 //! claimants may answer it.
 //!
-//! Invariants: at most [`MAX_ADDRESSES`] addresses, [`MAX_ADDRESSES_PER_LOCATION`] for one place, each
+//! Invariants: at most [`MAX_ADDRESSES`] addresses, [`MAX_ADDRESSES_PER_LOCATION`] for one location, each
 //! one that a single host can have; the view has an address exactly if there is one MAC in one
-//! place for it.
+//! location for it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -19,25 +19,25 @@ use std::sync::Arc;
 use weft_wire::resolution::{Answer, Question};
 use weft_wire::{Frame, MacAddr, Network, PeerName};
 
-use crate::frames::macs::table::{Location, count_of, take_one};
+use crate::frames::macs::table::{Location, count_of, decrement};
 use crate::frames::macs::view::View;
 
-/// Where an address is: the MAC, and the place it is in.
+/// The holder of an IP address: a MAC and its location.
 pub type Holder = (Location, MacAddr);
 
 type Key = (Network, IpAddr);
 
-/// Which MAC has which address, by what was registered; bounded.
+/// The bounded table of the IP addresses that are registered for each MAC.
 #[derive(Debug, Default)]
 pub struct Bindings {
     addresses: BTreeMap<(Location, Network, MacAddr), BTreeSet<IpAddr>>,
     holders: BTreeMap<Key, BTreeSet<Holder>>,
-    count: BTreeMap<Location, usize>,
-    sole: Arc<Sole>,
+    address_counts: BTreeMap<Location, usize>,
+    sole_holders: Arc<SoleHolders>,
 }
 
-/// Who has each address, where that is one.
-type Sole = HashMap<Key, Holder>;
+/// The holder of each address that has exactly one.
+type SoleHolders = HashMap<Key, Holder>;
 
 impl Bindings {
     /// Records that `mac` at this location has exactly these addresses. Returns how many were
@@ -45,28 +45,28 @@ impl Bindings {
     /// for those.
     pub fn bind(&mut self, network: Network, mac: MacAddr, location: Location, addresses: &[IpAddr]) -> usize {
         self.unbind(network, mac, location);
-        let mut taken = BTreeSet::new();
-        for addr in addresses.iter().filter(|addr| is_of_one_host(**addr)) {
-            let crowded = count_of(&self.count, location) >= MAX_ADDRESSES_PER_LOCATION;
-            if crowded || self.len() >= MAX_ADDRESSES || !taken.insert(*addr) {
+        let mut accepted = BTreeSet::new();
+        for addr in addresses.iter().filter(|addr| is_host_address(**addr)) {
+            let is_over_quota = count_of(&self.address_counts, location) >= MAX_ADDRESSES_PER_LOCATION;
+            if is_over_quota || self.len() >= MAX_ADDRESSES || !accepted.insert(*addr) {
                 continue;
             }
-            *self.count.entry(location).or_default() += 1;
+            *self.address_counts.entry(location).or_default() += 1;
             let key = (network, *addr);
             self.holders.entry(key).or_default().insert((location, mac));
             self.refresh(key);
         }
-        let left_out = addresses.len() - taken.len();
-        if !taken.is_empty() {
-            self.addresses.insert((location, network, mac), taken);
+        let rejected = addresses.len() - accepted.len();
+        if !accepted.is_empty() {
+            self.addresses.insert((location, network, mac), accepted);
         }
-        left_out
+        rejected
     }
 
-    /// Notes that `mac`, in this place, has no addresses any more.
+    /// Removes all addresses of `mac` at this location.
     pub fn unbind(&mut self, network: Network, mac: MacAddr, location: Location) {
-        let had = self.addresses.remove(&(location, network, mac));
-        for addr in had.into_iter().flatten() {
+        let addresses = self.addresses.remove(&(location, network, mac));
+        for addr in addresses.into_iter().flatten() {
             let key = (network, addr);
             if let Some(holders) = self.holders.get_mut(&key) {
                 holders.remove(&(location, mac));
@@ -74,24 +74,24 @@ impl Bindings {
                     self.holders.remove(&key);
                 }
             }
-            take_one(&mut self.count, location);
+            decrement(&mut self.address_counts, location);
             self.refresh(key);
         }
     }
 
-    /// The addresses of `mac` in this place, in order.
+    /// Returns the addresses of `mac` at this location, in order.
     pub fn addresses(&self, network: Network, mac: MacAddr, location: Location) -> impl Iterator<Item = IpAddr> {
         self.addresses.get(&(location, network, mac)).into_iter().flatten().copied()
     }
 
-    /// All who have an address in a network.
+    /// Returns all holders of an address in a network.
     pub fn holders(&self, network: Network, addr: IpAddr) -> impl Iterator<Item = Holder> {
         self.holders.get(&(network, addr)).into_iter().flatten().copied()
     }
 
-    /// The table as it is now, for the threads.
+    /// Returns a snapshot of the table for the forwarding threads.
     pub fn view(&self) -> BindingView {
-        BindingView { sole: self.sole.clone() }
+        BindingView { sole_holders: self.sole_holders.clone() }
     }
 
     fn len(&self) -> usize {
@@ -100,13 +100,13 @@ impl Bindings {
 
     /// Updates the view of an address from the table.
     fn refresh(&mut self, key: Key) {
-        let mut holders = self.holders.get(&key).into_iter().flatten();
-        let sole = holders.next().filter(|_| holders.next().is_none()).copied();
-        if self.sole.get(&key).copied() == sole {
+        let sole_holder =
+            self.holders.get(&key).filter(|holders| holders.len() == 1).and_then(BTreeSet::first).copied();
+        if self.sole_holders.get(&key).copied() == sole_holder {
             return;
         }
-        let view = Arc::make_mut(&mut self.sole);
-        match sole {
+        let view = Arc::make_mut(&mut self.sole_holders);
+        match sole_holder {
             Some(holder) => view.insert(key, holder),
             None => view.remove(&key),
         };
@@ -116,7 +116,8 @@ impl Bindings {
     #[cfg(test)]
     fn check(&self) {
         assert!(self.len() <= MAX_ADDRESSES);
-        let (mut holders, mut count) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeMap::new());
+        let mut holders = BTreeMap::<_, BTreeSet<_>>::new();
+        let mut count = BTreeMap::new();
         for ((location, network, mac), addresses) in &self.addresses {
             assert!(!addresses.is_empty());
             for addr in addresses {
@@ -126,50 +127,50 @@ impl Bindings {
             }
         }
         assert_eq!(holders, self.holders);
-        assert_eq!(count, self.count);
+        assert_eq!(count, self.address_counts);
         assert!(count.values().all(|n| *n <= MAX_ADDRESSES_PER_LOCATION));
         holders.retain(|_, holders| holders.len() == 1);
-        assert_eq!(holders.len(), self.sole.len());
-        for (key, holder) in &*self.sole {
+        assert_eq!(holders.len(), self.sole_holders.len());
+        for (key, holder) in &*self.sole_holders {
             assert!(holders[key].contains(holder));
         }
     }
 }
 
-/// The table as it was at one moment, shared by the threads.
+/// A snapshot of the IP-to-MAC bindings, shared by the forwarding threads.
 #[derive(Debug, Clone, Default)]
 pub struct BindingView {
-    sole: Arc<Sole>,
+    sole_holders: Arc<SoleHolders>,
 }
 
 impl BindingView {
-    /// The one who has an address.
+    /// Returns the holder of an address, if it has exactly one.
     pub fn holder(&self, network: Network, addr: IpAddr) -> Option<Holder> {
-        self.sole.get(&(network, addr)).copied()
+        self.sole_holders.get(&(network, addr)).copied()
     }
 
-    /// Every address with its holder's MAC, in no order.
+    /// Returns every address with its holder's MAC, in no order.
     pub fn iter(&self) -> impl Iterator<Item = (IpAddr, MacAddr)> {
-        self.sole.iter().map(|((_, addr), (_, mac))| (*addr, *mac))
+        self.sole_holders.iter().map(|((_, addr), (_, mac))| (*addr, *mac))
     }
 
-    /// Every address with its network, in no order.
+    /// Returns every address with its network, in no order.
     pub fn networks(&self) -> impl Iterator<Item = (IpAddr, Network)> {
-        self.sole.keys().map(|(network, addr)| (*addr, *network))
+        self.sole_holders.keys().map(|(network, addr)| (*addr, *network))
     }
 
-    /// Whether both were taken without a change in between.
+    /// Returns whether both views are snapshots of the same state of the table.
     pub fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.sole, &other.sole)
+        Arc::ptr_eq(&self.sole_holders, &other.sole_holders)
     }
 }
 
-/// The answer to a captured frame that asks for an address, if we may speak for whoever has it:
-/// registered at one peer, which frames reach (`is_reachable`) and where the MAC is by all we know. The
-/// frame must be one that `switch::decide_captured` would flood.
+/// Returns the proxy reply to a captured frame that asks for the MAC of an address. There is one only if the address is
+/// registered at exactly one peer, that peer is reachable, and the MAC table has the MAC there too. The frame must be
+/// one that `switch::decide_captured` would flood.
 ///
-/// The resolver's address is each host's own, and an address that one of our containers must not use
-/// any more is in dispute on this host: these are never answered for.
+/// Requests from or for the resolver's address, which each host has for itself, get no reply. Neither do those from or
+/// for an address that a local container uses although another container holds it.
 pub fn answer(
     frame: &Frame<'_>,
     network: Network,
@@ -177,27 +178,28 @@ pub fn answer(
     view: &View<'_>,
     is_reachable: impl Fn(PeerName) -> bool,
 ) -> Option<Answer> {
-    if bindings.sole.is_empty() {
+    if bindings.sole_holders.is_empty() {
         return None;
     }
     let question = Question::parse(frame)?;
-    let not_ours_to_say = |addr: IpAddr| addr == view.dns || view.conflicts.binary_search(&addr).is_ok();
-    if not_ours_to_say(question.asker()) || not_ours_to_say(question.target()) {
+    let is_excluded = |addr: IpAddr| addr == view.dns || view.conflicts.binary_search(&addr).is_ok();
+    if is_excluded(question.asker()) || is_excluded(question.target()) {
         return None;
     }
     let (location, mac) = bindings.holder(network, question.target())?;
-    let is_there = view.macs.lookup(network, mac) == Some(location);
-    let may_speak = is_there && location.peer().is_some_and(is_reachable);
-    may_speak.then(|| question.answer(mac))
+    if view.macs.lookup(network, mac) != Some(location) || !location.peer().is_some_and(is_reachable) {
+        return None;
+    }
+    Some(question.answer(mac))
 }
 
-/// Whether one host can have this address on a network.
-pub(super) fn is_of_one_host(addr: IpAddr) -> bool {
+/// Returns whether a single host can have this address on a network.
+pub(super) fn is_host_address(addr: IpAddr) -> bool {
     let broadcast = matches!(addr, IpAddr::V4(addr) if addr.is_broadcast());
     !(broadcast || addr.is_multicast() || addr.is_unspecified() || addr.is_loopback())
 }
 
-/// The most addresses in all; it bounds the memory (about 15 MB) and what copying the view costs.
+/// The most addresses in the table; it bounds the memory (about 15 MB) and what copying the view costs.
 pub const MAX_ADDRESSES: usize = 65_536;
 /// The most addresses at one location, so that one misbehaving host cannot fill the table: a few for
 /// each port of a Linux bridge.
@@ -206,15 +208,15 @@ pub const MAX_ADDRESSES_PER_LOCATION: usize = 4096;
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-    use std::time::Instant;
 
     use proptest::prelude::*;
 
     use super::*;
+    use crate::clock::start;
     use crate::frames::macs::table::{Kind, MacTable, MacView};
 
     #[test]
-    fn an_address_is_found_until_its_container_goes() {
+    fn an_address_has_a_holder_until_it_is_unbound() {
         let mut table = Bindings::default();
         assert_eq!(table.bind(NET, mac(1), at(1), &[ip(1), ip(2)]), 0);
         assert_eq!(table.view().holder(NET, ip(2)), Some((at(1), mac(1))));
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_two_is_nobodys_until_one_gives_it_up() {
+    fn an_address_bound_twice_has_no_holder_until_one_is_unbound() {
         let mut table = Bindings::default();
         table.bind(NET, mac(1), at(1), &[ip(1)]);
         table.bind(NET, mac(2), at(2), &[ip(1)]);
@@ -240,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_no_single_host_and_too_many_are_left_out() {
+    fn non_host_addresses_and_addresses_over_the_limit_are_rejected() {
         let mut table = Bindings::default();
         let odd = ["0.0.0.0", "224.0.0.1", "255.255.255.255", "127.0.0.1", "::", "::1", "ff02::1"]
             .map(|addr| addr.parse().unwrap());
@@ -253,48 +255,48 @@ mod tests {
     }
 
     #[test]
-    fn a_registered_address_of_a_reachable_peer_is_answered_for() {
-        let world = World::new();
-        let answer = world.ask(ip(1), ip(2)).unwrap();
+    fn a_registered_address_of_a_reachable_peer_gets_a_proxy_reply() {
+        let fixture = Fixture::new();
+        let answer = fixture.ask(ip(1), ip(2)).unwrap();
         assert_eq!(answer.bytes()[6..12], mac(2).to_bytes());
         assert_eq!(answer.bytes()[..6], mac(1).to_bytes());
     }
 
     #[test]
-    fn nobody_else_is_answered_for() {
-        let world = World::new();
-        let unknown = world.ask(ip(1), ip(99));
-        let ours = world.ask(ip(1), ip(1));
-        let local = world.ask(ip(1), ip(3));
-        let unreachable = world.ask(ip(1), ip(4));
-        let moved = world.ask(ip(1), ip(5));
-        let disputed = world.ask(ip(1), ip(6));
-        let silenced = world.ask(ip(6), ip(2));
-        let resolver = world.ask(ip(1), DNS.into());
-        let asks = [unknown, ours, local, unreachable, moved, disputed, silenced, resolver];
-        assert_eq!(asks, [None; 8]);
+    fn unknown_local_unreachable_and_disputed_addresses_get_no_proxy_reply() {
+        let fixture = Fixture::new();
+        let unknown = fixture.ask(ip(1), ip(99));
+        let ours = fixture.ask(ip(1), ip(1));
+        let local = fixture.ask(ip(1), ip(3));
+        let unreachable = fixture.ask(ip(1), ip(4));
+        let moved = fixture.ask(ip(1), ip(5));
+        let disputed = fixture.ask(ip(1), ip(6));
+        let silenced = fixture.ask(ip(6), ip(2));
+        let resolver = fixture.ask(ip(1), DNS.into());
+        let answers = [unknown, ours, local, unreachable, moved, disputed, silenced, resolver];
+        assert_eq!(answers, [None; 8]);
     }
 
-    /// A few addresses, and where they are: 1 and 3 on this host, 2 at a peer, 4 at one that cannot be reached,
-    /// 5 at one where its MAC is not, 6 at a peer although a container here uses it.
-    struct World {
+    /// Bindings for a few addresses: 3 is on this host, 2 at a peer, 4 at an unreachable peer, 5 at a peer where its
+    /// MAC is not, and 6 at a peer although a local container uses it.
+    struct Fixture {
         bindings: BindingView,
         macs: MacView,
     }
 
-    impl World {
+    impl Fixture {
         fn new() -> Self {
-            let (mut bindings, mut macs) = (Bindings::default(), MacTable::default());
-            let places = [(2, at(1)), (3, Location::Local), (4, at(4)), (5, at(1)), (6, at(1))];
-            for (n, location) in places {
+            let mut bindings = Bindings::default();
+            let mut macs = MacTable::default();
+            let locations = [(2, at(1)), (3, Location::Local), (4, at(4)), (5, at(1)), (6, at(1))];
+            for (n, location) in locations {
                 bindings.bind(NET, mac(n), location, &[ip(n)]);
                 let seen = if n == 5 { at(2) } else { location };
                 macs.claim(NET, mac(n), seen, Kind::Registered, start());
             }
             bindings.bind(NET, mac(9), at(1), &[IpAddr::V4(DNS)]);
             macs.claim(NET, mac(9), at(1), Kind::Registered, start());
-            let (bindings, macs) = (bindings.view(), macs.view());
-            Self { bindings, macs }
+            Self { bindings: bindings.view(), macs: macs.view() }
         }
 
         fn ask(&self, asker: IpAddr, target: IpAddr) -> Option<Answer> {
@@ -341,8 +343,11 @@ mod tests {
         Unbind(usize, Location),
     }
 
+    fn location() -> impl Strategy<Value = Location> {
+        prop_oneof![Just(Location::Local), (0..3_usize).prop_map(at)]
+    }
+
     fn step() -> impl Strategy<Value = Step> {
-        let location = || prop_oneof![Just(Location::Local), (0..3_usize).prop_map(at)];
         let addresses = prop::collection::vec(0..6_usize, 0..4);
         prop_oneof![
             6 => (0..4_usize, location(), addresses).prop_map(|(n, at, addresses)| Step::Bind(n, at, addresses)),
@@ -353,11 +358,6 @@ mod tests {
     const NET: Network = Network::DEFAULT;
     const OTHER_NET: Network = Network::from_bytes([0, 0, 1]);
     const DNS: Ipv4Addr = Ipv4Addr::new(169, 254, 67, 83);
-
-    #[expect(clippy::disallowed_methods, reason = "an Instant comes from nowhere else")]
-    fn start() -> Instant {
-        Instant::now()
-    }
 
     fn mac(n: usize) -> MacAddr {
         MacAddr::from_bytes([2, 0, 0, 0, (n >> 8) as u8, n as u8])

@@ -1,12 +1,12 @@
-//! Decides whose a MAC or an address is, when several hosts register it in a network with certificates.
+//! Decides who owns a MAC or an address when several hosts register it in a network with certificates.
 //!
 //! ```text
 //!   registrations, local and gossiped ──▶ Claims ──┬─▶ Grants ──▶ the MAC table and the bindings
 //!                                                  └─▶ Owners ──▶ the checks of frames
 //! ```
 //!
-//! The claim with the best `Standing` wins, and of equal ones the first that was heard. A claim that loses is kept, and
-//! counts once the winner has gone: that is how a container moves.
+//! The claim with the best `Priority` wins, and of equal ones the first that was received. A claim that loses is kept,
+//! and takes effect once the winner has gone: that is how a container moves.
 //!
 //! Invariants: this host's own claims are always granted; a MAC is granted to at most one other host; the limits of the
 //! MAC table and of the bindings hold here too.
@@ -17,38 +17,38 @@ use std::sync::Arc;
 
 use weft_wire::{Network, PeerName};
 
-use super::bindings::{MAX_ADDRESSES_PER_LOCATION, is_of_one_host};
+use super::bindings::{MAX_ADDRESSES_PER_LOCATION, is_host_address};
 use super::local::Key;
 use super::owners::{Owners, Rights};
-use super::table::{Location, MAX_CLAIMS_PER_LOCATION, count_of, take_one};
+use super::table::{Location, MAX_CLAIMS_PER_LOCATION, count_of, decrement};
 
-/// What else is known of the hosts that make claims.
+/// The facts about routes and the address ring by which competing claims are ranked.
 pub trait Witness {
-    /// Whether a route leads to a host.
+    /// Returns whether a route leads to a host.
     fn is_reachable(&self, host: PeerName) -> bool;
-    /// The host to which the address ring gives an address.
+    /// Returns the host to which the address ring gives an address.
     fn allocator_of(&self, addr: IpAddr) -> Option<Location>;
 }
 
-/// A change of what a claim is granted.
+/// A change in the MAC and addresses that one claim is granted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    /// The MAC.
+    /// The network and the MAC that are claimed.
     pub key: Key,
-    /// Who has claimed it.
+    /// The host that has made the claim.
     pub at: Location,
-    /// The addresses that it has there; `None` if it does not count as registered there.
+    /// The addresses that are granted; `None` if the MAC does not count as registered at that host.
     pub addresses: Option<Vec<IpAddr>>,
-    /// Those of them that were refused until now, so that their announcements were dropped.
+    /// The granted addresses that were refused until now, so that their announcements were dropped.
     pub won: Vec<IpAddr>,
 }
 
 /// The registrations of all hosts.
 #[derive(Debug, Default)]
 pub struct Claims {
-    /// The claims on each MAC, in the order in which they were heard.
+    /// The claims on each MAC, in the order in which they were received.
     macs: BTreeMap<Key, Vec<Claim>>,
-    /// The same for each address.
+    /// The claimants of each address, in the order in which their claims were received.
     addresses: BTreeMap<IpAddr, Vec<(Location, Key)>>,
     mac_counts: BTreeMap<Location, usize>,
     address_counts: BTreeMap<Location, usize>,
@@ -65,23 +65,24 @@ struct Claim {
     refused: Vec<IpAddr>,
 }
 
-/// How much a claim counts, the best first.
+/// The priority of a claim, the best first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Standing {
-    /// The ring gives the address to its host, or the MAC is that host's name. So nobody gains by claiming early.
+enum Priority {
+    /// The ring gives the address to the claimant, or the MAC is the claimant's name. So nobody gains by claiming
+    /// early.
     Proven,
-    /// It is this host's.
+    /// The claimant is this host.
     Local,
-    /// Its host has no scope.
+    /// The claimant has no scope.
     Unscoped,
-    /// It would stand higher if its host could be reached. A scoped host gains nothing by cutting that one off.
+    /// The claimant would rank higher if it were reachable. A scoped host gains nothing by cutting it off.
     Unreachable,
-    /// Its host has a scope.
+    /// The claimant has a scope.
     Scoped,
 }
 
 impl Claims {
-    /// The owners of addresses.
+    /// Returns the current owners of all published addresses.
     pub fn owners(&self) -> &Owners {
         &self.owners
     }
@@ -100,8 +101,8 @@ impl Claims {
                 refused: Vec::new(),
             });
         }
-        let touched = self.set_addresses(key, at, addresses);
-        Some(self.settle([key].into(), touched, witness))
+        let affected = self.set_addresses(key, at, addresses);
+        Some(self.resolve([key].into(), affected, witness))
     }
 
     /// Removes a host's claim on a MAC, if it has one.
@@ -109,39 +110,40 @@ impl Claims {
         if self.claim(key, at).is_none() {
             return Vec::new();
         }
-        let touched = self.set_addresses(key, at, &[]);
-        take_one(&mut self.mac_counts, at);
+        let affected = self.set_addresses(key, at, &[]);
+        decrement(&mut self.mac_counts, at);
         retain(&mut self.macs, key, |claim| claim.at != at);
         let mut grants = vec![Grant { key, at, addresses: None, won: Vec::new() }];
-        grants.extend(self.settle([key].into(), touched, witness));
+        grants.extend(self.resolve([key].into(), affected, witness));
         grants
     }
 
-    /// The MACs that a host claims.
+    /// Returns the MACs that a host claims.
     pub fn keys_of(&self, at: Location) -> Vec<Key> {
         self.macs.keys().copied().filter(|key| self.claim(*key, at).is_some()).collect()
     }
 
-    /// Judges all claims by these rights. Returns `None` if they are the same as before.
+    /// Re-evaluates all claims under these rights. Returns `None` if the rights are unchanged.
     pub fn set_rights(&mut self, rights: Rights, witness: &impl Witness) -> Option<Vec<Grant>> {
         if *self.owners.rights == rights {
             return None;
         }
         self.owners.rights = Arc::new(rights);
-        Some(self.settle(self.macs.keys().copied().collect(), self.addresses.keys().copied().collect(), witness))
+        Some(self.resolve(self.macs.keys().copied().collect(), self.addresses.keys().copied().collect(), witness))
     }
 
-    /// Judges the contested claims again, since the witness may say something else now. Returns `None` if there are none.
+    /// Re-evaluates the contested claims, since routes or the ring may have changed. Returns `None` if there are none.
     pub fn review(&mut self, witness: &impl Witness) -> Option<Vec<Grant>> {
         if self.contested.is_empty() {
             return None;
         }
         let claims = self.contested.iter().filter_map(|key| self.macs.get(key)).flatten();
         let addresses = claims.flat_map(|claim| claim.addresses.iter().copied()).collect();
-        Some(self.settle(self.contested.clone(), addresses, witness))
+        Some(self.resolve(self.contested.clone(), addresses, witness))
     }
 
-    /// The claims that are not granted in full: who makes each, and the MAC or the first address that is refused.
+    /// Returns the claims that are not granted in full: the claimant, the MAC, and the first refused address, or `None`
+    /// if the MAC itself is refused.
     pub fn refused(&self) -> impl Iterator<Item = (Location, Key, Option<IpAddr>)> {
         self.contested.iter().flat_map(|key| {
             self.macs.get(key).into_iter().flatten().filter_map(|claim| match &claim.granted {
@@ -155,42 +157,46 @@ impl Claims {
         self.macs.get(&key)?.iter().find(|claim| claim.at == at)
     }
 
-    /// Changes the addresses of a claim; returns the old and the new ones. An address that stays keeps its place.
+    /// Changes the addresses of a claim, and returns the old and the new ones. An address that stays keeps its position
+    /// among the claims.
     fn set_addresses(&mut self, key: Key, at: Location, wanted: &[IpAddr]) -> BTreeSet<IpAddr> {
         let Some(claim) = self.macs.get_mut(&key).and_then(|claims| claims.iter_mut().find(|claim| claim.at == at))
         else {
             return BTreeSet::new();
         };
-        let mut touched: BTreeSet<IpAddr> = claim.addresses.iter().copied().collect();
+        let mut affected: BTreeSet<IpAddr> = claim.addresses.iter().copied().collect();
         claim.addresses.retain(|addr| wanted.contains(addr));
-        for addr in touched.iter().filter(|addr| !wanted.contains(addr)) {
+        for addr in affected.iter().filter(|addr| !wanted.contains(addr)) {
             retain(&mut self.addresses, *addr, |claimant| *claimant != (at, key));
-            take_one(&mut self.address_counts, at);
+            decrement(&mut self.address_counts, at);
         }
-        for addr in wanted.iter().filter(|addr| is_of_one_host(**addr)) {
-            let twins = self.addresses.get(addr).into_iter().flatten().filter(|(of, _)| *of == at).count();
-            let has_room = twins < MAX_TWINS && count_of(&self.address_counts, at) < MAX_ADDRESSES_PER_LOCATION;
-            if has_room && touched.insert(*addr) {
+
+        for addr in wanted.iter().filter(|addr| is_host_address(**addr)) {
+            let mac_count =
+                self.addresses.get(addr).into_iter().flatten().filter(|(claimant, _)| *claimant == at).count();
+            let has_capacity =
+                mac_count < MAX_MACS_PER_ADDRESS && count_of(&self.address_counts, at) < MAX_ADDRESSES_PER_LOCATION;
+            if has_capacity && affected.insert(*addr) {
                 claim.addresses.push(*addr);
                 self.addresses.entry(*addr).or_default().push((at, key));
                 *self.address_counts.entry(at).or_default() += 1;
             }
         }
-        touched
+        affected
     }
 
-    /// Finds the owners of these addresses, and then what these MACs and all that are affected are granted.
-    fn settle(&mut self, mut keys: BTreeSet<Key>, addresses: BTreeSet<IpAddr>, witness: &impl Witness) -> Vec<Grant> {
+    /// Recomputes the owners of these addresses, and then the grants of these MACs and of all others that are affected.
+    fn resolve(&mut self, mut keys: BTreeSet<Key>, addresses: BTreeSet<IpAddr>, witness: &impl Witness) -> Vec<Grant> {
         for addr in addresses {
             let owners = self.find_owners(addr, witness);
             if owners == self.owners.in_networks(addr) {
                 continue;
             }
-            let all = Arc::make_mut(&mut self.owners.addresses);
+            let by_address = Arc::make_mut(&mut self.owners.addresses);
             if owners.is_empty() {
-                all.remove(&addr);
+                by_address.remove(&addr);
             } else {
-                all.insert(addr, owners.into());
+                by_address.insert(addr, owners.into());
             }
             keys.extend(self.addresses.get(&addr).into_iter().flatten().map(|(_, key)| *key));
         }
@@ -203,11 +209,11 @@ impl Claims {
         }
         let mut claimants = self.addresses.get(&addr).cloned().unwrap_or_default();
         let allocator = witness.allocator_of(addr);
-        claimants.sort_by_key(|(at, _)| self.standing(*at, allocator == Some(*at), witness));
+        claimants.sort_by_key(|(at, _)| self.priority(*at, allocator == Some(*at), witness));
         let mut owners = Vec::new();
         for (at, (network, _)) in claimants {
             let is_taken = at.peer().is_some_and(|host| self.owners.is_taken(&owners, network, addr, host));
-            if !is_taken && owners.iter().all(|(of, _)| *of != network) {
+            if !is_taken && owners.iter().all(|(owned_in, _)| *owned_in != network) {
                 owners.push((network, at));
             }
         }
@@ -217,23 +223,41 @@ impl Claims {
     /// Brings the grants of one MAC up to date; returns their changes, the withdrawals first.
     fn grant(&mut self, key @ (network, mac): Key, witness: &impl Witness) -> Vec<Grant> {
         self.contested.remove(&key);
-        let places = self.macs.get(&key).into_iter().flatten().map(|claim| claim.at);
-        let is_named = |at: Location| at.peer().is_some_and(|host| host.to_mac() == mac);
-        let winner = places.min_by_key(|at| self.standing(*at, is_named(*at), witness));
+        let claimants = self.macs.get(&key).into_iter().flatten().map(|claim| claim.at);
+        let winner = claimants.min_by_key(|at| {
+            let is_own_name = at.peer().is_some_and(|host| host.to_mac() == mac);
+            self.priority(*at, is_own_name, witness)
+        });
+
         let mut grants = Vec::new();
         for claim in self.macs.get_mut(&key).into_iter().flatten() {
-            let mut addresses = Some(claim.addresses.clone());
-            if let Some(host) = claim.at.peer().filter(|_| self.owners.is_enforced()) {
-                addresses.take_if(|_| winner != Some(claim.at));
-                addresses.iter_mut().for_each(|all| all.retain(|addr| !self.owners.is_foreign(network, *addr, host)));
-            }
-            let has_lost = |addr: &IpAddr| self.owners.of(*addr).any(|owner| owner != claim.at);
-            if addresses.as_ref() != Some(&claim.addresses) || claim.addresses.iter().any(has_lost) {
+            let addresses = match claim.at {
+                Location::Peer(host) if self.owners.is_enforced() => {
+                    if winner == Some(claim.at) {
+                        Some(
+                            claim
+                                .addresses
+                                .iter()
+                                .copied()
+                                .filter(|addr| !self.owners.is_foreign(network, *addr, host))
+                                .collect(),
+                        )
+                    } else {
+                        None
+                    }
+                }
+                Location::Peer(_) | Location::Local => Some(claim.addresses.clone()),
+            };
+
+            let has_other_owner =
+                claim.addresses.iter().any(|addr| self.owners.of(*addr).any(|owner| owner != claim.at));
+            if addresses.as_ref() != Some(&claim.addresses) || has_other_owner {
                 self.contested.insert(key);
             }
-            let is_granted = |addr: &IpAddr| addresses.iter().flatten().any(|granted| granted == addr);
-            let won = claim.refused.iter().copied().filter(is_granted).collect();
-            claim.refused = claim.addresses.iter().copied().filter(|addr| !is_granted(addr)).collect();
+
+            let granted = addresses.as_deref().unwrap_or_default();
+            let won = claim.refused.iter().copied().filter(|addr| granted.contains(addr)).collect();
+            claim.refused = claim.addresses.iter().copied().filter(|addr| !granted.contains(addr)).collect();
             if addresses != claim.granted {
                 claim.granted.clone_from(&addresses);
                 grants.push(Grant { key, at: claim.at, addresses, won });
@@ -243,14 +267,14 @@ impl Claims {
         grants
     }
 
-    fn standing(&self, at: Location, is_proven: bool, witness: &impl Witness) -> Standing {
+    fn priority(&self, at: Location, is_proven: bool, witness: &impl Witness) -> Priority {
         match at {
-            Location::Local if is_proven => Standing::Proven,
-            Location::Local => Standing::Local,
-            Location::Peer(host) if !is_proven && self.owners.is_scoped(host) => Standing::Scoped,
-            Location::Peer(host) if !witness.is_reachable(host) => Standing::Unreachable,
-            Location::Peer(_) if is_proven => Standing::Proven,
-            Location::Peer(_) => Standing::Unscoped,
+            Location::Local if is_proven => Priority::Proven,
+            Location::Local => Priority::Local,
+            Location::Peer(host) if !is_proven && self.owners.is_scoped(host) => Priority::Scoped,
+            Location::Peer(host) if !witness.is_reachable(host) => Priority::Unreachable,
+            Location::Peer(_) if is_proven => Priority::Proven,
+            Location::Peer(_) => Priority::Unscoped,
         }
     }
 }
@@ -265,8 +289,8 @@ fn retain<K: Ord, T>(lists: &mut BTreeMap<K, Vec<T>>, key: K, keep: impl Fn(&T) 
     }
 }
 
-/// The most MACs of one host that claim one address, so that settling an address takes little time.
-const MAX_TWINS: usize = 16;
+/// The most MACs of one host that claim one address, so that finding the address's owner takes little time.
+const MAX_MACS_PER_ADDRESS: usize = 16;
 
 #[cfg(test)]
 mod tests;

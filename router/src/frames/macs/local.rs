@@ -4,20 +4,20 @@
 //!            register                              forget
 //!   ───────────────────────▶ registered: published ──────▶
 //!
-//!   seen here        PUBLISH_DELAY later, room at its port         gone, or seen elsewhere
+//!   seen here        after the publish delay, if its port has capacity    gone, or seen elsewhere
 //!   ─────────▶ waiting ───────────────────────────────────▶ published ────────────────────▶
-//!                 ▲  │ no room, or at no port
-//!                 └──┘ RETRY_DELAY later
+//!                 ▲  │ no capacity, or at no port
+//!                 └──┘ after the retry delay
 //! ```
 //!
 //! A MAC that is *registered*, by whatever attached its container, is published at once, with its addresses. One that
 //! is merely *learned* waits a little, because some senders live for one frame only, and is published without
 //! addresses, since nothing confirms them. Only the host knows which bridge port a learned MAC is behind
-//! ([`LocalMacs::is_due`], [`LocalMacs::next_lookups`], [`LocalMacs::handle_port`]); it is asked for few MACs at a
+//! ([`LocalMacs::is_due`], [`LocalMacs::next_lookups`], [`LocalMacs::handle_port`]); it is asked about few MACs at a
 //! time, because a container can make up as many as it likes.
 //!
 //! Invariants: at most [`MAX_REGISTERED`] MACs are registered, and [`MAX_LEARNED`] learned ones published, of which
-//! [`MAX_LEARNED_PER_PORT`] behind one port; [`LocalMacs::poll_event`] tells of every MAC published or withdrawn.
+//! [`MAX_LEARNED_PER_PORT`] behind one port; [`LocalMacs::poll_event`] reports every MAC published or withdrawn.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -26,16 +26,16 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 use weft_wire::{MacAddr, Network};
 
-use crate::frames::macs::table::{Kind, Location, count_of, take_one};
+use crate::frames::macs::table::{Kind, Location, count_of, decrement};
 
-/// How long a learned MAC waits before it is published.
-pub const PUBLISH_DELAY: Duration = Duration::from_secs(2);
-/// The shortest time between two lookups of bridge ports, each for at most [`MAX_LOOKUPS`] MACs.
-pub const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+/// The time that a learned MAC waits before it is published, because some senders live for one frame only.
+pub const LEARNED_MAC_PUBLISH_DELAY: Duration = Duration::from_secs(2);
+/// The shortest time between two lookups of bridge ports, each for at most [`MAX_PORT_LOOKUPS`] MACs.
+pub const PORT_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The most MACs in one lookup.
-pub const MAX_LOOKUPS: usize = 64;
-/// How long a learned MAC waits again if there was no room for it.
-pub const RETRY_DELAY: Duration = Duration::from_secs(60);
+pub const MAX_PORT_LOOKUPS: usize = 64;
+/// The time until a learned MAC is tried again if it was at no bridge port, or a limit was reached.
+pub const LEARNED_MAC_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The most registered MACs: a container at each port of a Linux bridge (`BR_MAX_PORTS`).
 pub const MAX_REGISTERED: usize = 1024;
 /// The most learned MACs that are published.
@@ -50,43 +50,43 @@ pub type Key = (Network, MacAddr);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Port(pub u32);
 
-/// What to publish or withdraw.
+/// A change to the MACs that this host publishes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// The MAC is on this host; replaces what was published of it before.
+    /// The MAC is on this host. This replaces any earlier publication of it.
     Publish {
-        /// The MAC.
+        /// The network and the MAC to publish.
         key: Key,
-        /// How that is known.
+        /// The origin of the MAC: registered or learned.
         kind: Kind,
-        /// The addresses it has for sure.
+        /// The addresses that are registered for the MAC; empty if it was learned.
         addresses: Vec<IpAddr>,
     },
     /// The MAC is not on this host any more.
     Withdraw {
-        /// The MAC.
+        /// The network and the MAC to withdraw.
         key: Key,
     },
 }
 
-/// There is no room for another registered MAC.
+/// The error that the limit on registered MACs is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{MAX_REGISTERED} containers have registered their MACs already")]
 pub struct Full;
 
-/// The MACs of this host, and what of them is published.
+/// The MACs of this host, and the state of their publication.
 #[derive(Debug, Default)]
 pub struct LocalMacs {
     registered: BTreeMap<Key, Vec<IpAddr>>,
-    learned: BTreeMap<Key, Learned>,
-    published_at: BTreeMap<Port, usize>,
-    /// When the host may be asked again.
-    next: Option<Instant>,
+    learned: BTreeMap<Key, LearnedState>,
+    published_per_port: BTreeMap<Port, usize>,
+    /// The earliest time of the next lookup of bridge ports.
+    next_lookup_at: Option<Instant>,
     events: VecDeque<Event>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Learned {
+enum LearnedState {
     Waiting { until: Instant },
     Published { port: Port },
 }
@@ -95,7 +95,7 @@ impl LocalMacs {
     /// Registers a container's MAC with its addresses, which replace those it had.
     ///
     /// # Errors
-    /// [`Full`]; then frames for it are flooded until it has spoken.
+    /// [`Full`] if the limit is reached. Frames for the MAC are then flooded until it has sent one.
     pub fn register(&mut self, key: Key, addresses: Vec<IpAddr>) -> Result<(), Full> {
         if self.registered.get(&key) == Some(&addresses) {
             return Ok(());
@@ -103,7 +103,7 @@ impl LocalMacs {
         if !self.registered.contains_key(&key) && self.registered.len() >= MAX_REGISTERED {
             return Err(Full);
         }
-        // What was learned is said anew, so it is not withdrawn.
+        // The new publication replaces that of a learned MAC, so no withdrawal is needed.
         self.unlearn(key);
         self.registered.insert(key, addresses.clone());
         self.events.push_back(Event::Publish { key, kind: Kind::Registered, addresses });
@@ -117,107 +117,107 @@ impl LocalMacs {
         }
     }
 
-    /// The MAC table has moved a MAC to another location.
-    pub fn handle_placed(&mut self, key: Key, at: Option<Location>, now: Instant) {
-        let is_here = at == Some(Location::Local) && !self.registered.contains_key(&key);
+    /// Handles a MAC's new location in the MAC table: a learned MAC starts to wait if it is here, and is withdrawn if
+    /// not.
+    pub fn handle_placed(&mut self, key: Key, location: Option<Location>, now: Instant) {
+        let is_here = location == Some(Location::Local) && !self.registered.contains_key(&key);
         if is_here {
-            let until = now + PUBLISH_DELAY;
-            self.learned.entry(key).or_insert(Learned::Waiting { until });
-        } else if let Some(Learned::Published { .. }) = self.unlearn(key) {
+            let until = now + LEARNED_MAC_PUBLISH_DELAY;
+            self.learned.entry(key).or_insert(LearnedState::Waiting { until });
+        } else if let Some(LearnedState::Published { .. }) = self.unlearn(key) {
             self.events.push_back(Event::Withdraw { key });
         }
     }
 
-    /// When [`Self::is_due`] will hold, and why.
+    /// Returns when the next lookup of bridge ports is due, and why.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
         let first = self.waiting().map(|(until, _)| until).min()?;
-        let first = self.next.map_or(first, |next| first.max(next));
+        let first = self.next_lookup_at.map_or(first, |next| first.max(next));
         Some((first, "learned MACs are to be published"))
     }
 
-    /// Whether it is time to [`Self::next_lookups`].
+    /// Returns whether it is time to call [`Self::next_lookups`].
     pub fn is_due(&self, now: Instant) -> bool {
         self.poll_timeout().is_some_and(|(at, _)| at <= now)
     }
 
-    /// The MACs whose ports are to be found out now, those that have waited longest. For each of them
-    /// [`Self::handle_port`] is to be called.
+    /// Returns the MACs whose bridge ports are to be looked up now, the longest waiting first. The caller must call
+    /// [`Self::handle_port`] for each.
     pub fn next_lookups(&mut self, now: Instant) -> Vec<Key> {
-        self.next = Some(now + LOOKUP_INTERVAL);
+        self.next_lookup_at = Some(now + PORT_LOOKUP_INTERVAL);
         let mut due: Vec<(Instant, Key)> = self.waiting().filter(|(at, _)| *at <= now).collect();
         due.sort_unstable();
-        due.into_iter().take(MAX_LOOKUPS).map(|(_, key)| key).collect()
+        due.into_iter().take(MAX_PORT_LOOKUPS).map(|(_, key)| key).collect()
     }
 
     /// Publishes a MAC that has waited long enough, if it is behind one of the host's ports.
     pub fn handle_port(&mut self, key: Key, port: Option<Port>, now: Instant) {
-        let is_due = |learned: &Learned| matches!(learned, Learned::Waiting { until } if *until <= now);
-        if !self.learned.get(&key).is_some_and(is_due) {
+        let is_due = matches!(self.learned.get(&key), Some(LearnedState::Waiting { until }) if *until <= now);
+        if !is_due {
             return;
         }
-        let next = match port.filter(|port| self.has_room(*port)) {
+        let next = match port.filter(|port| self.has_capacity(*port)) {
             Some(port) => {
-                *self.published_at.entry(port).or_default() += 1;
+                *self.published_per_port.entry(port).or_default() += 1;
                 self.events.push_back(Event::Publish { key, kind: Kind::Learned, addresses: Vec::new() });
-                Learned::Published { port }
+                LearnedState::Published { port }
             }
-            None => Learned::Waiting { until: now + RETRY_DELAY },
+            None => LearnedState::Waiting { until: now + LEARNED_MAC_RETRY_DELAY },
         };
         self.learned.insert(key, next);
     }
 
-    /// The next MAC to publish or withdraw.
+    /// Returns the next MAC to publish or withdraw.
     pub fn poll_event(&mut self) -> Option<Event> {
         self.events.pop_front()
     }
 
-    /// All that is published, in the words of [`Event::Publish`].
+    /// Returns all published MACs, each with the fields of its [`Event::Publish`].
     pub fn published(&self) -> impl Iterator<Item = (Key, Kind, &[IpAddr])> {
-        let registered = self.registered.iter();
-        let registered = registered.map(|(key, addresses)| (*key, Kind::Registered, addresses.as_slice()));
-        let learned = self.learned.iter().filter_map(|(key, learned)| {
-            let published = matches!(learned, Learned::Published { .. });
-            published.then_some((*key, Kind::Learned, &[] as &[IpAddr]))
+        let registered = self.registered.iter().map(|(key, addresses)| (*key, Kind::Registered, addresses.as_slice()));
+        let learned = self.learned.iter().filter_map(|(key, state)| match state {
+            LearnedState::Published { .. } => Some((*key, Kind::Learned, &[] as &[IpAddr])),
+            LearnedState::Waiting { .. } => None,
         });
         registered.chain(learned)
     }
 
     fn waiting(&self) -> impl Iterator<Item = (Instant, Key)> {
         self.learned.iter().filter_map(|(key, learned)| match learned {
-            Learned::Waiting { until } => Some((*until, *key)),
-            Learned::Published { .. } => None,
+            LearnedState::Waiting { until } => Some((*until, *key)),
+            LearnedState::Published { .. } => None,
         })
     }
 
-    fn has_room(&self, port: Port) -> bool {
-        let here = count_of(&self.published_at, port);
-        let all: usize = self.published_at.values().sum();
+    fn has_capacity(&self, port: Port) -> bool {
+        let here = count_of(&self.published_per_port, port);
+        let all: usize = self.published_per_port.values().sum();
         here < MAX_LEARNED_PER_PORT && all < MAX_LEARNED
     }
 
     /// Forgets a learned MAC; returns its previous state.
-    fn unlearn(&mut self, key: Key) -> Option<Learned> {
-        let was = self.learned.remove(&key)?;
-        if let Learned::Published { port } = was {
-            take_one(&mut self.published_at, port);
+    fn unlearn(&mut self, key: Key) -> Option<LearnedState> {
+        let state = self.learned.remove(&key)?;
+        if let LearnedState::Published { port } = state {
+            decrement(&mut self.published_per_port, port);
         }
-        Some(was)
+        Some(state)
     }
 
     /// Asserts the invariants of the module.
     #[cfg(test)]
     fn check(&self) {
         assert!(self.registered.len() <= MAX_REGISTERED);
-        let mut published_at = BTreeMap::new();
+        let mut published_per_port = BTreeMap::new();
         for (key, learned) in &self.learned {
             assert!(!self.registered.contains_key(key));
-            if let Learned::Published { port } = learned {
-                *published_at.entry(*port).or_default() += 1;
+            if let LearnedState::Published { port } = learned {
+                *published_per_port.entry(*port).or_default() += 1;
             }
         }
-        assert_eq!(published_at, self.published_at);
-        assert!(published_at.values().all(|n| *n <= MAX_LEARNED_PER_PORT));
-        assert!(published_at.values().sum::<usize>() <= MAX_LEARNED);
+        assert_eq!(published_per_port, self.published_per_port);
+        assert!(published_per_port.values().all(|n| *n <= MAX_LEARNED_PER_PORT));
+        assert!(published_per_port.values().sum::<usize>() <= MAX_LEARNED);
     }
 }
 
@@ -229,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registered_mac_is_published_at_once_and_once() {
+    fn a_registered_mac_is_published_immediately_and_only_once() {
         let mut local_macs = LocalMacs::default();
         local_macs.register(key(1), vec![ip(1)]).unwrap();
         local_macs.register(key(1), vec![ip(1)]).unwrap();
@@ -248,45 +248,45 @@ mod tests {
     fn a_learned_mac_is_published_when_it_has_lived_for_a_while() {
         let mut local_macs = LocalMacs::default();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
-        assert!(!local_macs.is_due(start() + PUBLISH_DELAY / 2));
-        answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY / 2);
+        assert!(!local_macs.is_due(start() + LEARNED_MAC_PUBLISH_DELAY / 2));
+        answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY / 2);
         assert_eq!(drain_events(&mut local_macs), []);
-        assert!(local_macs.is_due(start() + PUBLISH_DELAY));
-        answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
+        assert!(local_macs.is_due(start() + LEARNED_MAC_PUBLISH_DELAY));
+        answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), [publish(1, Kind::Learned, &[])]);
         assert_eq!(local_macs.poll_timeout(), None);
-        local_macs.handle_placed(key(1), None, start() + PUBLISH_DELAY);
+        local_macs.handle_placed(key(1), None, start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), [withdraw(1)]);
         local_macs.check();
     }
 
     #[test]
-    fn a_mac_that_is_gone_before_its_time_is_never_mentioned() {
+    fn a_mac_that_leaves_before_the_delay_is_never_published() {
         let mut local_macs = LocalMacs::default();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
-        local_macs.handle_placed(key(1), Some(elsewhere()), start() + PUBLISH_DELAY / 2);
-        assert!(!local_macs.is_due(start() + PUBLISH_DELAY));
-        answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
+        local_macs.handle_placed(key(1), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY / 2);
+        assert!(!local_macs.is_due(start() + LEARNED_MAC_PUBLISH_DELAY));
+        answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), []);
     }
 
     #[test]
-    fn a_mac_at_no_port_waits_on() {
+    fn a_mac_at_no_bridge_port_is_retried_later() {
         let mut local_macs = LocalMacs::default();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
-        answer(&mut local_macs, &ports(&[(2, 7)]), start() + PUBLISH_DELAY);
+        answer_lookups(&mut local_macs, &ports(&[(2, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), []);
-        let again = start() + PUBLISH_DELAY + RETRY_DELAY;
+        let again = start() + LEARNED_MAC_PUBLISH_DELAY + LEARNED_MAC_RETRY_DELAY;
         assert_eq!(local_macs.poll_timeout().unwrap().0, again);
-        answer(&mut local_macs, &ports(&[(1, 7)]), again);
+        answer_lookups(&mut local_macs, &ports(&[(1, 7)]), again);
         assert_eq!(drain_events(&mut local_macs), [publish(1, Kind::Learned, &[])]);
     }
 
     #[test]
-    fn a_learned_mac_that_is_registered_is_said_anew_and_not_withdrawn() {
+    fn registering_a_learned_mac_republishes_it_without_a_withdrawal() {
         let mut local_macs = LocalMacs::default();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
-        answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
+        answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         local_macs.register(key(1), vec![ip(1)]).unwrap();
         let expected = [publish(1, Kind::Learned, &[]), publish(1, Kind::Registered, &[ip(1)])];
         assert_eq!(drain_events(&mut local_macs), expected);
@@ -294,50 +294,50 @@ mod tests {
     }
 
     #[test]
-    fn a_mac_that_another_peer_registers_is_not_ours_to_tell_any_more() {
+    fn a_mac_that_moves_to_another_peer_is_withdrawn_unless_registered_here() {
         let mut local_macs = LocalMacs::default();
         local_macs.handle_placed(key(1), Some(Location::Local), start());
-        answer(&mut local_macs, &ports(&[(1, 7)]), start() + PUBLISH_DELAY);
+        answer_lookups(&mut local_macs, &ports(&[(1, 7)]), start() + LEARNED_MAC_PUBLISH_DELAY);
         drain_events(&mut local_macs);
-        local_macs.handle_placed(key(1), Some(elsewhere()), start() + PUBLISH_DELAY);
+        local_macs.handle_placed(key(1), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), [withdraw(1)]);
-        // What we registered ourselves stays said, wherever the table has it.
+        // A MAC that is registered here stays published, wherever the table has it.
         local_macs.register(key(2), Vec::new()).unwrap();
         drain_events(&mut local_macs);
-        local_macs.handle_placed(key(2), Some(elsewhere()), start() + PUBLISH_DELAY);
+        local_macs.handle_placed(key(2), Some(elsewhere()), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs), []);
     }
 
     #[test]
-    fn one_port_cannot_use_all_room_up() {
+    fn learned_macs_are_limited_per_port() {
         let mut local_macs = LocalMacs::default();
         let count = MAX_LEARNED_PER_PORT + 1;
         for n in 0..count {
             local_macs.handle_placed(key(n), Some(Location::Local), start());
         }
         let mut at: Vec<_> = (0..count).map(|n| (n, 7)).collect();
-        answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY);
+        answer_lookups(&mut local_macs, &ports(&at), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs).len(), MAX_LEARNED_PER_PORT);
         local_macs.check();
         local_macs.handle_placed(key(count), Some(Location::Local), start());
         at.push((count, 8));
-        answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY);
+        answer_lookups(&mut local_macs, &ports(&at), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs).len(), 1, "another port has room");
-        local_macs.handle_placed(key(0), None, start() + PUBLISH_DELAY);
-        answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY + RETRY_DELAY);
-        assert_eq!(drain_events(&mut local_macs).len(), 2, "one goes, one comes");
+        local_macs.handle_placed(key(0), None, start() + LEARNED_MAC_PUBLISH_DELAY);
+        answer_lookups(&mut local_macs, &ports(&at), start() + LEARNED_MAC_PUBLISH_DELAY + LEARNED_MAC_RETRY_DELAY);
+        assert_eq!(drain_events(&mut local_macs).len(), 2, "one MAC is withdrawn, and one published");
         local_macs.check();
     }
 
     #[test]
-    fn all_ports_together_are_bounded_and_so_is_what_is_registered() {
+    fn learned_and_registered_macs_are_limited_in_total() {
         let mut local_macs = LocalMacs::default();
         let count = MAX_LEARNED + 1;
         for n in 0..count {
             local_macs.handle_placed(key(n), Some(Location::Local), start());
         }
         let at: Vec<_> = (0..count).map(|n| (n, n as u32)).collect();
-        answer(&mut local_macs, &ports(&at), start() + PUBLISH_DELAY);
+        answer_lookups(&mut local_macs, &ports(&at), start() + LEARNED_MAC_PUBLISH_DELAY);
         assert_eq!(drain_events(&mut local_macs).len(), MAX_LEARNED);
         for n in 0..MAX_REGISTERED {
             local_macs.register(key(n), Vec::new()).unwrap();
@@ -348,36 +348,36 @@ mod tests {
     }
 
     #[test]
-    fn the_host_is_asked_for_few_at_a_time_and_all_have_their_turn() {
+    fn port_lookups_are_batched_and_cover_all_macs() {
         let mut local_macs = LocalMacs::default();
-        for n in 0..MAX_LOOKUPS * 3 {
+        for n in 0..MAX_PORT_LOOKUPS * 3 {
             local_macs.handle_placed(key(n), Some(Location::Local), start());
         }
-        let mut now = start() + PUBLISH_DELAY;
+        let mut now = start() + LEARNED_MAC_PUBLISH_DELAY;
         for round in 0..3 {
             assert!(local_macs.is_due(now));
-            let asked = local_macs.next_lookups(now);
-            assert_eq!(asked.len(), MAX_LOOKUPS);
+            let lookups = local_macs.next_lookups(now);
+            assert_eq!(lookups.len(), MAX_PORT_LOOKUPS);
             assert!(!local_macs.is_due(now), "not twice in a row");
-            for key in asked {
+            for key in lookups {
                 local_macs.handle_port(key, Some(Port(round)), now);
             }
-            assert_eq!(drain_events(&mut local_macs).len(), MAX_LEARNED_PER_PORT.min(MAX_LOOKUPS));
-            now += LOOKUP_INTERVAL;
+            assert_eq!(drain_events(&mut local_macs).len(), MAX_LEARNED_PER_PORT.min(MAX_PORT_LOOKUPS));
+            now += PORT_LOOKUP_INTERVAL;
         }
         assert!(!local_macs.is_due(now));
         local_macs.check();
     }
 
-    /// Lets the host answer whatever is due, at any pace.
-    fn answer(local_macs: &mut LocalMacs, ports: &BTreeMap<Key, Port>, now: Instant) {
+    /// Answers all port lookups that are due, ignoring the interval between lookups.
+    fn answer_lookups(local_macs: &mut LocalMacs, ports: &BTreeMap<Key, Port>, now: Instant) {
         loop {
-            let asked = local_macs.next_lookups(now);
-            if asked.is_empty() {
-                local_macs.next = None;
+            let lookups = local_macs.next_lookups(now);
+            if lookups.is_empty() {
+                local_macs.next_lookup_at = None;
                 return;
             }
-            for key in asked {
+            for key in lookups {
                 local_macs.handle_port(key, ports.get(&key).copied(), now);
             }
         }
@@ -385,7 +385,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_others_were_told_is_what_is_published(steps in prop::collection::vec(step(), 0..80)) {
+        fn the_events_add_up_to_the_published_macs(steps in prop::collection::vec(step(), 0..80)) {
             let mut local_macs = LocalMacs::default();
             let mut now = start();
             let mut others = BTreeMap::new();
@@ -398,7 +398,7 @@ mod tests {
                     Step::Placed(n, at) => local_macs.handle_placed(key(n), at, now),
                     Step::Ports(seconds) => {
                         now += Duration::from_secs(seconds);
-                        answer(&mut local_macs, &ports(&[(0, 1), (1, 1), (2, 2)]), now);
+                        answer_lookups(&mut local_macs, &ports(&[(0, 1), (1, 1), (2, 2)]), now);
                     }
                 }
                 for event in drain_events(&mut local_macs) {
@@ -410,9 +410,8 @@ mod tests {
                     }
                 }
                 local_macs.check();
-                let published = local_macs.published();
                 let published: BTreeMap<_, _> =
-                    published.map(|(key, kind, addresses)| (key, (kind, addresses.to_vec()))).collect();
+                    local_macs.published().map(|(key, kind, addresses)| (key, (kind, addresses.to_vec()))).collect();
                 prop_assert_eq!(&published, &others);
             }
         }
@@ -470,9 +469,8 @@ mod tests {
         Location::Peer(PeerName::from_bytes([2, 1, 0, 0, 0, 1]))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "an Instant comes from nowhere else")]
     fn start() -> Instant {
         static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-        *START.get_or_init(Instant::now)
+        *START.get_or_init(crate::clock::start)
     }
 }

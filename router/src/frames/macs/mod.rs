@@ -1,4 +1,4 @@
-//! Which MAC is behind which peer, and which of them have which addresses.
+//! The locations of MACs, and the IP addresses that are bound to them.
 
 pub mod bindings;
 pub mod claims;

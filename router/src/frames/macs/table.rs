@@ -1,30 +1,30 @@
-//! Where each MAC address is: the table the control side owns, and the view the threads read.
+//! The location of each MAC address: the table the control side owns, and the view the threads read.
 //!
 //! The router learns from the source addresses of frames, as a bridge does. A frame whose source is
 //! where the table has it, nearly every frame, must cost next to nothing and write to nothing that
 //! threads share; so learning is split in two:
 //!
-//! * [`MacView`] is an immutable copy. A thread looks up where a frame is to go, and asks whether its
-//!   source is news ([`MacView::is_news`]). That leaves a mark at the entry, one relaxed flag that is
-//!   written only if it is not set.
-//! * [`MacTable`] takes the news, hands out new views, and collects the marks when it ages entries
-//!   out ([`MacTable::age_out`]), so no thread needs a clock. What was marked counts as seen when
-//!   the mark is collected: an entry is as exact in time as that is called often.
+//! * [`MacView`] is an immutable copy. A thread looks up where a frame is to go, and asks whether the table must learn
+//!   its source ([`MacView::is_news`]). That leaves a mark at the entry, one relaxed flag that is written only if it is
+//!   not set.
+//! * [`MacTable`] learns new sources, hands out new views, and collects the marks when it ages entries out
+//!   ([`MacTable::age_out`]), so no thread needs a clock. A marked entry counts as seen when the mark is collected, so
+//!   its age is accurate to the interval between those calls.
 //!
 //! A view shares its map with the table until the table changes, so taking one costs nothing, and a
 //! change after that one copy of the map.
 //!
-//! Besides being seen, a MAC may be *claimed* for a place, by whoever attached the container it belongs
-//! to ([`Kind::Registered`]), or by a peer that saw it locally ([`Kind::Learned`]). Where it is then:
+//! Besides being seen, a MAC may be *claimed* for a location, by whoever attached the container it belongs to
+//! ([`Kind::Registered`]), or by a peer that saw it locally ([`Kind::Learned`]). Its location is then:
 //!
-//! * where it was registered, whatever is seen elsewhere; if in several places, the last of these that
-//!   registered it or sent from it;
+//! * where it was registered, whatever is seen elsewhere; if in several locations, the last of these that registered it
+//!   or sent from it;
 //! * otherwise, where it was last seen;
 //! * otherwise, where a peer claims to have learned it.
 //!
-//! Invariants: at most [`MAX_MACS`] entries, of which in one place [`MAX_MACS_PER_LOCATION`] were only
-//! seen, and [`MAX_CLAIMS_PER_LOCATION`] are claimed for it; no group addresses; a claimed MAC has an
-//! entry; the table and its newest view have the same entries in the same places.
+//! Invariants: at most [`MAX_MACS`] entries, of which in one location [`MAX_MACS_PER_LOCATION`] were only seen, and
+//! [`MAX_CLAIMS_PER_LOCATION`] are claimed for it; no group addresses; a claimed MAC has an entry; the table and its
+//! newest view have the same entries in the same locations.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -34,17 +34,17 @@ use std::time::{Duration, Instant};
 use foldhash::fast::RandomState;
 use weft_wire::{MacAddr, Network, PeerName};
 
-/// Where a MAC address is.
+/// The host that a MAC address is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Location {
-    /// On a bridge of this host.
+    /// The MAC is on a bridge of this host.
     Local,
-    /// On a bridge of another peer's host.
+    /// The MAC is on a bridge of this other peer's host.
     Peer(PeerName),
 }
 
 impl Location {
-    /// The other peer; `None` for this host.
+    /// Returns the other peer, or `None` for this host.
     pub fn peer(self) -> Option<PeerName> {
         match self {
             Self::Local => None,
@@ -53,35 +53,35 @@ impl Location {
     }
 }
 
-/// How a MAC's location is known.
+/// The kind of a claim that a MAC is at a location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// It was seen to send from there.
+    /// The MAC was seen to send from the location.
     Learned,
-    /// A container with it was attached there.
+    /// A container with the MAC was attached at the location.
     Registered,
 }
 
 /// The result of learning or claiming a MAC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Learned {
-    /// It is where it was.
+    /// The MAC was already at this location.
     Known,
-    /// It was not in the table.
+    /// The MAC was not in the table.
     New,
-    /// It was somewhere else.
+    /// The MAC has moved from another location.
     Moved {
-        /// Where it was.
+        /// The MAC's previous location.
         from: Location,
     },
-    /// It keeps its current location, which takes precedence.
+    /// The MAC keeps its current location, which takes precedence.
     Kept {
-        /// Where it is.
+        /// The location that the MAC keeps.
         at: Location,
     },
     /// The table, or this location's quota, is full; frames for this MAC are flooded.
     Full,
-    /// It is a group address, which no sender has.
+    /// The MAC is a group address, which no sender has.
     Group,
 }
 
@@ -90,47 +90,49 @@ pub enum Learned {
 pub struct MacEntry {
     /// The network the address is used in.
     pub network: Network,
-    /// The address.
+    /// The MAC address that the entry is for.
     pub mac: MacAddr,
-    /// Where it is.
+    /// The host that the MAC is on.
     pub location: Location,
     /// The kind of claim for this location; `None` if the MAC was only seen there.
     pub claim: Option<Kind>,
-    /// When it was last seen to send, or claimed; see the module about how exact this is.
+    /// The time at which the MAC was last seen to send, or else entered the table. It is accurate to the interval
+    /// between calls of [`MacTable::age_out`].
     pub last_seen: Instant,
 }
 
-/// A MAC is elsewhere now, or nowhere.
-pub type Placed = (Network, MacAddr, Option<Location>);
+/// A MAC whose location has changed, with its new location, or `None` if it was removed.
+pub type LocationChange = (Network, MacAddr, Option<Location>);
 
 type Key = (Network, MacAddr);
 
-/// Looked at for each frame, which is why the hash is a fast one; it is seeded, and the map bounded.
-type Places = HashMap<Key, Place, RandomState>;
+/// The entries that the table shares with its views. Each frame needs a lookup, so the hash is a fast one; it is
+/// seeded, and the map is bounded.
+type SharedEntries = HashMap<Key, SharedEntry, RandomState>;
 
-/// Where each MAC is, bounded and ageing.
+/// The table of MAC locations. Its size is bounded, and unused entries age out.
 #[derive(Debug, Default)]
 pub struct MacTable {
     last_seen: BTreeMap<Key, Instant>,
-    places: Arc<Places>,
+    entries: Arc<SharedEntries>,
     claims: BTreeMap<Key, BTreeMap<Location, Kind>>,
-    claimed: BTreeMap<Location, usize>,
-    /// Entries in a place that are not claimed for it.
-    count: BTreeMap<Location, usize>,
+    claim_counts: BTreeMap<Location, usize>,
+    /// The number of entries at each location that are not claimed for it.
+    unclaimed_counts: BTreeMap<Location, usize>,
 }
 
-/// What the views know of one MAC.
+/// The state of one MAC that the table shares with its views.
 #[derive(Debug, Clone)]
-struct Place {
+struct SharedEntry {
     location: Location,
-    /// It was registered here and nowhere else, so what is seen elsewhere is no news.
-    settled: bool,
-    /// Set by whoever sees the MAC here, cleared by the table.
+    /// True if the MAC is registered at this location and no other, so that frames from elsewhere do not move it.
+    is_pinned: bool,
+    /// A mark that a thread sets when it sees the MAC at this location, and the table clears.
     seen: Arc<AtomicBool>,
 }
 
 impl MacTable {
-    /// Notes that `mac` has sent from `location`.
+    /// Records that `mac` has sent from `location`.
     pub fn learn(&mut self, network: Network, mac: MacAddr, location: Location, now: Instant) -> Learned {
         if mac.is_multicast() {
             return Learned::Group;
@@ -143,15 +145,15 @@ impl MacTable {
         }
         let claim = self.claim_of(key, location);
         if let Some(at) = before {
-            if claim != Some(Kind::Registered) && self.registered_at(key).next().is_some() {
+            if claim != Some(Kind::Registered) && self.is_registered(network, mac) {
                 return Learned::Kept { at };
             }
         }
-        let crowded = claim.is_none() && count_of(&self.count, location) >= MAX_MACS_PER_LOCATION;
-        if crowded || before.is_none() && self.len() >= MAX_MACS {
+        let is_over_quota = claim.is_none() && count_of(&self.unclaimed_counts, location) >= MAX_MACS_PER_LOCATION;
+        if is_over_quota || (before.is_none() && self.len() >= MAX_MACS) {
             return Learned::Full;
         }
-        self.place(key, location, now);
+        self.insert_entry(key, location, now);
         before.map_or(Learned::New, |from| Learned::Moved { from })
     }
 
@@ -163,21 +165,23 @@ impl MacTable {
         }
         let key = (network, mac);
         let before = self.lookup(network, mac);
-        let known = self.claim_of(key, location);
-        let crowded = known.is_none() && count_of(&self.claimed, location) >= MAX_CLAIMS_PER_LOCATION;
-        if crowded || before.is_none() && self.len() >= MAX_MACS {
+        let old_claim = self.claim_of(key, location);
+        let is_over_quota = old_claim.is_none() && count_of(&self.claim_counts, location) >= MAX_CLAIMS_PER_LOCATION;
+        if is_over_quota || (before.is_none() && self.len() >= MAX_MACS) {
             return Learned::Full;
         }
-        // The entry is counted by whether its place is claimed, so it is put back after that changed.
+
+        // The counts depend on whether an entry's location is claimed, so the entry is removed while the claim changes.
         let last_seen = self.last_seen.get(&key).copied().unwrap_or(now);
-        self.unplace(key);
+        self.remove_entry(key);
         self.claims.entry(key).or_default().insert(location, kind);
-        if known.is_none() {
-            *self.claimed.entry(location).or_default() += 1;
+        if old_claim.is_none() {
+            *self.claim_counts.entry(location).or_default() += 1;
         }
-        let moves = kind == Kind::Registered && known != Some(kind);
-        let at = self.choose(key, if moves { Some(location) } else { before });
-        self.place(key, at.unwrap_or(location), last_seen);
+        let moves = kind == Kind::Registered && old_claim != Some(kind);
+        let at = self.choose_location(key, if moves { Some(location) } else { before });
+        self.insert_entry(key, at.unwrap_or(location), last_seen);
+
         match (before, at) {
             (None, _) => Learned::New,
             (Some(from), Some(at)) if from != at => Learned::Moved { from },
@@ -188,76 +192,78 @@ impl MacTable {
 
     /// Withdraws the claim that `mac` is at `location`. Returns its new location if that changes
     /// it.
-    pub fn withdraw(&mut self, network: Network, mac: MacAddr, location: Location) -> Option<Placed> {
+    pub fn withdraw(&mut self, network: Network, mac: MacAddr, location: Location) -> Option<LocationChange> {
         let key = (network, mac);
         self.claim_of(key, location)?;
-        let was = self.places.get(&key)?.location;
-        let last_seen = self.unplace(key)?;
+        let before = self.entries.get(&key)?.location;
+        let last_seen = self.remove_entry(key)?;
         self.unclaim(key, location);
-        let stays = Some(was).filter(|was| *was != location);
-        let at = self.choose(key, stays);
+        let hint = if before == location { None } else { Some(before) };
+        let at = self.choose_location(key, hint);
         if let Some(at) = at {
-            self.place(key, at, last_seen);
+            self.insert_entry(key, at, last_seen);
         }
-        (at != Some(was)).then_some((network, mac, at))
+        (at != Some(before)).then_some((network, mac, at))
     }
 
-    /// Where `mac` is, as far as is known.
+    /// Returns the location of `mac`, if it is known.
     pub fn lookup(&self, network: Network, mac: MacAddr) -> Option<Location> {
-        Some(self.places.get(&(network, mac))?.location)
+        Some(self.entries.get(&(network, mac))?.location)
     }
 
     /// Removes all MACs and claims of `peer`; returns their new locations, in order.
-    pub fn remove_peer(&mut self, peer: PeerName) -> Vec<Placed> {
+    pub fn remove_peer(&mut self, peer: PeerName) -> Vec<LocationChange> {
         let gone = Location::Peer(peer);
         let claimed: Vec<Key> =
             self.claims.iter().filter(|(_, claims)| claims.contains_key(&gone)).map(|(key, _)| *key).collect();
-        let mut placed: BTreeMap<Key, Option<Location>> = claimed
-            .into_iter()
-            .filter_map(|(network, mac)| self.withdraw(network, mac, gone))
-            .map(|(network, mac, at)| ((network, mac), at))
-            .collect();
-        for key in self.keys_of(|_, place, _| place.location == gone) {
-            placed.insert(key, self.leave(key));
+
+        let mut placed = BTreeMap::new();
+        for (network, mac) in claimed {
+            if let Some((_, _, location)) = self.withdraw(network, mac, gone) {
+                placed.insert((network, mac), location);
+            }
+        }
+        for key in self.keys_where(|_, entry, _| entry.location == gone) {
+            placed.insert(key, self.fall_back_to_claim(key));
         }
         placed.into_iter().map(|((network, mac), at)| (network, mac, at)).collect()
     }
 
-    /// Collects what the views have seen since the last call, and removes what nobody has seen for
-    /// [`MAX_AGE`] nor claims; returns that in order.
-    pub fn age_out(&mut self, now: Instant) -> Vec<Placed> {
+    /// Collects the marks that the views have left since the last call, and removes unclaimed entries that were not
+    /// seen for [`MAC_AGEING_TIME`]. Returns the new locations of those MACs, in order.
+    pub fn age_out(&mut self, now: Instant) -> Vec<LocationChange> {
         for (key, last_seen) in &mut self.last_seen {
-            let place = self.places.get(key);
-            if place.is_some_and(|place| place.seen.swap(false, Ordering::Relaxed)) {
+            let entry = self.entries.get(key);
+            if entry.is_some_and(|entry| entry.seen.swap(false, Ordering::Relaxed)) {
                 *last_seen = now;
             }
         }
-        self.keys_of(|key, place, seen| {
-            now.saturating_duration_since(seen) >= MAX_AGE && self.claim_of(key, place.location).is_none()
-        })
-        .into_iter()
-        .map(|key| (key.0, key.1, self.leave(key)))
-        .collect()
+
+        let expired = self.keys_where(|key, entry, last_seen| {
+            now.saturating_duration_since(last_seen) >= MAC_AGEING_TIME && self.claim_of(key, entry.location).is_none()
+        });
+        expired.into_iter().map(|key| (key.0, key.1, self.fall_back_to_claim(key))).collect()
     }
 
-    /// Whether `mac` was registered where it is, so that no frame moves it.
+    /// Returns whether `mac` is registered anywhere, so that no frame moves it to a location that has not registered
+    /// it.
     pub fn is_registered(&self, network: Network, mac: MacAddr) -> bool {
         self.registered_at((network, mac)).next().is_some()
     }
 
-    /// MACs that are registered in several places, and these places: of the containers that have one, only the last
-    /// to be registered gets frames from other hosts.
+    /// Returns the MACs that are registered in several locations, with those locations. Of the containers that share a
+    /// MAC, only the last to register it or send from it gets frames from other hosts.
     pub fn contested(&self) -> impl Iterator<Item = (Network, MacAddr, Vec<Location>)> {
         self.claims.keys().filter_map(|key| {
-            let places: Vec<Location> = self.registered_at(*key).collect();
-            (places.len() > 1).then_some((key.0, key.1, places))
+            let locations: Vec<Location> = self.registered_at(*key).collect();
+            (locations.len() > 1).then_some((key.0, key.1, locations))
         })
     }
 
-    /// All entries, by network and MAC.
+    /// Returns all entries, ordered by network and MAC.
     pub fn iter(&self) -> impl Iterator<Item = MacEntry> + '_ {
         self.last_seen.iter().filter_map(|(key, last_seen)| {
-            let location = self.places.get(key)?.location;
+            let location = self.entries.get(key)?.location;
             Some(MacEntry {
                 network: key.0,
                 mac: key.1,
@@ -268,13 +274,13 @@ impl MacTable {
         })
     }
 
-    /// The table as it is now, for the threads.
+    /// Returns a snapshot of the table for the forwarding threads.
     pub fn view(&self) -> MacView {
-        MacView { places: self.places.clone() }
+        MacView { entries: self.entries.clone() }
     }
 
     fn len(&self) -> usize {
-        self.places.len()
+        self.entries.len()
     }
 
     fn claim_of(&self, key: Key, location: Location) -> Option<Kind> {
@@ -286,72 +292,74 @@ impl MacTable {
         claims.filter(|(_, kind)| **kind == Kind::Registered).map(|(location, _)| *location)
     }
 
-    /// Where a MAC is by what is claimed, if nothing counts more than that it was, or is said to be,
-    /// at `hint`.
-    fn choose(&self, key: Key, hint: Option<Location>) -> Option<Location> {
+    /// Returns the location that a MAC should have. `hint` wins unless the MAC is registered only elsewhere; without a
+    /// hint, the first registration wins, or else the first claim.
+    fn choose_location(&self, key: Key, hint: Option<Location>) -> Option<Location> {
         let mut registered = self.registered_at(key).peekable();
         if let Some(first) = registered.peek().copied() {
-            return hint.filter(|hint| registered.any(|at| at == *hint)).or(Some(first));
+            return match hint {
+                Some(hint) if registered.any(|location| location == hint) => Some(hint),
+                Some(_) | None => Some(first),
+            };
         }
-        let claimed = || self.claims.get(&key)?.keys().next().copied();
-        hint.or_else(claimed)
+        hint.or_else(|| self.claims.get(&key)?.keys().next().copied())
     }
 
-    fn keys_of(&self, wanted: impl Fn(Key, &Place, Instant) -> bool) -> Vec<Key> {
+    fn keys_where(&self, wanted: impl Fn(Key, &SharedEntry, Instant) -> bool) -> Vec<Key> {
         self.last_seen
             .iter()
-            .filter(|(key, last_seen)| self.places.get(key).is_some_and(|place| wanted(**key, place, **last_seen)))
+            .filter(|(key, last_seen)| self.entries.get(key).is_some_and(|entry| wanted(**key, entry, **last_seen)))
             .map(|(key, _)| *key)
             .collect()
     }
 
-    /// Takes a MAC from where it was only seen; it goes where it is said to be, if anywhere.
-    fn leave(&mut self, key: Key) -> Option<Location> {
-        let last_seen = self.unplace(key)?;
-        let at = self.choose(key, None)?;
-        self.place(key, at, last_seen);
+    /// Removes a MAC from the location where it was only seen, and moves it to a location that claims it, if any.
+    fn fall_back_to_claim(&mut self, key: Key) -> Option<Location> {
+        let last_seen = self.remove_entry(key)?;
+        let at = self.choose_location(key, None)?;
+        self.insert_entry(key, at, last_seen);
         Some(at)
     }
 
-    /// Puts a MAC in a place, wherever it was before.
-    fn place(&mut self, key: Key, location: Location, last_seen: Instant) {
-        self.unplace(key);
+    /// Sets the location of a MAC, replacing any entry that it had.
+    fn insert_entry(&mut self, key: Key, location: Location, last_seen: Instant) {
+        self.remove_entry(key);
         self.last_seen.insert(key, last_seen);
         if self.claim_of(key, location).is_none() {
-            *self.count.entry(location).or_default() += 1;
+            *self.unclaimed_counts.entry(location).or_default() += 1;
         }
-        let mut registered = self.registered_at(key);
-        let settled = registered.next() == Some(location) && registered.next().is_none();
-        drop(registered);
-        let place = Place { location, settled, seen: Arc::default() };
-        Arc::make_mut(&mut self.places).insert(key, place);
+        let is_pinned = self.registered_at(key).eq([location]);
+        let entry = SharedEntry { location, is_pinned, seen: Arc::default() };
+        Arc::make_mut(&mut self.entries).insert(key, entry);
     }
 
     /// Removes an entry but keeps its claims. Returns when it was last seen.
-    fn unplace(&mut self, key: Key) -> Option<Instant> {
-        let location = Arc::make_mut(&mut self.places).remove(&key)?.location;
+    fn remove_entry(&mut self, key: Key) -> Option<Instant> {
+        let location = Arc::make_mut(&mut self.entries).remove(&key)?.location;
         if self.claim_of(key, location).is_none() {
-            take_one(&mut self.count, location);
+            decrement(&mut self.unclaimed_counts, location);
         }
         self.last_seen.remove(&key)
     }
 
     fn unclaim(&mut self, key: Key, location: Location) {
-        if let Some(claims) = self.claims.get_mut(&key) {
-            if claims.remove(&location).is_some() {
-                if claims.is_empty() {
-                    self.claims.remove(&key);
-                }
-                take_one(&mut self.claimed, location);
-            }
+        let Some(claims) = self.claims.get_mut(&key) else {
+            return;
+        };
+        if claims.remove(&location).is_none() {
+            return;
         }
+        if claims.is_empty() {
+            self.claims.remove(&key);
+        }
+        decrement(&mut self.claim_counts, location);
     }
 
     /// Asserts the invariants of the module.
     #[cfg(test)]
     fn check(&self) {
         assert!(self.len() <= MAX_MACS);
-        assert!(self.last_seen.keys().eq(self.places_in_order().iter()));
+        assert!(self.last_seen.keys().eq(self.sorted_keys().iter()));
         let mut count = BTreeMap::new();
         for entry in self.iter() {
             let key = (entry.network, entry.mac);
@@ -362,88 +370,87 @@ impl MacTable {
             let registered = entry.claim == Some(Kind::Registered);
             assert!(registered || self.registered_at(key).next().is_none());
         }
-        assert_eq!(count, self.count);
+        assert_eq!(count, self.unclaimed_counts);
         assert!(count.values().all(|n| *n <= MAX_MACS_PER_LOCATION));
         let mut claimed = BTreeMap::new();
         for (key, claims) in &self.claims {
-            assert!(self.places.contains_key(key) && !claims.is_empty());
+            assert!(self.entries.contains_key(key) && !claims.is_empty());
             for location in claims.keys() {
                 *claimed.entry(*location).or_default() += 1;
             }
         }
-        assert_eq!(claimed, self.claimed);
+        assert_eq!(claimed, self.claim_counts);
         assert!(claimed.values().all(|n| *n <= MAX_CLAIMS_PER_LOCATION));
     }
 
     #[cfg(test)]
-    fn places_in_order(&self) -> std::collections::BTreeSet<Key> {
-        self.places.keys().copied().collect()
+    fn sorted_keys(&self) -> std::collections::BTreeSet<Key> {
+        self.entries.keys().copied().collect()
     }
 }
 
 /// Decrements a count, and removes it at zero.
-pub(super) fn take_one<K: Ord>(counts: &mut BTreeMap<K, usize>, of: K) {
-    if let Some(count) = counts.get_mut(&of) {
+pub(super) fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) {
+    if let Some(count) = counts.get_mut(&key) {
         *count -= 1;
         if *count == 0 {
-            counts.remove(&of);
+            counts.remove(&key);
         }
     }
 }
 
-/// The count of a key, which is zero if it is absent.
-pub(super) fn count_of<K: Ord>(counts: &BTreeMap<K, usize>, of: K) -> usize {
-    counts.get(&of).copied().unwrap_or(0)
+/// Returns the count of a key, which is zero if it is absent.
+pub(super) fn count_of<K: Ord>(counts: &BTreeMap<K, usize>, key: K) -> usize {
+    counts.get(&key).copied().unwrap_or(0)
 }
 
 /// The MAC table as it was at one moment, shared by the threads that forward frames.
 #[derive(Debug, Clone, Default)]
 pub struct MacView {
-    places: Arc<Places>,
+    entries: Arc<SharedEntries>,
 }
 
 impl MacView {
-    /// Where `mac` is, as far as is known.
+    /// Returns the location of `mac`, if it is known.
     pub fn lookup(&self, network: Network, mac: MacAddr) -> Option<Location> {
-        Some(self.places.get(&(network, mac))?.location)
+        Some(self.entries.get(&(network, mac))?.location)
     }
 
-    /// Where `mac` is registered, if that is in one place.
+    /// Returns the location where `mac` is registered, if there is exactly one.
     pub fn registered_at(&self, network: Network, mac: MacAddr) -> Option<Location> {
-        self.places.get(&(network, mac)).filter(|place| place.settled).map(|place| place.location)
+        self.entries.get(&(network, mac)).filter(|entry| entry.is_pinned).map(|entry| entry.location)
     }
 
-    /// Whether the table should be told ([`MacTable::learn`]) that `mac` has sent from `location`:
-    /// it is not known there, and not only there for sure. If it is known there, that it was seen again
-    /// is noted here.
+    /// Returns whether the table must learn ([`MacTable::learn`]) that `mac` has sent from `location`: the MAC is
+    /// neither known there nor registered at just one other location. If it is known there, marks its entry as seen.
     ///
-    /// Group addresses are never news.
+    /// Returns false for group addresses.
     pub fn is_news(&self, network: Network, mac: MacAddr, location: Location) -> bool {
-        match self.places.get(&(network, mac)) {
-            Some(place) if place.location == location => {
+        match self.entries.get(&(network, mac)) {
+            Some(entry) if entry.location == location => {
                 // Reading first keeps the cache line shared among threads.
-                if !place.seen.load(Ordering::Relaxed) {
-                    place.seen.store(true, Ordering::Relaxed);
+                if !entry.seen.load(Ordering::Relaxed) {
+                    entry.seen.store(true, Ordering::Relaxed);
                 }
                 false
             }
-            Some(place) => !place.settled,
+            Some(entry) => !entry.is_pinned,
             None => !mac.is_multicast(),
         }
     }
 }
 
-/// The most entries in all; it bounds the memory (about 10 MB) and what copying the map costs.
+/// The most entries in the MAC table; it bounds the memory (about 10 MB) and what copying the map costs.
 pub const MAX_MACS: usize = 65_536;
-/// The most entries in one place that were only seen there, so that one misbehaving host cannot fill
+/// The most entries at one location that were only seen there, so that one misbehaving host cannot fill
 /// the table: as many as a Linux bridge has ports (`BR_MAX_PORTS`).
 pub const MAX_MACS_PER_LOCATION: usize = 1024;
-/// The most MACs that may be claimed for one place: a container at each port of a bridge, and as many
+/// The most MACs that may be claimed for one location: a container at each port of a bridge, and as many
 /// that were learned.
 pub const MAX_CLAIMS_PER_LOCATION: usize = 2 * MAX_MACS_PER_LOCATION;
-/// An entry nobody has seen for so long is removed. Twice what a Linux bridge waits, because a host
-/// may be silent longer than the ARP entries of those who talk to it live.
-pub const MAX_AGE: Duration = Duration::from_secs(600);
+/// The time after which an unclaimed MAC that has sent nothing is removed. It is twice that of a Linux bridge, because
+/// a host may be silent for longer than its neighbours' ARP entries live.
+pub const MAC_AGEING_TIME: Duration = Duration::from_secs(600);
 
 #[cfg(test)]
 mod tests {
@@ -464,8 +471,9 @@ mod tests {
     }
 
     #[test]
-    fn a_mac_that_is_registered_in_two_places_is_contested_until_one_is_withdrawn() {
-        let (mut table, now) = (MacTable::default(), start());
+    fn a_mac_registered_in_two_locations_is_contested_until_one_withdraws() {
+        let mut table = MacTable::default();
+        let now = start();
         table.claim(NET, mac(1), at(1), Kind::Registered, now);
         table.claim(NET, mac(1), at(2), Kind::Learned, now);
         assert!(table.is_registered(NET, mac(1)) && !table.is_registered(NET, mac(2)));
@@ -478,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_are_apart() {
+    fn the_same_mac_has_separate_entries_in_two_networks() {
         let mut table = MacTable::default();
         let other = Network::from_bytes([0, 0, 1]);
         table.learn(NET, mac(1), at(1), start());
@@ -488,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn group_addresses_are_never_learned_nor_news() {
+    fn group_addresses_are_never_learned() {
         let mut table = MacTable::default();
         let group = MacAddr::BROADCAST;
         assert_eq!(table.learn(NET, group, at(1), start()), Learned::Group);
@@ -497,43 +505,43 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_nobody_sees_goes_after_its_time() {
+    fn an_unused_entry_is_removed_after_the_ageing_time() {
         let mut table = MacTable::default();
         table.learn(NET, mac(1), at(1), start());
-        let before = start() + MAX_AGE - Duration::from_secs(1);
+        let before = start() + MAC_AGEING_TIME - Duration::from_secs(1);
         assert_eq!(table.age_out(before), []);
-        assert_eq!(table.age_out(start() + MAX_AGE), [(NET, mac(1), None)]);
+        assert_eq!(table.age_out(start() + MAC_AGEING_TIME), [(NET, mac(1), None)]);
         assert!(table.len() == 0);
         table.check();
     }
 
     #[test]
-    fn what_a_view_sees_keeps_the_entry() {
+    fn a_mac_seen_through_a_view_does_not_age_out() {
         let mut table = MacTable::default();
         table.learn(NET, mac(1), at(1), start());
         let view = table.view();
-        // A change behind the view's back: the entry is still one and the same.
+        // The table copies its map for this change, but still shares the entry's mark with the old view.
         table.learn(NET, mac(2), at(1), start());
-        let late = start() + MAX_AGE;
+        let late = start() + MAC_AGEING_TIME;
         assert!(!view.is_news(NET, mac(1), at(1)));
         assert_eq!(table.age_out(late), [(NET, mac(2), None)]);
-        let seen = table.iter().map(|e| (e.mac, e.last_seen));
+        let seen = table.iter().map(|entry| (entry.mac, entry.last_seen));
         assert_eq!(seen.collect::<Vec<_>>(), [(mac(1), late)]);
-        assert_eq!(table.age_out(late + MAX_AGE), [(NET, mac(1), None)]);
+        assert_eq!(table.age_out(late + MAC_AGEING_TIME), [(NET, mac(1), None)]);
     }
 
     #[test]
-    fn a_mac_seen_elsewhere_is_news_and_not_a_sign_of_life() {
+    fn a_mac_seen_elsewhere_must_be_learned_and_does_not_refresh_its_entry() {
         let mut table = MacTable::default();
         table.learn(NET, mac(1), at(1), start());
         assert!(table.view().is_news(NET, mac(1), at(2)));
         assert!(table.view().is_news(NET, mac(1), Location::Local));
         assert!(table.view().is_news(NET, mac(2), at(1)));
-        assert_eq!(table.age_out(start() + MAX_AGE).len(), 1);
+        assert_eq!(table.age_out(start() + MAC_AGEING_TIME).len(), 1);
     }
 
     #[test]
-    fn a_view_does_not_change() {
+    fn a_view_is_unaffected_by_later_changes_to_the_table() {
         let mut table = MacTable::default();
         table.learn(NET, mac(1), at(1), start());
         let view = table.view();
@@ -544,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_gone_takes_its_macs_along() {
+    fn removing_a_peer_removes_its_macs() {
         let mut table = MacTable::default();
         for (n, location) in [(3, at(1)), (1, at(1)), (2, at(2)), (4, Location::Local)] {
             table.learn(NET, mac(n), location, start());
@@ -597,12 +605,12 @@ mod tests {
             let claimed = table.claim(NET, mac(1), elsewhere, Kind::Learned, start());
             assert_eq!(claimed, Learned::Kept { at: at(1) });
         }
-        assert_eq!(table.age_out(start() + MAX_AGE), []);
+        assert_eq!(table.age_out(start() + MAC_AGEING_TIME), []);
         table.check();
     }
 
     #[test]
-    fn of_two_that_registered_a_mac_the_last_to_speak_has_it() {
+    fn a_mac_registered_twice_is_where_it_last_registered_or_sent() {
         let mut table = MacTable::default();
         table.claim(NET, mac(1), at(1), Kind::Registered, start());
         table.claim(NET, mac(1), at(2), Kind::Registered, start());
@@ -610,7 +618,7 @@ mod tests {
         assert!(table.view().is_news(NET, mac(1), at(1)));
         let moved = Learned::Moved { from: at(2) };
         assert_eq!(table.learn(NET, mac(1), at(1), start()), moved);
-        // Saying it again moves nothing.
+        // Repeating a claim does not move the MAC.
         let again = table.claim(NET, mac(1), at(2), Kind::Registered, start());
         assert_eq!(again, Learned::Kept { at: at(1) });
         let placed = table.withdraw(NET, mac(1), at(1));
@@ -619,24 +627,23 @@ mod tests {
     }
 
     #[test]
-    fn what_others_learned_counts_less_than_what_is_seen() {
+    fn a_seen_location_takes_precedence_over_a_learned_claim() {
         let mut table = MacTable::default();
-        let learned = |table: &mut MacTable, n| table.claim(NET, mac(1), at(n), Kind::Learned, start());
-        assert_eq!(learned(&mut table, 1), Learned::New);
-        assert_eq!(learned(&mut table, 2), Learned::Kept { at: at(1) });
+        assert_eq!(table.claim(NET, mac(1), at(1), Kind::Learned, start()), Learned::New);
+        assert_eq!(table.claim(NET, mac(1), at(2), Kind::Learned, start()), Learned::Kept { at: at(1) });
         let seen = table.learn(NET, mac(1), Location::Local, start());
         assert_eq!(seen, Learned::Moved { from: at(1) });
         assert_eq!(table.withdraw(NET, mac(1), at(1)), None);
-        let aged = table.age_out(start() + MAX_AGE);
+        let aged = table.age_out(start() + MAC_AGEING_TIME);
         assert_eq!(aged, [(NET, mac(1), Some(at(2)))]);
-        assert_eq!(table.age_out(start() + 2 * MAX_AGE), []);
+        assert_eq!(table.age_out(start() + 2 * MAC_AGEING_TIME), []);
         let gone = [(NET, mac(1), None)];
         assert_eq!(table.remove_peer(peer(2)), gone);
         table.check();
     }
 
     #[test]
-    fn one_peer_cannot_claim_without_end() {
+    fn claims_are_limited_per_peer() {
         let mut table = MacTable::default();
         for n in 0..MAX_CLAIMS_PER_LOCATION {
             let claimed = table.claim(NET, mac(n), at(1), Kind::Registered, start());
@@ -712,8 +719,11 @@ mod tests {
         AgeOut(u64),
     }
 
+    fn location() -> impl Strategy<Value = Location> {
+        prop_oneof![Just(Location::Local), (0..3_usize).prop_map(at)]
+    }
+
     fn step() -> impl Strategy<Value = Step> {
-        let location = || prop_oneof![Just(Location::Local), (0..3_usize).prop_map(at)];
         let kind = prop_oneof![Just(Kind::Learned), Just(Kind::Registered)];
         prop_oneof![
             5 => (0..6_usize, location()).prop_map(|(n, location)| Step::Learn(n, location)),
@@ -726,10 +736,9 @@ mod tests {
 
     const NET: Network = Network::DEFAULT;
 
-    #[expect(clippy::disallowed_methods, reason = "an Instant comes from nowhere else")]
     fn start() -> Instant {
         static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-        *START.get_or_init(Instant::now)
+        *START.get_or_init(crate::clock::start)
     }
 
     fn mac(n: usize) -> MacAddr {

@@ -14,63 +14,68 @@ use std::net::Ipv4Addr;
 use weft_wire::MacAddr;
 use weft_wire::frame::ETHERNET_HEADER;
 
-use super::flow::{MAX_SUPER_FRAME, PSH, TCP_FLAGS, V4_LEN, Version, finish_super_frame, is_same_flow, put, quad};
+use super::flow::{MAX_SUPER_FRAME, PSH, TCP_FLAGS, V4_LEN, Version, finish_super_frame, is_same_flow, put, read_u32};
 use super::shape::Shape;
 use super::{Coalesced, VnetHeader};
 
 /// The most super-frames in one packet.
 const MAX_PARTS: usize = 4;
-/// Ethernet, IPv4 without options, and TCP with all.
+/// The longest headers of a packet: Ethernet, IPv4 without options, and TCP with the most options.
 const MAX_HEADERS: usize = ETHERNET_HEADER + V4_LEN + 60;
 
-/// Super-frames that follow each other in a TCP stream.
+/// A BIG TCP packet: super-frames that follow each other in one TCP stream.
 #[derive(Debug)]
 pub struct BigPacket<'a> {
     shape: Shape,
-    /// The first `count` are in use, and at least one is.
+    /// The packet's super-frames. The first `count` are in use, and at least one is.
     parts: [Coalesced<'a>; MAX_PARTS],
     count: usize,
 }
 
 impl<'a> BigPacket<'a> {
-    /// No packet has more bytes, its Ethernet header included.
+    /// The greatest length of a packet, its Ethernet header included.
     pub const MAX_LEN: usize = MAX_PARTS * MAX_SUPER_FRAME;
 
-    /// Begins a packet. `None` unless this is plain TCP data over IPv4, without a VLAN tag.
+    /// Starts a packet with one super-frame. Returns `None` unless that is plain TCP data over IPv4, without a VLAN tag.
     pub fn new(first: Coalesced<'a>) -> Option<Self> {
         let shape = Shape::of(first.header, first.frame)?;
         let fits = shape.layout.version == Version::V4 && shape.layout.network == ETHERNET_HEADER;
         fits.then_some(Self { shape, parts: [first; MAX_PARTS], count: 1 })
     }
 
-    /// The interface and the address that it is sent to.
+    /// Returns the packet's destination MAC and IP address.
     pub fn destination(&self) -> Option<(MacAddr, Ipv4Addr)> {
         let frame = self.parts[0].frame;
-        let address = quad(frame, ETHERNET_HEADER + 16)?;
+        let address = read_u32(frame, ETHERNET_HEADER + 16)?;
         Some((MacAddr::from_bytes(*frame.first_chunk()?), address.into()))
     }
 
-    /// Whether both have the same addresses and ports.
+    /// Returns whether both packets have the same addresses and ports.
     pub fn is_same_flow(&self, other: &Self) -> bool {
-        is_same_flow((self.parts[0].frame, &self.shape.layout), (other.parts[0].frame, &other.shape.layout))
+        is_same_flow(self.parts[0].frame, &self.shape.layout, other.parts[0].frame, &other.shape.layout)
     }
 
     /// Appends the parts of `next` if they continue the stream and there is room; returns whether it did.
     pub fn append(&mut self, next: &Self) -> bool {
-        let is_continued = |last: &Coalesced<'_>| {
-            self.shape.ends_with_full_segment(last.frame.len()) && self.shape.continues(last.frame, next.parts[0].frame)
-        };
-        let continues = next.shape == self.shape && self.parts().last().is_some_and(is_continued);
+        let continues = next.shape == self.shape
+            && self.parts().last().is_some_and(|last| {
+                self.shape.ends_with_full_segment(last.frame.len())
+                    && self.shape.continues(last.frame, next.parts[0].frame)
+            });
+        if !continues {
+            return false;
+        }
+
         let end = self.count + next.count;
-        let Some(room) = self.parts.get_mut(self.count..end).filter(|_| continues) else {
+        let Some(free_parts) = self.parts.get_mut(self.count..end) else {
             return false;
         };
-        room.copy_from_slice(next.parts());
+        free_parts.copy_from_slice(next.parts());
         self.count = end;
         true
     }
 
-    /// The super-frames, as they came.
+    /// Returns the packet's super-frames, unmodified.
     pub fn parts(&self) -> &[Coalesced<'a>] {
         self.parts.get(..self.count).unwrap_or_default()
     }
@@ -82,20 +87,23 @@ impl<'a> BigPacket<'a> {
         let mut headers = [0; MAX_HEADERS];
         let headers = headers.get_mut(..layout.payload).unwrap_or_default();
         let mut slices = [&[][..]; MAX_PARTS + 2];
-        let (mut len, mut pushed) = (layout.payload, 0);
-        let flags = layout.transport + TCP_FLAGS;
+        let mut len = layout.payload;
+        let mut pushed = 0;
+        let flags_offset = layout.transport + TCP_FLAGS;
         for (part, slice) in self.parts().iter().zip(&mut slices[2..]) {
             *slice = part.frame.get(layout.payload..).unwrap_or_default();
             len += slice.len();
-            pushed |= part.frame.get(flags).map_or(0, |flags| flags & PSH);
+            pushed |= part.frame.get(flags_offset).map_or(0, |flags| flags & PSH);
         }
+
         let first = self.parts[0].frame;
         put(headers, 0, first.get(..layout.payload).unwrap_or_default());
-        if let Some(flags) = headers.get_mut(flags) {
+        if let Some(flags) = headers.get_mut(flags_offset) {
             *flags |= pushed;
         }
         let vnet: [u8; VnetHeader::LEN] = finish_super_frame(headers, len, &layout, size).emit();
-        (slices[0], slices[1]) = (&vnet, headers);
+        slices[0] = &vnet;
+        slices[1] = headers;
         write(slices)
     }
 }
@@ -110,28 +118,32 @@ mod tests {
 
     const SIZE: u16 = 1000;
 
-    /// Consecutive parts of the stream that `flow` begins, with so many bytes each.
+    /// Returns consecutive packets of the stream that `flow` begins, with these payload lengths.
     fn stream(mut flow: Packet, lens: &[usize]) -> Vec<Packet> {
-        let next = |len: &usize| {
-            let byte = |n: usize| (flow.sequence.wrapping_add(n as u32) % 251) as u8;
-            let payload = (0..*len).map(byte).collect();
-            let part = Packet { payload, ..flow.clone() };
-            flow.sequence = flow.sequence.wrapping_add(*len as u32);
+        let mut packets = Vec::new();
+        for &len in lens {
+            let payload = (0..len).map(|n| (flow.sequence.wrapping_add(n as u32) % 251) as u8).collect();
+            packets.push(Packet { payload, ..flow.clone() });
+            flow.sequence = flow.sequence.wrapping_add(len as u32);
             flow.id = flow.id.wrapping_add(len.div_ceil(SIZE.into()) as u16);
-            part
-        };
-        lens.iter().map(next).collect()
+        }
+        packets
     }
 
     fn part((header, frame): &(VnetHeader, Vec<u8>)) -> Coalesced<'_> {
         Coalesced { header: *header, frame, frames: 1 }
     }
 
-    /// How many of these make the first packet, and its bytes for the TAP.
+    /// Joins as many of these packets as possible, and returns their number and the bytes for the TAP.
     fn joined(packets: &[Packet]) -> Option<(usize, Vec<u8>)> {
-        let frames: Vec<_> = packets.iter().map(|one| one.left_undone(SIZE)).collect();
+        let frames: Vec<_> = packets.iter().map(|packet| packet.with_offload(SIZE)).collect();
         let mut big = BigPacket::new(part(&frames[0]))?;
-        let _ = frames[1..].iter().all(|next| BigPacket::new(part(next)).is_some_and(|next| big.append(&next)));
+        for frame in &frames[1..] {
+            let is_appended = BigPacket::new(part(frame)).is_some_and(|next| big.append(&next));
+            if !is_appended {
+                break;
+            }
+        }
         Some((big.parts().len(), big.write_with(|slices| slices.concat())))
     }
 
@@ -144,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_continues_the_stream_is_appended() {
+    fn only_a_super_frame_that_continues_the_stream_is_appended() {
         let changes: [fn(&mut Packet); 10] = [
             |next| next.sequence = next.sequence.wrapping_add(1000),
             |next| next.ports[1] ^= 1,
@@ -163,7 +175,8 @@ mod tests {
             assert_eq!(joined(&packets).unwrap().0, 1, "change {number}");
         }
         let packets = stream(Packet::tcp(0), &[40_000; 2]);
-        let (first, smaller) = (packets[0].left_undone(SIZE), packets[1].left_undone(500));
+        let first = packets[0].with_offload(SIZE);
+        let smaller = packets[1].with_offload(500);
         let mut big = BigPacket::new(part(&first)).unwrap();
         let smaller = BigPacket::new(part(&smaller)).unwrap();
         assert!(big.is_same_flow(&smaller) && !big.append(&smaller));
@@ -173,7 +186,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_packet_is_the_one_that_the_sender_would_have_made(
+        fn a_joined_packet_equals_the_unsplit_packet(
             base in packet(0..1),
             segments in prop::collection::vec(1_usize..=64, 1..=MAX_PARTS),
             pushed in 0..2 * MAX_PARTS,
@@ -183,10 +196,14 @@ mod tests {
             prop_assert_eq!(joined(&stream(base.clone(), &lens[..1])).is_some(), !base.v6 && base.tags == 0);
             let base = Packet { v6: false, tags: 0, ..base };
             let mut packets = stream(base.clone(), &lens);
-            let flags = packets.get_mut(pushed).map_or(ACK, |part| { part.flags |= PSH; part.flags });
+            let mut flags = ACK;
+            if let Some(packet) = packets.get_mut(pushed) {
+                packet.flags |= PSH;
+                flags = packet.flags;
+            }
             let whole = Packet { flags, ..stream(base, &[lens.iter().sum()]).remove(0) };
 
-            let (header, mut frame) = whole.left_undone(SIZE);
+            let (header, mut frame) = whole.with_offload(SIZE);
             if frame.len() - 14 > 65_535 {
                 put(&mut frame, 16, &[0; 2]);
                 put(&mut frame, 24, &[0; 2]);

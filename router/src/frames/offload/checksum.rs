@@ -10,7 +10,7 @@ pub(super) struct Sum(u64);
 
 impl Sum {
     /// Adds bytes. If their number is odd they must be the last.
-    pub(super) fn bytes(self, bytes: &[u8]) -> Self {
+    pub(super) fn add_bytes(self, bytes: &[u8]) -> Self {
         let mut lanes = [0_u64; 8];
         let mut blocks = bytes.chunks_exact(32);
         for block in &mut blocks {
@@ -30,38 +30,38 @@ impl Sum {
     }
 
     /// Adds a 16-bit protocol value.
-    pub(super) fn word(self, word: u16) -> Self {
+    pub(super) fn add_word(self, word: u16) -> Self {
         Self(self.0 + u64::from(u16::from_ne_bytes(word.to_be_bytes())))
     }
 
-    /// Adds 16 bits that stand in a packet.
-    pub(super) fn pair(self, pair: [u8; 2]) -> Self {
+    /// Adds two bytes in the order that they have in a packet.
+    pub(super) fn add_pair(self, pair: [u8; 2]) -> Self {
         Self(self.0 + u64::from(u16::from_ne_bytes(pair)))
     }
 
     /// Subtracts a 16-bit protocol value.
-    pub(super) fn less(self, word: u16) -> Self {
-        self.word(!word)
+    pub(super) fn subtract_word(self, word: u16) -> Self {
+        self.add_word(!word)
     }
 
-    /// The sum as it stands in a field that is yet to be completed.
+    /// Returns the sum folded to 16 bits, as the field of an unfinished checksum holds it.
     pub(super) fn folded(self) -> [u8; 2] {
         let mut sum = self.0;
         while sum > 0xffff {
             sum = (sum & 0xffff) + (sum >> 16);
         }
-        // Folded, it fits.
+        // The folded sum fits 16 bits.
         (sum as u16).to_ne_bytes()
     }
 
-    /// The checksum: what makes the sum over all, itself included, all ones.
+    /// Returns the checksum: the value that makes the sum over the data and itself all ones.
     pub(super) fn complement(self) -> [u8; 2] {
         let [a, b] = self.folded();
         [!a, !b]
     }
 
-    /// Whether a sum over the data and its checksum is valid.
-    pub(super) fn is_whole(self) -> bool {
+    /// Returns whether a sum over the data and its checksum is valid.
+    pub(super) fn is_valid(self) -> bool {
         self.folded() == [0xff; 2]
     }
 }
@@ -79,25 +79,28 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_sum_is_that_of_the_definition(bytes in prop::collection::vec(any::<u8>(), 0..400), first in prop::collection::vec(any::<[u8; 2]>(), 0..40)) {
+        fn the_fast_sum_equals_the_naive_sum(bytes in prop::collection::vec(any::<u8>(), 0..400), first in prop::collection::vec(any::<[u8; 2]>(), 0..40)) {
             let first = first.concat();
-            let sum = Sum::default().bytes(&first).bytes(&bytes);
+            let sum = Sum::default().add_bytes(&first).add_bytes(&bytes);
             let expected = testing::naive_sum(&[first, bytes].concat());
             prop_assert_eq!(u16::from_be_bytes(sum.folded()) % 0xffff, expected % 0xffff);
         }
 
         #[test]
-        fn what_is_taken_away_was_not_there(bytes: [u8; 20], word: u16) {
-            let with = Sum::default().bytes(&bytes).word(word).less(word);
-            let number = |sum: Sum| u16::from_be_bytes(sum.folded()) % 0xffff;
-            prop_assert_eq!(number(with), number(Sum::default().bytes(&bytes)));
+        fn subtracting_a_word_undoes_adding_it(bytes: [u8; 20], word: u16) {
+            let original = Sum::default().add_bytes(&bytes);
+            let restored = original.add_word(word).subtract_word(word);
+            prop_assert_eq!(
+                u16::from_be_bytes(restored.folded()) % 0xffff,
+                u16::from_be_bytes(original.folded()) % 0xffff
+            );
         }
     }
 
     #[test]
     fn the_longest_super_frame_does_not_overflow() {
-        let sum = Sum::default().bytes(&[0xff; 70_000]);
+        let sum = Sum::default().add_bytes(&[0xff; 70_000]);
         assert_eq!(sum.folded(), [0xff; 2]);
-        assert!(sum.is_whole());
+        assert!(sum.is_valid());
     }
 }

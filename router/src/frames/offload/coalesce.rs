@@ -4,25 +4,25 @@
 //! that frames come out in the order they went in. When nothing more is to come for now, the caller
 //! flushes.
 //!
-//! A frame is coalesced if it is complete, valid, carries only plain data (`flow::coalescible`), and continues
+//! A frame is coalesced if it is complete, valid, carries only plain data (`flow::coalescible_layout`), and continues
 //! the run in every field. Checksums are verified before they are dropped: a frame sent corrupt is delivered
 //! corrupt. Unfinished checksums are left to the kernel.
 
 use weft_wire::Protocol;
 
 use super::flow::{
-    DONT_FRAGMENT, Layout, MAX_SUPER_FRAME, PSH, TCP_FLAGS, Version, coalescible, finish_super_frame, has_same_headers,
-    pair, put, quad,
+    DONT_FRAGMENT, Layout, MAX_SUPER_FRAME, PSH, TCP_FLAGS, Version, coalescible_layout, finish_super_frame,
+    has_same_headers, put, read_u16, read_u32,
 };
 use super::{Partial, VnetHeader};
 
 /// Coalesces frames; its one buffer is allocated once.
 #[derive(Debug)]
 pub struct Coalescer {
-    /// The run's frame, or super-frame in the making; `len` bytes of it.
+    /// The bytes of the current run, up to its `len`.
     buffer: Box<[u8]>,
     run: Option<Run>,
-    /// Whether UDP is coalesced too.
+    /// True if UDP is coalesced too.
     udp: bool,
 }
 
@@ -31,9 +31,9 @@ pub struct Coalescer {
 pub struct Coalesced<'a> {
     /// The header that precedes the frame.
     pub header: VnetHeader,
-    /// The frame.
+    /// The bytes of the frame or super-frame.
     pub frame: &'a [u8],
-    /// How many frames it is made of.
+    /// The number of frames that were coalesced into this one.
     pub frames: usize,
 }
 
@@ -44,29 +44,32 @@ struct Run {
     size: usize,
     len: usize,
     frames: usize,
-    /// Where the checksum is that the frames came without.
+    /// The position of the frames' checksum, if it is unfinished.
     unfinished: Option<Partial>,
-    /// TCP's number of the next byte.
+    /// The TCP sequence number that the next frame must have.
     sequence: u32,
-    /// How the identification of IPv4 packets goes on, once two are there.
-    step: Option<u16>,
+    /// The step between the IPv4 identifications of consecutive frames, 0 or 1, once the run has two frames.
+    id_step: Option<u16>,
 }
 
 impl Coalescer {
-    /// Nothing yet. `udp` says whether the kernel segments UDP super-frames.
+    /// Creates an empty coalescer. `udp` says whether the kernel segments UDP super-frames.
     pub fn new(udp: bool) -> Self {
         Self { buffer: vec![0; MAX_SUPER_FRAME].into(), run: None, udp }
     }
 
-    /// Takes a frame, and where its checksum is if that is unfinished. Whatever cannot wait for more goes to
-    /// `sink` at once, in order.
+    /// Adds a frame; `unfinished` is the position of its checksum if that is unfinished. Frames and super-frames that
+    /// cannot grow further go to `sink` at once, in order.
     pub fn push(&mut self, frame: &[u8], unfinished: Option<Partial>, mut sink: impl FnMut(Coalesced<'_>)) {
         let single = Coalesced { header: VnetHeader { checksum: unfinished, segments: None }, frame, frames: 1 };
-        let layout = coalescible(frame, unfinished.is_some());
-        let Some(layout) = layout.filter(|l| self.udp || l.protocol == Protocol::Tcp) else {
+        let layout = coalescible_layout(frame, unfinished.is_some())
+            .filter(|layout| self.udp || layout.protocol == Protocol::Tcp);
+        let Some(layout) = layout else {
             self.flush(&mut sink);
-            return sink(single);
+            sink(single);
+            return;
         };
+
         if let Some(run) = &mut self.run {
             if run.unfinished == unfinished && run.is_continued_by(&self.buffer, frame, &layout) {
                 let more_may_follow = run.add(&mut self.buffer, frame);
@@ -76,6 +79,7 @@ impl Coalescer {
                 return;
             }
         }
+
         self.flush(&mut sink);
         match Run::begin(&mut self.buffer, frame, layout, unfinished) {
             Some(run) => self.run = Some(run),
@@ -83,7 +87,7 @@ impl Coalescer {
         }
     }
 
-    /// Whether frames are buffered.
+    /// Returns whether frames are buffered.
     pub fn is_waiting(&self) -> bool {
         self.run.is_some()
     }
@@ -102,14 +106,14 @@ impl Coalescer {
 }
 
 impl Run {
-    /// `None` if nothing may follow the frame.
+    /// Starts a run by copying a frame into `buffer`. Returns `None` if no frame may follow this one.
     fn begin(buffer: &mut [u8], frame: &[u8], layout: Layout, unfinished: Option<Partial>) -> Option<Self> {
-        if pushes(frame, &layout) {
+        if has_psh(frame, &layout) {
             return None;
         }
         buffer.get_mut(..frame.len())?.copy_from_slice(frame);
         let size = frame.len().checked_sub(layout.payload)?;
-        let sequence = quad(frame, layout.transport + 4)?;
+        let sequence = read_u32(frame, layout.transport + 4)?;
         Some(Self {
             layout,
             size,
@@ -117,45 +121,47 @@ impl Run {
             frames: 1,
             unfinished,
             sequence: sequence.wrapping_add(size as u32),
-            step: None,
+            id_step: None,
         })
     }
 
-    /// Whether a coalescible frame goes on where the run ends, and is like it in all else.
+    /// Returns whether a coalescible frame continues the run, and matches it in all other header fields.
     fn is_continued_by(&self, run: &[u8], frame: &[u8], layout: &Layout) -> bool {
         let size = frame.len().saturating_sub(layout.payload);
-        let most = match layout.protocol {
+        let max_frames = match layout.protocol {
             Protocol::Tcp => usize::MAX,
             Protocol::Udp => MAX_DATAGRAMS,
         };
         *layout == self.layout
             && size <= self.size
             && self.len + size <= MAX_SUPER_FRAME
-            && self.frames < most
+            && self.frames < max_frames
             && has_same_headers(run, frame, layout)
-            && (layout.version == Version::V6 || self.counts_on(run, frame))
-            && (layout.protocol == Protocol::Udp || quad(frame, layout.transport + 4) == Some(self.sequence))
+            && (layout.version == Version::V6 || self.continues_id(run, frame))
+            && (layout.protocol == Protocol::Udp || read_u32(frame, layout.transport + 4) == Some(self.sequence))
     }
 
-    /// Whether the identification goes on as segmentation would count it: by one. For packets that may not
-    /// be fragmented it means nothing (RFC 6864), and some senders leave it as it is.
-    fn counts_on(&self, run: &[u8], frame: &[u8]) -> bool {
+    /// Returns whether a frame's IPv4 identification continues the run as segmentation would count it: by one. For
+    /// packets that may not be fragmented it means nothing (RFC 6864), so it may also stay constant.
+    fn continues_id(&self, run: &[u8], frame: &[u8]) -> bool {
         let network = self.layout.network;
-        match self.step_to(run, frame) {
-            Some(1) => self.step != Some(0),
-            Some(0) => self.step != Some(1) && pair(frame, network + 6).is_some_and(|word| word & DONT_FRAGMENT != 0),
+        match self.id_step_to(run, frame) {
+            Some(1) => self.id_step != Some(0),
+            Some(0) => {
+                self.id_step != Some(1) && read_u16(frame, network + 6).is_some_and(|word| word & DONT_FRAGMENT != 0)
+            }
             Some(_) | None => false,
         }
     }
 
-    /// By how much each identification of the run is more than the one before, this one included.
-    fn step_to(&self, run: &[u8], frame: &[u8]) -> Option<u16> {
+    /// Returns the step per frame, 0 or 1, that leads from the run's first IPv4 identification to this frame's.
+    fn id_step_to(&self, run: &[u8], frame: &[u8]) -> Option<u16> {
         let at = self.layout.network + 4;
-        let since = pair(frame, at)?.wrapping_sub(pair(run, at)?);
-        match since {
+        let difference = read_u16(frame, at)?.wrapping_sub(read_u16(run, at)?);
+        match difference {
             0 => Some(0),
             // The number of frames is far below 65,536: each has a byte at least.
-            since if usize::from(since) == self.frames => Some(1),
+            difference if usize::from(difference) == self.frames => Some(1),
             _ => None,
         }
     }
@@ -163,14 +169,14 @@ impl Run {
     /// Appends a frame and returns whether more may follow: a short or pushed one ends the run.
     fn add(&mut self, run: &mut [u8], frame: &[u8]) -> bool {
         if self.layout.version == Version::V4 {
-            self.step = self.step_to(run, frame);
+            self.id_step = self.id_step_to(run, frame);
         }
         let payload = frame.get(self.layout.payload..).unwrap_or_default();
         put(run, self.len, payload);
         self.len += payload.len();
         self.frames += 1;
         self.sequence = self.sequence.wrapping_add(payload.len() as u32);
-        if pushes(frame, &self.layout) {
+        if has_psh(frame, &self.layout) {
             if let Some(flags) = run.get_mut(self.layout.transport + TCP_FLAGS) {
                 *flags |= PSH;
             }
@@ -179,7 +185,7 @@ impl Run {
         payload.len() >= self.size
     }
 
-    /// Makes the headers those of the super-frame; a single frame stays as it came.
+    /// Rewrites the headers for the whole super-frame, and returns its [`VnetHeader`]. A single frame stays unchanged.
     fn finish(&self, frame: &mut [u8]) -> VnetHeader {
         if self.frames == 1 {
             return VnetHeader { checksum: self.unfinished, segments: None };
@@ -188,7 +194,7 @@ impl Run {
     }
 }
 
-fn pushes(frame: &[u8], layout: &Layout) -> bool {
+fn has_psh(frame: &[u8], layout: &Layout) -> bool {
     let flags = frame.get(layout.transport + TCP_FLAGS);
     layout.protocol == Protocol::Tcp && flags.is_some_and(|flags| flags & PSH != 0)
 }

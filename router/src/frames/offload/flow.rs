@@ -1,4 +1,4 @@
-//! Where the headers of a frame are, and whether it is one that may be coalesced with others.
+//! Locates the headers of a frame, and decides whether the frame may be coalesced with others.
 
 use weft_wire::Protocol;
 
@@ -12,24 +12,24 @@ pub(super) enum Version {
     V6,
 }
 
-/// Where the headers of a frame begin, counted from its start.
+/// The protocols of a frame and the offsets of its headers, counted from the frame's start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Layout {
     pub(super) version: Version,
     pub(super) protocol: Protocol,
-    /// Of the IP header.
+    /// The offset of the IP header.
     pub(super) network: usize,
-    /// Of the TCP or UDP header.
+    /// The offset of the TCP or UDP header.
     pub(super) transport: usize,
-    /// Of the payload.
+    /// The offset of the payload.
     pub(super) payload: usize,
 }
 
-/// Finds the IP header behind Ethernet and up to two tags.
-pub(super) fn network(frame: &[u8]) -> Option<(usize, Version)> {
+/// Returns the offset and version of the IP header, behind Ethernet and up to two VLAN tags.
+pub(super) fn find_ip_header(frame: &[u8]) -> Option<(usize, Version)> {
     let mut at = ETHERTYPE;
     loop {
-        match pair(frame, at)? {
+        match read_u16(frame, at)? {
             VLAN | QINQ if at < ETHERTYPE + 2 * TAG => at += TAG,
             IPV4 => return Some((at + 2, Version::V4)),
             IPV6 => return Some((at + 2, Version::V6)),
@@ -38,16 +38,19 @@ pub(super) fn network(frame: &[u8]) -> Option<(usize, Version)> {
     }
 }
 
-/// Where the checksum of the TCP segment or UDP datagram in a frame is: the one place both ends agree on
-/// without telling each other. `None` if the frame carries neither, or a fragment, or IPv6 with more headers.
+/// Returns the position of the TCP or UDP checksum in a frame. Both ends compute it, so it is not transmitted. Returns
+/// `None` if the frame carries neither protocol, or a fragment, or IPv6 with extension headers.
 pub fn checksum_place(frame: &[u8]) -> Option<Partial> {
-    let (network, version) = network(frame)?;
+    let (network, version) = find_ip_header(frame)?;
     let packet = frame.get(network..)?;
     let (protocol, transport) = match version {
         Version::V4 => {
             let header = packet.first_chunk::<V4_LEN>()?;
-            let is_whole = pair(header, 6)? & !DONT_FRAGMENT == 0;
-            is_whole.then_some((header[9], usize::from(header[0] & 0xf) * 4))?
+            let is_fragment = read_u16(header, 6)? & !DONT_FRAGMENT != 0;
+            if is_fragment {
+                return None;
+            }
+            (header[9], usize::from(header[0] & 0xf) * 4)
         }
         Version::V6 => (packet.first_chunk::<V6_LEN>()?[6], V6_LEN),
     };
@@ -57,36 +60,37 @@ pub fn checksum_place(frame: &[u8]) -> Option<Partial> {
         _ => return None,
     };
     let start = network + transport;
-    pair(frame, start + usize::from(offset))?;
+    // The field must lie within the frame.
+    read_u16(frame, start + usize::from(offset))?;
     Some(Partial { start: u16::try_from(start).ok()?, offset })
 }
 
-/// A number that all frames of one TCP or UDP flow have in common; `None` for other frames. The ports of UDP do not
-/// count, since the fragments of a long datagram lack them.
+/// Returns a hash that all frames of one TCP or UDP flow have in common, or `None` for other frames. UDP ports are left
+/// out, since the fragments of a long datagram lack them.
 pub(crate) fn flow_hash(frame: &[u8]) -> Option<u8> {
-    let (network, version) = network(frame)?;
+    let (network, version) = find_ip_header(frame)?;
     let packet = frame.get(network..)?;
     let (protocol, addresses) = match version {
         Version::V4 => (*packet.get(9)?, packet.get(12..V4_LEN)?),
         Version::V6 => (*packet.get(6)?, packet.get(8..V6_LEN)?),
     };
     let ports = match protocol {
-        TCP => checksum_place(frame).and_then(|place| quad(frame, place.start.into())),
+        TCP => checksum_place(frame).and_then(|place| read_u32(frame, place.start.into())),
         UDP | IPV6_FRAGMENT => None,
         _ => return None,
     };
-    let words = addresses.chunks(4).filter_map(|word| quad(word, 0)).chain(ports);
+    let words = addresses.chunks(4).filter_map(|word| read_u32(word, 0)).chain(ports);
     // Fibonacci hashing, whose highest bits depend on all others.
-    let mix = |hash: u32, word: u32| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9);
-    let [highest, ..] = words.fold(0_u32, mix).to_be_bytes();
+    let hash = words.fold(0_u32, |hash, word| (hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9));
+    let [highest, ..] = hash.to_be_bytes();
     Some(highest.reverse_bits())
 }
 
-/// The layout of a frame that may be part of a super-frame: whole and valid in every length and
-/// checksum (but for the one that may be `unfinished`), nothing in it but what all frames of a run share or
-/// count. `None` for any other.
-pub(super) fn coalescible(frame: &[u8], unfinished: bool) -> Option<Layout> {
-    let (network, version) = network(frame)?;
+/// Returns the layout of a frame that may be part of a super-frame, or `None` for any other. Such a frame is plain TCP
+/// or UDP data, not a fragment, and valid in every length and checksum. If `unfinished`, its TCP or UDP checksum is not
+/// verified.
+pub(super) fn coalescible_layout(frame: &[u8], unfinished: bool) -> Option<Layout> {
+    let (network, version) = find_ip_header(frame)?;
     let packet = frame.get(network..)?;
     let (protocol, transport) = match version {
         Version::V4 => plain_v4(packet)?,
@@ -100,21 +104,21 @@ pub(super) fn coalescible(frame: &[u8], unfinished: bool) -> Option<Layout> {
     };
     let layout =
         Layout { version, protocol, network, transport: network + transport, payload: network + transport + headers };
-    let is_whole = unfinished || pseudo_header(frame, &layout, segment.len())?.bytes(segment).is_whole();
-    (headers < segment.len() && is_whole).then_some(layout)
+    let is_checksum_ok = unfinished || pseudo_header_sum(frame, &layout, segment.len())?.add_bytes(segment).is_valid();
+    (headers < segment.len() && is_checksum_ok).then_some(layout)
 }
 
-/// Whether two coalescible frames have the same addresses and ports.
-pub(super) fn is_same_flow(one: (&[u8], &Layout), other: (&[u8], &Layout)) -> bool {
-    let ports = |(frame, layout): (&[u8], &Layout)| quad(frame, layout.transport);
-    ports(one) == ports(other) && addresses(one.0, one.1) == addresses(other.0, other.1)
+/// Returns whether two coalescible frames have the same addresses and ports.
+pub(super) fn is_same_flow(frame: &[u8], layout: &Layout, other: &[u8], other_layout: &Layout) -> bool {
+    let has_same_ports = read_u32(frame, layout.transport) == read_u32(other, other_layout.transport);
+    has_same_ports && addresses(frame, layout) == addresses(other, other_layout)
 }
 
-/// Whether two coalescible frames of one layout differ only in what segments of one super-frame do: lengths, checksums,
-/// the identification, the sequence number and PSH.
-pub(super) fn has_same_headers(one: &[u8], other: &[u8], layout: &Layout) -> bool {
-    let same = |from: usize, to: usize| one.get(from..to) == other.get(from..to);
-    let (network, transport) = (layout.network, layout.transport);
+/// Returns whether two coalescible frames of one layout differ only as segments of one super-frame do: in lengths,
+/// checksums, the identification, the sequence number and PSH.
+pub(super) fn has_same_headers(frame: &[u8], other: &[u8], layout: &Layout) -> bool {
+    let same = |from: usize, to: usize| frame.get(from..to) == other.get(from..to);
+    let Layout { network, transport, .. } = *layout;
     same(0, network)
         && match layout.version {
             Version::V4 => {
@@ -138,7 +142,7 @@ pub(super) fn has_same_headers(one: &[u8], other: &[u8], layout: &Layout) -> boo
 /// payload. Only TCP over IPv4 may exceed 64 KiB.
 pub(super) fn finish_super_frame(frame: &mut [u8], len: usize, layout: &Layout, size: usize) -> VnetHeader {
     let transport = layout.transport;
-    finish_network(frame, len, layout.network, layout.version);
+    finish_ip_header(frame, len, layout.network, layout.version);
     let segment = len - transport;
     let (kind, offset) = match (layout.protocol, layout.version) {
         (Protocol::Tcp, Version::V4) => (Kind::Tcp4, TCP_CHECKSUM),
@@ -148,7 +152,7 @@ pub(super) fn finish_super_frame(frame: &mut [u8], len: usize, layout: &Layout, 
             (Kind::Udp, UDP_CHECKSUM)
         }
     };
-    if let Some(pseudo) = pseudo_header(frame, layout, segment) {
+    if let Some(pseudo) = pseudo_header_sum(frame, layout, segment) {
         put(frame, transport + usize::from(offset), &pseudo.folded());
     }
     VnetHeader {
@@ -157,7 +161,7 @@ pub(super) fn finish_super_frame(frame: &mut [u8], len: usize, layout: &Layout, 
     }
 }
 
-/// The source and destination address.
+/// Returns the bytes of a frame's source and destination IP address.
 fn addresses<'a>(frame: &'a [u8], layout: &Layout) -> Option<&'a [u8]> {
     match layout.version {
         Version::V4 => frame.get(layout.network + 12..layout.network + 20),
@@ -165,31 +169,32 @@ fn addresses<'a>(frame: &'a [u8], layout: &Layout) -> Option<&'a [u8]> {
     }
 }
 
-/// The sum of the pseudo-header of a segment that is so long (RFC 9293 §3.1, RFC 8200 §8.1).
-fn pseudo_header(frame: &[u8], layout: &Layout, len: usize) -> Option<Sum> {
+/// Returns the sum of the pseudo-header for a segment of `len` bytes (RFC 9293 §3.1, RFC 8200 §8.1).
+fn pseudo_header_sum(frame: &[u8], layout: &Layout, len: usize) -> Option<Sum> {
     let addresses = addresses(frame, layout)?;
     let len = u32::try_from(len).ok()?;
-    Some(Sum::default().bytes(addresses).word(layout.protocol.number().into()).bytes(&len.to_be_bytes()))
+    Some(Sum::default().add_bytes(addresses).add_word(layout.protocol.number().into()).add_bytes(&len.to_be_bytes()))
 }
 
-/// No options, no fragment, right length, right checksum.
+/// Returns the protocol and header length of an IPv4 packet that has no options, is no fragment, and has the right
+/// length and checksum.
 fn plain_v4(packet: &[u8]) -> Option<(u8, usize)> {
     let header = packet.first_chunk::<V4_LEN>()?;
     let is_plain = header[0] == 0x45
-        && pair(header, 6)? & !DONT_FRAGMENT == 0
-        && usize::from(pair(header, 2)?) == packet.len()
-        && Sum::default().bytes(header).is_whole();
+        && read_u16(header, 6)? & !DONT_FRAGMENT == 0
+        && usize::from(read_u16(header, 2)?) == packet.len()
+        && Sum::default().add_bytes(header).is_valid();
     is_plain.then_some((header[9], V4_LEN))
 }
 
-/// No extension headers, right length.
+/// Returns the next-header value and header length of an IPv6 packet that has the right length.
 fn plain_v6(packet: &[u8]) -> Option<(u8, usize)> {
     let header = packet.first_chunk::<V6_LEN>()?;
-    let is_plain = header[0] >> 4 == 6 && usize::from(pair(header, 4)?) + V6_LEN == packet.len();
+    let is_plain = header[0] >> 4 == 6 && usize::from(read_u16(header, 4)?) + V6_LEN == packet.len();
     is_plain.then_some((header[6], V6_LEN))
 }
 
-/// A plain data segment of an established connection.
+/// Returns the header length of a TCP segment that has ACK set and no other flag but PSH.
 fn plain_tcp(segment: &[u8]) -> Option<usize> {
     let header = segment.first_chunk::<TCP_LEN>()?;
     let len = usize::from(header[12] >> 4) * 4;
@@ -197,24 +202,24 @@ fn plain_tcp(segment: &[u8]) -> Option<usize> {
     is_plain.then_some(len)
 }
 
-/// With a checksum and the right length.
+/// Returns the header length of a UDP datagram that has a checksum and the right length.
 fn plain_udp(segment: &[u8]) -> Option<usize> {
     let header = segment.first_chunk::<UDP_LEN>()?;
-    let is_plain = usize::from(pair(header, 4)?) == segment.len() && pair(header, 6)? != 0;
+    let is_plain = usize::from(read_u16(header, 4)?) == segment.len() && read_u16(header, 6)? != 0;
     is_plain.then_some(UDP_LEN)
 }
 
-/// The 16-bit value at this offset.
-pub(super) fn pair(bytes: &[u8], at: usize) -> Option<u16> {
+/// Reads the big-endian 16-bit value at this offset.
+pub(super) fn read_u16(bytes: &[u8], at: usize) -> Option<u16> {
     Some(u16::from_be_bytes(*bytes.get(at..)?.first_chunk::<2>()?))
 }
 
-/// The 32-bit value at this offset.
-pub(super) fn quad(bytes: &[u8], at: usize) -> Option<u32> {
+/// Reads the big-endian 32-bit value at this offset.
+pub(super) fn read_u32(bytes: &[u8], at: usize) -> Option<u32> {
     Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk::<4>()?))
 }
 
-/// Overwrites bytes at this place; nothing happens if they do not fit.
+/// Overwrites bytes at this offset; nothing happens if they do not fit.
 pub(super) fn put(bytes: &mut [u8], at: usize, new: &[u8]) {
     if let Some(old) = bytes.get_mut(at..at + new.len()) {
         old.copy_from_slice(new);
@@ -222,16 +227,16 @@ pub(super) fn put(bytes: &mut [u8], at: usize, new: &[u8]) {
 }
 
 /// Writes the length and, for IPv4, the checksum into the IP header of a frame of `len` bytes.
-pub(super) fn finish_network(frame: &mut [u8], len: usize, network: usize, version: Version) {
+pub(super) fn finish_ip_header(frame: &mut [u8], len: usize, network: usize, version: Version) {
     // BIG TCP has zero where the length does not fit.
     let len = u16::try_from(len.saturating_sub(network)).unwrap_or(0);
     match version {
         Version::V4 => {
             put(frame, network + 2, &len.to_be_bytes());
             put(frame, network + 10, &[0; 2]);
-            let header_len = frame.get(network).map_or(0, |b| usize::from(b & 0xf) * 4);
+            let header_len = frame.get(network).map_or(0, |byte| usize::from(byte & 0xf) * 4);
             let header = frame.get(network..network + header_len);
-            let sum = Sum::default().bytes(header.unwrap_or_default());
+            let sum = Sum::default().add_bytes(header.unwrap_or_default());
             put(frame, network + 10, &sum.complement());
         }
         Version::V6 => {
@@ -244,21 +249,22 @@ pub(super) fn finish_network(frame: &mut [u8], len: usize, network: usize, versi
 /// The longest super-frame, Ethernet header included: the length of its packet has 16 bits, and links
 /// count the header too when they compare with their own limit of 64 KiB.
 pub(super) const MAX_SUPER_FRAME: usize = 65_535;
-/// Bytes of headers without options.
+// The lengths of headers without options.
 pub(super) const V4_LEN: usize = 20;
 pub(super) const V6_LEN: usize = 40;
 pub(super) const TCP_LEN: usize = 20;
 pub(super) const UDP_LEN: usize = 8;
-/// Where the flags are in a TCP header, and those of concern here.
+/// The offset of the flags in a TCP header.
 pub(super) const TCP_FLAGS: usize = 13;
 pub(super) const FIN: u8 = 0x01;
 pub(super) const PSH: u8 = 0x08;
 pub(super) const ACK: u8 = 0x10;
 pub(super) const CWR: u8 = 0x80;
-/// Where the checksum is in a header of TCP and of UDP.
+/// The offset of the checksum in a TCP header.
 pub(super) const TCP_CHECKSUM: u16 = 16;
+/// The offset of the checksum in a UDP header.
 pub(super) const UDP_CHECKSUM: u16 = 6;
-/// In the word of an IPv4 header that has the place of a fragment.
+/// The DF bit in an IPv4 header's field of flags and fragment offset.
 pub(super) const DONT_FRAGMENT: u16 = 0x4000;
 
 const TCP: u8 = Protocol::Tcp.number();

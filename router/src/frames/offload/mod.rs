@@ -10,11 +10,11 @@
 //!
 //! A system call, a pass through the bridge and one through TCP cost microseconds regardless of size, so the kernel
 //! hands over up to 64 KiB at once, with checksums left undone, and accepts as much. On the wire there are frames that
-//! any peer can inject by themselves, and large super-frames of TCP (`super_frame`). All that peers tell each other is
+//! any peer can inject by themselves, and large super-frames of TCP (`super_frame`). Peers signal to each other only
 //! whether the checksum inside is *unfinished*, as the kernel handed the frame over: the seal keeps the bytes as they
 //! are, so checksumming at both ends would only cost time.
 //!
-//! Invariants: what [`Segmenter`] makes of a super-frame are the frames the kernel itself would have made;
+//! Invariants: [`Segmenter`] splits a super-frame into the frames that the kernel itself would have produced;
 //! segmenting what [`Coalescer`] puts together gives the very frames that went in (but for the
 //! identification of packets that may not be fragmented, which means nothing). Nothing here allocates
 //! per frame, reads a clock or panics, whatever the bytes.
@@ -48,52 +48,51 @@ pub use super_frame::{payload_size, super_frame_header};
 pub struct VnetHeader {
     /// The position of the checksum, if it has yet to be computed.
     pub checksum: Option<Partial>,
-    /// How the frame is to be segmented, if it is a super-frame.
+    /// The parameters of segmentation, if the frame is a super-frame.
     pub segments: Option<Segments>,
 }
 
-/// A checksum whose field holds the sum of the pseudo-header only.
+/// The position of an unfinished checksum, whose field holds only the sum of the pseudo-header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Partial {
-    /// Where the summed bytes begin, in the frame; they end with it.
+    /// The offset in the frame at which the checksummed bytes begin; they run to its end.
     pub start: u16,
-    /// Where the field is, counted from there.
+    /// The offset of the checksum field, counted from `start`.
     pub offset: u16,
 }
 
-/// How a super-frame is segmented.
+/// The parameters by which a super-frame is segmented.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Segments {
-    /// What it carries.
+    /// The protocol that the super-frame carries.
     pub kind: Kind,
-    /// Bytes of headers; a hint, which [`Segmenter`] does not trust.
+    /// The length of the headers; a hint, which [`Segmenter`] does not trust.
     pub headers: u16,
-    /// Payload of each frame but the last, which may have less.
+    /// The payload length of each segment but the last, which may have less.
     pub size: u16,
 }
 
-/// What a super-frame carries.
+/// The protocol that a super-frame carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// TCP over IPv4.
     Tcp4,
     /// TCP over IPv6.
     Tcp6,
-    /// UDP, over either.
+    /// UDP over IPv4 or IPv6.
     Udp,
-    /// Something we have not asked the kernel for.
+    /// A kind of segmentation that we have not asked the kernel for.
     Other(u8),
 }
 
 impl VnetHeader {
-    /// Bytes of the header.
+    /// The length of the header in bytes.
     pub const LEN: usize = 10;
 
-    /// Reads a header.
+    /// Parses the header that the kernel has put before a frame.
     pub fn parse(bytes: &[u8; Self::LEN]) -> Self {
         let [flags, kind, rest @ ..] = *bytes;
         let [h0, h1, s0, s1, c0, c1, o0, o1] = rest;
-        let word = u16::from_ne_bytes;
         let kind = match kind & !ECN {
             0 => None,
             TCP4 => Some(Kind::Tcp4),
@@ -101,14 +100,18 @@ impl VnetHeader {
             UDP => Some(Kind::Udp),
             other => Some(Kind::Other(other)),
         };
+        let partial = Partial { start: u16::from_ne_bytes([c0, c1]), offset: u16::from_ne_bytes([o0, o1]) };
         Self {
-            checksum: (flags & NEEDS_CHECKSUM != 0)
-                .then_some(Partial { start: word([c0, c1]), offset: word([o0, o1]) }),
-            segments: kind.map(|kind| Segments { kind, headers: word([h0, h1]), size: word([s0, s1]) }),
+            checksum: (flags & NEEDS_CHECKSUM != 0).then_some(partial),
+            segments: kind.map(|kind| Segments {
+                kind,
+                headers: u16::from_ne_bytes([h0, h1]),
+                size: u16::from_ne_bytes([s0, s1]),
+            }),
         }
     }
 
-    /// The header's bytes.
+    /// Returns the header's bytes, as the kernel expects them.
     pub fn emit(self) -> [u8; Self::LEN] {
         let (flags, [c0, c1], [o0, o1]) = match self.checksum {
             Some(at) => (NEEDS_CHECKSUM, at.start.to_ne_bytes(), at.offset.to_ne_bytes()),
@@ -133,12 +136,12 @@ impl Kind {
     }
 }
 
-/// From linux/virtio_net.h.
+// The flag and the kinds of segmentation, from linux/virtio_net.h.
 const NEEDS_CHECKSUM: u8 = 1;
 const TCP4: u8 = 1;
 const TCP6: u8 = 4;
 const UDP: u8 = 5;
-/// The first frame of a TCP super-frame has CWR set; so says the TCP header too.
+/// The flag that the first segment of a TCP super-frame has CWR set. It is ignored, since the TCP header says so too.
 const ECN: u8 = 0x80;
 
 #[cfg(test)]
@@ -149,10 +152,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_header_is_read_back(start: u16, offset: u16, headers: u16, size: u16, with: bool, is_super_frame: bool) {
+        fn an_emitted_vnet_header_parses_to_the_same_value(start: u16, offset: u16, headers: u16, size: u16, has_checksum: bool, is_super_frame: bool) {
             for kind in [Kind::Tcp4, Kind::Tcp6, Kind::Udp] {
                 let header = VnetHeader {
-                    checksum: with.then_some(Partial { start, offset }),
+                    checksum: has_checksum.then_some(Partial { start, offset }),
                     segments: is_super_frame.then_some(Segments { kind, headers, size }),
                 };
                 prop_assert_eq!(VnetHeader::parse(&header.emit()), header);
@@ -161,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_is_the_kernels() {
+    fn the_vnet_header_has_the_kernels_layout() {
         let mut bytes = [1, 0x81, 0, 0, 0, 0, 0, 0, 0, 0];
         bytes[2..4].copy_from_slice(&66_u16.to_ne_bytes());
         bytes[4..6].copy_from_slice(&1310_u16.to_ne_bytes());

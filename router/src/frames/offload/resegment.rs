@@ -9,7 +9,8 @@
 //!
 //! Invariant: each flow's segments stay the same and in order; only PSH moves to the end of its super-frame. Frames stay
 //! in order even among flows, with one exception, because bulk flows take turns: what follows a full super-frame may be
-//! overtaken by [`PATIENCE`] frames of other flows' TCP data. The caller flushes as soon as no more frames are waiting.
+//! overtaken by [`MAX_OVERTAKING_FRAMES`] frames of other flows' TCP data. The caller flushes as soon as no more frames
+//! are waiting.
 
 use weft_wire::message::SUPER_FRAME_LEN;
 use weft_wire::packet::{HEADER_LEN, TAG_LEN};
@@ -19,16 +20,16 @@ use super::flow::{Layout, MAX_SUPER_FRAME, PSH, TCP_FLAGS, finish_super_frame, i
 use super::shape::Shape;
 use crate::frames::pieces::MAX_GROWTH;
 
-/// Bytes before the frame in a *padded* frame, which can be sealed and cut into pieces where it is.
+/// The number of spare bytes before the frame in a *padded* frame, which can be sealed and cut into pieces in place.
 pub const HEADROOM: usize = HEADER_LEN + SUPER_FRAME_LEN;
-/// Bytes after it.
+/// The number of spare bytes after the frame in a padded frame.
 pub const TAILROOM: usize = TAG_LEN + MAX_GROWTH;
 /// The most flows that are regrouped at once.
-const FLOWS: usize = 8;
-/// How many frames may overtake the segments of a bulk flow.
-const PATIENCE: u8 = 64;
+const MAX_REGROUPED_FLOWS: usize = 8;
+/// The most frames of other flows that may overtake the buffered segments of a bulk flow.
+const MAX_OVERTAKING_FRAMES: u8 = 64;
 
-/// The frame within a padded one.
+/// Returns the frame within a padded one.
 pub fn unpadded(padded: &[u8]) -> &[u8] {
     let end = padded.len().saturating_sub(TAILROOM);
     padded.get(HEADROOM..end).unwrap_or_default()
@@ -37,69 +38,74 @@ pub fn unpadded(padded: &[u8]) -> &[u8] {
 /// Regroups padded frames; its buffers are allocated once.
 #[derive(Debug)]
 pub struct Resegmenter {
-    slots: [Slot; FLOWS],
+    slots: [Slot; MAX_REGROUPED_FLOWS],
     bulk: BulkFlows,
     segments: fn(usize) -> usize,
 }
 
-/// Room for one flow's super-frame.
+/// The buffer for one flow's super-frame.
 #[derive(Debug)]
 struct Slot {
     padded: Box<[u8]>,
-    /// How the frame is made up, and its length so far; `None` if the slot is free.
+    /// The shape of the buffered frame, and its length so far; `None` if the slot is free.
     held: Option<(Shape, usize)>,
-    /// How many more frames may overtake it.
-    patience: u8,
+    /// The number of frames that may still overtake the buffered one.
+    overtakes_left: u8,
 }
 
 /// The sequence numbers that follow the latest full super-frames. They tell flows apart well enough: a mistake only
 /// delays a frame.
 #[derive(Debug, Default)]
-struct BulkFlows([Option<u32>; FLOWS]);
+struct BulkFlows([Option<u32>; MAX_REGROUPED_FLOWS]);
 
 impl Resegmenter {
-    /// `segments` says how many frames of a given length make a full super-frame.
+    /// Creates an empty resegmenter. `segments` returns how many frames of a given length make a full super-frame.
     pub fn new(segments: fn(usize) -> usize) -> Self {
-        let slot = |_| Slot {
-            // The kernel gives memory for it as far as it is written to.
+        let slots = std::array::from_fn(|_| Slot {
+            // The kernel backs only the pages that are written to.
             padded: vec![0; HEADROOM + MAX_SUPER_FRAME + TAILROOM].into(),
             held: None,
-            patience: 0,
-        };
-        Self { slots: std::array::from_fn(slot), bulk: BulkFlows::default(), segments }
+            overtakes_left: 0,
+        });
+        Self { slots, bulk: BulkFlows::default(), segments }
     }
 
-    /// Takes a padded frame. Those that cannot grow any more go to `sink`, padded too.
+    /// Adds a padded frame. Frames that cannot grow any more go to `sink`, also padded.
     pub fn push(&mut self, header: VnetHeader, padded: &mut [u8], mut sink: impl FnMut(VnetHeader, &mut [u8])) {
         let frame = unpadded(padded);
         let Some(shape) = Shape::of(header, frame) else {
             self.flush(&mut sink);
-            return sink(header, padded);
+            sink(header, padded);
+            return;
         };
         for slot in &mut self.slots {
             if !slot.may_stay(shape, frame) {
                 slot.flush(&mut sink);
             }
         }
-        let full = shape.full((self.segments)(shape.layout.payload + shape.size));
+
+        let full = shape.full_len((self.segments)(shape.layout.payload + shape.size));
         let may_grow = header.segments.is_some() && shape.may_grow(frame.len(), full);
-        let slots = || self.slots.iter();
-        let its = slots().position(|slot| slot.holds_flow(shape, frame));
-        let free = || slots().position(|slot| may_grow && slot.held.is_none());
-        let Some(slot) = its.or_else(free).and_then(|at| self.slots.get_mut(at)) else {
+        let mut index = self.slots.iter().position(|slot| slot.holds_flow(shape, frame));
+        if index.is_none() && may_grow {
+            index = self.slots.iter().position(|slot| slot.held.is_none());
+        }
+        let Some(slot) = index.and_then(|index| self.slots.get_mut(index)) else {
             if frame.len() >= full {
-                self.bulk.note(shape.sequence(frame, frame.len()));
+                self.bulk.record(shape.sequence(frame, frame.len()));
             }
-            return sink(header, padded);
+            sink(header, padded);
+            return;
         };
+
         let mut from = shape.layout.payload;
         while from < frame.len() {
             if slot.held.is_none() {
-                slot.patience = self.bulk.patience(shape.sequence(frame, from));
+                slot.overtakes_left = self.bulk.overtakes_allowed(shape.sequence(frame, from));
             }
             let (len, to) = slot.append(shape, frame, from, full);
             if len == full {
-                self.bulk.note(shape.sequence(frame, to));
+                self.bulk.record(shape.sequence(frame, to));
             }
             if !shape.may_grow(len, full) {
                 slot.flush(&mut sink);
@@ -108,7 +114,7 @@ impl Resegmenter {
         }
     }
 
-    /// Whether frames are buffered.
+    /// Returns whether frames are buffered.
     pub fn is_waiting(&self) -> bool {
         self.slots.iter().any(|slot| slot.held.is_some())
     }
@@ -122,27 +128,30 @@ impl Resegmenter {
 }
 
 impl BulkFlows {
-    /// Notes the sequence number after a full super-frame.
-    fn note(&mut self, next: Option<u32>) {
+    /// Records the sequence number after a full super-frame.
+    fn record(&mut self, next: Option<u32>) {
         self.0.rotate_right(1);
         self.0[0] = next;
     }
 
-    /// How many frames may overtake a super-frame that begins with this sequence number.
-    fn patience(&self, sequence: Option<u32>) -> u8 {
-        if self.0.contains(&sequence) { PATIENCE } else { 0 }
+    /// Returns how many frames may overtake a super-frame that begins with this sequence number.
+    fn overtakes_allowed(&self, sequence: Option<u32>) -> u8 {
+        if self.0.contains(&sequence) { MAX_OVERTAKING_FRAMES } else { 0 }
     }
 }
 
 impl Slot {
-    /// Whether the held frame stays when this one arrives: to be continued by it, or overtaken.
+    /// Returns whether the buffered frame stays when `frame` arrives, because `frame` continues it or may overtake it.
+    /// An overtaking is counted.
     fn may_stay(&mut self, shape: Shape, frame: &[u8]) -> bool {
         if self.holds_flow(shape, frame) {
             return self.is_continued_by(shape, frame);
         }
-        let stays = self.patience > 0;
-        self.patience -= u8::from(stays);
-        stays
+        if self.overtakes_left == 0 {
+            return false;
+        }
+        self.overtakes_left -= 1;
+        true
     }
 
     fn flush(&mut self, mut sink: impl FnMut(VnetHeader, &mut [u8])) {
@@ -157,7 +166,7 @@ impl Slot {
     }
 
     fn holds_flow(&self, shape: Shape, frame: &[u8]) -> bool {
-        self.held.is_some_and(|(held, _)| is_same_flow((self.frame(), &held.layout), (frame, &shape.layout)))
+        self.held.is_some_and(|(held, _)| is_same_flow(self.frame(), &held.layout, frame, &shape.layout))
     }
 
     fn frame(&self) -> &[u8] {
@@ -177,12 +186,12 @@ impl Slot {
         let held = self.padded.get_mut(HEADROOM..).unwrap_or_default();
         let len = self.held.map_or(payload, |(_, len)| len);
         let to = frame.len().min(from + full - len);
-        let flags = |frame: &[u8]| frame.get(transport + TCP_FLAGS).copied().unwrap_or(0);
+
         let pushed = match self.held {
-            Some(_) => flags(held) & PSH,
+            Some(_) => tcp_flags(held, transport) & PSH,
             None => {
                 put(held, 0, frame.get(..payload).unwrap_or_default());
-                let (sequence, id) = shape.numbers(frame, from);
+                let (sequence, id) = shape.sequence_and_id(frame, from);
                 put(held, transport + 4, &sequence.unwrap_or(0).to_be_bytes());
                 if let Some(id) = id {
                     put(held, network + 4, &id.to_be_bytes());
@@ -191,12 +200,16 @@ impl Slot {
             }
         };
         // The frame's own PSH belongs to its last segment.
-        let kept = if to == frame.len() { u8::MAX } else { !PSH };
-        put(held, transport + TCP_FLAGS, &[flags(frame) & kept | pushed]);
+        let flag_mask = if to == frame.len() { u8::MAX } else { !PSH };
+        put(held, transport + TCP_FLAGS, &[(tcp_flags(frame, transport) & flag_mask) | pushed]);
         put(held, len, frame.get(from..to).unwrap_or_default());
         self.held = Some((shape, len + to - from));
         (len + to - from, to)
     }
+}
+
+fn tcp_flags(frame: &[u8], transport: usize) -> u8 {
+    frame.get(transport + TCP_FLAGS).copied().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -211,13 +224,14 @@ mod tests {
 
     type SuperFrame = (VnetHeader, Vec<u8>);
 
-    /// What becomes of these super-frames if a full one has so many segments.
+    /// Passes super-frames through a resegmenter and returns its output. `full` gives the segments in a full
+    /// super-frame.
     fn regrouped(frames: Vec<SuperFrame>, full: fn(usize) -> usize) -> Vec<SuperFrame> {
         let mut resegmenter = Resegmenter::new(full);
         let mut out = Vec::new();
         let mut sink = |header, padded: &mut [u8]| {
             out.push((header, unpadded(padded).to_vec()));
-            // As sealing does.
+            // Overwrite the buffer, as sealing does.
             padded.fill(0xaa);
         };
         for (header, frame) in frames {
@@ -228,10 +242,10 @@ mod tests {
         out
     }
 
-    /// The next write of a flow, which then stands after it.
+    /// Returns the flow's next packet with `len` bytes of payload, and advances the flow past it.
     fn write(flow: &mut Packet, len: usize) -> Packet {
-        let byte = |n| flow.sequence.wrapping_add(n as u32).wrapping_mul(0x9e37) as u8;
-        let written = Packet { payload: (0..len).map(byte).collect(), ..flow.clone() };
+        let payload = (0..len).map(|n| flow.sequence.wrapping_add(n as u32).wrapping_mul(0x9e37) as u8).collect();
+        let written = Packet { payload, ..flow.clone() };
         flow.sequence = flow.sequence.wrapping_add(len as u32);
         flow.id = flow.id.wrapping_add(len.div_ceil(SIZE.into()) as u16);
         written
@@ -241,24 +255,27 @@ mod tests {
         Packet { ports: [0, port, 0, 80], sequence: (u32::from(port) << 24).wrapping_sub(100), ..Packet::tcp(0) }
     }
 
-    fn undone(packets: &[Packet]) -> Vec<SuperFrame> {
-        let undone = |packet: &Packet| {
-            let (mut header, frame) = packet.left_undone(SIZE);
-            header.segments.take_if(|_| packet.payload.len() <= SIZE.into());
-            (header, frame)
-        };
-        packets.iter().map(undone).collect()
+    fn super_frames(packets: &[Packet]) -> Vec<SuperFrame> {
+        let mut frames = Vec::new();
+        for packet in packets {
+            let (mut header, frame) = packet.with_offload(SIZE);
+            if packet.payload.len() <= SIZE.into() {
+                header.segments = None;
+            }
+            frames.push((header, frame));
+        }
+        frames
     }
 
-    /// The payload of each super-frame that these become, where ten segments fill one.
+    /// Returns the payload length of each super-frame that these packets are regrouped into, if ten segments fill one.
     fn payloads(packets: &[Packet]) -> Vec<usize> {
         let headers = flow(0).frame().len();
-        let out = regrouped(undone(packets), |_| 10);
+        let out = regrouped(super_frames(packets), |_| 10);
         out.iter().map(|(_, frame)| frame.len() - headers).collect()
     }
 
     #[test]
-    fn super_frames_are_filled_up() {
+    fn consecutive_super_frames_are_regrouped_into_full_ones() {
         for (writes, expected) in [
             (&[1000, 1000, 200, 1000, 1000, 200][..], &[1000, 1000, 1000, 1000, 400][..]),
             (&[200, 300, 500, 200], &[1000, 200]),
@@ -268,7 +285,7 @@ mod tests {
             // A single segment continues a super-frame, but begins none.
             (&[200, 100, 200], &[500]),
             (&[100, 100, 50, 50], &[100, 100, 50, 50]),
-            // One that is too long is only cut to fill another.
+            // A super-frame that is too long is only cut to fill another.
             (&[2500, 200, 2500], &[2500, 1000, 1000, 700]),
         ] {
             let mut flow = flow(1);
@@ -277,33 +294,33 @@ mod tests {
         }
     }
 
-    /// As [`payloads`], for writes of several flows: a port and a length each.
+    /// Returns the payload lengths after regrouping the writes of several flows, each given as a port and a length.
     fn in_turns(writes: impl IntoIterator<Item = (usize, usize)>) -> Vec<usize> {
-        let mut flows: Vec<_> = (0..=FLOWS as u8).map(flow).collect();
+        let mut flows: Vec<_> = (0..=MAX_REGROUPED_FLOWS as u8).map(flow).collect();
         let writes = writes.into_iter().map(|(port, len)| write(&mut flows[port], len));
         payloads(&writes.collect::<Vec<_>>())
     }
 
     #[test]
     fn bulk_flows_that_take_turns_are_filled_up_while_there_are_slots() {
-        let first = (0..=FLOWS).flat_map(|port| [(port, 1000), (port, 200)]);
-        let second = (0..=FLOWS).map(|port| (port, 800));
-        let expected = [&[1000; FLOWS + 1][..], &[200], &[1000; FLOWS], &[800]];
+        let first = (0..=MAX_REGROUPED_FLOWS).flat_map(|port| [(port, 1000), (port, 200)]);
+        let second = (0..=MAX_REGROUPED_FLOWS).map(|port| (port, 800));
+        let expected = [&[1000; MAX_REGROUPED_FLOWS + 1][..], &[200], &[1000; MAX_REGROUPED_FLOWS], &[800]];
         assert_eq!(in_turns(first.chain(second)), expected.concat());
     }
 
     #[test]
-    fn other_flows_are_not_overtaken() {
+    fn flows_without_full_super_frames_are_not_overtaken() {
         let writes = [(0, 200), (1, 1000), (0, 300), (1, 50), (0, 400)];
         assert_eq!(in_turns(writes), [200, 1000, 300, 50, 400]);
     }
 
     #[test]
-    fn the_end_of_a_bulk_flow_does_not_wait_for_ever() {
-        let others = [(1, 1000); 2 * PATIENCE as usize];
+    fn the_end_of_a_bulk_flow_is_flushed_at_the_overtaking_limit() {
+        let others = [(1, 1000); 2 * MAX_OVERTAKING_FRAMES as usize];
         let out = in_turns([(0, 1000), (0, 200)].into_iter().chain(others));
         let end = out.iter().position(|len| *len == 200);
-        assert_eq!(end, Some(1 + usize::from(PATIENCE)));
+        assert_eq!(end, Some(1 + usize::from(MAX_OVERTAKING_FRAMES)));
     }
 
     #[test]
@@ -311,7 +328,7 @@ mod tests {
         let mut flow = flow(1);
         let mut writes = [200, 200, 1000, 1000].map(|len| write(&mut flow, len));
         (writes[0].flags, writes[3].flags) = (ACK | PSH, ACK | PSH);
-        let out = regrouped(undone(&writes), |_| 10);
+        let out = regrouped(super_frames(&writes), |_| 10);
         let flags = out.iter().map(|(_, frame)| frame[14 + 20 + TCP_FLAGS]);
         assert_eq!(flags.collect::<Vec<_>>(), [ACK | PSH, ACK, ACK | PSH]);
     }
@@ -320,7 +337,7 @@ mod tests {
     fn no_super_frame_is_longer_than_a_packet_may_be() {
         // IPv6 has no identification, which would depend on the size of the segments.
         let mut flow = Packet { v6: true, ..flow(1) };
-        let writes = [40_000, 40_000].map(|len| write(&mut flow, len).left_undone(1000));
+        let writes = [40_000, 40_000].map(|len| write(&mut flow, len).with_offload(1000));
         let out = regrouped(writes.to_vec(), |_| usize::MAX);
         let lens: Vec<_> = out.iter().map(|(_, frame)| frame.len()).collect();
         assert_eq!(lens, [65_086, 15_086]);
@@ -343,10 +360,11 @@ mod tests {
         #[test]
         fn each_flow_keeps_its_segments_and_their_order(
             base in packet(0..1),
-            writes in prop::collection::vec((prop_oneof![0_usize..2, 0..FLOWS + 2], 1_usize..25, 0..8, 0..8 * CHANGES.len()), 1..60),
+            writes in prop::collection::vec((prop_oneof![0_usize..2, 0..MAX_REGROUPED_FLOWS + 2], 1_usize..25, 0..8, 0..8 * CHANGES.len()), 1..60),
         ) {
-            let flow = |port| Packet { udp: false, flags: ACK, ports: [0, port as u8, 0, 80], ..base.clone() };
-            let mut flows: Vec<_> = (0..FLOWS + 2).map(flow).collect();
+            let mut flows: Vec<_> = (0..MAX_REGROUPED_FLOWS + 2)
+                .map(|port| Packet { udp: false, flags: ACK, ports: [0, port as u8, 0, 80], ..base.clone() })
+                .collect();
             let mut expected = vec![Vec::new(); flows.len()];
             let mut packets = Vec::new();
             for (port, segments, short, change) in writes {
@@ -359,7 +377,7 @@ mod tests {
                 packets.push(written);
             }
             let mut found = vec![Vec::new(); flows.len()];
-            for (header, frame) in regrouped(undone(&packets), |_| 10) {
+            for (header, frame) in regrouped(super_frames(&packets), |_| 10) {
                 let port = frame[usize::from(header.checksum.unwrap().start) + 1];
                 let mut segmenter = Segmenter::new(header, &frame).unwrap();
                 while let Some(len) = segmenter.next_len() {
@@ -372,12 +390,12 @@ mod tests {
         }
 
         #[test]
-        fn a_damaged_super_frame_is_no_panic(
+        fn a_damaged_super_frame_does_not_panic(
             packet in packet(1..3000),
             size: u16,
             damage in prop::collection::vec((0_usize..80, any::<u8>()), 0..3),
         ) {
-            let (header, mut frame) = packet.left_undone(size % 1500);
+            let (header, mut frame) = packet.with_offload(size % 1500);
             for (at, byte) in damage {
                 put(&mut frame, at, &[byte]);
             }

@@ -1,4 +1,4 @@
-//! Packets for tests, made and checked byte by byte without anything of what is tested.
+//! Packets for tests, built and checked byte by byte without the code under test.
 
 use std::ops::Range;
 
@@ -6,10 +6,10 @@ use proptest::prelude::*;
 
 use super::{Kind, Partial, Segments, VnetHeader};
 
-/// A TCP or UDP packet as its sender means it.
+/// The fields of a TCP or UDP packet, from which tests build frames.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Packet {
-    /// How many tags, up to two.
+    /// The number of VLAN tags, up to two.
     pub(super) tags: usize,
     pub(super) v6: bool,
     pub(super) udp: bool,
@@ -60,27 +60,27 @@ impl Packet {
         self.network() + if self.v6 { 40 } else { 20 }
     }
 
-    fn field(&self) -> usize {
+    fn checksum_offset(&self) -> usize {
         if self.udp { 6 } else { 16 }
     }
 
-    /// The frame with every checksum made.
+    /// Returns the packet as a frame with all checksums computed.
     pub(super) fn frame(&self) -> Vec<u8> {
         let (mut frame, pseudo) = self.without_checksum();
         let sum = naive_sum(&[&pseudo, &frame[self.transport()..]].concat());
         let checksum = if sum == 0xffff { 0xffff } else { !sum };
-        let at = self.transport() + self.field();
+        let at = self.transport() + self.checksum_offset();
         frame[at..at + 2].copy_from_slice(&checksum.to_be_bytes());
         frame
     }
 
-    /// The frame as the kernel hands it over, to be segmented into frames of `size` bytes of payload.
-    pub(super) fn left_undone(&self, size: u16) -> (VnetHeader, Vec<u8>) {
+    /// Returns the frame as the kernel hands it over, to be segmented into frames of `size` bytes of payload.
+    pub(super) fn with_offload(&self, size: u16) -> (VnetHeader, Vec<u8>) {
         let (mut frame, pseudo) = self.without_checksum();
-        let at = self.transport() + self.field();
+        let at = self.transport() + self.checksum_offset();
         frame[at..at + 2].copy_from_slice(&naive_sum(&pseudo).to_be_bytes());
         let header = VnetHeader {
-            checksum: Some(Partial { start: self.transport() as u16, offset: self.field() as u16 }),
+            checksum: Some(Partial { start: self.transport() as u16, offset: self.checksum_offset() as u16 }),
             segments: Some(Segments {
                 kind: match (self.udp, self.v6) {
                     (true, _) => Kind::Udp,
@@ -146,11 +146,11 @@ impl Packet {
     }
 }
 
-/// What the packet would be, were each `size` bytes of it sent by themselves.
+/// Returns the frames that result if each `size` bytes of the packet's payload are sent separately.
 pub(super) fn naive_segments(packet: &Packet, size: usize) -> Vec<Vec<u8>> {
     let count = packet.payload.len().div_ceil(size);
-    let parts = packet.payload.chunks(size).enumerate();
-    let segment = |(n, part): (usize, &[u8])| {
+    let mut frames = Vec::new();
+    for (n, part) in packet.payload.chunks(size).enumerate() {
         let mut segment = Packet {
             id: packet.id.wrapping_add(n as u16),
             sequence: packet.sequence.wrapping_add((n * size) as u32),
@@ -163,12 +163,12 @@ pub(super) fn naive_segments(packet: &Packet, size: usize) -> Vec<Vec<u8>> {
         if n > 0 {
             segment.flags &= !0x80;
         }
-        segment.frame()
-    };
-    parts.map(segment).collect()
+        frames.push(segment.frame());
+    }
+    frames
 }
 
-/// The sum by its definition: words of 16 bits, carries added again.
+/// Returns the internet checksum's sum by its definition: 16-bit words, with carries added back in.
 pub(super) fn naive_sum(bytes: &[u8]) -> u16 {
     let mut sum = 0_u32;
     for pair in bytes.chunks(2) {
@@ -180,7 +180,7 @@ pub(super) fn naive_sum(bytes: &[u8]) -> u16 {
     sum as u16
 }
 
-/// Whether lengths and checksums of a TCP or UDP frame are right.
+/// Returns whether the lengths and checksums of a TCP or UDP frame are right.
 pub(super) fn is_valid(frame: &[u8]) -> bool {
     let mut at = 12;
     while matches!(frame[at..at + 2], [0x81, 0] | [0x88, 0xa8]) {
@@ -207,7 +207,7 @@ pub(super) fn is_valid(frame: &[u8]) -> bool {
     naive_sum(&[addresses, &[0, protocol], &len, segment].concat()) == 0xffff
 }
 
-/// Any packet with so much payload.
+/// Generates arbitrary packets whose payload length is in this range.
 pub(super) fn packet(len: Range<usize>) -> impl Strategy<Value = Packet> {
     let kind = (0_usize..=2, any::<[bool; 3]>());
     let network = any::<(u16, u8, u8, u16)>();

@@ -7,12 +7,12 @@
 //!   atomic addition per packet.
 //! * [`RecvSession`] checks, opens and marks. One thread uses it at a time.
 //!
-//! Invariants: a counter is used once per key, and no key seals more than [`REJECT_AFTER`] packets;
+//! Invariants: a counter is used once per key, and no key seals more than [`REJECT_AFTER_PACKETS`] packets;
 //! the replay window is checked before a packet is opened and marked only after it was found
 //! authentic. Nothing here allocates per packet.
 
+mod cipher;
 mod replay;
-mod transport;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -27,103 +27,103 @@ pub use replay::ReplayWindow;
 
 /// After this many packets a key is to be replaced.
 ///
-/// Two minutes, after which it is replaced anyway, at 560,000 packets a second.
-pub const REKEY_AFTER: u64 = 1 << 26;
+/// At 560,000 packets a second this takes two minutes, after which the key is replaced anyway.
+pub const REKEY_AFTER_PACKETS: u64 = 1 << 26;
 /// After this many packets a key refuses to seal.
 ///
-/// With AES-GCM the odds of telling sealed messages from noise grow with the square of the blocks
+/// With AES-GCM the odds of telling sealed messages apart from noise grow with the square of the blocks
 /// sealed by one key. Were each of these packets 64 KiB long, it would be 2⁴⁴ blocks and odds of
 /// 2⁻⁴¹. It leaves 64 chances for a new key, over an hour at a million packets a second.
-pub const REJECT_AFTER: u64 = 1 << 32;
+pub const REJECT_AFTER_PACKETS: u64 = 1 << 32;
 
-/// One half of a session in a handover.
+/// The state of a sending or receiving session, as it is handed to a successor.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct HandedSession {
     suite: Suite,
     key: Bytes,
-    /// All counters below it are used.
+    /// The first counter that is unused.
     next: u64,
 }
 
 /// Seals packets towards one peer.
 #[derive(Debug)]
 pub struct SendSession {
-    key: transport::Key,
+    key: cipher::Key,
     receiver: ReceiverIndex,
     /// The counter of the next packet.
     next: AtomicU64,
 }
 
 impl SendSession {
-    /// A session whose receiver knows it as `receiver`. The key must never have been used before.
+    /// Creates a session that its receiver knows by the index `receiver`. The key must never have been used before.
     pub fn new(suite: Suite, key: &[u8; 32], receiver: ReceiverIndex) -> Self {
-        Self { key: transport::Key::new(suite, key), receiver, next: AtomicU64::new(0) }
+        Self { key: cipher::Key::new(suite, key), receiver, next: AtomicU64::new(0) }
     }
 
-    /// Makes a packet of `datagram`, which holds a message between `HEADER_LEN` bytes of room for the
-    /// header and `TAG_LEN` bytes of room for the tag.
+    /// Seals `datagram` in place. It holds a message between `HEADER_LEN` spare bytes for the header and `TAG_LEN`
+    /// spare bytes for the tag.
     ///
     /// # Errors
-    /// There is no such room, or the key has sealed [`REJECT_AFTER`] packets; the buffer is
-    /// unchanged.
+    /// The buffer is too short for header and tag, or the key has sealed [`REJECT_AFTER_PACKETS`] packets. The buffer
+    /// is then unchanged.
     pub fn seal(&self, datagram: &mut [u8]) -> Result<(), DropReason> {
         if datagram.len() < OVERHEAD {
             return Err(DropReason::MalformedFrame);
         }
         // It would take 500 years of refused packets at one a nanosecond to wrap.
         let counter = self.next.fetch_add(1, Ordering::Relaxed);
-        if counter >= REJECT_AFTER {
+        if counter >= REJECT_AFTER_PACKETS {
             return Err(DropReason::SessionExpired);
         }
         let header = Header { receiver: self.receiver, counter: Counter(counter) };
         self.key.seal(header, datagram).map_err(|_| DropReason::MalformedFrame)
     }
 
-    /// Gives the session away, with the number that its receiver knows it by. From here on it seals nothing, in
-    /// whatever thread; and if it is given away again, neither does that copy.
+    /// Returns the session's state for a successor, with its receiver index. Afterwards this session seals nothing, in
+    /// any thread, and a second call returns a state that seals nothing either.
     pub fn hand_over(&self) -> (ReceiverIndex, HandedSession) {
-        let next = self.next.swap(REJECT_AFTER, Ordering::Relaxed);
-        (self.receiver, self.key.handed(next))
+        let next = self.next.swap(REJECT_AFTER_PACKETS, Ordering::Relaxed);
+        (self.receiver, self.key.hand_over(next))
     }
 
-    /// Continues a session that was handed over; `None` if its key is none.
+    /// Restores a sending session that was handed over. Returns `None` if its key has the wrong length.
     pub fn resume(receiver: ReceiverIndex, handed: &HandedSession) -> Option<Self> {
         Some(Self {
-            next: AtomicU64::new(handed.next.min(REJECT_AFTER)),
+            next: AtomicU64::new(handed.next.min(REJECT_AFTER_PACKETS)),
             ..Self::new(handed.suite, &handed.key.key()?, receiver)
         })
     }
 
-    /// Whether the key has sealed so many packets that it is to be replaced.
+    /// Returns whether the key has sealed so many packets that it is to be replaced.
     pub fn needs_rekey(&self) -> bool {
-        self.next.load(Ordering::Relaxed) >= REKEY_AFTER
+        self.next.load(Ordering::Relaxed) >= REKEY_AFTER_PACKETS
     }
 }
 
 /// Opens packets from one peer, each once.
 #[derive(Debug)]
 pub struct RecvSession {
-    key: transport::Key,
+    key: cipher::Key,
     window: ReplayWindow,
 }
 
 impl RecvSession {
-    /// A session that has received nothing.
+    /// Creates a session that has received nothing.
     pub fn new(suite: Suite, key: &[u8; 32]) -> Self {
-        Self { key: transport::Key::new(suite, key), window: ReplayWindow::new() }
+        Self { key: cipher::Key::new(suite, key), window: ReplayWindow::new() }
     }
 
-    /// The session for a successor, which refuses packets that are late as well as those that were received.
+    /// Returns the session's state for a successor, which then refuses late packets as well as those already received.
     pub fn hand_over(&self) -> HandedSession {
-        self.key.handed(self.window.next())
+        self.key.hand_over(self.window.next())
     }
 
-    /// Continues a session that was handed over; `None` if its key is none.
+    /// Restores a receiving session that was handed over. Returns `None` if its key has the wrong length.
     pub fn resume(handed: &HandedSession) -> Option<Self> {
         Some(Self { window: ReplayWindow::starting_at(handed.next), ..Self::new(handed.suite, &handed.key.key()?) })
     }
 
-    /// How many packets the peer has sent, judging by the newest one that arrived.
+    /// Returns the number of packets that the peer has sent, judging by the newest one that arrived.
     pub fn expected(&self) -> u64 {
         self.window.next()
     }
@@ -140,10 +140,10 @@ impl RecvSession {
         self.open_sealed(header, sealed)
     }
 
-    /// Whether a packet with this header may be new.
+    /// Checks against the replay window that a packet with this header may be new.
     ///
     /// # Errors
-    /// It was received before, or is too late to tell.
+    /// The packet was received before, or is too old for the replay window.
     pub fn check(&self, header: Header) -> Result<(), DropReason> {
         self.window.check(header.counter)
     }
@@ -151,10 +151,10 @@ impl RecvSession {
     /// Opens the sealed bytes that followed this header, as [`RecvSession::open`] does.
     ///
     /// # Errors
-    /// The same as for that method.
+    /// The bytes are not an authentic packet of this session, or were received before.
     pub fn open_sealed<'a>(&mut self, header: Header, sealed: &'a mut [u8]) -> Result<&'a [u8], DropReason> {
         let counter = header.counter;
-        if counter.0 >= REJECT_AFTER {
+        if counter.0 >= REJECT_AFTER_PACKETS {
             return Err(DropReason::SessionExpired);
         }
         self.window.check(counter)?;
@@ -168,13 +168,14 @@ impl RecvSession {
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::*;
     use proptest::prelude::*;
 
+    use super::*;
+
     #[test]
-    fn no_key_seals_more_than_it_may() {
+    fn a_key_stops_sealing_at_its_packet_limit() {
         let (send, mut receive) = pair();
-        send.next.store(REJECT_AFTER - 1, Ordering::Relaxed);
+        send.next.store(REJECT_AFTER_PACKETS - 1, Ordering::Relaxed);
         let mut last = packet(&send, b"last");
         assert_eq!(receive.open(&mut last), Ok(&b"last"[..]));
         let before = vec![0xaa; OVERHEAD + 4];
@@ -186,9 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn a_new_key_is_wanted_long_before_the_old_one_ends() {
+    fn a_session_asks_for_a_new_key_at_the_rekey_limit() {
         let (send, _) = pair();
-        send.next.store(REKEY_AFTER - 1, Ordering::Relaxed);
+        send.next.store(REKEY_AFTER_PACKETS - 1, Ordering::Relaxed);
         assert!(!send.needs_rekey());
         packet(&send, b"");
         assert!(send.needs_rekey());
@@ -204,14 +205,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_session_that_is_handed_over_goes_on_in_one_place(before in 0..200_usize) {
+        fn after_a_handover_only_one_session_seals_and_replays_are_refused(before in 0..200_usize) {
             let (send, mut receive) = pair();
             let earlier: Vec<_> = (0..before).map(|_| packet(&send, b"earlier")).collect();
             for sealed in &earlier {
                 prop_assert!(receive.open(&mut sealed.clone()).is_ok());
             }
-            let resume = |(receiver, handed)| SendSession::resume(receiver, &handed).unwrap();
-            let (first, second) = (resume(send.hand_over()), resume(send.hand_over()));
+            let [first, second] = [send.hand_over(), send.hand_over()]
+                .map(|(receiver, handed)| SendSession::resume(receiver, &handed).unwrap());
             for spent in [send, second] {
                 prop_assert_eq!(spent.seal(&mut [0; OVERHEAD]), Err(DropReason::SessionExpired));
             }
@@ -231,7 +232,7 @@ mod tests {
         let (send, mut receive) = pair();
         let honest = packet(&send, b"first");
         let mut forged = honest.clone();
-        let far = Header { receiver: RECEIVER, counter: Counter(REJECT_AFTER - 1) };
+        let far = Header { receiver: RECEIVER, counter: Counter(REJECT_AFTER_PACKETS - 1) };
         forged[..HEADER_LEN].copy_from_slice(&far.emit());
         assert_eq!(receive.open(&mut forged), Err(DropReason::Forged));
         let mut changed = honest.clone();
@@ -250,16 +251,16 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_that_no_peer_seals_is_not_opened() {
+    fn a_counter_beyond_the_packet_limit_is_refused() {
         let (_, mut receive) = pair();
-        let header = Header { receiver: RECEIVER, counter: Counter(REJECT_AFTER) };
+        let header = Header { receiver: RECEIVER, counter: Counter(REJECT_AFTER_PACKETS) };
         let mut datagram = header.emit().to_vec();
         datagram.extend([0; 20]);
         assert_eq!(receive.open(&mut datagram), Err(DropReason::SessionExpired));
     }
 
     #[test]
-    fn a_buffer_without_room_costs_no_counter() {
+    fn a_buffer_that_is_too_short_uses_no_counter() {
         let (send, mut receive) = pair();
         let mut short = [0; OVERHEAD - 1];
         assert_eq!(send.seal(&mut short), Err(DropReason::MalformedFrame));
@@ -270,15 +271,14 @@ mod tests {
 
     #[test]
     fn threads_sharing_a_session_never_use_a_counter_twice() {
+        fn seal_many(send: &SendSession) -> Vec<Counter> {
+            (0..500).map(|_| Header::parse(&packet(send, b"x")).unwrap().counter).collect()
+        }
+
         let (send, _) = pair();
         let counters: Vec<_> = std::thread::scope(|scope| {
-            let workers: Vec<_> = (0..4)
-                .map(|_| {
-                    let seal = || Header::parse(&packet(&send, b"x")).unwrap().counter;
-                    scope.spawn(move || (0..500).map(|_| seal()).collect::<Vec<_>>())
-                })
-                .collect();
-            workers.into_iter().map(|worker| worker.join().unwrap()).collect::<Vec<_>>().concat()
+            let workers: Vec<_> = (0..4).map(|_| scope.spawn(|| seal_many(&send))).collect();
+            workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
         });
         let different: BTreeSet<_> = counters.into_iter().collect();
         assert_eq!(different.len(), 2000);

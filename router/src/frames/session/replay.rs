@@ -1,4 +1,4 @@
-//! Which packets of a session have been received: a window over their counters.
+//! Replay protection: a window over the counters of the packets that a session has received.
 //!
 //! A ring of bits, as in RFC 6479: one bit for each counter, and when the window moves on whole
 //! words are cleared instead of bits shifted. The word being filled is the reason why
@@ -12,7 +12,7 @@ use weft_wire::packet::Counter;
 
 use crate::frames::drop_reason::DropReason;
 
-/// The counters received last.
+/// A sliding window that records which of the latest packet counters were received.
 #[derive(Debug, Clone)]
 pub struct ReplayWindow {
     newest: Option<u64>,
@@ -20,24 +20,24 @@ pub struct ReplayWindow {
 }
 
 impl ReplayWindow {
-    /// How many counters, the newest included, the window tells apart.
+    /// The number of counters that the window covers, the newest included.
     ///
     /// Packets are reordered by at most a few batches (a batch is up to 64 packets); at a million
     /// packets a second this is 8 ms of delay between two paths.
-    pub const SIZE: u64 = (WORDS - 1) * WORD;
+    pub const SIZE: u64 = (WORDS - 1) * WORD_BITS;
 
-    /// A window that has seen nothing.
+    /// Creates a window that has seen nothing.
     pub fn new() -> Self {
         Self { newest: None, ring: Box::new([0; WORDS as usize]) }
     }
 
-    /// A window that has seen all counters below `next`.
+    /// Creates a window that has seen all counters below `next`.
     pub(crate) fn starting_at(next: u64) -> Self {
         let mut window = Self::new();
         if let Some(newest) = next.checked_sub(1) {
             window.newest = Some(newest);
             window.ring.fill(u64::MAX);
-            let (word, bit) = place(newest);
+            let (word, bit) = bit_position(newest);
             if let Some(word) = window.ring.get_mut(word) {
                 *word = bit | (bit - 1);
             }
@@ -45,15 +45,15 @@ impl ReplayWindow {
         window
     }
 
-    /// The counter after the newest.
+    /// Returns the counter after the newest one received.
     pub(crate) fn next(&self) -> u64 {
         self.newest.map_or(0, |newest| newest + 1)
     }
 
-    /// Whether `counter` may belong to a new packet. Changes nothing.
+    /// Checks that `counter` may belong to a new packet, without marking it.
     ///
     /// # Errors
-    /// It was marked before, or may have been.
+    /// The counter was marked before, or is too old for the window.
     pub fn check(&self, Counter(counter): Counter) -> Result<(), DropReason> {
         let Some(behind) = self.newest.and_then(|newest| newest.checked_sub(counter)) else {
             return Ok(());
@@ -61,7 +61,7 @@ impl ReplayWindow {
         if behind >= Self::SIZE {
             return Err(DropReason::TooOld);
         }
-        let (word, bit) = place(counter);
+        let (word, bit) = bit_position(counter);
         match self.ring.get(word) {
             Some(word) if word & bit == 0 => Ok(()),
             Some(_) | None => Err(DropReason::Replayed),
@@ -72,25 +72,25 @@ impl ReplayWindow {
     /// same packet may have been opened twice meanwhile.
     ///
     /// # Errors
-    /// It was marked before, or may have been; the packet must be dropped.
+    /// The counter was marked before, or is too old for the window; the packet must be dropped.
     pub fn mark(&mut self, Counter(counter): Counter) -> Result<(), DropReason> {
         self.check(Counter(counter))?;
         if self.newest.is_none_or(|newest| newest < counter) {
             self.advance(counter);
         }
-        let (word, bit) = place(counter);
+        let (word, bit) = bit_position(counter);
         if let Some(word) = self.ring.get_mut(word) {
             *word |= bit;
         }
         Ok(())
     }
 
-    /// Moves the window on to a newer counter.
+    /// Advances the window to a newer counter.
     fn advance(&mut self, to: u64) {
         let from = self.newest.unwrap_or(0);
-        let words = (to / WORD - from / WORD).min(WORDS);
+        let words = (to / WORD_BITS - from / WORD_BITS).min(WORDS);
         for step in 1..=words {
-            let (word, _) = place((from / WORD + step) * WORD);
+            let (word, _) = bit_position((from / WORD_BITS + step) * WORD_BITS);
             if let Some(word) = self.ring.get_mut(word) {
                 *word = 0;
             }
@@ -105,15 +105,15 @@ impl Default for ReplayWindow {
     }
 }
 
-/// Where the ring keeps a counter: the word and the bit in it.
-fn place(counter: u64) -> (usize, u64) {
+/// Returns the index of the word and the mask of the bit that stand for a counter in the ring.
+fn bit_position(counter: u64) -> (usize, u64) {
     // Below WORDS, so the cast keeps the value.
-    let word = (counter / WORD % WORDS) as usize;
-    (word, 1 << (counter % WORD))
+    let word = (counter / WORD_BITS % WORDS) as usize;
+    (word, 1 << (counter % WORD_BITS))
 }
 
-const WORD: u64 = u64::BITS as u64;
-/// One kilobyte for each session.
+const WORD_BITS: u64 = u64::BITS as u64;
+/// The number of words in the ring, which makes one kilobyte for each session.
 const WORDS: u64 = 128;
 
 #[cfg(test)]
@@ -126,25 +126,25 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_window_says_what_a_plain_list_says(
+        fn the_replay_window_agrees_with_a_reference_model(
             start in prop_oneof![0..3_u64, any::<u64>()],
             steps in prop::collection::vec(step(), 0..300),
         ) {
             let mut window = ReplayWindow::new();
-            let mut list = List::default();
+            let mut reference = ReferenceWindow::default();
             let mut at = start;
             for step in steps {
                 at = at.saturating_add_signed(step);
-                let expected = list.check(at);
+                let expected = reference.check(at);
                 prop_assert_eq!(window.check(Counter(at)), expected);
                 prop_assert_eq!(window.mark(Counter(at)), expected);
-                list.mark(at);
+                reference.mark(at);
             }
         }
     }
 
     #[test]
-    fn checking_marks_nothing() {
+    fn checking_a_counter_does_not_mark_it() {
         let mut window = ReplayWindow::new();
         assert_eq!(window.check(Counter(9)), Ok(()));
         assert_eq!(window.check(Counter(9)), Ok(()));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_ends_where_it_says() {
+    fn a_counter_a_full_window_behind_is_too_old() {
         let mut window = ReplayWindow::new();
         let newest = 3 * ReplayWindow::SIZE;
         assert_eq!(window.mark(Counter(newest)), Ok(()));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_counters_are_no_special_case() {
+    fn replays_are_detected_at_the_largest_counters() {
         let mut window = ReplayWindow::new();
         assert_eq!(window.mark(Counter(0)), Ok(()));
         assert_eq!(window.mark(Counter(u64::MAX)), Ok(()));
@@ -174,13 +174,13 @@ mod tests {
         assert_eq!(window.mark(Counter(0)), Err(DropReason::TooOld));
     }
 
-    /// The rule without a ring.
+    /// A model of the replay window without a ring: it keeps all marked counters.
     #[derive(Default)]
-    struct List {
+    struct ReferenceWindow {
         marked: BTreeSet<u64>,
     }
 
-    impl List {
+    impl ReferenceWindow {
         fn check(&self, counter: u64) -> Result<(), DropReason> {
             let newest = self.marked.last().copied().unwrap_or(0);
             if newest.saturating_sub(counter) >= ReplayWindow::SIZE {
@@ -199,7 +199,7 @@ mod tests {
         }
     }
 
-    /// Mostly near, sometimes about a window away, sometimes anywhere.
+    /// Generates steps between counters: mostly small, sometimes about a window long, sometimes arbitrary.
     fn step() -> impl Strategy<Value = i64> {
         let size = ReplayWindow::SIZE as i64;
         prop_oneof![

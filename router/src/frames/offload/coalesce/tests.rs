@@ -1,4 +1,4 @@
-//! Which frames are coalesced and which are not; segmenting the result gives the same frames again.
+//! Tests which frames are coalesced, and that segmenting the result gives the same frames again.
 
 use proptest::prelude::*;
 
@@ -6,13 +6,13 @@ use super::super::Segmenter;
 use super::super::testing::{Packet, naive_segments, packet};
 use super::*;
 
-/// What came out: header, frame, how many it is made of.
-type Out = (VnetHeader, Vec<u8>, usize);
+/// One output of the coalescer: its header, its bytes, and the number of frames in it.
+type Output = (VnetHeader, Vec<u8>, usize);
 
-fn coalesced(frames: &[Vec<u8>]) -> Vec<Out> {
+fn coalesced(frames: &[Vec<u8>]) -> Vec<Output> {
     let mut coalescer = Coalescer::new(true);
     let mut out = Vec::new();
-    let mut sink = |m: Coalesced<'_>| out.push((m.header, m.frame.to_vec(), m.frames));
+    let mut sink = |output: Coalesced<'_>| out.push((output.header, output.frame.to_vec(), output.frames));
     for frame in frames {
         coalescer.push(frame, None, &mut sink);
     }
@@ -21,7 +21,12 @@ fn coalesced(frames: &[Vec<u8>]) -> Vec<Out> {
     out
 }
 
-fn segment_again(coalesced: &[Out]) -> Vec<Vec<u8>> {
+/// Returns the number of frames in each output of the coalescer.
+fn run_lengths(frames: &[Vec<u8>]) -> Vec<usize> {
+    coalesced(frames).iter().map(|(_, _, count)| *count).collect()
+}
+
+fn segment_again(coalesced: &[Output]) -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
     for (header, frame, count) in coalesced {
         let mut segmenter = Segmenter::new(*header, frame).unwrap();
@@ -35,40 +40,41 @@ fn segment_again(coalesced: &[Out]) -> Vec<Vec<u8>> {
     frames
 }
 
-/// One change to a frame of a run, after which it is not to be coalesced with those before it.
-fn changed(packet: &Packet, how: usize) -> Vec<u8> {
-    let mut p = packet.clone();
-    match how {
-        0 => p.sequence = p.sequence.wrapping_add(1),
-        1 => p.sequence = p.sequence.wrapping_sub(1),
-        2 => p.acknowledged ^= 1,
-        3 => p.window ^= 1,
-        4 => p.tos ^= 1,
-        5 => p.ttl ^= 1,
-        6 => p.ports[0] ^= 1,
-        7 => p.ports[3] ^= 1,
-        8 => p.flags |= 0x01,
-        9 => p.flags |= 0x02,
-        10 => p.flags |= 0x04,
-        11 => p.flags |= 0x20,
-        12 => p.flags |= 0x40,
-        13 => p.flags |= 0x80,
-        14 => p.flags = 0,
-        15 => p.options[5] ^= 1,
-        16 => p.options.truncate(8),
-        17 => p.tags = 1,
-        18 => p.payload.push(0),
-        19 => p.payload.clear(),
-        20 => p.flow ^= 1,
-        21 => p.id = p.id.wrapping_add(2),
-        22 => p.dont_fragment ^= true,
+/// Returns the packet's frame with one of [`CHANGES`] changes, after which it must not be coalesced with the frames
+/// before it.
+fn changed(packet: &Packet, change: usize) -> Vec<u8> {
+    let mut packet = packet.clone();
+    match change {
+        0 => packet.sequence = packet.sequence.wrapping_add(1),
+        1 => packet.sequence = packet.sequence.wrapping_sub(1),
+        2 => packet.acknowledged ^= 1,
+        3 => packet.window ^= 1,
+        4 => packet.tos ^= 1,
+        5 => packet.ttl ^= 1,
+        6 => packet.ports[0] ^= 1,
+        7 => packet.ports[3] ^= 1,
+        8 => packet.flags |= 0x01,
+        9 => packet.flags |= 0x02,
+        10 => packet.flags |= 0x04,
+        11 => packet.flags |= 0x20,
+        12 => packet.flags |= 0x40,
+        13 => packet.flags |= 0x80,
+        14 => packet.flags = 0,
+        15 => packet.options[5] ^= 1,
+        16 => packet.options.truncate(8),
+        17 => packet.tags = 1,
+        18 => packet.payload.push(0),
+        19 => packet.payload.clear(),
+        20 => packet.flow ^= 1,
+        21 => packet.id = packet.id.wrapping_add(2),
+        22 => packet.dont_fragment ^= true,
         _ => {}
     }
-    let mut frame = p.frame();
-    match how {
+    let mut frame = packet.frame();
+    match change {
         23 => frame[0] ^= 4,
         24 => frame[11] ^= 1,
-        // Padding behind the packet, a payload and a checksum that do not agree.
+        // Padding behind the packet, and a payload that does not match its checksum.
         25 => frame.push(0),
         26 => *frame.last_mut().unwrap() ^= 1,
         _ => {}
@@ -77,7 +83,7 @@ fn changed(packet: &Packet, how: usize) -> Vec<u8> {
 }
 const CHANGES: usize = 27;
 
-fn second_of(packet: &Packet, by: usize) -> Packet {
+fn next_packet(packet: &Packet, by: usize) -> Packet {
     Packet { id: packet.id.wrapping_add(1), sequence: packet.sequence.wrapping_add(by as u32), ..packet.clone() }
 }
 
@@ -85,17 +91,18 @@ fn second_of(packet: &Packet, by: usize) -> Packet {
 fn a_frame_that_differs_in_anything_is_not_coalesced() {
     for v6 in [false, true] {
         let first = Packet { v6, ..Packet::tcp(500) };
-        let second = second_of(&first, 500);
+        let second = next_packet(&first, 500);
         assert_eq!(coalesced(&[first.frame(), second.frame()]).len(), 1);
-        for how in 0..CHANGES {
-            let v4_only = how == 21 || how == 22;
-            if v6 && v4_only || !v6 && how == 20 {
+        for change in 0..CHANGES {
+            let v4_only = change == 21 || change == 22;
+            let v6_only = change == 20;
+            if (v6 && v4_only) || (!v6 && v6_only) {
                 continue;
             }
-            let frames = [first.frame(), changed(&second, how)];
+            let frames = [first.frame(), changed(&second, change)];
             let out = coalesced(&frames);
-            let came: Vec<_> = out.iter().map(|(_, frame, _)| frame.clone()).collect();
-            assert_eq!(came, frames, "change {how}, IPv6 {v6}");
+            let unchanged: Vec<_> = out.iter().map(|(_, frame, _)| frame.clone()).collect();
+            assert_eq!(unchanged, frames, "change {change}, IPv6 {v6}");
             assert!(out.iter().all(|(header, ..)| *header == VnetHeader::default()));
         }
     }
@@ -104,7 +111,7 @@ fn a_frame_that_differs_in_anything_is_not_coalesced() {
 #[test]
 fn a_fragment_or_a_packet_with_ip_options_is_not_coalesced() {
     let first = Packet::udp(100);
-    let second = second_of(&first, 0);
+    let second = next_packet(&first, 0);
     for (at, byte) in [(14, 0x46), (20, 0x20), (20, 0x80), (21, 1), (23, 47)] {
         let frames = [&first, &second].map(|packet| {
             let mut frame = packet.frame();
@@ -119,22 +126,23 @@ fn a_fragment_or_a_packet_with_ip_options_is_not_coalesced() {
 }
 
 #[test]
-fn unfinished_frames_are_coalesced_with_their_like_only_and_stay_unfinished() {
-    let first = Packet::tcp(500);
-    let (header, unfinished) = first.left_undone(500);
-    let second = second_of(&first, 500);
-    let (_, continued) = second.left_undone(500);
-    let at = header.checksum;
-    let counts = |frames: [(&Vec<u8>, Option<Partial>); 2]| {
+fn frames_with_unfinished_checksums_are_coalesced_only_with_each_other() {
+    fn counts(frames: [(&Vec<u8>, Option<Partial>); 2]) -> Vec<(usize, Option<Partial>)> {
         let mut coalescer = Coalescer::new(true);
         let mut out = Vec::new();
-        let mut sink = |m: Coalesced<'_>| out.push((m.frames, m.header.checksum));
-        for (frame, at) in frames {
-            coalescer.push(frame, at, &mut sink);
+        let mut sink = |output: Coalesced<'_>| out.push((output.frames, output.header.checksum));
+        for (frame, unfinished) in frames {
+            coalescer.push(frame, unfinished, &mut sink);
         }
         coalescer.flush(&mut sink);
         out
-    };
+    }
+
+    let first = Packet::tcp(500);
+    let (header, unfinished) = first.with_offload(500);
+    let second = next_packet(&first, 500);
+    let (_, continued) = second.with_offload(500);
+    let at = header.checksum;
     assert_eq!(counts([(&unfinished, at), (&continued, at)]), [(2, at)]);
     assert_eq!(counts([(&unfinished, at), (&second.frame(), None)]), [(1, at), (1, None)]);
     assert_eq!(counts([(&first.frame(), None), (&continued, at)]), [(1, None), (1, at)]);
@@ -143,7 +151,7 @@ fn unfinished_frames_are_coalesced_with_their_like_only_and_stay_unfinished() {
 #[test]
 fn a_udp_packet_without_checksum_is_not_coalesced() {
     let first = Packet::udp(100);
-    let frames = [first.clone(), second_of(&first, 0)].map(|packet| {
+    let frames = [first.clone(), next_packet(&first, 0)].map(|packet| {
         let mut frame = packet.frame();
         frame[40..42].fill(0);
         frame
@@ -152,11 +160,11 @@ fn a_udp_packet_without_checksum_is_not_coalesced() {
 }
 
 #[test]
-fn udp_is_left_alone_where_the_kernel_does_not_segment_it() {
+fn udp_is_not_coalesced_if_the_kernel_cannot_segment_it() {
     let first = Packet::udp(100);
     let mut coalescer = Coalescer::new(false);
     let mut count = 0;
-    for packet in [first.clone(), second_of(&first, 0)] {
+    for packet in [first.clone(), next_packet(&first, 0)] {
         coalescer.push(&packet.frame(), None, |_| count += 1);
         assert!(!coalescer.is_waiting());
     }
@@ -166,18 +174,17 @@ fn udp_is_left_alone_where_the_kernel_does_not_segment_it() {
 #[test]
 fn a_pushed_or_short_frame_is_the_last_of_its_run() {
     let first = Packet::tcp(500);
-    let pushed = Packet { flags: 0x18, ..second_of(&first, 500) };
-    let third = second_of(&pushed, 500);
-    let counts = |frames: &[Vec<u8>]| coalesced(frames).iter().map(|m| m.2).collect::<Vec<_>>();
-    assert_eq!(counts(&[first.frame(), pushed.frame(), third.frame()]), [2, 1]);
-    let mut short = second_of(&first, 500);
+    let pushed = Packet { flags: 0x18, ..next_packet(&first, 500) };
+    let third = next_packet(&pushed, 500);
+    assert_eq!(run_lengths(&[first.frame(), pushed.frame(), third.frame()]), [2, 1]);
+    let mut short = next_packet(&first, 500);
     short.payload.truncate(499);
-    let third = second_of(&short, 499);
-    assert_eq!(counts(&[first.frame(), short.frame(), third.frame()]), [2, 1]);
+    let third = next_packet(&short, 499);
+    assert_eq!(run_lengths(&[first.frame(), short.frame(), third.frame()]), [2, 1]);
 }
 
 #[test]
-fn an_identification_that_stays_is_coalesced_only_where_it_means_nothing() {
+fn a_constant_ipv4_id_is_coalesced_only_with_dont_fragment() {
     for (dont_fragment, runs) in [(true, 1), (false, 3)] {
         let first = Packet { dont_fragment, ..Packet::tcp(500) };
         let next = |by: u32| Packet { sequence: first.sequence.wrapping_add(by), ..first.clone() };
@@ -187,7 +194,7 @@ fn an_identification_that_stays_is_coalesced_only_where_it_means_nothing() {
 }
 
 #[test]
-fn a_super_frame_never_outgrows_what_a_link_takes() {
+fn a_super_frame_stays_within_the_kernels_limits() {
     let packet = Packet { v6: true, ..Packet::tcp(60_000) };
     let mut frames = naive_segments(&packet, 1000);
     let more = Packet { sequence: packet.sequence.wrapping_add(60_000), id: packet.id.wrapping_add(60), ..packet };
@@ -196,8 +203,7 @@ fn a_super_frame_never_outgrows_what_a_link_takes() {
     assert_eq!(out.len(), 2);
     assert!(out.iter().all(|(_, frame, _)| frame.len() <= MAX_SUPER_FRAME));
     let datagrams = naive_segments(&Packet::udp(6_500), 65);
-    let counts: Vec<_> = coalesced(&datagrams).iter().map(|m| m.2).collect();
-    assert_eq!(counts, [64, 36]);
+    assert_eq!(run_lengths(&datagrams), [64, 36]);
     // A frame longer than any super-frame passes.
     let huge = vec![7; 80_000];
     assert_eq!(coalesced(std::slice::from_ref(&huge))[0].1, huge);
@@ -208,7 +214,7 @@ proptest! {
     fn coalescing_undoes_segmentation(mut packet in packet(100..30_000), size in 500_u16..3000) {
         packet.flags &= 0x18;
         packet.flags |= 0x10;
-        let (header, frame) = packet.left_undone(size);
+        let (header, frame) = packet.with_offload(size);
         let frames = naive_segments(&packet, size.into());
         let out = coalesced(&frames);
         prop_assert_eq!(out.len(), 1);
@@ -219,7 +225,7 @@ proptest! {
         prop_assert!(segmenter.leave_unfinished());
         let mut coalescer = Coalescer::new(true);
         let mut whole = Vec::new();
-        let mut sink = |m: Coalesced<'_>| whole.push((m.header.checksum, m.frame.to_vec(), m.frames));
+        let mut sink = |output: Coalesced<'_>| whole.push((output.header.checksum, output.frame.to_vec(), output.frames));
         while let Some(len) = segmenter.next_len() {
             let mut part = vec![0; len];
             segmenter.write_next(&mut part);
@@ -236,14 +242,14 @@ proptest! {
         let mut flows = [Packet::tcp(0), Packet { v6: true, ..Packet::tcp(0) }, Packet::udp(0)];
         flows[1].ports = [9; 4];
         let mut frames = Vec::new();
-        for (which, how, count, len) in packets {
-            let flow = &mut flows[which];
-            let part = Packet { payload: vec![how as u8; len], ..flow.clone() };
-            if which == 2 && matches!(how, 15 | 16) {
+        for (flow_index, change, count, len) in packets {
+            let flow = &mut flows[flow_index];
+            let part = Packet { payload: vec![change as u8; len], ..flow.clone() };
+            if flow_index == 2 && matches!(change, 15 | 16) {
                 continue;
             }
-            if how < CHANGES && how != 22 {
-                frames.push(changed(&part, how));
+            if change < CHANGES && change != 22 {
+                frames.push(changed(&part, change));
                 flow.id = flow.id.wrapping_add(1);
             } else {
                 for part in naive_segments(&part, 1 + len / (count + 1)) {
@@ -263,6 +269,6 @@ proptest! {
     #[test]
     fn any_bytes_pass_unchanged(frames in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..100), 0..10)) {
         let out = coalesced(&frames);
-        prop_assert_eq!(out.into_iter().map(|m| m.1).collect::<Vec<_>>(), frames);
+        prop_assert_eq!(out.into_iter().map(|(_, frame, _)| frame).collect::<Vec<_>>(), frames);
     }
 }

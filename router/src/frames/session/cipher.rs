@@ -1,4 +1,4 @@
-//! The seal itself: one key, one packet, in place.
+//! The ciphers of a session: seals or opens one packet in place, with one key.
 //!
 //! ```text
 //!  | header (16), clear, associated data | message, sealed in place | tag (16) |
@@ -40,7 +40,7 @@ enum Cipher {
 }
 
 /// The buffer is too short for a packet, or the packet is not authentic.
-pub(super) struct Unsealable;
+pub(super) struct CipherError;
 
 impl Key {
     pub(super) fn new(suite: Suite, key: &[u8; 32]) -> Self {
@@ -54,22 +54,21 @@ impl Key {
         Self { suite, bytes, cipher }
     }
 
-    /// The key for a successor, with the first counter that is unused.
-    pub(super) fn handed(&self, next: u64) -> HandedSession {
-        let (suite, key) = (self.suite, self.bytes.as_slice().into());
-        HandedSession { suite, key, next }
+    /// Returns the key for a successor, with the first counter that is unused.
+    pub(super) fn hand_over(&self, next: u64) -> HandedSession {
+        HandedSession { suite: self.suite, key: self.bytes.as_slice().into(), next }
     }
 
-    /// Writes `header`, seals what stands between it and the last 16 bytes, writes the tag there.
-    pub(super) fn seal(&self, header: Header, datagram: &mut [u8]) -> Result<(), Unsealable> {
-        let (head, sealed) = datagram.split_first_chunk_mut::<HEADER_LEN>().ok_or(Unsealable)?;
-        let (message, tag_room) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
+    /// Writes `header`, seals the bytes between it and the last 16 bytes, and writes the tag into those.
+    pub(super) fn seal(&self, header: Header, datagram: &mut [u8]) -> Result<(), CipherError> {
+        let (head, sealed) = datagram.split_first_chunk_mut::<HEADER_LEN>().ok_or(CipherError)?;
+        let (message, tag_bytes) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(CipherError)?;
         *head = header.emit();
-        *tag_room = match &self.cipher {
+        *tag_bytes = match &self.cipher {
             Cipher::Scheduled(key) => {
                 let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
-                let tag = key.seal_in_place_separate_tag(nonce, Aad::from(&*head), message).map_err(|_| Unsealable)?;
-                tag.as_ref().try_into().map_err(|_| Unsealable)?
+                let tag = key.seal_in_place_separate_tag(nonce, Aad::from(&*head), message).map_err(|_| CipherError)?;
+                tag.as_ref().try_into().map_err(|_| CipherError)?
             }
             Cipher::Aegis => Aegis256::new(&self.bytes, &nonce(header.counter)).encrypt_in_place(message, head),
             Cipher::AegisX2 => Aegis256X2::new(&self.bytes, &nonce(header.counter)).encrypt_in_place(message, head),
@@ -78,22 +77,22 @@ impl Key {
     }
 
     /// Opens the bytes after this header and returns the message. On failure their contents are unspecified.
-    pub(super) fn open<'a>(&self, header: Header, sealed: &'a mut [u8]) -> Result<&'a [u8], Unsealable> {
+    pub(super) fn open<'a>(&self, header: Header, sealed: &'a mut [u8]) -> Result<&'a [u8], CipherError> {
         let head = header.emit();
         match &self.cipher {
             Cipher::Scheduled(key) => {
                 let nonce = Nonce::assume_unique_for_key(nonce(header.counter));
-                key.open_in_place(nonce, Aad::from(&head), sealed).map(|message| &*message).map_err(|_| Unsealable)
+                key.open_in_place(nonce, Aad::from(&head), sealed).map(|message| &*message).map_err(|_| CipherError)
             }
             Cipher::Aegis => {
-                let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
+                let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(CipherError)?;
                 let cipher = Aegis256::<TAG_LEN>::new(&self.bytes, &nonce(header.counter));
-                cipher.decrypt_in_place(message, tag, &head).map(|()| &*message).map_err(|_| Unsealable)
+                cipher.decrypt_in_place(message, tag, &head).map(|()| &*message).map_err(|_| CipherError)
             }
             Cipher::AegisX2 => {
-                let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(Unsealable)?;
+                let (message, tag) = sealed.split_last_chunk_mut::<TAG_LEN>().ok_or(CipherError)?;
                 let cipher = Aegis256X2::<TAG_LEN>::new(&self.bytes, &nonce(header.counter));
-                cipher.decrypt_in_place(message, tag, &head).map(|()| &*message).map_err(|_| Unsealable)
+                cipher.decrypt_in_place(message, tag, &head).map(|()| &*message).map_err(|_| CipherError)
             }
         }
     }
@@ -105,7 +104,7 @@ impl fmt::Debug for Key {
     }
 }
 
-/// The packet's counter, behind as many zero bytes as the cipher's nonce has room for.
+/// Returns the nonce for a packet: its counter, padded in front with zero bytes.
 fn nonce<const LEN: usize>(Counter(counter): Counter) -> [u8; LEN] {
     let mut nonce = [0; LEN];
     if let Some(low) = nonce.last_chunk_mut() {
@@ -123,10 +122,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_sealed_is_opened(key: [u8; 32], receiver: u32, counter: u64, message: Vec<u8>) {
+        fn every_cipher_opens_the_message_that_it_sealed(key: [u8; 32], receiver: u32, counter: u64, message: Vec<u8>) {
             let header = Header { receiver: ReceiverIndex(receiver), counter: Counter(counter) };
             for key in Suite::ALL.map(|suite| Key::new(suite, &key)) {
-                let mut datagram = room_for(&message);
+                let mut datagram = unsealed_datagram(&message);
                 assert!(key.seal(header, &mut datagram).is_ok());
                 prop_assert_eq!(Header::parse(&datagram), Ok(header));
                 let opened = open(&key, &mut datagram).ok();
@@ -136,10 +135,10 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_bit_anywhere_is_found() {
+    fn a_flipped_bit_or_truncation_fails_authentication() {
         for suite in Suite::ALL {
             let key = Key::new(suite, &[7; 32]);
-            let mut sealed = room_for(b"a message");
+            let mut sealed = unsealed_datagram(b"a message");
             assert!(key.seal(HEADER, &mut sealed).is_ok());
             for bit in 0..sealed.len() * 8 {
                 let mut changed = sealed.clone();
@@ -155,7 +154,7 @@ mod tests {
 
     #[test]
     fn another_key_counter_or_cipher_opens_nothing() {
-        let mut sealed = room_for(b"a message");
+        let mut sealed = unsealed_datagram(b"a message");
         let key = Key::new(Suite::Aes256Gcm, &[7; 32]);
         assert!(key.seal(HEADER, &mut sealed).is_ok());
         let others = [
@@ -172,8 +171,10 @@ mod tests {
     }
 
     #[test]
-    fn aegis_is_that_of_its_rfc() {
-        let (mut key, mut nonce, mut message) = ([0; 32], [0; 32], [0; 16]);
+    fn aegis_matches_the_test_vector_of_its_rfc() {
+        let mut key = [0; 32];
+        let mut nonce = [0; 32];
+        let mut message = [0; 16];
         key[..2].copy_from_slice(&[0x10, 0x01]);
         nonce[..3].copy_from_slice(&[0x10, 0x00, 0x02]);
         let tag: [u8; 16] = Aegis256::new(&key, &nonce).encrypt_in_place(&mut message, &[]);
@@ -185,27 +186,27 @@ mod tests {
     fn the_message_does_not_show_in_the_packet() {
         for suite in Suite::ALL {
             let key = Key::new(suite, &[7; 32]);
-            let mut sealed = room_for(b"a message that is long enough");
+            let mut sealed = unsealed_datagram(b"a message that is long enough");
             assert!(key.seal(HEADER, &mut sealed).is_ok());
-            assert!(!sealed.windows(8).any(|w| w == b"message "));
+            assert!(!sealed.windows(8).any(|window| window == b"message "));
         }
     }
 
     #[test]
-    fn the_nonce_is_what_the_wire_format_says() {
+    fn the_nonce_is_the_zero_padded_big_endian_counter() {
         let counter = Counter(0x0102_0304_0506_0708);
         assert_eq!(nonce(counter), [0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!(nonce::<32>(counter)[20..], nonce::<12>(counter));
     }
 
     #[test]
-    fn the_packet_is_the_one_another_implementation_makes() {
-        // Made from the same key, nonce and header with OpenSSL, that of AEGIS-256 with a program written after its RFC:
-        // were both of our ends to change alike, it would show.
-        let made =
+    fn sealed_packets_match_those_of_independent_implementations() {
+        // Generated from the same key, nonce and header with OpenSSL, and for AEGIS-256 with a program written from its
+        // RFC. They reveal a change that affects sealing and opening alike.
+        let vectors =
             [(Suite::ChaCha20Poly1305, CHACHA_SEALED), (Suite::Aes256Gcm, AES_SEALED), (Suite::Aegis256, AEGIS_SEALED)];
-        for (suite, expected) in made {
-            let mut sealed = room_for(b"weft");
+        for (suite, expected) in vectors {
+            let mut sealed = unsealed_datagram(b"weft");
             assert!(Key::new(suite, &[7; 32]).seal(HEADER, &mut sealed).is_ok());
             assert_eq!(sealed[HEADER_LEN..], expected);
         }
@@ -225,12 +226,12 @@ mod tests {
         0x91, 0xc6,
     ];
 
-    fn open<'a>(key: &Key, datagram: &'a mut [u8]) -> Result<&'a [u8], Unsealable> {
-        let header = Header::parse(datagram).map_err(|_| Unsealable)?;
+    fn open<'a>(key: &Key, datagram: &'a mut [u8]) -> Result<&'a [u8], CipherError> {
+        let header = Header::parse(datagram).map_err(|_| CipherError)?;
         key.open(header, &mut datagram[HEADER_LEN..])
     }
 
-    fn room_for(message: &[u8]) -> Vec<u8> {
+    fn unsealed_datagram(message: &[u8]) -> Vec<u8> {
         let mut datagram = vec![0; message.len() + OVERHEAD];
         datagram[HEADER_LEN..HEADER_LEN + message.len()].copy_from_slice(message);
         datagram
