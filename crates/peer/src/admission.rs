@@ -1,11 +1,11 @@
-//! How a network decides which hosts may join: `passwords` and `trust` each implement one way.
+//! The methods by which a network admits hosts. `passwords` and `trust` each implement one.
 
 use crate::state::TrustState;
 
-/// What a host needs to be admitted.
+/// The credential that a host needs to join the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Nothing: whoever reaches a host can join.
+    /// No credential: whoever reaches a host can join.
     Open,
     /// One of the network's passwords, which any host may change.
     Password,
@@ -14,7 +14,7 @@ pub(crate) enum Admission {
 }
 
 impl Admission {
-    /// The admission of a host that has this `trust`, and was launched with a password or without one.
+    /// Returns the admission method of a host that has this `trust`, and was launched with a password or without one.
     pub(crate) fn of(trust: Option<&TrustState>, has_password: bool) -> Self {
         match trust {
             Some(_) => Self::Certificates,

@@ -1,6 +1,6 @@
 //! A checksum that hosts compare, and that must therefore be the same in every release.
 //!
-//! It is SipHash-1-3 with a key of zeros. Earlier releases got it from the standard library's `DefaultHasher` and
+//! The checksum is SipHash-1-3 with a key of zeros. Earlier releases used the standard library's `DefaultHasher` and
 //! `Hash`, which promise neither their algorithm nor their encoding. Both are pinned here as they were on 64-bit,
 //! little-endian machines.
 
@@ -8,7 +8,7 @@
 #[derive(Debug)]
 pub(crate) struct Checksum {
     state: [u64; 4],
-    /// The bytes that do not fill a word yet, the first in the lowest place.
+    /// The bytes that do not yet fill a word, in little-endian order.
     tail: u64,
     length: u64,
 }
@@ -24,13 +24,13 @@ impl Checksum {
         self.bytes(&number.to_le_bytes());
     }
 
-    /// Adds a text, and ends it with a byte that UTF-8 never has.
+    /// Adds a string, terminated by a byte that never occurs in UTF-8.
     pub(crate) fn text(&mut self, text: &str) {
         self.bytes(text.as_bytes());
         self.bytes(&[0xff]);
     }
 
-    /// Adds whether there is a text, and the text.
+    /// Adds an optional string: a flag for its presence, then the string.
     pub(crate) fn optional_text(&mut self, text: Option<&str>) {
         self.number(u64::from(text.is_some()));
         if let Some(text) = text {
@@ -82,9 +82,9 @@ impl Checksum {
 mod tests {
     use super::*;
 
-    /// The values are what `DefaultHasher` of Rust 1.95 makes of the same tuples and set.
+    /// The expected values are the hashes that `DefaultHasher` of Rust 1.95 gives the same tuples and set.
     #[test]
-    fn the_values_are_those_of_earlier_releases() {
+    fn checksums_match_those_of_earlier_releases() {
         assert_eq!(Checksum::new().finish(), 0xd1fb_a762_150c_532c);
 
         let mut checksum = Checksum::new();

@@ -28,14 +28,15 @@ use crate::{
     gateways, passwords, services, trust,
 };
 
-/// Objects, which change on all hosts once they are on this one's disk.
+/// Commands for objects. A change spreads to the other hosts once it is on this host's disk.
 impl Peer {
     /// Applies policies, all or none. The reply waits until they are in force here.
     pub fn apply_policies(&mut self, policies: &[Policy], now: Now) -> Outcome<()> {
         self.apply(policies, now)
     }
 
-    /// Refuses the policies that an admin could not apply, and asks all hosts for the labels that they select by.
+    /// Prepares a dry run: validates the policies as an apply would, and asks all hosts for the labels that they select
+    /// by.
     pub fn try_policies(&mut self, policies: &[Policy], now: Now) -> Result<(), Failure> {
         self.objects.revise(policies, now.unix_seconds())?;
         self.containers.wanted.ask(label_keys(policies.iter()), &mut self.mesh, now.instant);
@@ -60,13 +61,13 @@ impl Peer {
 
     /// Chooses the addresses of a service, once [`Self::find_backends`] has replied.
     pub fn choose_service_addresses(&self, spec: &ServiceSpec) -> Result<Vec<ChosenAddress>, Failure> {
-        let before = self.status().service(&spec.name).map(|before| before.spec().addresses.clone());
+        let current = self.status().service(&spec.name).map(|service| service.spec().addresses.clone());
         let subnets =
             selection::subnets_for(spec, self.default_subnets(), &self.kernel.desired.ranges, &self.containers.all());
-        selection::of_service(spec, &before.unwrap_or_default(), &subnets)
+        selection::of_service(spec, &current.unwrap_or_default(), &subnets)
     }
 
-    /// The default subnets for containers, at most one per family.
+    /// Returns the default subnets for containers, at most one per family.
     fn default_subnets(&self) -> Vec<Cidr> {
         let network = self.status().network();
         network.default_subnet.into_iter().chain(network.default_subnet6).collect()
@@ -118,20 +119,24 @@ impl Peer {
         if kind == Kind::Service && self.objects.get::<Service>(id).is_none() {
             return self.remove_declared_service(id, now);
         }
-        let edit = self.objects.remove(kind, id, now).map_err(|missing| {
-            let canonical = Policy::canonical_id(id).filter(|_| kind == Kind::Policy);
-            let mut of_cluster = self.cluster.policies().iter().map(|one| &one.policy.id);
-            of_cluster.find(|id| Some(id.to_string()) == canonical).map_or(missing, |id| {
-                let kind = if id.is_of_cluster() {
-                    "clusternetworkpolicy".to_owned()
-                } else {
-                    format!("networkpolicy -n {}", id.namespace())
-                };
-                Failure::bad(format!("{id} is a policy of the Kubernetes API server"))
-                    .hint(format!("remove it there: `kubectl delete {kind} {}`", id.name()))
-            })
-        })?;
-        Ok(self.stage(vec![edit], now).with(()))
+        match self.objects.remove(kind, id, now) {
+            Ok(edit) => Ok(self.stage(vec![edit], now).with(())),
+            Err(missing) if kind == Kind::Policy => Err(self.kubernetes_policy_failure(id).unwrap_or(missing)),
+            Err(missing) => Err(missing),
+        }
+    }
+
+    /// Returns a failure that explains how to remove the policy `id`, if it comes from the Kubernetes API server.
+    fn kubernetes_policy_failure(&self, id: &str) -> Option<Failure> {
+        let canonical = Policy::canonical_id(id)?;
+        let id = self.cluster.policies().iter().map(|entry| &entry.policy.id).find(|id| id.to_string() == canonical)?;
+        let resource = if id.is_of_cluster() {
+            "clusternetworkpolicy".to_owned()
+        } else {
+            format!("networkpolicy -n {}", id.namespace())
+        };
+        let failure = Failure::bad(format!("{id} is a policy of the Kubernetes API server"));
+        Some(failure.hint(format!("remove it there: `kubectl delete {resource} {}`", id.name())))
     }
 
     /// Forgets a declared service of which no container runs, and its address.
@@ -146,14 +151,17 @@ impl Peer {
             return Ok(self.reply_when_saved(()));
         }
         if declared.records.down(name).is_some() {
-            return Err(Failure::bad("this host has a scope, so the others would not follow it")
-                .hint("remove the service on a host without one"));
+            return Err(Failure::bad(
+                "this host has a scope, so the other hosts would ignore its removal of the service",
+            )
+            .hint("remove the service on a host that has no scope"));
         }
         let edit = self.objects.remove(Kind::Service, name, now)?;
         Ok(self.stage(vec![edit], now).with(()))
     }
 
-    /// Replies once the edits are in force; at once if they change nothing.
+    /// Stages edits for the next write, and returns the ticket of the reply. The reply comes once they are in force, or
+    /// at once if they change nothing.
     fn stage(&mut self, edits: Vec<Edit>, now: Now) -> Ticket {
         let ticket = self.outbox.ticket();
         if !self.objects.stage(Some(ticket), edits, now) {
@@ -163,7 +171,7 @@ impl Peer {
     }
 }
 
-/// Passwords and certificates.
+/// Commands for passwords and certificates.
 impl Peer {
     /// Adds another password that peers may connect with.
     pub fn add_password(&mut self, psk: Psk, origin: Origin, now: Now) -> Outcome<api::AddedPassword> {
@@ -184,7 +192,8 @@ impl Peer {
         Ok(ticket.with(()))
     }
 
-    /// Revokes hosts by name or nickname, and switches all others to this password. That does not wait for the disk.
+    /// Revokes hosts by name or nickname, and switches all others to this password. The revocation takes effect before
+    /// it is on the disk.
     pub fn revoke(&mut self, hosts: &[String], psk: &Psk, force: bool, now: Now) -> Outcome<api::Revoked> {
         passwords::ensure_revocable(self.staged_admission())?;
         // A password that the revoked host has added must be known, or it would stay valid.
@@ -196,18 +205,18 @@ impl Peer {
         Ok(self.reply_when_saved(revoked))
     }
 
-    /// How hosts will be admitted once all staged commands are in force.
+    /// Returns the method by which hosts will be admitted once all staged commands are in force.
     fn staged_admission(&self) -> Admission {
         Admission::of(self.objects.staged_trust(), self.config.mesh.password)
     }
 
-    /// Whether hosts need a certificate to be admitted.
+    /// Returns whether hosts need a certificate to be admitted.
     pub fn requires_certificates(&self) -> bool {
         self.trust.is_enforced()
     }
 
-    /// Begins a network with certificates, if no other host is or was known and anybody may join. An invitation needs
-    /// one. The `secrets` are those of [`Self::convert`], and [`Goal::Founding`] waits for the end.
+    /// Creates a network with certificates, which invitations require, if no other host is or was known and anybody may
+    /// join. The `secrets` are those of [`Self::convert`], and [`Goal::Founding`] waits for completion.
     pub fn found_if_alone(&mut self, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
         if self.cluster.is_node() && self.objects.trust.is_none() {
             return Err(Failure::taken("this host is a node of Kubernetes, whose network has no invitations").hint(
@@ -220,7 +229,7 @@ impl Peer {
         Ok(self.reply(Save::No, Enforce::No).with(()))
     }
 
-    /// Begins the conversion to certificates. The two `secrets` are random: the network key, and the key of handshakes
+    /// Starts the conversion to certificates. The two `secrets` are random: the network key, and the key of handshakes
     /// if there is no password. While a conversion is under way, `force` leaves out the hosts that it waits for.
     pub fn convert(&mut self, force: bool, secrets: &[[u8; 32]; 2], now: Now) -> Outcome<()> {
         let from =
@@ -229,13 +238,13 @@ impl Peer {
         Ok(self.stage(vec![edit], now).with(()))
     }
 
-    /// Makes an invitation with this random `secret`.
+    /// Creates an invitation with this random `secret`.
     pub fn invite(&mut self, request: &roster::InviteHosts, secret: [u8; 32], now: Now) -> Outcome<trust_api::Invited> {
         let (edits, invited) = self.trust.invite(request, secret, &self.objects, &self.mesh, &self.config.mesh, now)?;
         Ok(self.stage(edits, now).with(invited))
     }
 
-    /// Ends an invitation. The result has the hosts that are revoked with it.
+    /// Cancels an invitation. The result lists the hosts that are revoked with it.
     pub fn cancel_invitation(&mut self, id: &str, how: Cancellation, now: Now) -> Outcome<Vec<trust_api::Host>> {
         let (edits, hosts) = self.trust.cancel(id, how, &self.objects, &self.mesh, now)?;
         Ok(self.stage(edits, now).with(hosts))
@@ -247,7 +256,7 @@ impl Peer {
         Ok(self.stage(vec![edit], now).with(()))
     }
 
-    /// Limits a host's containers to these namespaces; none end its scope.
+    /// Limits a host's containers to these namespaces. An empty list removes the host's scope.
     pub fn set_scope(&mut self, host: &str, namespaces: &[String], now: Now) -> Outcome<()> {
         let edits = self.trust.set_scope(host, Scope::parse(namespaces)?, &self.objects, &self.mesh, now)?;
         Ok(self.stage(edits, now).with(()))
@@ -271,19 +280,20 @@ impl Peer {
         Ok(self.stage(edits, now).with(()))
     }
 
-    /// Before a reset, once this host's addresses are handed over: asks the admins to end its certificate. The reply waits
-    /// a few seconds for that, and [`Status::has_departed`](crate::Status::has_departed) tells the outcome.
+    /// Asks the admins to revoke this host's certificate. Call this before a reset, once the host's addresses are
+    /// handed over. The reply waits a few seconds, and [`Status::has_departed`](crate::Status::has_departed) reports
+    /// the outcome.
     pub fn depart(&mut self, now: Now) -> Outcome<()> {
         self.trust.begin_departure(self.mesh.name(), now.instant);
         self.wait_for(Goal::Departure, now)
     }
 
-    /// The network key that this host has saved.
+    /// Returns the network key that this host has saved.
     pub fn export_key(&self) -> Result<trust_api::NetworkKey, Failure> {
         self.trust.export_key(&self.objects)
     }
 
-    /// Takes the network key, for a while or for good.
+    /// Unlocks the given network key on this host, temporarily or permanently.
     pub fn unlock(&mut self, given: &trust_api::NetworkKey, now: Now) -> Outcome<()> {
         let edits = self.trust.unlock(given, &self.objects, now)?;
         self.derive_trust(now);
@@ -320,9 +330,9 @@ impl Peer {
     }
 }
 
-/// Address ranges. A command that waits for other peers can be cancelled.
+/// Commands for address ranges. A command that waits for other peers can be cancelled.
 impl Peer {
-    /// Has the first ring made.
+    /// Starts the bootstrap that creates the first ring, and replies when the ring exists.
     pub fn prime(&mut self, now: Now) -> Outcome<()> {
         self.cluster.ensure_nodes_known(&self.mesh)?;
         let ticket = self.await_allocator(now);
@@ -345,6 +355,7 @@ impl Peer {
         Ok(ticket.with(()))
     }
 
+    /// Returns a new ticket for a command whose reply waits for the allocator's answer.
     fn await_allocator(&mut self, now: Now) -> Ticket {
         self.set_uptime(now);
         let ticket = self.outbox.ticket();
@@ -352,7 +363,7 @@ impl Peer {
         ticket
     }
 
-    /// Before a reset: gives this peer's addresses to another one, and makes its stop a farewell.
+    /// Prepares a reset: gives this peer's addresses to another peer, and marks the coming stop as permanent.
     pub fn prepare_reset(&mut self, now: Now) -> Outcome<api::HandedOver> {
         self.upkeep.is_leaving = true;
         self.set_uptime(now);
@@ -373,7 +384,7 @@ impl Peer {
             );
         }
         self.set_uptime(now);
-        let addresses = convert::countable(self.mesh.ipam.take_over(name, now.instant));
+        let addresses = convert::saturating_count(self.mesh.ipam.take_over(name, now.instant));
         info!(peer = %name, addresses, "took over the addresses of a peer");
         self.mesh.dismiss(name);
         if addresses == 0 {
@@ -384,7 +395,7 @@ impl Peer {
 }
 
 impl Peer {
-    /// The commands about this host's containers.
+    /// Returns the commands for this host's containers.
     pub fn endpoints(&mut self, now: Now) -> EndpointCommands<'_> {
         self.set_uptime(now);
         EndpointCommands {
@@ -405,7 +416,7 @@ impl Peer {
     }
 }
 
-/// This host.
+/// Commands for this host itself.
 impl Peer {
     /// Gives the host an address in the network. The reply waits until it and its rules are there.
     pub fn expose(&mut self, request: &api::Expose) -> Outcome<()> {
@@ -429,13 +440,13 @@ impl Peer {
 
     /// Dials these targets from now on.
     pub fn connect(&mut self, request: &api::Connect, now: Now) -> Outcome<()> {
-        self.mesh.router.connect(&targets(&request.targets)?, request.replace, now.instant);
+        self.mesh.router.connect(&parse_targets(&request.targets)?, request.replace, now.instant);
         Ok(self.reply_when_saved(()))
     }
 
-    /// Dials these targets no more.
+    /// Stops dialling these targets.
     pub fn forget(&mut self, request: &api::Forget, now: Now) -> Outcome<()> {
-        self.mesh.router.forget(&targets(&request.targets)?, now.instant);
+        self.mesh.router.forget(&parse_targets(&request.targets)?, now.instant);
         Ok(self.reply_when_saved(()))
     }
 
@@ -443,58 +454,60 @@ impl Peer {
     pub fn wait_for(&mut self, goal: Goal, now: Now) -> Outcome<()> {
         let ticket = self.outbox.ticket();
         let mut waits = std::mem::take(&mut self.waits);
-        waits.begin(ticket, goal, &self.status(), now.instant);
+        waits.start(ticket, goal, &self.status(), now.instant);
         self.waits = waits;
         Ok(ticket.with(()))
     }
 
     /// Asks all hosts for their descriptions, which the reply carries.
     pub fn survey(&mut self, now: Now) -> Outcome<()> {
-        Ok(self.ask(self.mesh.other_hosts(), None, now))
+        Ok(self.start_survey(self.mesh.other_hosts(), None, now))
     }
 
     /// Asks all hosts for their containers.
     pub fn survey_containers(&mut self, now: Now) -> Outcome<()> {
-        Ok(self.ask(self.mesh.other_hosts(), Some(Topic::Containers), now))
+        Ok(self.start_survey(self.mesh.other_hosts(), Some(Topic::Containers), now))
     }
 
-    /// Asks the host of a remote container to look at it.
+    /// Asks the host of a remote container to inspect it.
     pub fn inspect(&mut self, request: Inspect, now: Now) -> Outcome<()> {
-        let places = self.status().locate(request.container).places;
-        let place = places.iter().find(|place| place.peer != self.mesh.name());
-        let place =
-            place.ok_or_else(|| Failure::missing(format!("no container has the address {}", request.container)))?;
-        Ok(self.ask([place.peer].into(), Some(Topic::Inspection(request)), now))
+        let located = self.status().locate(request.container);
+        let Some(remote) = located.places.iter().find(|place| place.peer != self.mesh.name()) else {
+            return Err(Failure::missing(format!("no container has the address {}", request.container)));
+        };
+        Ok(self.start_survey([remote.peer].into(), Some(Topic::Inspection(request)), now))
     }
 
-    pub(crate) fn ask(&mut self, hosts: BTreeSet<PeerName>, topic: Option<Topic>, now: Now) -> Pending<()> {
-        let (ticket, own) = (self.outbox.ticket(), self.describe(now));
-        self.surveys.begin((ticket, own), (hosts, topic), &mut self.mesh, now);
+    pub(crate) fn start_survey(&mut self, hosts: BTreeSet<PeerName>, topic: Option<Topic>, now: Now) -> Pending<()> {
+        let ticket = self.outbox.ticket();
+        let own = self.describe(now);
+        self.surveys.start(ticket, own, hosts, topic, &mut self.mesh, now);
         ticket.with(())
     }
 
-    /// The first step of a clean stop: records it in the state. Wait for [`Self::is_saved`] next.
+    /// Records a clean stop in the state. This is the first step of stopping; wait for [`Self::is_saved`] next.
     pub fn begin_stop(&mut self) {
         self.upkeep.is_stopping = true;
     }
 
-    /// Whether the host is being reset. Otherwise it may be back, and its peers are told nothing: they keep its names,
-    /// backends and fast datapath as they would after a crash.
+    /// Returns whether the host is being reset. Otherwise it may be back, and its peers are not notified: they keep its
+    /// names, backends and fast datapath as they would after a crash.
     pub fn is_leaving(&self) -> bool {
         self.upkeep.is_leaving
     }
 
-    /// The second step of a host that is leaving: tells the peers. Give the connections a moment to deliver that.
+    /// Withdraws all of this peer's gossip entries. This is the second step for a host that is leaving; give the
+    /// connections a moment to deliver the withdrawal.
     pub fn say_farewell(&mut self, now: Now) {
         self.mesh.withdraw_all(now.instant);
     }
 
-    /// Its last step: closes the connections.
+    /// Closes all connections. This is the third step for a host that is leaving.
     pub fn shut_down(&mut self, now: Now) {
         self.mesh.router.shutdown(now.instant);
     }
 
-    /// The last step of every stop: tells the neighbours that their connections end with this router.
+    /// Notifies the neighbours that their connections end with this router. This is the last step of every stop.
     pub fn announce_exit(&mut self) {
         self.mesh.router.announce_exit();
     }
@@ -509,6 +522,6 @@ impl Peer {
     }
 }
 
-fn targets(texts: &[String]) -> Result<Vec<Target>, Failure> {
+fn parse_targets(texts: &[String]) -> Result<Vec<Target>, Failure> {
     texts.iter().map(|text| text.parse().map_err(Failure::bad)).collect()
 }

@@ -1,6 +1,6 @@
-//! What a peer is told when it starts.
+//! The settings with which a peer starts.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 
 use weft_api::Cidr;
@@ -19,27 +19,28 @@ use crate::Failure;
 pub struct Config {
     /// The peer's name.
     pub name: PeerName,
-    /// What people call it at the start.
+    /// The peer's nickname at the start.
     pub nickname: Nickname,
-    /// Random for each run. A [`crate::Handover`] overrides it, and the number.
+    /// A random id of this run. A [`crate::Handover`] overrides both this and `generation`.
     pub uid: PeerUid,
     /// The number of this run, from [`crate::run_number`].
     pub generation: u64,
     /// The release of the program.
     pub version: &'static str,
-    /// Connections.
+    /// The settings of connections.
     pub mesh: MeshConfig,
-    /// Addresses.
+    /// The settings of address allocation.
     pub ipam: IpamConfig,
-    /// Names; none if DNS is switched off.
+    /// The settings of the resolver; `None` if DNS is switched off.
     pub dns: Option<DnsConfig>,
     /// The default network's bridge.
     pub bridge: String,
-    /// Where the state found at the start was put, if it was a copy of another host's.
+    /// The path to which the state found at the start was moved, if it was a copy of another host's.
     pub copied_state: Option<String>,
-    /// The [`NetworkSettings`] that this host was not told, and takes from its targets while it has given out no address.
+    /// The names of the [`NetworkSettings`] that the operator did not set. The host adopts them from its targets while
+    /// it has given out no address.
     pub untold: BTreeSet<String>,
-    /// How signatures are checked.
+    /// The function that verifies signatures.
     pub verify: Verify,
     /// The rule that is switched off. Only the simulation does that, to prove that its checks notice.
     pub broken: Option<Rule>,
@@ -50,27 +51,27 @@ pub struct Config {
 pub struct MeshConfig {
     /// The cluster's name, which is part of every key made from a password.
     pub cluster: String,
-    /// Whether hosts need a password or a certificate to join.
+    /// True if hosts need a password or a certificate to join.
     pub password: bool,
     /// The TCP and UDP port.
     pub port: u16,
     /// The addresses at which others reach us, as configured by the operator.
     pub advertised: Vec<SocketAddr>,
-    /// Those that are given as names, which the host resolves.
+    /// The advertised addresses that are given as host names, which the host resolves.
     pub advertised_names: Vec<AdvertisedName>,
     /// The one address that the router listens at; `None` for all.
     pub listens_at: Option<IpAddr>,
-    /// What the operator has set for this host's paths.
+    /// The options that the operator has set for this host's paths.
     pub path_options: PathOptions,
-    /// Whether routes between other hosts may lead through this one.
+    /// True if routes between other hosts may lead through this one.
     pub relays: bool,
-    /// Whether peers learned by gossip are dialled.
+    /// True if peers learned by gossip are dialled.
     pub discovery: bool,
-    /// The most connections; 0 for no limit.
+    /// The maximum number of connections; 0 for no limit.
     pub conn_limit: usize,
     /// The subnets over which frames may go in clear.
     pub trusted: Vec<Cidr>,
-    /// The same, as connections are compared with them.
+    /// The subnets of `trusted`, in the type that the router compares addresses with.
     pub trusted_subnets: Vec<Subnet>,
     /// The ciphers in order of preference.
     pub ciphers: Vec<Suite>,
@@ -78,37 +79,38 @@ pub struct MeshConfig {
     pub fast_port: Option<u16>,
     /// The MTU of containers' interfaces.
     pub mtu: u16,
-    /// Whether MACs are published to other peers and accepted from them.
+    /// True if MACs are published to other peers and accepted from them.
     pub mac_gossip: bool,
-    /// Whether we answer address resolution requests on the owner's behalf.
+    /// True if the router answers address resolution requests on the owner's behalf.
     pub arp_answers: bool,
-    /// Whether containers may get TCP packets of more than 64 KiB.
+    /// True if containers may receive TCP packets of more than 64 KiB.
     pub big_tcp: bool,
     /// The peers to dial.
     pub targets: Vec<Target>,
-    /// Whether the peers of the last run are connected to, too.
+    /// True if the targets and neighbours of the last run are dialled too.
     pub resume: bool,
 }
 
 /// A host name at which others reach us.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdvertisedName {
-    /// The name.
+    /// The host name to resolve.
     pub name: String,
-    /// The port there.
+    /// The port at which this peer is reached under that name.
     pub port: u16,
 }
 
 /// Address allocation settings.
 #[derive(Debug, Clone)]
 pub struct IpamConfig {
-    /// None if allocation is switched off. Those of IPv4 first; the first of each family is the default one.
+    /// The address pools, IPv4 first; empty if allocation is switched off. The first of each family is its default
+    /// pool.
     pub pools: Vec<Subnet>,
-    /// Where containers get their addresses from: one of each family there are pools of, IPv4 first.
+    /// The subnets from which containers get addresses by default: one for each family that has a pool, IPv4 first.
     pub default_subnets: Vec<Subnet>,
-    /// How the first ring is made.
+    /// The method by which the first ring is created.
     pub init: Init,
-    /// Whether another system gives out addresses of the pools, too.
+    /// True if another system gives out addresses of the pools too.
     pub shared: bool,
     /// The durations of leases and takeovers.
     pub times: Times,
@@ -121,13 +123,13 @@ pub struct IpamConfig {
 pub struct DnsConfig {
     /// The domain of container names.
     pub domain: Domain,
-    /// The address that containers ask, on every host's bridge.
+    /// The address of the resolver, on every host's bridge.
     pub listen: SocketAddrV4,
-    /// How long clients may keep an answer, in seconds.
+    /// The time for which clients may cache an answer, in seconds.
     pub ttl: u32,
 }
 
-/// A safety rule of the peer.
+/// A safety rule of the peer, which the simulation can switch off to prove that its checks notice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// A connection carries frames only when both ends have the same ring and policies.
@@ -138,25 +140,25 @@ pub enum Rule {
     DisconnectFirst,
     /// A host leaves a gateway to a candidate of lower rank.
     Ranks,
-    /// Rules follow the containers of other hosts.
+    /// The kernel's rules are rebuilt when the containers of other hosts change.
     RemoteLabels,
-    /// A step of the derivation follows the counts of all its inputs.
+    /// A step of the derivation runs when any of its inputs has changed.
     Counts,
     /// Replies and address messages wait for the disk.
     SaveFirst,
     /// Only a revision that an admin has signed changes an object.
     SignedObjects,
-    /// Its signature covers its time.
+    /// The signature of a revision covers its timestamp.
     SignedTimes,
     /// A neighbour needs a certificate that an admin has signed.
     Certificates,
-    /// A peer's entries count only under its seal.
+    /// A peer's gossip entries are accepted only with its seal.
     Seals,
-    /// A revoked host's certificate does not count.
+    /// A revoked host's certificate is rejected.
     Revocations,
     /// The roster admits its hosts, whoever has signed their certificates.
     Roster,
-    /// A host follows a rotation of the network key.
+    /// A host applies a rotation of the network key.
     Successions,
     /// Hosts with different network keys warn of each other.
     ComparedKeys,
@@ -168,30 +170,30 @@ pub enum Rule {
     Vanishing,
     /// No clock makes an invitation valid again.
     Expiry,
-    /// An attach that fails, or gets no interface, is taken back.
+    /// An attach that fails, or gets no interface, is rolled back.
     Undo,
-    /// A record ends when its owner no longer has it.
+    /// An endpoint record is deleted when its owner no longer has the container.
     Endings,
     /// A container outside its host's scope matches no selector, and has no name.
     Scopes,
     /// A scoped host gets no name that a container outside its scope has.
     ScopedNames,
-    /// A scoped host has the nickname of its record, and carries only what names it.
+    /// A scoped host has the nickname of its record, and is active only for gateways and services that name it.
     ScopedHosts,
     /// A declared service does not take an address that is in use.
     ServiceAddresses,
     /// A MAC or an address has one owner, and no other host sends from it.
     Sources,
-    /// A deleted node is taken over only while all listed nodes are in reach.
+    /// A deleted node is taken over only while all listed nodes are reachable.
     AllNodes,
-    /// An elector that is a node votes for a takeover only while all listed nodes are in reach.
+    /// An elector that is a node votes for a takeover only while all listed nodes are reachable.
     NodesVote,
-    /// A Node object that was made again is no lease on what the peer owned before.
+    /// A recreated Node object is no lease on the ranges that the peer owned before.
     NodeUid,
 }
 
 impl Config {
-    /// Whether a rule holds.
+    /// Returns whether a safety rule is switched on.
     pub(crate) fn keeps(&self, rule: Rule) -> bool {
         self.broken != Some(rule)
     }
@@ -201,12 +203,12 @@ impl Config {
         Name::new(text, self.domain()?).map_err(Failure::bad)
     }
 
-    /// The domain of containers.
+    /// Returns the domain of container names; fails if DNS is switched off.
     pub(crate) fn domain(&self) -> Result<&Domain, Failure> {
         self.dns.as_ref().map(|dns| &dns.domain).ok_or_else(|| Failure::missing("DNS is switched off (--no-dns)"))
     }
 
-    /// The port of the fast datapath, or why it is off.
+    /// Returns the port of the fast datapath, or the reason why it is off.
     pub fn fast_datapath(&self) -> Result<u16, &'static str> {
         match self.mesh.fast_port {
             None => Err("switched off (--no-fastdp)"),
@@ -217,26 +219,36 @@ impl Config {
         }
     }
 
-    /// The settings that all hosts share. Those of a feature that is switched off here are left out.
+    /// Returns the settings that all hosts must share, without those of features that are switched off here. Unset ones
+    /// may be adopted from the network only if this host `is_new`.
     pub(crate) fn network_settings(&self, is_new: bool) -> NetworkSettings {
         let IpamConfig { pools, default_subnets, .. } = &self.ipam;
-        let ranges: Vec<_> = pools.iter().map(Subnet::to_string).collect();
-        let subnet = default_subnets.iter().find(|subnet| !pools.contains(subnet));
-        let values = [
-            (NetworkSettings::MTU, Some(self.mesh.mtu.to_string())),
-            (NetworkSettings::RANGES, pools.first().map(|_| ranges.join(","))),
-            (NetworkSettings::SUBNET, pools.first().map(|_| subnet.map(Subnet::to_string).unwrap_or_default())),
-            (NetworkSettings::DOMAIN, self.dns.as_ref().map(|dns| dns.domain.to_string())),
-        ];
-        let values = values.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
-        let values: std::collections::BTreeMap<_, _> = values.collect();
-        let adoptable = self.untold.iter().filter(|name| is_new && values.contains_key(*name));
-        NetworkSettings { adoptable: adoptable.cloned().collect(), values }
+        let mut values = BTreeMap::new();
+        values.insert(NetworkSettings::MTU.to_owned(), self.mesh.mtu.to_string());
+        if !pools.is_empty() {
+            let ranges: Vec<_> = pools.iter().map(Subnet::to_string).collect();
+            let subnet = default_subnets.iter().find(|subnet| !pools.contains(subnet));
+            values.insert(NetworkSettings::RANGES.to_owned(), ranges.join(","));
+            values.insert(NetworkSettings::SUBNET.to_owned(), subnet.map(Subnet::to_string).unwrap_or_default());
+        }
+        if let Some(dns) = &self.dns {
+            values.insert(NetworkSettings::DOMAIN.to_owned(), dns.domain.to_string());
+        }
+
+        let adoptable = if is_new {
+            self.untold.iter().filter(|name| values.contains_key(*name)).cloned().collect()
+        } else {
+            BTreeSet::new()
+        };
+        NetworkSettings { adoptable, values }
     }
 
-    /// What this peer first publishes about itself.
+    /// Returns the information that this peer first publishes about itself.
     pub(crate) fn peer_info(&self, subject: Subject, started: u64) -> PeerInfo {
-        let range = |pool: Subnet| DefaultRange { first: pool.first().into(), prefix: pool.prefix() };
+        let ranges = Subnet::first_of_each_family(&self.ipam.pools)
+            .into_iter()
+            .map(|pool| DefaultRange { first: pool.first().into(), prefix: pool.prefix() })
+            .collect();
         PeerInfo {
             nickname: self.nickname.clone(),
             uid: self.uid,
@@ -248,7 +260,7 @@ impl Config {
             started,
             node: None,
             subject: self.mesh.password.then(|| Box::new(subject)),
-            ranges: Subnet::first_of_each_family(&self.ipam.pools).into_iter().map(range).collect(),
+            ranges,
         }
     }
 

@@ -41,26 +41,29 @@ pub(crate) fn addresses(found: Vec<(Addr, u8)>) -> weft_api::types::Addresses {
 }
 
 /// Converts an address count for the API, saturating at 64 bits.
-pub(crate) fn countable(addresses: u128) -> u64 {
+pub(crate) fn saturating_count(addresses: u128) -> u64 {
     u64::try_from(addresses).unwrap_or(u64::MAX)
 }
 
 /// The settings that the remedies of connections depend on.
-pub(crate) struct Reasons {
+pub(crate) struct RemedySettings {
     /// The port we listen on, and dial where no other is named.
     pub(crate) port: u16,
-    /// Whether we were given a password.
+    /// True if this host was given a password.
     pub(crate) password: bool,
-    /// Whether we have a certificate.
+    /// True if this host has a certificate.
     pub(crate) certificate: bool,
 }
 
-impl Reasons {
-    /// The `info` of a connection or target, which has the reason's remedy too, and its diagnosis.
+impl RemedySettings {
+    /// Returns the `info` text of a connection or target, which includes the remedy, and its diagnosis.
     fn explain(&self, target: Option<&Target>, reason: Option<&Reason>) -> (String, Option<Diagnosis>) {
-        let implied_port = target.is_some_and(|target| target.port.is_none()).then_some(self.port);
+        let Some(reason) = reason else {
+            return (String::new(), None);
+        };
+        let implied_port = if target.is_some_and(|target| target.port.is_none()) { Some(self.port) } else { None };
         let context = RemedyContext { implied_port, has_password: self.password, has_certificate: self.certificate };
-        (reason.map(|reason| reason.explain(context)).unwrap_or_default(), reason.map(diagnosis))
+        (reason.explain(context), Some(diagnosis(reason)))
     }
 }
 
@@ -131,22 +134,22 @@ fn refusal_code(reason: RefusalReason) -> Code {
     }
 }
 
-/// The status of a target, derived from its dials and the current connections.
+/// Returns the status of a target, derived from its dials and the current connections.
 pub(crate) fn target(
     status: TargetStatus,
-    reasons: &Reasons,
+    settings: &RemedySettings,
     (connections, diagnoses): &Diagnosed<out::Connection>,
 ) -> (out::TargetStatus, Option<Diagnosis>) {
     let all = connections.iter().zip(diagnoses);
-    let mut to_it = all.filter(|(connection, _)| connection.peer.is_some() && connection.peer == status.peer);
+    let mut to_target = all.filter(|(connection, _)| connection.peer.is_some() && connection.peer == status.peer);
     let connected = status.state == TargetState::Connected
-        && to_it.clone().any(|(connection, _)| connection.state == out::ConnectionState::Established);
+        && to_target.clone().any(|(connection, _)| connection.state == out::ConnectionState::Established);
     let (info, diagnosis) = if connected {
         (String::new(), None)
     } else if status.state == TargetState::Connected {
-        to_it.next_back().map(|(pending, diagnosis)| (pending.info.clone(), diagnosis.clone())).unwrap_or_default()
+        to_target.next_back().map(|(pending, diagnosis)| (pending.info.clone(), diagnosis.clone())).unwrap_or_default()
     } else {
-        reasons.explain(Some(&status.target), status.last_error.as_ref())
+        settings.explain(Some(&status.target), status.last_error.as_ref())
     };
     let target = out::TargetStatus {
         target: status.target.to_string(),
@@ -159,24 +162,24 @@ pub(crate) fn target(
     (target, diagnosis)
 }
 
-/// One line of `status connections`.
+/// Converts a connection for the API, with its diagnosis. The result is one line of `status connections`.
 pub(crate) fn connection(
     status: ConnectionStatus,
-    reasons: &Reasons,
+    settings: &RemedySettings,
     now: Instant,
 ) -> (out::Connection, Option<Diagnosis>) {
     let address = status.address();
     let (peer, nickname) = status.peer.map(|(name, nick)| (name, nick.to_string())).unzip();
-    let live = matches!(status.state, ConnectionState::Established | ConnectionState::Pending);
+    let is_live = matches!(status.state, ConnectionState::Established | ConnectionState::Pending);
     let by_kernel = status.datapath_status == DatapathStatus::Kernel;
-    let suite = status.suite.filter(|_| !by_kernel);
+    let suite = if by_kernel { None } else { status.suite };
     let reason = match status.datapath_status {
         DatapathStatus::Sealed(Some(why)) if status.state == ConnectionState::Established => {
             status.reason.or(Some(Reason::NoFastDatapath(why)))
         }
         DatapathStatus::Kernel | DatapathStatus::Sealed(_) => status.reason,
     };
-    let (info, diagnosis) = reasons.explain(status.target.as_ref(), reason.as_ref());
+    let (info, diagnosis) = settings.explain(status.target.as_ref(), reason.as_ref());
     let connection = out::Connection {
         outbound: status.outbound,
         address,
@@ -189,7 +192,7 @@ pub(crate) fn connection(
         },
         peer,
         nickname,
-        overlay: live.then_some(if by_kernel { out::Overlay::Fastdp } else { out::Overlay::Udp }),
+        overlay: is_live.then_some(if by_kernel { out::Overlay::Fastdp } else { out::Overlay::Udp }),
         over_tcp: status.is_over_tcp && !by_kernel,
         encrypted: suite.map(|suite| match suite {
             Suite::ChaCha20Poly1305 => out::Suite::ChaCha20Poly1305,
@@ -204,28 +207,28 @@ pub(crate) fn connection(
     (connection, diagnosis)
 }
 
-/// The address section of the report.
+/// Builds the report's section on one address pool.
 pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> out::Ipam {
     let status = ipam.status();
-    let nick = |peer: PeerName| nicknames.get(&peer).cloned().unwrap_or_default();
+    let nickname_of = |peer: PeerName| nicknames.get(&peer).cloned().unwrap_or_default();
     let electors = status.electors.iter().map(|elector| out::Elector {
         peer: elector.peer,
-        nickname: nick(elector.peer),
+        nickname: nickname_of(elector.peer),
         reachable: elector.reachable,
         acked_s: elector.acked.map(|age| age.as_secs()),
         refuses: elector.refuses,
     });
     let reclaims = status.takeovers.iter().map(|takeover| out::Reclaim {
         peer: takeover.peer,
-        nickname: nick(takeover.peer),
+        nickname: nickname_of(takeover.peer),
         silent_s: takeover.silent.as_secs(),
         left_s: takeover.left.as_secs(),
         quorum: takeover.quorum,
     });
     let owners = status.owners.iter().map(|owner| out::Owner {
         peer: owner.peer,
-        nickname: nick(owner.peer),
-        addresses: countable(owner.addresses),
+        nickname: nickname_of(owner.peer),
+        addresses: saturating_count(owner.addresses),
         permille: (owner.percent * 10.0).round() as u16,
         reachable: owner.reachable,
     });
@@ -236,7 +239,7 @@ pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> 
         container: conflict.container.clone(),
         cidr: cidr(conflict.addr, conflict.prefix),
         holder: conflict.holder,
-        nickname: nick(conflict.holder),
+        nickname: nickname_of(conflict.holder),
     });
     out::Ipam {
         electors: electors.collect(),
@@ -253,7 +256,7 @@ pub(crate) fn ipam(ipam: &Allocator, nicknames: &BTreeMap<PeerName, String>) -> 
     }
 }
 
-/// A pending request; `prime` has no owner and is not listed.
+/// Converts a pending request for the API; `None` for `prime`, which has no container and is not listed.
 fn pending(request: &PendingRequest) -> Option<out::Pending> {
     let (container, wants) = match &request.request {
         AddressRequest::Allocate { container, subnet } => (container, format!("an address of {subnet}")),
@@ -278,13 +281,13 @@ fn no_ipam() -> Failure {
 }
 
 fn out_of_pool(subnet: Subnet, pool: Subnet) -> Failure {
-    let one = match IpAddr::from(subnet.first()) {
+    let example = match IpAddr::from(subnet.first()) {
         IpAddr::V4(first) => Ipv4Addr::from_bits(first.to_bits() | 7).into(),
         IpAddr::V6(first) => IpAddr::from(Ipv6Addr::from_bits(first.to_bits() | 7)),
     };
     let prefix = subnet.prefix();
     Failure::bad(format!("{subnet} is not in {pool}, the range addresses are given out of"))
-        .hint(format!("name one address ({one}/{prefix}), or launch with --ipalloc-range {subnet} as well"))
+        .hint(format!("name one address ({example}/{prefix}), or launch with --ipalloc-range {subnet} as well"))
 }
 
 /// Converts an allocation error for the API.
@@ -310,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_reasons_a_refusal_gives_the_code_and_else_the_first() {
+    fn a_combined_reason_has_the_code_of_its_refusal_or_else_of_its_first_part() {
         let relayed = Reason::Relayed(weft_wire::Nickname::new("h3"));
         assert_eq!(diagnosis(&relayed), Diagnosis::about(Code::Relayed, "h3"));
         assert_eq!(diagnosis(&Reason::AwaitingHeartbeat(6783).and(relayed)).code, Code::AwaitingHeartbeat);
@@ -319,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subnet_outside_the_range_is_refused_with_both_ways_out() {
+    fn a_subnet_outside_the_range_is_refused_with_both_remedies() {
         let [subnet, pool] = ["10.50.0.0/16", "10.32.0.0/12"].map(|text| text.parse().unwrap());
         let failure = request_error(RequestError::OutOfPool { subnet, pool });
         assert_eq!(failure.error, "10.50.0.0/16 is not in 10.32.0.0/12, the range addresses are given out of");

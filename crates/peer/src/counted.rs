@@ -20,7 +20,7 @@ impl<T> Counted<T> {
         Self { value, changes: 0 }
     }
 
-    /// How often the value may have changed. The count never falls, so a part may offer the sum of several.
+    /// Returns how often the value may have changed. The count never falls, so a part may offer the sum of several.
     pub(crate) fn changes(&self) -> u64 {
         self.changes
     }
@@ -56,7 +56,8 @@ impl<T> DerefMut for Counted<T> {
 pub(crate) struct Step(Vec<u64>);
 
 impl Step {
-    /// Whether the step has never run with these counts. If so, the caller must run it.
+    /// Records the inputs' counts, and returns whether they differ from those of the last run. If so, the caller must
+    /// run the step.
     pub(crate) fn begin(&mut self, inputs: &[u64]) -> bool {
         if self.0 == inputs {
             return false;

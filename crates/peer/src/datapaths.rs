@@ -1,4 +1,5 @@
-//! Which way the kernel sends frames for each remote MAC: to the router, or through the VXLAN of the fast datapath.
+//! The datapath of each remote MAC: the kernel sends its frames to the router, or through the VXLAN of the fast
+//! datapath.
 //!
 //! Invariant: the VXLAN has the MACs of exactly the peers that the router last chose. The exception is a peer whose router
 //! is dead while its kernel still answers: it keeps the MACs it had.
@@ -20,7 +21,7 @@ use crate::mesh::{Key, Mesh};
 pub(crate) struct Datapaths {
     /// The hosts that may send to the VXLAN.
     admitted: Counted<BTreeMap<PeerName, Ipv4Addr>>,
-    /// The peers whose frames the kernel carries, and where to.
+    /// The peers whose frames the kernel forwards, each with the address and port of its VXLAN.
     kernel: BTreeMap<PeerName, (Ipv4Addr, u16)>,
     /// The peers for which the router has chosen a datapath in this run.
     decided: BTreeSet<PeerName>,
@@ -29,17 +30,17 @@ pub(crate) struct Datapaths {
     changes: DatapathChanges,
 }
 
-/// How often frames to some peer changed their datapath.
+/// Counters of how often the frames to a peer changed their datapath.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DatapathChanges {
-    /// From the router to the kernel.
+    /// The number of switches from the router to the kernel.
     pub to_kernel: u64,
-    /// And back.
+    /// The number of switches from the kernel to the router.
     pub to_router: u64,
 }
 
 impl Datapaths {
-    /// Lets a peer's host send to the VXLAN, or not any more.
+    /// Allows a peer's host to send to the VXLAN from this address; `None` withdraws the permission.
     pub(crate) fn admit(&mut self, peer: PeerName, host: Option<Ipv4Addr>) {
         match host {
             Some(host) => self.admitted.insert(peer, host),
@@ -56,8 +57,8 @@ impl Datapaths {
         self.admitted.changes()
     }
 
-    /// The peers whose frames the kernel carries.
-    pub(crate) fn by_kernel(&self) -> impl Iterator<Item = PeerName> {
+    /// Returns the peers whose frames the kernel forwards.
+    pub(crate) fn kernel_peers(&self) -> impl Iterator<Item = PeerName> {
         self.kernel.keys().copied()
     }
 
@@ -65,12 +66,12 @@ impl Datapaths {
         self.changes
     }
 
-    /// A peer is gone.
+    /// Forgets that a datapath was chosen for a peer that is gone.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.decided.remove(&peer);
     }
 
-    /// The router has chosen or confirmed a peer's datapath; returns the MACs to place again.
+    /// Records the datapath that the router has chosen or confirmed for a peer. Returns the MACs to place again.
     pub(crate) fn choose(&mut self, peer: PeerName, datapath: Datapath, why: &str, mesh: &Mesh) -> Vec<Key> {
         const SEALED: &str = "frames are encrypted by the router, not forwarded by the kernel (fastdp)";
         self.decided.insert(peer);
@@ -93,24 +94,28 @@ impl Datapaths {
         known.map(|entry| (entry.network, entry.mac)).chain(placed.map(|(mac, _)| (Network::DEFAULT, *mac))).collect()
     }
 
-    /// Where a MAC belongs; `None` if it stays where it is.
+    /// Decides where the bridge should send a MAC's frames; `None` if its entry is to stay as it is.
     pub(crate) fn place(&mut self, (network, mac): Key, mesh: &Mesh) -> Option<Placement> {
         let table = mesh.macs().table();
-        let (location, is_pinned) = (table.lookup(network, mac), table.is_registered(network, mac));
+        let location = table.lookup(network, mac);
+        let is_pinned = table.is_registered(network, mac);
+
         if network == Network::DEFAULT {
-            let peer = location.and_then(Location::peer);
-            if let Some((peer, to)) = peer.and_then(|peer| Some((peer, *self.kernel.get(&peer)?))) {
-                self.placed.insert(mac, peer);
-                return Some(Placement::Vxlan { to, is_pinned });
+            if let Some(Location::Peer(peer)) = location {
+                if let Some(&to) = self.kernel.get(&peer) {
+                    self.placed.insert(mac, peer);
+                    return Some(Placement::Vxlan { to, is_pinned });
+                }
             }
-            // A router that is dead says nothing of its MACs.
-            let is_held =
-                |owner: &PeerName| self.kernel.contains_key(owner) && !mesh.router().connected().contains(owner);
-            if location.is_none() && self.placed.get(&mac).is_some_and(is_held) {
-                return None;
+            // A dead router publishes no MACs, but its kernel still forwards their frames.
+            if let (None, Some(owner)) = (location, self.placed.get(&mac)) {
+                if self.kernel.contains_key(owner) && !mesh.router().connected().contains(owner) {
+                    return None;
+                }
             }
             self.placed.remove(&mac);
         }
+
         Some(match location {
             Some(Location::Peer(peer)) => Placement::Router { is_pinned, may_adopt: !self.decided.contains(&peer) },
             Some(Location::Local) | None => Placement::Learned,

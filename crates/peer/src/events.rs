@@ -1,4 +1,4 @@
-//! Routes what happens, on the host and in the mesh, to the parts that it concerns.
+//! Routes events of the host and of the mesh to the parts that they concern.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -27,20 +27,21 @@ use crate::staging::Committed;
 use crate::survey::{self, Topic};
 use crate::warning::Warning;
 use crate::{
-    AddressMessage, Answer, Asker, Details, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
-    REVIEW_INTERVAL, Rule, Setting, Ticket, convert, neighbours, time,
+    AddressMessage, Answer, Details, Effect, Failure, Input, MAINTENANCE_INTERVAL, MeshConfig, Now, Peer,
+    REFRESH_INTERVAL, Rule, Setting, SurveyRequester, Ticket, convert, neighbours, time,
 };
 
 impl Peer {
-    /// Somebody has connected to the control port; returns the connection's id, unless it is to be closed at once.
+    /// Handles an incoming connection to the control port. Returns its id, or `None` if it is to be closed at once.
     pub fn accept(&mut self, remote: SocketAddr, now: Now) -> Option<ConnId> {
         self.mesh.router.handle_accepted(remote, now.instant)
     }
 
-    /// Handles something that has happened on the host.
+    /// Handles an event on the host.
     pub fn handle(&mut self, input: Input, now: Now) {
         self.set_uptime(now);
-        let (router, at) = (&mut self.mesh.router, now.instant);
+        let router = &mut self.mesh.router;
+        let at = now.instant;
         match input {
             Input::Timeout => self.on_timeout(now),
             Input::Dialed(conn, Ok(remote)) => router.handle_dialed(conn, remote, at),
@@ -62,24 +63,14 @@ impl Peer {
                 }
             }
             Input::Sighting(key, location) => self.mesh.handle_sighting(key, location, at),
-            Input::Saved(result) => {
-                self.outbox.disk.handle_saved(result, now);
-                let outcome = self.outbox.disk.ensure_writable();
-                let has_password_edits = self.passwords.has_staged();
-                let mut committed = self.objects.handle_saved(&outcome);
-                committed.extend(self.passwords.handle_saved(&outcome));
-                if has_password_edits && self.admission() == Admission::Password {
-                    self.passwords.publish(&mut self.mesh, at);
-                }
-                self.on_committed(committed, now);
-            }
+            Input::Saved(result) => self.on_saved(result, now),
             Input::Kernel(report) => self.on_kernel(report, now),
             Input::Ended(ended) => self.endpoints(now).handle_ended(&ended),
             Input::Cluster(view) => self.cluster.set_view(*view, &mut self.mesh, &self.config, at),
             Input::Setting(setting, new) => self.on_setting(setting, *new, now),
             Input::HostName(name) => self.on_host_name(name, now),
-            Input::Inspected(asker, inspection) => {
-                self.answer(asker, Details { inspection, ..Details::default() }, now)
+            Input::Inspected(requester, inspection) => {
+                self.answer(requester, Details { inspection, ..Details::default() }, now)
             }
             Input::Warning(warning) => self.warnings.add(Warning::Host(warning)),
             Input::WarningOver(warning) => self.warnings.remove(&Warning::Host(warning)),
@@ -88,6 +79,19 @@ impl Peer {
                 self.endpoints(now).cancel(ticket);
             }
         }
+    }
+
+    /// Commits the staged edits of the write that has ended, or fails their commands.
+    fn on_saved(&mut self, result: Result<(), String>, now: Now) {
+        self.outbox.disk.handle_saved(result, now);
+        let outcome = self.outbox.disk.ensure_writable();
+        let has_password_edits = self.passwords.has_staged();
+        let mut committed = self.objects.handle_saved(&outcome);
+        committed.extend(self.passwords.handle_saved(&outcome));
+        if has_password_edits && self.admission() == Admission::Password {
+            self.passwords.publish(&mut self.mesh, now.instant);
+        }
+        self.on_committed(committed, now);
     }
 
     fn on_timeout(&mut self, now: Now) {
@@ -101,11 +105,12 @@ impl Peer {
         }
         self.containers.wanted.expire(&mut self.mesh, at);
         self.endpoints(now).expire_attaches();
-        if self.needs_reviews() && self.upkeep.next_review <= at {
-            self.upkeep.next_review = at + REVIEW_INTERVAL;
-            self.upkeep.reviews += 1;
+
+        if self.needs_refresh() && self.upkeep.next_refresh <= at {
+            self.upkeep.next_refresh = at + REFRESH_INTERVAL;
+            self.upkeep.refreshes += 1;
             // The data plane does not see what the kernel forwards, so assume that these peers are in use.
-            for peer in self.datapaths.by_kernel() {
+            for peer in self.datapaths.kernel_peers() {
                 self.mesh.router.handle_demand(peer, at);
             }
         }
@@ -116,14 +121,16 @@ impl Peer {
         }
     }
 
-    pub(crate) fn needs_reviews(&self) -> bool {
-        !self.derived.carried.is_empty()
+    /// Returns whether anything depends on the periodic refresh: gateways, the resolver's clients or the fast datapath.
+    pub(crate) fn needs_refresh(&self) -> bool {
+        !self.derived.all_gateways.is_empty()
             || self.containers.have_clients_timers()
-            || self.datapaths.by_kernel().next().is_some()
+            || self.datapaths.kernel_peers().next().is_some()
     }
 
-    pub(crate) fn review_neighbours(&mut self, now: Instant) {
-        if neighbours::review(&mut self.upkeep.neighbours, &mut self.mesh, now) {
+    /// Saves the neighbours' addresses if they have changed, or dials the saved ones if there is no neighbour.
+    pub(crate) fn update_neighbours(&mut self, now: Instant) {
+        if neighbours::update_or_dial(&mut self.upkeep.neighbours, &mut self.mesh, now) {
             self.effects.push_back(Effect::SaveNeighbours(self.upkeep.neighbours.clone()));
         }
     }
@@ -135,28 +142,32 @@ impl Peer {
         if self.outbox.disk.failure().is_none() {
             self.registrar.maintain(&self.trust, &mut self.objects, &mut self.mesh, &self.config, now);
         }
-        let of_services = self.services.addresses(&self.containers);
-        let (mesh, at) = (&mut self.mesh, now.instant);
+
+        let service_addresses = self.services.addresses(&self.containers);
+        let mesh = &mut self.mesh;
+        let at = now.instant;
         let attached = self.containers.endpoints.interfaces().flat_map(|interface| &interface.addresses);
-        self.cluster.review(mesh, attached.copied(), &self.config, at);
+        self.cluster.maintain(mesh, attached.copied(), &self.config, at);
         self.objects.withdraw_evicted(mesh, at);
         self.upkeep.reservations.review(
-            self.objects.addresses().chain(of_services),
+            self.objects.addresses().chain(service_addresses),
             &mut mesh.ipam,
             &mut self.outbox,
             at,
         );
-        self.review_neighbours(at);
-        let mesh = &mut self.mesh;
-        self.warnings.review_macs(mesh);
-        mesh.set_latest(time::latest_run(now.unix_seconds()));
-        mesh.maintain(at);
+
+        self.update_neighbours(at);
+        self.warnings.find_duplicate_macs(&self.mesh);
+        self.mesh.set_latest(time::max_run_number(now.unix_seconds()));
+        self.mesh.maintain(at);
     }
 
     fn on_committed(&mut self, committed: Vec<Committed>, now: Now) {
         for (ticket, result) in committed {
+            if self.trust.answer_applicant(ticket, &result, &mut self.mesh, now) {
+                continue;
+            }
             match result {
-                _ if self.trust.answer_applicant(ticket, &result, &mut self.mesh, now) => {}
                 Ok(Some(Kind::Policy)) => self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::SharedPolicies),
                 Ok(_) => self.outbox.hold(ticket, Answer::Done, Save::No, Enforce::No),
                 Err(failure) => self.effects.push_back(Effect::Reply(ticket, Err(failure))),
@@ -171,13 +182,16 @@ impl Peer {
             Report::Network(key, links) => {
                 let tickets = self.networks.handle_links(&key, links.clone().ok(), &mut self.mesh, at);
                 match links {
-                    Ok(_) => tickets
-                        .into_iter()
-                        .for_each(|ticket| self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No)),
+                    Ok(_) => {
+                        for ticket in tickets {
+                            self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
+                        }
+                    }
                     Err(why) if tickets.is_empty() => self.warnings.add(Warning::Kernel { why }),
                     Err(why) => {
-                        let refuse = |ticket| Effect::Reply(ticket, Err(Failure::unavailable(&why)));
-                        self.effects.extend(tickets.into_iter().map(refuse));
+                        for ticket in tickets {
+                            self.effects.push_back(Effect::Reply(ticket, Err(Failure::unavailable(&why))));
+                        }
                     }
                 }
             }
@@ -211,13 +225,14 @@ impl Peer {
 
     /// Publishes the advertised addresses, with those that the advertised names have resolved to.
     fn advertise(&mut self, resolved: Vec<SocketAddr>, now: Instant) {
-        let addresses = self.config.mesh.advertised.iter().copied().chain(resolved);
-        let addresses = addresses.take(PeerInfo::MAX_ADDRESSES).collect();
+        let configured = self.config.mesh.advertised.iter().copied();
+        let addresses = configured.chain(resolved).take(PeerInfo::MAX_ADDRESSES).collect();
         self.mesh.update_info(|info| info.addresses = addresses, now);
     }
 
     fn on_setting(&mut self, setting: Setting, new: MeshConfig, now: Now) {
-        let (config, at) = (&mut self.config.mesh, now.instant);
+        let config = &mut self.config.mesh;
+        let at = now.instant;
         match setting {
             Setting::Advertised => {
                 config.advertised = new.advertised;
@@ -235,7 +250,8 @@ impl Peer {
                 self.mesh.change_targets(&added, &removed, at);
             }
             Setting::Trusted => {
-                (config.trusted, config.trusted_subnets) = (new.trusted, new.trusted_subnets.clone());
+                config.trusted = new.trusted;
+                config.trusted_subnets = new.trusted_subnets.clone();
                 self.derive_fast_datapath(now);
                 self.mesh.router.set_trusted(new.trusted_subnets, at);
             }
@@ -276,9 +292,9 @@ impl Peer {
             Event::Withdrawn(peer, entry) => self.on_withdrawn(peer, entry, now),
             Event::CaughtUp(peer) => {
                 self.passwords.rejoining.handle_caught_up();
-                self.derived.hold(peer);
+                self.derived.hold_connection(peer);
             }
-            Event::PeersChanged => self.cluster.observe(&mut self.mesh, &self.config, now.instant),
+            Event::PeersChanged => self.cluster.update_nodes(&mut self.mesh, &self.config, now.instant),
             Event::Forget(peer) => {
                 self.objects.forget(peer);
                 self.passwords.forget(peer);
@@ -291,7 +307,7 @@ impl Peer {
                 self.containers.wanted.set(peer, None);
             }
             Event::Trouble(trouble) => {
-                self.upkeep.troubles += 1;
+                self.upkeep.mesh_errors += 1;
                 match (&trouble, trouble.source()) {
                     (Trouble::MacTableFull, _) => self.warnings.add(Warning::MacTableFull),
                     (_, Some(cause)) => warn!("{trouble}: {cause}"),
@@ -301,9 +317,11 @@ impl Peer {
         }
     }
 
-    /// Tells the bridge where a MAC is, if this host has its network.
-    pub(crate) fn place(&mut self, key @ (number, mac): Key) {
-        if let Some((network, placement)) = self.networks.key(number).zip(self.datapaths.place(key, &self.mesh)) {
+    /// Updates the bridge's entry for a MAC, if this host is in the MAC's network.
+    pub(crate) fn place(&mut self, key: Key) {
+        let (number, mac) = key;
+        let placement = self.datapaths.place(key, &self.mesh);
+        if let (Some(network), Some(placement)) = (self.networks.key(number), placement) {
             self.effects.push_back(Effect::Place(network.clone(), mac, placement));
         }
     }
@@ -332,7 +350,7 @@ impl Peer {
             }
             Entry::Ingress(addr) => self.services.add_remote_ingress(peer, addr),
             Entry::WantedLabels(keys) => self.containers.wanted.set(peer, Some(keys)),
-            // Passwords count under no other admission, and the mesh handles the rest itself.
+            // Passwords are ignored unless the network admits hosts by password. The mesh handles the rest itself.
             Entry::Password(..)
             | Entry::Certificate(_)
             | Entry::RelayKeys(_)
@@ -391,7 +409,7 @@ impl Peer {
                     warn!(%peer, why, "disconnected");
                     self.upkeep.terminations += 1;
                 }
-                // What was to go over the connection would come too late.
+                // Allocator messages that still wait for this connection would arrive too late.
                 self.outbox.drop_messages(|to| to == peer);
                 self.passwords.rejoining.forget(peer);
             }
@@ -442,10 +460,11 @@ impl Peer {
 
     fn on_host_message(&mut self, from: PeerName, body: &[u8], now: Now) {
         let Some((kind, number, text)) = host_message::parse(body) else {
-            return debug!(peer = %from, "malformed host message");
+            debug!(peer = %from, "malformed host message");
+            return;
         };
         match kind {
-            QUESTION => self.on_question(Asker { peer: from, number }, text, now),
+            QUESTION => self.on_question(SurveyRequester { peer: from, number }, text, now),
             REMOVED => match serde_json::from_slice(text) {
                 Ok(removed) => self.mesh.dismiss(removed),
                 Err(error) => debug!(peer = %from, %error, "malformed notice of a removal"),
@@ -458,36 +477,40 @@ impl Peer {
     }
 
     /// Answers a peer's survey question, unless it asks too often.
-    fn on_question(&mut self, asker: Asker, text: &[u8], now: Now) {
-        if !self.surveys.admits(asker.peer, now.instant) {
-            return debug!(peer = %asker.peer, "a peer sends survey questions too often");
+    fn on_question(&mut self, requester: SurveyRequester, text: &[u8], now: Now) {
+        if !self.surveys.allow_question(requester.peer, now.instant) {
+            debug!(peer = %requester.peer, "a peer sends survey questions too often");
+            return;
         }
         let status = self.status();
         let details = match serde_json::from_slice(text) {
             Ok(Topic::Inspection(request)) => match status.site(request.container) {
-                Some(site) => return self.effects.push_back(Effect::Inspect(asker, site, request)),
+                Some(site) => {
+                    self.effects.push_back(Effect::Inspect(requester, site, request));
+                    return;
+                }
                 None => Details::default(),
             },
             Ok(Topic::Containers) => Details { containers: Some(status.containers_for_peers()), ..Details::default() },
-            // No topic, or that of a later release.
+            // The question has no topic, or one that only a later release knows.
             Err(_) => {
                 Details { followed: Some(status.followed()), taken_ports: status.taken_ports(), ..Details::default() }
             }
         };
-        self.answer(asker, details, now);
+        self.answer(requester, details, now);
     }
 
-    fn answer(&mut self, asker: Asker, details: Details, now: Now) {
+    fn answer(&mut self, requester: SurveyRequester, details: Details, now: Now) {
         let host = self.describe(now);
-        survey::answer(asker, host, details, &mut self.mesh, now);
+        survey::answer(requester, host, details, &mut self.mesh, now);
     }
 
-    /// Answers the surveys and the waits for other hosts that have ended, and begins the surveys that waits need.
+    /// Replies to the surveys and waits that have finished, and starts the surveys that waits need.
     pub(crate) fn advance_waits(&mut self, now: Now) {
         let mut waits = std::mem::take(&mut self.waits);
         let replies = waits.poll_replies(&self.status(), now.instant);
         self.effects.extend(replies);
-        waits.begin_surveys(|| self.ask(self.mesh.other_hosts(), None, now).ticket, now.instant);
+        waits.start_surveys(|| self.start_survey(self.mesh.other_hosts(), None, now).ticket, now.instant);
         while let Some(reply) = self.surveys.poll_reply(now) {
             let reply = waits.handle_survey(reply, &self.status(), now.instant);
             self.effects.extend(reply);
@@ -495,12 +518,13 @@ impl Peer {
         self.waits = waits;
     }
 
-    /// This host's description for a survey.
+    /// Returns this host's description for a survey, from the cache if that is fresh.
     pub(crate) fn describe(&mut self, now: Now) -> WithCodes<Host> {
-        self.surveys.description(now).unwrap_or_else(|| {
-            let host = self.status().describe(now);
-            self.surveys.set_description(host, now)
-        })
+        if let Some(cached) = self.surveys.cached_description(now) {
+            return cached;
+        }
+        let host = self.status().describe(now);
+        self.surveys.cache_description(host, now)
     }
 
     pub(crate) fn membership(&mut self, now: Now) -> Membership<'_> {
@@ -519,7 +543,7 @@ impl Peer {
             IpamEvent::Forget(pool) => self.outbox.disk.set_pool(pool, None),
             IpamEvent::Send { to, bytes } => self.outbox.hold_message(AddressMessage { to, bytes }),
             IpamEvent::Answer { id, result } => self.on_allocation(Ticket(id.0), result),
-            // The status says how to give it a new address.
+            // The status tells the operator how to give the container a new address.
             IpamEvent::Conflict { container, addr, holder } => {
                 error!(%container, %addr, %holder, "address conflict: two rings met, and {holder} holds {addr} in the one that stays");
                 self.endpoints(now).remove_names_of(container.as_str());
@@ -531,20 +555,24 @@ impl Peer {
 
     fn on_allocation(&mut self, ticket: Ticket, result: Result<Allocation, RequestError>) {
         let Some(request) = self.allocations.remove(&ticket) else {
-            // The peer has asked for itself.
-            return self.upkeep.reservations.handle_answer();
+            // No command waits: the peer has requested the address for a gateway or a service.
+            self.upkeep.reservations.handle_answer();
+            return;
         };
         let allocated = match result {
             Ok(Allocation::Address { addr, prefix }) => Some(convert::cidr(addr, prefix)),
             Ok(_) => None,
             Err(error) => {
-                return self.effects.push_back(Effect::Reply(ticket, Err(convert::request_error(error))));
+                self.effects.push_back(Effect::Reply(ticket, Err(convert::request_error(error))));
+                return;
             }
         };
-        let given = request.and_then(|request| Some((request.claimed.or(allocated)?, request)));
-        let Some((cidr, request)) = given else {
-            return self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
+        let cidr = request.as_ref().and_then(|request| request.claimed).or(allocated);
+        let (Some(request), Some(cidr)) = (request, cidr) else {
+            self.outbox.hold(ticket, Answer::Done, Save::Required, Enforce::No);
+            return;
         };
+
         // Only a container's new address is worth waiting for until the disk has room.
         let save = if is_holder(request.container.as_str()) || request.held.contains(&cidr.addr()) {
             Save::Reservation
@@ -555,7 +583,8 @@ impl Peer {
     }
 }
 
-/// Whether a connection ends because both peers dialled and one connection stays, or because there are too many to have all.
+/// Returns whether a refusal is part of normal operation: the connection is a duplicate, is not needed, or exceeds the
+/// connection limit.
 fn is_routine(reason: RefusalReason) -> bool {
     matches!(reason, RefusalReason::Unneeded | RefusalReason::Limit | RefusalReason::Duplicate)
 }

@@ -14,33 +14,35 @@ use crate::counted::Counted;
 use crate::mesh::Mesh;
 use crate::state::{ExposedState, Sections};
 
-/// The exposed addresses.
+/// The addresses that the host itself has in the default network.
 #[derive(Debug, Default)]
 pub(crate) struct Exposure {
-    /// An address has one prefix.
-    addresses: Counted<BTreeMap<IpAddr, Options>>,
-    /// What to go back to if the kernel refuses a command.
-    undo: BTreeMap<Ticket, (IpAddr, Option<Options>)>,
+    /// The exposed addresses, keyed without their prefix lengths, so that an address has only one.
+    addresses: Counted<BTreeMap<IpAddr, ExposedAddress>>,
+    /// The address that each pending command has changed, with the earlier settings to restore if the command fails.
+    undo: BTreeMap<Ticket, (IpAddr, Option<ExposedAddress>)>,
     /// The addresses with which the bridge is registered as the host's interface.
     registered: Option<Vec<IpAddr>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Options {
+struct ExposedAddress {
     cidr: Cidr,
     masquerade: bool,
-    /// Whether containers have it as their way to the outside.
+    /// True if containers use the address as their gateway to the outside.
     gateway: bool,
 }
 
 impl Exposure {
     pub(crate) fn new(state: &Sections) -> Self {
-        let restore = |saved: &ExposedState| {
-            let options =
-                Options { cidr: saved.cidr.parse().ok()?, masquerade: saved.masquerade, gateway: saved.gateway };
-            Some((options.cidr.addr(), options))
-        };
-        Self { addresses: Counted::new(state.exposed.iter().filter_map(restore).collect()), ..Self::default() }
+        let mut addresses = BTreeMap::new();
+        for saved in &state.exposed {
+            if let Ok(cidr) = saved.cidr.parse::<Cidr>() {
+                addresses
+                    .insert(cidr.addr(), ExposedAddress { cidr, masquerade: saved.masquerade, gateway: saved.gateway });
+            }
+        }
+        Self { addresses: Counted::new(addresses), ..Self::default() }
     }
 
     /// Counts the changes of the addresses.
@@ -49,25 +51,28 @@ impl Exposure {
     }
 
     pub(crate) fn save(&self, state: &mut Sections) {
-        let saved = |options: &Options| ExposedState {
-            cidr: options.cidr.to_string(),
-            masquerade: options.masquerade,
-            gateway: options.gateway,
-        };
-        state.exposed = self.addresses.values().map(saved).collect();
+        state.exposed = self
+            .addresses
+            .values()
+            .map(|exposed| ExposedState {
+                cidr: exposed.cidr.to_string(),
+                masquerade: exposed.masquerade,
+                gateway: exposed.gateway,
+            })
+            .collect();
     }
 
     pub(crate) fn expose(&mut self, ticket: Ticket, request: &api::Expose) {
         let addr = request.cidr.addr();
         let before = self.addresses.get(&addr).copied();
-        let options = Options {
+        let exposed = ExposedAddress {
             cidr: request.cidr,
             masquerade: request.masquerade,
             // The containers that use it as their gateway are still there.
             gateway: request.gateway || before.is_some_and(|before| before.gateway),
         };
-        if before != Some(options) {
-            self.addresses.insert(addr, options);
+        if before != Some(exposed) {
+            self.addresses.insert(addr, exposed);
             self.undo.insert(ticket, (addr, before));
         }
     }
@@ -76,13 +81,17 @@ impl Exposure {
         self.addresses.remove(&cidr.addr());
     }
 
-    /// Undoes a command that has ended, if it has failed.
+    /// Completes a command: if it has failed, restores the address that it changed.
     pub(crate) fn finish(&mut self, ticket: Ticket, has_failed: bool) {
-        match self.undo.remove(&ticket) {
-            Some((addr, Some(before))) if has_failed => self.addresses.insert(addr, before),
-            Some((addr, None)) if has_failed => self.addresses.remove(&addr),
-            Some(_) | None => None,
+        let Some((addr, before)) = self.undo.remove(&ticket) else {
+            return;
         };
+        if has_failed {
+            match before {
+                Some(before) => self.addresses.insert(addr, before),
+                None => self.addresses.remove(&addr),
+            };
+        }
     }
 
     pub(crate) fn is_exposed(&self) -> bool {
@@ -90,31 +99,29 @@ impl Exposure {
     }
 
     pub(crate) fn cidrs(&self) -> BTreeSet<Cidr> {
-        self.addresses.values().map(|options| options.cidr).collect()
+        self.addresses.values().map(|exposed| exposed.cidr).collect()
     }
 
-    /// The addresses that containers use as their gateway.
+    /// Returns the addresses that containers use as their gateway.
     pub(crate) fn gateways(&self) -> impl Iterator<Item = Cidr> {
-        self.addresses.values().filter(|options| options.gateway).map(|options| options.cidr)
+        self.addresses.values().filter(|exposed| exposed.gateway).map(|exposed| exposed.cidr)
     }
 
     pub(crate) fn masqueraded(&self) -> Vec<Masqueraded> {
-        let masqueraded = self.addresses.values().filter(|options| options.masquerade);
-        masqueraded.map(|options| Masqueraded { cidr: options.cidr, is_gateway: options.gateway }).collect()
+        self.addresses
+            .values()
+            .filter(|exposed| exposed.masquerade)
+            .map(|exposed| Masqueraded { cidr: exposed.cidr, is_gateway: exposed.gateway })
+            .collect()
     }
 
-    /// Registers the bridge as the host's interface while the host is exposed or may carry a gateway. Requests for a
-    /// gateway's address are answered by the host that has it, since a registration would lag when it moves. An
-    /// `ingress` address does not move.
-    pub(crate) fn register(
-        &mut self,
-        is_gateway: bool,
-        ingress: impl Iterator<Item = IpAddr>,
-        mesh: &mut Mesh,
-        now: Instant,
-    ) {
-        let addresses = self.addresses.keys().copied().chain(ingress).take(api::Bind::MAX_ADDRESSES);
-        let wanted = (is_gateway || self.is_exposed()).then(|| addresses.collect::<Vec<_>>());
+    /// Registers the bridge as the host's interface while the host is exposed or is a candidate for a gateway. A
+    /// gateway's address is not registered, since the registration would lag when the address moves: the active host
+    /// answers requests for it. An `ingress` address does not move, and is registered.
+    pub(crate) fn register(&mut self, is_gateway: bool, ingress: &[IpAddr], mesh: &mut Mesh, now: Instant) {
+        let addresses = self.addresses.keys().chain(ingress).copied().take(api::Bind::MAX_ADDRESSES);
+        let wanted: Option<Vec<IpAddr>> =
+            if is_gateway || self.is_exposed() { Some(addresses.collect()) } else { None };
         if wanted == self.registered {
             return;
         }

@@ -1,13 +1,13 @@
-//! Why a command or query fails.
+//! The error type of commands and queries.
 
-/// Why a request failed, with advice on what to do.
+/// The error of a failed request, with advice on what to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// Whose fault it is.
+    /// The class of the failure.
     pub kind: FailureKind,
-    /// What went wrong.
+    /// The message that says what went wrong.
     pub error: String,
-    /// What to do about it.
+    /// Advice on how to fix the problem.
     pub hint: Option<String>,
 }
 
@@ -31,39 +31,39 @@ impl Failure {
         Self { kind, error: error.to_string(), hint: None }
     }
 
-    /// See [`FailureKind::Bad`].
+    /// Creates the failure of an invalid request.
     pub fn bad(error: impl ToString) -> Self {
         Self::new(FailureKind::Bad, error)
     }
 
-    /// See [`FailureKind::Missing`].
+    /// Creates the failure of a request for a missing object or a feature that is switched off.
     pub fn missing(error: impl ToString) -> Self {
         Self::new(FailureKind::Missing, error)
     }
 
-    /// See [`FailureKind::Taken`].
+    /// Creates the failure of a request that conflicts with the present state.
     pub fn taken(error: impl ToString) -> Self {
         Self::new(FailureKind::Taken, error)
     }
 
-    /// See [`FailureKind::Unavailable`].
+    /// Creates the failure of a valid request that cannot be served now.
     pub fn unavailable(error: impl ToString) -> Self {
         Self::new(FailureKind::Unavailable, error)
     }
 
-    /// See [`FailureKind::TimedOut`].
+    /// Creates the failure of a request whose time limit has passed.
     pub(crate) fn timed_out(error: impl ToString) -> Self {
         Self::new(FailureKind::TimedOut, error)
     }
 
-    /// Says which step of a longer command has failed.
+    /// Prefixes the message with the step of a longer command that has failed.
     #[must_use]
     pub(crate) fn during(mut self, step: impl std::fmt::Display) -> Self {
         self.error = format!("{step}: {}", self.error);
         self
     }
 
-    /// Adds advice.
+    /// Adds advice on how to fix the problem.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());

@@ -1,4 +1,5 @@
-//! What a peer passes on to its successor on the same host, beside the saved state, so that nobody notices the change.
+//! The data that a peer passes to its successor on the same host, beside the saved state, so that nobody notices the
+//! change.
 //!
 //! ```text
 //!   predecessor                                    successor
@@ -25,7 +26,8 @@ use crate::StartError;
 use crate::containers::scoping::HandedTenures;
 use crate::gateways::HandedGateway;
 
-/// All of a peer that is neither saved nor derived. It holds keys; see [`weft_wire::handover`] for its format.
+/// The state of a peer that is neither saved nor derived, for its successor. It holds keys; see [`weft_wire::handover`]
+/// for its format.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Handover {
     pub(crate) name: PeerName,
@@ -40,9 +42,9 @@ pub struct Handover {
     pub(crate) tenures: HandedTenures,
     /// The ports of containers that are being attached.
     pub(crate) expected_ports: BTreeSet<String>,
-    /// The neighbours that have sent their standing.
+    /// The neighbours that have sent their password summaries.
     pub(crate) standings: BTreeSet<PeerName>,
-    /// Whether its own start is over.
+    /// True if the predecessor had finished catching up with the other peers after its own start.
     pub(crate) is_up_to_date: bool,
 }
 
@@ -50,12 +52,12 @@ impl Handover {
     /// Checks that the successor is the same peer.
     ///
     /// # Errors
-    /// [`StartError::OtherPeer`].
+    /// Returns [`StartError::OtherPeer`] if `name` is not the predecessor's.
     pub fn ensure_of(&self, name: PeerName) -> Result<(), StartError> {
         if name == self.name { Ok(()) } else { Err(StartError::OtherPeer(self.name)) }
     }
 
-    /// The connections whose TCP streams go to the successor too.
+    /// Returns the connections whose TCP streams are passed to the successor too.
     pub fn streams(&self) -> impl Iterator<Item = ConnId> {
         self.router.streams()
     }

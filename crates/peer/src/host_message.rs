@@ -3,11 +3,11 @@
 //! ```text
 //!  '?' (1) | 0: question, 1: answer (1) | number of the survey (8) | what else is asked, if anything; the answer; as JSON
 //!  '?' (1) | 2: hosts are revoked (1) | 0 (8) | who, and the new password, as JSON
-//!  '?' (1) | 3: the sender's standing (1) | 0 (8) | its passwords, as JSON
+//!  '?' (1) | 3: the sender's password summary (1) | 0 (8) | its passwords, as JSON
 //!  '?' (1) | 16: a host without addresses was removed (1) | 0 (8) | its name, as JSON
 //! ```
 
-/// The first byte. Allocator messages begin with their version, which is much lower.
+/// The first byte of every host message. Allocator messages begin with their version, which is much lower.
 pub(crate) const HOST_MESSAGE: u8 = b'?';
 
 pub(crate) const QUESTION: u8 = 0;
@@ -16,21 +16,23 @@ pub(crate) const REVOCATION: u8 = 2;
 pub(crate) const STANDING: u8 = 3;
 pub(crate) const REMOVED: u8 = 16;
 
-/// The first release that knows these messages.
-const SINCE: (u64, u64) = (0, 2);
+/// The major and minor version of the first release that understands host messages.
+const FIRST_SUPPORTING_RELEASE: (u64, u64) = (0, 2);
 
-/// Whether a release knows these messages.
+/// Returns whether the release with this version string understands host messages.
 pub(crate) fn is_understood_by(version: &str) -> bool {
     let mut parts = version.split(['.', '-']).map(|part| part.parse::<u64>().ok());
-    let release = parts.next().flatten().zip(parts.next().flatten());
-    release.is_some_and(|release| release >= SINCE)
+    match (parts.next().flatten(), parts.next().flatten()) {
+        (Some(major), Some(minor)) => (major, minor) >= FIRST_SUPPORTING_RELEASE,
+        _ => false,
+    }
 }
 
 pub(crate) fn header(kind: u8, number: u64) -> Vec<u8> {
     [&[HOST_MESSAGE, kind], number.to_be_bytes().as_slice()].concat()
 }
 
-/// The kind, the number and the JSON of a message.
+/// Splits a host message into its kind, number and JSON; `None` if the bytes are no host message.
 pub(crate) fn parse(body: &[u8]) -> Option<(u8, u64, &[u8])> {
     let ([HOST_MESSAGE, kind], rest) = body.split_first_chunk()? else {
         return None;
@@ -44,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_releases_that_know_the_question_are_asked() {
+    fn host_messages_are_understood_from_release_0_2() {
         for (version, expected) in [
             ("0.1.0", false),
             ("0.2.0", true),
@@ -59,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_read_back_and_those_of_allocators_are_left_alone() {
+    fn parse_accepts_host_messages_and_rejects_allocator_and_truncated_ones() {
         let message = [header(ANSWER, 7), b"{}".to_vec()].concat();
         assert_eq!(parse(&message), Some((ANSWER, 7, b"{}".as_slice())));
         assert_eq!(parse(&[3, 4, 10, 0, 0, 0, 8, 1, 0, 0]), None);

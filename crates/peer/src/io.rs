@@ -1,4 +1,4 @@
-//! What goes into a peer, and what comes out.
+//! The inputs and effects of a peer, and the results of its commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -21,10 +21,10 @@ use crate::state::{Changes, Neighbours};
 use crate::warning::HostWarning;
 use crate::{Failure, MeshConfig};
 
-/// What a command returns: its refusal, or a result that holds once the reply has come.
+/// The return type of commands: a refusal, or a result that is valid once the reply has come.
 pub(crate) type Outcome<T> = Result<Pending<T>, Failure>;
 
-/// Something that has happened on the host.
+/// An event on the host that the peer must handle.
 #[derive(Debug)]
 pub enum Input {
     /// The time of [`crate::Peer::poll_timeout`] has come.
@@ -33,7 +33,7 @@ pub enum Input {
     Dialed(ConnId, Result<SocketAddr, Reason>),
     /// Bytes came over a control connection.
     Bytes(ConnId, Vec<u8>),
-    /// A control connection or a data stream ended, and why.
+    /// A control connection or a data stream was closed, with the reason.
     Closed(ConnId, String),
     /// A heartbeat came from this address.
     Heartbeat(ConnId, SocketAddr, Heartbeat),
@@ -43,7 +43,7 @@ pub enum Input {
     Probed(ConnId, Probe),
     /// The kernel refused to send a datagram of this size.
     TooLong(ConnId, u16),
-    /// A session's key has sealed as much as it should.
+    /// A session's key has reached its usage limit, and must be replaced.
     RekeyDue(ConnId),
     /// Frames went over a connection lately.
     Traffic(ConnId, Usage),
@@ -51,19 +51,20 @@ pub enum Input {
     Demand(PeerName),
     /// A frame came from where the MAC table does not expect its sender.
     Sighting(Key, Location),
-    /// The write that [`Effect::Save`] asked for has ended: all changes so far are on the disk, or none of its own are.
+    /// The write that [`Effect::Save`] requested has ended. On success, all changes up to that request are on the disk;
+    /// on failure, none of that write's changes are.
     Saved(Result<(), String>),
-    /// Answers [`Effect::Release`].
+    /// An allocator message that [`Effect::Release`] has released is to be sent.
     Send(AddressMessage),
-    /// News from the kernel.
+    /// The kernel's driver has sent a report.
     Kernel(Report),
-    /// Answers [`Effect::Inspect`]; with nothing if the host could not look.
-    Inspected(Asker, Option<Inspection>),
-    /// Answers [`Effect::FindEnded`].
+    /// The result of [`Effect::Inspect`]; `None` if the host could not inspect the container.
+    Inspected(SurveyRequester, Option<Inspection>),
+    /// The result of [`Effect::FindEnded`]: the containers that have ended.
     Ended(BTreeSet<ContainerId>),
-    /// What the Kubernetes API server says now.
+    /// The Kubernetes API server has reported a new state of the cluster.
     Cluster(Box<ClusterView>),
-    /// A setting has a new value, which is in these.
+    /// A setting has changed. Its new value is in the given configuration.
     Setting(Setting, Box<MeshConfig>),
     /// The host's name, which may change after the start, as by cloud-init or DHCP at the first boot.
     HostName(Nickname),
@@ -73,22 +74,23 @@ pub enum Input {
     Entropy([u8; 32]),
     /// A fault of the host that the status is to show from now on.
     Warning(HostWarning),
-    /// Such a fault has passed.
+    /// A fault that [`Input::Warning`] reported has passed.
     WarningOver(HostWarning),
     /// The caller of a command has gone away.
     Cancel(Ticket),
 }
 
-/// Something that the host must do. Effects are carried out in order, and none waits.
+/// An action that the host must take for the peer. Effects are carried out in order, and none blocks.
 #[derive(Debug)]
 pub enum Effect {
     /// Work for sockets and the data plane.
     Router(weft_router::Event),
     /// Write these changes, and answer with [`Input::Saved`]. Only one write is asked for at a time.
     Save(Box<Changes>),
-    /// Write these for the next run, if that is possible.
+    /// Save the neighbours' addresses for the next run, if that is possible.
     SaveNeighbours(Neighbours),
-    /// What this message reveals is on the disk: pass it to [`Input::Send`]. The protocol copes if it is lost instead.
+    /// Pass this message to [`Input::Send`]: the state that it reveals is on the disk. The protocol copes if the
+    /// message is lost instead.
     Release(AddressMessage),
     /// A command is done.
     Reply(Ticket, Result<Answer, Failure>),
@@ -104,13 +106,13 @@ pub enum Effect {
     Deliver(Network, Vec<u8>),
     /// Find out which of these processes and namespaces have ended.
     FindEnded(Vec<ContainerId>),
-    /// Look at a local container for another peer.
-    Inspect(Asker, Site, Inspect),
+    /// Inspect a local container for another peer, and answer with [`Input::Inspected`].
+    Inspect(SurveyRequester, Site, Inspect),
     /// Routes, MACs or addresses have changed: replace the data plane's snapshot.
     Forwarding,
     /// [`crate::Status::resolvable_names`] or [`crate::Status::awaits_names`] has changed.
     Names,
-    /// These clients of the resolver have a Compose project that decides what some names mean.
+    /// Give the resolver its clients that belong to a Compose project, which decides how some names resolve for them.
     Clients(BTreeMap<IpAddr, Client>),
 }
 
@@ -124,31 +126,31 @@ pub struct AddressMessage {
 /// A setting that can change while the peer runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Setting {
-    /// [`MeshConfig::advertised`].
+    /// The advertised addresses and names: [`MeshConfig::advertised`].
     Advertised,
-    /// [`MeshConfig::conn_limit`].
+    /// The connection limit: [`MeshConfig::conn_limit`].
     ConnLimit,
-    /// [`MeshConfig::targets`].
+    /// The peers to dial: [`MeshConfig::targets`].
     Targets,
-    /// [`MeshConfig::trusted`].
+    /// The trusted subnets: [`MeshConfig::trusted`].
     Trusted,
 }
 
-/// Another peer's question that awaits its answer.
+/// The peer that sent a survey question, and the number that the answer must repeat.
 #[derive(Debug, Clone, Copy)]
-pub struct Asker {
+pub struct SurveyRequester {
     pub(crate) peer: PeerName,
     pub(crate) number: u64,
 }
 
-/// Where a local container is plugged in.
+/// The bridge, port and MAC by which a local container is attached.
 #[derive(Debug, Clone)]
 pub struct Site {
-    /// The bridge of its network.
+    /// The bridge of the container's network.
     pub bridge: String,
-    /// The host's end of its interface.
+    /// The host's end of the container's interface.
     pub port: String,
-    /// The MAC of its own end.
+    /// The MAC of the container's end of the interface.
     pub mac: MacAddr,
 }
 
@@ -160,9 +162,9 @@ pub struct Ticket(pub(crate) u64);
 #[derive(Debug)]
 #[must_use]
 pub struct Pending<T> {
-    /// What the reply will carry.
+    /// The ticket by which the reply identifies the command.
     pub ticket: Ticket,
-    /// The result, if the reply is no failure.
+    /// The command's result, which is valid only if the reply is a success.
     pub value: T,
 }
 
@@ -172,48 +174,49 @@ impl Ticket {
     }
 }
 
-/// What a command has found out only after it returned.
+/// The data in a command's reply, which was not yet known when the command returned.
 #[derive(Debug)]
 pub enum Answer {
-    /// Nothing more.
+    /// The command has succeeded, and the reply has no data.
     Done,
     /// The address that a container holds.
     Address(Cidr),
-    /// What an attach has given a container.
+    /// The addresses and names that an attach has given a container.
     Attached(Registered),
-    /// What the hosts said of themselves, and what else the others told.
+    /// The description of each host, and the further details that the other hosts sent.
     Survey(SurveyWithCodes, BTreeMap<PeerName, Details>),
-    /// What a wait has found, as its [`crate::Goal`] describes.
+    /// The findings of a wait; its [`crate::Goal`] says what they mean.
     Findings(Vec<String>),
 }
 
-/// What a host says beside its description, if it was asked and its release knows how.
+/// The optional parts of a host's survey answer, present if the question asked for them and the host's release has
+/// them.
 #[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Details {
-    /// How far it has followed drains.
+    /// The host's progress in applying drains.
     #[serde(default)]
-    pub followed: Option<Followed>,
-    /// The warnings about its programs whose ports are published, by service.
+    pub followed: Option<DrainProgress>,
+    /// The warnings about programs on the host whose ports a service publishes, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub taken_ports: BTreeMap<String, Vec<String>>,
-    /// Its containers.
+    /// The host's containers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub containers: Option<Vec<Container>>,
-    /// What it has seen of one of them.
+    /// The result of inspecting one of the host's containers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inspection: Option<Inspection>,
 }
 
-/// How far a host's kernel has followed the drains that it knows of.
+/// The progress of a host's kernel in applying the drains that the host knows of.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Followed {
-    /// Whether its containers and the host have the present tables.
+pub struct DrainProgress {
+    /// True if the host and its containers have the current service tables.
     pub is_current: bool,
     /// The addresses of the containers that are not healthy.
     pub out_of_service: BTreeSet<IpAddr>,
 }
 
-/// What an attach has given a container.
+/// The addresses and names that an attach has registered for a container.
 #[derive(Debug, Default)]
 pub struct Registered {
     /// The addresses in the order of the request, without repetition.
@@ -222,6 +225,6 @@ pub struct Registered {
     pub names: Vec<String>,
     /// The labels that an operator had given the container before.
     pub former_labels: Labels,
-    /// What went wrong without failing the attach.
+    /// Messages about problems that did not fail the attach.
     pub notes: Vec<String>,
 }

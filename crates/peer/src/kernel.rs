@@ -1,17 +1,17 @@
-//! The desired state, and how far the kernel has followed it.
+//! The desired state of the kernel, and how much of it has been applied.
 
 use std::collections::BTreeMap;
 
 use weft_desired::{Applied, Desired, Part, Subject, Tracker, Trouble};
 
-/// What the kernel should hold, and what its driver has reported.
+/// The desired state of the kernel, and the reports of the driver that applies it.
 #[derive(Debug, Default)]
 pub(crate) struct Kernel {
     pub(crate) desired: Desired,
     applied: BTreeMap<Part, Applied>,
-    /// How many reports the driver has sent on each part.
+    /// The number of reports that the driver has sent on each part.
     reports: BTreeMap<Part, u64>,
-    /// How full the tables of tracked flows are, in percent.
+    /// The fill level of each table of tracked flows, in percent.
     pub(crate) tracking: BTreeMap<Tracker, u8>,
 }
 
@@ -31,32 +31,32 @@ impl Kernel {
         Part::ALL.iter().map(|part| self.desired.version(*part)).sum()
     }
 
-    /// Whether this version of a part, or a later one, is in force or has failed.
+    /// Returns whether this version of a part, or a later one, is in force or has failed.
     pub(crate) fn has_applied(&self, part: Part, version: u64) -> bool {
         self.applied.get(&part).is_some_and(|applied| applied.version >= version)
     }
 
-    /// Whether the present version of a part is in force or has failed.
+    /// Returns whether the current version of a part is in force or has failed.
     pub(crate) fn is_current(&self, part: Part) -> bool {
         self.has_applied(part, self.desired.version(part))
     }
 
-    /// All that is not as desired in a part.
-    pub(crate) fn troubles(&self, part: Part) -> &[Trouble] {
+    /// Returns all errors that the driver has reported for a part.
+    pub(crate) fn errors(&self, part: Part) -> &[Trouble] {
         self.applied.get(&part).map_or(&[], |applied| &applied.trouble)
     }
 
-    /// The policies, services or gateways that have trouble of their own in a part, each by its name with the cause.
-    pub(crate) fn object_troubles(&self, part: Part) -> impl Iterator<Item = (&str, &str)> {
-        self.troubles(part).iter().filter_map(|trouble| match &trouble.subject {
-            Subject::Object(name) => Some((name.as_str(), trouble.why.as_str())),
+    /// Returns the name and the error of each policy, service or gateway that could not be applied in a part.
+    pub(crate) fn object_errors(&self, part: Part) -> impl Iterator<Item = (&str, &str)> {
+        self.errors(part).iter().filter_map(|error| match &error.subject {
+            Subject::Object(name) => Some((name.as_str(), error.why.as_str())),
             Subject::Host | Subject::Exposed | Subject::Tracking | Subject::Routes(_) | Subject::Services(_) => None,
         })
     }
 
-    /// Why something in a part is not as desired, if so.
-    pub(crate) fn trouble(&self, part: Part, subject: &Subject) -> Option<&str> {
-        let trouble = self.troubles(part).iter().find(|trouble| trouble.subject == *subject)?;
-        Some(&trouble.why)
+    /// Returns the error that the driver has reported for a subject in a part, if any.
+    pub(crate) fn error(&self, part: Part, subject: &Subject) -> Option<&str> {
+        let error = self.errors(part).iter().find(|error| error.subject == *subject)?;
+        Some(&error.why)
     }
 }

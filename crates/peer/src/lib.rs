@@ -10,9 +10,9 @@
 //! The daemon runs a [`Peer`] on a real host, and the simulation (`tests/sim`) on a simulated one. Nothing here opens a
 //! socket, reads a clock or waits.
 //!
-//! Each part is a struct with its own state, which takes what it needs as arguments and never sees the [`Peer`]. The peer
-//! only routes: `events` has what happens to it, `commands` what is asked of it, and `status` what is read from it. At the
-//! end of each round, `derive` brings all that follows from the parts up to date.
+//! Each part is a struct with its own state, which takes what it needs as arguments and never sees the [`Peer`]. The
+//! peer only routes: `events` handles inputs, `commands` handles requests, and `status` answers queries. At the end of
+//! each round, `derive` updates all state that is derived from the parts.
 #![forbid(unsafe_code)]
 
 mod admission;
@@ -69,7 +69,8 @@ pub use self::endpoints::{EndpointCommands, check_labels};
 pub use self::failure::{Failure, FailureKind};
 pub use self::handover::Handover;
 pub use self::io::{
-    AddressMessage, Answer, Asker, Details, Effect, Followed, Input, Pending, Registered, Setting, Site, Ticket,
+    AddressMessage, Answer, Details, DrainProgress, Effect, Input, Pending, Registered, Setting, Site, SurveyRequester,
+    Ticket,
 };
 pub use self::kubernetes::{ClusterPolicy, ClusterView, RunningPods};
 pub use self::mesh::{Duplicate, Key, Links, Macs, Mesh};
@@ -107,47 +108,48 @@ use self::survey::Surveys;
 use self::trust::{Registrar, Trust};
 use self::waits::Waits;
 
-/// How often gateways are reviewed, and other things that depend on time, while there are any.
-const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
-/// How often what has expired is cleaned up.
+/// The interval at which gateways, the resolver's clients and the fast datapath's peers are refreshed, while there are
+/// any. It is a fraction of the two seconds after which a gateway fails over.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which expired MACs, records, objects and peers are cleaned up.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a run of a peer begins with.
+/// The identity, saved state and facts about the host with which a peer starts.
 #[derive(Debug)]
 pub struct Start {
-    /// Its key pair.
+    /// The peer's key pair.
     pub identity: Identity,
-    /// The key of the password that it was launched with.
+    /// The key derived from the password that the peer was launched with.
     pub password: Option<Psk>,
-    /// What the last run has saved.
+    /// The state that the last run saved.
     pub state: State,
-    /// Why the state could not be written at the start, if so.
+    /// The error of writing the state at the start, if that failed.
     pub disk_failure: Option<String>,
     /// The host's ends of containers' interfaces, if they could be listed.
     pub ports: Option<BTreeSet<String>>,
     /// The host's addresses.
     pub addresses: Vec<Cidr>,
-    /// What is known of the Kubernetes cluster, if this host is a node of one.
+    /// The last known state of the Kubernetes cluster, if this host is a node of one.
     pub cluster: Option<ClusterView>,
-    /// What the router that it replaces has passed on, if there is one.
+    /// The handover from the running router that this one replaces, if there is one.
     pub handover: Option<Handover>,
-    /// All its randomness comes from these: one for the router, one for the allocator.
+    /// The seeds of all the peer's randomness: one for the router, one for the allocator.
     pub seeds: [[u8; 32]; 2],
 }
 
-/// Why a peer cannot start.
+/// An error that prevents a peer from starting.
 #[derive(Debug, Error)]
 pub enum StartError {
     /// The saved address pools do not fit the settings.
     #[error(transparent)]
     Pools(#[from] weft_ipam::LoadError),
-    /// Its entries exceed what gossip can carry.
+    /// The peer's own entries exceed the limits of gossip.
     #[error(transparent)]
     Gossip(#[from] weft_gossip::StartError),
-    /// The router that it was to replace is another peer.
+    /// The running router that was to be replaced has another peer name.
     #[error("the running router is the peer {0}, and this one would be another: give the same --name and --state-dir")]
     OtherPeer(PeerName),
-    /// Its certificate is for another name or key.
+    /// The saved certificate is for another peer name or key.
     #[error(
         "this host's certificate is for the peer {0}: launch it with `--name {0}`, or without --name if it has joined by an invitation"
     )]
@@ -169,7 +171,7 @@ pub struct Peer {
     passwords: Passwords,
     trust: Trust,
     registrar: Registrar,
-    /// The network's settings, once a target has told others than this run has.
+    /// The network's settings, once a target has reported settings that differ from this run's.
     adopted: Option<BTreeMap<String, String>>,
     surveys: Surveys,
     waits: Waits,
@@ -184,24 +186,25 @@ pub struct Peer {
     effects: VecDeque<Effect>,
 }
 
-/// What the periodic work remembers from one time to the next.
+/// The timers and counters of a peer's periodic work, and the state that the work keeps between its runs.
 struct Upkeep {
-    next_review: Instant,
+    next_refresh: Instant,
     next_maintenance: Instant,
-    /// How many reviews and maintenances were due so far. Steps that depend on time follow these counts.
-    reviews: u64,
+    /// The number of refreshes so far. Derivation steps that depend on time have this count as an input.
+    refreshes: u64,
+    /// The number of maintenance runs so far, which derivation steps use in the same way.
     maintenances: u64,
     /// The moment that the allocator was last given the uptime for.
     uptime_set: Instant,
     reservations: Reservations,
     neighbours: Neighbours,
     host_name: Option<weft_wire::Nickname>,
-    /// Connections that ended after they were established.
+    /// The number of connections that ended after they were established.
     terminations: u64,
-    /// How often the mesh has reported trouble.
-    troubles: u64,
+    /// The number of errors that the mesh has reported.
+    mesh_errors: u64,
     is_stopping: bool,
-    /// The host is being reset, so it will not be back.
+    /// True if the host is being reset, so that it will not be back.
     is_leaving: bool,
 }
 
@@ -209,13 +212,15 @@ impl Peer {
     /// Starts a peer.
     ///
     /// # Errors
-    /// [`StartError`].
+    /// Fails if the saved state or the handover does not fit the settings; see [`StartError`].
     pub fn new(mut config: Config, mut start: Start, now: Now) -> Result<Self, StartError> {
         let mut handover = start.handover.take();
         if let Some(handover) = &handover {
             handover.ensure_of(config.name)?;
-            // No start that follows a crash takes this number, so it need not be on the disk before it is used.
-            (config.uid, config.generation) = (PeerUid(handover.uid), handover.generation.saturating_add(1));
+            // A start after a crash never picks this run number, so the number need not be on the disk before it is
+            // used.
+            config.generation = handover.generation.saturating_add(1);
+            config.uid = PeerUid(handover.uid);
             // The predecessor has kept the list of interfaces up to date.
             start.ports = None;
         }
@@ -230,8 +235,10 @@ impl Peer {
                 config.ipam.init = weft_ipam::Init::Observer;
             }
         }
+
         let Start { state, password, .. } = &start;
-        let (sections, at) = (&state.sections, now.instant);
+        let sections = &state.sections;
+        let at = now.instant;
         let passwords = Passwords::new(state, password.as_ref());
         let psks = sections.trust.as_ref().map_or_else(|| passwords.keys(), trust::psks);
         let mut mesh = start_mesh(&config, &start, handover.as_mut(), psks, now)?;
@@ -240,6 +247,7 @@ impl Peer {
         if let Some(objection) = passwords.objection(password.as_ref()) {
             warnings.add(objection);
         }
+
         let mut peer = Self {
             objects: Objects::new(state),
             containers: Containers::new(sections, start.ports.as_ref(), &mesh, at),
@@ -258,16 +266,16 @@ impl Peer {
             allocations: BTreeMap::new(),
             attaches: Attaches::default(),
             upkeep: Upkeep {
-                next_review: at,
+                next_refresh: at,
                 next_maintenance: at,
-                reviews: 0,
+                refreshes: 0,
                 maintenances: 0,
                 uptime_set: at,
                 reservations: Reservations::default(),
                 neighbours: if config.mesh.resume { state.neighbours.clone() } else { Neighbours::new() },
                 host_name: None,
                 terminations: 0,
-                troubles: 0,
+                mesh_errors: 0,
                 is_stopping: false,
                 is_leaving: false,
             },
@@ -279,6 +287,7 @@ impl Peer {
             mesh,
             config,
         };
+
         peer.derive_trust(now);
         peer.set_addresses(start.addresses);
         if let Some(view) = start.cluster {
@@ -293,7 +302,7 @@ impl Peer {
         Ok(peer)
     }
 
-    /// Brings the parts to where the predecessor's were, before anything is derived from them.
+    /// Restores the predecessor's state in the parts, before anything is derived from them.
     fn resume(&mut self, handover: Handover, now: Now) {
         self.gateways = Gateways::resume(handover.gateways, now.instant);
         self.containers.scoping.resume(handover.tenures, now.instant);
@@ -311,19 +320,23 @@ impl Peer {
     /// Handles all events of the mesh, however many there are.
     fn handle_mesh_events(&mut self, now: Now) {
         loop {
-            match self.mesh.poll_event(now.instant) {
-                Some(event) => self.on_mesh(event, now),
-                None if self.mesh.has_events() => self.mesh.end_turn(),
-                None => return self.mesh.end_turn(),
+            if let Some(event) = self.mesh.poll_event(now.instant) {
+                self.on_mesh(event, now);
+                continue;
+            }
+            let has_more = self.mesh.has_events();
+            self.mesh.end_turn();
+            if !has_more {
+                return;
             }
         }
     }
 
-    /// The next effect for the host; `None` when there are none left, or when it is time for the host to look at its inputs.
+    /// Returns the next effect for the host; `None` when there are none left, or when the host should poll its inputs.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other effects are the host's")]
     pub fn poll_effect(&mut self, now: Now) -> Option<Effect> {
         self.set_uptime(now);
-        // The counts of the mesh at the end of the round. It may change later without an event for the peer.
+        // The mesh's change counts at the last derivation. The mesh may change later without an event for the peer.
         let mut derived_from = None;
         loop {
             if let Some(effect) = self.effects.pop_front() {
@@ -349,11 +362,11 @@ impl Peer {
         }
     }
 
-    /// When [`Input::Timeout`] is due, and why.
+    /// Returns the time at which [`Input::Timeout`] is due, and the name of the timer.
     pub fn poll_timeout(&self, now: Now) -> (Instant, &'static str) {
         let timers = [
             (self.mesh.has_events().then_some(now.instant), "more gossip"),
-            (self.needs_reviews().then_some(self.upkeep.next_review), "review"),
+            (self.needs_refresh().then_some(self.upkeep.next_refresh), "refresh"),
             (self.derived.poll_timeout(), "startup grace"),
             (self.services.poll_timeout(), "lost backends"),
             (self.outbox.poll_timeout(now), "outbox"),
@@ -365,31 +378,34 @@ impl Peer {
             (self.containers.wanted.poll_timeout(), "dry run"),
             (self.attaches.poll_timeout(), "attach"),
         ];
-        let timers = timers.into_iter().filter_map(|(at, why)| Some((at?, why)));
-        timers.chain(self.mesh.poll_timeout()).fold((self.upkeep.next_maintenance, "maintenance"), Ord::min)
+        timers
+            .into_iter()
+            .filter_map(|(at, why)| Some((at?, why)))
+            .chain(self.mesh.poll_timeout())
+            .fold((self.upkeep.next_maintenance, "maintenance"), Ord::min)
     }
 
-    /// The settings in force.
+    /// Returns the peer's current settings.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// Connections, routes, addresses, names and MACs.
+    /// Returns the mesh, which holds connections, routes, addresses, names and MACs.
     pub fn mesh(&self) -> &Mesh {
         &self.mesh
     }
 
-    /// What this host's kernel should hold.
+    /// Returns the state that this host's kernel should have.
     pub fn desired(&self) -> &Desired {
         &self.kernel.desired
     }
 
-    /// Whether everything is on the disk, or writing has failed.
+    /// Returns whether all changes are on the disk, or writing has failed.
     pub fn is_saved(&self) -> bool {
-        self.outbox.disk.is_settled()
+        self.outbox.disk.is_saved_or_failed()
     }
 
-    /// All else that can be read from the peer.
+    /// Returns a read-only view of all the peer's parts, for queries.
     pub fn status(&self) -> Status<'_> {
         Status {
             config: &self.config,
@@ -412,41 +428,44 @@ impl Peer {
         }
     }
 
-    /// The settings that this host has to start again with, if it has found that its network has others.
+    /// Returns the settings that this host must restart with, if it has found that its network uses others.
     pub fn adopted(&self) -> Option<&BTreeMap<String, String>> {
         self.adopted.as_ref()
     }
 
-    /// Whether that may be about to happen: a target is being dialled for the first time, and none has answered.
+    /// Returns whether this host may be about to adopt its network's settings: a target is being dialled for the first
+    /// time, and none has answered.
     pub fn awaits_settings(&self) -> bool {
         let router = &self.mesh.router;
-        let is_open =
-            |target: &weft_router::TargetStatus| target.state == TargetState::Dialling && target.last_error.is_none();
-        !router.settings().adoptable.is_empty() && router.connected().is_empty() && router.targets().iter().any(is_open)
+        if router.settings().adoptable.is_empty() || !router.connected().is_empty() {
+            return false;
+        }
+        router.targets().iter().any(|target| target.state == TargetState::Dialling && target.last_error.is_none())
     }
 
-    /// The mesh, for the simulation's member that breaks the rules.
+    /// Returns the mesh mutably, so that the simulation can play a member that breaks the rules.
     pub fn mesh_mut(&mut self) -> &mut Mesh {
         &mut self.mesh
     }
 
-    /// Whether it can hand over: all that it knows has been handled, and is on the disk.
+    /// Returns whether the peer can hand over: all effects and events have been handled, and the state is saved.
     pub fn is_at_rest(&self) -> bool {
         self.effects.is_empty() && !self.mesh.has_events() && self.is_saved()
     }
 
-    /// Passes on the changes that gossip is gathering, which a successor would not.
+    /// Sends the changes that gossip is still batching, which a successor would not send.
     pub fn flush_gossip(&mut self, now: Now) {
         self.mesh.flush_gossip(now.instant);
     }
 
-    /// What a successor needs, once this peer [is at rest](Self::is_at_rest).
+    /// Returns the state that a successor needs. Call this once the peer [is at rest](Self::is_at_rest).
     ///
     /// # Errors
-    /// The successor would not find the state on the disk.
+    /// Fails if the last write failed, since the successor would not find the state on the disk.
     pub fn handover(&self, now: Now) -> Result<Handover, Failure> {
         self.outbox.disk.ensure_writable()?;
-        let (mesh, at) = (&self.mesh, now.instant);
+        let mesh = &self.mesh;
+        let at = now.instant;
         Ok(Handover {
             name: mesh.name(),
             uid: mesh.info().uid.0,
@@ -463,19 +482,22 @@ impl Peer {
         })
     }
 
-    /// How hosts are admitted.
+    /// Returns the method by which the network admits hosts.
     fn admission(&self) -> Admission {
         Admission::of(self.objects.trust.as_ref(), self.config.mesh.password)
     }
 
     /// Gives the allocator the uptime, by which it counts leases.
     fn set_uptime(&mut self, now: Now) {
-        if std::mem::replace(&mut self.upkeep.uptime_set, now.instant) != now.instant {
+        if self.upkeep.uptime_set != now.instant {
+            self.upkeep.uptime_set = now.instant;
             self.mesh.ipam.set_uptime(now.uptime, now.instant);
         }
     }
 }
 
+/// Creates the router, the allocator and the name table from the saved state and any handover, and joins them in a
+/// mesh.
 fn start_mesh(
     config: &Config,
     start: &Start,
@@ -483,23 +505,31 @@ fn start_mesh(
     psks: Vec<Psk>,
     now: Now,
 ) -> Result<Mesh, StartError> {
-    let (state, [router_seed, ipam_seed]) = (&start.state, start.seeds);
+    let state = &start.state;
+    let [router_seed, ipam_seed] = start.seeds;
+
     let mut targets = config.mesh.targets.clone();
     for target in state.sections.targets.iter().filter_map(|text| text.parse().ok()) {
         if config.mesh.resume && !targets.contains(&target) {
             targets.push(target);
         }
     }
+
     let started = handover.as_ref().map_or(time::started(config.generation), |handover| handover.started);
     let mut router = Router::new(config.router(start.identity.clone(), psks, started), router_seed, now.instant);
     let is_new = state.sections.bindings.is_empty() && state.pools.iter().all(|pool| pool.ring.is_none());
     *router.settings_mut() = config.network_settings(is_new);
-    let learned = handover.and_then(|handover| {
+    let mut resumed = None;
+    if let Some(handover) = handover {
         let is_same_network = router.resume(handover.router.clone(), now.instant);
-        handover.is_up_to_date &= is_same_network;
-        is_same_network.then_some(&*handover)
-    });
+        if is_same_network {
+            resumed = Some(handover);
+        } else {
+            handover.is_up_to_date = false;
+        }
+    }
     router.connect(&targets, true, now.instant);
+
     let pools = PoolsConfig {
         us: config.name,
         pools: config.ipam.pools.clone(),
@@ -512,14 +542,16 @@ fn start_mesh(
         uptime: now.uptime,
     };
     let ipam = Pools::new(pools, state.pools.clone(), ipam_seed, now.instant)?;
+
     let domain = config.dns.as_ref().map(|dns| dns.domain.clone());
     let mut names = NameTable::new(config.name);
     for saved in &state.names {
         if let Some(name) = domain.as_ref().and_then(|domain| Name::new(&saved.name, domain).ok()) {
-            // As many were there before.
+            // The names fit into the table, since the last run had them all.
             let _ = names.add_own(name, &saved.container, saved.addr);
         }
     }
+
     let settings = mesh::Settings {
         name: config.name,
         info: config.peer_info(trust::subject(&start.identity, config.name), started),
@@ -527,8 +559,8 @@ fn start_mesh(
         generation: config.generation,
     };
     let mut mesh = Mesh::new(settings, router, ipam, mesh::Names::new(names, domain), now.instant)?;
-    mesh.set_latest(time::latest_run(now.unix_seconds()));
-    if let Some(handover) = learned {
+    mesh.set_latest(time::max_run_number(now.unix_seconds()));
+    if let Some(handover) = resumed {
         mesh.resume_gossip(&handover.gossip, now.instant);
         mesh.ipam.resume_leases(&handover.leases, now.instant);
     }

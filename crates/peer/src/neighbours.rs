@@ -10,22 +10,26 @@ use weft_router::PeerInfo;
 use crate::mesh::Mesh;
 use crate::state::Neighbours;
 
-/// The most that are remembered: any one of them leads to all others.
-const MAX_NEIGHBOURS: usize = 8;
+/// The maximum number of neighbours that are saved. A few are enough, since any one leads to all other hosts.
+const MAX_SAVED_NEIGHBOURS: usize = 8;
 
-/// Updates the `last` neighbours and returns whether they changed or, if there are none now, dials them.
-pub(crate) fn review(last: &mut Neighbours, mesh: &mut Mesh, now: Instant) -> bool {
-    let present: Neighbours = mesh
+/// Replaces the `last` neighbours with the current ones, and returns whether they changed. If there are no neighbours
+/// now, dials the last ones instead.
+pub(crate) fn update_or_dial(last: &mut Neighbours, mesh: &mut Mesh, now: Instant) -> bool {
+    let current: Neighbours = mesh
         .links()
         .published()
         .filter(|(_, link)| link.established && !link.relayed)
         .map(|(peer, link)| (peer, link.address))
-        .take(MAX_NEIGHBOURS)
+        .take(MAX_SAVED_NEIGHBOURS)
         .collect();
-    if !present.is_empty() {
-        return std::mem::replace(last, present) != *last;
+    if !current.is_empty() {
+        let has_changed = *last != current;
+        *last = current;
+        return has_changed;
     }
-    for (peer, address) in last.iter().take(MAX_NEIGHBOURS) {
+
+    for (peer, address) in last.iter().take(MAX_SAVED_NEIGHBOURS) {
         // Gossip about a peer takes precedence over its saved address.
         if !mesh.links().info().contains_key(peer) {
             let info = PeerInfo { addresses: vec![*address], ..PeerInfo::default() };

@@ -20,10 +20,11 @@ use crate::mesh::Mesh;
 use crate::state::{Links, NetworkState, Sections, UserState};
 use crate::{Failure, Ticket};
 
-/// Bytes of the default bridge's name kept in other bridges' names; Linux allows 15 in all.
-const MAX_PREFIX: usize = 7;
-/// How many names to try, since other links may already have them.
-const MAX_TRIES: usize = 16;
+/// The number of bytes of the default bridge's name that other bridges' names keep. Linux allows 15 in all, and the
+/// number and the suffix of the tap take 8.
+const MAX_BRIDGE_PREFIX_LEN: usize = 7;
+/// The number of names to try for a network's links, since other links may already have some of them.
+const MAX_LINK_NAME_TRIES: usize = 16;
 
 /// The networks of all hosts.
 #[derive(Debug)]
@@ -31,32 +32,34 @@ pub(crate) struct Networks {
     us: PeerName,
     default_bridge: String,
     numbers: Numbers,
-    local: Counted<BTreeMap<NetworkKey, Local>>,
-    /// How often other peers' networks have changed the numbers.
+    local: Counted<BTreeMap<NetworkKey, LocalNetwork>>,
+    /// The number of times that other peers' networks have changed the network numbers.
     renumberings: u64,
 }
 
 /// A network that this host uses.
 #[derive(Debug, Default)]
-struct Local {
+struct LocalNetwork {
     saved: NetworkState,
     links: LinkState,
 }
 
 #[derive(Debug, Default)]
 enum LinkState {
-    /// They could not be made; the next user tries again.
+    /// The network's links could not be created; the next user tries again.
     #[default]
     Down,
-    /// These users wait for them.
+    /// The links are being created, and these users wait for them.
     Requested(Vec<(Ticket, String, UserState)>),
     Up,
 }
 
 impl Networks {
-    /// Restores the networks of the last run, which count as up until the kernel says otherwise.
+    /// Restores the networks of the last run. They are assumed to be up until the kernel reports otherwise.
     pub(crate) fn new(state: &Sections, default_bridge: String, mesh: &mut Mesh, now: Instant) -> Self {
-        let (us, mut numbers, mut local) = (mesh.name(), Numbers::default(), BTreeMap::new());
+        let us = mesh.name();
+        let mut numbers = Numbers::default();
+        let mut local = BTreeMap::new();
         for (key, saved) in &state.networks {
             let Ok(key) = key.parse::<NetworkKey>() else {
                 continue;
@@ -66,7 +69,7 @@ impl Networks {
                 links = LinkState::Up;
                 mesh.publish(Entry::Network(key.clone()), now);
             }
-            local.insert(key, Local { saved: saved.clone(), links });
+            local.insert(key, LocalNetwork { saved: saved.clone(), links });
         }
         Self { us, default_bridge, numbers, local: Counted::new(local), renumberings: 0 }
     }
@@ -76,7 +79,7 @@ impl Networks {
         state.networks = used.map(|(key, local)| (key.to_string(), local.saved.clone())).collect();
     }
 
-    /// Who has which network, and under which number.
+    /// Returns the table of which peer is in which network, with the networks' numbers.
     pub(crate) fn numbers(&self) -> &Numbers {
         &self.numbers
     }
@@ -91,23 +94,25 @@ impl Networks {
         &mut self,
         key: &NetworkKey,
         user: String,
-        how: UserState,
+        options: UserState,
         ticket: Ticket,
     ) -> Result<bool, Failure> {
-        let is_up = self.bridge(key).is_some();
-        if !is_up {
-            self.numbers.add(self.us, key).map_err(Failure::unavailable)?;
+        if self.bridge(key).is_some() {
+            self.local.entry(key.clone()).or_default().saved.users.insert(user, options);
+            return Ok(true);
         }
+
+        self.numbers.add(self.us, key).map_err(Failure::unavailable)?;
         let local = self.local.entry(key.clone()).or_default();
         match &mut local.links {
-            _ if is_up => drop(local.saved.users.insert(user, how)),
-            LinkState::Requested(waiting) => waiting.push((ticket, user, how)),
-            LinkState::Down | LinkState::Up => local.links = LinkState::Requested(vec![(ticket, user, how)]),
+            LinkState::Requested(waiting) => waiting.push((ticket, user, options)),
+            LinkState::Down | LinkState::Up => local.links = LinkState::Requested(vec![(ticket, user, options)]),
         }
-        Ok(is_up)
+        Ok(false)
     }
 
-    /// The links of a network are up, or cannot be made; returns the commands that waited for them.
+    /// Handles the report that a network's links are up, or (`None`) cannot be created. Returns the tickets of the
+    /// commands that waited for them.
     pub(crate) fn handle_links(
         &mut self,
         key: &NetworkKey,
@@ -132,7 +137,7 @@ impl Networks {
         }
         local.links = LinkState::Up;
         local.saved.links = Some(Links { bridge, tap });
-        local.saved.users.extend(waiting.into_iter().map(|(_, user, how)| (user, how)));
+        local.saved.users.extend(waiting.into_iter().map(|(_, user, options)| (user, options)));
         mesh.publish(Entry::Network(key.clone()), now);
         tickets
     }
@@ -157,7 +162,7 @@ impl Networks {
         mesh.withdraw(&Topic::Network(key.clone()), now);
     }
 
-    /// Another peer has joined a network.
+    /// Records that another peer has joined a network.
     pub(crate) fn add_peer(&mut self, peer: PeerName, key: &NetworkKey) {
         match self.numbers.add(peer, key) {
             Ok(has_changed) => self.renumberings += u64::from(has_changed),
@@ -165,17 +170,17 @@ impl Networks {
         }
     }
 
-    /// Another peer has left a network.
+    /// Records that another peer has left a network.
     pub(crate) fn remove_peer(&mut self, peer: PeerName, key: &NetworkKey) {
         self.renumberings += u64::from(self.numbers.remove(peer, key));
     }
 
-    /// A peer is gone.
+    /// Removes a peer that is gone from all networks.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.renumberings += u64::from(self.numbers.remove_peer(peer));
     }
 
-    /// The bridge of a network, if this host has it.
+    /// Returns the bridge of a network, if this host is in the network and its links are up.
     pub(crate) fn bridge(&self, key: &NetworkKey) -> Option<&str> {
         if *key == NetworkKey::Default {
             return Some(&self.default_bridge);
@@ -184,50 +189,62 @@ impl Networks {
         Some(&local.saved.links.as_ref()?.bridge)
     }
 
-    /// The networks that this host has, each with its number and bridge; the default one first.
+    /// Returns the networks that are up on this host, each with its number and bridge; the default one first.
     pub(crate) fn up(&self) -> impl Iterator<Item = (&NetworkKey, Network, &str)> {
         let others = self.local.keys().filter(|key| **key != NetworkKey::Default);
         let keys = std::iter::once(&NetworkKey::Default).chain(others);
         keys.filter_map(|key| Some((key, self.numbers.number(key)?, self.bridge(key)?)))
     }
 
-    /// The network of this host that has a number.
+    /// Returns the key of the local network with this number.
     pub(crate) fn key(&self, number: Network) -> Option<&NetworkKey> {
         self.up().find(|(_, other, _)| *other == number).map(|(key, ..)| key)
     }
 
-    /// The networks whose links should exist, each with the names that these may have.
+    /// Returns the networks whose links should exist, each with the candidate names for its links.
     pub(crate) fn desired(&self) -> BTreeMap<NetworkKey, Vec<LinkNames>> {
-        let names = |(key, local): (&NetworkKey, &Local)| {
+        let mut desired = BTreeMap::new();
+        for (key, local) in self.local.iter() {
+            if matches!(local.links, LinkState::Down) {
+                continue;
+            }
             let candidates = match &local.saved.links {
                 Some(links) => vec![links.clone()],
-                None => choices(key).take(MAX_TRIES).map(|number| link_names(&self.default_bridge, number)).collect(),
+                None => choices(key)
+                    .take(MAX_LINK_NAME_TRIES)
+                    .map(|number| link_names(&self.default_bridge, number))
+                    .collect(),
             };
-            (key.clone(), candidates.into_iter().map(|Links { bridge, tap }| LinkNames { bridge, tap }).collect())
-        };
-        self.local.iter().filter(|(_, local)| !matches!(local.links, LinkState::Down)).map(names).collect()
+            let names = candidates.into_iter().map(|Links { bridge, tap }| LinkNames { bridge, tap }).collect();
+            desired.insert(key.clone(), names);
+        }
+        desired
     }
 
-    /// All local users, each with its network and what it asked for.
+    /// Returns all local users, each with its network and the options that it joined with.
     pub(crate) fn users(&self) -> impl Iterator<Item = (&NetworkKey, &String, UserState)> {
-        self.local.iter().flat_map(|(key, local)| local.saved.users.iter().map(move |(user, how)| (key, user, *how)))
+        self.local
+            .iter()
+            .flat_map(|(key, local)| local.saved.users.iter().map(move |(user, options)| (key, user, *options)))
     }
 
-    /// All networks that this host or another has.
+    /// Returns the networks of all hosts, for the status report.
     pub(crate) fn report(&self) -> Vec<report::Network> {
-        let network = |key: &NetworkKey| report::Network {
-            key: key.clone(),
-            number: self.numbers.number(key).unwrap_or_default().into(),
-            bridge: self.bridge(key).map(str::to_owned),
-            users: self.local.get(key).into_iter().flat_map(|local| local.saved.users.keys().cloned()).collect(),
-            peers: self.numbers.users(key).collect(),
-        };
-        std::iter::once(&NetworkKey::Default).chain(self.numbers.keys()).map(network).collect()
+        std::iter::once(&NetworkKey::Default)
+            .chain(self.numbers.keys())
+            .map(|key| report::Network {
+                key: key.clone(),
+                number: self.numbers.number(key).unwrap_or_default().into(),
+                bridge: self.bridge(key).map(str::to_owned),
+                users: self.local.get(key).into_iter().flat_map(|local| local.saved.users.keys().cloned()).collect(),
+                peers: self.numbers.users(key).collect(),
+            })
+            .collect()
     }
 }
 
 fn link_names(default_bridge: &str, number: Network) -> Links {
-    let prefix = (0..=MAX_PREFIX).rev().find_map(|end| default_bridge.get(..end)).unwrap_or_default();
+    let prefix = (0..=MAX_BRIDGE_PREFIX_LEN).rev().find_map(|end| default_bridge.get(..end)).unwrap_or_default();
     let [a, b, c] = number.to_bytes();
     Links::of_bridge(format!("{prefix}-{a:02x}{b:02x}{c:02x}"))
 }
@@ -237,11 +254,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_names_fit_whatever_the_bridge_is_called() {
-        for (bridge, made) in [("weft", "weft-3fa2c1"), ("a-long-bridge", "a-long--3fa2c1"), ("größer", "größe-3fa2c1")]
+    fn link_names_fit_the_kernel_limit_for_any_default_bridge() {
+        for (bridge, expected) in
+            [("weft", "weft-3fa2c1"), ("a-long-bridge", "a-long--3fa2c1"), ("größer", "größe-3fa2c1")]
         {
             let links = link_names(bridge, Network::from_bytes([0x3f, 0xa2, 0xc1]));
-            assert_eq!((&*links.bridge, links.tap), (made, format!("{made}t")));
+            assert_eq!((&*links.bridge, links.tap), (expected, format!("{expected}t")));
             assert!(links.bridge.len() < 15);
         }
     }

@@ -8,13 +8,13 @@ use weft_api::ContainerId;
 use crate::warning::Warning;
 use crate::{Failure, Mesh};
 
-/// How many warnings stay, and how many refused names are remembered.
-const MAX_REMEMBERED: usize = 1000;
+/// The maximum number of lasting warnings, and of refused names, that are remembered. It bounds their memory.
+const MAX_REMEMBERED_WARNINGS: usize = 1000;
 
 /// The warnings that cannot be derived from the present state at little cost.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings {
-    /// They stay until the router ends.
+    /// The warnings that stay until they are removed or the router stops.
     pub(crate) lasting: Vec<Warning>,
     pub(crate) duplicate_macs: BTreeSet<Warning>,
     /// Container names whose refusal has been logged.
@@ -24,20 +24,20 @@ pub(crate) struct Warnings {
 impl Warnings {
     /// Logs a warning, once, and shows it in the status from now on.
     pub(crate) fn add(&mut self, warning: Warning) {
-        if !self.lasting.contains(&warning) && self.lasting.len() < MAX_REMEMBERED {
+        if !self.lasting.contains(&warning) && self.lasting.len() < MAX_REMEMBERED_WARNINGS {
             warn!("{warning}");
             self.lasting.push(warning);
         }
     }
 
-    /// No longer shows a warning that was added.
+    /// Removes a warning from the status.
     pub(crate) fn remove(&mut self, warning: &Warning) {
         self.lasting.retain(|other| other != warning);
     }
 
     /// Logs that a container's name is refused, unless that was logged lately.
     pub(crate) fn log_refused_name(&mut self, container: &ContainerId, name: &str, failure: &Failure) {
-        if self.refused_names.len() >= MAX_REMEMBERED {
+        if self.refused_names.len() >= MAX_REMEMBERED_WARNINGS {
             self.refused_names.clear();
         }
         if self.refused_names.insert(name.to_owned()) {
@@ -45,17 +45,17 @@ impl Warnings {
         }
     }
 
-    /// Looks for MACs that containers on several hosts share, which takes a walk through the table.
-    pub(crate) fn review_macs(&mut self, mesh: &Mesh) {
-        let found = mesh.macs().table().contested().map(|(_, mac, places)| {
-            let hosts = mesh.display_names(places.into_iter().map(|at| at.peer().unwrap_or(mesh.name())));
-            Warning::DuplicateMac { hosts, mac }
-        });
-        let found: BTreeSet<Warning> = found.collect();
-        for warning in found.difference(&self.duplicate_macs) {
+    /// Finds the MACs that containers on several hosts share, and logs the new ones. This scans the whole MAC table.
+    pub(crate) fn find_duplicate_macs(&mut self, mesh: &Mesh) {
+        let mut duplicates = BTreeSet::new();
+        for (_, mac, locations) in mesh.macs().table().contested() {
+            let peers = locations.into_iter().map(|location| location.peer().unwrap_or(mesh.name()));
+            duplicates.insert(Warning::DuplicateMac { hosts: mesh.display_names(peers), mac });
+        }
+        for warning in duplicates.difference(&self.duplicate_macs) {
             warn!("{warning}");
         }
-        self.duplicate_macs = found;
+        self.duplicate_macs = duplicates;
     }
 }
 
@@ -65,11 +65,15 @@ mod tests {
 
     #[test]
     fn refused_names_and_lasting_warnings_are_bounded() {
-        let (mut warnings, container) = (Warnings::default(), ContainerId::new("c1").unwrap());
-        for number in 0..3 * MAX_REMEMBERED {
+        let mut warnings = Warnings::default();
+        let container = ContainerId::new("c1").unwrap();
+        for number in 0..3 * MAX_REMEMBERED_WARNINGS {
             warnings.log_refused_name(&container, &number.to_string(), &Failure::bad("too long"));
             warnings.add(Warning::Kernel { why: number.to_string() });
         }
-        assert!(warnings.refused_names.len() <= MAX_REMEMBERED && warnings.lasting.len() <= MAX_REMEMBERED);
+        assert!(
+            warnings.refused_names.len() <= MAX_REMEMBERED_WARNINGS
+                && warnings.lasting.len() <= MAX_REMEMBERED_WARNINGS
+        );
     }
 }

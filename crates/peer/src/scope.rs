@@ -5,7 +5,7 @@
 //! | to what | where |
 //! | --- | --- |
 //! | its containers' labels and names | `containers::scoping` |
-//! | its nickname, and the gateways and ports that it carries | `mesh::hosts` |
+//! | its nickname, and the gateways and ports that it forwards | `mesh::hosts` |
 //! | its MACs and addresses | `mesh::macs` |
 //!
 //! Invariant: while scopes are in use, a host that the roster does not list has the empty scope. So a host gains nothing
@@ -21,8 +21,8 @@ use weft_wire::{Nickname, PeerName};
 
 use crate::Failure;
 
-/// The most bytes of all namespaces of a scope, so that a host's record stays small.
-const MAX_LEN: usize = 512;
+/// The maximum total length of a scope's namespaces in bytes, so that a host's record stays small.
+const MAX_SCOPE_LEN: usize = 512;
 /// The scope of a host that the roster does not list.
 static EMPTY: Scope = Scope(Vec::new());
 
@@ -36,15 +36,15 @@ pub(crate) struct Scope(Vec<String>);
 pub(crate) struct Scopes {
     /// The hosts without a scope; `None` while no host or open invitation has one.
     pub(crate) unscoped: Option<BTreeSet<PeerName>>,
-    /// The listed hosts that have one, each with the nickname that counts for it.
+    /// The hosts in the roster that have a scope, each with its scope and the nickname from its record.
     pub(crate) scoped: BTreeMap<PeerName, (Scope, Nickname)>,
 }
 
 impl Scope {
-    /// The scope with these namespaces; `None` if there are none.
+    /// Parses a list of namespaces into a scope; `None` if the list is empty.
     pub(crate) fn parse(namespaces: &[String]) -> Result<Option<Self>, Failure> {
-        if namespaces.iter().map(|name| name.len() + 1).sum::<usize>() > MAX_LEN {
-            return Err(Failure::bad(format!("the namespaces of a scope have more than {MAX_LEN} characters")));
+        if namespaces.iter().map(|name| name.len() + 1).sum::<usize>() > MAX_SCOPE_LEN {
+            return Err(Failure::bad(format!("the namespaces of a scope have more than {MAX_SCOPE_LEN} characters")));
         }
         let mut scope = Vec::new();
         for name in namespaces {
@@ -53,7 +53,7 @@ impl Scope {
                 scope.push(name.clone());
             }
         }
-        Ok((!scope.is_empty()).then_some(Self(scope)))
+        if scope.is_empty() { Ok(None) } else { Ok(Some(Self(scope))) }
     }
 
     pub(crate) fn namespaces(&self) -> &[String] {
@@ -64,13 +64,13 @@ impl Scope {
         self.0.iter().any(|granted| granted == namespace)
     }
 
-    /// The namespace of a container with these labels, whether it is granted or not.
+    /// Returns the namespace of a container with these labels, whether it is granted or not.
     pub(crate) fn namespace_of<'a>(&'a self, labels: Option<&'a Labels>) -> &'a str {
         let named = labels.and_then(|labels| labels.get(NAMESPACE_LABEL)).filter(|name| !name.is_empty());
         named.or(self.0.first()).map_or("", String::as_str)
     }
 
-    /// A container's labels with its namespace among them; `None` if that is not granted.
+    /// Returns a container's labels with its namespace added; `None` if that namespace is not granted.
     pub(crate) fn admit(&self, mut labels: Labels) -> Option<Labels> {
         let namespace = self.namespace_of(Some(&labels)).to_owned();
         if !self.contains(&namespace) {
@@ -88,12 +88,12 @@ impl fmt::Display for Scope {
 }
 
 impl Scopes {
-    /// Whether any host or open invitation has a scope.
+    /// Returns whether any host or open invitation has a scope.
     pub(crate) fn are_in_use(&self) -> bool {
         self.unscoped.is_some()
     }
 
-    /// The scope of a host, if it has one.
+    /// Returns the scope of a host, if it has one.
     pub(crate) fn of(&self, host: PeerName) -> Option<&Scope> {
         if self.unscoped.as_ref()?.contains(&host) {
             return None;
@@ -101,19 +101,19 @@ impl Scopes {
         Some(self.scoped.get(&host).map_or(&EMPTY, |(scope, _)| scope))
     }
 
-    /// Whether a host has the empty scope because the roster does not list it.
+    /// Returns whether a host has the empty scope because the roster does not list it.
     pub(crate) fn is_unlisted(&self, host: PeerName) -> bool {
         self.of(host).is_some() && !self.scoped.contains_key(&host)
     }
 
-    /// The nickname that counts for a host whatever it calls itself; `None` if it may choose.
+    /// Returns the nickname imposed on a scoped host, whatever it calls itself; `None` if the host has no scope.
     pub(crate) fn nickname(&self, host: PeerName) -> Option<Nickname> {
         self.of(host)?;
         Some(self.scoped.get(&host).map_or_else(|| nameless(host), |(_, nickname)| nickname.clone()))
     }
 }
 
-/// The nickname of a scoped host that has none of its own.
+/// Returns the nickname of a scoped host that has none of its own: its peer name.
 pub(crate) fn nameless(host: PeerName) -> Nickname {
     Nickname::new(&host.to_string())
 }
@@ -122,15 +122,18 @@ pub(crate) fn nameless(host: PeerName) -> Nickname {
 mod tests {
     use super::*;
 
+    fn labels(namespace: &str) -> Labels {
+        Labels::from([(NAMESPACE_LABEL.to_owned(), namespace.to_owned())])
+    }
+
     fn parse(text: &str) -> Result<Option<Scope>, Failure> {
         Scope::parse(&text.split_terminator(',').map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
-    fn a_container_that_names_no_namespace_is_in_the_first() {
+    fn a_container_without_a_namespace_gets_the_first_of_its_scope() {
         let scope = parse("web,test,web").unwrap().unwrap();
         assert_eq!(scope.to_string(), "web,test");
-        let labels = |namespace: &str| Labels::from([(NAMESPACE_LABEL.to_owned(), namespace.to_owned())]);
         assert_eq!(scope.admit(Labels::new()), Some(labels("web")));
         assert_eq!(scope.admit(labels("")), Some(labels("web")));
         assert_eq!(scope.admit(labels("test")), Some(labels("test")));
@@ -139,9 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn a_scope_has_a_few_namespaces_that_policies_can_name() {
+    fn invalid_or_too_many_namespaces_are_rejected() {
         assert!(parse("").unwrap().is_none());
-        for wrong in ["Web", "web,,test", "web test", &"a,".repeat(MAX_LEN)] {
+        for wrong in ["Web", "web,,test", "web test", &"a,".repeat(MAX_SCOPE_LEN)] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }
     }

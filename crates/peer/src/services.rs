@@ -1,7 +1,7 @@
-//! This host's part in services: which there are, who may serve them, and which it publishes.
+//! This host's part in services: the list of services, their backends, and the services that this host publishes.
 //!
-//! A published port is made of a gateway's two halves. Each host that publishes has an inner address of its own, from which
-//! it passes connections on, and one of them at a time has the floating address, if there is one.
+//! A published port consists of a gateway's two halves. Each host that publishes has an inner (ingress) address of its
+//! own, from which it passes connections on, and one host at a time has the outer (floating) address, if there is one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,32 +25,33 @@ use crate::objects::addresses::{Reservations, holder};
 use crate::outbox::Outbox;
 use crate::{Mesh, Now, convert};
 
-/// How long the backends of a host that is out of reach are waited for, if no others are left.
-const LOST_TIMEOUT: Duration = Duration::from_secs(15);
-/// What a host's ingress addresses are held for. No service can have this name.
-const INGRESS: &str = "_ingress";
+/// The time for which the backends on an unreachable host are still used, if a service has no others.
+const LOST_BACKEND_TIMEOUT: Duration = Duration::from_secs(15);
+/// The service name under which a host holds its ingress addresses. No real service can have this name.
+const INGRESS_HOLDER: &str = "_ingress";
 
-/// What a peer keeps of services.
+/// A peer's state of services: published ports, ingress addresses and unreachable backends.
 #[derive(Debug, Default)]
 pub(crate) struct Services {
-    /// Those that this host publishes.
+    /// The services that this host publishes.
     published: Counted<Vec<Arc<Service>>>,
-    /// Its ingress addresses.
+    /// This host's ingress addresses.
     ingress: Counted<Vec<Cidr>>,
-    /// Those that the other hosts publish.
+    /// The ingress addresses of the other hosts.
     remote_ingress: Counted<BTreeSet<(PeerName, IpAddr)>>,
-    /// The protocols and ports that it has published in the local mode in this run.
+    /// The protocols and ports that this host has published in the local mode since the router started.
     local_ports: BTreeSet<(u8, u16)>,
-    /// The hosts with containers that are out of reach, each with the end of the wait for it unless that has come.
+    /// The unreachable hosts that have containers, each with the time at which its backends expire; `None` once they
+    /// have.
     lost: BTreeMap<PeerName, Option<Instant>>,
-    /// How many of those waits have ended.
-    given_up: u64,
-    /// Whether containers may have a table of services.
-    ever_had: bool,
+    /// The number of times that the backends of an unreachable host have expired.
+    expired_hosts: u64,
+    /// True if the host or a container may have a table of services.
+    ever_had_tables: bool,
 }
 
 impl Services {
-    /// What the tables of containers are built from.
+    /// Returns the services and backends from which the containers' service tables are built.
     pub(crate) fn rules(
         &self,
         all: &[Arc<Service>],
@@ -80,30 +81,37 @@ impl Services {
         rules
     }
 
-    /// The ingress addresses by which this host publishes a service; `None` if it does not publish it.
+    /// Returns the ingress addresses by which this host publishes a service; `None` if it does not publish the service.
     pub(crate) fn ingress_of(&self, service: &Service) -> Option<Vec<Cidr>> {
-        let is_its = |cidr: &Cidr| service.spec().addresses.iter().any(|own| own.subnet() == cidr.subnet());
-        let is_published = self.published.iter().any(|published| **published == *service);
-        is_published.then(|| self.ingress.iter().copied().filter(is_its).collect())
+        if !self.published.iter().any(|published| **published == *service) {
+            return None;
+        }
+        let addresses = &service.spec().addresses;
+        Some(
+            self.ingress
+                .iter()
+                .copied()
+                .filter(|ingress| addresses.iter().any(|address| address.subnet() == ingress.subnet()))
+                .collect(),
+        )
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         self.lost.values().flatten().min().copied()
     }
 
-    /// The services that this host publishes without a floating address.
+    /// Returns the services that this host publishes without a floating address.
     pub(crate) fn published_at_own_addresses(&self) -> Vec<Arc<Service>> {
-        let published = self.published.iter();
-        published.filter(|service| floating(service).is_none()).cloned().collect()
+        self.published.iter().filter(|service| floating(service).is_none()).cloned().collect()
     }
 
-    /// Counts the changes of what this host publishes, and of the hosts that were given up.
+    /// Counts the changes of published services and ingress addresses, and the expiries of unreachable hosts.
     pub(crate) fn changes(&self) -> u64 {
-        self.published.changes() + self.ingress.changes() + self.remote_ingress.changes() + self.given_up
+        self.published.changes() + self.ingress.changes() + self.remote_ingress.changes() + self.expired_hosts
     }
 
     /// Derives the services that containers declare, and which services this host publishes by which addresses.
-    pub(crate) fn review(
+    pub(crate) fn reconcile(
         &mut self,
         objects: &Objects,
         containers: &mut Containers,
@@ -112,11 +120,11 @@ impl Services {
         let now = allocator.now;
         let us = allocator.mesh.name();
         let is_added = |name: &str| objects.get::<Service>(name).is_some();
-        let of_objects: BTreeMap<IpAddr, ContainerId> =
+        let object_addresses: BTreeMap<IpAddr, ContainerId> =
             objects.addresses().map(|(id, cidr)| (cidr.addr(), id)).collect();
         containers.declared.merge_records(allocator.mesh, |name, addr| {
-            let is_of_other = |id: &ContainerId| holder(Kind::Service, name).is_ok_and(|own| own != *id);
-            allocator.is_of_container(addr) || of_objects.get(&addr).is_some_and(is_of_other)
+            allocator.is_container_address(addr)
+                || object_addresses.get(&addr).is_some_and(|id| holder(Kind::Service, name).is_ok_and(|own| own != *id))
         });
         let running = containers.find_running_services(us, is_added, &mut allocator);
         containers.review_declared(running, is_added, allocator.knows_others, allocator.mesh, now);
@@ -126,19 +134,24 @@ impl Services {
         });
         self.published.update(published.collect());
 
+        // Each subnet of a published service needs an ingress address.
         let mut subnets = BTreeSet::new();
         for service in self.published.iter() {
             if service.options().publish_local {
                 self.local_ports.extend(service.published_ports().map(|port| (port.protocol.number(), port.port)));
             }
             let floating = service.publication().and_then(|publication| publication.address);
-            let addresses = service.spec().addresses.iter();
-            let needed = addresses.filter(|own| floating.is_none_or(|at| at.is_ipv4() == own.addr().is_ipv4()));
-            subnets.extend(needed.map(|own| own.subnet()));
+            for address in &service.spec().addresses {
+                if floating.is_none_or(|floating| floating.is_ipv4() == address.addr().is_ipv4()) {
+                    subnets.insert(address.subnet());
+                }
+            }
         }
-        // An ingress address is this host's alone, so it need not wait for news from others.
+
+        // An ingress address belongs to this host alone, so its allocation need not wait for gossip.
         allocator.knows_others = true;
-        let ingress: Vec<Cidr> = subnets.into_iter().filter_map(|subnet| allocator.obtain(INGRESS, subnet)).collect();
+        let ingress: Vec<Cidr> =
+            subnets.into_iter().filter_map(|subnet| allocator.obtain(INGRESS_HOLDER, subnet)).collect();
         for former in self.ingress.iter().filter(|former| !ingress.contains(former)) {
             allocator.mesh.withdraw(&Topic::Ingress(former.addr()), now.instant);
         }
@@ -148,22 +161,23 @@ impl Services {
         self.ingress.update(ingress);
     }
 
-    /// Another host has published an ingress address.
+    /// Records an ingress address that another host has published.
     pub(crate) fn add_remote_ingress(&mut self, host: PeerName, addr: IpAddr) {
         self.remote_ingress.insert((host, addr));
     }
 
-    /// Another host has withdrawn an ingress address.
+    /// Removes an ingress address that another host has withdrawn.
     pub(crate) fn remove_remote_ingress(&mut self, host: PeerName, addr: IpAddr) {
         self.remote_ingress.remove(&(host, addr));
     }
 
-    /// A peer is gone.
+    /// Removes the ingress addresses of a peer that is gone.
     pub(crate) fn forget(&mut self, peer: PeerName) {
         self.remote_ingress.retain(|(host, _)| *host != peer);
     }
 
-    /// The ingress addresses of all hosts, this one's first. Those of a scoped host count only if a service names it.
+    /// Returns the ingress addresses of all hosts, this one's first. Another host's are included only if it may publish
+    /// some service, which a scoped host may only if the service names it.
     pub(crate) fn all_ingress(&self, all: &[Arc<Service>], mesh: &Mesh) -> Vec<(PeerName, IpAddr)> {
         let remote = self.remote_ingress.iter().copied().filter(|(host, _)| {
             let mut publications = all.iter().filter_map(|service| service.publication());
@@ -172,57 +186,63 @@ impl Services {
         self.ingress().map(|addr| (mesh.name(), addr)).chain(remote).collect()
     }
 
-    /// The protocols and ports that this host has published in the local mode in this run.
+    /// Returns the protocols and ports that this host has published in the local mode since the router started.
     pub(crate) fn local_ports(&self) -> &BTreeSet<(u8, u16)> {
         &self.local_ports
     }
 
-    /// This host's ingress addresses.
+    /// Returns this host's ingress addresses.
     pub(crate) fn ingress(&self) -> impl Iterator<Item = IpAddr> {
         self.ingress.iter().map(|cidr| cidr.addr())
     }
 
-    /// The addresses that services have beside those of objects, each with its holder.
+    /// Returns the ingress addresses and the addresses of declared services, each with the id that holds it in the
+    /// allocator.
     pub(crate) fn addresses(&self, containers: &Containers) -> Vec<(ContainerId, Cidr)> {
-        let ingress = self.ingress.iter().map(|cidr| (INGRESS, *cidr));
+        let ingress = self.ingress.iter().map(|cidr| (INGRESS_HOLDER, *cidr));
         let declared = containers.declared.addresses().map(|(name, cidr)| (name.as_str(), cidr));
         ingress.chain(declared).filter_map(|(name, cidr)| Some((holder(Kind::Service, name).ok()?, cidr))).collect()
     }
 
-    /// The halves of gateways that services are published by, for which this host is a candidate.
-    pub(crate) fn ways_in(&self) -> impl Iterator<Item = Arc<Gateway>> {
+    /// Returns the gateways by which this host publishes services: one for each ingress address, and one for each
+    /// floating address that has an ingress address of its family.
+    pub(crate) fn publishing_gateways(&self) -> impl Iterator<Item = Arc<Gateway>> {
         let floating = self.published.iter().filter_map(|service| floating(service)).filter(|gateway| {
             gateway.addresses().all(|at| self.ingress.iter().any(|ingress| ingress.addr().is_ipv4() == at.is_ipv4()))
         });
         self.ingress.iter().copied().map(Gateway::ingress).chain(floating).map(Arc::new)
     }
 
-    /// Sets the hosts with containers that are out of reach. The wait for each begins when it is first among them.
-    pub(crate) fn set_lost(&mut self, hosts: impl Iterator<Item = PeerName>, now: Instant) {
+    /// Sets the unreachable hosts that have containers. The timeout of a host's backends starts when it is first
+    /// listed.
+    pub(crate) fn set_lost(&mut self, hosts: BTreeSet<PeerName>, now: Instant) {
         let before = std::mem::take(&mut self.lost);
-        self.lost = hosts.map(|peer| (peer, before.get(&peer).copied().unwrap_or(Some(now + LOST_TIMEOUT)))).collect();
+        for host in hosts {
+            let expiry = before.get(&host).copied().unwrap_or(Some(now + LOST_BACKEND_TIMEOUT));
+            self.lost.insert(host, expiry);
+        }
     }
 
-    /// Gives up the hosts that have been waited for long enough.
+    /// Expires the backends of hosts that have been unreachable for [`LOST_BACKEND_TIMEOUT`].
     pub(crate) fn expire(&mut self, now: Instant) {
         for until in self.lost.values_mut() {
             if until.take_if(|until| *until <= now).is_some() {
-                self.given_up += 1;
+                self.expired_hosts += 1;
             }
         }
     }
 
-    /// Notes that the host or a container may have a table of services, which is kept up to date from then on.
-    pub(crate) fn note_tables(&mut self) {
-        self.ever_had = true;
+    /// Records that the host or a container may have a table of services, which is kept up to date from then on.
+    pub(crate) fn mark_tables_in_use(&mut self) {
+        self.ever_had_tables = true;
     }
 
-    /// Whether the host or a container may have a table of services.
+    /// Returns whether the host or a container may have a table of services.
     pub(crate) fn ever_had_tables(&self) -> bool {
-        self.ever_had
+        self.ever_had_tables
     }
 
-    /// The part of [`Self::rules`] that is for the host: it is a client while it is exposed, and it publishes.
+    /// Returns the part of [`Self::rules`] for the host itself, which publishes ports and, while exposed, is a client.
     pub(crate) fn host_rules(&self, all: &ServiceRules, gateways: &Gateways, is_exposed: bool) -> ServiceRules {
         let publishing = Publishing {
             services: self.published.to_vec(),
@@ -245,24 +265,26 @@ pub(crate) struct ServiceAllocator<'a> {
     pub(crate) reservations: &'a mut Reservations,
     pub(crate) mesh: &'a mut Mesh,
     pub(crate) outbox: &'a mut Outbox,
-    /// Whether the peer knows the services of the other hosts, whose addresses it would adopt instead.
+    /// True if the peer knows the services of the other hosts, whose addresses it would adopt rather than allocate.
     pub(crate) knows_others: bool,
-    /// [`crate::Rule::ServiceAddresses`].
+    /// True unless the simulation has switched off [`crate::Rule::ServiceAddresses`].
     pub(crate) checks_addresses: bool,
     pub(crate) now: Now,
 }
 
 impl ServiceAllocator<'_> {
-    /// Whether a container of any host is known to have an address.
-    fn is_of_container(&self, addr: IpAddr) -> bool {
+    /// Returns whether a container on any host is known to have this address.
+    fn is_container_address(&self, addr: IpAddr) -> bool {
         let owners = self.mesh.macs().owners();
         if !owners.is_enforced() {
             return self.mesh.macs().bindings().holders(Network::DEFAULT, addr).next().is_some();
         }
         // A scoped host could otherwise end a service by registering its address.
         let allocator = self.mesh.allocator_of(addr);
-        let is_believed = |owner: PeerName| self.mesh.scopes().of(owner).is_none() || Some(owner) == allocator;
-        owners.of(addr).any(|owner| owner.peer().is_none_or(is_believed))
+        owners.of(addr).any(|owner| match owner.peer() {
+            Some(peer) => self.mesh.scopes().of(peer).is_none() || Some(peer) == allocator,
+            None => true,
+        })
     }
 }
 
@@ -273,7 +295,10 @@ impl Allocator for ServiceAllocator<'_> {
     }
 
     fn obtain(&mut self, service: &str, subnet: Cidr) -> Option<Cidr> {
-        let holder = self.knows_others.then(|| holder(Kind::Service, service))?.ok()?;
+        if !self.knows_others {
+            return None;
+        }
+        let holder = holder(Kind::Service, service).ok()?;
         self.reservations.obtain(holder, subnet, &mut self.mesh.ipam, self.outbox, self.now.instant)
     }
 
@@ -282,22 +307,24 @@ impl Allocator for ServiceAllocator<'_> {
             return true;
         }
         let owners = self.mesh.macs().owners();
-        if owners.is_enforced() && self.is_of_container(addr) {
+        if owners.is_enforced() && self.is_container_address(addr) {
             return false;
         }
-        self.mesh.scopes().of(host).is_none()
-            || self.mesh.allocator_of(addr).is_some() && !is_of_other_service && !owners.is_reserved(addr)
+        if self.mesh.scopes().of(host).is_none() {
+            return true;
+        }
+        self.mesh.allocator_of(addr).is_some() && !is_of_other_service && !owners.is_reserved(addr)
     }
 }
 
-/// All services, added or declared, in the order of their names.
+/// Returns all services, added or declared, sorted by name.
 pub(crate) fn all(objects: &Objects, containers: &Containers) -> Vec<Arc<Service>> {
     let mut all: Vec<_> = objects.all().chain(containers.declared.services.iter().cloned()).collect();
     all.sort_by(|a, b| a.spec().name.cmp(&b.spec().name));
     all
 }
 
-/// The floating address of a service, if it has one.
+/// Returns the gateway that represents a service's floating address, if the service has one.
 pub(crate) fn floating(service: &Service) -> Option<Gateway> {
     Gateway::floating(&service.spec().name, service.publication()?)
 }

@@ -12,10 +12,10 @@ use weft_gossip::Kind;
 use crate::counted::Counted;
 use crate::{Failure, Now, Ticket};
 
-/// How long a command waits for a write that does not end; callers give up after ten seconds.
+/// The time that a command waits for a write that does not complete. Callers give up after ten seconds.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How a staged command has ended, with the kind of objects that it has changed, if any.
+/// The ticket and result of a staged command. A success has the kind of the objects that it changed, if any.
 pub(crate) type Committed = (Ticket, Result<Option<Kind>, Failure>);
 
 /// The edits of one part that wait for the disk, oldest first.
@@ -24,11 +24,11 @@ pub(crate) struct Staged<E>(Counted<Vec<Transaction<E>>>);
 
 #[derive(Debug)]
 struct Transaction<E> {
-    /// `None` if nobody waits for it, or once its caller has been told that the disk does not answer.
+    /// The ticket of the waiting command; `None` if no command waits, or once it has timed out.
     ticket: Option<Ticket>,
     edit: E,
     deadline: Instant,
-    /// Whether the write that is under way has it.
+    /// True if the edit is part of the write that is under way.
     is_submitted: bool,
 }
 
@@ -55,15 +55,19 @@ impl<E> Staged<E> {
         self.0.changes()
     }
 
-    /// Whether an edit has yet to get into a write.
+    /// Returns whether any edit has yet to be submitted with a write.
     pub(crate) fn awaits_write(&self) -> bool {
         self.0.iter().any(|transaction| !transaction.is_submitted)
     }
 
-    /// A write has begun, with all that is staged.
+    /// Marks all staged edits as part of the write that has just started.
     pub(crate) fn handle_submitted(&mut self) {
-        if !self.is_empty() {
-            self.0.iter_mut().for_each(|transaction| transaction.is_submitted = true);
+        // A mutable borrow counts as a change, even if there are no edits.
+        if self.is_empty() {
+            return;
+        }
+        for transaction in self.0.iter_mut() {
+            transaction.is_submitted = true;
         }
     }
 
@@ -83,7 +87,10 @@ impl<E> Staged<E> {
         }
         let mut failed = Vec::new();
         self.0.retain_mut(|transaction| {
-            let Some(ticket) = transaction.ticket.take_if(|_| transaction.deadline <= now.instant) else {
+            if now.instant < transaction.deadline {
+                return true;
+            }
+            let Some(ticket) = transaction.ticket.take() else {
                 return true;
             };
             let outcome = if transaction.is_submitted {

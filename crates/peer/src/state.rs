@@ -1,4 +1,4 @@
-//! What a peer saves, in the forms that the state files have. Those forms are a promise to earlier and later releases.
+//! The state that a peer saves, in the formats of the state files. Earlier and later releases depend on those formats.
 
 mod machine;
 mod pool;
@@ -23,33 +23,34 @@ use zeroize::Zeroizing;
 pub use self::service_record::ServiceRecord;
 pub use machine::{Machine, Verdict};
 pub use pool::{Form, PoolState, RingError};
-pub use readable::{Misfit, Pool, Promises};
+pub use readable::{Pool, Promises, ReadablePoolError};
 pub use sections::{FORMAT, Sections};
 
-/// All that a peer starts from.
+/// The saved state from which a peer starts.
 #[derive(Debug, Clone, Default)]
 pub struct State {
     /// Ring and allocations of each address pool.
     pub pools: Vec<Saved>,
-    /// The names of its containers.
+    /// The DNS names of the peer's containers.
     pub names: Vec<NameState>,
-    /// Everything else of the state file, see [`Sections::sections`].
+    /// The other sections of the state file; see [`Sections::sections`].
     pub sections: Sections,
-    /// Earlier passwords and its own changes.
+    /// The peer's earlier passwords, and the changes of objects that were made on this host.
     pub history: History,
-    /// Where its neighbours were.
+    /// The last known addresses of the peer's neighbours.
     pub neighbours: Neighbours,
 }
 
-/// Some neighbours and their addresses.
+/// The last known addresses of some neighbours, by peer name.
 pub type Neighbours = BTreeMap<PeerName, SocketAddr>;
 
-/// What has changed since the last [`crate::Effect::Save`], whether or not that succeeded.
+/// The parts of the state that have changed since the last [`crate::Effect::Save`], whether or not that write
+/// succeeded.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Ring and allocations of address pools; none of one that is gone.
+    /// The ring and allocations of each changed pool; `None` for a pool that was removed.
     pub pools: BTreeMap<Subnet, Option<Saved>>,
-    /// The table that our own names are in.
+    /// The name table, of which this host's own names are saved.
     pub names: Option<NameTable>,
     /// The other sections, for [`Sections::set_sections`].
     pub sections: Option<Arc<Sections>>,
@@ -57,34 +58,35 @@ pub struct Changes {
     pub history: Option<Arc<History>>,
 }
 
-/// A policy, or something else that the cluster agrees on, as the state file has it.
+/// A revision of an object, such as a policy, in the form of the state file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SharedState {
-    /// When it was applied or removed, Unix seconds.
+    /// The time at which the object was applied or removed, in Unix seconds.
     pub since: u64,
-    /// The manifest; none once it is removed. The state is copied at every change, and this is not.
+    /// The object's manifest; `None` once the object is removed. It is shared, because the state is cloned at every
+    /// change.
     #[serde(default)]
     pub manifest: Option<Arc<Value>>,
-    /// An admin's, in a network with certificates.
+    /// An admin's signature of the revision, in a network with certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<Arc<AdminSignature>>,
 }
 
-/// A host's place in a network with certificates.
+/// A host's certificate and keys in a network with certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TrustState {
-    /// The public keys that all trust begins with.
+    /// The network's public keys, to which every valid certificate leads.
     pub network_keys: BTreeSet<PublicKey>,
-    /// Its certificate, as it was admitted with.
+    /// The certificate with which this host was admitted.
     pub certificate: Certificate,
     /// The pre-shared keys of handshakes, hex. They admit nobody, but protect recorded traffic against a quantum computer.
     pub psks: Vec<String>,
     /// The secret of a network key, hex, if this host holds one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network_key: Option<String>,
-    /// While the network is being converted: the certificates that this host has made for the others.
+    /// The certificates that this host has issued for the others, while the network is being converted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub converting: Option<Vec<Certificate>>,
     /// The last rotations of the network key, the oldest first, for hosts that have missed them.
@@ -96,10 +98,10 @@ pub struct TrustState {
 }
 
 impl TrustState {
-    /// How many former names are kept: the first, and the latest ones.
+    /// The maximum number of former network names that are kept: the first, and the latest ones.
     const MAX_FORMER_NAMES: usize = 64;
 
-    /// The place of a host that holds no network key, in a network that requires certificates.
+    /// Creates the state of a host that holds no network key, in a network that requires certificates.
     pub fn new(network_keys: BTreeSet<PublicKey>, certificate: Certificate, psks: Vec<String>) -> Self {
         Self {
             network_keys,
@@ -112,21 +114,23 @@ impl TrustState {
         }
     }
 
-    /// Whether this host is ephemeral.
+    /// Returns whether this host is ephemeral.
     pub fn is_ephemeral(&self) -> bool {
         self.certificate.role == Role::Ephemeral
     }
 
-    /// Whether the network has or had this name. Release 0.2.0 kept no former names, but each key alone gives one.
+    /// Returns whether the network has or had this name. Release 0.2.0 kept no former names, so the fingerprint of any
+    /// single key is accepted too.
     pub fn has_name(&self, name: Fingerprint) -> bool {
         Fingerprint::of(&self.network_keys) == name
             || self.former_names.contains(&name.to_string())
             || self.network_keys.iter().any(|key| Fingerprint::of(&[*key].into()) == name)
     }
 
-    /// The network key that this host has saved.
+    /// Returns the network key that this host has saved, if any.
     pub fn saved_key(&self) -> Option<SigningKey> {
-        Some(SigningKey::derive(&*unhex_key(self.network_key.as_ref()?)?))
+        let secret = unhex_key(self.network_key.as_ref()?)?;
+        Some(SigningKey::derive(&secret))
     }
 
     /// Trusts exactly these keys from now on, and forgets the secret of any other.
@@ -144,29 +148,29 @@ impl TrustState {
         self.network_keys = keys;
     }
 
-    /// All that must not be shown.
+    /// Returns the secrets in this state, so that they can be hidden before it is shown.
     pub fn secrets_mut(&mut self) -> impl Iterator<Item = &mut String> {
         self.psks.iter_mut().chain(&mut self.network_key)
     }
 }
 
-/// One password, as the state file has it.
+/// A password of the network, in the form of the state file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PasswordState {
-    /// The key made from it, hex; none once it is removed.
+    /// The key derived from the password, in hex; `None` once the password is removed.
     pub key: Option<String>,
-    /// When it was added or removed, Unix seconds.
+    /// The time at which the password was added or removed, in Unix seconds.
     pub since: u64,
 }
 
-/// What a network is on this host, and who uses it.
+/// The saved links and users of one network on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NetworkState {
-    /// Its links; none for the default network, whose names are arguments.
+    /// The network's links; `None` for the default network, whose link names are settings.
     pub links: Option<Links>,
-    /// Containers, and networks of Docker's; what each said when it joined.
+    /// The containers and Docker networks that use the network, each with the options that it joined with.
     pub users: BTreeMap<String, UserState>,
 }
 
@@ -176,49 +180,50 @@ pub struct NetworkState {
 pub struct Links {
     /// The bridge containers are put on.
     pub bridge: String,
-    /// The router's port on it.
+    /// The router's tap device on the bridge.
     pub tap: String,
 }
 
 impl Links {
-    /// Those of a network other than the default one, whose bridge has this name.
+    /// Returns the links of a network other than the default one, given the name of its bridge.
     pub fn of_bridge(bridge: String) -> Self {
         let tap = format!("{bridge}t");
         Self { bridge, tap }
     }
 }
 
-/// What the user of a network said.
+/// The options with which a container or Docker network joined a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UserState {
-    /// Whether multicast is sent into the network.
+    /// True if multicast is sent into the network.
     pub multicast: bool,
 }
 
-/// One name of one of our containers.
+/// A saved DNS name of a local container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NameState {
-    /// Fully qualified, with the trailing dot.
+    /// The fully qualified name, with the trailing dot.
     pub name: String,
-    /// The container it belongs to.
+    /// The id of the container that has the name.
     pub container: String,
-    /// Its address.
+    /// The address that the name resolves to.
     pub addr: IpAddr,
 }
 
-/// How one of our containers was attached, where that is not as `weft attach` does it without options.
+/// The options with which a local container was attached. They are saved only if they differ from the defaults of `weft
+/// attach`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AttachmentState {
-    /// The network it is on, by key.
+    /// The key of the network that the container is attached to.
     pub network: String,
-    /// The addresses it was attached with.
+    /// The addresses with which the container was attached.
     pub addresses: Vec<IpAddr>,
-    /// Whether multicast leaves by it.
+    /// True if the container's multicast is routed into this network.
     pub multicast: bool,
-    /// Whether the container has names and a way to the resolver.
+    /// True if the container has DNS names and a route to the resolver.
     pub dns: bool,
     /// Rate limit in bits per second, for each direction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -226,26 +231,26 @@ pub struct AttachmentState {
 }
 
 impl AttachmentState {
-    /// Whether nothing would be lost if it were not kept.
+    /// Returns whether all options have their defaults, so that the attachment need not be saved.
     pub fn is_default(&self) -> bool {
         self.network == default_network() && self.multicast && self.dns && self.bandwidth.is_none()
     }
 }
 
-/// One interface of one of our containers.
+/// A saved interface of a local container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BindingState {
-    /// The container it belongs to.
+    /// The id of the container that has the interface.
     pub container: String,
-    /// The network it is on, by key.
+    /// The key of the interface's network.
     #[serde(default = "default_network")]
     pub network: String,
-    /// Its MAC.
+    /// The interface's MAC.
     pub mac: String,
-    /// The host's end of it.
+    /// The name of the host's end of the interface.
     pub port: String,
-    /// Its addresses.
+    /// The interface's addresses.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -253,24 +258,24 @@ fn default_network() -> String {
     NetworkKey::Default.to_string()
 }
 
-/// One address of the host in the network.
+/// A saved address that the host itself has in the network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExposedState {
     /// Address and prefix length.
     pub cidr: String,
-    /// Whether traffic between it and the outside is masqueraded.
+    /// True if traffic between the address's subnet and the outside is masqueraded.
     pub masquerade: bool,
-    /// Whether containers have it as their way to the outside.
+    /// True if containers use the address as their gateway to the outside.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gateway: bool,
 }
 
-/// What a host remembers of earlier passwords and of its own changes, for when it gets another password.
+/// A host's record of its earlier passwords and of its own changes of objects, for when it gets another password.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
-    /// Earlier passwords.
+    /// The passwords that this host had earlier.
     pub passwords: PasswordHistory,
     /// The last revision made on this host of each object, by kind and id.
     pub changes: BTreeMap<String, BTreeMap<String, SharedState>>,
@@ -280,18 +285,18 @@ pub struct History {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PasswordHistory {
-    /// The ids of those that it knew while it had a peer, the latest last.
+    /// The ids of the passwords that this host had while it was connected to a peer, the latest last.
     pub used: Vec<String>,
-    /// Those that a launch with another password displaced, the latest last.
+    /// The passwords that were displaced by a launch with another password, the latest last.
     pub displaced: Vec<Displaced>,
 }
 
 /// The passwords of a network, set aside in case the launch that displaced them was a mistake.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Displaced {
-    /// By id.
+    /// The displaced passwords, by id.
     pub passwords: BTreeMap<String, PasswordState>,
-    /// Whether the host has had a peer since, which may have been of another network.
+    /// True if the host has had a peer since the passwords were displaced, which may have been of another network.
     pub had_peer: bool,
 }
 
@@ -301,12 +306,12 @@ impl From<&weft_dns::Record> for NameState {
     }
 }
 
-/// The key of a password or a handshake, as the state and other peers have it.
+/// Parses the key of a password or a handshake from the hex in which it is saved and sent to peers.
 pub(crate) fn key_from_hex(text: &str) -> Option<Psk> {
     unhex_key(text).map(Psk::from_bytes)
 }
 
-/// A key of 32 bytes; `None` if the text is anything else.
+/// Parses a key of 32 bytes from hex; `None` if the text is anything else.
 pub fn unhex_key(text: &str) -> Option<Zeroizing<[u8; 32]>> {
     let key = Zeroizing::new(unhex(text)?);
     key.as_slice().try_into().ok().map(Zeroizing::new)

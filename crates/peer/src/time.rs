@@ -9,30 +9,30 @@ use std::time::{Duration, Instant};
 /// One moment, by each of the host's clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Now {
-    /// For timers.
+    /// The monotonic clock, for timers.
     pub instant: Instant,
     /// The wall clock, since 1970. It may be wrong, and may jump.
     pub unix: Duration,
-    /// Since the host was started, including time suspended.
+    /// The time since the host booted, including time suspended.
     pub uptime: Duration,
 }
 
 impl Now {
-    /// The wall clock in seconds.
+    /// Returns the wall clock in Unix seconds.
     pub fn unix_seconds(self) -> u64 {
         self.unix.as_secs()
     }
 
-    /// The time since `earlier`; zero if that is later.
+    /// Returns the time since `earlier`; zero if that is in the future.
     pub(crate) fn since(self, earlier: Instant) -> Duration {
         self.instant.saturating_duration_since(earlier)
     }
 
-    /// An arbitrary moment.
+    /// Returns an arbitrary moment, for tests.
     #[cfg(test)]
     #[expect(clippy::disallowed_methods, reason = "an Instant cannot be made any other way")]
     pub(crate) fn for_test() -> Self {
-        Self { instant: Instant::now(), unix: Duration::from_secs(WRITTEN), uptime: Duration::ZERO }
+        Self { instant: Instant::now(), unix: Duration::from_secs(MIN_UNIX_TIME), uptime: Duration::ZERO }
     }
 }
 
@@ -44,44 +44,46 @@ impl std::ops::Add<Duration> for Now {
     }
 }
 
-/// The number of a run that starts now. It is greater than `before`, grows with the start time, and differs from that
-/// of a clone of this host that starts in the same second.
+/// Returns the number of a run that starts now. It is greater than `before`, grows with the start time, and differs
+/// from that of a clone of this host that starts in the same second.
 ///
-/// A number that no clock could have produced was forged by a member, and would leave no room above it.
+/// `before` is ignored if no clock could have produced it: a member has forged it, and it would leave no greater
+/// numbers.
 pub fn run_number(now: u64, random: u64, before: u64) -> u64 {
-    let before = (before <= latest_run(now)).then_some(before >> SHIFT);
-    let started = before.map_or(now, |before| now.max(before + 1));
-    (started << SHIFT) | (random & ((1 << SHIFT) - 1))
+    let started = if before <= max_run_number(now) { now.max(started(before) + 1) } else { now };
+    (started << RUN_RANDOM_BITS) | (random & ((1 << RUN_RANDOM_BITS) - 1))
 }
 
-/// The best estimate of when a run with this number started, in Unix seconds.
+/// Returns the best estimate of when the run with this number started, in Unix seconds.
 pub(crate) fn started(number: u64) -> u64 {
-    number >> SHIFT
+    number >> RUN_RANDOM_BITS
 }
 
-/// The highest valid run number at this time. It grows faster than runs start, so there is always room above an
-/// accepted number.
-pub(crate) fn latest_run(now: u64) -> u64 {
-    horizon(now) << SHIFT
+/// Returns the highest valid run number at this time. It grows faster than runs start, so an accepted number can always
+/// be superseded.
+pub(crate) fn max_run_number(now: u64) -> u64 {
+    horizon(now) << RUN_RANDOM_BITS
 }
 
-/// The latest timestamp accepted from a peer, in Unix seconds, allowing for wrong clocks. A later one was forged by a
-/// member: nothing could supersede it.
+/// Returns the latest timestamp that is accepted from a peer, in Unix seconds, allowing for wrong clocks. A later one
+/// was forged by a member: nothing could supersede it.
 pub(crate) fn horizon(now: u64) -> u64 {
-    now.max(WRITTEN) + CENTURY
+    now.max(MIN_UNIX_TIME) + MAX_CLOCK_SKEW
 }
 
-const SHIFT: u32 = 16;
-/// The Unix time when this was written; no correct clock shows less.
-const WRITTEN: u64 = 1_760_000_000;
-/// In seconds.
-const CENTURY: u64 = 100 * 365 * 86_400;
+/// The number of random low bits in a run number, below the start time.
+const RUN_RANDOM_BITS: u32 = 16;
+/// A Unix time in October 2025, when this code was written. No correct clock shows less.
+const MIN_UNIX_TIME: u64 = 1_760_000_000;
+/// The most that a peer's clock may be ahead, in seconds: a century.
+const MAX_CLOCK_SKEW: u64 = 100 * 365 * 86_400;
 
-/// A Unix time as `2026-12-30 14:05 UTC`.
+/// Formats a Unix time as `2026-12-30 14:05 UTC`.
 pub(crate) fn utc(seconds: u64) -> String {
     // The calendar repeats after 400 years. Years are counted from March, so that a leap day is the last of its year.
     let days = seconds / 86_400 + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let day_of_era = days % 146_097;
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let months = (5 * day_of_year + 2) / 153;
@@ -109,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_written_by_the_calendar() {
+    fn utc_formats_dates_across_leap_years() {
         for (seconds, text) in [
             (0, "1970-01-01 00:00 UTC"),
             (951_868_799, "2000-02-29 23:59 UTC"),
@@ -121,12 +123,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lie_does_not_last() {
-        for lie in [u64::MAX, latest_run(NOW) + 1] {
-            assert_eq!(started(run_number(NOW, 3, lie)), NOW);
+    fn a_forged_run_number_is_ignored_or_superseded() {
+        for forged in [u64::MAX, max_run_number(NOW) + 1] {
+            assert_eq!(started(run_number(NOW, 3, forged)), NOW);
         }
-        // What others take in can be outdone, and that is taken in a moment later.
-        let next = run_number(NOW, 0, latest_run(NOW));
-        assert!(next > latest_run(NOW) && next <= latest_run(NOW + 2));
+        // The highest number that peers accept can be superseded, and they accept its successor two seconds later.
+        let next = run_number(NOW, 0, max_run_number(NOW));
+        assert!(next > max_run_number(NOW) && next <= max_run_number(NOW + 2));
     }
 }

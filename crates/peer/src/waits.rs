@@ -1,9 +1,9 @@
 //! The wait of a command for other hosts, so that its caller gets the outcome and not just an acknowledgement.
 //!
-//! A [`Goal`] becomes a list of phases, which pass one after the other. Other hosts tell of some progress through gossip
-//! and of some in a survey. For the rest they are given a fixed time.
+//! A [`Goal`] becomes a list of phases, which pass one after the other. Other hosts report some progress through gossip
+//! and some in a survey. For the rest they are given a fixed time.
 //!
-//! Invariant: every phase has a time limit, and no wait fails. The status tells what has not come about.
+//! Invariant: every phase has a time limit, and no wait fails. The status shows what has not been achieved.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::IpAddr;
@@ -16,34 +16,34 @@ use weft_desired::gateway::Gateway;
 use weft_wire::PeerName;
 
 use crate::status::Status;
-use crate::{Answer, Details, Effect, Followed, Ticket};
+use crate::{Answer, Details, DrainProgress, Effect, Ticket};
 
-/// How long to wait until a host carries a new gateway or floating address.
-const CARRY_TIMEOUT: Duration = Duration::from_secs(6);
-/// How long a host asks the LAN for an address before it takes it, or says that it cannot.
-const PROBE_DELAY: Duration = Duration::from_millis(2500);
-/// How long it takes until all hosts have followed a change that they do not confirm.
+/// The time to wait for a host to become active for a new gateway or floating address.
+const GATEWAY_ACTIVATION_TIMEOUT: Duration = Duration::from_secs(6);
+/// The time that a host needs to probe the LAN for an address before it takes the address or reports a conflict.
+const ADDRESS_PROBE_DELAY: Duration = Duration::from_millis(2500);
+/// The time allowed for all hosts to apply a change that they do not confirm.
 const GOSSIP_DELAY: Duration = Duration::from_millis(300);
-/// How long to wait for the labels of other hosts' containers, if more keep coming.
+/// The maximum wait for the labels of other hosts' containers, if more keep coming.
 const LABELS_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long hosts are given to follow a drain.
+/// The time that hosts are given to apply a drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a host is given to publish a port. It is also the time for a drain on a host of release 0.2.0, which does not
-/// say whether it has followed.
-const FOLLOW_DELAY: Duration = Duration::from_secs(2);
+/// The time that a host is given to publish a port. It is also the time for a drain on a host of release 0.2.0, which
+/// does not report its progress.
+const SERVICE_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two surveys of one wait.
 const SURVEY_PAUSE: Duration = Duration::from_millis(100);
-/// How long a host that is alone may take to begin its network: a few writes.
+/// The time that a lone host may take to create its network with certificates, which needs a few writes.
 const FOUNDING_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long a host that is being reset waits for an admin to end its certificate.
+/// The time that a host that is being reset waits for an admin to revoke its certificate.
 const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What [`crate::Peer::wait_for`] waits for.
+/// The condition that [`crate::Peer::wait_for`] waits for.
 #[derive(Debug, Clone)]
 pub enum Goal {
     /// All hosts have published the labels that were asked for or that policies select by.
     Labels,
-    /// A host carries this gateway.
+    /// A host is active for this gateway.
     Gateway(String),
     /// The hosts of the gateways that this container uses have it in their rules.
     GatewayRoutes(ContainerId),
@@ -51,24 +51,24 @@ pub enum Goal {
     Service(String),
     /// All hosts treat these local backends as this host does. The findings are the nicknames of those that do not.
     Drain(Vec<IpAddr>),
-    /// The conversion to certificates has ended, if this host has begun it and has no other to wait for.
+    /// The conversion to certificates has finished, if this host has started it and has no other host to wait for.
     Founding,
     /// Another host knows that this one is being reset.
     Departure,
 }
 
-/// The commands that wait.
+/// The commands that are waiting for other hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Waits(BTreeMap<Ticket, Wait>);
 
 #[derive(Debug)]
 struct Wait {
     phases: VecDeque<Phase>,
-    /// When the present phase began.
-    begun: Instant,
-    /// When the present phase ends, or takes its next look.
+    /// The time at which the current phase started.
+    started: Instant,
+    /// The time at which the current phase ends, or is checked next.
     due: Instant,
-    /// The count of the changes of remote containers at the last look.
+    /// The change count of remote containers at the last check.
     remote_changes: u64,
     /// The survey that is under way.
     survey: Option<Ticket>,
@@ -77,28 +77,28 @@ struct Wait {
 #[derive(Debug)]
 enum Phase {
     Delay(Duration),
-    /// Until a host carries this gateway.
+    /// Waits until a host is active for this gateway.
     Gateway(String),
-    /// Until a host has this service's floating address.
+    /// Waits until a host has this service's floating address.
     FloatingAddress(String),
-    /// Until no remote container has changed between two looks.
+    /// Waits until no remote container has changed between two checks.
     Labels,
-    /// Until certificates are enforced.
+    /// Waits until certificates are enforced.
     Certificates,
-    /// Until another host publishes this one's revocation.
+    /// Waits until another host publishes this host's revocation.
     Revocation,
-    /// Until a survey finds all kernels up to date, this service's listeners included. It is a last phase.
+    /// Waits until a survey finds all kernels up to date, this service's listeners included. No phase may follow.
     Listeners(String),
-    /// Until a survey finds all kernels in agreement about these backends. It is a last phase.
+    /// Waits until a survey finds all kernels in agreement about these backends. No phase may follow.
     Drain(Vec<IpAddr>),
 }
 
 impl Waits {
-    /// Lets a command wait.
-    pub(crate) fn begin(&mut self, ticket: Ticket, goal: Goal, status: &Status<'_>, now: Instant) {
+    /// Starts a command's wait for a goal.
+    pub(crate) fn start(&mut self, ticket: Ticket, goal: Goal, status: &Status<'_>, now: Instant) {
         let mut wait =
-            Wait { phases: goal.phases(status).into(), begun: now, due: now, remote_changes: 0, survey: None };
-        wait.begin_phase(status, now);
+            Wait { phases: goal.phases(status).into(), started: now, due: now, remote_changes: 0, survey: None };
+        wait.start_phase(status, now);
         self.0.insert(ticket, wait);
     }
 
@@ -113,7 +113,7 @@ impl Waits {
         self.0.retain(|ticket, wait| {
             while wait.has_ended_phase(status, now) {
                 wait.phases.pop_front();
-                wait.begin_phase(status, now);
+                wait.start_phase(status, now);
             }
             if wait.phases.is_empty() {
                 replies.push(Effect::Reply(*ticket, Ok(Answer::Findings(Vec::new()))));
@@ -123,17 +123,17 @@ impl Waits {
         replies
     }
 
-    /// Calls `begin` for each wait that needs a survey now. It returns the survey's ticket.
-    pub(crate) fn begin_surveys(&mut self, mut begin: impl FnMut() -> Ticket, now: Instant) {
+    /// Calls `start_survey`, which returns the new survey's ticket, for each wait that needs a survey now.
+    pub(crate) fn start_surveys(&mut self, mut start_survey: impl FnMut() -> Ticket, now: Instant) {
         for wait in self.0.values_mut().filter(|wait| wait.survey.is_none() && wait.due <= now) {
             if matches!(wait.phases.front(), Some(Phase::Listeners(_) | Phase::Drain(_))) {
-                wait.survey = Some(begin());
+                wait.survey = Some(start_survey());
             }
         }
     }
 
-    /// Takes the `reply` to a survey, and returns the reply that follows from it: the same one, unless a wait has begun
-    /// the survey.
+    /// Handles the `reply` to a survey. Returns it unchanged if no wait started the survey; otherwise returns the reply
+    /// to the waiting command, or `None` if the wait continues.
     pub(crate) fn handle_survey(&mut self, reply: Effect, status: &Status<'_>, now: Instant) -> Option<Effect> {
         let Effect::Reply(answered, Ok(Answer::Survey(survey, details))) = &reply else {
             return Some(reply);
@@ -143,8 +143,8 @@ impl Waits {
         };
         wait.survey = None;
         wait.due = now + SURVEY_PAUSE;
-        let reports = Reports { survey, details, us: status.mesh.name(), own: status.followed() };
-        let findings = reports.findings(wait.phases.front()?, now.saturating_duration_since(wait.begun))?;
+        let results = SurveyResults { survey, details, us: status.mesh.name(), own: status.followed() };
+        let findings = results.findings(wait.phases.front()?, now.saturating_duration_since(wait.started))?;
         self.0.remove(&ticket);
         Some(Effect::Reply(ticket, Ok(Answer::Findings(findings))))
     }
@@ -158,19 +158,23 @@ impl Goal {
     fn phases(self, status: &Status<'_>) -> Vec<Phase> {
         match self {
             Self::Labels => vec![Phase::Labels],
-            Self::Gateway(name) => match status.object::<Gateway>(&name).map(|gateway| gateway.spec().address) {
+            Self::Gateway(name) => match status.object::<Gateway>(&name) {
                 None => Vec::new(),
-                Some(None) => vec![Phase::Gateway(name)],
-                Some(Some(_)) => vec![Phase::Gateway(name), Phase::Delay(PROBE_DELAY)],
+                Some(gateway) if gateway.spec().address.is_none() => vec![Phase::Gateway(name)],
+                Some(_) => vec![Phase::Gateway(name), Phase::Delay(ADDRESS_PROBE_DELAY)],
             },
             Self::GatewayRoutes(container) if status.gateway_routes(&container).routes.is_empty() => Vec::new(),
             Self::GatewayRoutes(_) => vec![Phase::Delay(GOSSIP_DELAY)],
-            Self::Service(name) => match status.service(&name).and_then(|service| Some(service.publication()?.address))
-            {
-                None => vec![Phase::Delay(GOSSIP_DELAY)],
-                Some(None) => vec![Phase::Delay(GOSSIP_DELAY), Phase::Listeners(name)],
-                Some(Some(_)) => vec![Phase::FloatingAddress(name), Phase::Delay(PROBE_DELAY)],
-            },
+            Self::Service(name) => {
+                let service = status.service(&name);
+                match service.as_ref().and_then(|service| service.publication()) {
+                    None => vec![Phase::Delay(GOSSIP_DELAY)],
+                    Some(publication) if publication.address.is_none() => {
+                        vec![Phase::Delay(GOSSIP_DELAY), Phase::Listeners(name)]
+                    }
+                    Some(_) => vec![Phase::FloatingAddress(name), Phase::Delay(ADDRESS_PROBE_DELAY)],
+                }
+            }
             Self::Drain(addresses) if status.services_of(&addresses).is_empty() => Vec::new(),
             Self::Drain(addresses) => vec![Phase::Drain(addresses)],
             Self::Founding => match &status.objects.trust {
@@ -190,61 +194,64 @@ impl Goal {
 }
 
 impl Wait {
-    fn begin_phase(&mut self, status: &Status<'_>, now: Instant) {
-        let patience = match self.phases.front() {
+    fn start_phase(&mut self, status: &Status<'_>, now: Instant) {
+        let duration = match self.phases.front() {
             Some(Phase::Delay(delay)) => *delay,
-            Some(Phase::Gateway(_) | Phase::FloatingAddress(_)) => CARRY_TIMEOUT,
+            Some(Phase::Gateway(_) | Phase::FloatingAddress(_)) => GATEWAY_ACTIVATION_TIMEOUT,
             Some(Phase::Labels) => GOSSIP_DELAY,
             Some(Phase::Certificates) => FOUNDING_TIMEOUT,
             Some(Phase::Revocation) => DEPARTURE_TIMEOUT,
             Some(Phase::Listeners(_) | Phase::Drain(_)) | None => Duration::ZERO,
         };
-        self.begun = now;
-        self.due = now + patience;
+        self.started = now;
+        self.due = now + duration;
         self.remote_changes = status.containers.changes().remote;
     }
 
-    /// Takes a look at the present phase. This runs in every round, so it must be cheap.
+    /// Checks the current phase, and returns whether it has ended. This runs in every round, so it must be cheap.
     fn has_ended_phase(&mut self, status: &Status<'_>, now: Instant) -> bool {
         let is_due = self.due <= now;
         match self.phases.front() {
             Some(Phase::Delay(_)) => is_due,
-            Some(Phase::Gateway(name)) => is_due || status.carrier(name).is_some(),
-            Some(Phase::FloatingAddress(service)) => is_due || status.is_floating(service),
+            Some(Phase::Gateway(name)) => is_due || status.active_host(name).is_some(),
+            Some(Phase::FloatingAddress(service)) => is_due || status.has_active_floating_address(service),
             Some(Phase::Certificates) => is_due || status.trust.is_enforced(),
             Some(Phase::Revocation) => is_due || status.has_departed(),
             Some(Phase::Labels) if is_due => {
                 let before = std::mem::replace(&mut self.remote_changes, status.containers.changes().remote);
                 self.due = now + GOSSIP_DELAY;
-                before == self.remote_changes || now >= self.begun + LABELS_TIMEOUT
+                before == self.remote_changes || now >= self.started + LABELS_TIMEOUT
             }
             Some(Phase::Labels | Phase::Listeners(_) | Phase::Drain(_)) | None => false,
         }
     }
 }
 
-/// What all hosts have said in one survey.
-struct Reports<'a> {
+/// The answers of all hosts to one survey, and this host's own drain progress.
+struct SurveyResults<'a> {
     survey: &'a SurveyWithCodes,
     details: &'a BTreeMap<PeerName, Details>,
     us: PeerName,
-    own: Followed,
+    own: DrainProgress,
 }
 
-impl Reports<'_> {
-    /// The findings of a phase that has `waited` so long; `None` if it goes on.
+impl SurveyResults<'_> {
+    /// Returns the findings of a phase that has lasted for `waited`; `None` if the phase continues.
     fn findings(&self, phase: &Phase, waited: Duration) -> Option<Vec<String>> {
         match phase {
             Phase::Listeners(service) => {
                 let others = self.details.values().filter_map(|details| details.followed.as_ref());
                 let are_current = others.chain([&self.own]).all(|host| host.is_current);
+                // The warnings of a host that takes longer appear in `weft check` later.
+                if !are_current && waited <= SERVICE_APPLY_TIMEOUT {
+                    return None;
+                }
                 let warnings = self.details.values().filter_map(|details| details.taken_ports.get(service));
-                // A host that is slow to follow tells `weft check` later.
-                (are_current || waited > FOLLOW_DELAY).then(|| warnings.flatten().cloned().collect())
+                Some(warnings.flatten().cloned().collect())
             }
             Phase::Drain(addresses) => {
-                let behind = self.hosts_behind(addresses, waited < FOLLOW_DELAY);
-                (behind.is_empty() || waited > DRAIN_TIMEOUT).then_some(behind)
+                let behind = self.hosts_behind(addresses, waited < SERVICE_APPLY_TIMEOUT);
+                if behind.is_empty() || waited > DRAIN_TIMEOUT { Some(behind) } else { None }
             }
             Phase::Delay(_)
             | Phase::Gateway(_)
@@ -255,19 +262,19 @@ impl Reports<'_> {
         }
     }
 
-    /// The hosts within reach whose kernels do not yet treat these addresses as this peer does.
-    fn hosts_behind(&self, addresses: &[IpAddr], counts_older: bool) -> Vec<String> {
+    /// Returns the nicknames of the reachable hosts whose kernels do not yet treat these addresses as this peer does.
+    fn hosts_behind(&self, addresses: &[IpAddr], include_old_releases: bool) -> Vec<String> {
         let expected = out_of_service(&self.own, addresses);
-        let behind = self.survey.hosts.iter().filter(|host| match self.followed(host.name) {
-            Some(followed) => !followed.is_current || out_of_service(followed, addresses) != expected,
-            None => counts_older,
+        let behind = self.survey.hosts.iter().filter(|host| match self.progress(host.name) {
+            Some(progress) => !progress.is_current || out_of_service(progress, addresses) != expected,
+            None => include_old_releases,
         });
         let silent = self.survey.silent.iter().filter(|host| host.why == Silence::NoAnswer);
         behind.map(|host| host.nickname.clone()).chain(silent.map(|host| host.nickname.clone())).collect()
     }
 
-    /// How far a host has followed; `None` if its release does not say.
-    fn followed(&self, host: PeerName) -> Option<&Followed> {
+    /// Returns a host's drain progress; `None` if its release does not report any.
+    fn progress(&self, host: PeerName) -> Option<&DrainProgress> {
         if host == self.us {
             return Some(&self.own);
         }
@@ -275,7 +282,7 @@ impl Reports<'_> {
     }
 }
 
-/// Those of the `addresses` that a host sends no new connections to.
-fn out_of_service(host: &Followed, addresses: &[IpAddr]) -> BTreeSet<IpAddr> {
+/// Returns the `addresses` to which a host sends no new connections.
+fn out_of_service(host: &DrainProgress, addresses: &[IpAddr]) -> BTreeSet<IpAddr> {
     addresses.iter().copied().filter(|addr| host.out_of_service.contains(addr)).collect()
 }

@@ -10,29 +10,33 @@ use weft_api::report::OPEN_WARNING;
 use weft_gossip::Kind;
 use weft_wire::{MacAddr, PeerName};
 
+/// The maximum number of hosts, ranges or objects that a warning names, and of warnings of one kind. It keeps the status
+/// readable in a large network.
+pub(crate) const MAX_NAMED: usize = 8;
+
 /// A fault that only the daemon can notice.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub enum HostWarning {
-    /// Another directory has taken the place of the state directory.
+    /// The state directory was replaced by another directory.
     #[error(
         "the state directory was replaced, perhaps by a mount over it. It is not written to, and this peer's state is in the one below: stop weft, bring the two together, and launch it"
     )]
     StateDirReplaced,
-    /// The resolver has ended, or some clients cannot reach it. The text is its error.
+    /// The resolver has stopped, or some clients cannot reach it. The text is its error.
     #[error("{0}")]
     Resolver(String),
-    /// A line of the settings file is doubtful. The text names the line.
+    /// A line of the settings file is probably a mistake. The text names the line.
     #[error("{0}")]
     SettingsFile(String),
     /// A name in `--advertise-address` has no address that other hosts could use.
     #[error("{name} of --advertise-address has no address that other hosts could reach: check `getent hosts {name}`")]
     AdvertisedName {
-        /// The name.
+        /// The advertised host name.
         name: String,
     },
 }
 
-/// Something that the operator should look at. A field `why` is the error of a lower layer.
+/// A fault that the operator should look at. A field `why` holds the error of a lower layer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub(crate) enum Warning {
     // Connections
@@ -112,7 +116,7 @@ pub(crate) enum Warning {
     )]
     MissedRevocation { dropped: Vec<String> },
     #[error(
-        "this host's certificate does not count, for {why}: `weft invite` on an admin host prints how to get another"
+        "this host's certificate is not valid, because {why}: `weft invite` on an admin host prints how to get another"
     )]
     InvalidCertificate { why: String },
     #[error(
@@ -188,7 +192,7 @@ pub(crate) enum Warning {
 
     // Objects
     #[error(
-        "a change of the {kind} {id} is lost: it was also changed on a host that had not heard of it, and the later change counts. Apply the one that you want"
+        "a change of the {kind} {id} is lost: it was also changed on a host that had not received that change, and the later change wins. Apply the one that you want"
     )]
     ChangeLost { kind: Kind, id: String },
     #[error(
@@ -235,11 +239,11 @@ pub(crate) enum Warning {
     #[error("the Kubernetes cluster has no node {node}: name this one with --kubernetes-node")]
     KubernetesNodeUnknown { node: String },
     #[error(
-        "the node {node} was deleted from the Kubernetes cluster, so another may have taken its addresses over: it gives out none until {awaited}"
+        "the node {node} was deleted from the Kubernetes cluster, so another node may have taken its addresses over: it gives out no address until {awaited}"
     )]
     KubernetesNodeDeleted { node: String, awaited: String },
     #[error(
-        "the addresses of the deleted node {deleted} are not taken over while {awaited} is out of reach: bring that back or delete it, or run `weft host remove` for the deleted node on one host"
+        "the addresses of the deleted node {deleted} are not taken over while {awaited} is unreachable: bring each such node back or delete it, or run `weft host remove` for the deleted node on one host"
     )]
     KubernetesTakeoverWaits { deleted: String, awaited: String },
     #[error(
@@ -271,7 +275,7 @@ pub(crate) enum Warning {
 }
 
 impl Warning {
-    /// The warning as programs see it.
+    /// Returns the warning's machine-readable code, with the host that it is about, if any.
     pub(crate) fn diagnosis(&self) -> Diagnosis {
         let code = match self {
             Self::Alone => Code::Alone,

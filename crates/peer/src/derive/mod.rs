@@ -1,4 +1,4 @@
-//! Brings all that follows from a peer's parts up to date, once at the end of each round.
+//! Updates all state that is derived from a peer's parts, once at the end of each round.
 //!
 //! ```text
 //!   objects, Kubernetes ──▶ selectors ──▶ published containers ──┐
@@ -39,35 +39,37 @@ use crate::state::Sections;
 use crate::trust::{Founding, Registrar};
 use crate::{Config, Effect, Now, Peer, Rule, endpoints};
 
-/// How long a new run waits for its peers and the API server to bring it up to date. The tables of the last run stay until then.
+/// The time that a new run waits for its peers and the API server to bring it up to date. The tables of the last run
+/// stay until then.
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
 
-/// What has been derived, and from what.
+/// The state that is derived from a peer's parts, and the input counts with which each step last ran.
 #[derive(Debug, Default)]
 pub(crate) struct Derived {
     steps: Steps,
     pub(crate) selectors: Counted<Selectors>,
     /// The gateways, and the halves of gateways by which this host publishes services.
-    pub(crate) carried: Counted<Vec<Arc<Gateway>>>,
+    pub(crate) all_gateways: Counted<Vec<Arc<Gateway>>>,
     roles: Counted<Roles>,
-    /// Whether containers were attached before this run.
+    /// True if containers were attached before this run.
     has_older_containers: bool,
     pub(crate) service_names: Counted<Arc<FixedNames>>,
     /// The host's addresses on all its links.
     pub(crate) host_addresses: Counted<BTreeSet<IpAddr>>,
-    /// The registered addresses and the peers within reach, as the rules have them.
+    /// The registered addresses from which the rules were last built.
     registered: BindingView,
-    reached: BTreeSet<PeerName>,
+    /// The peers that were reachable when the rules were last built.
+    reachable: BTreeSet<PeerName>,
     /// The numbers of this host's networks, under which their MACs were placed.
     numbers: BTreeMap<NetworkKey, Network>,
     clients: BTreeMap<IpAddr, Client>,
-    /// When the startup grace ends, unless it has.
-    grace: Option<Instant>,
-    /// Whether a neighbour has brought the policies up to date.
+    /// The end of the startup grace; `None` once it has passed.
+    grace_until: Option<Instant>,
+    /// True if a neighbour has brought the policies up to date.
     has_caught_up: bool,
     /// The host's ports that lead to containers; none while there never were any.
     host_ports: Counted<Option<Vec<HostPort>>>,
-    /// Whether a predecessor has passed on all that other peers publish.
+    /// True if a predecessor has handed over all that other peers publish.
     is_inherited: bool,
     /// The neighbours whose connections wait for the policies, each with the version that it waits for once that is known.
     held: BTreeMap<PeerName, Option<u64>>,
@@ -100,25 +102,29 @@ struct Steps {
 
 impl Derived {
     pub(crate) fn new(has_older_containers: bool, now: Instant) -> Self {
-        Self { has_older_containers, grace: Some(now + STARTUP_GRACE), ..Self::default() }
+        Self { has_older_containers, grace_until: Some(now + STARTUP_GRACE), ..Self::default() }
     }
 
-    /// A predecessor was up to date. Its policies count too, unless newer ones may be about to arrive.
+    /// Records that the predecessor was up to date. Its policies are taken as current too, unless newer ones may be
+    /// about to arrive.
     pub(crate) fn inherit(&mut self, are_policies_behind: bool) {
-        (self.is_inherited, self.has_caught_up) = (true, !are_policies_behind);
+        self.is_inherited = true;
+        self.has_caught_up = !are_policies_behind;
     }
 
-    /// Whether the containers of other hosts are known, as far as they will be.
+    /// Returns whether the containers of other hosts are known, because the startup grace is over or a predecessor knew
+    /// them.
     pub(crate) fn is_up_to_date(&self) -> bool {
-        self.grace.is_none() || self.is_inherited
+        self.grace_until.is_none() || self.is_inherited
     }
 
-    /// Whether other hosts may have names that are about to arrive.
+    /// Returns whether other hosts may have names that are about to arrive.
     pub(crate) fn awaits_names(&self) -> bool {
         !self.is_up_to_date() && !self.has_caught_up
     }
 
-    /// The addresses by which containers talk to this host itself. Those that weft gives it count at once.
+    /// Returns the addresses at which containers reach this host itself. Those that weft assigns are included before
+    /// the kernel reports them.
     pub(crate) fn own_addresses(&self, config: &Config, exposure: &Exposure, kernel: &Kernel) -> BTreeSet<IpAddr> {
         let mut addresses = BTreeSet::clone(&self.host_addresses);
         addresses.extend(exposure.cidrs().iter().map(|cidr| cidr.addr()));
@@ -128,20 +134,23 @@ impl Derived {
     }
 
     /// Keeps a neighbour's connection closed until the policies that are known now are in force.
-    pub(crate) fn hold(&mut self, peer: PeerName) {
+    pub(crate) fn hold_connection(&mut self, peer: PeerName) {
         self.held.insert(peer, None);
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.grace
+        self.grace_until
     }
 
-    /// Whether the mesh has other routes or registered addresses than the rules were built from, as far as they matter.
+    /// Returns whether the routes or registered addresses have changed since the rules were built, in a way that
+    /// affects the rules.
     fn has_outdated_routes(&self, mesh: &Mesh) -> bool {
         let has_services = !self.selectors.services.is_empty();
         let has_policies = !self.selectors.policies.is_empty();
-        (has_services || has_policies) && !self.registered.is_same(&mesh.macs().bindings().view())
-            || has_services && !mesh.router.routes().unicast.keys().eq(&self.reached)
+        if (has_services || has_policies) && !self.registered.is_same(&mesh.macs().bindings().view()) {
+            return true;
+        }
+        has_services && !mesh.router.routes().unicast.keys().eq(&self.reachable)
     }
 }
 
@@ -149,43 +158,45 @@ impl Peer {
     /// Runs the steps whose inputs have changed.
     pub(crate) fn derive(&mut self, now: Now) {
         let at = now.instant;
-        self.derived.grace.take_if(|until| *until <= at);
-        let policies_are_known = self.derived.grace.is_none() || !self.cluster.is_behind();
-        let are_held = policies_are_known && self.derived.held.values().any(Option::is_none);
-        self.derived.has_caught_up |= are_held;
+        self.derived.grace_until.take_if(|until| *until <= at);
+        let policies_are_known = self.derived.grace_until.is_none() || !self.cluster.is_behind();
+        let has_new_held = policies_are_known && self.derived.held.values().any(Option::is_none);
+        self.derived.has_caught_up |= has_new_held;
 
-        self.follow_admission(now);
+        self.update_admission(now);
         self.objects.publish(&mut self.mesh, at);
         if self.derived.steps.networks.begin(&[self.networks.changes()]) {
-            self.follow_networks(now);
+            self.update_networks(now);
         }
-        self.follow_selectors(now);
-        self.follow_service_names();
-        self.follow_gateways(now);
-        self.follow_kernel(at);
-        self.release_held(are_held, at);
+        self.update_selectors(now);
+        self.update_service_names();
+        self.update_gateways(now);
+        self.update_links_and_rules(at);
+        self.release_held_connections(has_new_held, at);
+
         let reports = self.kernel.reports(Part::FastDatapath);
         let inputs = [self.datapaths.admitted_changes(), reports, self.mesh.changes().pools];
         if self.derived.steps.fast_datapath.begin(&inputs) {
             self.derive_fast_datapath(now);
         }
-        self.follow_clients(at);
+        self.update_dns_clients(at);
         if self.upkeep.neighbours.is_empty() {
-            // The first is remembered at once: it tells the next run that it is not alone.
-            self.review_neighbours(at);
+            // The first neighbour is saved at once, so that the next run knows that it is not alone.
+            self.update_neighbours(at);
         }
-        self.follow_state();
+        self.update_saved_state();
         self.announce_changes();
     }
 
-    /// Derives selectors, links, rules and the saved state again whatever the counts say, and names what comes out
-    /// differently. Nothing does, unless a step misses an input. The simulation calls this after [`Self::poll_effect`]
-    /// has returned `None`.
+    /// Derives selectors, links, rules and the saved state again, ignoring the change counts, and returns the names of
+    /// those that differ. None does, unless a step misses an input. The simulation calls this after
+    /// [`Self::poll_effect`] has returned `None`.
     pub fn derive_in_full(&mut self, now: Now) -> Vec<String> {
         let desired = self.kernel.desired.clone();
-        let selectors = self.derived.selectors.changes() + self.derived.carried.changes();
+        let selectors = self.derived.selectors.changes() + self.derived.all_gateways.changes();
         let state = self.outbox.disk.last_change();
         let hidden = self.containers.scoping.hidden.changes();
+
         self.containers.review_scopes(&self.mesh, &self.config, now.instant);
         self.derive_selectors();
         self.derive_links(now.instant);
@@ -194,7 +205,7 @@ impl Peer {
 
         let parts = Part::ALL.into_iter().filter(|part| desired.version(*part) != self.kernel.desired.version(*part));
         let mut differences: Vec<String> = parts.map(|part| format!("{part:?}")).collect();
-        if selectors != self.derived.selectors.changes() + self.derived.carried.changes() {
+        if selectors != self.derived.selectors.changes() + self.derived.all_gateways.changes() {
             differences.push("the selectors".to_owned());
         }
         if hidden != self.containers.scoping.hidden.changes() {
@@ -206,8 +217,8 @@ impl Peer {
         differences
     }
 
-    /// Follows who is trusted, and advances a conversion, a rotation, the roster or a rejoin.
-    fn follow_admission(&mut self, now: Now) {
+    /// Updates the trusted keys and hosts, and advances a conversion, a rotation, the roster or a rejoin.
+    fn update_admission(&mut self, now: Now) {
         if self.derived.steps.trust.begin(&[self.objects.changes()]) {
             self.derive_trust(now);
         }
@@ -237,48 +248,57 @@ impl Peer {
         }
     }
 
-    /// Tells router, gossip and objects whom to trust.
+    /// Passes the trusted keys and hosts to the router, gossip and the objects.
     pub(crate) fn derive_trust(&mut self, now: Now) {
         self.config.mesh.password |= self.objects.trust.is_some();
         self.trust.apply(&mut self.objects, &mut self.mesh, &self.config, now.instant);
     }
 
     /// Registers interfaces under their networks' new numbers, and places the MACs that those numbers have.
-    fn follow_networks(&mut self, now: Now) {
+    fn update_networks(&mut self, now: Now) {
         self.containers.endpoints.renumber(self.networks.numbers(), &mut self.mesh, now.instant);
         let numbers: BTreeMap<_, _> = self.networks.up().map(|(key, number, _)| (key.clone(), number)).collect();
         let before = std::mem::replace(&mut self.derived.numbers, numbers.clone());
-        for (key, number) in numbers.into_iter().filter(|(key, number)| before.get(key) != Some(number)) {
+        for (key, number) in numbers {
+            if before.get(&key) == Some(&number) {
+                continue;
+            }
             if before.contains_key(&key) {
                 info!(network = %key, %number, "the number of a network has changed, because of a collision with another one");
             }
-            // Other peers may have published them long ago.
-            let remote = self
+            // Other peers may have published MACs under this number long ago.
+            let remote_macs: Vec<Key> = self
                 .mesh
                 .macs()
                 .table()
                 .iter()
-                .filter(|entry| entry.network == number && entry.location.peer().is_some());
-            let remote: Vec<Key> = remote.map(|entry| (number, entry.mac)).collect();
-            remote.into_iter().for_each(|key| self.place(key));
+                .filter(|entry| entry.network == number && entry.location.peer().is_some())
+                .map(|entry| (number, entry.mac))
+                .collect();
+            for mac in remote_macs {
+                self.place(mac);
+            }
         }
     }
 
-    /// Follows services and all else that selects containers, and publishes the labels that they select by.
-    fn follow_selectors(&mut self, time: Now) {
-        let now = time.instant;
+    /// Updates scopes, services and all objects that select containers, and publishes the labels that they select by.
+    fn update_selectors(&mut self, now: Now) {
+        let at = now.instant;
         let mut rebuilt = self.containers.rebuild();
-        let (mesh, containers) = (self.mesh.changes(), self.containers.changes());
+        let mesh = self.mesh.changes();
+        let containers = self.containers.changes();
         let is_alone = u64::from(self.mesh.links().info().is_empty());
         let inputs = [mesh.scopes, mesh.names, mesh.owners, containers.local, containers.described, is_alone];
         if self.derived.steps.scopes.begin(&inputs) {
-            self.containers.review_scopes(&self.mesh, &self.config, now);
+            self.containers.review_scopes(&self.mesh, &self.config, at);
             rebuilt.append(&mut self.containers.rebuild());
         }
+
         let objects = self.objects.changes();
         if self.derived.steps.reservations.begin(&[objects]) {
-            self.upkeep.reservations.follow(self.objects.addresses().collect(), &mut self.mesh.ipam, now);
+            self.upkeep.reservations.follow(self.objects.addresses().collect(), &mut self.mesh.ipam, at);
         }
+
         let inputs = [
             objects,
             self.containers.changes().local,
@@ -300,38 +320,35 @@ impl Peer {
                 reservations: &mut self.upkeep.reservations,
                 mesh: &mut self.mesh,
                 outbox: &mut self.outbox,
-                now: time,
+                now,
             };
-            self.services.review(&self.objects, &mut self.containers, allocator);
+            self.services.reconcile(&self.objects, &mut self.containers, allocator);
         }
+
         let declared = self.containers.changes().declared;
-        if self.derived.steps.selectors.begin(&[
-            objects,
-            declared,
-            mesh.scopes,
-            self.cluster.policy_changes(),
-            self.services.changes(),
-        ]) {
+        let inputs = [objects, declared, mesh.scopes, self.cluster.policy_changes(), self.services.changes()];
+        if self.derived.steps.selectors.begin(&inputs) {
             self.derive_selectors();
         }
+
         let inputs = [self.derived.selectors.changes(), declared, self.containers.wanted.changes()];
-        let all = self.derived.steps.published_labels.begin(&inputs);
-        self.containers.publish(rebuilt, &self.derived.selectors, all, &mut self.mesh, now);
+        let republish_all = self.derived.steps.published_labels.begin(&inputs);
+        self.containers.publish(rebuilt, &self.derived.selectors, republish_all, &mut self.mesh, at);
     }
 
     fn derive_selectors(&mut self) {
-        let of_cluster = self.cluster.policies().iter().map(|policy| policy.policy.clone());
+        let kubernetes_policies = self.cluster.policies().iter().map(|policy| policy.policy.clone());
         self.derived.selectors.update(Selectors {
-            policies: self.objects.all().chain(of_cluster).collect(),
+            policies: self.objects.all().chain(kubernetes_policies).collect(),
             gateways: self.objects.all().collect(),
             services: services::all(&self.objects, &self.containers),
             has_scopes: self.mesh.scopes().are_in_use(),
         });
-        self.derived.carried.update(self.objects.all().chain(self.services.ways_in()).collect());
+        self.derived.all_gateways.update(self.objects.all().chain(self.services.publishing_gateways()).collect());
     }
 
-    /// Follows the names of services, and the containers that share them.
-    fn follow_service_names(&mut self) {
+    /// Updates the DNS names of services, and the containers that share them.
+    fn update_service_names(&mut self) {
         let containers = self.containers.changes();
         let inputs = [
             self.derived.selectors.changes(),
@@ -345,34 +362,37 @@ impl Peer {
             return;
         }
         if let Some(dns) = &self.config.dns {
-            let namesakes = |service: &str, name: &Name| self.containers.namesakes(service, name, &self.mesh);
-            let names = service::names(&self.derived.selectors.services, &dns.domain, namesakes);
+            let names = service::names(&self.derived.selectors.services, &dns.domain, |service: &str, name: &Name| {
+                self.containers.namesakes(service, name, &self.mesh)
+            });
             self.derived.service_names.update(Arc::new(names));
         }
     }
 
-    /// Decides which gateways this host carries.
-    fn follow_gateways(&mut self, now: Now) {
-        let all = &self.derived.carried;
+    /// Decides which gateways this host is active for.
+    fn update_gateways(&mut self, now: Now) {
+        let all = &self.derived.all_gateways;
         let inputs =
-            [all.changes(), self.gateways.reports(), self.kernel.reports(Part::GatewayRules), self.upkeep.reviews];
+            [all.changes(), self.gateways.reports(), self.kernel.reports(Part::GatewayRules), self.upkeep.refreshes];
         if !self.derived.steps.gateways.begin(&inputs) {
             return;
         }
-        self.gateways.review(all, &self.kernel, self.config.keeps(Rule::Ranks), &mut self.mesh, now);
+        self.gateways.reconcile(all, &self.kernel, self.config.keeps(Rule::Ranks), &mut self.mesh, now);
         self.kernel.desired.gateways.set(self.gateways.instances(all, || self.containers.all(), now.instant));
         self.derived.roles.update(self.gateways.roles(all));
     }
 
-    /// Follows the links and rules that the kernel should hold.
-    fn follow_kernel(&mut self, now: Instant) {
+    /// Updates the links and rules that the kernel should have.
+    fn update_links_and_rules(&mut self, now: Instant) {
         let containers = self.containers.changes();
         let host = self.networks.changes() + self.exposure.changes() + self.derived.roles.changes();
-        let is_guarded = u64::from(self.mesh.macs().owners().is_enforced());
-        let inputs = [host, containers.local, self.mesh.changes().pools, u64::from(self.cluster.is_node()), is_guarded];
+        let enforces_owners = u64::from(self.mesh.macs().owners().is_enforced());
+        let inputs =
+            [host, containers.local, self.mesh.changes().pools, u64::from(self.cluster.is_node()), enforces_owners];
         if self.derived.steps.links.begin(&inputs) {
             self.derive_links(now);
         }
+
         self.services.expire(now);
         let inputs = [
             host,
@@ -386,7 +406,7 @@ impl Peer {
             self.derived.host_addresses.changes(),
             self.derived.host_ports.changes(),
             self.kernel.desired.ranges.version(),
-            u64::from(self.derived.grace.is_none()),
+            u64::from(self.derived.grace_until.is_none()),
             u64::from(self.derived.has_caught_up),
         ];
         // Most changes of forwarding are MACs that were learned, which no rule mentions.
@@ -399,9 +419,10 @@ impl Peer {
 
     fn derive_links(&mut self, now: Instant) {
         // Only where addresses have owners does the registration of an ingress address guard anything.
-        let is_guarded = self.mesh.macs().owners().is_enforced();
-        let ingress = self.services.ingress().take_while(|_| is_guarded);
-        self.exposure.register(self.gateways.is_candidate(), ingress, &mut self.mesh, now);
+        let enforces_owners = self.mesh.macs().owners().is_enforced();
+        let ingress: Vec<IpAddr> = if enforces_owners { self.services.ingress().collect() } else { Vec::new() };
+        self.exposure.register(self.gateways.is_candidate(), &ingress, &mut self.mesh, now);
+
         let ports = endpoints::host_ports(&self.containers.endpoints, &self.exposure.cidrs());
         if !ports.is_empty() || self.derived.host_ports.is_some() {
             self.derived.host_ports.update(Some(ports));
@@ -411,17 +432,23 @@ impl Peer {
 
     fn derive_rules(&mut self, now: Instant) {
         self.derived.registered = self.mesh.macs().bindings().view();
-        self.derived.reached = self.mesh.router.routes().unicast.keys().copied().collect();
+        self.derived.reachable = self.mesh.router.routes().unicast.keys().copied().collect();
         let has_services = !self.derived.selectors.services.is_empty();
-        let hosts = self.containers.remote().map(|(peer, _)| peer);
-        self.services.set_lost(hosts.filter(|peer| has_services && !self.derived.reached.contains(peer)), now);
-        // What is declared leaves no tombstone, so the host and any container that is older than this run may have a table.
+        let mut lost_hosts = BTreeSet::new();
+        if has_services {
+            let hosts = self.containers.remote().map(|(peer, _)| peer);
+            lost_hosts.extend(hosts.filter(|peer| !self.derived.reachable.contains(peer)));
+        }
+        self.services.set_lost(lost_hosts, now);
+
+        // A declared service leaves no tombstone, so the host and any container that is older than this run may have a
+        // table.
         if has_services
             || self.objects.ever_had(Kind::Service)
             || self.derived.has_older_containers
             || self.exposure.is_exposed()
         {
-            self.services.note_tables();
+            self.services.mark_tables_in_use();
         }
         self.kernel.desired = self.sources().with_rules();
     }
@@ -442,11 +469,14 @@ impl Peer {
         }
     }
 
-    /// Opens the connections whose policies are in force, or have failed. Those that `begin` to wait do so for the present ones.
-    fn release_held(&mut self, begin: bool, now: Instant) {
-        let present = self.kernel.desired.policies.version();
+    /// Opens the held connections whose policies are in force, or have failed. If `start_waiting` is set, those that do
+    /// not yet wait for a version of the policies wait for the current one.
+    fn release_held_connections(&mut self, start_waiting: bool, now: Instant) {
+        let current = self.kernel.desired.policies.version();
         self.derived.held.retain(|peer, version| {
-            *version = version.or(begin.then_some(present));
+            if start_waiting && version.is_none() {
+                *version = Some(current);
+            }
             let is_enforced = version.is_some_and(|version| self.kernel.has_applied(Part::Policies, version));
             if is_enforced {
                 self.mesh.handle_enforced(*peer, now);
@@ -457,28 +487,27 @@ impl Peer {
 
     pub(crate) fn derive_fast_datapath(&mut self, now: Now) {
         let port = self.config.fast_datapath();
-        self.kernel
-            .desired
-            .fast_datapath
-            .set(FastDatapath { is_enabled: port.is_ok(), admitted: self.datapaths.admitted() });
-        let support = match self.kernel.trouble(Part::FastDatapath, &Subject::Host) {
-            // The kernel does not know which addresses a container must not speak from.
-            _ if !self.status().conflicts().is_empty() => {
-                Err("a container was cut off, see `weft network ranges` there")
-            }
-            Some(why) => port.and(Err(why)),
-            None => port,
+        let desired = FastDatapath { is_enabled: port.is_ok(), admitted: self.datapaths.admitted() };
+        self.kernel.desired.fast_datapath.set(desired);
+
+        let support = if !self.status().conflicts().is_empty() {
+            // The kernel does not know which addresses a container must not send from.
+            Err("a container was cut off, see `weft network ranges` there")
+        } else if let Some(why) = self.kernel.error(Part::FastDatapath, &Subject::Host) {
+            port.and(Err(why))
+        } else {
+            port
         };
         self.mesh.router.set_fast_datapath(support.map_err(str::to_owned), now.instant);
     }
 
-    /// Tells the resolver which containers belong to which Compose projects.
-    fn follow_clients(&mut self, now: Instant) {
+    /// Updates the resolver's list of which containers belong to which Compose projects.
+    fn update_dns_clients(&mut self, now: Instant) {
         let Some(dns) = &self.config.dns else {
             return;
         };
-        let reviews = if self.containers.have_clients_timers() { self.upkeep.reviews } else { 0 };
-        if !self.derived.steps.clients.begin(&[self.containers.changes().local, self.mesh.changes().names, reviews]) {
+        let refreshes = if self.containers.have_clients_timers() { self.upkeep.refreshes } else { 0 };
+        if !self.derived.steps.clients.begin(&[self.containers.changes().local, self.mesh.changes().names, refreshes]) {
             return;
         }
         let clients = self.containers.clients(&self.mesh, &dns.domain, now);
@@ -488,8 +517,8 @@ impl Peer {
         }
     }
 
-    /// Follows what is to be on the disk.
-    fn follow_state(&mut self) {
+    /// Updates the state that is to be written to the disk.
+    fn update_saved_state(&mut self) {
         let mesh = self.mesh.changes();
         // The saved names stay as they are until one changes, even those that this run does not answer for.
         if self.derived.steps.own_names.begin(&[mesh.own_names]) && mesh.own_names > 0 {
@@ -540,7 +569,7 @@ impl Peer {
         self.outbox.disk.set(sections, history);
     }
 
-    /// Tells the host which of its copies are out of date.
+    /// Notifies the host of changes to forwarding, names and the desired state.
     fn announce_changes(&mut self) {
         let mesh = self.mesh.changes();
         if self.derived.steps.forwarding.begin(&[mesh.forwarding, self.networks.changes()]) {

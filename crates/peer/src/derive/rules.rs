@@ -25,7 +25,7 @@ use crate::objects::Objects;
 use crate::services::Services;
 use crate::{Config, convert};
 
-/// All that links and rules are built from.
+/// The parts of a peer from which the desired links and rules are built.
 pub(super) struct Sources<'a> {
     pub(super) config: &'a Config,
     pub(super) mesh: &'a Mesh,
@@ -41,46 +41,54 @@ pub(super) struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// The desired state with its links, the host's filter and the address ranges brought up to date.
+    /// Returns the desired state with its links, the host's filter and the address ranges brought up to date.
     pub(super) fn with_links(&self) -> Desired {
         let mut desired = self.kernel.desired.clone();
         let ranges: Vec<_> = self.mesh.ipam.iter().map(|pool| convert::api_cidr(&pool.pool())).collect();
         desired.links.set(Links { exposed: self.exposure.cidrs(), networks: self.networks.desired() });
-        desired.filter.set(HostFilter {
-            bridges: self.networks.up().map(|(.., bridge)| bridge.to_owned()).collect(),
-            has_ipv6: ranges.iter().any(|range| range.addr().is_ipv6()),
-            needs_bridge_netfilter: self.cluster.is_node() && self.containers.local().next().is_some(),
-            exposed: (self.gateways.is_candidate() || self.exposure.is_exposed()).then(|| Exposed {
+        let exposed = if self.gateways.is_candidate() || self.exposure.is_exposed() {
+            Some(Exposed {
                 bridge: self.config.bridge.clone(),
                 control_port: self.config.mesh.port,
                 addresses: self.exposure.cidrs(),
                 masqueraded: self.exposure.masqueraded(),
                 ports: Option::clone(&self.derived.host_ports).unwrap_or_default(),
-            }),
+            })
+        } else {
+            None
+        };
+        desired.filter.set(HostFilter {
+            bridges: self.networks.up().map(|(.., bridge)| bridge.to_owned()).collect(),
+            has_ipv6: ranges.iter().any(|range| range.addr().is_ipv6()),
+            needs_bridge_netfilter: self.cluster.is_node() && self.containers.local().next().is_some(),
+            exposed,
         });
         desired.ranges.set(ranges);
         desired
     }
 
-    /// The desired state with the rules of policies, services and gateways brought up to date. A table that this host
-    /// never needed stays at version 0, so that the kernel is not asked for it.
+    /// Returns the desired state with the rules of policies, services and gateways brought up to date. A table that
+    /// this host never needed stays at version 0, so that the kernel is not asked for it.
     pub(super) fn with_rules(&self) -> Desired {
         let mut desired = self.kernel.desired.clone();
         let all = &self.derived.selectors.services;
         let services = self.services.rules(all, self.derived.is_up_to_date(), self.kernel, self.containers, self.mesh);
-        let of_host = self.services.host_rules(&services, self.gateways, self.exposure.is_exposed());
+        let host_services = self.services.host_rules(&services, self.gateways, self.exposure.is_exposed());
         let had_gateways = self.objects.ever_had(Kind::Gateway) || self.objects.ever_had(Kind::Service);
         let had_services = self.services.ever_had_tables();
+
         desired.policies.set(self.policy_rules());
-        let ports = self.container_ports(of_host.host.as_ref());
+
+        let ports = self.container_ports(host_services.host.as_ref());
         let return_routes = ports.values().filter_map(|port| port.return_routes.as_ref()).flatten();
         let local_backends = return_routes.map(|route| route.from.ip()).collect();
         desired.containers.set(DesiredContainers { ports, services: had_services.then_some(services) });
+
         if had_gateways || self.exposure.is_exposed() {
-            desired.flows.set(self.host_flows(of_host.clone()));
+            desired.flows.set(self.host_flows(host_services.clone()));
         }
         if had_services {
-            desired.services.set(of_host);
+            desired.services.set(host_services);
             desired.listeners.set(self.services.published_at_own_addresses());
         }
         if had_gateways {
@@ -97,7 +105,7 @@ impl Sources<'_> {
             services,
             local_ports: self.services.local_ports().clone(),
             ports: Option::clone(&self.derived.host_ports),
-            gateways: gateways.iter().map(|one| (one.clone(), self.gateways.is_active(one))).collect(),
+            gateways: gateways.iter().map(|gateway| (gateway.clone(), self.gateways.is_active(gateway))).collect(),
             containers: if gateways.is_empty() { Vec::new() } else { self.containers.all() },
             exposed: exposed
                 .map(|cidr| (cidr, masqueraded.iter().any(|masqueraded| masqueraded.cidr == cidr)))
@@ -106,7 +114,7 @@ impl Sources<'_> {
     }
 
     fn policy_rules(&self) -> PolicyRules {
-        let is_complete = self.derived.has_caught_up || self.derived.grace.is_none();
+        let is_complete = self.derived.has_caught_up || self.derived.grace_until.is_none();
         let policies = self.derived.selectors.policies.clone();
         if policies.is_empty() {
             return PolicyRules { is_complete, ..PolicyRules::default() };
@@ -137,10 +145,10 @@ impl Sources<'_> {
     }
 
     fn gateway_rules(&self, local_backends: BTreeSet<IpAddr>) -> GatewayRules {
-        let gateways = self.gateways.with_uplink(&self.derived.carried);
+        let gateways = self.gateways.with_uplink(&self.derived.all_gateways);
         GatewayRules {
             bridge: self.config.bridge.clone(),
-            containers: if gateways.iter().all(|one| one.spec().to.is_empty()) {
+            containers: if gateways.iter().all(|gateway| gateway.spec().to.is_empty()) {
                 Vec::new()
             } else {
                 self.containers.all()
@@ -155,7 +163,7 @@ impl Sources<'_> {
 
     fn container_ports(&self, publishing: Option<&Publishing>) -> BTreeMap<String, ContainerPort> {
         let had_gateways = self.objects.ever_had(Kind::Gateway);
-        let publishing = publishing.filter(|_| self.objects.ever_had(Kind::Service));
+        let publishing = if self.objects.ever_had(Kind::Service) { publishing } else { None };
         let mut ports = BTreeMap::new();
         for interface in self.containers.endpoints.interfaces() {
             let network = interface.key.map(|(network, _)| network);
@@ -163,8 +171,9 @@ impl Sources<'_> {
             if interface.is_on_default_network() && (had_gateways || publishing.is_some()) {
                 let labels = self.containers.labels(&interface.container);
                 let addresses = &interface.addresses;
-                port.routes = had_gateways
-                    .then(|| gateways::routes(&self.derived.selectors.gateways, labels.as_ref(), addresses));
+                if had_gateways {
+                    port.routes = Some(gateways::routes(&self.derived.selectors.gateways, labels.as_ref(), addresses));
+                }
                 port.return_routes = publishing.map(|host| host.return_routes(&labels.unwrap_or_default(), addresses));
             }
             ports.insert(interface.port.clone(), port);

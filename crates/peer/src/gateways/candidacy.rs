@@ -1,89 +1,99 @@
-//! Whether this host carries a gateway.
+//! Decides whether this host is chosen as a gateway's active host.
 //!
 //! ```text
-//!              can for HOLD                       nobody before us for HOLD
-//!   unable ──────────────────▶ ready, in reserve ──────────────────────────▶ carries
-//!      ▲                              ▲                                         │
-//!      └───── cannot any more ────────┴─── somebody before us is ready ─────────┘
+//!            able for the delay               no preferred host for the delay
+//!   unable ────────────────────▶ ready, in reserve ────────────────────────▶ chosen
+//!      ▲                              ▲                                        │
+//!      └────── no longer able ────────┴────── a preferred host is ready ───────┘
 //! ```
 //!
-//! While no host carries the gateway, a preferred host that will be ready soon is waited for too, but not one that
-//! reports trouble. A router that restarts while its host still has the gateway's address continues at once, so that
-//! connections survive an upgrade.
+//! The delay is [`GATEWAY_FAILOVER_DELAY`]. While this host is not chosen, it also waits for a preferred host that will be
+//! ready soon, but not for one that reports an error. A router that restarts while its host still has the gateway's
+//! address continues at once, so that connections survive an upgrade.
 
 use std::time::{Duration, Instant};
 
 use weft_desired::gateway::Rank;
 
-/// The state of this host.
+/// This host's state as a candidate for a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Own {
-    /// Its rank.
+pub(super) struct OwnCandidate {
     pub(super) rank: Rank,
-    /// Its uplink is up.
-    pub(super) can: bool,
-    /// It has the gateway's address from an earlier run.
-    pub(super) has: bool,
+    /// True if this host can forward the gateway's traffic.
+    pub(super) is_able: bool,
+    /// True if this host has the gateway's address already, as from an earlier run.
+    pub(super) has_address: bool,
 }
 
-/// Another host within reach that may carry the gateway.
+/// Another reachable candidate for the gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rival {
-    /// Its rank.
     pub(super) rank: Rank,
-    /// It reports that it can carry the gateway.
-    pub(super) can: bool,
-    /// It reports that it is ready to take over.
+    /// True if the host reports that it can forward the gateway's traffic.
+    pub(super) is_able: bool,
+    /// True if the host reports that it is ready to take over.
     pub(super) is_ready: bool,
 }
 
-/// What a host has seen of a gateway's carriers.
+/// The state machine that decides whether this host is chosen for one gateway.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Candidacy {
-    /// When this host becomes ready; none while it cannot carry the gateway.
+    /// The time from which this host is ready; `None` while it cannot forward the gateway's traffic.
     ready_from: Option<Instant>,
-    /// The last host that outranked us, and how long to wait for it.
-    before: Option<(Rank, Instant)>,
-    carries: bool,
+    /// The rank of the last host that was preferred to this one, and the time until which it is waited for.
+    preferred: Option<(Rank, Instant)>,
+    is_chosen: bool,
 }
 
 impl Candidacy {
-    /// Continues where a predecessor was.
-    pub(super) fn resume(is_ready: bool, carries: bool, now: Instant) -> Self {
-        Self { ready_from: is_ready.then_some(now), before: None, carries }
+    /// Restores the candidacy of a predecessor, in a handover.
+    pub(super) fn resume(is_ready: bool, is_chosen: bool, now: Instant) -> Self {
+        Self { ready_from: is_ready.then_some(now), preferred: None, is_chosen }
     }
 
-    /// Reviews all candidates; returns whether this host carries the gateway from now on.
-    pub(super) fn review(&mut self, own: Own, rivals: &[Rival], now: Instant) -> bool {
-        let wait = if own.has { Duration::ZERO } else { HOLD };
-        self.ready_from = own.can.then(|| self.ready_from.unwrap_or(now + wait));
-        let counts = |rival: &&Rival| rival.is_ready || rival.can && !self.carries;
-        let first = rivals.iter().filter(counts).map(|rival| rival.rank).min();
-        let gave_up =
-            |(rank, _): &(Rank, Instant)| rivals.iter().any(|r| r.rank.1 == rank.1 && (!r.can || r.rank != *rank));
-        self.before = match first.filter(|first| *first < own.rank) {
-            Some(first) => Some((first, now + HOLD)),
-            None => self.before.filter(|before| !gave_up(before)),
-        };
-        let is_next = self.before.is_none_or(|(_, until)| until <= now);
-        self.carries = self.is_ready(now) && is_next;
-        self.carries
+    /// Compares this host with its rivals; returns whether this host is chosen from now on.
+    pub(super) fn update(&mut self, own: OwnCandidate, rivals: &[Rival], now: Instant) -> bool {
+        if !own.is_able {
+            self.ready_from = None;
+        } else if self.ready_from.is_none() {
+            self.ready_from = Some(if own.has_address { now } else { now + GATEWAY_FAILOVER_DELAY });
+        }
+
+        let best_rival = rivals
+            .iter()
+            .filter(|rival| rival.is_ready || (rival.is_able && !self.is_chosen))
+            .map(|rival| rival.rank)
+            .min();
+        if let Some(rank) = best_rival.filter(|rank| *rank < own.rank) {
+            self.preferred = Some((rank, now + GATEWAY_FAILOVER_DELAY));
+        } else if let Some((rank, _)) = self.preferred {
+            // A preferred host that has vanished may be restarting. One that reports an error or a new rank is not waited for.
+            let has_given_up =
+                rivals.iter().any(|rival| rival.rank.1 == rank.1 && (!rival.is_able || rival.rank != rank));
+            if has_given_up {
+                self.preferred = None;
+            }
+        }
+
+        let is_next = self.preferred.is_none_or(|(_, until)| until <= now);
+        self.is_chosen = self.is_ready(now) && is_next;
+        self.is_chosen
     }
 
-    /// Whether we can carry it, and have been able to for long enough.
+    /// Returns whether this host has been able to forward the gateway's traffic for long enough.
     pub(super) fn is_ready(&self, now: Instant) -> bool {
         self.ready_from.is_some_and(|from| from <= now)
     }
 
-    /// Whether we carry it.
-    pub(super) fn carries(&self) -> bool {
-        self.carries
+    /// Returns whether this host is chosen as the active host.
+    pub(super) fn is_chosen(&self) -> bool {
+        self.is_chosen
     }
 }
 
-/// How long a preferred host may be away (a router restart) before the next one takes over, and how long a host must
-/// have been able to carry a gateway before others step back.
-pub(super) const HOLD: Duration = Duration::from_secs(2);
+/// The time that a preferred host may be away, as for a router restart, before the next one takes over. It is also the
+/// time for which a host must have been able to forward a gateway's traffic before others step back.
+const GATEWAY_FAILOVER_DELAY: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -95,13 +105,12 @@ mod tests {
         Rank(place, PeerName::from_bytes([2, 0, 0, 0, 0, place as u8]))
     }
 
-    fn own(place: usize) -> Own {
-        let (can, has) = (true, false);
-        Own { rank: rank(place), can, has }
+    fn own(place: usize) -> OwnCandidate {
+        OwnCandidate { rank: rank(place), is_able: true, has_address: false }
     }
 
     fn rival(place: usize, is_ready: bool) -> Rival {
-        Rival { rank: rank(place), can: true, is_ready }
+        Rival { rank: rank(place), is_able: true, is_ready }
     }
 
     fn start() -> Instant {
@@ -109,45 +118,48 @@ mod tests {
     }
 
     #[test]
-    fn the_first_that_can_carries_and_the_next_takes_over() {
-        let (mut second, begin) = (Candidacy::default(), start());
+    fn the_second_candidate_is_chosen_only_while_the_first_is_gone_or_unable() {
+        let mut second = Candidacy::default();
+        let begin = start();
         let at = |ms| begin + Duration::from_millis(ms);
-        assert!(!second.review(own(1), &[rival(0, true)], at(0)));
-        assert!(!second.review(own(1), &[rival(0, true)], at(9000)));
+        assert!(!second.update(own(1), &[rival(0, true)], at(0)));
+        assert!(!second.update(own(1), &[rival(0, true)], at(9000)));
         assert!(second.is_ready(at(9000)));
-        // It is gone: a restart takes a moment.
-        assert!(!second.review(own(1), &[], at(10_500)));
-        assert!(!second.review(own(1), &[rival(2, true)], at(10_900)));
-        assert!(second.review(own(1), &[], at(11_000)));
-        // It is back, and not yet ready; then it is.
-        assert!(second.review(own(1), &[rival(0, false)], at(12_000)));
-        assert!(!second.review(own(1), &[rival(0, true)], at(13_000)));
-        // It says that it cannot.
-        let unable = Rival { can: false, ..rival(0, false) };
-        assert!(second.review(own(1), &[unable], at(13_100)));
+        // The first candidate is gone, and is given the time for a restart.
+        assert!(!second.update(own(1), &[], at(10_500)));
+        assert!(!second.update(own(1), &[rival(2, true)], at(10_900)));
+        assert!(second.update(own(1), &[], at(11_000)));
+        // The first candidate is back, at first not ready and then ready.
+        assert!(second.update(own(1), &[rival(0, false)], at(12_000)));
+        assert!(!second.update(own(1), &[rival(0, true)], at(13_000)));
+        // The first candidate reports that it is unable.
+        let unable = Rival { is_able: false, ..rival(0, false) };
+        assert!(second.update(own(1), &[unable], at(13_100)));
     }
 
     #[test]
-    fn who_starts_a_little_earlier_waits_for_the_first() {
-        let (mut second, begin) = (Candidacy::default(), start());
+    fn a_candidate_that_starts_earlier_waits_for_the_preferred_one() {
+        let mut second = Candidacy::default();
+        let begin = start();
         let at = |ms| begin + Duration::from_millis(ms);
-        assert!(!second.review(own(1), &[rival(0, false)], at(0)));
-        assert!(!second.review(own(1), &[rival(0, false)], at(2100)));
+        assert!(!second.update(own(1), &[rival(0, false)], at(0)));
+        assert!(!second.update(own(1), &[rival(0, false)], at(2100)));
         assert!(second.is_ready(at(2100)));
-        assert!(!second.review(own(1), &[rival(0, true)], at(2600)));
+        assert!(!second.update(own(1), &[rival(0, true)], at(2600)));
     }
 
     #[test]
-    fn a_host_is_ready_once_it_could_for_a_while_or_goes_on_where_it_left_off() {
-        let (mut first, begin) = (Candidacy::default(), start());
+    fn a_host_is_ready_after_the_delay_or_at_once_if_it_has_the_address() {
+        let mut first = Candidacy::default();
+        let begin = start();
         let at = |ms| begin + Duration::from_millis(ms);
-        assert!(!first.review(own(0), &[rival(1, true)], at(0)));
-        assert!(first.review(own(0), &[rival(1, true)], at(2000)));
-        let unable = Own { can: false, ..own(0) };
-        assert!(!first.review(unable, &[], at(2500)) && !first.is_ready(at(9000)));
-        assert!(!first.review(own(0), &[], at(3000)));
+        assert!(!first.update(own(0), &[rival(1, true)], at(0)));
+        assert!(first.update(own(0), &[rival(1, true)], at(2000)));
+        let unable = OwnCandidate { is_able: false, ..own(0) };
+        assert!(!first.update(unable, &[], at(2500)) && !first.is_ready(at(9000)));
+        assert!(!first.update(own(0), &[], at(3000)));
 
-        let has = Own { has: true, ..own(0) };
-        assert!(Candidacy::default().review(has, &[], begin));
+        let restarted = OwnCandidate { has_address: true, ..own(0) };
+        assert!(Candidacy::default().update(restarted, &[], begin));
     }
 }

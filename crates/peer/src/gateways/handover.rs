@@ -1,4 +1,4 @@
-//! This host's part in gateways, in a handover: each stays where it is, and no other host is told otherwise.
+//! Hands this host's roles in gateways over to a successor, so that no gateway moves and other hosts see no change.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use weft_desired::{GatewayStatus, GatewayTrouble};
 
 use super::candidacy::Candidacy;
-use super::{Gateways, Local};
+use super::{Gateways, LocalGateway};
 
-/// A gateway that this host may carry.
+/// This host's state as a candidate for one gateway, in the form that a successor receives.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct HandedGateway {
     trouble: Option<String>,
@@ -21,27 +21,31 @@ pub(crate) struct HandedGateway {
 
 impl Gateways {
     pub(crate) fn hand_over(&self, now: Instant) -> BTreeMap<String, HandedGateway> {
-        let handed = self.local.iter().filter_map(|(name, local)| {
+        let mut handed = BTreeMap::new();
+        for (name, local) in &self.local {
+            let Some(status) = self.status.get(name) else {
+                continue;
+            };
             let gateway = HandedGateway {
-                trouble: self.status.get(name)?.trouble.as_ref().map(ToString::to_string),
+                trouble: status.trouble.as_ref().map(ToString::to_string),
                 is_ready: local.candidacy.is_ready(now),
-                carries: local.candidacy.carries(),
+                carries: local.candidacy.is_chosen(),
                 is_active: local.is_active,
                 since: local.since,
             };
-            Some((name.clone(), gateway))
-        });
-        handed.collect()
+            handed.insert(name.clone(), gateway);
+        }
+        handed
     }
 
     pub(crate) fn resume(handed: BTreeMap<String, HandedGateway>, now: Instant) -> Self {
         let mut gateways = Self::default();
         for (name, gateway) in handed {
-            let local = Local {
+            let local = LocalGateway {
                 candidacy: Candidacy::resume(gateway.is_ready, gateway.carries, now),
                 is_active: gateway.is_active,
                 since: gateway.since,
-                ..Local::default()
+                ..LocalGateway::default()
             };
             let trouble = gateway.trouble.as_deref().map(GatewayTrouble::from_wire);
             let status = GatewayStatus { trouble, has_address: gateway.is_active, is_contested: false };

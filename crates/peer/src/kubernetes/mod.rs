@@ -1,4 +1,4 @@
-//! What follows from this node's Kubernetes cluster: peers to connect to, policies, leases and warnings.
+//! This host as a node of a Kubernetes cluster: peers to connect to, policies, leases and warnings.
 
 mod lost_pods;
 mod nodes;
@@ -22,24 +22,24 @@ use crate::state::Sections;
 use crate::warning::Warning;
 use crate::{Config, Failure, Now};
 
-/// What the API server says, or said last.
+/// The state of the cluster as the API server last reported it.
 #[derive(Debug, Clone, Default)]
 pub struct ClusterView {
     /// The API server, such as `10.96.0.1:443`.
     pub server: String,
-    /// What the cluster calls this node.
+    /// The name of this node in the cluster.
     pub node: String,
-    /// What tells this cluster from others, once that is known.
+    /// The id that distinguishes this cluster from others, once it is known.
     pub id: Option<String>,
-    /// Where each node is reached by the others.
+    /// The address at which the other nodes reach each node, by node name.
     pub nodes: BTreeMap<String, Option<IpAddr>>,
     /// The UID of this node's object, if the API server has listed one in this run.
     pub uid: Option<String>,
     /// This node's pods that run and have addresses of their own; none while that is not known for sure.
     pub pods: RunningPods,
-    /// Why it is not known which nodes there are or were, if so.
+    /// The reason why the cluster's nodes are not known, if they are not.
     pub nodes_unknown: Option<String>,
-    /// Whether the list of nodes is up to date.
+    /// True if the list of nodes is up to date.
     pub are_nodes_current: bool,
     /// The network policies.
     pub policies: Vec<ClusterPolicy>,
@@ -47,7 +47,8 @@ pub struct ClusterView {
     pub namespaces: Arc<Namespaces>,
     /// Each kind of object, and whether its updates are arriving.
     pub current: BTreeMap<String, bool>,
-    /// Why updates are not arriving, each reason with the kinds that it concerns and when it began.
+    /// The errors that keep updates from arriving, each with the kinds of objects that it concerns and the time at
+    /// which it began.
     pub faults: BTreeMap<String, (Vec<&'static str>, Instant)>,
 }
 
@@ -56,33 +57,34 @@ pub struct ClusterView {
 pub struct ClusterPolicy {
     /// The policy; one that allows nothing if it is not understood.
     pub policy: Arc<Policy>,
-    /// When it was made, Unix seconds.
+    /// The policy's creation time, in Unix seconds.
     pub since: u64,
-    /// Why it is not understood, if so.
+    /// The reason why the policy is not understood, if it is not.
     pub fault: Option<String>,
 }
 
-/// The cluster, if this host is a node of one, and the peers' places in it.
+/// The Kubernetes cluster, if this host is a node of one, and the node that each peer runs on.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     view: Option<ClusterView>,
-    /// How often the view has brought other policies or namespaces.
+    /// The number of times that the policies or namespaces have changed.
     policy_changes: u64,
     nodes: Nodes,
     lost_pods: LostPods,
 }
 
 impl ClusterView {
-    /// All nodes but this one.
+    /// Returns the addresses of all other nodes, as targets to dial.
     fn targets(&self) -> BTreeSet<Target> {
         let addresses = self.nodes.iter().filter(|(name, _)| **name != self.node).filter_map(|(_, address)| *address);
         addresses.map(|address| Target { host: address.to_string(), port: None }).collect()
     }
 
-    /// The name of a node of this cluster, given as peers publish it.
+    /// Extracts the node's name from the `CLUSTER/NODE` that a peer publishes; `None` if the node is of another
+    /// cluster.
     fn node_name<'a>(&self, published: Option<&'a String>) -> Option<&'a str> {
         let (cluster, name) = published?.split_once('/')?;
-        (Some(cluster) == self.id.as_deref()).then_some(name)
+        if Some(cluster) == self.id.as_deref() { Some(name) } else { None }
     }
 }
 
@@ -107,52 +109,58 @@ impl Cluster {
 
     /// Connects to new nodes and forgets removed ones, unless the operator has named them as targets.
     pub(crate) fn set_view(&mut self, view: ClusterView, mesh: &mut Mesh, config: &Config, now: Instant) {
-        let given = &config.mesh.targets;
+        let operator_targets = &config.mesh.targets;
         let before = self.view.take().unwrap_or_default();
         if before.nodes != view.nodes {
-            let (old, new) = (before.targets(), view.targets());
+            let old = before.targets();
+            let new = view.targets();
             let added: Vec<Target> = new.difference(&old).cloned().collect();
-            let gone: Vec<Target> = old.difference(&new).filter(|target| !given.contains(target)).cloned().collect();
+            let gone: Vec<Target> =
+                old.difference(&new).filter(|target| !operator_targets.contains(target)).cloned().collect();
             mesh.change_targets(&added, &gone, now);
         }
-        let node =
-            view.id.as_ref().filter(|_| view.nodes.contains_key(&view.node)).map(|id| format!("{id}/{}", view.node));
-        if node.as_ref().is_some_and(|node| node.len() <= PeerInfo::MAX_NODE) && node != mesh.info().node {
-            mesh.update_info(|info| info.node = node, now);
+
+        if let Some(id) = &view.id {
+            let node = format!("{id}/{}", view.node);
+            let is_publishable = view.nodes.contains_key(&view.node) && node.len() <= PeerInfo::MAX_NODE;
+            if is_publishable && mesh.info().node.as_ref() != Some(&node) {
+                mesh.update_info(|info| info.node = Some(node), now);
+            }
         }
+
         if before.policies != view.policies || before.namespaces != view.namespaces {
             self.policy_changes += 1;
         }
         self.view = Some(view);
-        self.observe(mesh, config, now);
+        self.update_nodes(mesh, config, now);
     }
 
-    /// Follows a change of the nodes, or of the peers in reach.
-    pub(crate) fn observe(&mut self, mesh: &mut Mesh, config: &Config, now: Instant) {
+    /// Applies a change of the listed nodes, or of the reachable peers.
+    pub(crate) fn update_nodes(&mut self, mesh: &mut Mesh, config: &Config, now: Instant) {
         if let Some(view) = &self.view {
-            self.nodes.observe(view, mesh, config, now);
+            self.nodes.update(view, mesh, config, now);
         }
     }
 
-    /// Whether this host is a node of a cluster.
+    /// Returns whether this host is a node of a cluster.
     pub(crate) fn is_node(&self) -> bool {
         self.view.is_some()
     }
 
-    /// The peers that run on nodes, or did.
+    /// Returns the peers that run on nodes, or did.
     pub(crate) fn peers(&self) -> impl Iterator<Item = PeerName> {
         self.nodes.peers()
     }
 
-    /// Why this node gives out no address, if its Node object was deleted.
-    pub(crate) fn fence(&self, mesh: &Mesh) -> Option<Warning> {
+    /// Returns the warning that this node gives out no address, if it is fenced because its Node object was deleted.
+    pub(crate) fn fence_warning(&self, mesh: &Mesh) -> Option<Warning> {
         if !self.nodes.is_fenced() {
             return None;
         }
         self.nodes.warning(self.view.as_ref()?, mesh)
     }
 
-    /// Whether newer policies may be about to arrive.
+    /// Returns whether the view of some kind of object is out of date, so that newer policies may be about to arrive.
     pub(crate) fn is_behind(&self) -> bool {
         self.view.iter().flat_map(|view| view.current.values()).any(|is_current| !is_current)
     }
@@ -169,7 +177,7 @@ impl Cluster {
     /// containers lose their addresses.
     pub(crate) fn ensure_nodes_known(&self, mesh: &Mesh) -> Result<(), Failure> {
         let why = match &self.view {
-            // While a cloud has yet to tell the nodes' addresses, they do not find each other.
+            // Nodes do not find each other until the cloud provider has reported their addresses.
             Some(view) if view.nodes.get(&view.node) == Some(&None) => {
                 "this one has no InternalIP or ExternalIP there yet"
             }
@@ -180,11 +188,11 @@ impl Cluster {
             return Ok(());
         }
         let error = format!("it is not known which nodes the Kubernetes cluster has: {why}");
-        Err(Failure::unavailable(error).hint("no address is given out before; try again"))
+        Err(Failure::unavailable(error).hint("no address is given out until the nodes are known; try again"))
     }
 
     /// Takes over the addresses of deleted nodes, and looks for pods whose addresses are not `attached`. Call every few seconds.
-    pub(crate) fn review(
+    pub(crate) fn maintain(
         &mut self,
         mesh: &mut Mesh,
         attached: impl Iterator<Item = IpAddr>,
@@ -194,36 +202,40 @@ impl Cluster {
         let Some(view) = &self.view else {
             return;
         };
-        self.nodes.observe(view, mesh, config, now);
+        self.nodes.update(view, mesh, config, now);
         self.nodes.take_over_departed(view, mesh, config, now);
-        self.lost_pods.review(&view.pods, &attached.collect(), &config.ipam.pools, now);
+        self.lost_pods.update(&view.pods, &attached.collect(), &config.ipam.pools, now);
     }
 
     pub(crate) fn warnings(&self, mesh: &Mesh, config: &Config, now: Now) -> Vec<Warning> {
-        let Some(view @ ClusterView { server, node, .. }) = &self.view else {
+        let Some(view) = &self.view else {
             return Vec::new();
         };
-        let faults = view.faults.iter().map(|(why, (kinds, since))| Warning::KubernetesSilent {
-            server: server.clone(),
-            kinds: kinds.join(", "),
-            seconds: now.since(*since).as_secs(),
-            why: why.clone(),
-        });
-        let unknown = (view.are_nodes_current && !view.nodes.contains_key(node))
-            .then(|| Warning::KubernetesNodeUnknown { node: node.clone() });
-        let unread = view.policies.iter().filter_map(|ClusterPolicy { policy, fault, .. }| {
-            let why = fault.clone()?;
-            Some(Warning::PolicyNotUnderstood {
-                id: policy.id.to_string(),
-                is_of_cluster: policy.id.is_of_cluster(),
-                why,
-            })
-        });
-        let mut warnings: Vec<Warning> = faults.chain(unknown).chain(unread).collect();
-        if let Ok(server) = server.parse::<SocketAddr>() {
-            let range = config.ipam.pools.iter().find(|range| range.contains(server.ip().into()));
-            warnings
-                .extend(range.map(|range| Warning::KubernetesRange { range: range.to_string(), server: server.ip() }));
+        let mut warnings = Vec::new();
+        for (why, (kinds, since)) in &view.faults {
+            warnings.push(Warning::KubernetesSilent {
+                server: view.server.clone(),
+                kinds: kinds.join(", "),
+                seconds: now.since(*since).as_secs(),
+                why: why.clone(),
+            });
+        }
+        if view.are_nodes_current && !view.nodes.contains_key(&view.node) {
+            warnings.push(Warning::KubernetesNodeUnknown { node: view.node.clone() });
+        }
+        for ClusterPolicy { policy, fault, .. } in &view.policies {
+            if let Some(why) = fault {
+                warnings.push(Warning::PolicyNotUnderstood {
+                    id: policy.id.to_string(),
+                    is_of_cluster: policy.id.is_of_cluster(),
+                    why: why.clone(),
+                });
+            }
+        }
+        if let Ok(server) = view.server.parse::<SocketAddr>() {
+            if let Some(range) = config.ipam.pools.iter().find(|range| range.contains(server.ip().into())) {
+                warnings.push(Warning::KubernetesRange { range: range.to_string(), server: server.ip() });
+            }
         }
         warnings.extend(self.nodes.warning(view, mesh));
         warnings.extend(self.lost_pods.warnings(now.instant));

@@ -11,37 +11,39 @@ use crate::state::{Changes, History, Sections, State};
 use crate::{Failure, Now};
 
 /// The delay before a failed write is retried, if nothing changes.
-const RETRY: Duration = Duration::from_secs(2);
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A write that takes longer than this is reported like a failure.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How much of the state is on the disk.
+/// The progress of writing the state: which changes exist, which are being written, and which are saved.
 #[derive(Debug)]
 pub(crate) struct Disk {
-    /// What the next write brings.
+    /// The changes for the next write.
     changes: Changes,
-    /// As they were last set.
+    /// The sections as they were last set.
     sections: Arc<Sections>,
     history: Arc<History>,
-    /// The numbers of the last change, of the last one of a pool, of the last that a write was given, and of the last
-    /// that is on the disk.
+    /// The number of the last change.
     changed: u64,
+    /// The number of the last change of a pool.
     pool_changed: u64,
+    /// The number of the last change that was submitted with a write.
     submitted: u64,
+    /// The number of the last change that is on the disk.
     saved: u64,
-    /// Since when a write is under way.
-    writing: Option<Instant>,
-    retry: Instant,
+    /// The start of the write that is under way, if there is one.
+    writing_since: Option<Instant>,
+    retry_at: Instant,
     failure: Option<String>,
-    /// When the failure began.
+    /// The time at which writes started to fail.
     failing_since: Instant,
-    /// Whether [`crate::Rule::SaveFirst`] holds.
-    is_awaited: bool,
+    /// True unless the simulation has switched off [`crate::Rule::SaveFirst`].
+    saves_first: bool,
 }
 
 impl Disk {
     /// Starts with a state that is on the disk, unless there is a `failure`.
-    pub(crate) fn new(state: &State, failure: Option<String>, is_awaited: bool, now: Now) -> Self {
+    pub(crate) fn new(state: &State, failure: Option<String>, saves_first: bool, now: Now) -> Self {
         Self {
             changes: Changes::default(),
             sections: Arc::new(state.sections.clone()),
@@ -50,11 +52,11 @@ impl Disk {
             pool_changed: 0,
             submitted: 0,
             saved: 0,
-            writing: None,
-            retry: now.instant,
+            writing_since: None,
+            retry_at: now.instant,
             failure,
             failing_since: now.instant,
-            is_awaited,
+            saves_first,
         }
     }
 
@@ -65,18 +67,18 @@ impl Disk {
         self.changes.pools.insert(pool, saved);
     }
 
-    /// Has the state written although nothing in it has changed.
+    /// Forces a write although nothing in the state has changed.
     pub(crate) fn touch(&mut self) {
         self.changed += 1;
     }
 
-    /// Saves our own names of this table.
+    /// Saves this host's own names from the table.
     pub(crate) fn set_names(&mut self, names: NameTable) {
         self.changed += 1;
         self.changes.names = Some(names);
     }
 
-    /// Saves the rest, as far as it differs from what was set before.
+    /// Saves the other sections and the history, if they differ from what was set before.
     pub(crate) fn set(&mut self, sections: Sections, history: History) {
         if sections != *self.sections {
             self.changed += 1;
@@ -90,25 +92,25 @@ impl Disk {
         }
     }
 
-    /// The next write, if one is due and none is under way.
+    /// Returns the changes for the next write, if one is due and none is under way.
     pub(crate) fn poll_write(&mut self, now: Now) -> Option<Changes> {
-        if let Some(since) = self.writing {
+        if let Some(since) = self.writing_since {
             if now.since(since) >= WRITE_TIMEOUT && self.failure.is_none() {
                 self.fail(format!("the disk has not answered for {} s", WRITE_TIMEOUT.as_secs()), now);
             }
             return None;
         }
-        let is_retried = self.saved < self.changed && self.retry <= now.instant;
-        if self.submitted == self.changed && !is_retried {
+        let is_retry_due = self.saved < self.changed && self.retry_at <= now.instant;
+        if self.submitted == self.changed && !is_retry_due {
             return None;
         }
         self.submitted = self.changed;
-        self.writing = Some(now.instant);
+        self.writing_since = Some(now.instant);
         Some(std::mem::take(&mut self.changes))
     }
 
     pub(crate) fn handle_saved(&mut self, result: Result<(), String>, now: Now) {
-        self.writing = None;
+        self.writing_since = None;
         match result {
             Ok(()) => {
                 self.saved = self.submitted;
@@ -117,7 +119,7 @@ impl Disk {
                 }
             }
             Err(why) => {
-                self.retry = now.instant + RETRY;
+                self.retry_at = now.instant + WRITE_RETRY_DELAY;
                 self.fail(why, now);
             }
         }
@@ -134,9 +136,9 @@ impl Disk {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        match self.writing {
+        match self.writing_since {
             Some(since) => self.failure.is_none().then_some(since + WRITE_TIMEOUT),
-            None => (self.saved < self.changed).then_some(self.retry),
+            None => (self.saved < self.changed).then_some(self.retry_at),
         }
     }
 
@@ -149,20 +151,20 @@ impl Disk {
     }
 
     pub(super) fn has_saved(&self, change: u64) -> bool {
-        change <= self.saved || !self.is_awaited
+        change <= self.saved || !self.saves_first
     }
 
-    /// Whether everything is on the disk, or writing has failed.
-    pub(crate) fn is_settled(&self) -> bool {
+    /// Returns whether all changes are on the disk, or writing has failed.
+    pub(crate) fn is_saved_or_failed(&self) -> bool {
         self.saved == self.changed || self.failure.is_some()
     }
 
-    /// Why the last write failed, if it did.
+    /// Returns the error of the last write, if it failed.
     pub(crate) fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
-    /// Why the state cannot be written, if that has been so for this long.
+    /// Returns the error of the last write, if writes have been failing for at least `duration`.
     pub(crate) fn failure_lasting(&self, duration: Duration, now: Now) -> Option<&str> {
         if now.since(self.failing_since) < duration {
             return None;
@@ -172,11 +174,14 @@ impl Disk {
 
     /// Refuses a command before it changes anything, if the last write failed.
     pub(crate) fn ensure_writable(&self) -> Result<(), Failure> {
-        self.failure().map_or(Ok(()), |why| Err(refusal(why, "nothing was changed")))
+        match self.failure() {
+            Some(why) => Err(refusal(why, "nothing was changed")),
+            None => Ok(()),
+        }
     }
 }
 
-/// The failure of a command whose change cannot be written; `outcome` says what became of the change.
+/// Returns the failure of a command whose change cannot be written; `outcome` says what became of the change.
 pub(super) fn refusal(why: &str, outcome: &str) -> Failure {
     Failure::unavailable(format!("the state cannot be written: {why}; {outcome}"))
         .hint("make room on the disk that holds the state directory, or find out why it is slow")

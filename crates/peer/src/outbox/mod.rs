@@ -1,7 +1,7 @@
-//! The rule "on disk before anyone hears of it": replies and address messages wait here for what they rest on.
+//! Holds replies and address messages back until the changes that they reveal are on the disk.
 //!
 //! ```text
-//!   change 7 ──▶ Effect::Save ──▶ Input::Saved ──▶ Effect::Reply, Effect::Release of all that rests on changes up to 7
+//!   change 7 ──▶ Effect::Save ──▶ Input::Saved ──▶ Effect::Reply, Effect::Release of all that reveals changes up to 7
 //! ```
 //!
 //! The peer changes its state in memory and goes on; [`Disk`] numbers the changes and has them written. A reply may also
@@ -20,44 +20,46 @@ pub(crate) use self::disk::Disk;
 use crate::kernel::Kernel;
 use crate::{AddressMessage, Answer, Failure, Now, Ticket};
 
-/// How long a reply waits while writes fail; callers give up after ten seconds.
-const DISK_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a reply waits for the kernel.
-const KERNEL_TIMEOUT: Duration = Duration::from_secs(8);
-/// Bytes of messages that may wait; the excess is dropped, as on a connection, and requested again.
-const MAX_BYTES: usize = 16 << 20;
+/// The time that a reply waits while writes fail. Callers give up after ten seconds.
+const REPLY_DISK_TIMEOUT: Duration = Duration::from_secs(4);
+/// The time that a reply waits for the kernel. Callers give up after ten seconds.
+const REPLY_KERNEL_TIMEOUT: Duration = Duration::from_secs(8);
+/// The maximum total size of held messages. Further ones are dropped, as on a connection, and requested again.
+const MAX_HELD_MESSAGE_BYTES: usize = 16 << 20;
 
-/// All that waits, and the disk that it waits for.
+/// The replies and address messages that are held back, and the disk that they wait for.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     pub(crate) disk: Disk,
-    /// In order, each with the last change that it may reveal.
+    /// The held messages in order, each with the number of the last change that it may reveal.
     messages: VecDeque<(u64, AddressMessage)>,
+    /// The total size of the held messages.
     bytes: usize,
     replies: Vec<Reply>,
     tickets: u64,
 }
 
-/// What a reply needs of the disk.
+/// The condition on the disk that a reply waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Save {
-    /// Nothing.
+    /// The reply does not wait for the disk.
     No,
     /// The change must be written; the command fails if that cannot be done.
     Required,
     /// The change frees something, so the command succeeds even if the write fails.
     Attempted,
-    /// The container's new address must be written. It waits as long as its caller does, as when no address is free.
+    /// The container's new address must be written. The reply waits as long as its caller does, as when no address is
+    /// free.
     Address(ContainerId),
-    /// The state must be written, and a failure leaves nothing behind: the address of an object that is yet to be made is
-    /// freed again, and one that a container had already stays.
+    /// The state must be written, and a failure leaves nothing behind: the address of an object that is yet to be
+    /// created is freed again, and one that a container had already stays.
     Reservation,
 }
 
-/// What a reply needs of the kernel.
+/// The part of the desired state that the kernel must have applied before a reply is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Enforce {
-    /// Nothing.
+    /// The reply does not wait for the kernel.
     No,
     /// The policies, for a local container.
     Policies,
@@ -75,12 +77,13 @@ struct Reply {
     answer: Answer,
     save: Save,
     enforce: Enforce,
-    /// `None` until the round in which the command ran is over, and it is known what it has changed.
-    awaited: Option<Awaited>,
+    /// The change and versions to wait for; `None` until the end of the command's round, when its changes are known.
+    condition: Option<ReplyCondition>,
 }
 
+/// The change that must be saved, and the versions that the kernel must have applied, before a reply is sent.
 #[derive(Debug)]
-struct Awaited {
+struct ReplyCondition {
     change: u64,
     versions: Vec<(Part, u64)>,
     since: Instant,
@@ -91,7 +94,7 @@ impl Outbox {
         Self { disk, messages: VecDeque::new(), bytes: 0, replies: Vec::new(), tickets: 0 }
     }
 
-    /// A ticket for a new command.
+    /// Returns a ticket for a new command.
     pub(crate) fn ticket(&mut self) -> Ticket {
         self.tickets += 1;
         Ticket(self.tickets)
@@ -99,18 +102,17 @@ impl Outbox {
 
     /// Holds a reply until all that has changed by the end of this round is saved and enforced.
     pub(crate) fn hold(&mut self, ticket: Ticket, answer: Answer, save: Save, enforce: Enforce) {
-        self.replies.push(Reply { ticket, answer, save, enforce, awaited: None });
+        self.replies.push(Reply { ticket, answer, save, enforce, condition: None });
     }
 
-    /// Holds the reply of a new command that has nothing to tell; returns its ticket.
+    /// Holds the reply of a new command whose reply has no data; returns its ticket.
     pub(crate) fn reply(&mut self, kernel: &mut Kernel, save: Save, enforce: Enforce) -> Ticket {
         // Rules that have failed are tried again at once.
-        let has_failed = |part| !kernel.troubles(part).is_empty();
         match enforce {
-            Enforce::Policies | Enforce::SharedPolicies if has_failed(Part::Policies) => {
+            Enforce::Policies | Enforce::SharedPolicies if !kernel.errors(Part::Policies).is_empty() => {
                 kernel.desired.policies.touch()
             }
-            Enforce::Exposure if has_failed(Part::Filter) => kernel.desired.filter.touch(),
+            Enforce::Exposure if !kernel.errors(Part::Filter).is_empty() => kernel.desired.filter.touch(),
             Enforce::No | Enforce::Policies | Enforce::SharedPolicies | Enforce::Exposure | Enforce::Removal => {}
         }
         let ticket = self.ticket();
@@ -120,15 +122,18 @@ impl Outbox {
 
     /// Holds an allocator's message until the pools are on the disk as they are now.
     pub(crate) fn hold_message(&mut self, message: AddressMessage) {
-        if self.bytes + message.bytes.len() <= MAX_BYTES {
+        if self.bytes + message.bytes.len() <= MAX_HELD_MESSAGE_BYTES {
             self.bytes += message.bytes.len();
             self.messages.push_back((self.disk.last_pool_change(), message));
         }
     }
 
-    /// The next message that may leave.
+    /// Returns the next held message, if the change that it reveals is saved.
     pub(crate) fn poll_message(&mut self) -> Option<AddressMessage> {
-        self.messages.front().filter(|(change, _)| self.disk.has_saved(*change))?;
+        let (change, _) = self.messages.front()?;
+        if !self.disk.has_saved(*change) {
+            return None;
+        }
         let (_, message) = self.messages.pop_front()?;
         self.bytes -= message.bytes.len();
         Some(message)
@@ -140,15 +145,18 @@ impl Outbox {
         self.bytes = self.messages.iter().map(|(_, message)| message.bytes.len()).sum();
     }
 
-    /// Drops the reply to a caller that has gone away, if it may wait without end.
+    /// Drops the reply to a caller that has gone away, if the reply has no timeout.
     pub(crate) fn cancel(&mut self, ticket: Ticket) {
         self.replies.retain(|reply| reply.ticket != ticket || !matches!(reply.save, Save::Address(_)));
     }
 
     /// Drops a reply, whatever it waits for; returns whether there was one.
     pub(crate) fn discard(&mut self, ticket: Ticket) -> bool {
-        let position = self.replies.iter().position(|reply| reply.ticket == ticket);
-        position.map(|position| self.replies.remove(position)).is_some()
+        let Some(position) = self.replies.iter().position(|reply| reply.ticket == ticket) else {
+            return false;
+        };
+        self.replies.remove(position);
+        true
     }
 
     /// Ends a round; returns the replies that are due.
@@ -163,14 +171,14 @@ impl Outbox {
         due
     }
 
-    /// When something times out next.
+    /// Returns the next time at which a reply or a write times out, or a write is retried.
     pub(crate) fn poll_timeout(&self, now: Now) -> Option<Instant> {
-        let since = self.replies.iter().filter_map(|reply| Some(reply.awaited.as_ref()?.since));
-        let timeouts = since.flat_map(|since| [since + DISK_TIMEOUT, since + KERNEL_TIMEOUT]);
+        let since = self.replies.iter().filter_map(|reply| Some(reply.condition.as_ref()?.since));
+        let timeouts = since.flat_map(|since| [since + REPLY_DISK_TIMEOUT, since + REPLY_KERNEL_TIMEOUT]);
         timeouts.filter(|at| *at > now.instant).chain(self.disk.poll_timeout()).min()
     }
 
-    /// The containers whose addresses are waiting for the disk.
+    /// Returns the containers whose addresses are waiting for the disk.
     pub(crate) fn waiting_containers(&self) -> impl Iterator<Item = &ContainerId> {
         self.replies.iter().filter_map(|reply| match &reply.save {
             Save::Address(container) => Some(container),
@@ -180,43 +188,45 @@ impl Outbox {
 }
 
 impl Reply {
-    /// How the command has ended; `None` while it waits.
+    /// Returns the command's result; `None` while its reply must still wait.
     fn outcome(&mut self, disk: &Disk, kernel: &Kernel, now: Now) -> Option<Result<(), Failure>> {
-        let version = |part: &Part| (*part, kernel.desired.version(*part));
-        let awaited = self.awaited.get_or_insert_with(|| Awaited {
+        let condition = self.condition.get_or_insert_with(|| ReplyCondition {
             change: disk.last_change(),
-            versions: self.enforce.parts().iter().map(version).collect(),
+            versions: self.enforce.parts().iter().map(|part| (*part, kernel.desired.version(*part))).collect(),
             since: now.instant,
         });
-        let waited = now.since(awaited.since);
-        let saved = match (&self.save, disk.failure()) {
-            _ if disk.has_saved(awaited.change) => Ok(()),
+        let waited = now.since(condition.since);
+
+        let disk_result = match (&self.save, disk.failure()) {
+            _ if disk.has_saved(condition.change) => Ok(()),
             (Save::No, _) | (Save::Attempted, Some(_)) => Ok(()),
-            (Save::Required | Save::Reservation, Some(why)) if waited >= DISK_TIMEOUT => {
+            (Save::Required | Save::Reservation, Some(why)) if waited >= REPLY_DISK_TIMEOUT => {
                 let is_undone = self.enforce == Enforce::Exposure || self.save == Save::Reservation;
-                Err(disk::refusal(
-                    why,
-                    if is_undone {
-                        "nothing was changed"
-                    } else {
-                        "the change is in force, but is not saved on this host"
-                    },
-                ))
+                let outcome = if is_undone {
+                    "nothing was changed"
+                } else {
+                    "the change is in force, but is not saved on this host"
+                };
+                Err(disk::refusal(why, outcome))
             }
             _ => return None,
         };
-        let versions = &awaited.versions;
-        let trouble = if versions.iter().all(|(part, version)| kernel.has_applied(*part, *version)) {
+
+        let versions = &condition.versions;
+        let kernel_error = if versions.iter().all(|(part, version)| kernel.has_applied(*part, *version)) {
             let subject = self.enforce.subject();
-            versions.iter().find_map(|(part, _)| kernel.trouble(*part, &subject)).map(str::to_owned)
-        } else if waited >= KERNEL_TIMEOUT {
-            let seconds = KERNEL_TIMEOUT.as_secs();
+            versions.iter().find_map(|(part, _)| kernel.error(*part, &subject)).map(str::to_owned)
+        } else if waited >= REPLY_KERNEL_TIMEOUT {
+            let seconds = REPLY_KERNEL_TIMEOUT.as_secs();
             Some(format!("the host's packet filter has taken more than {seconds} s to change"))
         } else {
             return None;
         };
-        let trouble = trouble.filter(|_| self.enforce != Enforce::Removal);
-        Some(trouble.map_or(saved, |why| Err(self.enforce.failure(&why))))
+
+        match kernel_error {
+            Some(why) if self.enforce != Enforce::Removal => Some(Err(self.enforce.failure(&why))),
+            Some(_) | None => Some(disk_result),
+        }
     }
 }
 
@@ -260,6 +270,10 @@ mod tests {
         Outbox::new(Disk::new(&crate::state::State::default(), None, true, now))
     }
 
+    fn message(byte: u8) -> AddressMessage {
+        AddressMessage { to: PEER, bytes: vec![byte] }
+    }
+
     /// Changes a pool, and starts a write if none is under way.
     fn change(outbox: &mut Outbox, now: Now) {
         outbox.disk.set_pool("10.32.0.0/24".parse().unwrap(), None);
@@ -272,16 +286,16 @@ mod tests {
         ticket
     }
 
-    /// The replies that are due, each with whether it is a success.
+    /// Returns the replies that are due, each with whether it is a success.
     fn replies(outbox: &mut Outbox, kernel: &Kernel, now: Now) -> Vec<(Ticket, bool)> {
         outbox.poll_replies(kernel, now).into_iter().map(|(ticket, result)| (ticket, result.is_ok())).collect()
     }
 
     #[test]
     fn messages_and_replies_leave_once_their_own_change_is_saved() {
-        let (now, kernel) = (Now::for_test(), Kernel::default());
+        let now = Now::for_test();
+        let kernel = Kernel::default();
         let mut outbox = outbox(now);
-        let message = |byte| AddressMessage { to: PEER, bytes: vec![byte] };
         change(&mut outbox, now);
         outbox.hold_message(message(1));
         change(&mut outbox, now);
@@ -302,8 +316,9 @@ mod tests {
     }
 
     #[test]
-    fn only_an_address_waits_for_a_failing_disk_without_end() {
-        let (now, kernel) = (Now::for_test(), Kernel::default());
+    fn only_an_address_reply_waits_indefinitely_for_a_failing_disk() {
+        let now = Now::for_test();
+        let kernel = Kernel::default();
         let mut outbox = outbox(now);
         let container = ContainerId::new("c1").unwrap();
         change(&mut outbox, now);
@@ -313,13 +328,14 @@ mod tests {
         assert_eq!(replies(&mut outbox, &kernel, now), []);
         outbox.disk.handle_saved(Err("full".to_owned()), now);
         assert_eq!(replies(&mut outbox, &kernel, now), [(release, true)]);
-        assert_eq!(replies(&mut outbox, &kernel, now + DISK_TIMEOUT), [(name, false)]);
+        assert_eq!(replies(&mut outbox, &kernel, now + REPLY_DISK_TIMEOUT), [(name, false)]);
         assert!(outbox.waiting_containers().eq([&container]));
     }
 
     #[test]
-    fn a_reply_waits_for_its_rules_and_fails_with_them() {
-        let (now, mut kernel) = (Now::for_test(), Kernel::default());
+    fn a_reply_waits_for_the_kernel_and_fails_if_its_rules_are_refused() {
+        let now = Now::for_test();
+        let mut kernel = Kernel::default();
         let mut outbox = outbox(now);
         kernel.desired.policies.set(Default::default());
         let refused = vec![Trouble { subject: Subject::Host, why: "no module".to_owned() }];
@@ -327,7 +343,8 @@ mod tests {
             kernel.desired.policies.touch();
             let ticket = hold(&mut outbox, Save::No, Enforce::Policies);
             assert_eq!(replies(&mut outbox, &kernel, now), []);
-            let (part, is_ok) = (Part::Policies, trouble.is_empty());
+            let part = Part::Policies;
+            let is_ok = trouble.is_empty();
             let version = kernel.desired.version(part);
             kernel.handle_applied(Applied { part, version, trouble });
             assert_eq!(replies(&mut outbox, &kernel, now), [(ticket, is_ok)]);

@@ -10,13 +10,13 @@ use weft_ipam::Saved;
 use weft_wire::Malformed;
 use weft_wire::hex::{hex, unhex};
 
-use super::readable::{Misfit, Pool};
+use super::readable::{Pool, ReadablePoolError};
 
 /// Ring and allocations of one pool.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PoolState {
-    /// What the `ipam` crate keeps; see its `Saved`.
+    /// The allocator's [`Saved`] state of the pool, in either form.
     pub saved: Form,
 }
 
@@ -24,17 +24,17 @@ pub struct PoolState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Form {
-    /// The bytes that the `ipam` crate writes and reads itself, hex.
+    /// The bytes that the `ipam` crate writes and reads itself, in hex.
     Packed(String),
-    /// For people.
+    /// The form that people read and edit with `weft state`.
     Readable(Box<Pool>),
 }
 
 impl<'de> Deserialize<'de> for Form {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct Either;
+        struct FormVisitor;
 
-        impl<'de> Visitor<'de> for Either {
+        impl<'de> Visitor<'de> for FormVisitor {
             type Value = Form;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -51,20 +51,20 @@ impl<'de> Deserialize<'de> for Form {
             }
         }
 
-        from.deserialize_any(Either)
+        from.deserialize_any(FormVisitor)
     }
 }
 
 impl PoolState {
-    /// In the form it is kept.
+    /// Packs a pool into the form in which the router writes it.
     pub fn new(saved: &Saved) -> Self {
         Self { saved: Form::Packed(hex(&saved.emit())) }
     }
 
-    /// As the allocator takes it.
+    /// Decodes the pool for the allocator.
     ///
     /// # Errors
-    /// What is kept is damaged, or of another format.
+    /// Fails if the saved pool is damaged, or has an unknown format.
     pub fn saved(&self) -> Result<Saved, RingError> {
         let text = match &self.saved {
             Form::Packed(text) => text,
@@ -78,24 +78,24 @@ impl PoolState {
     }
 }
 
-/// Why a ring in the state file cannot be used.
+/// An error that makes a ring in the state file unusable.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub enum RingError {
-    /// It is not what we wrote.
+    /// The packed form of the pool is damaged.
     #[error(
         "an address ring in the state file is damaged ({0}): put back a good copy of the file, or give this peer's \
          addresses up with `weft reset --force` (then run `weft host remove` for its old name on another peer)"
     )]
     Damaged(#[from] Malformed),
-    /// It is not what people may write.
+    /// The readable form of the pool is invalid.
     #[error(transparent)]
-    Misfit(#[from] Misfit),
-    /// It was written by another version of weft.
+    Invalid(#[from] ReadablePoolError),
+    /// The ring was written in a format that this release does not know.
     #[error(
         "an address ring in the state file has format {found}, which this weft does not know: use the version that wrote it"
     )]
     Format {
-        /// The format found.
+        /// The format number that the ring has.
         found: u8,
     },
 }

@@ -3,22 +3,22 @@
 //! The state file has these as one string with a checksum, because the release before reads nothing else. This
 //! form is for `weft state`, and for people who write a state file by hand.
 //!
-//! Invariant: the readable form of a saved pool makes the same pool again.
+//! Invariant: converting a saved pool to the readable form and back gives the same pool.
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use weft_ipam::{Acceptor, Addr, Allocation, Decree, Entry, Quarantine, Saved, SavedRing, Subnet, Votes};
 use weft_wire::PeerName;
 
-/// Why a readable form does not make a pool.
+/// An error that prevents converting a readable form to a pool.
 #[derive(Debug, PartialEq, Eq, Error)]
-pub enum Misfit {
+pub enum ReadablePoolError {
     /// A range does not end where the next one begins.
     #[error("the range from {first} does not end at {last}: each ends where the next one begins")]
     End {
-        /// Its first address.
+        /// The first address of the range.
         first: Addr,
-        /// Its last address by the text.
+        /// The last address of the range, as the text gives it.
         last: Addr,
     },
     /// The promises of this host are missing.
@@ -26,24 +26,25 @@ pub enum Misfit {
     Promises,
 }
 
-/// An address pool.
+/// An address pool in the form that people read and edit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pool {
     range: Subnet,
-    /// The host whose state it is.
+    /// The host that this state belongs to.
     peer: PeerName,
     allocations: Vec<Allocation>,
     quarantines: Vec<Quarantine>,
-    /// The entries of the ring, which are left out there.
+    /// The entries of the ring. The field `ring` leaves them out.
     ranges: Vec<Range>,
     ring: Option<SavedRing>,
-    /// Left out of what people edit: if a promise is lost, the consensus is broken.
+    /// This host's consensus promises. They are left out of the text that people edit, since losing one would break the
+    /// consensus.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promises: Option<Promises>,
 }
 
-/// Who owns a part of the pool.
+/// A part of the pool, with the ring entry that names its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Range {
@@ -52,25 +53,24 @@ struct Range {
     entry: Entry,
 }
 
-/// What this host promised and accepted in votes.
+/// The proposals that this host has promised and accepted in consensus rounds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Promises {
-    /// In the bootstrap.
+    /// This host's acceptor state in the bootstrap.
     founding: Acceptor<Decree>,
-    /// As an elector.
+    /// This host's votes on takeovers, as an elector.
     takeover: Votes,
 }
 
 impl Pool {
-    /// The readable form of a saved pool.
+    /// Converts a saved pool to its readable form.
     pub fn new(saved: Saved) -> Self {
         let mut ring = saved.ring;
-        let entries = ring.as_mut().map(|ring| std::mem::take(&mut ring.entries));
-        let entries = entries.unwrap_or_default();
-        let ends = ends(entries.iter().map(|(first, _)| *first), saved.pool);
+        let entries = ring.as_mut().map(|ring| std::mem::take(&mut ring.entries)).unwrap_or_default();
+        let lasts = last_addresses(entries.iter().map(|(first, _)| *first), saved.pool);
         let ranges =
-            entries.iter().zip(ends).map(|((first, entry), last)| Range { first: *first, last, entry: *entry });
+            entries.iter().zip(lasts).map(|((first, entry), last)| Range { first: *first, last, entry: *entry });
         Self {
             range: saved.pool,
             peer: saved.us,
@@ -82,20 +82,20 @@ impl Pool {
         }
     }
 
-    /// The pool as the allocator takes it.
+    /// Converts the readable form to the allocator's.
     ///
     /// # Errors
-    /// Something in it is invalid by itself. Whether the ring is valid, the allocator checks.
-    pub fn saved(&self) -> Result<Saved, Misfit> {
-        let ends = ends(self.ranges.iter().map(|range| range.first), self.range);
-        let mut ranges = self.ranges.iter().zip(ends);
-        if let Some((Range { first, last, .. }, _)) = ranges.find(|(range, end)| range.last != *end) {
-            let (first, last) = (*first, *last);
-            return Err(Misfit::End { first, last });
+    /// Fails if the ranges do not adjoin, or the promises are missing. The allocator checks whether the ring is valid.
+    pub fn saved(&self) -> Result<Saved, ReadablePoolError> {
+        let lasts = last_addresses(self.ranges.iter().map(|range| range.first), self.range);
+        for (range, expected) in self.ranges.iter().zip(lasts) {
+            if range.last != expected {
+                return Err(ReadablePoolError::End { first: range.first, last: range.last });
+            }
         }
-        let entries = self.ranges.iter().map(|range| (range.first, range.entry));
-        let entries = entries.collect();
-        let promises = self.promises.clone().ok_or(Misfit::Promises)?;
+
+        let entries = self.ranges.iter().map(|range| (range.first, range.entry)).collect();
+        let promises = self.promises.clone().ok_or(ReadablePoolError::Promises)?;
         Ok(Saved {
             us: self.peer,
             pool: self.range,
@@ -108,9 +108,9 @@ impl Pool {
     }
 }
 
-/// The last address of each range of a pool, from their first ones.
-fn ends(firsts: impl Iterator<Item = Addr>, pool: Subnet) -> impl Iterator<Item = Addr> {
-    let behind = pool.first().to_bits().wrapping_add(pool.size());
-    let after = firsts.skip(1).map(Addr::to_bits).chain([behind]);
-    after.map(|next| Addr::from_bits(next.wrapping_sub(1)))
+/// Returns the last address of each range of a pool, given the first address of each.
+fn last_addresses(firsts: impl Iterator<Item = Addr>, pool: Subnet) -> impl Iterator<Item = Addr> {
+    let past_pool = pool.first().to_bits().wrapping_add(pool.size());
+    let next_firsts = firsts.skip(1).map(Addr::to_bits).chain([past_pool]);
+    next_firsts.map(|next| Addr::from_bits(next.wrapping_sub(1)))
 }

@@ -29,16 +29,16 @@ pub const FORMAT: u32 = 1;
 pub struct Sections {
     /// Version of this format.
     pub format: u32,
-    /// The machine it was written on; none if this weft is the first to ask.
+    /// The machine on which the file was written; `None` if the release that wrote it did not record that.
     #[serde(default)]
     pub machine: Option<Machine>,
     /// The secret half of the static key, hex.
     pub secret: String,
-    /// Counts the starts, and is never below the Unix time of the last one in seconds.
+    /// The number of the last run, which grows with each start; see [`crate::run_number`].
     pub generation: u64,
-    /// The last run ended by `stop`, not by a crash.
+    /// True if the last run ended by `stop`, not by a crash.
     pub stopped_cleanly: bool,
-    /// Addresses we were told to connect to.
+    /// The targets that this host dials.
     pub targets: Vec<String>,
     /// Ring and allocations of each address pool, by its CIDR.
     pub pools: BTreeMap<String, PoolState>,
@@ -56,14 +56,14 @@ pub struct Sections {
     /// can read the file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub passwords: BTreeMap<String, PasswordState>,
-    /// This host's place in a network with certificates. Left out otherwise, like the next six; so a release that
-    /// would admit any host with the password does not start.
+    /// This host's certificate and keys, in a network with certificates. Left out otherwise, like the next six
+    /// sections; so a release that would admit any host with the password does not start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trust: Option<TrustState>,
-    /// What a network key has said of hosts.
+    /// The decrees that a network key has signed, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub decrees: BTreeMap<String, SharedState>,
-    /// The members that admin hosts have shut out, by name.
+    /// The members that admin hosts have revoked, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub revocations: BTreeMap<String, SharedState>,
     /// The invitations of the network, by id.
@@ -78,7 +78,7 @@ pub struct Sections {
     /// The settings that all hosts share, by the names of their flags, so that this file is enough as a backup.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub network_settings: BTreeMap<String, String>,
-    /// The policies of the network, by `NAMESPACE/NAME`. Left out without any, like the next.
+    /// The policies of the network, by `NAMESPACE/NAME`. Left out if empty, like all later sections.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, SharedState>,
     /// The gateways of the network, by name.
@@ -93,10 +93,10 @@ pub struct Sections {
     /// Labels from container engines. Docker reports its own again, so those are kept only while there are policies.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub engine_labels: BTreeMap<String, BTreeMap<String, String>>,
-    /// How our own containers were attached, by their ids, for those that start again.
+    /// The attach options of local containers, by container id, for when the containers restart.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attachments: BTreeMap<String, Vec<AttachmentState>>,
-    /// Names of those of them that have stopped.
+    /// The names of local containers that have stopped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suspended_names: Vec<NameState>,
     /// The node of the Kubernetes cluster that each peer runs on, or ran on last, by the peer's name.
@@ -108,29 +108,28 @@ pub struct Sections {
     /// The records of the services that containers of any host declare, or did, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub service_records: BTreeMap<String, super::ServiceRecord>,
-    /// Those of them of which Docker has containers on this host, running or not.
+    /// The declared services of which Docker has containers on this host, running or not.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub docker_services: BTreeSet<String>,
 }
 
 impl Sections {
-    /// The state of a peer that never ran before.
+    /// Creates the state of a peer that never ran before.
     pub fn new(identity: &Identity) -> Self {
         Self { format: FORMAT, secret: hex(identity.secret().as_slice()), stopped_cleanly: true, ..Self::default() }
     }
 
-    /// The static key pair; `None` if the stored key is invalid.
+    /// Returns the static key pair; `None` if the stored key is invalid.
     pub fn identity(&self) -> Option<Identity> {
         unhex_key(&self.secret).map(Identity::from_secret)
     }
 
-    /// The addresses of the host in the network.
+    /// Returns the host's own addresses in the network.
     pub fn exposed_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let cidrs = self.exposed.iter().map(|exposed| exposed.cidr.parse());
-        cidrs.flatten().map(Cidr::addr)
+        self.exposed.iter().filter_map(|exposed| exposed.cidr.parse().ok()).map(Cidr::addr)
     }
 
-    /// The saved objects of a kind, by id.
+    /// Returns the saved objects of a kind, by id.
     pub fn objects(&self, kind: Kind) -> &BTreeMap<String, SharedState> {
         match kind {
             Kind::Policy => &self.policies,
@@ -144,7 +143,7 @@ impl Sections {
         }
     }
 
-    /// The saved objects of a kind, to change them.
+    /// Returns the saved objects of a kind mutably, by id.
     pub fn objects_mut(&mut self, kind: Kind) -> &mut BTreeMap<String, SharedState> {
         match kind {
             Kind::Policy => &mut self.policies,
@@ -158,7 +157,7 @@ impl Sections {
         }
     }
 
-    /// A copy of the sections that a peer replaces together. The others are empty in it.
+    /// Returns a copy of the sections that a peer replaces together. The other sections are empty in the copy.
     #[must_use]
     pub fn sections(&self) -> Self {
         let mut sections = self.clone();
@@ -185,12 +184,12 @@ impl Sections {
     /// Puts all pools into the form that the router writes.
     ///
     /// # Errors
-    /// A pool in readable form is invalid; the error says which and why.
+    /// Fails if a pool in readable form is invalid; the error says which and why.
     pub fn pack(&mut self) -> Result<(), String> {
         for (range, pool) in &mut self.pools {
             if let Form::Readable(readable) = &pool.saved {
-                let saved = readable.saved();
-                *pool = PoolState::new(&saved.map_err(|why| format!("pools: {range}: {why}"))?);
+                let saved = readable.saved().map_err(|why| format!("pools: {range}: {why}"))?;
+                *pool = PoolState::new(&saved);
             }
         }
         Ok(())
@@ -202,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replacing_the_sections_of_the_peer_keeps_the_others() {
+    fn set_sections_keeps_format_machine_secret_pools_and_names() {
         let mut file = Sections::new(&Identity::from_secret(unhex_key(&"07".repeat(32)).unwrap()));
         file.machine = Some(Machine::default());
         file.pools.insert("10.32.0.0/12".to_owned(), PoolState { saved: Form::Packed("57".to_owned()) });

@@ -8,12 +8,9 @@ use std::collections::BTreeMap;
 use weft_gossip::PeerInfo;
 use weft_ipam::Subnet;
 
-use crate::warning::Warning;
+use crate::warning::{MAX_NAMED, Warning};
 
-/// How many ranges are named, and how many hosts of each.
-const MAX_NAMED: usize = 8;
-
-/// One warning for each default range of `peers` that is foreign to a host launched with the ranges `ours`.
+/// Returns one warning for each default range of `peers` that is foreign to a host launched with the ranges `ours`.
 pub(super) fn warnings<'a>(ours: &[Subnet], peers: impl Iterator<Item = &'a PeerInfo>) -> Vec<Warning> {
     let mut foreign = BTreeMap::<(Subnet, Subnet), Vec<&str>>::new();
     for peer in peers {
@@ -25,34 +22,38 @@ pub(super) fn warnings<'a>(ours: &[Subnet], peers: impl Iterator<Item = &'a Peer
             }
         }
     }
-    let foreign = foreign.into_iter().take(MAX_NAMED);
-    let warnings = foreign.map(|((theirs, own), mut hosts)| {
+
+    let mut warnings = Vec::new();
+    for ((theirs, own), mut hosts) in foreign.into_iter().take(MAX_NAMED) {
         hosts.sort_unstable();
         if hosts.len() > MAX_NAMED {
             hosts.truncate(MAX_NAMED);
             hosts.push("…");
         }
         let hosts = hosts.into_iter().map(str::to_owned).collect();
-        Warning::RangeDiffers { hosts, theirs: theirs.to_string(), ours: own.to_string() }
-    });
-    warnings.collect()
+        warnings.push(Warning::RangeDiffers { hosts, theirs: theirs.to_string(), ours: own.to_string() });
+    }
+    warnings
 }
 
-/// Our default range of the family of `theirs`, if we have one and none of our ranges touches `theirs`.
+/// Returns this host's default range of the family of `theirs`, if it has one and none of its ranges overlaps `theirs`.
 ///
 /// An operator who lists the other range too knows about it, and partly overlapping ranges have their own warning.
 fn default_apart_from(ours: &[Subnet], theirs: Subnet) -> Option<Subnet> {
     let own = ours.iter().find(|own| own.is_ipv6() == theirs.is_ipv6())?;
-    (!ours.iter().any(|own| own.overlaps(theirs))).then_some(*own)
+    if ours.iter().any(|range| range.overlaps(theirs)) { None } else { Some(*own) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn cidr(text: &str) -> Subnet {
+        text.parse().unwrap()
+    }
+
     #[test]
-    fn a_range_is_foreign_unless_it_is_named_here_or_we_have_none_of_its_family() {
-        let cidr = |text: &str| text.parse::<Subnet>().unwrap();
+    fn a_peers_range_is_foreign_if_it_overlaps_no_own_range_of_its_family() {
         for (ours, theirs, own) in [
             ("10.32.0.0/12", "10.48.0.0/12", Some("10.32.0.0/12")),
             ("10.32.0.0/12 fd57:1::/64", "fd57:2::/64", Some("fd57:1::/64")),

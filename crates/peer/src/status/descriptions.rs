@@ -13,11 +13,11 @@ use weft_desired::service::{Service, balance, overshadowed};
 
 use super::views::{GatewayState, GatewayView, PolicyInForce, PolicyView, ServiceState, ServiceView};
 
-/// How many unhealthy containers of a service are listed.
-const MAX_LISTED: usize = 4;
+/// The maximum number of unhealthy containers that a service's status lists.
+const MAX_LISTED_UNHEALTHY: usize = 4;
 
 impl PolicyView {
-    /// A policy, in force or only tried, with the containers that it selects.
+    /// Describes a policy, in force or in a dry run, with the containers that it selects.
     pub fn describe(&self, entry: &PolicyInForce) -> PolicyInfo {
         let policy = &entry.policy;
         let selected = self.containers.iter().filter(|container| {
@@ -32,7 +32,7 @@ impl PolicyView {
         }
     }
 
-    /// The containers that have a way round their policies.
+    /// Returns the containers that can bypass their policies.
     pub fn bypasses(&self) -> Bypasses {
         let found =
             self.containers.iter().filter_map(|container| Bypass::of(&container.addresses, container.labels.as_ref()?));
@@ -41,46 +41,67 @@ impl PolicyView {
         all
     }
 
-    /// What denies a connection opened by each of these packets, wherever its endpoints are.
+    /// Returns, for each of these packets, the policies that deny the connection that it opens, on whichever hosts its
+    /// ends are.
     pub fn denials(&self, packets: &[Packet]) -> Vec<Vec<DeniedBy>> {
         if packets.is_empty() {
             return Vec::new();
         }
         let ends: BTreeSet<IpAddr> = packets.iter().flat_map(|packet| [packet.from, packet.to]).collect();
-        // Those ends are judged as if they were here.
-        let containers = self.containers.iter().map(|container| Container {
-            port: container.addresses.iter().any(|addr| ends.contains(addr)).then(String::new),
-            ..Container::clone(container)
-        });
+        // Only containers with a port are judged, so each end gets one, as if it were on this host.
+        let containers: Vec<Container> = self
+            .containers
+            .iter()
+            .map(|container| {
+                let is_end = container.addresses.iter().any(|addr| ends.contains(addr));
+                Container { port: if is_end { Some(String::new()) } else { None }, ..Container::clone(container) }
+            })
+            .collect();
         let policies = self.policies.iter().map(|entry| entry.policy.as_ref());
-        let containers: Vec<Container> = containers.collect();
         let verdicts = compile(policies, &containers, &self.namespaces).with_outside(self.outside.clone());
-        let by = |denied: &Denied| DeniedBy {
-            direction: denied.direction.label().to_owned(),
-            policies: denied.policies.iter().map(PolicyId::to_string).collect(),
-        };
-        let local = self.containers.iter().filter(|container| container.port.is_some());
-        let local: BTreeSet<&IpAddr> = local.flat_map(|container| &container.addresses).collect();
-        let is_with_own_host = |&Packet { from, to, .. }: &Packet| {
-            let is = |container, host| local.contains(&container) && self.host.contains(&host);
-            // What comes from an ingress address is forwarded, and not the host's own.
-            is(from, to) || is(to, from) && !self.outside.ingress.contains(&from)
-        };
-        let denied = |packet: &Packet| match verdicts.judge(packet) {
-            Verdict::Denied(denied) if !is_with_own_host(packet) => denied.iter().map(by).collect(),
-            Verdict::Denied(_) | Verdict::Allowed => Vec::new(),
-        };
-        packets.iter().map(denied).collect()
+
+        let local: BTreeSet<IpAddr> = self
+            .containers
+            .iter()
+            .filter(|container| container.port.is_some())
+            .flat_map(|container| container.addresses.iter().copied())
+            .collect();
+        packets
+            .iter()
+            .map(|packet| match verdicts.judge(packet) {
+                Verdict::Denied(denied) if !self.is_between_host_and_local(packet, &local) => {
+                    denied.iter().map(denied_by).collect()
+                }
+                Verdict::Denied(_) | Verdict::Allowed => Vec::new(),
+            })
+            .collect()
+    }
+
+    /// Returns whether a packet goes between this host and one of its `local` containers, which policies always allow.
+    fn is_between_host_and_local(&self, packet: &Packet, local: &BTreeSet<IpAddr>) -> bool {
+        let is_to_host = local.contains(&packet.from) && self.host.contains(&packet.to);
+        // A packet from an ingress address is forwarded, and not the host's own.
+        let is_from_host = local.contains(&packet.to)
+            && self.host.contains(&packet.from)
+            && !self.outside.ingress.contains(&packet.from);
+        is_to_host || is_from_host
+    }
+}
+
+fn denied_by(denied: &Denied) -> DeniedBy {
+    DeniedBy {
+        direction: denied.direction.label().to_owned(),
+        policies: denied.policies.iter().map(PolicyId::to_string).collect(),
     }
 }
 
 impl GatewayView {
-    /// All gateways.
+    /// Describes all gateways.
     pub fn describe_all(&self) -> Vec<GatewayInfo> {
         self.gateways.iter().map(|state| self.info(state)).collect()
     }
 
-    /// The gateway with this name.
+    /// Describes the gateway with this name, if there is one.
     pub fn describe(&self, name: &str) -> Option<GatewayInfo> {
         self.gateways.iter().find(|state| state.gateway.spec().name == name).map(|state| self.info(state))
     }
@@ -91,18 +112,18 @@ impl GatewayView {
             since: state.since,
             carrier: state.carrier.clone(),
             containers: state.gateway.users(&self.containers).collect(),
-            trouble: state.trouble.clone(),
+            trouble: state.errors.clone(),
         }
     }
 }
 
 impl ServiceView {
-    /// All services.
+    /// Describes all services.
     pub fn describe_all(&self) -> Vec<WithOptions<ServiceStatus>> {
         self.services.iter().map(|state| self.with_options(state)).collect()
     }
 
-    /// The service with this name.
+    /// Describes the service with this name, if there is one.
     pub fn describe(&self, name: &str) -> Option<WithOptions<ServiceStatus>> {
         self.services.iter().find(|state| state.service.spec().name == name).map(|state| self.with_options(state))
     }
@@ -113,45 +134,56 @@ impl ServiceView {
 
     fn status(&self, state: &ServiceState) -> ServiceStatus {
         let service = &state.service;
-        let (spec, balanced) = (service.spec(), balance(service, &self.rules.reached, &self.rules.lost));
-        let mut trouble = Vec::new();
-        if state.is_down {
-            // Its own trouble says more.
-        } else if balanced.backends.is_empty() && balanced.ill.is_empty() {
-            let labels = spec.labels.iter().map(|(key, value)| format!("{key}={value}"));
-            let labels = labels.collect::<Vec<_>>().join(" ");
-            trouble.push(match self.first_selected(service) {
-            Some(addr) => format!("connections are refused: {addr} has {labels}, but is in another subnet; add the service with --address net:SUBNET"),
-            None => format!("connections are refused: no container that runs has {labels}"),
-        });
-        } else if balanced.backends.is_empty() {
-            trouble.push("connections are refused: none of its containers is healthy".to_owned());
+        let spec = service.spec();
+        let balanced = balance(service, &self.rules.reached, &self.rules.lost);
+
+        let mut errors = Vec::new();
+        // The errors of a service that is down already explain why it has no backends.
+        if balanced.backends.is_empty() && !state.is_down {
+            if balanced.ill.is_empty() {
+                errors.push(self.no_backend_error(service));
+            } else {
+                errors.push("connections are refused: none of its containers is healthy".to_owned());
+            }
         }
-        let ill = balanced.ill.iter().take(MAX_LISTED);
-        trouble
-            .extend(ill.map(|(addr, health)| format!("{addr} gets no new connections: its weft.health is {health}")));
-        let apart = balanced.backends.iter().find(|addr| self.rules.elsewhere.contains_key(addr));
-        let apart = apart.filter(|_| service.publication().is_some());
-        trouble.extend(
-            apart.map(|addr| format!("{addr} gets no connections from outside: it is not on the default network")),
-        );
-        trouble.extend_from_slice(&state.trouble);
-        trouble.extend_from_slice(&self.trouble);
-        trouble.extend(overshadowed(service, self.services.iter().map(|other| &other.service)));
+        for (addr, health) in balanced.ill.iter().take(MAX_LISTED_UNHEALTHY) {
+            errors.push(format!("{addr} gets no new connections: its weft.health is {health}"));
+        }
+        if service.publication().is_some() {
+            if let Some(addr) = balanced.backends.iter().find(|addr| self.rules.elsewhere.contains_key(addr)) {
+                errors.push(format!("{addr} gets no connections from outside: it is not on the default network"));
+            }
+        }
+        errors.extend_from_slice(&state.errors);
+        errors.extend_from_slice(&self.errors);
+        errors.extend(overshadowed(service, self.services.iter().map(|other| &other.service)));
+
         ServiceStatus {
             info: ServiceInfo {
                 service: spec.clone(),
                 since: state.since.unwrap_or_default(),
                 backends: balanced.backends,
-                trouble,
+                trouble: errors,
             },
             declared: state.since.is_none(),
             publish: service.publication().cloned(),
-            carrier: state.carrier.clone(),
+            carrier: state.active_host.clone(),
         }
     }
 
-    /// The address of a container that has a service's labels, in whatever subnet.
+    /// Explains why a service has no backends, healthy or not.
+    fn no_backend_error(&self, service: &Service) -> String {
+        let pairs: Vec<String> = service.spec().labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let labels = pairs.join(" ");
+        match self.first_selected(service) {
+            Some(addr) => format!(
+                "connections are refused: {addr} has {labels}, but is in another subnet; add the service with --address net:SUBNET"
+            ),
+            None => format!("connections are refused: no container that runs has {labels}"),
+        }
+    }
+
+    /// Returns the address of a container that has a service's labels, in any subnet.
     fn first_selected(&self, service: &Service) -> Option<IpAddr> {
         let containers = self.rules.reached.iter();
         let selected =

@@ -1,4 +1,5 @@
-//! What runs where. Local containers are known by their interfaces, and those of other hosts by their names.
+//! The directory of containers on all hosts. Local containers are known by their interfaces, and those of other hosts
+//! by their names.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -15,21 +16,21 @@ use weft_wire::{Network, NetworkKey, PeerName};
 
 use super::Status;
 use crate::Site;
-use crate::endpoints::Interface;
 
-/// The ids of what holds addresses or names and is no container, such as the host itself.
-const NOT_A_CONTAINER: &str = "weft:";
-/// Roughly how many bytes of labels and names a host tells another, so that its answer fits one message.
-const MAX_TOLD: usize = 256 << 10;
+/// The prefix of ids that hold addresses or names but are no containers, such as the host itself.
+const INTERNAL_ID_PREFIX: &str = "weft:";
+/// The approximate limit on the bytes of labels and names that a host sends to another, so that its answer fits one
+/// message.
+const MAX_CONTAINER_LIST_BYTES: usize = 256 << 10;
 
 /// A snapshot from which the containers can be listed on another thread.
 #[derive(Debug)]
 pub struct Directory {
     local: Vec<Container>,
     names: NameTable,
-    /// Those of hosts that are down.
+    /// The last known names of the hosts that are down.
     last_names: Vec<Arc<[Record]>>,
-    /// What ends a name.
+    /// The domain suffix of container names, with its leading dot.
     suffix: String,
     bindings: BindingView,
     networks: BTreeMap<Network, NetworkKey>,
@@ -40,32 +41,33 @@ pub struct Directory {
 }
 
 impl Status<'_> {
-    /// A snapshot of what runs where.
+    /// Takes a snapshot from which the containers of all hosts can be listed.
     pub fn directory(&self) -> Directory {
-        let (mesh, numbers) = (self.mesh, self.networks.numbers());
+        let mesh = self.mesh;
+        let numbers = self.networks.numbers();
         let nicknames = mesh.nicknames();
-        let host = |peer: PeerName| {
-            let nickname = nicknames.get(&peer).cloned();
+        let mut hosts = BTreeMap::new();
+        for peer in mesh.other_hosts() {
+            let nickname = nicknames.get(&peer).cloned().unwrap_or_else(|| peer.to_string());
             let is_down = mesh.reach(peer) == Reach::Unreachable;
-            (peer, (nickname.unwrap_or_else(|| peer.to_string()), is_down))
-        };
-        let down = mesh.down().into_iter();
+            hosts.insert(peer, (nickname, is_down));
+        }
         Directory {
-            local: self.local_containers().collect(),
+            local: self.local_containers(),
             names: self.resolvable_names(),
-            last_names: down.filter_map(|peer| mesh.last_names(peer)).collect(),
+            last_names: mesh.down().into_iter().filter_map(|peer| mesh.last_names(peer)).collect(),
             suffix: self.name_suffix(),
             bindings: mesh.macs().bindings().view(),
             networks: numbers.keys().filter_map(|key| Some((numbers.number(key)?, key.clone()))).collect(),
-            hosts: mesh.other_hosts().into_iter().map(host).collect(),
+            hosts,
             nodes: self.cluster.peers().collect(),
         }
     }
 
-    /// Where the local container with this address is plugged in.
+    /// Returns the bridge, port and MAC of the local container with this address.
     pub fn site(&self, address: IpAddr) -> Option<Site> {
-        let mut interfaces = self.containers.endpoints.interfaces();
-        let interface = interfaces.find(|one| one.addresses.contains(&address))?;
+        let interface =
+            self.containers.endpoints.interfaces().find(|interface| interface.addresses.contains(&address))?;
         Some(Site {
             bridge: self.networks.bridge(&interface.network)?.to_owned(),
             port: interface.port.clone(),
@@ -73,35 +75,40 @@ impl Status<'_> {
         })
     }
 
-    /// The local containers, as another host is told them: beyond [`MAX_TOLD`], without labels and further names.
+    /// Returns the local containers for a survey's answer. Beyond [`MAX_CONTAINER_LIST_BYTES`], they have no labels and
+    /// only their first name.
     pub(crate) fn containers_for_peers(&self) -> Vec<Container> {
-        let mut told = 0;
-        let shorten = |mut container: Container| {
-            let labels = container.labels.iter().flatten();
-            let texts = labels.flat_map(|(key, value)| [key, value]);
-            let size: usize = texts.chain(&container.names).map(|text| text.len() + 3).sum();
-            if told + size > MAX_TOLD {
+        let mut containers = self.local_containers();
+        let mut total_size = 0;
+        for container in &mut containers {
+            let label_texts = container.labels.iter().flatten().flat_map(|(key, value)| [key, value]);
+            // In JSON, each text has two quotes and a separator.
+            let size: usize = label_texts.chain(&container.names).map(|text| text.len() + 3).sum();
+            if total_size + size > MAX_CONTAINER_LIST_BYTES {
                 container.labels = None;
                 container.names.truncate(1);
             } else {
-                told += size;
+                total_size += size;
             }
             container.port = None;
-            container
-        };
-        self.local_containers().map(shorten).collect()
+        }
+        containers
     }
 
-    fn local_containers(&self) -> impl Iterator<Item = Container> {
+    /// Returns one entry for each interface of a local container.
+    fn local_containers(&self) -> Vec<Container> {
         let suffix = self.name_suffix();
-        let container = move |interface: &Interface| {
-            let id = interface.container.clone();
-            let addresses = interface.addresses.iter();
-            let mut names = Vec::new();
-            for name in addresses.flat_map(|addr| self.mesh.names().reverse(*addr)) {
-                add_once(&mut names, short(&name, &suffix));
+        let mut containers = Vec::new();
+        for interface in self.containers.endpoints.interfaces() {
+            if interface.container.as_str().starts_with(INTERNAL_ID_PREFIX) {
+                continue;
             }
-            Container {
+            let id = interface.container.clone();
+            let mut names = Vec::new();
+            for name in interface.addresses.iter().flat_map(|addr| self.mesh.names().reverse(*addr)) {
+                add_once(&mut names, without_suffix(&name, &suffix));
+            }
+            containers.push(Container {
                 name: names.first().map_or(id.short(), String::as_str).to_owned(),
                 pod: names.first().and_then(|name| pod(self.cluster.is_node(), &id, name)),
                 names,
@@ -113,11 +120,9 @@ impl Status<'_> {
                 labels: self.containers.labels(&id).or_else(|| self.containers.endpoints.given_labels(id.as_str())),
                 port: Some(interface.port.clone()),
                 id,
-            }
-        };
-        let interfaces = self.containers.endpoints.interfaces();
-        let interfaces = interfaces.filter(|one| !one.container.as_str().starts_with(NOT_A_CONTAINER));
-        interfaces.map(container)
+            });
+        }
+        containers
     }
 
     fn name_suffix(&self) -> String {
@@ -127,11 +132,12 @@ impl Status<'_> {
 }
 
 impl Directory {
-    /// All containers, by name. What a host has `told` of its own takes the place of what its names say.
-    pub fn containers(&self, told: BTreeMap<PeerName, Vec<Container>>) -> Vec<Container> {
-        let mut all = self.named();
-        all.retain(|container| !told.contains_key(&container.peer));
-        for (peer, containers) in told {
+    /// Returns all containers, sorted by name. For a host that has `reported` its containers, that list replaces the
+    /// one derived from its DNS names.
+    pub fn containers(&self, reported: BTreeMap<PeerName, Vec<Container>>) -> Vec<Container> {
+        let mut all = self.remote_from_names();
+        all.retain(|container| !reported.contains_key(&container.peer));
+        for (peer, containers) in reported {
             let Some((host, _)) = self.hosts.get(&peer) else {
                 continue;
             };
@@ -147,22 +153,26 @@ impl Directory {
         all
     }
 
-    /// The containers of other hosts that have names.
-    fn named(&self) -> Vec<Container> {
+    /// Returns the containers of other hosts, as far as their DNS names reveal them.
+    fn remote_from_names(&self) -> Vec<Container> {
         let networks: HashMap<IpAddr, Network> = self.bindings.networks().collect();
         let mut records: Vec<&Record> = self.names.records().collect();
         records.sort_by_key(|record| !self.names.is_primary(record));
         records.extend(self.last_names.iter().flat_map(|names| names.iter()));
+
         let mut found = BTreeMap::new();
         for record in records {
-            let is_container = record.addr != CLAIM_ADDRESS && !record.container.starts_with(NOT_A_CONTAINER);
-            let host = self.hosts.get(&record.origin).filter(|_| is_container);
-            let id = ContainerId::new(record.container.as_str());
-            let (Some((host, down)), Ok(id)) = (host, id) else {
+            if record.addr == CLAIM_ADDRESS || record.container.starts_with(INTERNAL_ID_PREFIX) {
+                continue;
+            }
+            let Some((host, down)) = self.hosts.get(&record.origin) else {
+                continue;
+            };
+            let Ok(id) = ContainerId::new(record.container.as_str()) else {
                 continue;
             };
             let network = networks.get(&record.addr).copied().unwrap_or_default();
-            let name = short(&record.name, &self.suffix);
+            let name = without_suffix(&record.name, &self.suffix);
             let entry = found.entry((record.origin, &record.container, network));
             let container = entry.or_insert_with(|| Container {
                 name: name.clone(),
@@ -184,7 +194,8 @@ impl Directory {
     }
 }
 
-/// `NAMESPACE/NAME` of a container whose first name is `NAME.NAMESPACE`, if the CNI plugin has attached it on a node.
+/// Returns the pod's `NAMESPACE/NAME` for a container whose first name is `NAME.NAMESPACE`, if the CNI plugin has
+/// attached it on a node.
 fn pod(is_on_node: bool, id: &ContainerId, first_name: &str) -> Option<String> {
     if !is_on_node || Owner::of(id.as_str()) != Owner::Cni {
         return None;
@@ -193,7 +204,7 @@ fn pod(is_on_node: bool, id: &ContainerId, first_name: &str) -> Option<String> {
     Some(format!("{namespace}/{name}"))
 }
 
-fn short(name: &Name, suffix: &str) -> String {
+fn without_suffix(name: &Name, suffix: &str) -> String {
     let name = name.to_string();
     name.strip_suffix(suffix).unwrap_or(&name).to_owned()
 }

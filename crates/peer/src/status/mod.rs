@@ -1,4 +1,4 @@
-//! What can be read from a peer: [`Status`] borrows its parts, and puts their data together in the API's types.
+//! Queries of a peer. [`Status`] borrows the peer's parts, and combines their data in the API's types.
 
 mod default_ranges;
 mod descriptions;
@@ -12,6 +12,7 @@ mod warnings;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use weft_api::survey::{Located, Place};
 use weft_api::{ContainerId, endpoint, gateway, restart, roster, trust, types as api};
@@ -66,38 +67,39 @@ pub struct Status<'a> {
 }
 
 impl<'a> Status<'a> {
-    /// Whether the kernel has the present version of a part, or has refused it.
+    /// Returns whether the kernel has applied the current version of a part, or has refused it.
     pub fn is_applied(&self, part: Part) -> bool {
         self.kernel.is_current(part)
     }
 
-    /// How full a table of tracked flows is, in percent.
+    /// Returns the fill level of a table of tracked flows, in percent.
     pub fn tracking_percent(&self, tracker: Tracker) -> u8 {
         self.kernel.tracking.get(&tracker).copied().unwrap_or(0)
     }
 
-    /// Whether a name that is unknown may be known in a moment: this run has just begun, and expects peers.
+    /// Returns whether an unknown name may become known in a moment, because this run has just started and expects
+    /// peers.
     pub fn awaits_names(&self) -> bool {
-        let expects_peers = || !self.upkeep.neighbours.is_empty() || !self.mesh.router.targets().is_empty();
-        self.derived.awaits_names() && expects_peers()
+        self.derived.awaits_names() && (!self.upkeep.neighbours.is_empty() || !self.mesh.router.targets().is_empty())
     }
 
-    /// How many messages, entries and MACs it has dropped as malformed or too many. The log says which.
+    /// Returns the number of messages, entries and MACs that the peer has dropped as malformed or too many. The log
+    /// says which.
     pub fn troubles(&self) -> u64 {
-        self.upkeep.troubles
+        self.upkeep.mesh_errors
     }
 
-    /// An object, by its id.
-    pub fn object<T: Object>(&self, id: &str) -> Option<std::sync::Arc<T>> {
+    /// Returns the object with this id.
+    pub fn object<T: Object>(&self, id: &str) -> Option<Arc<T>> {
         self.objects.get(id)
     }
 
-    /// A service, whether it was added or is declared.
-    pub fn service(&self, name: &str) -> Option<std::sync::Arc<Service>> {
+    /// Returns the service with this name, whether it was added or is declared.
+    pub fn service(&self, name: &str) -> Option<Arc<Service>> {
         self.derived.selectors.services.iter().find(|service| service.spec().name == name).cloned()
     }
 
-    /// The names of the services that select a local container with one of these addresses.
+    /// Returns the names of the services that select a local container with one of these addresses.
     pub fn services_of(&self, addresses: &[IpAddr]) -> Vec<String> {
         let owners =
             self.containers.local().filter(|container| container.addresses.iter().any(|addr| addresses.contains(addr)));
@@ -107,29 +109,30 @@ impl<'a> Status<'a> {
         selecting.map(|service| service.spec().name.clone()).collect()
     }
 
-    /// The revisions of all objects, tombstones included.
+    /// Returns the revisions of all objects, tombstones included.
     pub fn revisions(&self) -> impl Iterator<Item = (Kind, &'a String, &'a Revision)> + use<'a> {
         self.objects.revisions()
     }
 
-    /// The network's admins, revoked hosts and invitations.
+    /// Returns the network's admins, revoked hosts and invitations.
     pub fn trust(&self, now: Now) -> trust::Trust {
         self.trust_report().describe(now)
     }
 
-    /// The hosts that may connect, in a network with certificates.
+    /// Returns the hosts that may connect, in a network with certificates.
     pub fn roster(&self, now: Now) -> roster::Roster {
         let mut roster = self.trust_report().roster(now);
         roster.outside_scope = self.outside_scope();
         roster
     }
 
-    /// Whether another host knows that this one's certificate has ended.
+    /// Returns whether another host knows that this host's certificate is revoked.
     pub fn has_departed(&self) -> bool {
         self.trust.has_departed(self.objects)
     }
 
-    /// Whether this host is ephemeral and reaches no admin, so that one may have removed it.
+    /// Returns whether this host is ephemeral and reaches no admin, so that an admin may have removed it from the
+    /// roster.
     pub fn may_be_unlisted(&self) -> bool {
         let is_ephemeral = self.objects.trust.as_ref().is_some_and(|state| state.is_ephemeral());
         is_ephemeral && !self.trust.reaches_admin(self.mesh)
@@ -139,12 +142,12 @@ impl<'a> Status<'a> {
         TrustReport { trust: self.trust, objects: self.objects, mesh: self.mesh }
     }
 
-    /// The valid passwords.
+    /// Returns the valid passwords.
     pub fn passwords(&self) -> api::Passwords {
         self.passwords.list(self.mesh)
     }
 
-    /// The names that the resolver answers: those of containers and services.
+    /// Returns the names that the resolver answers: those of containers and services.
     pub fn resolvable_names(&self) -> NameTable {
         let mut names = self.mesh.names().clone();
         names.fix(self.derived.service_names.clone());
@@ -152,7 +155,7 @@ impl<'a> Status<'a> {
         names
     }
 
-    /// The addresses that a name stands for.
+    /// Resolves the name of a container or service to its addresses.
     pub fn find_name(&self, text: &str) -> Result<api::Found, Failure> {
         let name = self.config.parse_name(text)?;
         let addresses = self.resolvable_names().lookup(&name);
@@ -162,18 +165,19 @@ impl<'a> Status<'a> {
         Ok(api::Found { addresses })
     }
 
-    /// The addresses that a local container holds.
+    /// Returns the addresses that a local container holds.
     pub fn lookup(&self, container: &ContainerId) -> api::Addresses {
         convert::addresses(self.mesh.ipam().lookup(container))
     }
 
-    /// The local containers that hold an address.
+    /// Returns the local containers that hold an address.
     pub fn holders(&self, addr: IpAddr) -> api::Holders {
         let holders = self.mesh.ipam().holders().filter(|(_, held, _)| IpAddr::from(*held) == addr);
         api::Holders { containers: holders.map(|(id, ..)| id.clone()).collect() }
     }
 
-    /// Addresses that our containers must not send from, because others hold them after two rings met. They are sorted.
+    /// Returns the sorted addresses that local containers must not send from, because other containers hold them since
+    /// two rings were reconciled.
     pub fn conflicts(&self) -> Vec<IpAddr> {
         let conflicts = self.mesh.ipam().iter().flat_map(Allocator::conflicts);
         let mut addresses: Vec<IpAddr> = conflicts.map(|conflict| conflict.addr.into()).collect();
@@ -181,13 +185,14 @@ impl<'a> Status<'a> {
         addresses
     }
 
-    /// Where containers with this address are, in whatever network.
+    /// Returns the host, network and MAC of each container with this address, in any network.
     pub fn locate(&self, address: IpAddr) -> Located {
-        let (nicknames, numbers) = (self.mesh.nicknames(), self.networks.numbers());
+        let nicknames = self.mesh.nicknames();
+        let numbers = self.networks.numbers();
         let mut places = Vec::new();
         for key in std::iter::once(&NetworkKey::Default).chain(numbers.keys()) {
-            for (location, mac) in self.mesh.macs().bindings().holders(numbers.number(key).unwrap_or_default(), address)
-            {
+            let network = numbers.number(key).unwrap_or_default();
+            for (location, mac) in self.mesh.macs().bindings().holders(network, address) {
                 let peer = location.peer().unwrap_or(self.mesh.name());
                 places.push(Place {
                     network: key.clone(),
@@ -203,12 +208,13 @@ impl<'a> Status<'a> {
         Located { places }
     }
 
-    /// What attaching a container to the default network needs to know.
+    /// Returns the settings that are needed to attach a container to the default network.
     pub fn network(&self) -> api::Network {
-        let (ipam, dns) = (&self.config.ipam, self.config.dns.as_ref());
+        let ipam = &self.config.ipam;
+        let dns = self.config.dns.as_ref();
         let mut subnets = ipam.default_subnets.iter().map(convert::api_cidr);
         let is_forwarding =
-            self.kernel.is_current(Part::Filter) && self.kernel.trouble(Part::Filter, &Subject::Exposed).is_none();
+            self.kernel.is_current(Part::Filter) && self.kernel.error(Part::Filter, &Subject::Exposed).is_none();
         api::Network {
             key: NetworkKey::Default,
             number: 0,
@@ -220,11 +226,12 @@ impl<'a> Status<'a> {
             default_subnet: subnets.next(),
             default_subnet6: subnets.next(),
             pool: ipam.pools.first().map(convert::api_cidr),
-            gateways: self.exposure.gateways().filter(|_| is_forwarding).collect(),
+            gateways: if is_forwarding { self.exposure.gateways().collect() } else { Vec::new() },
         }
     }
 
-    /// What attaching a container to a network needs to know.
+    /// Returns the settings that are needed to attach a container to a network; fails if this host is not in the
+    /// network.
     pub fn network_of(&self, key: &NetworkKey) -> Result<api::Network, Failure> {
         let (_, number, bridge) = self.networks.up().find(|(other, ..)| *other == key).ok_or_else(|| {
             Failure::missing(format!("this host is not in the network {key}")).hint(
@@ -241,60 +248,62 @@ impl<'a> Status<'a> {
         })
     }
 
-    /// The networks that a container uses.
+    /// Returns the networks that a container uses.
     pub fn networks_of(&self, container: &ContainerId) -> api::UsedNetworks {
         let used = self.networks.users().filter(|(_, user, _)| *user == container.as_str());
-        let networks = used.filter_map(|(key, _, how)| {
-            Some(api::UsedNetwork { network: self.network_of(key).ok()?, multicast: how.multicast })
+        let networks = used.filter_map(|(key, _, options)| {
+            Some(api::UsedNetwork { network: self.network_of(key).ok()?, multicast: options.multicast })
         });
         api::UsedNetworks { networks: networks.collect() }
     }
 
-    /// All local users of networks.
+    /// Returns the ids of all local users of networks.
     pub fn network_users(&self) -> api::NetworkUsers {
         let users: BTreeSet<&String> = self.networks.users().map(|(_, user, _)| user).collect();
         api::NetworkUsers { users: users.into_iter().filter_map(|user| ContainerId::new(user).ok()).collect() }
     }
 
-    /// The networks that this host has, each with its number and its bridge; the default one first.
+    /// Returns the networks that are up on this host, each with its number and its bridge; the default one first.
     pub fn local_networks(&self) -> impl Iterator<Item = (&'a NetworkKey, Network, &'a str)> + use<'a> {
         self.networks.up()
     }
 
-    /// The networks of all hosts, and their numbers.
+    /// Returns the networks of all hosts, and their numbers.
     pub fn network_numbers(&self) -> &'a NetworkNumbers {
         self.networks.numbers()
     }
 
-    /// The registered MACs and addresses of local containers that may get TCP packets of more than 64 KiB.
+    /// Returns the registered MACs and addresses of local containers that may receive TCP packets of more than 64 KiB.
     pub fn big_tcp_interfaces(&self) -> impl Iterator<Item = (Key, &'a [IpAddr])> + use<'a> {
-        let is_on = self.config.mesh.big_tcp;
-        let interfaces = self.containers.endpoints.with_big_tcp().filter(move |_| is_on);
-        interfaces.filter_map(|interface| Some((interface.key?, interface.addresses.as_slice())))
+        let interfaces = if self.config.mesh.big_tcp { Some(self.containers.endpoints.with_big_tcp()) } else { None };
+        interfaces.into_iter().flatten().filter_map(|interface| Some((interface.key?, interface.addresses.as_slice())))
     }
 
-    /// The local containers with an interface, each with the labels that its engine has reported.
+    /// Returns the local containers with an interface, each with the labels that its engine has reported.
     pub fn engine_labels(&self) -> impl Iterator<Item = (&'a ContainerId, &'a Labels)> + use<'a> {
         let attached = self.containers.endpoints.iter().filter(|record| !record.interfaces.is_empty());
         attached.filter_map(|record| Some((&record.id, record.labels.engine.as_ref()?)))
     }
 
-    /// The records of this host's containers.
+    /// Returns the endpoint records of this host's containers.
     pub fn endpoints(&self) -> endpoint::Endpoints {
         let pools = self.mesh.ipam().iter().filter(|pool| pool.is_fenced());
         let fenced = pools.map(|pool| convert::api_cidr(&pool.pool())).collect();
         endpoint::Endpoints::new(self.mesh.name(), self.network(), fenced, self.containers.endpoints.list(self.mesh))
     }
 
-    /// How a container was attached.
+    /// Returns the options with which a container was attached, for attaching it again after a restart.
     pub fn attachments(&self, container: &ContainerId) -> restart::Attachments {
         self.containers.endpoints.get(container.as_str()).map(Endpoint::at_restart).unwrap_or_default()
     }
 
-    /// The routes that a local container gets through gateways.
+    /// Returns the routes that a local container gets through gateways.
     pub fn gateway_routes(&self, container: &ContainerId) -> gateway::GatewayRoutes {
-        let interfaces =
-            self.containers.endpoints.interfaces_of(container.as_str()).filter(|one| one.is_on_default_network());
+        let interfaces = self
+            .containers
+            .endpoints
+            .interfaces_of(container.as_str())
+            .filter(|interface| interface.is_on_default_network());
         let addresses: Vec<IpAddr> = interfaces.flat_map(|interface| interface.addresses.clone()).collect();
         let labels = self.containers.labels(container);
         let routes = gateways::routes(&self.derived.selectors.gateways, labels.as_ref(), &addresses);
@@ -303,18 +312,22 @@ impl<'a> Status<'a> {
         }
     }
 
-    /// The peer that carries a gateway, as far as this host is concerned.
-    pub fn carrier(&self, gateway: &str) -> Option<PeerName> {
-        Some(self.gateways.carrier(&*self.objects.get(gateway)?, self.mesh)?.peer)
+    /// Returns the active host of a gateway, as this host sees it.
+    pub fn active_host(&self, gateway: &str) -> Option<PeerName> {
+        let gateway = self.objects.get(gateway)?;
+        self.gateways.active_host(&gateway, self.mesh).map(|host| host.peer)
     }
 
-    /// Whether a local container has the table of services, if there are any, as of this `version` of the desired containers.
+    /// Returns whether a local container has the table of services, as of this `version` of the desired containers.
+    /// True if there are no services.
     pub fn reaches_services(&self, container: &ContainerId, version: u64) -> bool {
-        let mut interfaces = self.containers.endpoints.interfaces_of(container.as_str());
-        let has_table =
-            |port: &String| self.kernel.trouble(Part::Containers, &Subject::Services(port.clone())).is_none();
-        self.derived.selectors.services.is_empty()
-            || interfaces
-                .all(|interface| self.kernel.has_applied(Part::Containers, version) && has_table(&interface.port))
+        if self.derived.selectors.services.is_empty() {
+            return true;
+        }
+        self.containers.endpoints.interfaces_of(container.as_str()).all(|interface| {
+            let subject = Subject::Services(interface.port.clone());
+            self.kernel.has_applied(Part::Containers, version)
+                && self.kernel.error(Part::Containers, &subject).is_none()
+        })
     }
 }

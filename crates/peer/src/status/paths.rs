@@ -11,10 +11,10 @@ use super::Status;
 use crate::{Failure, Now};
 
 impl Status<'_> {
-    /// The route to a host, given by name or nickname, and all paths of the link with it.
+    /// Returns the route to a host, given by name or nickname, and all paths of the link with it.
     ///
     /// # Errors
-    /// No host, or more than one, is called so.
+    /// Fails if no host or several hosts have that name, or if it is this host's.
     pub fn paths(&self, host: &str, now: Now) -> Result<HostPaths, Failure> {
         let peer = self.mesh.find_peer(host)?;
         if peer == self.mesh.name() {
@@ -27,11 +27,12 @@ impl Status<'_> {
         paths.via = routes.unicast.get(&peer).filter(|via| **via != peer).map(|via| self.display_name(*via));
         paths.route_cost = routes.cost_to(peer);
         paths.link_cost = self.link_cost(peer);
-        paths.paths = router.paths_to(peer, now.instant).into_iter().map(|path| convert(path, now)).collect();
+        paths.paths = router.paths_to(peer, now.instant).into_iter().map(|path| api_path(path, now)).collect();
         Ok(paths)
     }
 
-    /// What routing pays for the link with a neighbour: the hop, and the greater of the costs that its ends publish.
+    /// Returns the routing cost of the link with a neighbour: the hop, plus the greater of the costs that its ends
+    /// publish.
     fn link_cost(&self, peer: PeerName) -> Option<u32> {
         let links = self.mesh.links();
         let (_, ours) = links.published().find(|(to, link)| *to == peer && link.established)?;
@@ -40,7 +41,7 @@ impl Status<'_> {
     }
 }
 
-fn convert(status: PathStatus, now: Now) -> api::Path {
+fn api_path(status: PathStatus, now: Now) -> api::Path {
     let verdict = match status.rank {
         Rank::InUse => api::Verdict::InUse,
         Rank::Better | Rank::OnTrial => api::Verdict::OnTrial,

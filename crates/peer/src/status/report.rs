@@ -5,44 +5,51 @@ use std::collections::BTreeSet;
 use weft_api::codes::{Codes, Diagnosis, WithCodes};
 use weft_api::survey::Host;
 use weft_api::{ContainerId, Report, report as out};
-use weft_router::frames::macs::table::{Kind, MacEntry};
-use weft_wire::PeerName;
+use weft_router::frames::macs::table::Kind;
 
 use super::Status;
-use crate::convert::{self, Diagnosed, Reasons};
+use crate::convert::{self, Diagnosed, RemedySettings};
 use crate::warning::Warning;
 use crate::{DatapathChanges, Now};
 
-/// The most connections, targets, waiting containers and warnings in a survey's answer, so that it fits one message.
-const MAX_LISTED: usize = 512;
+/// The maximum number of connections, targets, waiting containers and warnings in a survey's answer, so that it fits
+/// one message.
+const MAX_SURVEY_ITEMS: usize = 512;
 
 /// Counters that are not part of the report.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counters {
-    /// Connections that ended after they were established.
+    /// The number of connections that ended after they were established.
     pub terminations: u64,
-    /// How often frames to a peer changed their datapath.
+    /// The number of times that frames to a peer changed their datapath.
     pub datapath_changes: DatapathChanges,
 }
 
 impl Status<'_> {
-    /// The status, without the drops of the data plane and the resolver's upstream servers, which only the host knows.
+    /// Returns the status report, without the data plane's drops and the resolver's upstream servers, which only the
+    /// host knows.
     pub fn report(&self, now: Now) -> WithCodes<Report> {
         let connections = self.connections(now);
-        let targets = self.targets(&connections);
+        let (targets, target_diagnoses) = self.targets(&connections);
+        let (connections, connection_diagnoses) = connections;
         // Missing connections come first.
         let warnings = [self.missing_hosts(now), self.impaired_links(), self.own_warnings(now)].concat();
-        let codes = codes(&warnings, connections.1, targets.1);
-        let (ipam, nicknames) = (self.mesh.ipam(), self.mesh.nicknames());
+        let codes = codes(&warnings, connection_diagnoses, target_diagnoses);
+
+        let ipam = self.mesh.ipam();
+        let nicknames = self.mesh.nicknames();
         let default = ipam.default_allocator();
-        let further = ipam.iter().filter(|pool| Some(pool.pool()) != default.map(|default| default.pool()));
-        let unlabelled =
-            self.containers.endpoints.interfaces().filter(|one| self.containers.labels(&one.container).is_none());
+        let other_pools = ipam.iter().filter(|pool| Some(pool.pool()) != default.map(|default| default.pool()));
+        let unlabelled = self
+            .containers
+            .endpoints
+            .interfaces()
+            .filter(|interface| self.containers.labels(&interface.container).is_none());
         let mut report = Report {
             version: self.config.version.to_owned(),
-            router: self.router_report(connections.0, targets.0, now),
+            router: self.router_report(connections, targets, now),
             ipam: default.map(|pool| convert::ipam(pool, &nicknames)),
-            pools: further.map(|pool| convert::ipam(pool, &nicknames)).collect(),
+            pools: other_pools.map(|pool| convert::ipam(pool, &nicknames)).collect(),
             dns: self.dns_report(),
             network: self.network(),
             copied_state: self.config.copied_state.clone(),
@@ -53,18 +60,18 @@ impl Status<'_> {
             warnings: warnings.iter().map(Warning::to_string).collect(),
         };
         if let Some(why) = self.outbox.disk.failure() {
-            self.blame_disk(&mut report, why);
+            self.mark_blocked_by_disk(&mut report, why);
         }
         WithCodes::new(report, codes)
     }
 
-    /// What the metrics have beside the report and the mesh.
+    /// Returns the counters that the metrics need in addition to the report and the mesh.
     pub fn counters(&self) -> Counters {
         Counters { terminations: self.upkeep.terminations, datapath_changes: self.datapaths.changes() }
     }
 
     /// Marks waiting requests as blocked by the disk. Other peers cannot help then, and removing them would do harm.
-    fn blame_disk(&self, report: &mut Report, why: &str) {
+    fn mark_blocked_by_disk(&self, report: &mut Report, why: &str) {
         let waits_for = format!("waiting for the disk of this host: {why}");
         for pool in report.ipam.iter_mut().chain(&mut report.pools) {
             pool.fenced = false;
@@ -81,12 +88,13 @@ impl Status<'_> {
         }
     }
 
-    /// This host's description for a survey.
+    /// Builds this host's description for a survey.
     pub(crate) fn describe(&self, now: Now) -> WithCodes<Host> {
         let nicknames = self.mesh.nicknames();
         let connections = self.connections(now);
-        let targets = self.targets(&connections);
-        let warnings = listed(self.own_warnings(now));
+        let (targets, target_diagnoses) = self.targets(&connections);
+        let (connections, connection_diagnoses) = connections;
+        let warnings = truncate_for_survey(self.own_warnings(now));
         let pending = self.mesh.ipam().iter().flat_map(|pool| convert::ipam(pool, &nicknames).pending);
         let host = Host {
             name: self.mesh.name(),
@@ -97,12 +105,15 @@ impl Status<'_> {
             mtu: self.config.mesh.mtu,
             port: self.config.mesh.port,
             names: format!("{:016x}", self.mesh.names().checksum()),
-            pending: pending.take(MAX_LISTED).collect(),
-            targets: listed(targets.0),
-            connections: listed(connections.0),
+            pending: pending.take(MAX_SURVEY_ITEMS).collect(),
+            targets: truncate_for_survey(targets),
+            connections: truncate_for_survey(connections),
             warnings: warnings.iter().map(Warning::to_string).collect(),
         };
-        WithCodes::new(host, codes(&warnings, listed(connections.1), listed(targets.1)))
+        WithCodes::new(
+            host,
+            codes(&warnings, truncate_for_survey(connection_diagnoses), truncate_for_survey(target_diagnoses)),
+        )
     }
 
     fn router_report(
@@ -111,7 +122,8 @@ impl Status<'_> {
         target_status: Vec<out::TargetStatus>,
         now: Now,
     ) -> out::Router {
-        let (config, routes) = (&self.config.mesh, self.mesh.router().routes());
+        let config = &self.config.mesh;
+        let routes = self.mesh.router().routes();
         let peers = self.peers();
         out::Router {
             protocol: format!("weft {}", weft_wire::control::PROTOCOL),
@@ -143,19 +155,19 @@ impl Status<'_> {
         }
     }
 
-    /// What became of each address that is dialled.
+    /// Returns the status and diagnosis of each target.
     fn targets(&self, connections: &Diagnosed<out::Connection>) -> Diagnosed<out::TargetStatus> {
         let targets = self.mesh.router().targets().into_iter();
-        targets.map(|target| convert::target(target, &self.reasons(), connections)).unzip()
+        targets.map(|target| convert::target(target, &self.remedy_settings(), connections)).unzip()
     }
 
     pub(super) fn connections(&self, now: Now) -> Diagnosed<out::Connection> {
         let connections = self.mesh.router().connections().into_iter();
-        connections.map(|status| convert::connection(status, &self.reasons(), now.instant)).unzip()
+        connections.map(|status| convert::connection(status, &self.remedy_settings(), now.instant)).unzip()
     }
 
-    fn reasons(&self) -> Reasons {
-        Reasons {
+    fn remedy_settings(&self) -> RemedySettings {
+        RemedySettings {
             port: self.config.mesh.port,
             password: self.config.mesh.password,
             certificate: self.trust.is_enforced(),
@@ -163,38 +175,39 @@ impl Status<'_> {
     }
 
     fn peers(&self) -> Vec<out::Peer> {
-        let (mesh, links) = (self.mesh, self.mesh.links());
-        let mut known = BTreeSet::from([mesh.name()]);
-        known.extend(mesh.router().topology().peers());
+        let links = self.mesh.links();
+        let mut known = BTreeSet::from([self.mesh.name()]);
+        known.extend(self.mesh.router().topology().peers());
         known.extend(links.info().keys());
-        let nicknames = mesh.nicknames();
-        let nickname = |name: PeerName| nicknames.get(&name).cloned().unwrap_or_default();
-        let peer = |name: PeerName| {
-            let (info, links): (_, Vec<_>) = if name == mesh.name() {
-                (Some(mesh.info()), links.published().collect())
+        let nicknames = self.mesh.nicknames();
+
+        let mut peers = Vec::new();
+        for name in known {
+            let (info, peer_links): (_, Vec<_>) = if name == self.mesh.name() {
+                (Some(self.mesh.info()), links.published().collect())
             } else {
                 (links.info().get(&name), links.of(name).collect())
             };
-            let links = links.into_iter().map(|(to, link)| out::Link {
+            let peer_links = peer_links.into_iter().map(|(to, link)| out::Link {
                 peer: to,
-                nickname: nickname(to),
+                nickname: nicknames.get(&to).cloned().unwrap_or_default(),
                 address: link.address.to_string(),
                 outbound: link.outbound,
                 established: link.established,
             });
-            out::Peer {
+            peers.push(out::Peer {
                 name,
-                nickname: nickname(name),
+                nickname: nicknames.get(&name).cloned().unwrap_or_default(),
                 uid: info.map(|info| info.uid.to_string()).unwrap_or_default(),
                 version: info.map(|info| info.version.clone()),
-                links: links.collect(),
-                reachable: mesh.reach(name),
-            }
-        };
-        known.into_iter().map(peer).collect()
+                links: peer_links.collect(),
+                reachable: self.mesh.reach(name),
+            });
+        }
+        peers
     }
 
-    /// The hosts that are down and not among these peers.
+    /// Returns the hosts that are down and not among these peers.
     fn down(&self, peers: &[out::Peer]) -> Vec<out::Down> {
         let mut down = self.mesh.down();
         if down.is_empty() {
@@ -204,28 +217,32 @@ impl Status<'_> {
             down.remove(&peer.name);
         }
         let nicknames = self.mesh.nicknames();
-        let host = |name| out::Down { name, nickname: nicknames.get(&name).cloned().unwrap_or_default() };
-        down.into_iter().map(host).collect()
+        down.into_iter()
+            .map(|name| out::Down { name, nickname: nicknames.get(&name).cloned().unwrap_or_default() })
+            .collect()
     }
 
     fn macs(&self, now: Now) -> Vec<out::Mac> {
-        let (macs, nicknames) = (self.mesh.macs(), self.mesh.nicknames());
-        let report = |entry: MacEntry| {
-            let peer = entry.location.peer().unwrap_or(self.mesh.name());
-            out::Mac {
-                mac: entry.mac,
-                peer,
-                nickname: nicknames.get(&peer).cloned().unwrap_or_default(),
-                known: match entry.claim {
-                    Some(Kind::Registered) => out::Known::Registered,
-                    Some(Kind::Learned) => out::Known::Told,
-                    None => out::Known::Seen,
-                },
-                addresses: macs.bindings().addresses(entry.network, entry.mac, entry.location).collect(),
-                age_s: now.since(entry.last_seen).as_secs(),
-            }
-        };
-        macs.table().iter().map(report).collect()
+        let macs = self.mesh.macs();
+        let nicknames = self.mesh.nicknames();
+        macs.table()
+            .iter()
+            .map(|entry| {
+                let peer = entry.location.peer().unwrap_or(self.mesh.name());
+                out::Mac {
+                    mac: entry.mac,
+                    peer,
+                    nickname: nicknames.get(&peer).cloned().unwrap_or_default(),
+                    known: match entry.claim {
+                        Some(Kind::Registered) => out::Known::Registered,
+                        Some(Kind::Learned) => out::Known::Told,
+                        None => out::Known::Seen,
+                    },
+                    addresses: macs.bindings().addresses(entry.network, entry.mac, entry.location).collect(),
+                    age_s: now.since(entry.last_seen).as_secs(),
+                }
+            })
+            .collect()
     }
 
     fn dns_report(&self) -> Option<out::Dns> {
@@ -257,8 +274,8 @@ fn codes(warnings: &[Warning], connections: Vec<Option<Diagnosis>>, targets: Vec
     codes
 }
 
-/// As much of a list as a survey's answer has room for.
-fn listed<T>(mut all: Vec<T>) -> Vec<T> {
-    all.truncate(MAX_LISTED);
+/// Truncates a list to the length that a survey's answer can hold.
+fn truncate_for_survey<T>(mut all: Vec<T>) -> Vec<T> {
+    all.truncate(MAX_SURVEY_ITEMS);
     all
 }

@@ -1,4 +1,4 @@
-//! What the status says of scopes, and of the claims of hosts that are refused.
+//! The status of scopes: containers outside them, and the names and addresses that hosts were refused.
 //!
 //! A fault of one host is a warning there and on the admins. A stolen host would not report it, and a warning on all hosts
 //! would let that host fail everybody's health check.
@@ -9,18 +9,16 @@ use weft_api::roster::OutsideScope;
 use weft_wire::PeerName;
 
 use super::Status;
-use crate::warning::Warning;
+use crate::warning::{MAX_NAMED, Warning};
 
-/// How many faults of one kind are named in warnings.
-const MAX_NAMED: usize = 8;
-/// How many containers outside their scopes the API lists.
-const MAX_LISTED: usize = 1024;
+/// The maximum number of containers outside their scopes that the API lists.
+const MAX_LISTED_OUTSIDE_SCOPE: usize = 1024;
 
 impl Status<'_> {
-    /// The containers that are outside their hosts' scopes.
+    /// Returns the containers that are outside their hosts' scopes.
     pub(super) fn outside_scope(&self) -> Vec<OutsideScope> {
         let mut listed = Vec::new();
-        for container in self.containers.scoping.outside.iter().take(MAX_LISTED) {
+        for container in self.containers.scoping.outside.iter().take(MAX_LISTED_OUTSIDE_SCOPE) {
             let mut entry = OutsideScope::default();
             entry.host = self.display_name(container.host);
             entry.addresses.clone_from(&container.addresses);
@@ -32,56 +30,66 @@ impl Status<'_> {
         listed
     }
 
-    /// The warnings about scopes and refused claims.
+    /// Returns the warnings about scopes and refused claims.
     pub(super) fn scope_warnings(&self) -> Vec<Warning> {
-        let (mesh, scoping) = (self.mesh, &self.containers.scoping);
+        let mesh = self.mesh;
+        let scoping = &self.containers.scoping;
         let mut warnings = Vec::new();
-        let outside =
-            scoping.outside.iter().filter(|one| self.warns_of(one.host) && !mesh.scopes().is_unlisted(one.host));
-        warnings.extend(outside.take(MAX_NAMED).map(|one| one.warning(mesh)));
-        let refused = scoping.refused.iter().filter(|(host, _)| self.warns_of(*host)).take(MAX_NAMED);
+        let outside = scoping
+            .outside
+            .iter()
+            .filter(|container| self.reports_faults_of(container.host) && !mesh.scopes().is_unlisted(container.host));
+        warnings.extend(outside.take(MAX_NAMED).map(|container| container.warning(mesh)));
+        let refused = scoping.refused.iter().filter(|(host, _)| self.reports_faults_of(*host)).take(MAX_NAMED);
         warnings.extend(
             refused.map(|(host, name)| Warning::NameRefused { host: self.display_name(*host), name: name.clone() }),
         );
         warnings.extend(self.refused_macs().take(MAX_NAMED));
         warnings.extend(self.refused_nicknames().take(MAX_NAMED));
+
         if mesh.scopes().are_in_use() {
             let hosts = mesh.display_names(self.trust.hosts_without_roster(mesh).into_iter());
-            warnings.extend((!hosts.is_empty() && self.trust.is_admin()).then_some(Warning::TooOldForScopes { hosts }));
-            warnings.extend((!self.config.mesh.mac_gossip).then_some(Warning::SourcesUnchecked));
+            if !hosts.is_empty() && self.trust.is_admin() {
+                warnings.push(Warning::TooOldForScopes { hosts });
+            }
+            if !self.config.mesh.mac_gossip {
+                warnings.push(Warning::SourcesUnchecked);
+            }
         }
         warnings
     }
 
-    /// Warnings about the MACs and addresses that are another host's. Each host decides that for itself, and so names it.
+    /// Returns warnings about claims to MACs and addresses that belong to another host. Admins report all of them, and
+    /// other hosts the claims to their own.
     fn refused_macs(&self) -> impl Iterator<Item = Warning> {
-        self.mesh.macs().claims().refused().filter_map(move |(at, (network, mac), address)| {
+        self.mesh.macs().claims().refused().filter_map(move |(claimant, (network, mac), address)| {
             let holder = match address {
                 Some(addr) => self.mesh.macs().owners().of(addr).next(),
                 None => self.mesh.macs().table().lookup(network, mac),
-            };
-            let holder = holder.map(|holder| holder.peer().unwrap_or(self.mesh.name()));
+            }
+            .map(|holder| holder.peer().unwrap_or(self.mesh.name()));
             if !self.trust.is_admin() && holder != Some(self.mesh.name()) {
                 return None;
             }
             Some(Warning::AddressRefused {
-                host: self.display_name(at.peer()?),
+                host: self.display_name(claimant.peer()?),
                 address: address.map_or_else(|| mac.to_string(), |addr| addr.to_string()),
                 holder: holder.map_or_else(|| "a gateway or service".to_owned(), |holder| self.display_name(holder)),
             })
         })
     }
 
-    /// Warnings about hosts that do not go by their nicknames. Ephemeral hosts often share one, and nothing names them.
+    /// Returns warnings about hosts whose own nicknames are not accepted. Ephemeral hosts are left out: they often
+    /// share a nickname, and nothing refers to them by it.
     fn refused_nicknames(&self) -> impl Iterator<Item = Warning> {
         let mesh = self.mesh;
         let hosts = mesh.links().info().keys().copied().chain([mesh.name()]);
-        hosts.filter(move |host| self.warns_of(*host) && !mesh.is_ephemeral(*host)).filter_map(move |peer| {
-            let (host, nickname) = (mesh.nickname(peer), mesh.claimed_nickname(peer));
-            if host == nickname {
+        hosts.filter(move |host| self.reports_faults_of(*host) && !mesh.is_ephemeral(*host)).filter_map(move |peer| {
+            if mesh.nickname(peer) == mesh.claimed_nickname(peer) {
                 return None;
             }
-            let (host, nickname) = (host.to_owned(), nickname.to_owned());
+            let host = mesh.nickname(peer).to_owned();
+            let nickname = mesh.claimed_nickname(peer).to_owned();
             Some(match mesh.scopes().scoped.get(&peer) {
                 Some((scope, _)) => Warning::NicknameRefused { host, nickname, scope: scope.to_string() },
                 None => Warning::HostUnlisted { host, nickname },
@@ -89,20 +97,18 @@ impl Status<'_> {
         })
     }
 
-    /// Warnings about declared services of other hosts that share a name with a container of this one.
+    /// Returns warnings about declared services of other hosts that share a name with a container of this one.
     pub(super) fn shared_service_names(&self) -> Vec<Warning> {
         let mut warnings = BTreeSet::new();
         for (name, addr) in self.derived.service_names.namesakes() {
-            if !self
-                .mesh
-                .names()
-                .records_of(name)
-                .any(|record| (record.origin, record.addr) == (self.mesh.name(), addr))
-            {
+            let mut records = self.mesh.names().records_of(name);
+            let is_local = records.any(|record| record.origin == self.mesh.name() && record.addr == addr);
+            if !is_local {
                 continue;
             }
             let mut declared = self.containers.declared.hosts.iter();
-            let service = declared.find(|(service, _)| self.config.parse_name(service).is_ok_and(|of| of == *name));
+            let service =
+                declared.find(|(service, _)| self.config.parse_name(service).is_ok_and(|parsed| parsed == *name));
             if let Some((service, host)) = service.and_then(|(service, hosts)| Some((service, *hosts.first()?))) {
                 warnings.insert(Warning::ServiceSharesName { name: service.clone(), host: self.display_name(host) });
             }
@@ -110,7 +116,8 @@ impl Status<'_> {
         warnings.into_iter().take(MAX_NAMED).collect()
     }
 
-    fn warns_of(&self, host: PeerName) -> bool {
+    /// Returns whether this host warns about the faults of `host`: about its own, and as an admin about all.
+    fn reports_faults_of(&self, host: PeerName) -> bool {
         host == self.mesh.name() || self.trust.is_admin()
     }
 

@@ -16,18 +16,16 @@ use weft_desired::{Part, ServiceRules, Subject};
 use super::Status;
 use crate::services::{self, floating};
 use crate::state::ServiceRecord;
-use crate::warning::Warning;
-use crate::{Followed, time};
+use crate::warning::{MAX_NAMED, Warning};
+use crate::{DrainProgress, time};
 
-/// How many closed policies are named.
-const MAX_NAMED: usize = 8;
-/// The most addresses in a [`Followed`].
+/// The maximum number of addresses in a [`DrainProgress`], so that a survey's answer fits one message.
 const MAX_OUT_OF_SERVICE: usize = 256;
 
-/// The policies in force.
+/// A snapshot of the policies in force, and of the containers that they may select.
 #[derive(Debug)]
 pub struct PolicyView {
-    /// In the order of their names.
+    /// The policies, sorted by name.
     pub policies: Vec<PolicyInForce>,
     /// The containers of all hosts.
     pub containers: Vec<Arc<Container>>,
@@ -35,27 +33,27 @@ pub struct PolicyView {
     pub namespaces: Arc<Namespaces>,
     /// This host's addresses, which its own containers always reach.
     pub host: BTreeSet<IpAddr>,
-    /// What tells the clients from outside from containers.
+    /// The ingress addresses and ranges that distinguish outside clients from containers.
     pub outside: Outside,
-    /// Why policies are not in force on this host, if so.
+    /// The reason why policies are not in force on this host, if they are not.
     pub trouble: Option<String>,
 }
 
 /// A policy in force.
 #[derive(Debug)]
 pub struct PolicyInForce {
-    /// The policy.
+    /// The policy's selectors and rules.
     pub policy: Arc<Policy>,
-    /// Since when, Unix seconds.
+    /// The time since which the policy has been in force, in Unix seconds.
     pub since: u64,
-    /// Where it comes from.
+    /// The policy's origin: weft's API or Kubernetes.
     pub source: Source,
 }
 
-/// The gateways.
+/// A snapshot of the gateways, and of the containers that may use them.
 #[derive(Debug)]
 pub struct GatewayView {
-    /// In the order of their names.
+    /// The gateways, sorted by name.
     pub gateways: Vec<GatewayState>,
     /// The containers of all hosts.
     pub containers: Vec<Arc<Container>>,
@@ -64,51 +62,51 @@ pub struct GatewayView {
 /// A gateway and its status.
 #[derive(Debug)]
 pub struct GatewayState {
-    /// The gateway.
+    /// The gateway's definition.
     pub gateway: Arc<Gateway>,
-    /// When it was applied, Unix seconds.
+    /// The time at which the gateway was applied, in Unix seconds.
     pub since: u64,
-    /// Who carries it.
+    /// The gateway's active host, if it has one.
     pub carrier: Option<Carrier>,
-    /// What is wrong with it.
-    pub trouble: Vec<String>,
+    /// A message for each fault of the gateway.
+    pub errors: Vec<String>,
 }
 
-/// The services.
+/// A snapshot of the services, and of their possible backends.
 #[derive(Debug)]
 pub struct ServiceView {
-    /// In the order of their names.
+    /// The services, sorted by name.
     pub services: Vec<ServiceState>,
-    /// The containers that may be their backends.
+    /// The containers that may be backends of the services.
     pub rules: ServiceRules,
     /// The ingress addresses of all hosts, each with its host's nickname.
     pub ingress: BTreeMap<IpAddr, String>,
-    /// Which clients on this host do not reach them, and why.
-    pub trouble: Vec<String>,
+    /// A message for each client on this host that does not reach services, with the reason.
+    pub errors: Vec<String>,
 }
 
 /// A service and its status.
 #[derive(Debug)]
 pub struct ServiceState {
-    /// The service.
+    /// The service's definition.
     pub service: Arc<Service>,
-    /// When it was applied, Unix seconds; none if containers declare it.
+    /// The time at which the service was applied, in Unix seconds; `None` if containers declare it.
     pub since: Option<u64>,
-    /// Who has its floating address.
-    pub carrier: Option<Carrier>,
-    /// Whether it is declared, and none of its containers runs.
+    /// The host that has the service's floating address.
+    pub active_host: Option<Carrier>,
+    /// True if the service is declared, and none of its containers runs.
     pub is_down: bool,
-    /// What is wrong with it, as far as that does not follow from its backends.
-    pub trouble: Vec<String>,
+    /// A message for each fault of the service, other than those that follow from its backends.
+    pub errors: Vec<String>,
 }
 
 impl Status<'_> {
-    /// A snapshot of the policies.
+    /// Takes a snapshot of the policies.
     pub fn policy_view(&self) -> PolicyView {
         let applied = self.objects.dated().map(|(policy, since)| PolicyInForce { policy, since, source: Source::Weft });
-        let of_cluster = self.cluster.policies().iter().map(|one| PolicyInForce {
-            policy: one.policy.clone(),
-            since: one.since,
+        let of_cluster = self.cluster.policies().iter().map(|entry| PolicyInForce {
+            policy: entry.policy.clone(),
+            since: entry.since,
             source: Source::Kubernetes,
         });
         let mut policies: Vec<PolicyInForce> = applied.chain(of_cluster).collect();
@@ -119,36 +117,36 @@ impl Status<'_> {
             namespaces: self.cluster.namespaces(),
             host: self.derived.own_addresses(self.config, self.exposure, self.kernel),
             outside: self.outside(),
-            trouble: self.policy_trouble().as_ref().map(Warning::to_string),
+            trouble: self.policy_warning().as_ref().map(Warning::to_string),
         }
     }
 
-    /// A snapshot of the gateways.
+    /// Takes a snapshot of the gateways.
     pub fn gateway_view(&self) -> GatewayView {
-        let state = |(gateway, since): (Arc<Gateway>, u64)| GatewayState {
-            carrier: self.gateways.carrier(&gateway, self.mesh),
-            trouble: self.gateways.trouble(&gateway, self.mesh),
+        let gateways = self.objects.dated::<Gateway>().map(|(gateway, since)| GatewayState {
+            carrier: self.gateways.active_host(&gateway, self.mesh),
+            errors: self.gateways.errors(&gateway, self.mesh),
             gateway,
             since,
-        };
-        GatewayView { gateways: self.objects.dated().map(state).collect(), containers: self.containers.all() }
+        });
+        GatewayView { gateways: gateways.collect(), containers: self.containers.all() }
     }
 
-    /// A snapshot of the services.
+    /// Takes a snapshot of the services.
     pub fn service_view(&self) -> ServiceView {
         let since: BTreeMap<_, _> =
-            self.objects.dated::<Service>().map(|(it, since)| (it.spec().name.clone(), since)).collect();
-        let state = |service: Arc<Service>| ServiceState {
+            self.objects.dated::<Service>().map(|(service, since)| (service.spec().name.clone(), since)).collect();
+        let states = services::all(self.objects, self.containers).into_iter().map(|service| ServiceState {
             since: since.get(&service.spec().name).copied(),
-            carrier: floating(&service).and_then(|floating| self.gateways.carrier(&floating, self.mesh)),
+            active_host: floating(&service).and_then(|floating| self.gateways.active_host(&floating, self.mesh)),
             is_down: self.down_record(&service).is_some(),
-            trouble: self.trouble_of_service(&service),
+            errors: self.service_errors(&service),
             service,
-        };
+        });
         let ingress = self.services.all_ingress(&self.derived.selectors.services, self.mesh);
         ServiceView {
             ingress: ingress.into_iter().map(|(host, addr)| (addr, self.mesh.nickname(host).to_owned())).collect(),
-            services: services::all(self.objects, self.containers).into_iter().map(state).collect(),
+            services: states.collect(),
             rules: self.services.rules(
                 &self.derived.selectors.services,
                 self.derived.is_up_to_date(),
@@ -156,120 +154,139 @@ impl Status<'_> {
                 self.containers,
                 self.mesh,
             ),
-            trouble: self.service_trouble().iter().map(Warning::to_string).collect(),
+            errors: self.service_client_warnings().iter().map(Warning::to_string).collect(),
         }
     }
 
-    /// Why policies are not in force on this host, or which of them are closed.
-    pub(super) fn policy_trouble(&self) -> Option<Warning> {
-        if let Some(why) = self.kernel.trouble(Part::Policies, &Subject::Host) {
+    /// Returns a warning if policies are not in force on this host, or if some allow nothing because the kernel refused
+    /// them.
+    pub(super) fn policy_warning(&self) -> Option<Warning> {
+        if let Some(why) = self.kernel.error(Part::Policies, &Subject::Host) {
             return Some(Warning::PoliciesNotInForce { why: why.to_owned() });
         }
-        let closed: Vec<_> = self.kernel.object_troubles(Part::Policies).collect();
+        let closed: Vec<_> = self.kernel.object_errors(Part::Policies).collect();
         let (_, why) = closed.first()?;
         let names = closed.iter().take(MAX_NAMED).map(|(name, _)| (*name).to_owned()).collect();
         Some(Warning::PoliciesClosed { names, has_more: closed.len() > MAX_NAMED, why: (*why).to_owned() })
     }
 
-    /// Which clients on this host do not reach services.
-    pub(super) fn service_trouble(&self) -> Vec<Warning> {
+    /// Returns a warning for each local container, and for the host itself, that does not reach services.
+    pub(super) fn service_client_warnings(&self) -> Vec<Warning> {
         if self.derived.selectors.services.is_empty() {
             return Vec::new();
         }
-        let own = self.kernel.trouble(Part::Services, &Subject::Host);
-        let own = own.map(|why| Warning::HostWithoutServices { why: why.to_owned() });
-        let containers = self.container_trouble(Subject::Services);
-        containers.map(|(container, why)| Warning::ContainerWithoutServices { container, why }).chain(own).collect()
+        let mut warnings = Vec::new();
+        for (container, why) in self.container_errors(Subject::Services) {
+            warnings.push(Warning::ContainerWithoutServices { container, why });
+        }
+        if let Some(why) = self.kernel.error(Part::Services, &Subject::Host) {
+            warnings.push(Warning::HostWithoutServices { why: why.to_owned() });
+        }
+        warnings
     }
 
-    /// The kernel's trouble of one kind with containers: the id of each, and its error.
-    pub(super) fn container_trouble(&self, subject: fn(String) -> Subject) -> impl Iterator<Item = (String, String)> {
+    /// Returns the id and the kernel's error of each container that has one. `subject` builds the error's subject from
+    /// a port.
+    pub(super) fn container_errors(&self, subject: fn(String) -> Subject) -> impl Iterator<Item = (String, String)> {
         self.containers.endpoints.interfaces().filter_map(move |interface| {
-            let why = self.kernel.trouble(Part::Containers, &subject(interface.port.clone()))?;
+            let why = self.kernel.error(Part::Containers, &subject(interface.port.clone()))?;
             Some((interface.container.to_string(), why.to_owned()))
         })
     }
 
-    /// What is wrong with one service, as far as this host can tell.
-    pub(super) fn trouble_of_service(&self, service: &Service) -> Vec<String> {
-        let mut trouble = self.publication_trouble(service);
+    /// Returns a message for each fault of a service that this host can detect.
+    pub(super) fn service_errors(&self, service: &Service) -> Vec<String> {
+        let mut errors = self.publication_errors(service);
         if let Some(record) = self.down_record(service) {
-            trouble.push(format!(
+            errors.push(format!(
                 "it is down, and refuses connections: its last container ran on {} until {}; start one, or forget the service with `weft service remove {}`",
                 record.last_host,
                 time::utc(record.time),
                 service.spec().name
             ));
         }
-        trouble.extend(self.shut_port(service));
+        errors.extend(self.blocked_port_error(service));
         let subject = Subject::Object(service.spec().name.clone());
         for (part, clients) in
             [(Part::Containers, "this host's containers"), (Part::Services, "this host and its published ports")]
         {
-            if let Some(why) = self.kernel.trouble(part, &subject) {
-                trouble.push(format!("it is closed for {clients}: {why}"));
+            if let Some(why) = self.kernel.error(part, &subject) {
+                errors.push(format!("it is closed for {clients}: {why}"));
             }
         }
-        trouble.extend(self.taken_ports().remove(&service.spec().name).into_iter().flatten());
-        trouble
+        errors.extend(self.taken_ports().remove(&service.spec().name).into_iter().flatten());
+        errors
     }
 
-    /// The record of a declared service that is down. A new run cannot tell before other hosts have had their say.
+    /// Returns the record of a declared service that is down; `None` until a new run has caught up with the other
+    /// hosts.
     fn down_record(&self, service: &Service) -> Option<&ServiceRecord> {
         let name = &service.spec().name;
-        let is_known = self.derived.is_up_to_date() && self.objects.get::<Service>(name).is_none();
-        self.containers.declared.records.down(name).filter(|_| is_known)
+        if !self.derived.is_up_to_date() || self.objects.get::<Service>(name).is_some() {
+            return None;
+        }
+        self.containers.declared.records.down(name)
     }
 
-    /// The warnings about programs of this host whose ports are published, by service.
+    /// Returns the warnings about programs on this host whose ports a service publishes, by service.
     pub(crate) fn taken_ports(&self) -> BTreeMap<String, Vec<String>> {
         let nickname = &self.mesh.info().nickname;
         let mut warnings = BTreeMap::<_, Vec<_>>::new();
-        for (service, why) in self.kernel.object_troubles(Part::Listeners) {
+        for (service, why) in self.kernel.object_errors(Part::Listeners) {
             warnings.entry(service.to_owned()).or_default().push(format!("on {nickname}, {why}"));
         }
         warnings
     }
 
-    /// What is wrong with a service's way in.
-    fn publication_trouble(&self, service: &Service) -> Vec<String> {
-        let mut trouble = Vec::new();
+    /// Returns a message for each fault in publishing a service's ports.
+    fn publication_errors(&self, service: &Service) -> Vec<String> {
+        let mut errors = Vec::new();
         if let Some(floating) = floating(service) {
-            let of_address = self.gateways.trouble(&floating, self.mesh).into_iter();
-            trouble.extend(of_address.map(|why| format!("its floating address: {why}")));
+            for why in self.gateways.errors(&floating, self.mesh) {
+                errors.push(format!("its floating address: {why}"));
+            }
         } else if let Some(publication) = service.publication() {
-            trouble.extend(crate::gateways::missing_hosts(&publication.hosts, self.mesh));
+            errors.extend(crate::gateways::missing_hosts(&publication.hosts, self.mesh));
         }
         if let Some(ingress) = self.services.ingress_of(service) {
-            // One family will do.
-            let troubles = ingress.into_iter().map(|cidr| self.gateways.own_trouble(&Gateway::ingress(cidr)));
-            let why = troubles.map(|trouble| trouble.map(ToString::to_string)).min();
-            let why = why.unwrap_or_else(|| {
-                Some("it waits for an address in the network, see `weft network ranges`".to_owned())
-            });
-            trouble.extend(why.map(|why| format!("this host does not publish it: {why}")));
+            // One working address family is enough: `None`, for no error, is the minimum.
+            let best = ingress
+                .into_iter()
+                .map(|cidr| self.gateways.own_error(&Gateway::ingress(cidr)).map(ToString::to_string))
+                .min();
+            let why = match best {
+                Some(error) => error,
+                None => Some("it waits for an address in the network, see `weft network ranges`".to_owned()),
+            };
+            if let Some(why) = why {
+                errors.push(format!("this host does not publish it: {why}"));
+            }
         }
-        trouble
+        errors
     }
 
-    /// Whether some host has a service's floating address.
-    pub fn is_floating(&self, service: &str) -> bool {
+    /// Returns whether some host has a service's floating address.
+    pub fn has_active_floating_address(&self, service: &str) -> bool {
         let floating = self.service(service).and_then(|service| floating(&service));
-        floating.is_some_and(|floating| self.gateways.carrier(&floating, self.mesh).is_some())
+        floating.is_some_and(|floating| self.gateways.active_host(&floating, self.mesh).is_some())
     }
 
-    /// How far this host has followed.
-    pub fn followed(&self) -> Followed {
-        let rules = self.kernel.desired.containers.services.iter();
-        let is_out = |one: &&Arc<Container>| {
-            one.labels.as_ref().and_then(|it| it.get(HEALTH_LABEL)).is_some_and(|it| it != HEALTHY)
-        };
-        let out = rules.flat_map(|rules| &rules.reached).filter(is_out).flat_map(|one| &one.addresses);
-        Followed {
+    /// Returns this host's progress in applying drains.
+    pub fn followed(&self) -> DrainProgress {
+        let containers = self.kernel.desired.containers.services.iter().flat_map(|rules| &rules.reached);
+        let unhealthy =
+            containers.filter(|container| is_unhealthy(container)).flat_map(|container| &container.addresses);
+        DrainProgress {
             is_current: [Part::Containers, Part::Services, Part::Listeners]
                 .into_iter()
                 .all(|part| self.kernel.is_current(part)),
-            out_of_service: out.copied().take(MAX_OUT_OF_SERVICE).collect(),
+            out_of_service: unhealthy.copied().take(MAX_OUT_OF_SERVICE).collect(),
         }
     }
+}
+
+/// Returns whether a container has a health label that says anything but healthy.
+fn is_unhealthy(container: &Container) -> bool {
+    let health = container.labels.as_ref().and_then(|labels| labels.get(HEALTH_LABEL));
+    health.is_some_and(|health| health != HEALTHY)
 }

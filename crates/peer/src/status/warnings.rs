@@ -12,23 +12,21 @@ use weft_router::{Reason, Target, TargetState};
 
 use super::{Status, default_ranges};
 use crate::containers::projects;
-use crate::warning::Warning;
+use crate::warning::{MAX_NAMED, Warning};
 use crate::{Duplicate, Now};
 
-/// How many lost peers, and how many duplicate MACs, are named.
-const MAX_NAMED: usize = 8;
-/// How long the disk of a Kubernetes node may fail before the node is not ready.
-const NODE_DISK_PATIENCE: Duration = Duration::from_secs(60);
+/// The time for which the disk of a Kubernetes node may fail before the node is reported as not ready.
+const NODE_DISK_FAILURE_GRACE: Duration = Duration::from_secs(60);
 
 impl Status<'_> {
-    /// Why containers of this host may be without the network, if they may be.
+    /// Returns the reason why containers of this host may be without the network; `None` if the host is ready.
     pub fn not_ready(&self, now: Now) -> Option<String> {
-        // A node that is not ready starts no pods, so a passing fault of its disk should not count.
-        let patience = if self.cluster.is_node() { NODE_DISK_PATIENCE } else { Duration::ZERO };
-        if let Some(why) = self.outbox.disk.failure_lasting(patience, now) {
+        // A node that is not ready starts no pods, so a passing fault of its disk is ignored.
+        let grace = if self.cluster.is_node() { NODE_DISK_FAILURE_GRACE } else { Duration::ZERO };
+        if let Some(why) = self.outbox.disk.failure_lasting(grace, now) {
             return Some(format!("the state cannot be written: {why}"));
         }
-        if let Some(warning) = self.cluster.fence(self.mesh) {
+        if let Some(warning) = self.cluster.fence_warning(self.mesh) {
             return Some(warning.to_string());
         }
         if let Err(failure) = self.cluster.ensure_nodes_known(self.mesh) {
@@ -39,16 +37,16 @@ impl Status<'_> {
         }
         // A node cannot tell whose fault it is if it reaches no other.
         let is_alone = !self.cluster.is_node() && self.lost_peers(now).contains(&Warning::Alone);
-        is_alone.then(|| Warning::Alone.to_string())
+        if is_alone { Some(Warning::Alone.to_string()) } else { None }
     }
 
-    /// The neighbours whose paths are worse than they should be.
+    /// Returns warnings about neighbours whose paths are worse than they should be.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other reasons are not about paths that frames take")]
     pub(super) fn impaired_links(&self) -> Vec<Warning> {
         let mut without_udp = Vec::new();
         let mut warnings = Vec::new();
         for connection in self.mesh.router().connections() {
-            let Some(((peer, _), reason)) = connection.peer.zip(connection.reason) else {
+            let (Some((peer, _)), Some(reason)) = (connection.peer, connection.reason) else {
                 continue;
             };
             let why = reason.primary().to_string();
@@ -70,7 +68,7 @@ impl Status<'_> {
         warnings
     }
 
-    /// The lost peers, and then the other hosts that are down.
+    /// Returns warnings about the lost peers, and then about the other hosts that are down.
     pub(super) fn missing_hosts(&self, now: Now) -> Vec<Warning> {
         let mut warnings = self.lost_peers(now);
         let mut down = self.mesh.display_names(self.mesh.down().into_iter());
@@ -78,29 +76,43 @@ impl Status<'_> {
             !warnings.iter().any(|lost| matches!(lost, Warning::NotConnected { host, .. } if host == down))
         });
         down.sort();
-        let count = down.split_off(down.len().min(MAX_NAMED)).len();
-        warnings.extend(down.into_iter().map(|host| Warning::HostDown { host }));
-        warnings.extend((count > 0).then_some(Warning::MoreHostsDown { count }));
+        let unnamed = down.len().saturating_sub(MAX_NAMED);
+        warnings.extend(down.into_iter().take(MAX_NAMED).map(|host| Warning::HostDown { host }));
+        if unnamed > 0 {
+            warnings.push(Warning::MoreHostsDown { count: unnamed });
+        }
         warnings
     }
 
-    /// Peers that are to be connected and that no frames reach, with the reason.
+    /// Returns warnings about the peers that should be connected but that no frames reach, each with the reason.
     fn lost_peers(&self, now: Now) -> Vec<Warning> {
-        let (connections, targets) = (self.connections(now).0, self.mesh.router().targets());
-        let vanished = self.mesh.router().unanswered().filter(|(peer, _)| self.mesh.is_ephemeral(*peer));
-        let vanished: Vec<String> = vanished.map(|(_, address)| Target::from(address).to_string()).collect();
+        let (connections, _) = self.connections(now);
+        let targets = self.mesh.router().targets();
+        let ephemeral_addresses: Vec<String> = self
+            .mesh
+            .router()
+            .unanswered()
+            .filter(|(peer, _)| self.mesh.is_ephemeral(*peer))
+            .map(|(_, address)| Target::from(address).to_string())
+            .collect();
         let replaced = self.replaced_addresses();
+
         let mut lost = BTreeMap::new();
         for connection in connections.iter().filter(|connection| !replaced.contains(&connection.address)) {
             let target = targets.iter().find(|status| status.target.to_string() == connection.address);
             let is_us = target.is_some_and(|status| status.state == TargetState::Suspended);
             let peer = connection.peer.or(target.and_then(|status| status.peer));
             let is_reached = peer.is_some_and(|peer| self.mesh.reach(peer) != Reach::Unreachable);
-            if peer.map_or(vanished.contains(&connection.address), |peer| self.mesh.is_ephemeral(peer)) {
-                continue;
-            }
+            let is_ephemeral = match peer {
+                Some(peer) => self.mesh.is_ephemeral(peer),
+                None => ephemeral_addresses.contains(&connection.address),
+            };
             // A failed inbound connection is the remote operator's concern.
             let is_ours = connection.outbound || connection.state == ConnectionState::Pending;
+            if is_ephemeral || is_us || is_reached || !is_ours {
+                continue;
+            }
+
             // A handshake is no fault, and the route over a new connection follows in a moment.
             let why = match connection.state {
                 ConnectionState::Established => None,
@@ -112,24 +124,30 @@ impl Status<'_> {
                 | ConnectionState::Failed
                 | ConnectionState::Connecting => Some(connection.info.clone()).filter(|info| !info.is_empty()),
             };
-            if let Some(why) = why.filter(|_| is_ours && !is_us && !is_reached) {
-                // Where other hosts answer, this one may be gone for good.
-                let why = match target {
-                    Some(status) if !self.mesh.reachable().is_empty() && !self.cluster.is_node() => {
-                        format!("{why}; if no host will be at that address again: weft host forget {}", status.target)
-                    }
-                    Some(_) | None => why,
-                };
-                lost.insert(connection.nickname.as_ref().unwrap_or(&connection.address), why);
+            let Some(mut why) = why else {
+                continue;
+            };
+            if let Some(status) = target {
+                // If other hosts answer, this target may be gone for good.
+                if !self.mesh.reachable().is_empty() && !self.cluster.is_node() {
+                    why =
+                        format!("{why}; if no host will be at that address again: weft host forget {}", status.target);
+                }
             }
+            lost.insert(connection.nickname.as_ref().unwrap_or(&connection.address), why);
         }
-        let is_alone = !lost.is_empty() && connections.iter().all(|one| one.state != ConnectionState::Established);
-        let lost =
-            lost.into_iter().take(MAX_NAMED).map(|(host, why)| Warning::NotConnected { host: host.clone(), why });
-        is_alone.then_some(Warning::Alone).into_iter().chain(lost).collect()
+
+        let mut warnings = Vec::new();
+        if !lost.is_empty() && connections.iter().all(|connection| connection.state != ConnectionState::Established) {
+            warnings.push(Warning::Alone);
+        }
+        for (host, why) in lost.into_iter().take(MAX_NAMED) {
+            warnings.push(Warning::NotConnected { host: host.clone(), why });
+        }
+        warnings
     }
 
-    /// The addresses at which a dial for one peer has found another, which is in reach.
+    /// Returns the addresses at which a dial for one peer has found another peer that is reachable.
     fn replaced_addresses(&self) -> Vec<String> {
         let mut addresses = Vec::new();
         for connection in self.mesh.router().connections() {
@@ -142,38 +160,29 @@ impl Status<'_> {
         addresses
     }
 
-    /// Warnings about this host, other than missing connections.
+    /// Returns the warnings about this host, other than missing connections.
     pub(super) fn own_warnings(&self, now: Now) -> Vec<Warning> {
-        let (mesh, selectors) = (self.mesh, &self.derived.selectors);
+        let mesh = self.mesh;
+        let selectors = &self.derived.selectors;
         let mut warnings = self.warnings.lasting.clone();
         for part in [Part::Filter, Part::Links, Part::Containers, Part::Flows, Part::Ranges] {
-            warnings.extend(self.kernel.troubles(part).iter().filter_map(|trouble| of_kernel(part, trouble)));
+            warnings.extend(self.kernel.errors(part).iter().filter_map(|error| kernel_warning(part, error)));
         }
         warnings.dedup();
+
         warnings.extend(self.hosts_in_exposed_subnets(now));
-        warnings.extend(self.policy_trouble());
+        warnings.extend(self.policy_warning());
         warnings.extend(self.objects.warnings(mesh));
         warnings.extend(self.containers.warnings(selectors, &self.cluster.namespaces()));
         warnings.extend(self.config.dns.as_ref().and_then(|dns| projects::warning(mesh.names(), &dns.domain)));
         warnings.extend(self.cluster.warnings(mesh, self.config, now));
-        for gateway in &selectors.gateways {
-            let why = self.gateways.trouble(gateway, mesh).join("; ");
-            warnings.extend((!why.is_empty()).then(|| Warning::Gateway { name: gateway.spec().name.clone(), why }));
-        }
-        let without_routes = self.container_trouble(Subject::Routes);
-        warnings.extend(without_routes.map(|(container, why)| Warning::GatewayUnused { container, why }));
-        let overshadowed =
-            selectors.services.iter().filter_map(|service| overshadowed(service, selectors.services.iter()));
-        warnings.extend(overshadowed.map(|why| Warning::ServiceAddressTaken { why }));
-        warnings.extend(self.service_trouble());
-        warnings.extend_from_slice(&self.containers.declared.warnings);
-        warnings.extend(self.shared_service_names());
-        for service in &selectors.services {
-            let why = self.trouble_of_service(service).join("; ");
-            warnings.extend((!why.is_empty()).then(|| Warning::Service { name: service.spec().name.clone(), why }));
-        }
+        warnings.extend(self.gateway_warnings());
+        warnings.extend(self.service_warnings());
         warnings.extend(self.warnings.duplicate_macs.iter().take(MAX_NAMED).cloned());
-        warnings.extend((!self.config.mesh.password).then_some(Warning::NoPassword));
+
+        if !self.config.mesh.password {
+            warnings.push(Warning::NoPassword);
+        }
         warnings.extend(self.trust_report().warnings(self.config));
         warnings.extend(self.scope_warnings());
         warnings.extend(self.config.copied_state.clone().map(|path| Warning::StateCopied { path }));
@@ -183,7 +192,43 @@ impl Status<'_> {
         warnings
     }
 
-    /// Warnings about other hosts whose own addresses this host routes to containers, because it is attached.
+    /// Returns warnings about faulty gateways, and about containers that lack their gateway routes.
+    fn gateway_warnings(&self) -> Vec<Warning> {
+        let mut warnings = Vec::new();
+        for gateway in &self.derived.selectors.gateways {
+            let why = self.gateways.errors(gateway, self.mesh).join("; ");
+            if !why.is_empty() {
+                warnings.push(Warning::Gateway { name: gateway.spec().name.clone(), why });
+            }
+        }
+        for (container, why) in self.container_errors(Subject::Routes) {
+            warnings.push(Warning::GatewayUnused { container, why });
+        }
+        warnings
+    }
+
+    /// Returns warnings about faulty services, and about local clients that do not reach services.
+    fn service_warnings(&self) -> Vec<Warning> {
+        let services = &self.derived.selectors.services;
+        let mut warnings = Vec::new();
+        for service in services {
+            if let Some(why) = overshadowed(service, services.iter()) {
+                warnings.push(Warning::ServiceAddressTaken { why });
+            }
+        }
+        warnings.extend(self.service_client_warnings());
+        warnings.extend_from_slice(&self.containers.declared.warnings);
+        warnings.extend(self.shared_service_names());
+        for service in services {
+            let why = self.service_errors(service).join("; ");
+            if !why.is_empty() {
+                warnings.push(Warning::Service { name: service.spec().name.clone(), why });
+            }
+        }
+        warnings
+    }
+
+    /// Returns warnings about other hosts whose own addresses this host routes to containers, because it is attached.
     fn hosts_in_exposed_subnets(&self, now: Now) -> Vec<Warning> {
         let exposed = self.exposure.cidrs();
         if exposed.is_empty() {
@@ -192,7 +237,7 @@ impl Status<'_> {
         let mut warnings = BTreeSet::new();
         let connections = self.connections(now).0;
         let in_use = connections.iter().filter_map(|connection| connection.address.parse::<SocketAddr>().ok());
-        // Frames may have left a target's address, at which the next connection is made all the same.
+        // A link may have moved to another address, but the next connection is still made to the target's.
         let targets = self.mesh.router().targets();
         let dialled = targets.iter().filter_map(|status| status.target.host.parse::<IpAddr>().ok());
         for address in in_use.map(|address| address.ip()).chain(dialled) {
@@ -204,9 +249,10 @@ impl Status<'_> {
         warnings.into_iter().take(MAX_NAMED).collect()
     }
 
-    /// Warnings about peers whose settings or addresses do not fit this one's.
+    /// Returns warnings about peers whose settings or addresses do not fit this one's.
     fn mesh_warnings(&self, now: Now) -> Vec<Warning> {
-        let (mesh, config) = (self.mesh, &self.config.mesh);
+        let mesh = self.mesh;
+        let config = &self.config.mesh;
         let mut warnings = Vec::new();
         if mesh.router().is_crowded(now.instant) {
             warnings.push(Warning::Crowded { port: config.port });
@@ -235,8 +281,8 @@ impl Status<'_> {
     }
 }
 
-/// The warning for a trouble of the kernel that concerns no single object or port.
-fn of_kernel(part: Part, Trouble { subject, why }: &Trouble) -> Option<Warning> {
+/// Returns the warning for a kernel error that concerns no single object or port.
+fn kernel_warning(part: Part, Trouble { subject, why }: &Trouble) -> Option<Warning> {
     match subject {
         Subject::Tracking => Some(Warning::Conntrack { why: why.clone() }),
         Subject::Host if part == Part::Flows => Some(Warning::Conntrack { why: why.clone() }),
